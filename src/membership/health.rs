@@ -28,57 +28,57 @@ use crate::raft::GroupId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::sleep;
 
-const STEP: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Replication lag thresholds: a node is far behind above the first, and has caught up again below the second.
 const FAR_BEHIND: Duration = Duration::from_secs(5);
 const CLOSE_BEHIND: Duration = Duration::from_secs(2);
 /// Sampling interval for sync latency.
-const SAMPLE_TIME: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A sample is slow if its mean reaches both this latency and this multiple of another node's.
 const SLOW_SYNC: Duration = Duration::from_millis(20);
 const SLOW_FACTOR: u32 = 8;
 /// Consecutive samples needed to enter or leave the slow state. The state also ends after the idle time without
 /// samples.
 const SLOW_SAMPLES: u32 = 5;
-const IDLE_TIME: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node avoids leadership after being slow.
-const SLOW_PAUSE: Duration = Duration::from_secs(300);
+const LEADERSHIP_COOLDOWN: Duration = Duration::from_secs(300);
 
 /// Tracks this node's recent sync latency.
 #[derive(Default)]
 struct SyncWatch {
     /// The total sync count and duration at the last sample, and when it was taken.
     totals: (u64, Duration),
-    sampled: Mono,
+    sampled_at: Mono,
     mean: Duration,
     is_slow: bool,
     /// The number of consecutive samples that contradict `is_slow`.
     streak: u32,
-    leads_from: Mono,
+    may_lead_at: Mono,
 }
 
 impl SyncWatch {
     /// Takes a sample if one is due. `fastest` is the lowest mean latency among the peers.
     fn sample(&mut self, now: Mono, totals: (u64, Duration), fastest: Option<Duration>) {
         let count = totals.0 - self.totals.0;
-        let age = now.since(self.sampled);
-        if count > 0 && age >= SAMPLE_TIME {
+        let age = now.since(self.sampled_at);
+        if count > 0 && age >= SAMPLE_INTERVAL {
             self.mean = (totals.1 - self.totals.1) / count as u32;
             self.totals = totals;
-            self.sampled = now;
+            self.sampled_at = now;
             let is_slow = fastest.is_some_and(|fastest| self.mean >= SLOW_SYNC.max(fastest * SLOW_FACTOR));
             self.streak = if is_slow == self.is_slow { 0 } else { self.streak + 1 };
             if self.streak == SLOW_SAMPLES {
                 self.is_slow = is_slow;
                 self.streak = 0;
             }
-        } else if age >= IDLE_TIME {
+        } else if age >= IDLE_TIMEOUT {
             self.is_slow = false;
             self.streak = 0;
         }
 
         if self.is_slow {
-            self.leads_from = now.after(SLOW_PAUSE);
+            self.may_lead_at = now.after(LEADERSHIP_COOLDOWN);
         }
     }
 }
@@ -151,7 +151,7 @@ impl<P: Platform> Membership<P> {
 
     pub(super) async fn watch_health(self: Arc<Self>, mut watch: HealthWatch) {
         loop {
-            sleep::<P>(STEP).await;
+            sleep::<P>(CHECK_INTERVAL).await;
             self.check_health(&mut watch);
         }
     }
@@ -175,10 +175,10 @@ impl<P: Platform> Membership<P> {
         planted!(env, "health_hanging_leader_stays" => let are_reads_hanging = false);
         if are_reads_hanging {
             // A bad sector only hangs the reads that touch it, so avoid leading for a while after this read ends.
-            watch.syncs.leads_from = now.after(SLOW_PAUSE);
+            watch.syncs.may_lead_at = now.after(LEADERSHIP_COOLDOWN);
         }
 
-        raft.set_slow(now < watch.syncs.leads_from, are_reads_hanging);
+        raft.set_slow(now < watch.syncs.may_lead_at, are_reads_hanging);
 
         let applied: Vec<u64> = (0..self.node.groups()).map(|group| self.node.progress(group).0).collect();
         let leaders: Vec<Option<u64>> = (0..applied.len()).map(|group| self.applied_by_leader(group)).collect();
@@ -189,15 +189,15 @@ impl<P: Platform> Membership<P> {
             .fold(0, u64::saturating_add);
         watch.follow(now, &applied, &leaders);
 
-        let mut lack = self.missing_replicas(watch.was_complete);
-        let is_behind = lack.is_none() && !watch.is_close;
+        let mut catch_up_reason = self.missing_replicas(watch.was_complete);
+        let is_behind = catch_up_reason.is_none() && !watch.is_close;
         if is_behind {
-            lack = Some(format!("it is {behind} entries behind, or cannot reach a leader"));
+            catch_up_reason = Some(format!("it is {behind} entries behind, or cannot reach a leader"));
         }
-        watch.was_complete |= lack.is_none();
-        self.has_caught_up.store(lack.is_none(), Ordering::Relaxed);
+        watch.was_complete |= catch_up_reason.is_none();
+        self.has_caught_up.store(catch_up_reason.is_none(), Ordering::Relaxed);
         self.has_fallen_behind.store(is_behind && watch.was_complete, Ordering::Relaxed);
-        planted!(env, "health_ready_without_copies" => let lack = None);
+        planted!(env, "health_ready_without_copies" => let catch_up_reason = None);
         let stall = stall(raft.round_age()).or(hanging);
         planted!(env, "health_stall_unnoticed" => let stall = None);
 
@@ -209,7 +209,7 @@ impl<P: Platform> Membership<P> {
                 HealthState::Full,
                 raft.is_full().then(|| "the disk has no space for more log entries: free some space".to_owned()),
             ),
-            (HealthState::CatchingUp, lack),
+            (HealthState::CatchingUp, catch_up_reason),
             (
                 HealthState::Slow,
                 watch
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_lasting_difference_is_slow() {
+    fn only_sustained_latency_gap_counts_as_slow() {
         assert!(is_slow(&[700, 700, 700, 700, 700, 1], 1));
         assert!(!is_slow(&[700, 700, 700, 700, 1, 700], 1), "it was fast in between");
         assert!(!is_slow(&[700; 9], 300), "all disks are slow");
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_behind_by_the_age_of_the_entries_that_it_lacks() {
+    fn lag_is_measured_by_age_of_missing_entries() {
         let mut watch = HealthWatch::default();
         let steps = [(0, 0, 900), (9, 900, 1000), (10, 1000, 9000), (11, 1000, 9000), (15, 1000, 9000)];
         let close = steps.map(|(now, own, leader)| {

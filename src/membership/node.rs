@@ -40,9 +40,9 @@ use crate::{failure, planted};
 /// How long to wait for a write before treating its outcome as unknown.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout is extended by one second per this many bytes of pending writes.
-const OUTCOME_BYTES: u64 = 4 << 20;
+const OUTCOME_BYTES_PER_SECOND: u64 = 4 << 20;
 /// How often to check whether a pending write can still commit.
-const OUTCOME_PAUSE: Duration = Duration::from_millis(50);
+const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often to check whether a write stall has ended.
 pub(crate) const STALL_PAUSE: Duration = Duration::from_millis(10);
 /// Runtime threads per Raft worker, and the maximum number of workers. More workers mean smaller frames and packets.
@@ -106,7 +106,7 @@ pub struct Membership<P: Platform> {
     /// Set when the node has to stop.
     pub(super) stopping: Arc<Latch>,
     /// The reason for stopping has been logged.
-    has_logged_end: AtomicBool,
+    has_logged_stop: AtomicBool,
     pub(super) reconciler: Reconciler<P>,
     /// The node is stopping in order to reopen, because its directory was replaced (see `join`) or must be rechecked.
     pub(super) is_replaced: Mutex<P, bool>,
@@ -166,7 +166,7 @@ impl<P: Platform> Membership<P> {
             changes: Changes::default(),
             adoptions: Changes::default(),
             stopping,
-            has_logged_end: AtomicBool::new(false),
+            has_logged_stop: AtomicBool::new(false),
             reconciler: Reconciler::default(),
             is_replaced: Default::default(),
             rivals: Rivals::default(),
@@ -183,11 +183,11 @@ impl<P: Platform> Membership<P> {
         let mut watch = HealthWatch::default();
         self.check_health(&mut watch);
         self.announce_state();
-        let follower = Arc::downgrade(self);
+        let membership = Arc::downgrade(self);
         self.node.store(self.meta_group()).on_applied.get_or_init(|| {
             Box::new(move |_, _| {
-                if let Some(follower) = follower.upgrade() {
-                    follower.changes.notify();
+                if let Some(membership) = membership.upgrade() {
+                    membership.changes.notify();
                 }
             })
         });
@@ -235,7 +235,7 @@ impl<P: Platform> Membership<P> {
         let failure = self.failure();
         if dismissal.is_none() && failure.is_none()
             || self.is_replaced()
-            || self.has_logged_end.swap(true, Ordering::Relaxed)
+            || self.has_logged_stop.swap(true, Ordering::Relaxed)
         {
             return;
         }
@@ -379,9 +379,9 @@ impl<P: Platform> Membership<P> {
 
     /// Returns a group's leader, if it is reachable directly or through a peer.
     pub fn leader(&self, group: usize) -> Option<NodeId> {
-        let behind =
+        let via_peer =
             || self.links.detour_to_leader(GroupId::at(group), self.node.term(group)).map(|(_, leader)| leader);
-        self.reached_leader(group).or_else(behind)
+        self.reached_leader(group).or_else(via_peer)
     }
 
     /// Returns the leader of a group, if it is this node or connected to it.
@@ -421,16 +421,17 @@ impl<P: Platform> Membership<P> {
             (*group, *lead, outcome)
         };
         let asked: Vec<_> = leads.iter().map(ask).collect();
-        let waiting = leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
-        let time = OUTCOME_TIMEOUT + Duration::from_secs(waiting / OUTCOME_BYTES);
-        let until = Instant::<P>::now() + time;
+        let pending_bytes =
+            leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
+        let time = OUTCOME_TIMEOUT + Duration::from_secs(pending_bytes / OUTCOME_BYTES_PER_SECOND);
+        let deadline = Instant::<P>::now() + time;
         let mut lost = Vec::new();
 
         for (group, lead, mut outcome) in asked {
             let outcome = loop {
-                match timeout::<P, _>(OUTCOME_PAUSE, &mut outcome).await {
+                match timeout::<P, _>(OUTCOME_POLL_INTERVAL, &mut outcome).await {
                     Ok(outcome) => break outcome.ok(),
-                    Err(_) if Instant::<P>::now() >= until || self.is_stranded(group, lead) => break None,
+                    Err(_) if Instant::<P>::now() >= deadline || self.is_stranded(group, lead) => break None,
                     Err(_) => {}
                 }
             };

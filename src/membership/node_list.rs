@@ -32,7 +32,7 @@ pub struct NodeList {
     founders: Vec<ListedNode>,
     nodes: BTreeMap<NodeId, KnownNode>,
     /// The nodes that the cluster has removed, and when, in milliseconds since 1970.
-    gone: BTreeMap<NodeId, u64>,
+    removed: BTreeMap<NodeId, u64>,
     /// This node's ID.
     pub own: NodeId,
     /// The number of data groups.
@@ -41,7 +41,7 @@ pub struct NodeList {
 }
 
 /// Formats a Unix timestamp in milliseconds as a date, such as `2027-01-31`.
-fn day_of(ms: u64) -> String {
+fn format_date(ms: u64) -> String {
     let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     let mut day = ms / 86_400_000;
     let mut year = 1970;
@@ -67,7 +67,7 @@ impl NodeList {
         let nodes = founders.iter().map(|listed| KnownNode { listed: listed.clone(), name: None });
         NodeList {
             nodes: (1..).map(NodeId).zip(nodes).collect(),
-            gone: BTreeMap::new(),
+            removed: BTreeMap::new(),
             founders,
             own,
             groups: 1,
@@ -89,7 +89,7 @@ impl NodeList {
             founders: program.list(list)?,
             program,
             nodes,
-            gone: BTreeMap::new(),
+            removed: BTreeMap::new(),
             own: *own,
             groups: *groups,
         })
@@ -105,9 +105,9 @@ impl NodeList {
         let kept =
             self.nodes.clone().into_iter().filter(|(node, _)| *node == self.own || !metadata.nodes.contains_key(node));
         let nodes = kept.chain(metadata.present().filter_map(known)).collect();
-        let gone = metadata.nodes.iter().filter(|(_, member)| member.standing == NodeState::Removed);
-        let gone = gone.map(|(node, member)| (*node, member.since_ms)).collect();
-        NodeList { nodes, gone, ..self.clone() }
+        let removed = metadata.nodes.iter().filter(|(_, member)| member.standing == NodeState::Removed);
+        let removed = removed.map(|(node, member)| (*node, member.since_ms)).collect();
+        NodeList { nodes, removed, ..self.clone() }
     }
 
     /// Returns the same nodes with `node` at another address. An unknown node is added.
@@ -120,7 +120,7 @@ impl NodeList {
 
     /// Returns whether a node has joined after all known ones.
     pub(crate) fn is_later(&self, node: NodeId) -> bool {
-        u16::try_from(node.0).is_ok() && self.nodes.keys().chain(self.gone.keys()).all(|known| *known < node)
+        u16::try_from(node.0).is_ok() && self.nodes.keys().chain(self.removed.keys()).all(|known| *known < node)
     }
 
     /// Converts the list to the form that is stored in a node's directory.
@@ -131,7 +131,7 @@ impl NodeList {
 
     /// Returns the removal notice for `node`, if it was removed from the cluster.
     pub(crate) fn farewell(&self, node: NodeId) -> Option<String> {
-        let day = day_of(*self.gone.get(&node)?);
+        let day = format_date(*self.removed.get(&node)?);
         let dir = self.program.names().dir;
         Some(super::exits::LET_GO.fill(&[&day, &dir]))
     }
@@ -139,7 +139,7 @@ impl NodeList {
     /// Returns whether a node is known to have been removed.
     #[doc(hidden)]
     pub fn has_left(&self, node: NodeId) -> bool {
-        self.gone.contains_key(&node)
+        self.removed.contains_key(&node)
     }
 
     /// Returns a non-loopback address from the list, if any, preferring those of other nodes.
@@ -302,6 +302,9 @@ mod tests {
 
     #[test]
     fn timestamps_format_as_dates() {
-        assert_eq!(["1970-01-01", "2024-02-29", "2023-12-31"], [0, 1_709_164_800_000, 1_704_067_199_999].map(day_of));
+        assert_eq!(
+            ["1970-01-01", "2024-02-29", "2023-12-31"],
+            [0, 1_709_164_800_000, 1_704_067_199_999].map(format_date)
+        );
     }
 }

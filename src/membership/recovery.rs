@@ -72,7 +72,7 @@ type LatestCopy = (Arc<dyn Store>, u64);
 /// Adapts a group's recovered data, given its last index. May return the index at which the new log has to start.
 type Reseed<'a> = &'a dyn Fn(&dyn Store, u64) -> crate::Result<Option<u64>>;
 
-fn beside<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
+fn sibling_dir<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
     let mut name = dir.0.as_os_str().to_owned();
     name.push(suffix);
     NodeDir::new(name)
@@ -89,22 +89,22 @@ fn rename<P: Platform>(from: &NodeDir<P>, to: &NodeDir<P>) -> Result<(), Failure
     renamed.map_err(|error| failure!("cannot rename {from} to {to}: {error}"))
 }
 
-fn parse_numbers(text: &str) -> Vec<u64> {
+fn parse_cluster_ids(text: &str) -> Vec<u64> {
     text.split_whitespace().filter_map(|word| u64::from_str_radix(word, 16).ok()).collect()
 }
 
-/// Completes a recovery that was interrupted by a crash. Call it first at every startup. `is_ordered` is whether the
+/// Completes a recovery that was interrupted by a crash. Call it first at every startup. `is_requested` is whether the
 /// recovery setting is enabled.
 ///
 /// # Errors
 /// The disk fails.
-pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_ordered: bool) -> Result<(), Failure> {
+pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_requested: bool) -> Result<(), Failure> {
     if !dir.has_cluster() {
-        let new = beside(dir, ".recovering");
+        let new = sibling_dir(dir, ".recovering");
         return if is_recovered(&new) { rename(&new, dir) } else { Ok(()) };
     }
     // Until the new cluster has formed, this file is the only record of its predecessors.
-    if !is_ordered && is_recovered(dir) && dir.has(NodeFile::Addresses) {
+    if !is_requested && is_recovered(dir) && dir.has(NodeFile::Addresses) {
         let path = dir.0.join(RECOVERED);
         P::current().disk().remove(&path).map_err(|error| failure!("cannot remove {}: {error}", path.display()))?;
     }
@@ -117,7 +117,7 @@ pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &Sett
         "several nodes have recovered, and their data may differ. Stop all nodes. On each recovered node, \
          replace {dir} with the newest {}, which holds its previous data. Then start them without {}. If \
          they do not form a majority, recover on one node only, with {} for the others",
-        beside(dir, ".former"),
+        sibling_dir(dir, ".former"),
         names.recover,
         names.recover_with
     )
@@ -126,12 +126,12 @@ pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &Sett
 /// Lists the predecessor cluster IDs that a recovery recorded in `dir`.
 pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> Vec<u64> {
     let bytes = read_file(P::current().disk(), &dir.0.join(RECOVERED)).unwrap_or_default();
-    parse_numbers(&String::from_utf8_lossy(&bytes))
+    parse_cluster_ids(&String::from_utf8_lossy(&bytes))
 }
 
 /// Lists the clusters that the one in `metadata` has replaced, oldest first.
 pub fn predecessors(metadata: &ClusterMetadata) -> Vec<u64> {
-    metadata.settings.get(FORMER_CLUSTERS).map(|text| parse_numbers(text)).unwrap_or_default()
+    metadata.settings.get(FORMER_CLUSTERS).map(|text| parse_cluster_ids(text)).unwrap_or_default()
 }
 
 /// Returns the value of [`FORMER_CLUSTERS`] for the successor of a cluster.
@@ -213,13 +213,13 @@ impl<P: Platform> Recovery<'_, P> {
             nodes.push(Stopped::open(&env, &found, self.options.clone())?);
         }
 
-        let (meta, _) =
-            Stopped::latest_store(&nodes, self.members.groups)?.ok_or_else(|| self.lacks("the metadata"))?;
-        let former = stored::read(&*meta)?.ok_or_else(|| self.lacks("the metadata"))?;
+        let (meta, _) = Stopped::latest_store(&nodes, self.members.groups)?
+            .ok_or_else(|| self.missing_data_error("the metadata"))?;
+        let former = stored::read(&*meta)?.ok_or_else(|| self.missing_data_error("the metadata"))?;
         self.check_no_majority(&former, &*meta)?;
         let copies = self.latest_copies(&nodes)?;
 
-        let new = beside(dir, ".recovering");
+        let new = sibling_dir(dir, ".recovering");
         // Check again, because the other nodes may have come back during the copy.
         let filled =
             self.fill(&new, &copies, &*meta, &former, reseed).and_then(|()| self.check_no_majority(&former, &*meta));
@@ -237,14 +237,15 @@ impl<P: Platform> Recovery<'_, P> {
         }
 
         let suffixes = (1..).map(|number| if number == 1 { ".former".to_owned() } else { format!(".former{number}") });
-        let mut places = suffixes.map(|suffix| beside(dir, &suffix));
-        let kept = places.find(|place| env.disk().list(&place.0).is_err()).expect("some name is free");
-        rename(dir, &kept)?;
+        let mut candidates = suffixes.map(|suffix| sibling_dir(dir, &suffix));
+        let previous_dir =
+            candidates.find(|candidate| env.disk().list(&candidate.0).is_err()).expect("some name is free");
+        rename(dir, &previous_dir)?;
         rename(&new, dir)?;
         env.reached("server.recovered");
         tracing::warn!(
             last_entries = %last_entries.join(" "),
-            previous_data = %kept,
+            previous_data = %previous_dir,
             "recovering the cluster from this node. Writes after each group's last entry are lost, even if \
              they were acknowledged, and unacknowledged writes may be present. Start all other nodes with empty \
              directories, and delete the previous data once the cluster is serving"
@@ -252,7 +253,7 @@ impl<P: Platform> Recovery<'_, P> {
         Ok(())
     }
 
-    fn lacks(&self, what: &str) -> Failure {
+    fn missing_data_error(&self, what: &str) -> Failure {
         let names = self.applicant.settings.program().names();
         failure!(
             "this node lacks {what}: add the directories of other stopped nodes with {}. If there are none, {} \
@@ -276,8 +277,8 @@ impl<P: Platform> Recovery<'_, P> {
 
         match (missing.is_empty(), groups) {
             (true, _) => Ok(copies),
-            (false, 1) => Err(self.lacks("a copy of the data")),
-            (false, _) => Err(self.lacks(&format!("the slots {}", missing.join(" ")))),
+            (false, 1) => Err(self.missing_data_error("a copy of the data")),
+            (false, _) => Err(self.missing_data_error(&format!("the slots {}", missing.join(" ")))),
         }
     }
 
@@ -378,11 +379,11 @@ impl<P: Platform> Recovery<'_, P> {
 }
 
 /// Copies every key for which `is_excluded` returns false.
-fn copy(from: &dyn Store, to: &dyn Store, left_out: impl Fn(&[u8]) -> bool) -> crate::Result<()> {
+fn copy(from: &dyn Store, to: &dyn Store, is_excluded: impl Fn(&[u8]) -> bool) -> crate::Result<()> {
     let mut batch = WriteBatch::new();
     let mut walk = from.walk(b"", KEYS_END, false)?;
     while let Some(key) = walk.key() {
-        if !left_out(key) {
+        if !is_excluded(key) {
             batch.put(key, walk.value()?);
         }
         if batch.bytes() >= BATCH_BYTES {

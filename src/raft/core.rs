@@ -114,7 +114,7 @@ pub(super) struct RaftCore<E: Env> {
     /// Committed entries from a membership change onward, held until the durable commit index covers it (D8).
     committed: VecDeque<Entry>,
     /// The highest term floor reported by a recovering peer.
-    past_elsewhere: u64,
+    peer_term_floor: u64,
     /// Recovery requests and replies. They depend on no durable state.
     recovery_messages: Vec<Message>,
     /// Remaining ticks for which timeouts are suspended because a node is writing a large entry.
@@ -140,8 +140,8 @@ impl<E: Env> RaftCore<E> {
         let base = log.entries().base().index;
         let last = log.entries().last().index;
         if applied > last {
-            let what = format!("the data is applied up to entry {applied}, but the log ends with entry {last}");
-            return Err(log.lost_entries(format_args!("log and data do not belong together: {what}")));
+            let detail = format!("the data is applied up to entry {applied}, but the log ends with entry {last}");
+            return Err(log.lost_entries(format_args!("log and data do not belong together: {detail}")));
         }
 
         let lacks_data = base > BASE.index && applied < base;
@@ -163,7 +163,7 @@ impl<E: Env> RaftCore<E> {
             bootstrap_offer: None,
             recovering,
             committed: VecDeque::new(),
-            past_elsewhere: 0,
+            peer_term_floor: 0,
             recovery_messages: Vec::new(),
             suspended_ticks: 0,
             failover: None,
@@ -237,7 +237,7 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns whether a recovering node needs a leader of a later term.
     pub(super) fn needs_later_term(&self) -> bool {
-        self.node.raft.term <= self.past_elsewhere
+        self.node.raft.term <= self.peer_term_floor
     }
 
     /// Returns whether to drop a message because the replica is recovering.
@@ -252,7 +252,7 @@ impl<E: Env> RaftCore<E> {
             return;
         }
 
-        self.past_elsewhere = self.past_elsewhere.max(past_of(request));
+        self.peer_term_floor = self.peer_term_floor.max(past_of(request));
         let base = self.node.store().log.entries().base().index;
         self.recovery_messages.push(reply_to(request, self.node.raft.term, base));
     }
@@ -278,8 +278,8 @@ impl<E: Env> RaftCore<E> {
             return Ok(());
         }
 
-        let was_given_data = self.node.raft.term == BASE.term && base > BASE.index;
-        if was_given_data && recovering.past().is_some() {
+        let has_seed_data = self.node.raft.term == BASE.term && base > BASE.index;
+        if has_seed_data && recovering.past().is_some() {
             return Err(Error::invalid_argument(
                 "the other nodes have formed a cluster already, so this node's seed data cannot be used: start it \
                  with an empty directory and without --cluster-load or Cluster::founded_on to sync from them",
@@ -320,7 +320,7 @@ impl<E: Env> RaftCore<E> {
                 self.failover = None;
             }
         }
-        self.take_turn();
+        self.campaign_if_due();
         self.set_timeout();
     }
 
@@ -388,12 +388,12 @@ impl<E: Env> RaftCore<E> {
             }
             _ => None,
         };
-        self.take_turn();
+        self.campaign_if_due();
         self.set_timeout();
     }
 
     /// Requests pre-votes if it is this replica's turn in a failover. A leader or a new term ends the failover.
-    fn take_turn(&mut self) {
+    fn campaign_if_due(&mut self) {
         let Some(failover) = &self.failover else { return };
         let (leader, term) = self.leader();
         let is_voter = self.members().votes(self.own());
@@ -486,11 +486,12 @@ impl<E: Env> RaftCore<E> {
         }
 
         let leader = heartbeat.sender().node();
-        let what =
+        let detail =
             format!("node {leader} knows that this node had entry {commit}, but the local log ends with entry {last}");
         let log = self.log();
-        Err(log
-            .lost_entries(format_args!("this node has lost data: {what}; its directory is an older copy, or damaged")))
+        Err(log.lost_entries(format_args!(
+            "this node has lost data: {detail}; its directory is an older copy, or damaged"
+        )))
     }
 
     /// Skips this replica's next turn in a failover, if the sender of `pre_vote` may win.
@@ -736,8 +737,8 @@ impl<E: Env> RaftCore<E> {
         self.node.read_index(context.clone());
 
         // Ask only a majority. If one of them does not answer, the next heartbeat asks every node.
-        let asked = self.read_quorum();
-        self.node.raft.msgs.retain(|message| message.context != context || asked.contains(&message.to));
+        let recipients = self.read_quorum();
+        self.node.raft.msgs.retain(|message| message.context != context || recipients.contains(&message.to));
         self.last_read_context
     }
 

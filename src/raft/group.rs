@@ -47,8 +47,8 @@ const APPLY_RETRY_TICKS: u32 = 10;
 const LOW_SPACE_TICKS: u32 = 50;
 /// Maximum count and size of the committed entries that a follower buffers until the next tick. Applying a batch is as
 /// fast as applying one entry.
-const HELD_ENTRIES: usize = 16;
-const HELD_BYTES: usize = 1 << 20;
+const BUFFERED_ENTRIES_MAX: usize = 16;
+const BUFFERED_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of peers whose progress is published to other threads.
 const MATCH_INDEXES_MAX: usize = 32;
 
@@ -190,7 +190,7 @@ pub(super) struct GroupDriver<E: Env> {
     committed: Vec<Entry>,
     /// The error from the last apply attempt, and the ticks until the next retry.
     apply_error: Option<Error>,
-    apply_pause_ticks: u32,
+    apply_backoff_ticks: u32,
     /// Whether the state machine has been told that a full disk is blocking commits.
     are_writes_blocked: bool,
     /// Counts down from [`LOW_SPACE_TICKS`].
@@ -217,7 +217,7 @@ impl<E: Env> GroupDriver<E> {
             has_input: false,
             committed: Vec::new(),
             apply_error: None,
-            apply_pause_ticks: 0,
+            apply_backoff_ticks: 0,
             are_writes_blocked: false,
             low_space_ticks: 0,
             catching_up: BTreeMap::new(),
@@ -376,7 +376,7 @@ impl<E: Env> GroupDriver<E> {
             return Ok(());
         }
 
-        self.apply_pause_ticks = self.apply_pause_ticks.saturating_sub(1);
+        self.apply_backoff_ticks = self.apply_backoff_ticks.saturating_sub(1);
         self.low_space_ticks = self.low_space_ticks.saturating_sub(1);
         self.apply()?;
 
@@ -570,7 +570,10 @@ impl<E: Env> GroupDriver<E> {
     fn should_apply_now(&self) -> bool {
         let is_awaited = self.core.is_leader() || self.group.is_prompt.load(Ordering::Relaxed);
         let has_change = self.committed.iter().any(|entry| is_change(&entry.data));
-        is_awaited || has_change || self.committed.len() >= HELD_ENTRIES || self.unapplied_bytes() >= HELD_BYTES
+        is_awaited
+            || has_change
+            || self.committed.len() >= BUFFERED_ENTRIES_MAX
+            || self.unapplied_bytes() >= BUFFERED_BYTES_MAX
     }
 
     /// Applies committed entries to the state machine. If the disk is full, or a follower has a write stall, a later
@@ -582,7 +585,7 @@ impl<E: Env> GroupDriver<E> {
             return Ok(());
         }
 
-        while self.apply_pause_ticks == 0 && !self.committed.is_empty() {
+        while self.apply_backoff_ticks == 0 && !self.committed.is_empty() {
             self.apply_batch()?;
         }
         Ok(())
@@ -614,7 +617,7 @@ impl<E: Env> GroupDriver<E> {
         match applied {
             Ok(()) => self.apply_error = None,
             Err(error) if error.is_transient() => {
-                self.apply_pause_ticks = APPLY_RETRY_TICKS;
+                self.apply_backoff_ticks = APPLY_RETRY_TICKS;
                 self.apply_error = Some(error);
                 return Ok(());
             }
@@ -649,9 +652,9 @@ impl<E: Env> GroupDriver<E> {
         planted!(self.group.env, "raft_reply_before_commit" => let applied = u64::MAX);
 
         // An entry cannot commit after one from a later term, and an idle log may never reach its index again.
-        let is_overtaken = |lead: LeaderTerm| self.lead != Some(lead) && self.core.applied_entry().term > lead.0;
+        let is_superseded = |lead: LeaderTerm| self.lead != Some(lead) && self.core.applied_entry().term > lead.0;
         let is_decided = |pending: &PendingConfirmations| {
-            pending.read_context.is_none() && (pending.entry <= applied || is_overtaken(pending.lead))
+            pending.read_context.is_none() && (pending.entry <= applied || is_superseded(pending.lead))
         };
 
         for pending in self.confirms.take_in_flight(is_decided) {
@@ -681,6 +684,6 @@ fn no_space_error(shortage: Option<&Error>, others: &[ReplicaId]) -> Error {
     }
 
     let others: Vec<String> = others.iter().map(|other| format!("node {}", other.node())).collect();
-    let what = format!("the disk is full at {}: no majority can accept writes", others.join(" and "));
-    Error::wrap(ErrorKind::NoSpace, std::io::Error::new(std::io::ErrorKind::StorageFull, what))
+    let message = format!("the disk is full at {}: no majority can accept writes", others.join(" and "));
+    Error::wrap(ErrorKind::NoSpace, std::io::Error::new(std::io::ErrorKind::StorageFull, message))
 }

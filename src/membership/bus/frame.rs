@@ -23,7 +23,7 @@ const OUTBOX_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of queued heartbeat batches. On overflow the oldest is dropped.
 const URGENT_MAX: usize = 256;
 /// Maximum bytes of pub/sub messages sent before Raft messages get another turn.
-const PUBLISHED_BYTES: usize = 64 << 10;
+const PUBLISHED_BATCH_BYTES: usize = 64 << 10;
 /// Idle timeout after which a connection is considered broken.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const HELLO_BYTES_MAX: usize = 1 << 10;
@@ -67,10 +67,10 @@ impl Outbox {
     pub(super) fn take_published<P: Platform>(&mut self) -> Vec<Bytes> {
         let mut taken = Vec::new();
         let mut bytes = 0;
-        let is_free = self.messages.is_empty();
-        planted!(P::current(), "cluster_news_first" => let is_free = true);
-        while is_free
-            && bytes < PUBLISHED_BYTES
+        let is_raft_idle = self.messages.is_empty();
+        planted!(P::current(), "cluster_news_first" => let is_raft_idle = true);
+        while is_raft_idle
+            && bytes < PUBLISHED_BATCH_BYTES
             && let Some(published) = self.published.pop_front()
         {
             bytes += published.len();
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_does_not_read_costs_bounded_memory() {
+    fn outbox_is_bounded_when_peer_stops_reading() {
         for (bug, kept) in [("", 16), ("link_outbox_unbounded", 100)] {
             crate::env::plant(bug);
             let mut outbox = Outbox::default();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn published_messages_wait_while_a_heartbeat_does() {
+    fn raft_messages_take_priority_over_pubsub() {
         for (bug, ahead) in [("", 0), ("cluster_news_first", 64)] {
             crate::env::plant(bug);
             let published = std::iter::repeat_n(Bytes::from(vec![0; 1 << 10]), 100).collect();

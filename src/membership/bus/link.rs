@@ -74,8 +74,8 @@ const VERSION_WITH_SHARD_MESSAGES: u32 = Release::V0_3_0.protocol();
 /// How long a starting node waits for HELLOs from all peers, any of which may know that its directory is stale.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum reconnect backoff.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// DNS lookup timeout, which allows for the first of several name servers being down.
 const DNS_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a node must be unreachable before gossip about it is trusted. If it is dead, peers have noticed by then.
@@ -85,7 +85,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keep-alive interval on an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which a node renews its start; see `incarnations`.
-const RENEWAL_MS: u64 = 30_000;
+const RENEWAL_INTERVAL_MS: u64 = 30_000;
 /// Maximum size of a STATUS or CLIENT frame.
 const STATUS_BYTES_MAX: usize = 16 << 10;
 
@@ -117,7 +117,7 @@ pub struct Links<P: Platform> {
     greeted: Mutex<P, BTreeSet<NodeId>>,
     /// Wakes its waiters in order, which keeps simulations deterministic.
     was_greeted: Notify,
-    greeting_ends: OnceLock<Instant<P>>,
+    greeting_deadline: OnceLock<Instant<P>>,
     /// This node's directory is stale: a peer has seen a later state of it.
     pub(super) is_outdated: AtomicBool,
     /// Another cluster has superseded this one, so all messages are blocked.
@@ -150,7 +150,7 @@ pub struct Dismissal {
 #[derive(Default)]
 struct Peer<P: Platform> {
     outbox: Mutex<P, Outbox>,
-    filled: Notify,
+    message_queued: Notify,
     pub connected: AtomicBool,
     /// The protocol version negotiated with the peer.
     version: AtomicU32,
@@ -158,7 +158,7 @@ struct Peer<P: Platform> {
     /// The peer's latest status report.
     status: Mutex<P, Option<Status>>,
     /// Notified when the peer is removed from the cluster, to close the connection.
-    is_gone: Notify,
+    removed: Notify,
     /// The latest gossip received on the current connection, and when it arrived.
     gossip: Mutex<P, Option<(Gossip, Instant<P>)>>,
     /// The health data in the last report. Older releases send none.
@@ -206,7 +206,7 @@ impl<P: Platform> Peer<P> {
             }
 
             writer.flush().await?;
-            if is_idle && timeout::<P, _>(KEEPALIVE_INTERVAL, self.filled.notified()).await.is_err() {
+            if is_idle && timeout::<P, _>(KEEPALIVE_INTERVAL, self.message_queued.notified()).await.is_err() {
                 write_frame(writer, FrameKind::Raft, &[]).await?;
             }
         }
@@ -242,11 +242,11 @@ impl<P: Platform> Links<P> {
     fn enqueue(&self, to: NodeId, push: impl FnOnce(&mut Outbox) -> bool) {
         let Some(peer) = self.peer(to) else { return };
         let mut outbox = peer.outbox.lock();
-        let is_there = peer.connected.load(Ordering::Relaxed) && self.may_talk();
+        let is_connected = peer.connected.load(Ordering::Relaxed) && self.may_talk();
         // The minimum release that the data requires may have risen since the peer's HELLO.
         let can_read = self.unmet_need(peer.version.load(Ordering::Relaxed)).is_none();
-        if is_there && can_read && push(&mut outbox) {
-            peer.filled.notify_one();
+        if is_connected && can_read && push(&mut outbox) {
+            peer.message_queued.notify_one();
         }
     }
 
@@ -279,7 +279,7 @@ impl<P: Platform> Links<P> {
             refusal: Default::default(),
             greeted: Default::default(),
             was_greeted: Notify::new(),
-            greeting_ends: OnceLock::new(),
+            greeting_deadline: OnceLock::new(),
             is_outdated: AtomicBool::new(false),
             is_silenced: AtomicBool::new(false),
             renewed: AtomicU64::new(0),
@@ -336,7 +336,7 @@ impl<P: Platform> Links<P> {
         *members = Arc::new(change(&members));
         let mut peers = self.peers.write();
         for (_, peer) in peers.extract_if(.., |node, _| !members.has(*node)) {
-            peer.is_gone.notify_one();
+            peer.removed.notify_one();
         }
         for node in members.others() {
             peers.entry(node).or_default();
@@ -384,11 +384,11 @@ impl<P: Platform> Links<P> {
 
     /// Ends all tasks and connections. A task that outlived the runtime would panic at its next timer.
     pub async fn close(&self) {
-        let (tasks, until) = self.take_tasks();
+        let (tasks, deadline) = self.take_tasks();
         for task in &tasks {
             task.abort();
         }
-        while !tasks.iter().all(Task::is_finished) && Instant::<P>::now() < until {
+        while !tasks.iter().all(Task::is_finished) && Instant::<P>::now() < deadline {
             sleep::<P>(Duration::from_millis(1)).await;
         }
     }
@@ -396,8 +396,8 @@ impl<P: Platform> Links<P> {
     /// Takes the running tasks and prevents new ones from starting. Also returns the deadline for them to exit.
     fn take_tasks(&self) -> (Vec<Task<P>>, Instant<P>) {
         let mut tasks = self.tasks.lock();
-        let until = Instant::<P>::now() + CLOSE_TIMEOUT;
-        (tasks.take().unwrap_or_default(), until)
+        let deadline = Instant::<P>::now() + CLOSE_TIMEOUT;
+        (tasks.take().unwrap_or_default(), deadline)
     }
 
     /// Sets the state that other nodes learn from this one. `now` is called under a lock, so that no older state
@@ -460,10 +460,10 @@ impl<P: Platform> Links<P> {
     /// If the leader of `group` in `term_min` or later is only reachable through a peer, returns that peer and the
     /// leader.
     pub(crate) fn detour_to_leader(&self, group: GroupId, term_min: u64) -> Option<(NodeId, NodeId)> {
-        let way = |node, gossip: &Gossip| {
+        let route = |node, gossip: &Gossip| {
             Some((node, gossip.groups.get(&group).filter(|view| view.term >= term_min)?.leader))
         };
-        self.find_in_gossip(way).filter(|(_, leader)| self.is_out_of_reach(*leader))
+        self.find_in_gossip(route).filter(|(_, leader)| self.is_out_of_reach(*leader))
     }
 
     /// Returns whether `node` is reachable from a peer but not from this node.
@@ -472,8 +472,9 @@ impl<P: Platform> Links<P> {
     }
 
     fn is_out_of_reach(&self, node: NodeId) -> bool {
-        let is_long = |peer: Arc<Peer<P>>| peer.lost_at.lock().is_none_or(|at| at.elapsed() >= GOSSIP_DELAY);
-        !self.is_up(node) && self.peer(node).is_some_and(is_long)
+        let is_past_gossip_delay =
+            |peer: Arc<Peer<P>>| peer.lost_at.lock().is_none_or(|at| at.elapsed() >= GOSSIP_DELAY);
+        !self.is_up(node) && self.peer(node).is_some_and(is_past_gossip_delay)
     }
 
     /// Returns whether a connected node has sent a report after `time`.
@@ -515,8 +516,8 @@ impl<P: Platform> Links<P> {
     fn publish(&self, is_receiver: impl Fn(NodeId, u32) -> bool, encode: impl Fn() -> Vec<u8>) {
         let mut encoded = None;
         for (node, peer) in self.peers.read().iter() {
-            let is_there = peer.connected.load(Ordering::Acquire);
-            if !is_there || !is_receiver(*node, peer.version.load(Ordering::Relaxed)) {
+            let is_connected = peer.connected.load(Ordering::Acquire);
+            if !is_connected || !is_receiver(*node, peer.version.load(Ordering::Relaxed)) {
                 continue;
             }
             let published: &Bytes = encoded.get_or_insert_with(|| encode().into());
@@ -524,7 +525,7 @@ impl<P: Platform> Links<P> {
             if published.len() <= BODY_BYTES_MAX && outbox.published_bytes < PUBLISHED_BYTES_MAX {
                 outbox.published_bytes += published.len();
                 outbox.published.push_back(published.clone());
-                peer.filled.notify_one();
+                peer.message_queued.notify_one();
             }
         }
     }
@@ -558,18 +559,18 @@ impl<P: Platform> Links<P> {
         changed: impl Fn() + Clone + Send + Sync + 'static,
     ) {
         assert!(self.identities.set(identities).is_ok(), "links start once");
-        let _ = self.greeting_ends.set(Instant::<P>::now() + GREETING_TIMEOUT);
+        let _ = self.greeting_deadline.set(Instant::<P>::now() + GREETING_TIMEOUT);
         let network = Arc::new(network);
         self.spawn("connect", self.clone().connect_to_all(network.clone(), changed));
         self.spawn("renew", self.clone().renew_starts());
         let links = self.clone();
         self.spawn("accept", async move {
-            let welcome = |(stream, peer)| {
+            let on_accept = |(stream, peer)| {
                 network.prepare(&stream, Duration::ZERO);
                 let ends = (peer, network.address_of(&stream).ok());
                 links.spawn("link", links.clone().run_incoming(Box::new(stream), ends, receive.clone()));
             };
-            accept_each::<P, _, _>(|| network.accept(), welcome).await;
+            accept_each::<P, _, _>(|| network.accept(), on_accept).await;
         });
     }
 
@@ -600,7 +601,8 @@ impl<P: Platform> Links<P> {
         planted!(P::current(), "cluster_start_never_renewed" => return);
         loop {
             sleep::<P>(
-                Duration::from_millis(P::current().limit("cluster_renewal_ms", RENEWAL_MS)).max(KEEPALIVE_INTERVAL),
+                Duration::from_millis(P::current().limit("cluster_renewal_ms", RENEWAL_INTERVAL_MS))
+                    .max(KEEPALIVE_INTERVAL),
             )
             .await;
             let start = |node| Some((node, self.peer(node)?.gossip.lock().as_ref()?.0.start));
@@ -622,7 +624,7 @@ impl<P: Platform> Links<P> {
 
     /// Waits until every peer has sent a HELLO or the greeting deadline passes.
     async fn wait_for_hellos(&self) {
-        let until = *self.greeting_ends.get().expect("links have started");
+        let deadline = *self.greeting_deadline.get().expect("links have started");
         let all = async {
             loop {
                 let greeted = self.was_greeted.notified();
@@ -633,7 +635,7 @@ impl<P: Platform> Links<P> {
             }
         };
         // Ignore the result: a node that is down sends no hello.
-        let _ = timeout_at(until, all).await;
+        let _ = timeout_at(deadline, all).await;
     }
 
     /// Keeps reconnecting to a node until it is removed.
@@ -644,12 +646,12 @@ impl<P: Platform> Links<P> {
         peer: Arc<Peer<P>>,
         changed: impl Fn(),
     ) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF_MIN;
         while self.peer(node).is_some_and(|now| Arc::ptr_eq(&now, &peer)) {
-            let began = Instant::<P>::now();
+            let started_at = Instant::<P>::now();
             let result = tokio::select! {
                 biased;
-                () = peer.is_gone.notified() => Ok(()),
+                () = peer.removed.notified() => Ok(()),
                 result = self.run_outgoing(&*network, node, &peer, &changed) => result,
             };
 
@@ -664,7 +666,7 @@ impl<P: Platform> Links<P> {
                 *peer.vitals.lock() = None;
                 self.clocks.forget(node);
                 // Reconnect quickly, because the next attempt reveals whether the peer process has exited.
-                pause = if began.elapsed() > PAUSE_MAX { Duration::ZERO } else { PAUSE_MIN };
+                backoff = if started_at.elapsed() > BACKOFF_MAX { Duration::ZERO } else { BACKOFF_MIN };
                 changed();
             }
 
@@ -679,8 +681,8 @@ impl<P: Platform> Links<P> {
             }
 
             // Retry whether the backoff elapsed or was cut short.
-            let _ = timeout::<P, _>(pause, peer.retry.notified()).await;
-            pause = (pause * 2).clamp(PAUSE_MIN / 2, PAUSE_MAX);
+            let _ = timeout::<P, _>(backoff, peer.retry.notified()).await;
+            backoff = (backoff * 2).clamp(BACKOFF_MIN / 2, BACKOFF_MAX);
         }
     }
 
@@ -694,11 +696,11 @@ impl<P: Platform> Links<P> {
     }
 
     /// Logs why a peer was refused.
-    fn log_refusal(&self, result: io::Result<()>, what: String) {
+    fn log_refusal(&self, result: io::Result<()>, context: String) {
         if let Err(error) = result
             && let Some(reason) = reason(&error)
         {
-            let text = format!("{what}: {reason}");
+            let text = format!("{context}: {reason}");
             self.warn(&text);
             *self.refusal.lock() = Some(text);
         }
@@ -774,7 +776,7 @@ impl<P: Platform> Links<P> {
                     let report = Gossip::decode(&body).ok_or_else(|| broken("unrecognized status report"))?;
                     *peer.vitals.lock() = Vitals::decode(&body);
                     has_reported = true;
-                    if self.note_report(node, peer, report) {
+                    if self.record_report(node, peer, report) {
                         changed();
                     }
                 }
@@ -791,7 +793,7 @@ impl<P: Platform> Links<P> {
     }
 
     /// Records a peer's status report. Returns whether its view of the groups changed.
-    fn note_report(&self, node: NodeId, peer: &Peer<P>, (status, gossip): (Status, Gossip)) -> bool {
+    fn record_report(&self, node: NodeId, peer: &Peer<P>, (status, gossip): (Status, Gossip)) -> bool {
         if let Some(warning) = self.clocks.note(node, status.clock_ms, gossip.time_ms, Reading::now::<P>()) {
             tracing::warn!("{warning}");
         }
@@ -814,8 +816,9 @@ impl<P: Platform> Links<P> {
         let now = terms(&status.leads);
         let groups = gossip.groups.clone();
         let before = peer.status.lock().replace(status).map(|before| terms(&before.leads));
-        let heard = peer.gossip.lock().replace((gossip, Instant::<P>::now())).map(|(before, _)| before.groups);
-        before.unwrap_or_default() != now || heard.unwrap_or_default() != groups
+        let previous_groups =
+            peer.gossip.lock().replace((gossip, Instant::<P>::now())).map(|(before, _)| before.groups);
+        before.unwrap_or_default() != now || previous_groups.unwrap_or_default() != groups
     }
 
     /// Opens a connection that forwards a client to `node`. Returns `None` if that node is not the leader.

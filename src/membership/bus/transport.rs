@@ -188,9 +188,9 @@ impl<P: Platform> Guard<P> {
 
 /// Returns why a peer was refused, if the error is worth logging.
 pub fn reason(error: &io::Error) -> Option<String> {
-    let is_secret = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
+    let is_tls_error = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     match error.kind() {
-        _ if is_secret => Some(format!("the peer has a different secret in its secret file ({error})")),
+        _ if is_tls_error => Some(format!("the peer has a different secret in its secret file ({error})")),
         io::ErrorKind::InvalidData => Some(error.to_string()),
         _ => None,
     }
@@ -227,7 +227,7 @@ mod tests {
         async fn reaches(&self, other: &Node, from: IpAddr) -> bool {
             const MESSAGE: &[u8] = &[9, 0, 0, 0, 7];
             let (near, far) = duplex(1 << 16);
-            let here = async {
+            let client = async {
                 let mut wire = self.guard.connect(Box::new(near)).await?;
                 wire.write_all(MESSAGE).await?;
                 wire.flush().await?;
@@ -235,14 +235,14 @@ mod tests {
                 wire.read_exact(&mut echo).await.map(|_| echo == MESSAGE)
             };
 
-            let there = async {
+            let server = async {
                 let mut wire = other.guard.accept(Box::new(far), from).await?;
                 let mut message = [0; 5];
                 wire.read_exact(&mut message).await?;
                 wire.write_all(&message).await?;
                 wire.flush().await
             };
-            let (echoed, _) = tokio::join!(here, there);
+            let (echoed, _) = tokio::join!(client, server);
             echoed.unwrap_or(false)
         }
     }
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_cluster_begins_with_a_secret_while_it_runs() {
+    async fn enables_secret_without_restart() {
         let one = Node::new("none");
         let other = Node::new("none");
         for secrets in [&format!("none\n{NEW}"), &format!("{NEW}\nnone"), NEW] {

@@ -17,12 +17,12 @@ fn replica() -> ReplicaConfig {
 }
 
 /// A single replica and its log. The test plays the part of its peers.
-struct Alone {
+struct TestNode {
     log: NodeLog<TestEnv>,
     core: RaftCore<TestEnv>,
 }
 
-impl std::ops::Deref for Alone {
+impl std::ops::Deref for TestNode {
     type Target = RaftCore<TestEnv>;
 
     fn deref(&self) -> &RaftCore<TestEnv> {
@@ -30,7 +30,7 @@ impl std::ops::Deref for Alone {
     }
 }
 
-impl std::ops::DerefMut for Alone {
+impl std::ops::DerefMut for TestNode {
     fn deref_mut(&mut self) -> &mut RaftCore<TestEnv> {
         &mut self.core
     }
@@ -53,24 +53,24 @@ fn log_in(env: &TestEnv, entries: u64) -> (NodeLog<TestEnv>, GroupLog<TestEnv>) 
     (log, group)
 }
 
-fn core(entries: u64) -> Alone {
+fn core(entries: u64) -> TestNode {
     let (log, group) = log(entries);
-    Alone { log, core: RaftCore::new(group, replica(), 0, 7).unwrap() }
+    TestNode { log, core: RaftCore::new(group, replica(), 0, 7).unwrap() }
 }
 
 fn message(kind: MessageKind, term: u64) -> Message {
     Message::new(kind, NodeId(2), NodeId(1), term)
 }
 
-fn settle(alone: &mut Alone) -> (Vec<Message>, Committed) {
+fn settle(node: &mut TestNode) -> (Vec<Message>, Committed) {
     let mut sent = Vec::new();
     let mut all = Committed::default();
-    let Alone { log, core } = alone;
+    let TestNode { log, core } = node;
     while core.has_work() {
         let mut frame = Vec::new();
-        let begun = core.begin(&mut frame, &mut |message| sent.push(message));
+        let ready = core.begin(&mut frame, &mut |message| sent.push(message));
         let lsn = log.write(&frame).unwrap();
-        let settled = core.end(begun, lsn, &mut |message| sent.push(message));
+        let settled = core.end(ready, lsn, &mut |message| sent.push(message));
         if let Some(last) = settled.entries.last() {
             let changed = core.changed_by(last).unwrap();
             core.applied(last.mark.index, changed);
@@ -83,7 +83,7 @@ fn settle(alone: &mut Alone) -> (Vec<Message>, Committed) {
 }
 
 /// Acknowledges everything up to the last entry on behalf of node 2.
-fn confirm(core: &mut Alone) -> Committed {
+fn confirm(core: &mut TestNode) -> Committed {
     let index = core.last();
     let (_, term) = core.leader();
     core.step(Message { index, ..message(MessageKind::AppendEntriesReply, term) }).unwrap();
@@ -91,7 +91,7 @@ fn confirm(core: &mut Alone) -> Committed {
 }
 
 /// Returns a node that node 2 elected in term 2, and whose first entry no node has acknowledged.
-fn elected() -> Alone {
+fn elected() -> TestNode {
     let mut core = core(3);
     while !core.has_work() {
         core.tick();
@@ -116,8 +116,8 @@ fn a_node_that_lost_entries_reports_damage() {
     let error = node.step(beyond.clone()).unwrap_err();
     assert!(error.to_string().contains("this node has lost data"), "{error}");
     assert!(error.is_corruption(), "a node repairs only damage: {error}");
-    let crate_alone = catch_unwind(AssertUnwindSafe(|| node.node.step(message_to_proto(beyond))));
-    assert!(crate_alone.is_err(), "the crate ends the thread");
+    let unguarded = catch_unwind(AssertUnwindSafe(|| node.node.step(message_to_proto(beyond))));
+    assert!(unguarded.is_err(), "raft-rs panics without the guard");
 }
 
 #[test]
@@ -166,14 +166,14 @@ fn applied_entries_count_as_committed() {
     };
 
     let config = Config { id: 1, applied: 3, ..Config::default() };
-    let crate_alone = || RawNode::new(&config, stored, &slog::Logger::root(slog::Discard, slog::o!())).map(|_| ());
-    assert!(catch_unwind(AssertUnwindSafe(crate_alone)).is_err(), "the crate ends the thread");
+    let unguarded = || RawNode::new(&config, stored, &slog::Logger::root(slog::Discard, slog::o!())).map(|_| ());
+    assert!(catch_unwind(AssertUnwindSafe(unguarded)).is_err(), "raft-rs panics without the guard");
     let beyond = RaftCore::new(log(3).1, replica(), 5, 7).err().unwrap();
     assert!(beyond.to_string().contains("do not belong together"), "{beyond}");
 }
 
 #[test]
-fn a_node_that_takes_a_snapshot_of_what_it_has_confirmed_gets_entries_again() {
+fn replication_resumes_after_snapshot_at_acknowledged_index() {
     let mut node = elected();
     confirm(&mut node);
     // The node has lost some of its data, but none of its log.
@@ -201,7 +201,7 @@ fn a_follower_does_not_forward_proposals() {
     assert!(catch_unwind(AssertUnwindSafe(|| node.propose(vec![1]))).is_err());
     node.node.propose(Vec::new(), vec![1]).unwrap();
     let sent = node.node.ready().take_persisted_messages();
-    assert_eq!(sent[0].msg_type, MessageType::MsgPropose, "the crate does, and says that all is well");
+    assert_eq!(sent[0].msg_type, MessageType::MsgPropose, "raft-rs forwards the proposal and reports success");
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn a_node_leads_when_the_first_entry_of_its_term_is_applied() {
     let mut node = elected();
     assert_eq!(node.lead(), None);
     node.node.read_index(vec![1]);
-    assert!(!node.has_work(), "the crate never answers this");
+    assert!(!node.has_work(), "raft-rs ignores this read index");
     let settled = confirm(&mut node);
     assert_eq!(settled.entries.last().map(|entry| entry.mark), Some(EntryId { index: 5, term: 2 }));
     assert!(settled.read_indexes.is_empty());
@@ -220,7 +220,7 @@ fn a_node_leads_when_the_first_entry_of_its_term_is_applied() {
 fn each_read_index_has_a_unique_context() {
     let mut node = elected();
     confirm(&mut node);
-    let confirm_read = |node: &mut Alone, context: u64| {
+    let confirm_read = |node: &mut TestNode, context: u64| {
         let context = Bytes::copy_from_slice(&context.to_le_bytes());
         node.step(Message { context, ..message(MessageKind::HeartbeatReply, 2) }).unwrap();
         settle(node).1.read_indexes
@@ -239,18 +239,14 @@ fn each_read_index_has_a_unique_context() {
     confirm(&mut node);
     node.node.read_index(reused);
     settle(&mut node);
-    assert_eq!(
-        confirm_read(&mut node, 99),
-        [(99, 6)],
-        "the crate answers the later question with the state before entry 7"
-    );
+    assert_eq!(confirm_read(&mut node, 99), [(99, 6)], "raft-rs answers a reused context with a stale index");
 }
 
 #[test]
 fn writing_a_large_entry_suspends_timeouts() {
     let mut leader = elected();
     confirm(&mut leader);
-    let is_elected_after = |heartbeat: Message, ticks: usize| {
+    let campaigns_within = |heartbeat: Message, ticks: usize| {
         let mut follower = core(3);
         follower.step(Message { term: 2, ..heartbeat }).unwrap();
         settle(&mut follower);
@@ -260,9 +256,9 @@ fn writing_a_large_entry_suspends_timeouts() {
         })
     };
 
-    let beat = Message { refusal_hint: 70, ..message(MessageKind::Heartbeat, 2) };
-    assert!(!is_elected_after(beat.clone(), 70) && is_elected_after(beat, 100));
-    assert!(is_elected_after(message(MessageKind::Heartbeat, 2), 30));
+    let heartbeat = Message { refusal_hint: 70, ..message(MessageKind::Heartbeat, 2) };
+    assert!(!campaigns_within(heartbeat.clone(), 70) && campaigns_within(heartbeat, 100));
+    assert!(campaigns_within(message(MessageKind::Heartbeat, 2), 30));
     // The leader does not step down either while followers write the entry.
     leader.suspend_timeouts(70);
     for _ in 0..70 {
@@ -287,25 +283,25 @@ fn entries_are_handed_out_when_they_are_durable_here() {
 }
 
 #[test]
-fn a_change_counts_once_the_log_knows_that_it_is_committed() {
+fn membership_change_waits_for_durable_commit_index() {
     let mut node = elected();
     confirm(&mut node);
     let learner = MemberChange::learner(ReplicaId(4));
     node.change(&learner);
     let index = node.last();
-    let Alone { log, core } = &mut node;
+    let TestNode { log, core } = &mut node;
     let mut frame = Vec::new();
-    let mut none = |_| ();
-    let begun = core.begin(&mut frame, &mut none);
+    let mut discard = |_| ();
+    let ready = core.begin(&mut frame, &mut discard);
     let lsn = log.write(&frame).unwrap();
-    assert!(core.end(begun, lsn, &mut none).entries.is_empty());
+    assert!(core.end(ready, lsn, &mut discard).entries.is_empty());
     core.step(Message { index, ..message(MessageKind::AppendEntriesReply, 2) }).unwrap();
     let mut frame = Vec::new();
-    let begun = core.begin(&mut frame, &mut none);
+    let ready = core.begin(&mut frame, &mut discard);
     assert!(!frame.is_empty(), "the commit index alone");
     let lsn = log.write(&frame).unwrap();
     assert!(core.log().hard_state().commit < index, "not before the frame is durable");
-    let committed = core.end(begun, lsn, &mut none).entries;
+    let committed = core.end(ready, lsn, &mut discard).entries;
     assert_eq!((committed.len(), core.log().hard_state().commit), (1, index));
     let changed = core.changed_by(&committed[0]).unwrap();
     core.applied(index, changed);
@@ -324,7 +320,7 @@ fn a_follower_logs_that_a_change_is_committed() {
         }
 
         let (log, group) = log_in(&env, 0);
-        let mut node = Alone { log, core: RaftCore::new(group, replica(), 0, 7).unwrap() };
+        let mut node = TestNode { log, core: RaftCore::new(group, replica(), 0, 7).unwrap() };
         let change =
             Entry { mark: EntryId { index: 2, term: 2 }, data: MemberChange::learner(ReplicaId(4)).encode().into() };
         node.step(Message { index: 1, log_term: 1, entries: vec![change], ..message(MessageKind::AppendEntries, 2) })
@@ -351,7 +347,7 @@ fn the_next_change_waits_until_a_majority_knows_the_last_one() {
 }
 
 #[test]
-fn a_lost_log_is_not_replaced_under_its_number_once_members_have_changed() {
+fn recovery_requests_are_ignored_after_membership_change() {
     let is_answered = |members| {
         let mut node = core(3);
         node.node.mut_store().members = members;
@@ -379,14 +375,14 @@ fn a_change_that_no_leader_appends_is_an_error() {
         core(3).changed_by(&Entry { mark: EntryId { index: 5, term: 1 }, data: change.encode().into() })
     };
     assert!(change(&[(4, NewRole::Learner)]).unwrap().is_some());
-    let all_go = [1, 2, 3].map(|replica| (replica, NewRole::Removed));
-    for roles in [&[(0, NewRole::Learner)][..], &[], &all_go, &[(4, NewRole::Voter), (4, NewRole::Removed)]] {
+    let remove_all = [1, 2, 3].map(|replica| (replica, NewRole::Removed));
+    for roles in [&[(0, NewRole::Learner)][..], &[], &remove_all, &[(4, NewRole::Voter), (4, NewRole::Removed)]] {
         assert!(change(roles).unwrap_err().to_string().contains("entry 5"), "{roles:?}");
     }
 }
 
 /// Returns a replica that joins a group.
-fn joiner(bug: Option<&'static str>) -> Alone {
+fn joiner(bug: Option<&'static str>) -> TestNode {
     let env = TestEnv::below();
     if let Some(bug) = bug {
         env.plant(bug);
@@ -394,11 +390,11 @@ fn joiner(bug: Option<&'static str>) -> Alone {
     let log_config = LogConfig { replica: ReplicaId(4), joins: true, groups: 1, later: 0, workers: 1, bytes_max: 0 };
     let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), log_config).unwrap();
     let replica = ReplicaConfig { replica: ReplicaId(4), nodes: 0, members: Members::default(), preferred: NodeId(0) };
-    Alone { log, core: RaftCore::new(groups.remove(0), replica, 0, 7).unwrap() }
+    TestNode { log, core: RaftCore::new(groups.remove(0), replica, 0, 7).unwrap() }
 }
 
 #[test]
-fn a_replica_without_data_votes_for_nobody() {
+fn empty_replica_does_not_vote() {
     let votes = |bug| {
         let mut node = joiner(bug);
         node.step(Message { to: NodeId(4), ..message(MessageKind::RequestVote, 9) }).unwrap();
@@ -408,7 +404,7 @@ fn a_replica_without_data_votes_for_nobody() {
 }
 
 #[test]
-fn a_joining_replica_takes_a_snapshot_that_names_it() {
+fn joining_replica_requires_snapshot_that_includes_it() {
     let mut node = joiner(None);
     let heartbeat = Message { to: NodeId(4), ..message(MessageKind::Heartbeat, 2) };
     node.step(heartbeat).unwrap();
@@ -423,7 +419,7 @@ fn a_joining_replica_takes_a_snapshot_that_names_it() {
 }
 
 #[test]
-fn a_replica_that_crashed_behind_its_first_snapshot_votes() {
+fn replica_votes_after_crash_following_first_snapshot() {
     for (bug, votes) in [(None, true), (Some("raft_restored_replica_abstains"), false)] {
         let env = TestEnv::below();
         let replica = ReplicaId(4);
@@ -441,7 +437,7 @@ fn a_replica_that_crashed_behind_its_first_snapshot_votes() {
         assert!(group.is_new(), "the next frame would have ended the recovery");
         let members = Members::initial(3).after(&MemberChange::learner(replica), 8);
         let config = ReplicaConfig { replica, nodes: 0, members, preferred: NodeId(1) };
-        let mut node = Alone { log, core: RaftCore::new(group, config, 9, 7).unwrap() };
+        let mut node = TestNode { log, core: RaftCore::new(group, config, 9, 7).unwrap() };
 
         // The leader has made it a voter and died. The others need its vote.
         node.step(Message { to: NodeId(4), index: 11, log_term: 2, ..message(MessageKind::PreVote, 3) }).unwrap();
@@ -456,8 +452,8 @@ fn a_replica_that_crashed_behind_its_first_snapshot_votes() {
 fn a_leader_steps_down_when_another_one_has_removed_it() {
     let mut node = elected();
     confirm(&mut node);
-    let gone = MemberChange(vec![(ReplicaId(1), NewRole::Removed)]);
-    for change in [gone, MemberChange::end_of_joint()] {
+    let removal = MemberChange(vec![(ReplicaId(1), NewRole::Removed)]);
+    for change in [removal, MemberChange::end_of_joint()] {
         let entry = Entry { mark: EntryId { index: node.last(), term: 2 }, data: change.encode().into() };
         let changed = node.changed_by(&entry).unwrap();
         assert!(node.is_leader());
@@ -468,20 +464,20 @@ fn a_leader_steps_down_when_another_one_has_removed_it() {
 }
 
 #[test]
-fn the_only_voter_is_no_leader_for_others_before_its_vote_is_durable() {
+fn sole_voter_sends_nothing_until_its_vote_is_durable() {
     let (log, group) = log(3);
     let members = Members::initial(1).after(&MemberChange::learner(ReplicaId(2)), 2);
     let replica = ReplicaConfig { replica: ReplicaId(1), nodes: 1, members, preferred: NodeId(1) };
-    let mut node = Alone { log, core: RaftCore::new(group, replica, 4, 7).unwrap() };
+    let mut node = TestNode { log, core: RaftCore::new(group, replica, 4, 7).unwrap() };
     while !node.has_work() {
         node.tick();
     }
 
     let mut frame = Vec::new();
     let mut sent = Vec::new();
-    let begun = node.begin(&mut frame, &mut |message| sent.push(message));
+    let ready = node.begin(&mut frame, &mut |message| sent.push(message));
     assert!(node.is_leader() && sent.is_empty());
     let lsn = node.log.write(&frame).unwrap();
-    node.end(begun, lsn, &mut |message| sent.push(message));
+    node.end(ready, lsn, &mut |message| sent.push(message));
     assert!(sent.iter().any(|message| message.kind == MessageKind::AppendEntries));
 }

@@ -21,26 +21,26 @@ const BYTES_PER_TICK: usize = 1 << 20;
 pub(super) struct LargeEntries {
     bytes: AtomicUsize,
     /// When all nodes should have finished writing, in monotonic nanoseconds, or 0 if there has been no large entry.
-    until: AtomicU64,
+    busy_until: AtomicU64,
 }
 
 impl LargeEntries {
     /// Returns whether any node may still be writing large entries.
     pub(super) fn are_in_flight(&self, now: Mono) -> bool {
-        now.0 < self.until.load(Relaxed)
+        now.0 < self.busy_until.load(Relaxed)
     }
 
     fn record(&self, bytes: usize, now: Mono) {
-        let until = now.after(TICK * ticks_to_write(bytes) as u32);
+        let busy_until = now.after(TICK * ticks_to_write(bytes) as u32);
         self.bytes.store(bytes, Relaxed);
-        self.until.store(until.0, Relaxed);
+        self.busy_until.store(busy_until.0, Relaxed);
     }
 
     /// Returns the ticks of silence to announce, while the entries are in flight.
     fn silent_ticks(&self, env: &impl Env) -> Option<u64> {
         // Most nodes never have a large entry, and need not read the clock.
-        let until = self.until.load(Relaxed);
-        if until == 0 || env.now().0 >= until {
+        let busy_until = self.busy_until.load(Relaxed);
+        if busy_until == 0 || env.now().0 >= busy_until {
             return None;
         }
         Some(ticks_to_write(self.bytes.load(Relaxed)))

@@ -25,7 +25,7 @@ use std::time::Duration;
 /// A worker stops accepting entries once this many committed bytes are held up by a write stall.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// Delay before another attempt to write to a full disk.
-const SPACE_PAUSE: Duration = Duration::from_millis(50);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A round's parameters, read once when it starts.
 #[derive(Clone, Copy)]
@@ -38,7 +38,7 @@ struct Round {
 
 impl Round {
     /// Returns whether the round includes idle groups and skips the batching delay.
-    fn is_for_all(self) -> bool {
+    fn includes_idle_groups(self) -> bool {
         self.is_tick || self.is_stopping
     }
 }
@@ -51,7 +51,7 @@ impl<E: Env> Node<E> {
     pub fn round(&self, worker: usize) -> Result<Mono> {
         let state = &mut *self.workers[worker].state.lock();
         if !self.write_pending_frame(state)? {
-            return Ok(self.env.now().after(SPACE_PAUSE));
+            return Ok(self.env.now().after(DISK_FULL_RETRY_DELAY));
         }
 
         let is_stopping = self.is_stopping.load(Ordering::Acquire);
@@ -92,7 +92,7 @@ impl<E: Env> Node<E> {
         }
 
         // Propose the staged writes.
-        let is_batching = !round.is_for_all() && state.is_batching(now);
+        let is_batching = !round.includes_idle_groups() && state.is_batching(now);
         let mut active = active_drivers(&mut state.drivers, round);
         let entry_bytes_max = self.propose(&mut active, round, is_batching)?;
         if entry_bytes_max >= LARGE_BYTES {
@@ -125,10 +125,10 @@ impl<E: Env> Node<E> {
         self.announce_if_large(bytes);
 
         // A tick checks the space even without entries, so that the groups notice when the disk fills up or is freed.
-        let takes_entries = if round.is_tick || bytes > 0 { self.admit_entries(state, bytes)? } else { true };
+        let accepts_entries = if round.is_tick || bytes > 0 { self.admit_entries(state, bytes)? } else { true };
 
         for (group, message) in messages {
-            if takes_entries || message.entries.is_empty() {
+            if accepts_entries || message.entries.is_empty() {
                 state.driver(group).step(message, &*self.net)?;
             }
         }
@@ -347,7 +347,7 @@ fn active_drivers<E: Env>(drivers: &mut [GroupDriver<E>], round: Round) -> Vec<&
     let mut active = Vec::new();
     for driver in drivers {
         let has_input = driver.take_input_mark();
-        if has_input || round.is_for_all() {
+        if has_input || round.includes_idle_groups() {
             active.push(driver);
         }
     }

@@ -29,10 +29,10 @@ pub(in crate::command::types) enum SetOperation {
 type OnMember<'a> = &'a mut dyn FnMut(&[u8]) -> bool;
 
 /// Visits the members of the result, until `visit` returns false.
-fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: OnMember<'_>) -> Outcome {
+fn combine(ctx: &mut Ctx<'_>, operation: SetOperation, keys: &[&[u8]], visit: OnMember<'_>) -> Outcome {
     // Check the types of all keys, even if one of the sets is empty.
     let sets = keys.iter().map(|key| Set::open(ctx, key)).collect::<Result<Vec<_>, _>>()?;
-    let is_empty = match how {
+    let is_empty = match operation {
         SetOperation::Intersection => sets.iter().any(Option::is_none),
         SetOperation::Union => false,
         SetOperation::Difference => sets[0].is_none() || keys[1..].contains(&keys[0]),
@@ -43,11 +43,11 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: OnMember
 
     let tables: Vec<_> = sets.iter().flatten().map(|set| &**set).collect();
     if let Some(small) = Table::members_in_order(ctx, &tables)? {
-        combine_small(how, small, visit);
+        combine_small(operation, small, visit);
         return Ok(());
     }
 
-    match how {
+    match operation {
         SetOperation::Union => union(Ordered::all(ctx, &tables)?, visit),
         SetOperation::Difference => {
             let first = Ordered::all(ctx, &tables[..1])?;
@@ -58,34 +58,34 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: OnMember
             let sizes = tables.into_iter().map(|table| Ok((table.len()?, table)));
             let mut sizes = sizes.collect::<Result<Vec<_>, Failure>>()?;
             sizes.sort_by_key(|(size, _)| *size);
-            let walks = sizes.iter().map(|(_, table)| Ordered::all(ctx, &[table]));
-            intersection(walks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect(), visit)
+            let cursors = sizes.iter().map(|(_, table)| Ordered::all(ctx, &[table]));
+            intersection(cursors.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect(), visit)
         }
     }
 }
 
 /// Visits the result for small sets in the same order as Redis, which some applications rely on.
-fn combine_small(how: SetOperation, mut sets: Vec<Found>, visit: OnMember<'_>) {
-    if how == SetOperation::Intersection {
+fn combine_small(operation: SetOperation, mut sets: Vec<Found>, visit: OnMember<'_>) {
+    if operation == SetOperation::Intersection {
         sets.sort_by_key(Found::len);
     }
-    let (listed, rest) = sets.split_at(if how == SetOperation::Union { sets.len() } else { 1 });
+    let (listed, rest) = sets.split_at(if operation == SetOperation::Union { sets.len() } else { 1 });
     let others: Vec<hash::Set<&[u8]>> = rest.iter().map(|set| set.iter().collect()).collect();
 
     let mut seen = hash::Set::default();
     let mut found = Vec::new();
     for member in listed.iter().flat_map(Found::iter) {
-        let is_wanted = match how {
+        let is_in_result = match operation {
             SetOperation::Union => seen.insert(member),
             SetOperation::Intersection => others.iter().all(|other| other.contains(member)),
             SetOperation::Difference => !others.iter().any(|other| other.contains(member)),
         };
-        if is_wanted {
+        if is_in_result {
             found.push(member);
         }
     }
 
-    if how != SetOperation::Intersection {
+    if operation != SetOperation::Intersection {
         // Redis builds the result as a sorted intset until it meets the first non-integer member.
         let integers = found.iter().take_while(|member| parse_integer(member).is_some()).count();
         found[..integers].sort_by_cached_key(|member| parse_integer(member));
@@ -93,8 +93,8 @@ fn combine_small(how: SetOperation, mut sets: Vec<Found>, visit: OnMember<'_>) {
     found.iter().all(|member| visit(member));
 }
 
-fn intersection(mut walks: Vec<Ordered<'_>>, visit: OnMember<'_>) -> Outcome {
-    let (first, others) = walks.split_first_mut().expect("a command names a key");
+fn intersection(mut cursors: Vec<Ordered<'_>>, visit: OnMember<'_>) -> Outcome {
+    let (first, others) = cursors.split_first_mut().expect("a command names a key");
     'members: while let Some(sort_key) = first.sort_key() {
         for other in &mut *others {
             if other.seek(sort_key)? {
@@ -112,19 +112,19 @@ fn intersection(mut walks: Vec<Ordered<'_>>, visit: OnMember<'_>) -> Outcome {
     Ok(())
 }
 
-fn union(mut walks: Vec<Ordered<'_>>, visit: OnMember<'_>) -> Outcome {
+fn union(mut cursors: Vec<Ordered<'_>>, visit: OnMember<'_>) -> Outcome {
     let mut sort_key = Vec::new();
     loop {
-        walks.retain(|walk| walk.sort_key().is_some());
-        let Some(next) = walks.iter().min_by_key(|walk| walk.sort_key()) else { return Ok(()) };
+        cursors.retain(|cursor| cursor.sort_key().is_some());
+        let Some(next) = cursors.iter().min_by_key(|cursor| cursor.sort_key()) else { return Ok(()) };
         if !visit(next.member()) {
             return Ok(());
         }
         sort_key.clear();
         sort_key.extend_from_slice(next.sort_key().unwrap_or_default());
-        for walk in &mut walks {
-            if walk.sort_key() == Some(&sort_key[..]) {
-                walk.next()?;
+        for cursor in &mut cursors {
+            if cursor.sort_key() == Some(&sort_key[..]) {
+                cursor.next()?;
             }
         }
     }
@@ -146,9 +146,9 @@ fn difference(mut first: Vec<Ordered<'_>>, mut others: Vec<Ordered<'_>>, visit: 
 }
 
 /// Collects the result, on disk if it is large.
-fn collect(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]]) -> Result<SortedRows, Failure> {
+fn collect(ctx: &mut Ctx<'_>, operation: SetOperation, keys: &[&[u8]]) -> Result<SortedRows, Failure> {
     let mut found = Sorter::new(ctx, keys[0], SortRow::unsorted);
-    combine(ctx, how, keys, &mut |member| {
+    combine(ctx, operation, keys, &mut |member| {
         found.push(SortRow::new(0.0, member));
         true
     })?;
@@ -156,17 +156,17 @@ fn collect(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]]) -> Result<Sorte
 }
 
 /// `SINTER`, `SUNION` and `SDIFF`.
-pub(super) fn answer(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let found = collect(ctx, how, &args[1..])?;
+pub(super) fn answer(ctx: &mut Ctx<'_>, operation: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let found = collect(ctx, operation, &args[1..])?;
     out.set(found.len() as usize);
     found.reply(ctx, out, |row, out| out.bulk(row.name))
 }
 
 /// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE`.
-pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+pub(super) fn store(ctx: &mut Ctx<'_>, operation: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.reads(true);
     let key = args[1];
-    let mut found = collect(ctx, how, &args[2..])?;
+    let mut found = collect(ctx, operation, &args[2..])?;
     let len = found.len();
     ctx.reads(false);
     let mut set = Set::new(key);

@@ -60,13 +60,13 @@ pub(super) fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
     Ok(())
 }
 
-fn has(ctx: &Ctx<'_>, set: Option<&Set<'_>>, member: &[u8]) -> Result<i64, Failure> {
+fn membership_reply(ctx: &Ctx<'_>, set: Option<&Set<'_>>, member: &[u8]) -> Result<i64, Failure> {
     Ok(i64::from(set.map_or(Ok(false), |set| set.contains(ctx, member))?))
 }
 
 pub(super) fn sismember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let set = Set::open(ctx, args[1])?;
-    out.integer(has(ctx, set.as_ref(), args[2])?);
+    out.integer(membership_reply(ctx, set.as_ref(), args[2])?);
     Ok(())
 }
 
@@ -74,7 +74,7 @@ pub(super) fn smismember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     let set = Set::open(ctx, args[1])?;
     out.array(args.len() - 2);
     for member in &args[2..] {
-        out.integer(has(ctx, set.as_ref(), member)?);
+        out.integer(membership_reply(ctx, set.as_ref(), member)?);
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// XAUTOCLAIM reads at most this many entries for each one that it may return.
-const ATTEMPTS: u64 = 10;
+const ATTEMPTS_FACTOR: u64 = 10;
 /// Maximum `COUNT` that XAUTOCLAIM accepts.
 const COUNT_MAX: i64 = i64::MAX / 16;
 
@@ -47,11 +47,11 @@ struct Claim<'a> {
 
 /// The result of claiming an entry.
 #[derive(PartialEq, Eq)]
-enum Claimed {
+enum ClaimOutcome {
     /// The consumer owns the entry, and the reply includes it.
-    Yes,
+    Claimed,
     /// The entry is not pending, or has not been idle for long enough.
-    No,
+    Skipped,
     /// The entry was deleted from the stream, so it is no longer pending.
     Deleted,
 }
@@ -70,19 +70,19 @@ impl Claim<'_> {
         group: &mut Group<'_>,
         id: Id,
         out: &mut Encoder,
-    ) -> Result<Claimed, Failure> {
+    ) -> Result<ClaimOutcome, Failure> {
         let old = group.pending(ctx, id)?;
         let Some(entry) = stream.get(ctx, id)? else {
-            let Some(old) = old else { return Ok(Claimed::No) };
+            let Some(old) = old else { return Ok(ClaimOutcome::Skipped) };
             group.release(ctx, id, &old)?;
-            return Ok(Claimed::Deleted);
+            return Ok(ClaimOutcome::Deleted);
         };
         let count = match &old {
-            Some(old) if !old.is_idle_for(self.min_idle, ctx.now_ms) => return Ok(Claimed::No),
+            Some(old) if !old.is_idle_for(self.min_idle, ctx.now_ms) => return Ok(ClaimOutcome::Skipped),
             Some(old) if self.just_ids => old.count,
             Some(old) => old.next_count(),
             None if self.force => 1 + u64::from(!self.just_ids),
-            None => return Ok(Claimed::No),
+            None => return Ok(ClaimOutcome::Skipped),
         };
         let new = Pending { time: self.time, count: self.count.unwrap_or(count), consumer: self.consumer.to_vec() };
         group.assign(ctx, id, old.as_ref(), &new)?;
@@ -97,7 +97,7 @@ impl Claim<'_> {
             ctx.hold_reply(entry.len())?;
             reply_entry(out, id, &entry)?;
         }
-        Ok(Claimed::Yes)
+        Ok(ClaimOutcome::Claimed)
     }
 }
 
@@ -143,7 +143,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let start = out.len();
     let mut claimed = 0;
     for id in ids {
-        claimed += usize::from(claim.claim(ctx, &stream, &mut group, id, out)? == Claimed::Yes);
+        claimed += usize::from(claim.claim(ctx, &stream, &mut group, id, out)? == ClaimOutcome::Claimed);
     }
 
     out.before(start, |out| out.array(claimed));
@@ -175,15 +175,16 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let start = out.len();
     let mut claimed = 0;
     let mut deleted = Vec::new();
-    let mut candidates = Candidates { next: Some(from), attempts: count.saturating_mul(ATTEMPTS), found: Vec::new() };
+    let mut candidates =
+        Candidates { next: Some(from), attempts: count.saturating_mul(ATTEMPTS_FACTOR), buffered: Vec::new() };
 
     while (claimed + deleted.len()) < count as usize
         && let Some(id) = candidates.take(ctx, &group, count - (claimed + deleted.len()) as u64)?
     {
         match claim.claim(ctx, &stream, &mut group, id, out)? {
-            Claimed::Yes => claimed += 1,
-            Claimed::Deleted => deleted.push(id),
-            Claimed::No => {}
+            ClaimOutcome::Claimed => claimed += 1,
+            ClaimOutcome::Deleted => deleted.push(id),
+            ClaimOutcome::Skipped => {}
         }
     }
 
@@ -207,38 +208,38 @@ struct Candidates {
     /// The number of entries that may still be checked.
     attempts: u64,
     /// Buffered ids, in reverse order.
-    found: Vec<Id>,
+    buffered: Vec<Id>,
 }
 
 impl Candidates {
     /// Returns the next entry to check, refilling the buffer with up to `batch_len` ids if necessary.
-    fn take(&mut self, ctx: &Ctx<'_>, group: &Group<'_>, wanted: u64) -> Result<Option<Id>, Failure> {
+    fn take(&mut self, ctx: &Ctx<'_>, group: &Group<'_>, batch_len: u64) -> Result<Option<Id>, Failure> {
         if self.attempts == 0 {
             return Ok(None);
         }
         self.attempts -= 1;
-        if self.found.is_empty() {
-            self.read(ctx, group, wanted.min(1000))?;
+        if self.buffered.is_empty() {
+            self.read(ctx, group, batch_len.min(1000))?;
         }
-        Ok(self.found.pop())
+        Ok(self.buffered.pop())
     }
 
-    fn read(&mut self, ctx: &Ctx<'_>, group: &Group<'_>, wanted: u64) -> Outcome {
+    fn read(&mut self, ctx: &Ctx<'_>, group: &Group<'_>, batch_len: u64) -> Outcome {
         let Some(from) = self.next else { return Ok(()) };
         group.walk(ctx, (from, Id::MAX), &mut |id, _| {
-            self.found.push(id);
-            if self.found.len() as u64 >= wanted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            self.buffered.push(id);
+            if self.buffered.len() as u64 >= batch_len { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
-        self.next = self.found.last().and_then(|last| last.next());
-        self.found.reverse();
+        self.next = self.buffered.last().and_then(|last| last.next());
+        self.buffered.reverse();
         Ok(())
     }
 
     /// Returns the cursor for the next `XAUTOCLAIM` call.
     fn rest(mut self, ctx: &Ctx<'_>, group: &Group<'_>) -> Result<Option<Id>, Failure> {
-        if self.found.is_empty() {
+        if self.buffered.is_empty() {
             self.read(ctx, group, 1)?;
         }
-        Ok(self.found.pop())
+        Ok(self.buffered.pop())
     }
 }

@@ -41,18 +41,18 @@ pub(super) const COMMANDS: &[Command] = &[
 #[derive(Clone, Copy)]
 enum NewId {
     /// `*`: generate the id from the current time.
-    Now,
+    Auto,
     /// `<ms>-*`: use the next sequence number in this millisecond.
-    Within(u64),
-    Given(Id),
+    AutoSequence(u64),
+    Explicit(Id),
 }
 
 impl NewId {
     fn parse(text: &[u8]) -> Result<NewId, Failure> {
         match text {
-            b"*" => Ok(NewId::Now),
-            [ms @ .., b'-', b'*'] => Id::parse(ms, 0).map(|id| NewId::Within(id.ms)),
-            text => Id::parse(text, 0).map(NewId::Given),
+            b"*" => Ok(NewId::Auto),
+            [ms @ .., b'-', b'*'] => Id::parse(ms, 0).map(|id| NewId::AutoSequence(id.ms)),
+            text => Id::parse(text, 0).map(NewId::Explicit),
         }
     }
 
@@ -60,13 +60,13 @@ impl NewId {
     fn resolve_after(self, last: Id, now_ms: u64) -> Result<Id, Failure> {
         let next = last.next().ok_or(data_errors::STREAM_IDS_EXHAUSTED)?;
         let id = match self {
-            NewId::Now => next.max(Id { ms: now_ms, seq: 0 }),
-            NewId::Within(ms) if ms == last.ms => next,
-            NewId::Within(ms) => Id { ms, seq: 0 },
-            NewId::Given(id) => id,
+            NewId::Auto => next.max(Id { ms: now_ms, seq: 0 }),
+            NewId::AutoSequence(ms) if ms == last.ms => next,
+            NewId::AutoSequence(ms) => Id { ms, seq: 0 },
+            NewId::Explicit(id) => id,
         };
-        let is_within = !matches!(self, NewId::Within(ms) if ms != id.ms);
-        if id > last && is_within {
+        let has_requested_ms = !matches!(self, NewId::AutoSequence(ms) if ms != id.ms);
+        if id > last && has_requested_ms {
             return Ok(id);
         }
         Err(data_errors::XADD_ID_TOO_SMALL)
@@ -77,13 +77,13 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let key = args[1];
     let mut rest = &args[2..];
     let mut trim = Trim::default();
-    let mut creates = true;
+    let mut create_if_missing = true;
     let mut new_id = None;
     let mut is_idempotent = false;
 
     while let [word, tail @ ..] = rest {
         if word.eq_ignore_ascii_case(b"nomkstream") {
-            creates = false;
+            create_if_missing = false;
             rest = tail;
         } else if let Some(tail) = trim.option(rest)? {
             rest = tail;
@@ -103,14 +103,14 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         Some(new_id) if has_pairs => new_id,
         _ => return Err(Failure::Text("ERR wrong number of arguments for 'xadd' command")),
     };
-    if matches!(new_id, NewId::Given(Id::MIN)) {
+    if matches!(new_id, NewId::Explicit(Id::MIN)) {
         return Err(Failure::Text("ERR The ID specified in XADD must be greater than 0-0"));
     }
 
     let mut stream = match Stream::open(ctx, key)? {
         // Redis replicates a duplicate request without an id, because it added no entry.
-        Some(stream) if !is_idempotent || matches!(new_id, NewId::Given(_)) => stream,
-        None if creates => Stream::new(ctx, key)?,
+        Some(stream) if !is_idempotent || matches!(new_id, NewId::Explicit(_)) => stream,
+        None if create_if_missing => Stream::new(ctx, key)?,
         _ => {
             ctx.propagate_nothing();
             out.null();
@@ -130,7 +130,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if ctx.is_logged() && logs_effect {
         let text = id.to_string();
         ctx.propagate_as(&words(b"XADD", key, std::iter::once(text.as_bytes()).chain(rest.iter().copied())));
-    } else if ctx.is_logged() && !matches!(new_id, NewId::Given(_)) {
+    } else if ctx.is_logged() && !matches!(new_id, NewId::Explicit(_)) {
         let text = id.to_string();
         let mut logged = args.to_vec();
         logged[args.len() - rest.len() - 1] = text.as_bytes();

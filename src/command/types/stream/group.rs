@@ -21,11 +21,11 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// Maximum tombstones that a scan may skip, in addition to four per pending entry.
-const REMOVED_MAX: u64 = 1024;
+const TOMBSTONE_SLACK: u64 = 1024;
 /// Groups with more pending entries are not rewritten.
 const REWRITTEN_MAX: u64 = 4096;
 /// How many pending entries are listed at a time when their consumer is removed.
-const LISTED_MAX: usize = if cfg!(test) { 16 } else { 4096 };
+const REMOVAL_BATCH_LEN: usize = if cfg!(test) { 16 } else { 4096 };
 
 /// Called with each consumer's name and state.
 pub(super) type EachConsumer<'e> = &'e mut dyn FnMut(&[u8], &Consumer) -> Outcome;
@@ -38,7 +38,7 @@ pub(super) struct Group<'g> {
     /// Consumers loaded or created by this command, which `store` writes back.
     consumers: BTreeMap<Vec<u8>, Consumer>,
     /// Pending entry changes to propagate. Only recorded if commands are logged.
-    done: GroupChanges,
+    changes: GroupChanges,
 }
 
 impl<'g> Group<'g> {
@@ -64,14 +64,14 @@ impl<'g> Group<'g> {
     fn with(stream: &Stream<'_>, name: &'g [u8], head: format::Group) -> Group<'g> {
         let keys = stream.keys.clone();
         let consumers = BTreeMap::new();
-        Group { name, head, keys, consumers, done: GroupChanges::new(&head) }
+        Group { name, head, keys, consumers, changes: GroupChanges::new(&head) }
     }
 
     /// Propagates the changes made since the group was opened, in place of the original command.
     pub(super) fn log(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) {
         ctx.propagate_nothing();
         if ctx.is_logged() {
-            self.done.log(ctx, key, self.name, &self.head, &self.consumers);
+            self.changes.log(ctx, key, self.name, &self.head, &self.consumers);
         }
     }
 
@@ -90,8 +90,8 @@ impl<'g> Group<'g> {
     pub(super) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let removed = u64::from(self.head.removed);
         let pending = self.head.pending;
-        let removed_max = ctx.internal_limit("cmd.group_removed", REMOVED_MAX);
-        if removed > 4 * pending + removed_max && pending <= REWRITTEN_MAX {
+        let tombstone_slack = ctx.internal_limit("cmd.group_removed", TOMBSTONE_SLACK);
+        if removed > 4 * pending + tombstone_slack && pending <= REWRITTEN_MAX {
             self.begin_round(ctx)?;
         }
         for (name, consumer) in &self.consumers {
@@ -189,20 +189,20 @@ impl<'g> Group<'g> {
             }
             let mut next = Some(Id::MIN);
             while let Some(from) = next {
-                let ids = self.owned(ctx, &consumer, from, Some(LISTED_MAX as u64))?;
+                let ids = self.owned(ctx, &consumer, from, Some(REMOVAL_BATCH_LEN as u64))?;
                 for id in &ids {
                     ctx.delete_element(&self.keys.pending(&self.head, *id));
                 }
                 if let Some(collection) = relocated {
                     ctx.step(stream.key, collection)?;
                 }
-                next = ids.get(LISTED_MAX - 1).and_then(|last| last.next());
+                next = ids.get(REMOVAL_BATCH_LEN - 1).and_then(|last| last.next());
             }
 
             let low = self.keys.owned(&self.head, consumer.number, Id::MIN);
             let high = behind(self.keys.owned(&self.head, consumer.number, Id::MAX));
             ctx.delete_elements(&low, &high);
-            self.note_removed(consumer.pending);
+            self.record_tombstones(consumer.pending);
         }
 
         self.head.pending -= consumer.pending;
@@ -265,7 +265,7 @@ impl<'g> Group<'g> {
 
         ctx.put_element(&self.keys.pending(&self.head, id), new.encode());
         if ctx.is_logged() {
-            self.done.assigned(id, new);
+            self.changes.assigned(id, new);
         }
         Ok(())
     }
@@ -279,7 +279,7 @@ impl<'g> Group<'g> {
         ctx.delete_element(&self.keys.pending(&self.head, id));
         self.head.pending -= 1;
         if ctx.is_logged() {
-            self.done.released(id);
+            self.changes.released(id);
         }
         Ok(())
     }
@@ -291,11 +291,11 @@ impl<'g> Group<'g> {
             let number = consumer.number;
             ctx.delete_element(&self.keys.owned(&self.head, number, id));
         }
-        self.note_removed(1);
+        self.record_tombstones(1);
         Ok(())
     }
 
-    fn note_removed(&mut self, count: u64) {
+    fn record_tombstones(&mut self, count: u64) {
         self.head.removed = self.head.removed.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
     }
 
@@ -369,9 +369,15 @@ impl<'g> Group<'g> {
     }
 
     /// Collects the ids from [`walk_owned`](Self::walk_owned), stopping after `count` if it is given.
-    pub(super) fn owned(&self, ctx: &Ctx<'_>, by: &Consumer, from: Id, count: Option<u64>) -> Result<Vec<Id>, Failure> {
+    pub(super) fn owned(
+        &self,
+        ctx: &Ctx<'_>,
+        consumer: &Consumer,
+        from: Id,
+        count: Option<u64>,
+    ) -> Result<Vec<Id>, Failure> {
         let mut ids = Vec::new();
-        self.walk_owned(ctx, by, from, &mut |id| {
+        self.walk_owned(ctx, consumer, from, &mut |id| {
             ids.push(id);
             if count == Some(ids.len() as u64) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;

@@ -65,7 +65,7 @@ fn open<'k>(ctx: &mut Ctx<'_>, args: &[&'k [u8]]) -> Result<(Stream<'k>, Group<'
 /// Options of `CREATE` and `SETID`.
 #[derive(Default)]
 struct Options {
-    makes_stream: bool,
+    create_stream: bool,
     read: Option<u64>,
 }
 
@@ -75,7 +75,7 @@ impl Options {
         let mut rest = Arguments(&args[5..]);
         while let Some(name) = rest.word() {
             match name.to_ascii_lowercase().as_slice() {
-                b"mkstream" if creates => options.makes_stream = true,
+                b"mkstream" if creates => options.create_stream = true,
                 b"entriesread" => match integer(rest.word().ok_or_else(|| malformed(args))?)? {
                     ..-1 => return Err(Failure::Text("ERR value for ENTRIESREAD must be positive or -1")),
                     read => options.read = u64::try_from(read).ok(),
@@ -90,7 +90,7 @@ impl Options {
 fn create(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let options = Options::parse(args, true)?;
     let stream = Stream::open(ctx, args[2])?;
-    if stream.is_none() && !options.makes_stream {
+    if stream.is_none() && !options.create_stream {
         return Err(data_errors::XGROUP_NO_KEY);
     }
 

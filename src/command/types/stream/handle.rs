@@ -5,7 +5,7 @@
 //!
 //! **Store operations:** adding an entry takes 1 read and 2 writes. A range takes 1 read and a scan. On disk, a trim
 //! scans either the removed or the remaining entries, whichever are fewer, and uses a single write if it removes more
-//! than [`SINGLES_MAX`] entries.
+//! than [`POINT_DELETES_MAX`] entries.
 
 use super::format::{Group, Keys, Names, Payload, behind, decode_entry, encode_entry, parse_entry};
 use super::id::Id;
@@ -17,7 +17,7 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 /// A trim deletes up to this many entries individually. Larger trims use a range delete.
-const SINGLES_MAX: u64 = 256;
+const POINT_DELETES_MAX: u64 = 256;
 
 /// Called with each entry's id and value. Returns whether to continue.
 pub(super) type OnEntry<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
@@ -53,13 +53,13 @@ pub(super) struct Stream<'k> {
 }
 
 /// The entries that a trim will remove.
-struct Cut {
+struct TrimPlan {
     /// The number of entries to remove.
     count: u64,
     /// The first remaining entry.
     first: Option<Id>,
     /// The ids to remove, if there are few enough to delete individually.
-    singles: Option<Vec<Id>>,
+    point_deletes: Option<Vec<Id>>,
 }
 
 impl<'k> Stream<'k> {
@@ -194,7 +194,7 @@ impl<'k> Stream<'k> {
     /// Any storage error.
     pub(super) fn delete(&mut self, ctx: &mut Ctx<'_>, ids: &[Id]) -> Result<u64, Failure> {
         let before = self.len;
-        let mut first_gone = false;
+        let mut deleted_first = false;
         for &id in ids {
             if self.get(ctx, id)?.is_none() {
                 continue;
@@ -202,10 +202,10 @@ impl<'k> Stream<'k> {
             ctx.delete_element(&self.keys.entry(id));
             self.len -= 1;
             self.head.deleted = self.head.deleted.max(id);
-            first_gone |= id == self.head.first;
+            deleted_first |= id == self.head.first;
         }
 
-        if first_gone {
+        if deleted_first {
             self.head.first = self.outermost(ctx, false)?.unwrap_or_default();
         }
         Ok(before - self.len)
@@ -221,7 +221,7 @@ impl<'k> Stream<'k> {
             return Ok(0);
         }
 
-        match cut.singles {
+        match cut.point_deletes {
             Some(ids) => {
                 for id in &ids {
                     ctx.delete_element(&self.keys.entry(*id));
@@ -249,11 +249,11 @@ impl<'k> Stream<'k> {
         Ok(self.cut(ctx, boundary)?.count)
     }
 
-    /// Locates the trim boundary. On disk this scans from the front, and after [`SINGLES_MAX`] entries from both ends
-    /// in lockstep.
-    fn cut(&self, ctx: &Ctx<'_>, boundary: TrimBoundary) -> Result<Cut, Failure> {
+    /// Locates the trim boundary. On disk this scans from the front, and after [`POINT_DELETES_MAX`] entries from
+    /// both ends in lockstep.
+    fn cut(&self, ctx: &Ctx<'_>, boundary: TrimBoundary) -> Result<TrimPlan, Failure> {
         if self.len == 0 || boundary.includes(0, self.head.first) {
-            return Ok(Cut { count: 0, first: Some(self.head.first), singles: None });
+            return Ok(TrimPlan { count: 0, first: Some(self.head.first), point_deletes: None });
         }
         let low = self.keys.entry(self.head.first);
         let high = behind(self.keys.entry(self.head.last));
@@ -262,23 +262,23 @@ impl<'k> Stream<'k> {
             let before = boundary.id.and_then(|id| ctx.count_elements(&low, &self.keys.entry(id)));
             let count = before.unwrap_or(self.len).min(boundary.number);
             let first = ctx.nth_element(&low, &high, false, count).map(|raw| id_of(&raw)).transpose()?;
-            return Ok(Cut { count, first, singles: (count == 1).then(|| vec![self.head.first]) });
+            return Ok(TrimPlan { count, first, point_deletes: (count == 1).then(|| vec![self.head.first]) });
         }
 
         let mut upward = ctx.elements(&low, &high, false)?;
         let mut downward = None;
-        let mut singles = Vec::new();
+        let mut point_deletes = Vec::new();
         let mut first = None;
-        let singles_max = ctx.internal_limit("cmd.entries_deleted", SINGLES_MAX) as usize;
+        let point_deletes_max = ctx.internal_limit("cmd.entries_deleted", POINT_DELETES_MAX) as usize;
         for number in 0..self.len {
             let Some((raw, _)) = upward.next()? else { return Err(missing_entries()) };
             let id = id_of(raw)?;
             if boundary.includes(number, id) {
-                let singles = (number as usize <= singles_max).then_some(singles);
-                return Ok(Cut { count: number, first: Some(id), singles });
+                let point_deletes = (number as usize <= point_deletes_max).then_some(point_deletes);
+                return Ok(TrimPlan { count: number, first: Some(id), point_deletes });
             }
-            if singles.len() < singles_max {
-                singles.push(id);
+            if point_deletes.len() < point_deletes_max {
+                point_deletes.push(id);
                 continue;
             }
 
@@ -288,13 +288,13 @@ impl<'k> Stream<'k> {
             let last = downward.as_mut().map_or(Ok(None), |walk| walk.next())?;
             let Some((raw, _)) = last else { return Err(missing_entries()) };
             let id = id_of(raw)?;
-            let before = self.len - 1 - (number - singles_max as u64);
+            let before = self.len - 1 - (number - point_deletes_max as u64);
             if !boundary.includes(before, id) {
-                return Ok(Cut { count: before + 1, first, singles: None });
+                return Ok(TrimPlan { count: before + 1, first, point_deletes: None });
             }
             first = Some(id);
         }
-        Ok(Cut { count: self.len, first: None, singles: Some(singles) })
+        Ok(TrimPlan { count: self.len, first: None, point_deletes: Some(point_deletes) })
     }
 
     // --- counting ---
@@ -339,11 +339,11 @@ impl<'k> Stream<'k> {
         if id >= head.last {
             return (id == head.last).then_some(head.added);
         }
-        let is_whole = head.deleted == Id::MIN || head.deleted < head.first;
+        let has_no_holes = head.deleted == Id::MIN || head.deleted < head.first;
         let before = head.added.saturating_sub(self.len);
         match id.cmp(&head.first) {
-            Ordering::Less if is_whole => Some(before),
-            Ordering::Equal if is_whole => Some(before + 1),
+            Ordering::Less if has_no_holes => Some(before),
+            Ordering::Equal if has_no_holes => Some(before + 1),
             _ => None,
         }
     }

@@ -215,20 +215,20 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 const RETRY_MS_MIN: u64 = 100;
 
 /// Appended to the error message when the group does not exist.
-const WHERE: &str = " in XREADGROUP with GROUP option";
+const NOGROUP_SUFFIX: &str = " in XREADGROUP with GROUP option";
 
 /// The entries that a consumer requests from a stream.
-enum From {
+enum ReadFrom {
     /// Entries that no consumer of the group has received.
     New,
     /// The consumer's own pending entries after this id.
-    Own(Id),
+    PendingAfter(Id),
 }
 
-impl From {
-    fn parse(id: &[u8]) -> Result<From, Failure> {
+impl ReadFrom {
+    fn parse(id: &[u8]) -> Result<ReadFrom, Failure> {
         match id {
-            b">" => Ok(From::New),
+            b">" => Ok(ReadFrom::New),
             b"$" => Err(Failure::Text(
                 "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
                  specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
@@ -237,7 +237,7 @@ impl From {
                 "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
                  specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty result set.",
             )),
-            id => Id::parse(id, 0).map(From::Own),
+            id => Id::parse(id, 0).map(ReadFrom::PendingAfter),
         }
     }
 }
@@ -247,19 +247,19 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (group, consumer) = request.group.unwrap_or_default();
     let mut wanted = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().zip(request.ids) {
-        open(ctx, key, group, WHERE)?;
-        wanted.push((*key, From::parse(id)?));
+        open(ctx, key, group, NOGROUP_SUFFIX)?;
+        wanted.push((*key, ReadFrom::parse(id)?));
     }
 
     let mut replies = Replies::new(out);
     for (key, from) in &wanted {
         // Open the stream again for each key, since a request may name a key twice.
-        let (stream, mut group) = open(ctx, key, group, WHERE)?;
+        let (stream, mut group) = open(ctx, key, group, NOGROUP_SUFFIX)?;
         group.touch_consumer(ctx, key, consumer, ctx.now_ms)?;
         let mut reader = GroupReader { stream, group, name: consumer, request: &request };
         replies.add(key, |out| match from {
-            From::New => reader.deliver(ctx, out),
-            From::Own(after) => reader.reply_own(ctx, *after, out),
+            ReadFrom::New => reader.deliver(ctx, out),
+            ReadFrom::PendingAfter(after) => reader.reply_pending(ctx, *after, out),
         })?;
         reader.group.log(ctx, key);
         reader.group.store(ctx)?;
@@ -274,7 +274,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         && request.timeout_ms.is_some()
         && !ctx.is_served()
     {
-        let millis = until_idle(ctx, request.keys, group, min_idle)?;
+        let millis = millis_until_idle(ctx, request.keys, group, min_idle)?;
         ctx.retry_after(millis.max(RETRY_MS_MIN));
     }
 
@@ -287,20 +287,20 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// Returns the minimum time in milliseconds until a pending entry in group `name` can reach `min_idle`, across all
 /// `keys`.
-fn until_idle(ctx: &mut Ctx<'_>, keys: &[&[u8]], name: &[u8], min_idle: u64) -> Result<u64, Failure> {
+fn millis_until_idle(ctx: &mut Ctx<'_>, keys: &[&[u8]], name: &[u8], min_idle: u64) -> Result<u64, Failure> {
     let now_ms = ctx.now_ms;
-    let mut longest = 0;
+    let mut longest_idle_ms = 0;
     for key in keys {
-        let (_, group) = open(ctx, key, name, WHERE)?;
+        let (_, group) = open(ctx, key, name, NOGROUP_SUFFIX)?;
         group.walk(ctx, (Id::MIN, Id::MAX), &mut |_, pending| {
             // Skip entries that are already idle. They must have been deleted, or the client would have claimed them.
             if !pending.is_idle_for(min_idle, now_ms) {
-                longest = now_ms.saturating_sub(pending.time).max(longest);
+                longest_idle_ms = now_ms.saturating_sub(pending.time).max(longest_idle_ms);
             }
             ControlFlow::Continue(())
         })?;
     }
-    Ok(min_idle - longest)
+    Ok(min_idle - longest_idle_ms)
 }
 
 /// The state for one consumer's read from one stream.
@@ -381,7 +381,7 @@ impl GroupReader<'_> {
     }
 
     /// Replies with the consumer's pending entries after an id. For deleted entries, the reply has only the ids.
-    fn reply_own(&mut self, ctx: &mut Ctx<'_>, after: Id, out: &mut Encoder) -> Result<bool, Failure> {
+    fn reply_pending(&mut self, ctx: &mut Ctx<'_>, after: Id, out: &mut Encoder) -> Result<bool, Failure> {
         let start = self.group.consumer(ctx, self.name)?.copied().zip(after.next());
         let ids = start
             .map_or(Ok(Vec::new()), |(consumer, from)| self.group.owned(ctx, &consumer, from, self.request.count))?;

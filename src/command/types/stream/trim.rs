@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 const NODES_MAX: u64 = 100;
 const LIMIT_MAX: u64 = 1_000_000;
 /// Maximum number of ids in a logged `XDEL`.
-const DELETED_AT_ONCE_MAX: usize = 1024;
+const XDEL_IDS_MAX: usize = 1024;
 
 /// The part of a stream to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +106,7 @@ impl Trim {
     /// # Errors
     /// The combination is invalid.
     pub(super) fn validate(&self, ctx: &Ctx<'_>, needs_strategy: bool) -> Outcome {
-        let limits = self.limit.is_some();
+        let has_limit = self.limit.is_some();
         if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return Err(Failure::Text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"));
         }
@@ -114,7 +114,7 @@ impl Trim {
             return Err(Failure::Text("ERR syntax error, XTRIM must be called with a trimming strategy"));
         }
         // A Redis master rewrites `~` as an exact trim but still propagates `LIMIT`, so ignore it on replay.
-        if limits && !self.approximate && !ctx.is_replayed() {
+        if has_limit && !self.approximate && !ctx.is_replayed() {
             return Err(Failure::Text("ERR syntax error, LIMIT cannot be used without the special ~ option"));
         }
         Ok(())
@@ -169,7 +169,7 @@ impl Trim {
         if front > 0 && logs_effect {
             ctx.propagate_as(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
         }
-        for ids in later.chunks(DELETED_AT_ONCE_MAX) {
+        for ids in later.chunks(XDEL_IDS_MAX) {
             log_removed(ctx, stream.key, ids);
             stream.delete(ctx, ids)?;
             if let Some(collection) = relocated {
@@ -227,28 +227,30 @@ impl Trim {
         keep: Keep,
         groups: &Groups<'_>,
     ) -> Result<Removals, Failure> {
-        let respects = self.references == Some(References::Respect);
+        let acked_only = self.references == Some(References::Respect);
         let limit = self.removed_max(ctx);
         let mut removals = Removals::default();
         let mut has_skipped = false;
         let mut failure = None;
         stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, _| {
             let removed = removals.front + removals.later.len() as u64;
-            if keep.boundary(stream.len).includes(removed, id) || removed == limit || respects && groups.have_unread(id)
+            if keep.boundary(stream.len).includes(removed, id)
+                || removed == limit
+                || acked_only && groups.have_unread(id)
             {
                 return ControlFlow::Break(());
             }
 
             let held = ctx.collected().hold_briefly((removals.later.len() + removals.pending.len()) * size_of::<Id>());
             match held.map_err(Failure::from).and_then(|()| groups.have_pending(ctx, id)) {
-                Ok(true) if respects => has_skipped = true,
+                Ok(true) if acked_only => has_skipped = true,
                 Ok(_) if has_skipped => removals.later.push(id),
                 Ok(is_pending) => {
                     removals.front += 1;
                     removals.pending.extend(is_pending.then_some(id));
                 }
-                Err(why) => {
-                    failure = Some(why);
+                Err(error) => {
+                    failure = Some(error);
                     return ControlFlow::Break(());
                 }
             }

@@ -57,13 +57,13 @@ impl Options {
 /// The LCS length for every pair of prefixes.
 struct Table {
     lengths: Vec<u32>,
-    row: usize,
+    row_len: usize,
 }
 
 impl Table {
     fn new(ctx: &Ctx<'_>, a: &[u8], b: &[u8]) -> Result<Table, Failure> {
-        let row = b.len() + 1;
-        let cells = (a.len() + 1).saturating_mul(row);
+        let row_len = b.len() + 1;
+        let cells = (a.len() + 1).saturating_mul(row_len);
         if cells.saturating_mul(4) as u64 > STRING_BYTES_MAX {
             return Err(Failure::Text("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"));
         }
@@ -72,18 +72,18 @@ impl Table {
         let mut lengths = vec![0u32; cells];
         for i in 1..=a.len() {
             for j in 1..=b.len() {
-                lengths[i * row + j] = if a[i - 1] == b[j - 1] {
-                    lengths[(i - 1) * row + j - 1] + 1
+                lengths[i * row_len + j] = if a[i - 1] == b[j - 1] {
+                    lengths[(i - 1) * row_len + j - 1] + 1
                 } else {
-                    lengths[(i - 1) * row + j].max(lengths[i * row + j - 1])
+                    lengths[(i - 1) * row_len + j].max(lengths[i * row_len + j - 1])
                 };
             }
         }
-        Ok(Table { lengths, row })
+        Ok(Table { lengths, row_len })
     }
 
     fn at(&self, i: usize, j: usize) -> u32 {
-        self.lengths[i * self.row + j]
+        self.lengths[i * self.row_len + j]
     }
 }
 
@@ -91,7 +91,7 @@ impl Table {
 type Match = (usize, usize, usize);
 
 /// Backtracks through the table. Returns the subsequence and its matching ranges, last range first.
-fn trace(table: &Table, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
+fn backtrack(table: &Table, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
     let mut i = a.len();
     let mut j = b.len();
     let mut common = Vec::new();
@@ -139,7 +139,7 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     }
 
-    let (common, mut matches) = trace(&table, &a, &b);
+    let (common, mut matches) = backtrack(&table, &a, &b);
     if !options.idx {
         out.bulk(&common);
         return Ok(());

@@ -183,7 +183,7 @@ impl Pieces {
         let mut at = from;
         let mut visit_piece = |number: u32, piece: &[u8]| {
             let start = u64::from(number) * PIECE_BYTES as u64;
-            zeros(at, start, each)?;
+            visit_zeros(at, start, each)?;
             at = at.max(start);
             let end = to.min(start + piece.len() as u64);
             if at < end {
@@ -206,18 +206,18 @@ impl Pieces {
                 }
             }
         }
-        let _ = zeros(at, to, each);
+        let _ = visit_zeros(at, to, each);
         Ok(())
     }
 
     /// Writes bytes at a position, which may lie beyond the end.
     pub(super) fn write(&mut self, ctx: &mut Ctx<'_>, at: u64, bytes: &[u8]) -> Outcome {
-        self.narrow(ctx)?;
+        self.split_wide_chunks(ctx)?;
         self.write_pieces(ctx, at, bytes)
     }
 
     /// Splits wide chunks into regular ones.
-    fn narrow(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
+    fn split_wide_chunks(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         if self.width == 1 {
             return Ok(());
         }
@@ -254,7 +254,7 @@ impl Pieces {
     /// Extends the string to at least `len` bytes, filled with zeros.
     pub(super) fn reach(&mut self, ctx: &mut Ctx<'_>, len: u64) -> Outcome {
         if len > self.len {
-            self.narrow(ctx)?;
+            self.split_wide_chunks(ctx)?;
             self.len = len;
         }
         Ok(())
@@ -275,12 +275,12 @@ impl Pieces {
 }
 
 /// Visits zeros for the bytes in `at..to`.
-fn zeros(at: u64, to: u64, each: OnPart<'_>) -> ControlFlow<()> {
-    let mut left = to.saturating_sub(at) as usize;
-    while left > 0 {
-        let now = left.min(PIECE_BYTES);
-        each(&[0; PIECE_BYTES][..now])?;
-        left -= now;
+fn visit_zeros(at: u64, to: u64, each: OnPart<'_>) -> ControlFlow<()> {
+    let mut remaining = to.saturating_sub(at) as usize;
+    while remaining > 0 {
+        let chunk_len = remaining.min(PIECE_BYTES);
+        each(&[0; PIECE_BYTES][..chunk_len])?;
+        remaining -= chunk_len;
     }
     ControlFlow::Continue(())
 }

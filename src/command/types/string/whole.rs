@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("set", set, "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX \
         milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]", Keys::FIRST, WRITE | DENYOOM | SETS_EXPIRY)
         .docs(STRING, "1.0.0", "O(1)", "Sets the value of a key, with an optional condition and expiry.")
-        .key_flags(&["RW access update variable_flags"]).key_flags_by(set_uses),
+        .key_flags(&["RW access update variable_flags"]).key_flags_by(set_key_flags),
     Command::new("setex", |ctx, args, out| setex(ctx, When::InSeconds, args, out), "key seconds value", Keys::FIRST, WRITE | DENYOOM | SETS_EXPIRY)
         .docs(STRING, "2.0.0", "O(1)",
             "Sets the value of a key with a time to live in seconds.").key_flags(&["OW update"]).deprecated("2.6.12", "SET with EX"),
@@ -55,7 +55,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Returns the key access flags for a `SET` request.
-fn set_uses(args: &[&[u8]]) -> &'static str {
+fn set_key_flags(args: &[&[u8]]) -> &'static str {
     let has = |is_wanted: fn(&[u8]) -> bool| args.iter().skip(3).any(|option| is_wanted(option));
     if has(|option| option.eq_ignore_ascii_case(b"get")) {
         "RW access update"
@@ -131,8 +131,8 @@ impl<'a> Options<'a> {
                 && let [operand, tail @ ..] = rest
                 && let Some(comparison) = Comparison::parse(name, operand)
             {
-                let other = options.comparison.is_some_and(|earlier| !earlier.is_like(comparison));
-                if options.only_absent || options.only_present || other {
+                let conflicts = options.comparison.is_some_and(|earlier| !earlier.is_like(comparison));
+                if options.only_absent || options.only_present || conflicts {
                     return Err(Failure::SYNTAX);
                 }
                 options.comparison = Some(comparison);
@@ -140,8 +140,8 @@ impl<'a> Options<'a> {
             } else {
                 let when = When::from_option(name).ok_or(Failure::SYNTAX)?;
                 let [value, tail @ ..] = rest else { return Err(Failure::SYNTAX) };
-                let other = options.expiry.is_some_and(|(earlier, _)| earlier != when);
-                if options.keep_ttl || options.persist || other {
+                let conflicts = options.expiry.is_some_and(|(earlier, _)| earlier != when);
+                if options.keep_ttl || options.persist || conflicts {
                     return Err(Failure::SYNTAX);
                 }
                 options.expiry = Some((when, value));
@@ -182,7 +182,7 @@ pub(super) fn log_set(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewEx
 /// Sets a key's value and applies `expiry`.
 #[inline]
 fn put(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) -> Outcome {
-    let is_given = matches!(expiry, NewExpiry::At(_));
+    let sets_expiry = matches!(expiry, NewExpiry::At(_));
     let expiry = match expiry {
         NewExpiry::None => None,
         NewExpiry::At(at) => Some(at),
@@ -190,7 +190,7 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) -> Outcom
     };
     ctx.put_string(key, Encoding::ByValue, expiry, &[value])?;
     ctx.notify(key, Class::String, "set");
-    if is_given {
+    if sets_expiry {
         ctx.notify(key, Class::Generic, "expire");
     }
     Ok(())

@@ -10,7 +10,7 @@ use crate::command::registry::{BLOCKING, FAST, Keys, NOSCRIPT, SORTED_SET, WRITE
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
-const BUT_LAST: Keys = Keys::Range { first: 1, last: -2, step: 1 };
+const ALL_BUT_LAST: Keys = Keys::Range { first: 1, last: -2, step: 1 };
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -18,11 +18,11 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SORTED_SET, "7.0.0", "O(keys + log(N) per member)",
             "Pops members from the first non-empty sorted set, or blocks until it can.")
         .key_flags(&["RW access delete"]),
-    Command::new("bzpopmax", |ctx, args, out| first(ctx, args, true, out), "(key)+ timeout:double", BUT_LAST, WRITE | NOSCRIPT | BLOCKING | FAST)
+    Command::new("bzpopmax", |ctx, args, out| first(ctx, args, true, out), "(key)+ timeout:double", ALL_BUT_LAST, WRITE | NOSCRIPT | BLOCKING | FAST)
         .docs(SORTED_SET, "5.0.0", "O(log(N))",
             "Pops the highest member of the first non-empty sorted set, or blocks until it can.")
         .key_flags(&["RW access delete"]),
-    Command::new("bzpopmin", |ctx, args, out| first(ctx, args, false, out), "(key)+ timeout:double", BUT_LAST, WRITE | NOSCRIPT | BLOCKING | FAST)
+    Command::new("bzpopmin", |ctx, args, out| first(ctx, args, false, out), "(key)+ timeout:double", ALL_BUT_LAST, WRITE | NOSCRIPT | BLOCKING | FAST)
         .docs(SORTED_SET, "5.0.0", "O(log(N))",
             "Pops the lowest member of the first non-empty sorted set, or blocks until it can.")
         .key_flags(&["RW access delete"]),

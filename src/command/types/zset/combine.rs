@@ -23,39 +23,39 @@ use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::planted;
 use crate::resp::{Encoder, spell};
 
-const STORING: &[&str] = &["OW update", "RO access"];
+const STORE_KEY_FLAGS: &[&str] = &["OW update", "RO access"];
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("zdiff", |ctx, args, out| answer(ctx, SetOperation::Difference, args, out), "numkeys (key)+ [WITHSCORES]", Keys::Counted(1), READONLY)
+    Command::new("zdiff", |ctx, args, out| reply_result(ctx, SetOperation::Difference, args, out), "numkeys (key)+ [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Returns the members that only the first sorted set contains."),
-    Command::new("zdiffstore", |ctx, args, out| keep(ctx, SetOperation::Difference, args, "zdiffstore", out), "destination numkeys (key)+",
+    Command::new("zdiffstore", |ctx, args, out| store_result(ctx, SetOperation::Difference, args, "zdiffstore", out), "destination numkeys (key)+",
         Keys::FirstAndCounted(2), WRITE | DENYOOM)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Stores the members that only the first sorted set contains.")
-        .key_flags(STORING),
-    Command::new("zinter", |ctx, args, out| answer(ctx, SetOperation::Intersection, args, out),
+        .key_flags(STORE_KEY_FLAGS),
+    Command::new("zinter", |ctx, args, out| reply_result(ctx, SetOperation::Intersection, args, out),
         "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of the smallest set * sets)",
             "Returns the members common to all given sorted sets."),
     Command::new("zintercard", zintercard, "numkeys (key)+ [LIMIT limit]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "7.0.0", "O(members of the smallest set * sets)",
             "Counts the members common to all given sorted sets."),
-    Command::new("zinterstore", |ctx, args, out| keep(ctx, SetOperation::Intersection, args, "zinterstore", out),
+    Command::new("zinterstore", |ctx, args, out| store_result(ctx, SetOperation::Intersection, args, "zinterstore", out),
         "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
         .docs(SORTED_SET, "2.0.0", "O(members of the smallest set * sets)",
             "Stores the members common to all given sorted sets.")
-        .key_flags(STORING),
-    Command::new("zunion", |ctx, args, out| answer(ctx, SetOperation::Union, args, out),
+        .key_flags(STORE_KEY_FLAGS),
+    Command::new("zunion", |ctx, args, out| reply_result(ctx, SetOperation::Union, args, out),
         "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Returns the members found in any of the given sorted sets."),
-    Command::new("zunionstore", |ctx, args, out| keep(ctx, SetOperation::Union, args, "zunionstore", out),
+    Command::new("zunionstore", |ctx, args, out| store_result(ctx, SetOperation::Union, args, "zunionstore", out),
         "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
         .docs(SORTED_SET, "2.0.0", "O(members of all sets * log(N))",
             "Stores the members found in any of the given sorted sets.")
-        .key_flags(STORING),
+        .key_flags(STORE_KEY_FLAGS),
 ];
 
 /// The function that combines a member's scores in several sets.
@@ -69,12 +69,12 @@ enum Aggregate {
 }
 
 /// Looks up the score of a member in another set.
-type Find<'f> = dyn Fn(&[u8]) -> Result<Option<f64>, Failure> + 'f;
+type ScoreLookup<'f> = dyn Fn(&[u8]) -> Result<Option<f64>, Failure> + 'f;
 
 impl Aggregate {
     fn join(self, score: f64, other: f64) -> f64 {
         match self {
-            Aggregate::Sum | Aggregate::Count => number_or_zero(score + other),
+            Aggregate::Sum | Aggregate::Count => nan_to_zero(score + other),
             Aggregate::Min if other < score => other,
             Aggregate::Max if other > score => other,
             _ => score,
@@ -83,7 +83,7 @@ impl Aggregate {
 }
 
 /// Replaces NaN, such as the result of infinity minus infinity, with 0.
-fn number_or_zero(score: f64) -> f64 {
+fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
@@ -130,7 +130,7 @@ impl<'a> Input<'a> {
         if self.kind == Some(Kind::Set) {
             let Some(table) = Table::open(ctx, self.key, Kind::Set)? else { return Ok(None) };
             return Ok(table
-                .visit_step(ctx, from as u32, |name| visit(number_or_zero(self.weight), name))?
+                .visit_step(ctx, from as u32, |name| visit(nan_to_zero(self.weight), name))?
                 .map(u64::from));
         }
 
@@ -138,7 +138,7 @@ impl<'a> Input<'a> {
         let Some(mut zset) = Zset::open(ctx, self.key)? else { return Ok(None) };
         let mut span = Span { skip: from, ..Span::ALL };
         let is_complete =
-            zset.visit_step(&mut span, budget, |score, name| visit(number_or_zero(self.weighted(score)), name))?;
+            zset.visit_step(&mut span, budget, |score, name| visit(nan_to_zero(self.weighted(score)), name))?;
         Ok((!is_complete).then_some(span.skip))
     }
 
@@ -151,11 +151,11 @@ impl<'a> Input<'a> {
         decide: impl Fn(f64, Option<f64>) -> Option<f64>,
     ) -> Outcome {
         let mut failure = None;
-        let mut retain = |find: &Find<'_>| {
+        let mut retain = |find: &ScoreLookup<'_>| {
             entries.retain_mut(|(score, name)| match find(name) {
                 Ok(other) => decide(*score, other.map(|other| self.weighted(other))).map(|new| *score = new).is_some(),
-                Err(why) => {
-                    failure = Some(why);
+                Err(error) => {
+                    failure = Some(error);
                     false
                 }
             });
@@ -183,14 +183,14 @@ struct Request<'a> {
 
 /// The options that a command allows.
 #[derive(Clone, Copy)]
-struct Allowed {
+struct AllowedOptions {
     weights: bool,
     scores: bool,
     limit: bool,
 }
 
 /// Parses `numkeys key.. [options]`.
-fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<Request<'a>, Failure> {
+fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: AllowedOptions) -> Result<Request<'a>, Failure> {
     let keys = integer(args[0])?;
     if keys < 1 {
         let text = format!("ERR at least 1 input key is needed for '{}' command", ctx.command);
@@ -230,19 +230,19 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<R
 type OnEntries<'e> = &'e mut dyn FnMut(&mut Ctx<'_>, &[ScoredMember]) -> Outcome;
 
 /// Computes the result a step at a time, in no particular order.
-fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>, emit: OnEntries<'_>) -> Outcome {
+fn combine(ctx: &mut Ctx<'_>, operation: SetOperation, mut request: Request<'_>, emit: OnEntries<'_>) -> Outcome {
     let aggregate = request.aggregate;
     for input in &mut request.inputs {
         input.is_counted = aggregate == Aggregate::Count;
     }
 
-    if how != SetOperation::Difference {
+    if operation != SetOperation::Difference {
         // Sum in the same order as Redis, because floating-point addition is not associative.
         request.inputs.sort_by_key(|input| input.len);
     }
 
     let (first, others) = request.inputs.split_first().expect("a command names a key");
-    if how == SetOperation::Union && !others.is_empty() {
+    if operation == SetOperation::Union && !others.is_empty() {
         return union(ctx, &request.inputs, aggregate, emit);
     }
 
@@ -251,7 +251,7 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>, emit:
         let mut found = Vec::new();
         next = first.visit_step(ctx, from, |score, name| found.push((score, name.to_vec())))?;
         for other in others {
-            other.filter(ctx, &mut found, |score, other| match how {
+            other.filter(ctx, &mut found, |score, other| match operation {
                 SetOperation::Difference => other.is_none().then_some(score),
                 _ => other.map(|other| aggregate.join(score, other)),
             })?;
@@ -290,12 +290,15 @@ fn union(ctx: &mut Ctx<'_>, inputs: &[Input<'_>], aggregate: Aggregate, emit: On
 }
 
 /// `ZUNION`, `ZINTER` and `ZDIFF`.
-fn answer(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let request =
-        parse(ctx, &args[1..], Allowed { weights: how != SetOperation::Difference, scores: true, limit: false })?;
+fn reply_result(ctx: &mut Ctx<'_>, operation: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let request = parse(
+        ctx,
+        &args[1..],
+        AllowedOptions { weights: operation != SetOperation::Difference, scores: true, limit: false },
+    )?;
     let with_scores = request.with_scores;
     let mut result = Sorter::new(ctx, request.inputs[0].key, SortRow::by_number_and_name);
-    combine(ctx, how, request, &mut |_, found| {
+    combine(ctx, operation, request, &mut |_, found| {
         for (score, name) in found {
             result.push(SortRow::new(*score, name));
         }
@@ -306,9 +309,18 @@ fn answer(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encode
 }
 
 /// `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`.
-fn keep(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], event: &'static str, out: &mut Encoder) -> Outcome {
-    let request =
-        parse(ctx, &args[2..], Allowed { weights: how != SetOperation::Difference, scores: false, limit: false })?;
+fn store_result(
+    ctx: &mut Ctx<'_>,
+    operation: SetOperation,
+    args: &[&[u8]],
+    event: &'static str,
+    out: &mut Encoder,
+) -> Outcome {
+    let request = parse(
+        ctx,
+        &args[2..],
+        AllowedOptions { weights: operation != SetOperation::Difference, scores: false, limit: false },
+    )?;
     let key = args[1];
     // Redis 7.4 rejects `AGGREGATE COUNT` even if a later option overrides it, so propagate the result instead.
     let logs_result = ctx.is_logged() && args.windows(2).any(|pair| is_count(pair[0], pair[1]));
@@ -324,7 +336,7 @@ fn keep(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], event: &'static st
     }
 
     let mut result = NewZset::new(ctx, key);
-    combine(ctx, how, request, &mut |ctx, found| {
+    combine(ctx, operation, request, &mut |ctx, found| {
         for (score, name) in found {
             result.push(*score, name);
         }
@@ -349,7 +361,7 @@ fn log_added(ctx: &mut Ctx<'_>, key: &[u8], entries: &[ScoredMember]) -> Outcome
 }
 
 fn zintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let request = parse(ctx, &args[1..], Allowed { weights: false, scores: false, limit: true })?;
+    let request = parse(ctx, &args[1..], AllowedOptions { weights: false, scores: false, limit: true })?;
     let limit = if request.limit == 0 { u64::MAX } else { request.limit };
     let mut count = 0;
     combine(ctx, SetOperation::Intersection, request, &mut |_, found| {

@@ -90,8 +90,8 @@ impl Directory {
             last = next;
         }
 
-        let places = std::iter::successors(Some(first), |at| if *at == last { None } else { self.next(*at) });
-        let fences = places.map(|at| {
+        let positions = std::iter::successors(Some(first), |at| if *at == last { None } else { self.next(*at) });
+        let fences = positions.map(|at| {
             let (end, page) = self.get(at);
             (if at == last { LAST } else { end }.to_vec(), page)
         });
@@ -152,18 +152,18 @@ impl Directory {
 
     /// Returns the page that holds the entry at `rank`, and the entry's offset within it. The entry must exist.
     pub(super) fn select(&self, rank: u64) -> (At, u64) {
-        let mut left = rank;
+        let mut remaining = rank;
         for (number, group) in self.groups.iter().enumerate() {
-            if left >= group.live {
-                left -= group.live;
+            if remaining >= group.live {
+                remaining -= group.live;
                 continue;
             }
             for (fence, each) in group.fences.iter().enumerate() {
                 let live = u64::from(each.page.live);
-                if left < live {
-                    return (At { group: number, fence }, left);
+                if remaining < live {
+                    return (At { group: number, fence }, remaining);
                 }
-                left -= live;
+                remaining -= live;
             }
         }
         unreachable!("the caller knows how many entries there are");

@@ -314,7 +314,8 @@ impl<'a, 'c> Zset<'a, 'c> {
 
     /// Removes `entries`, which must be sorted and carry their current scores.
     pub(super) fn remove(&mut self, entries: &[ScoredMember]) -> Outcome {
-        let left = self.len().checked_sub(entries.len() as u64).ok_or_else(|| damaged("more entries than members"))?;
+        let remaining =
+            self.len().checked_sub(entries.len() as u64).ok_or_else(|| damaged("more entries than members"))?;
         match &mut self.body {
             Body::Packed(packed) => {
                 for (_, name) in entries {
@@ -322,13 +323,13 @@ impl<'a, 'c> Zset<'a, 'c> {
                 }
             }
             // If the set becomes empty, its elements are deleted as a range instead.
-            Body::Pages(_, size) | Body::Ranked(_, size) if left == 0 => *size = 0,
+            Body::Pages(_, size) | Body::Ranked(_, size) if remaining == 0 => *size = 0,
             Body::Pages(pages, size) => {
-                *size = left;
+                *size = remaining;
                 pages.remove(self.ctx, entries)?;
             }
             Body::Ranked(ranked, size) => {
-                *size = left;
+                *size = remaining;
                 ranked.remove(self.ctx, entries);
             }
         }

@@ -56,12 +56,12 @@ impl Zset<'_, '_> {
         let high = self.count_before(span.high)?;
         let end = start + entries.len() as u64;
         let (from, to) = if span.backward { (low, high - span.skip) } else { (low + span.skip, high) };
-        let wanted = &entries[(from.max(start) - start) as usize..(to.min(end) - start) as usize];
-        let limit = usize::try_from(span.limit).unwrap_or(usize::MAX).min(wanted.len());
-        let mut see = |(score, name): &ScoredMember| visit(*score, name).is_continue();
+        let in_span = &entries[(from.max(start) - start) as usize..(to.min(end) - start) as usize];
+        let limit = usize::try_from(span.limit).unwrap_or(usize::MAX).min(in_span.len());
+        let mut visit_entry = |(score, name): &ScoredMember| visit(*score, name).is_continue();
         let should_continue = match span.backward {
-            true => wanted.iter().rev().take(limit).all(&mut see),
-            false => wanted.iter().take(limit).all(&mut see),
+            true => in_span.iter().rev().take(limit).all(&mut visit_entry),
+            false => in_span.iter().take(limit).all(&mut visit_entry),
         };
         Ok(should_continue.then_some(limit as u64))
     }

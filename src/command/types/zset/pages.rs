@@ -41,9 +41,9 @@ const SPLIT_MIN: u64 = 4;
 /// How far a page's deleted entries may outnumber its live ones.
 pub(super) const TOMBSTONE_SLACK: u32 = if cfg!(test) { 4 } else { 128 };
 /// A page with at most this many entries is merged with the next one, if both together fill at most half a page.
-const SPARSE: u32 = LIVE_MAX / 8;
+const MERGE_THRESHOLD: u32 = LIVE_MAX / 8;
 /// The number of entries in each page when a whole set is written.
-const FILLED: usize = LIVE_MAX as usize * 3 / 4;
+const BULK_LOAD_ENTRIES: usize = LIVE_MAX as usize * 3 / 4;
 
 const NEEDS_REWRITE: Failure = Failure::Text("ERR the sorted set has changed too often; rewrite it with ZRANGESTORE");
 
@@ -75,7 +75,7 @@ impl PageWriter {
     }
 
     pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) {
-        if self.live as usize == FILLED {
+        if self.live as usize == BULK_LOAD_ENTRIES {
             self.end_page(ctx, format::end_between(format::sort_key_of(&self.last), &format::sort_key(score, name)));
         }
         members::put(ctx, &self.pages.keys, score, name);
@@ -212,10 +212,10 @@ impl Pages {
     pub(super) fn walk(&mut self, ctx: &mut Ctx<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         let Some((mut at, mut skip)) = self.begin(ctx, &span)? else { return Ok(()) };
         let directory = self.directory.as_ref().expect("begin has loaded it");
-        let mut left = span.limit;
+        let mut remaining = span.limit;
         let by_rank = span.skip > 0;
         let mut is_first = true;
-        while left > 0 {
+        while remaining > 0 {
             let (end, page) = directory.get(at);
             // The skip count is relative to the page boundary rather than the span boundary.
             let start = directory.start(at);
@@ -226,7 +226,7 @@ impl Pages {
             let to = self.keys.entry(page.number, max(low, high));
             let mut walk = ctx.elements(&from, &to, span.backward)?;
 
-            while left > 0
+            while remaining > 0
                 && let Some((key, value)) = walk.next()?
             {
                 if skip > 0 {
@@ -238,7 +238,7 @@ impl Pages {
                 if visit(score, name).is_break() {
                     return Ok(());
                 }
-                left -= 1;
+                remaining -= 1;
             }
 
             let next = if span.backward {
@@ -270,8 +270,8 @@ impl Pages {
         let at = directory.outermost(from_end);
         let page = directory.get(at).1;
         if page.dead > 0 && count <= u64::from(page.live) {
-            let kept = directory.open().find(|open| open.number() == page.number);
-            let entries = match kept.map(|open| open.outermost(count, from_end)) {
+            let cached = directory.open().find(|open| open.number() == page.number);
+            let entries = match cached.map(|open| open.outermost(count, from_end)) {
                 Some(entries) => entries,
                 None => {
                     let open = CachedPage::new(page.number, self.read(ctx, at, page)?);
@@ -382,7 +382,7 @@ impl Pages {
         } else {
             let half = entries.len() / 2;
             let middle = format::end_between(&entries[half - 1].0, &entries[half].0);
-            self.vacate(ctx, page.number, &middle);
+            self.delete_entries_from(ctx, page.number, &middle);
             let live = self.move_to(ctx, number, &entries[half..]);
             self.set(ctx, at, Page { live, ..new });
             let lower = Page { live: half as u32, ..page };
@@ -412,8 +412,8 @@ impl Pages {
             let directory = self.directory();
             let at = directory.find(first);
             let (end, page) = directory.get(at);
-            let (here, others) = rest.split_at(rest.partition_point(|sort_key| &sort_key[..] < end).max(1));
-            self.remove_from(ctx, at, page, here)?;
+            let (in_page, others) = rest.split_at(rest.partition_point(|sort_key| &sort_key[..] < end).max(1));
+            self.remove_from(ctx, at, page, in_page)?;
             rest = others;
         }
 
@@ -425,12 +425,12 @@ impl Pages {
 
     /// Removes entries from a single page.
     fn remove_from(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page, sort_keys: &[Vec<u8>]) -> Outcome {
-        let gone = sort_keys.len() as u32;
+        let removed = sort_keys.len() as u32;
         let live =
-            page.live.checked_sub(gone).ok_or_else(|| damaged("a fence's entry count does not match its page"))?;
+            page.live.checked_sub(removed).ok_or_else(|| damaged("a fence's entry count does not match its page"))?;
         if live == 0 {
-            self.vacate(ctx, page.number, FIRST);
-            return self.empty(ctx, at);
+            self.delete_entries_from(ctx, page.number, FIRST);
+            return self.remove_empty_page(ctx, at);
         }
 
         for sort_key in sort_keys {
@@ -442,8 +442,8 @@ impl Pages {
             }
         }
 
-        let page = Page { live, dead: page.dead + gone, ..page };
-        if live <= SPARSE && self.join(ctx, at, page)? {
+        let page = Page { live, dead: page.dead + removed, ..page };
+        if live <= MERGE_THRESHOLD && self.merge_into_next(ctx, at, page)? {
             return Ok(());
         }
         if page.dead <= live + ctx.internal_limit("cmd.page_worn", TOMBSTONE_SLACK.into()) as u32 {
@@ -452,7 +452,7 @@ impl Pages {
         }
 
         let entries = self.read(ctx, at, page)?;
-        self.vacate(ctx, page.number, FIRST);
+        self.delete_entries_from(ctx, page.number, FIRST);
         let number = self.new_page()?;
         planted!(ctx, "cmd_page_copied_short" => let entries = entries[1..].to_vec());
         let live = self.move_to(ctx, number, &entries);
@@ -461,7 +461,7 @@ impl Pages {
     }
 
     /// Merges a page into the next one if there is room. Returns whether they were merged.
-    fn join(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page) -> Result<bool, Failure> {
+    fn merge_into_next(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page) -> Result<bool, Failure> {
         let directory = self.directory();
         let Some(next) = directory.next(at).map(|next| directory.get(next).1) else { return Ok(false) };
         if next.live + page.live > LIVE_MAX / 2 {
@@ -470,23 +470,23 @@ impl Pages {
 
         let end = directory.get(at).0.to_vec();
         let entries = self.read(ctx, at, page)?;
-        self.vacate(ctx, page.number, FIRST);
+        self.delete_entries_from(ctx, page.number, FIRST);
         self.move_to(ctx, next.number, &entries);
-        self.empty(ctx, at)?;
+        self.remove_empty_page(ctx, at)?;
         let at = self.directory().find(&end);
         self.set(ctx, at, Page { live: next.live + page.live, ..next });
         Ok(true)
     }
 
     /// Range-deletes a page's entries, starting at sort key `from`.
-    fn vacate(&mut self, ctx: &mut Ctx<'_>, number: u32, from: &[u8]) {
+    fn delete_entries_from(&mut self, ctx: &mut Ctx<'_>, number: u32, from: &[u8]) {
         self.directory().close(number);
         // End where the next page begins, so that the deletions of consecutive pages merge into one.
         ctx.delete_elements(&self.keys.entry(number, from), &self.keys.entry(number + 1, FIRST));
     }
 
     /// Removes an empty page's fence. The last fence must always exist, so it is given a fresh page instead.
-    fn empty(&mut self, ctx: &mut Ctx<'_>, at: At) -> Outcome {
+    fn remove_empty_page(&mut self, ctx: &mut Ctx<'_>, at: At) -> Outcome {
         let directory = self.directory();
         if directory.next(at).is_none() {
             let number = self.new_page()?;

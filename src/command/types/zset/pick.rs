@@ -32,7 +32,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Finding a member by its rank costs as much as scanning this many members.
-const PICK_STEPS: u64 = 64;
+const RANK_LOOKUP_COST: u64 = 64;
 
 fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (count, with_scores) = draw_count(&args[2..], b"withscores")?;
@@ -72,7 +72,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
     }
 
     let mut picked = Sorter::new(zset.ctx, args[1], SortRow::unsorted);
-    if requested > len / PICK_STEPS {
+    if requested > len / RANK_LOOKUP_COST {
         // Selection sampling: take each member with the probability `still wanted / still unseen`.
         let mut unseen = len;
         zset.walk(Span::ALL, &mut |score, name| {
@@ -83,7 +83,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
         })?;
     } else {
         zset.ctx.collected().hold(requested as usize * 2 * size_of::<u64>())?;
-        for rank in distinct(&mut rng, requested, len) {
+        for rank in sample_distinct(&mut rng, requested, len) {
             zset.walk(Span::ranks(rank, 1, false), &mut |score, name| picked.push(SortRow::new(score, name)))?;
         }
     }
@@ -94,7 +94,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
 /// Picks `count` distinct numbers below `end`, uniformly over all combinations.
 ///
 /// Source: Bentley and Floyd, "A sample of brilliance", 1987.
-fn distinct(rng: &mut PickRng, count: u64, end: u64) -> BTreeSet<u64> {
+fn sample_distinct(rng: &mut PickRng, count: u64, end: u64) -> BTreeSet<u64> {
     let mut picked = BTreeSet::new();
     for last in end - count..end {
         let number = rng.below(last + 1);

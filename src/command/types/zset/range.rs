@@ -95,9 +95,9 @@ impl Query<'_> {
         let span = match &part {
             Part::SortKeys(low, high) => Span { low, high, skip, limit, backward },
             Part::Ranks(start, end) => {
-                let left @ 1.. = end.saturating_sub(*start).saturating_sub(skip) else { return Ok(None) };
+                let remaining @ 1.. = end.saturating_sub(*start).saturating_sub(skip) else { return Ok(None) };
                 let first = if backward { zset.len() - end + skip } else { start + skip };
-                Span::ranks(first, limit.min(left), backward)
+                Span::ranks(first, limit.min(remaining), backward)
             }
         };
         then(zset, span).map(Some)
@@ -105,12 +105,12 @@ impl Query<'_> {
 }
 
 /// Parses `min max` or `start stop`, and the options after them.
-fn parse<'a>(args: &[&'a [u8]], mut options: Options, stores: bool) -> Result<(Query<'a>, Options), Failure> {
+fn parse<'a>(args: &[&'a [u8]], mut options: Options, is_store: bool) -> Result<(Query<'a>, Options), Failure> {
     let mut limit = (0, -1);
     let mut rest = Arguments(&args[2..]);
     while let Some(name) = rest.word() {
         match name.to_ascii_lowercase().as_slice() {
-            b"withscores" if !stores => options.with_scores = true,
+            b"withscores" if !is_store => options.with_scores = true,
             b"limit" => limit = rest.limit()?,
             b"rev" if options.backward.is_none() => options.backward = Some(true),
             b"bylex" if options.by.is_none() => options.by = Some(By::Name),

@@ -47,18 +47,18 @@ impl<P: Platform> Links<P> {
     ) -> io::Result<()> {
         let (reader, mut writer) = split(wire);
         let mut reader = BufReader::with_capacity(64 << 10, reader);
-        let other = read_hello::<P>(&mut reader).await?;
-        let greeting = other.greeting;
-        let is_trusted = self.trusts(&other);
+        let peer_handshake = read_hello::<P>(&mut reader).await?;
+        let greeting = peer_handshake.greeting;
+        let is_trusted = self.trusts(&peer_handshake);
 
         // This reply tells the connecting node why it is refused.
-        write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&other, is_trusted).encode()).await?;
+        write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&peer_handshake, is_trusted).encode()).await?;
         let is_too_old = is_trusted && self.unmet_need(greeting.speaks).is_some();
-        let too_old = if is_too_old { self.too_old(self.caller(&other), greeting.speaks) } else { None };
+        let too_old = if is_too_old { self.too_old(self.caller(&peer_handshake), greeting.speaks) } else { None };
 
         // A farewell stops its receiver, so never send one to a node in another cluster.
-        let is_member = is_too_old && self.caller(&other) != NodeId(0) && greeting.purpose == Purpose::Raft;
-        let farewell = self.farewell(&other.hello).or(if is_member { too_old.clone() } else { None });
+        let is_member = is_too_old && self.caller(&peer_handshake) != NodeId(0) && greeting.purpose == Purpose::Raft;
+        let farewell = self.farewell(&peer_handshake.hello).or(if is_member { too_old.clone() } else { None });
         if let Some(why) = farewell
             && greeting.speaks >= VERSION_WITH_REQUESTS
         {
@@ -66,7 +66,7 @@ impl<P: Platform> Links<P> {
         }
 
         writer.flush().await?;
-        if let Some(why) = self.members().program.program_mismatch(other.hello.version) {
+        if let Some(why) = self.members().program.program_mismatch(peer_handshake.hello.version) {
             return Err(broken(why));
         }
 
@@ -82,14 +82,19 @@ impl<P: Platform> Links<P> {
         if greeting.purpose == Purpose::Request
             && let Some(owner) = self.owner()
         {
-            return serve_requests::<P>(&owner, || is_trusted.then(|| self.caller(&other)), &mut reader, &mut writer)
-                .await;
+            return serve_requests::<P>(
+                &owner,
+                || is_trusted.then(|| self.caller(&peer_handshake)),
+                &mut reader,
+                &mut writer,
+            )
+            .await;
         }
 
         if is_trusted {
-            self.check_rival(&other, from)?;
+            self.check_rival(&peer_handshake, from)?;
         }
-        let node = self.check(&other, from)?;
+        let node = self.check(&peer_handshake, from)?;
         if greeting.purpose == Purpose::Client {
             return self.admit_client(node, reader, writer).await;
         }
