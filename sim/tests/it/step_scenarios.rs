@@ -1,6 +1,6 @@
 //! Crashes commands that write in steps. Each must take effect entirely or not at all, and leave nothing behind.
 
-use super::support::{fail_everywhere, noting, planting, power_fails, small, write_fails};
+use super::support::{fail_everywhere, power_fails, run_with_state, small, with_planted_bug, write_fails};
 use aidb::base::Result;
 use aidb::command::db::find_command;
 use aidb::command::store::{Position, Walk};
@@ -100,7 +100,7 @@ fn scenario(&(front, item, command, read): &Case) -> impl Fn(&WorldConfig) -> Ou
         let requests = [fill.clone(), command.to_owned()];
         let states = states.clone();
         run(config, move |harness| {
-            let synced = noting(harness, move |env, synced: &Cell<usize>| {
+            let synced = run_with_state(harness, move |env, synced: &Cell<usize>| {
                 let databases = open(env).ok()?;
                 for request in &requests {
                     ask(&databases, request)?;
@@ -158,7 +158,7 @@ fn planted_bugs_of_stepwise_commands_are_found() {
     }
 
     // A kept marker shows that a case writes steps. The second one deletes in place.
-    let config = planting(Some("cmd_step_marker_kept"), world(Vec::new()));
+    let config = with_planted_bug(Some("cmd_step_marker_kept"), world(Vec::new()));
     for (number, case) in CASES.iter().enumerate() {
         assert_eq!(scenario(case)(&config).violation.is_some(), number != 1, "{case:?}");
     }

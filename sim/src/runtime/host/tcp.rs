@@ -128,7 +128,7 @@ impl Tcp {
     }
 
     fn select(&self, filter: &SocketFilter) -> Vec<usize> {
-        let mut sockets = self.of_node(filter.node, SocketState::Open);
+        let mut sockets = self.sockets_on(filter.node, SocketState::Open);
         sockets.retain(|socket| filter.numbers.contains(socket) && self.sockets[socket ^ 1].node == filter.peer);
         sockets
     }
@@ -137,7 +137,7 @@ impl Tcp {
     pub(crate) fn delay_input(&mut self, filter: &SocketFilter, until_ns: u64) {
         for socket in self.select(filter) {
             let socket = &mut self.sockets[socket];
-            socket.last_ns = socket.last_ns.max(until_ns);
+            socket.last_arrival_ns = socket.last_arrival_ns.max(until_ns);
         }
     }
 
@@ -149,8 +149,8 @@ impl Tcp {
             let socket = &mut self.sockets[socket];
             socket.segments.clear();
             socket.bytes = 0;
-            socket.ends_ns = None;
-            socket.resets_ns = Some(at_ns);
+            socket.eof_at_ns = None;
+            socket.reset_at_ns = Some(at_ns);
             socket.wake();
         }
     }
