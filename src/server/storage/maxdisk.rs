@@ -165,14 +165,18 @@ impl DiskQuota {
         self.update_tolerance(engine);
 
         // A replica neither evicts nor rejects anything. It applies its master's evictions.
-        let fits = || databases.follows() || engine.disk_usage().live_bytes <= limit.live_bytes();
-        if !fits() {
+        let fits = || -> Result<bool> {
+            let live_bytes = engine.disk_usage().live_bytes;
+            Ok(databases.follows()
+                || live_bytes <= limit.live_bytes() + DiskEviction::temporary_bytes(databases, engine)?)
+        };
+        if !fits()? {
             if retry_at.is_some_and(|at| Instant::now() < at) || self.pause.blocks_writes(&HostEnv) {
                 return Ok(());
             }
             engine.flush()?;
         }
-        if fits() {
+        if fits()? {
             self.set_full(settings, false);
             return Ok(());
         }
@@ -215,7 +219,9 @@ impl DiskQuota {
     }
 
     fn update_tolerance(&self, engine: &Engine<HostEnv>) {
-        let pinned_bytes = engine.disk_usage().pinned_bytes;
+        // Eviction cannot free temporary data, so writers do not wait for it. The round reports any read error.
+        let temporary_bytes = DiskEviction::temporary_bytes(self.backend.databases(), engine).unwrap_or(0);
+        let pinned_bytes = engine.disk_usage().pinned_bytes + temporary_bytes;
         let used_bytes = engine.used_disk_bytes();
         let mut state = self.state.lock();
         let Some(limit) = DiskLimit::new(state.settings.bytes) else { return };

@@ -124,7 +124,12 @@ impl<'c> Sorter<'c> {
     /// Creates a sorter for a command that holds the lock of `key`.
     pub(in crate::command) fn new(ctx: &Ctx<'c>, key: &[u8], order: RowOrder) -> Sorter<'c> {
         let step_bytes = ctx.step_budget().bytes();
-        let run_bytes_max = (ctx.spare_bytes() / RUN_SHARE).clamp(1, RUN_BYTES_MAX);
+        // A nearly full disk rejects large spills, so keep the rows in memory for as long as possible.
+        let run_bytes_max = if ctx.shared.is_disk_nearly_full() {
+            ctx.spare_bytes().max(1)
+        } else {
+            (ctx.spare_bytes() / RUN_SHARE).clamp(1, RUN_BYTES_MAX)
+        };
         Sorter {
             order,
             bytes: Vec::new(),

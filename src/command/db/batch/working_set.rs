@@ -134,6 +134,11 @@ impl Ctx<'_> {
     pub(super) fn spare_bytes(&self) -> usize {
         // With full caches, the hard limit is twice the shared limit.
         let of_pool = self.shared.pool().map_or(usize::MAX, |pool| (pool.shared_limit() / 4).saturating_mul(7));
+        // A replica cannot wait for priority, so it has a fixed limit.
+        let of_pool = match self.work.collected.working_set.replica_bytes_max {
+            0 => of_pool,
+            bytes_max => of_pool.min(bytes_max / 8 * 7),
+        };
         // A pipeline can commit its earlier commands first, but a transaction or script cannot.
         let is_atomic = self.is_called || self.work.logged.is_transaction;
         let earlier = if is_atomic { self.work.collected.working_set.settled_bytes } else { 0 };

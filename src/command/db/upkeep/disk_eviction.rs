@@ -10,9 +10,11 @@
 //! **Invariant:** a round evicts only keys that the policy covers, and stops once it has freed its bytes.
 //! **Checked by** `each_policy_evicts_its_coldest_keys_from_disk`.
 
+use super::leftovers::copy_markers;
 use super::maxmemory::{Candidate, GROUP_MAX, evict_if, is_by_use, plan_of, sample_database};
 use crate::base::Result;
 use crate::base::hash::scatter;
+use crate::command::db::format::parse_copy_key;
 use crate::command::db::{Context, Databases, Db, Plan, damaged, records};
 use crate::command::model::eviction::{By, MaxMemory, Policy};
 use crate::command::model::format::{Header, Zone};
@@ -52,6 +54,16 @@ pub struct DiskEviction<'r, E: Env> {
 }
 
 impl<'r, E: Env> DiskEviction<'r, E> {
+    /// Estimates the flushed size of sort runs and uncommitted results, which the engine counts as live data.
+    ///
+    /// # Errors
+    /// Any storage error.
+    pub fn temporary_bytes(databases: &Databases<E>, engine: &Engine<E>) -> Result<u64> {
+        let markers = copy_markers(&*databases.store)?;
+        let ids = markers.iter().filter_map(|(marker, _)| parse_copy_key(marker));
+        Ok(ids.map(|(epoch, id)| engine.bytes_freed_by(&[], Some(records::element_range(epoch, id)))).sum())
+    }
+
     /// Starts a round that shrinks the flushed live data in `engine` to `settings.bytes`. Returns `None` if the policy
     /// covers no key.
     ///
@@ -70,7 +82,7 @@ impl<'r, E: Env> DiskEviction<'r, E> {
             return Ok(None);
         }
 
-        let live_bytes = engine.disk_usage().live_bytes;
+        let live_bytes = engine.disk_usage().live_bytes.saturating_sub(Self::temporary_bytes(databases, engine)?);
         let left_bytes = live_bytes.saturating_sub(settings.bytes);
         let mut round =
             DiskEviction { databases, engine, policy, begun: context, dbs, cutoff: 0, left_bytes, swept_dbs: 0 };

@@ -226,13 +226,17 @@ fn restore_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u
     }
 
     let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
+    let mut stepped = Ok(());
     let read = rdb::read_payload(payload, &mut |piece| {
         if builder.gather(piece) {
-            builder.put(ctx, key).and_then(|()| step(ctx, key)).map_err(refusal)?;
+            builder.put(ctx, key).map_err(refusal)?;
+            stepped = step(ctx, key);
+            stepped.clone().map_err(refusal)?;
         }
         Ok(())
     });
 
+    stepped?;
     match read {
         Err(error) if matches!(error.kind(), ErrorKind::Persistence { .. }) => Err(BAD_DATA),
         read => read.map_err(Failure::from),
