@@ -326,6 +326,11 @@ impl Session {
             return;
         }
 
+        if self.ending {
+            // The next leader may still execute the request, so it must not get an error reply here.
+            return;
+        }
+
         self.server.stats.memory_rejections.add(1);
         let client = &self.state.client;
         let pool = &self.server.pressure.pool;

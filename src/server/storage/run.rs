@@ -213,7 +213,7 @@ impl CommandRun<'_> {
                 writes.push(start..out.len());
             }
 
-            if out.len() >= BACKLOG_BYTES_MAX && self.is_output_full(report.requests, out) {
+            if unsent_bytes(out) >= BACKLOG_BYTES_MAX && self.is_output_full(report.requests, out) {
                 break;
             }
         }

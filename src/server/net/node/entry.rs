@@ -31,7 +31,7 @@ use crate::server::clients::{Client, Registration, call};
 use crate::server::cluster::Cluster;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout, timeout_at};
 use crate::server::resume::KEPT_INPUT_BYTES_MAX;
-use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint};
+use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState};
 
 /// Larger frames are passed to the client as they arrive.
 const WHOLE_FRAME_BYTES_MAX: u64 = 2 << 20;
@@ -180,6 +180,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
     ) {
         let mut deadline = None;
         for number in 0.. {
+            let earlier_users = server.users.all();
             registration.set_relayed(matches!(leader, Leader::Here(_)));
             let (node, wire): (_, Wire) = match leader {
                 Leader::There(node, wire) => (Some(node), wire),
@@ -215,6 +216,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             let peer = id.with_peer(&passed.peer, number + 1);
             let Some(next) = Box::pin(self.next_leader(cluster, &passed, &peer, until)).await else { break };
             leader = next;
+
+            // The leader restores a login by name, so it cannot tell that the user was deleted and recreated.
+            if let Some(saved) = SavedState::decode(&self.point.state).and_then(|state| state.properties)
+                && let Some(earlier) = earlier_users.get(&saved.user)
+                && server.users.get(&saved.user).is_none_or(|user| user.id != earlier.id)
+            {
+                break;
+            }
         }
 
         // Ignore the result: the client may be gone.
@@ -284,13 +293,16 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         self.sent = self.kept_from;
 
         let mut silence = pin!(node.map(|node| goes_silent(cluster, node)));
+        let mut is_silent = false;
         let end = poll_fn(|cx| {
             if let Poll::Ready(end) = self.poll_relay(cx, &mut link) {
                 return Poll::Ready(end);
             }
-            match silence.as_mut().as_pin_mut() {
+            // Poll even while the client is not reading, because the leader may be back by the time it does.
+            is_silent = is_silent || silence.as_mut().as_pin_mut().is_some_and(|silence| silence.poll(cx).is_ready());
+            match self.socket.unsent.len() {
                 // A slow client still gets the replies that arrived before the leader stopped.
-                Some(silence) if self.socket.unsent.len() < WINDOW_BYTES => silence.poll(cx).map(|()| LinkEnd::Broken),
+                ..WINDOW_BYTES if is_silent => Poll::Ready(LinkEnd::Broken),
                 _ => Poll::Pending,
             }
         });
