@@ -107,7 +107,7 @@ impl<E: Env> Databases<E> {
     /// Opens `count` databases over `store`. Further databases in the store are kept, but are not accessible.
     ///
     /// # Errors
-    /// The store fails or contains unrecognized data.
+    /// Fails on a storage error or unrecognized data.
     pub fn open(store: Arc<dyn Store>, count: usize) -> Result<Databases<E>> {
         let databases = Databases::open_part(store, count, Arc::default(), 0..slot::SLOTS)?;
         databases.mark_features()?;
@@ -132,7 +132,7 @@ impl db::DatabaseSnapshot {
     /// Opens a read-only snapshot of an immutable store, hiding keys and fields that have expired by `now_ms`.
     ///
     /// # Errors
-    /// The store fails or contains unrecognized data.
+    /// Fails on a storage error or unrecognized data.
     pub fn of(store: Arc<dyn Store>, now_ms: u64) -> Result<Self> {
         db::features::stored_needs(&*store, types::upkeep_of)?;
         Self::read(store, now_ms)

@@ -1,6 +1,7 @@
 //! On-disk format of the Raft log that a node's groups share.
 //!
-//! Each frame's payload is a sequence of little-endian records. Frames are atomic, and each round writes one frame.
+//! Each frame's payload is a sequence of little-endian records. Frames are atomic, and a worker writes one per round
+//! (one pass of its `Ready` loop).
 //!
 //! | size | field |
 //! |---|---|
@@ -17,7 +18,10 @@
 //! | 4 | generation of its data, from 1 |
 //! | 4 | 1 while the replica is recovering, else 0 |
 //! | 8, 8, 8 | term, vote (0 for none), commit index |
-//! | 8, 8 | base index and term: drops entries up to it, or all of them if it is past the end or its term differs |
+//! | 8, 8 | base index and term |
+//!
+//! The *base* is the last compacted entry. Replay drops the entries up to it, or all entries if the log has none with
+//! that index and term.
 //!
 //! A STATE with term 0 is a *tombstone*. It starts an empty replica and discards the group's earlier records.
 //!
@@ -34,7 +38,7 @@
 //!
 //! | size | field |
 //! |---|---|
-//! | 8 | 0, `members`. No other entry data has this prefix |
+//! | 8 | magic bytes `\0members`. No other entry data has this prefix |
 //! | 1 | number of changes |
 //! | 1, 8 | each: new role (1 voter, 2 learner, 3 removed), replica ID |
 //!

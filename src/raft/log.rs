@@ -4,16 +4,17 @@
 //! group.stage(..) for each group with new state -> ONE frame -> log.write(frame) -> group.written(..)
 //! ```
 //!
-//! Each round writes one frame, so its hard states and entries are persisted atomically. The frame is synced
-//! before any message that depends on it is sent. Each [`GroupLog`] is owned by the group's worker, while the
-//! [`NodeLog`] is shared between threads.
+//! Each pass of a worker's `Ready` loop writes one frame, so its hard states and entries are persisted atomically. The
+//! frame is synced before any message that depends on it is sent. Each [`GroupLog`] is owned by the group's worker,
+//! while the [`NodeLog`] is shared between threads.
 //!
 //! **Truncation.** Each group belongs to a single-threaded *worker*. When a worker no longer needs a segment, it
-//! appends and syncs the state of all its groups with their new bases. Everything before those states and the remaining
-//! entries can then be deleted, so an idle group never pins old segments. Because whole segments are deleted, the log
-//! can start at any frame.
+//! appends and syncs the state of all its groups with their new *bases* (last compacted entries). Older segments can
+//! then be deleted unless they hold retained entries, so an idle group never pins them. Because whole segments are
+//! deleted, the log can start at any frame.
 //!
-//! **Full disk.** The active segment may hold most of the log, so the log rolls over once its entries are not needed.
+//! **Full disk.** The active segment cannot be deleted but may hold most of the log, so it is sealed early once much
+//! of it is obsolete.
 //!
 //! **Limits:** opening reads the whole log.
 
@@ -46,8 +47,8 @@ const HEADROOM_BYTES_MAX: u64 = 1 << 20;
 const HEADROOM_DIVISOR: u64 = 16;
 /// Divisor for the share of the headroom that is reserved for votes and terms.
 const VOTES_DIVISOR: usize = 4;
-/// A log opened on a full disk has only 64 KiB, so entries up to this size (deletes, for example) may leave a smaller
-/// reserve for votes and terms.
+/// A log opened on a full disk has only 64 KiB to write to. So that deletes still fit, entries up to this size need to
+/// leave at most `SHORT_VOTES_BYTES` free for votes and terms.
 const SMALL_ENTRY_BYTES: usize = 32 << 10;
 const SHORT_VOTES_BYTES: usize = 8 << 10;
 
@@ -143,7 +144,7 @@ pub(super) struct LogConfig {
     /// Whether the node is joining existing groups, in which case a new log stays empty until the first snapshot.
     pub(super) joins: bool,
     pub(super) groups: usize,
-    /// Number of trailing groups that [start](NodeLog::begin) later.
+    /// Number of *deferred* groups, which have the highest IDs and write nothing until [started](NodeLog::begin).
     pub(super) later: usize,
     pub(super) workers: usize,
     /// Approximate log size limit.
@@ -233,8 +234,8 @@ impl<E: Env> NodeLog<E> {
         Ok(())
     }
 
-    /// Starts one of the deferred groups of `worker`, using the data in `generation`. Afterwards, only binaries that
-    /// know about the group can open the log.
+    /// Starts one of the deferred groups of `worker`. Afterwards, only binaries that know about the group can open
+    /// the log.
     ///
     /// # Errors
     /// Same as [`write`](Self::write).
@@ -450,7 +451,7 @@ impl<E: Env> NodeLog<E> {
         if self.wants_roll.swap(false, Ordering::Relaxed) {
             let sealed = self.log.seal();
             if sealed.is_err() {
-                // The active segment's preallocated space is enough for the next one.
+                // Releasing the active segment's preallocated space makes enough room for the next segment.
                 self.log.release_space();
                 self.log.seal()?;
             }

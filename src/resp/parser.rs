@@ -1,12 +1,12 @@
 //! Splits the read buffer into requests, as byte ranges, without copying, and examines each byte only once.
 //!
-//! A session appends the bytes of the socket to its buffer, calls [`Parser::parse`], and executes the complete
+//! A session appends incoming bytes to its buffer, calls [`Parser::parse`], and executes the complete
 //! requests. Then [`Parser::consume`] returns the number of bytes to drop from the front of the buffer. The rest is the
 //! beginning of a request. The parser remembers its position, even inside a line or a long string.
 //!
 //! ```text
 //! buffer:  *2\r\n$3\r\nGET\r\n$1\r\na\r\n*3\r\n$3\r\nSET\r\n$1\r\nb
-//!                     ~~~         ~           ~~~          ^ at = here, the third argument is missing
+//!                     ~~~         ~           ~~~          ^ at = here, inside the second argument
 //!          `-- complete request ------´`-- begun: args_left = 2, bulk_len = Some(1)
 //! ```
 //!

@@ -199,7 +199,7 @@ impl<E: Env> Databases<E> {
     /// unfinished loads whose cleanup failed earlier.
     ///
     /// # Errors
-    /// The store fails. Earlier removals are kept.
+    /// Fails on a storage error. Earlier removals are kept.
     pub fn remove_expired(
         &self,
         plan: &mut Plan,
@@ -237,7 +237,7 @@ impl<E: Env> Databases<E> {
     /// earliest due time meanwhile.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn check(&self) -> Result<Vec<String>> {
         check::check(self)
     }
@@ -250,7 +250,7 @@ impl<E: Env> Databases<E> {
     /// Without a master, these databases take over the replication stream under the new `id`.
     ///
     /// # Errors
-    /// The store fails, and nothing has changed.
+    /// Fails on a storage error, in which case nothing is changed.
     pub fn follow(&self, master: Option<(String, u16)>, id: ReplicationId) -> Result<u64> {
         self.following.follow(&self.propagator, master, id)
     }
@@ -263,7 +263,7 @@ impl<E: Env> Databases<E> {
     /// applied a later directive. A new term starts only if the master changes.
     ///
     /// # Errors
-    /// The store fails, and nothing has changed.
+    /// Fails on a storage error, in which case nothing is changed.
     pub fn obey(&self, term: u64, number: u64, master: Option<&(String, u16)>) -> Result<Option<u64>> {
         self.following.obey(&self.locks, term, number, master)
     }
@@ -272,7 +272,7 @@ impl<E: Env> Databases<E> {
     /// clients.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn resume_following(&self) -> Result<()> {
         self.following.resume()
     }
@@ -303,7 +303,7 @@ impl<E: Env> Databases<E> {
     /// Changes the replication history, unless `term` is over.
     ///
     /// # Errors
-    /// The store fails, and nothing has changed.
+    /// Fails on a storage error, in which case nothing is changed.
     pub fn set_stream_history(&self, term: u64, history: &History) -> Result<()> {
         self.following.set_history(&self.locks, &self.propagator, term, history)
     }
@@ -319,7 +319,7 @@ impl<E: Env> Databases<E> {
     /// stream, the new one continues it, and replicas that are not ahead can partially resync with their old id.
     ///
     /// # Errors
-    /// The store fails, and there is no stream.
+    /// Fails on a storage error, in which case there is no stream.
     pub fn lead(&self, id: ReplicationId) -> Result<()> {
         self.propagator.lead(&self.locks, &self.following, id)
     }
@@ -328,7 +328,7 @@ impl<E: Env> Databases<E> {
     /// batches then include the stream's bytes.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn relay(&self) -> Result<()> {
         self.propagator.relay()
     }
@@ -336,7 +336,7 @@ impl<E: Env> Databases<E> {
     /// Stops the replication stream. Replicas that connect later need a full resync.
     ///
     /// # Errors
-    /// The store fails, in which case the stream stays active.
+    /// Fails on a storage error, in which case the stream stays active.
     pub fn end_stream(&self) -> Result<()> {
         self.propagator.end_stream(&self.locks, &self.following)
     }
@@ -371,7 +371,7 @@ impl<E: Env> Databases<E> {
     /// write.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn has_stream(&self) -> Result<bool> {
         stream_records::has_stream(&*self.store)
     }
@@ -379,7 +379,7 @@ impl<E: Env> Databases<E> {
     /// Returns the data's replication position and history, or `None` if it belongs to no stream.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn stream_state(&self) -> Result<Option<(StreamPosition, History)>> {
         stream_records::stream_state(&*self.store)
     }
@@ -387,7 +387,7 @@ impl<E: Env> Databases<E> {
     /// Returns the replication history that the databases follow, with the master.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn stream_history(&self) -> Result<Option<History>> {
         stream_records::stream_history(&*self.store)
     }
@@ -418,7 +418,7 @@ impl<E: Env> Databases<E> {
     /// and replicas retain a key until the stream deletes it.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn freeze(&self, now_ms: u64) -> Result<DatabaseSnapshot> {
         DatabaseSnapshot::take(self, &self.locks.layout(), now_ms)
     }
@@ -440,7 +440,7 @@ impl<E: Env> Databases<E> {
     /// replicates the deletions.
     ///
     /// # Errors
-    /// The store fails, or there is no stream.
+    /// Fails on a storage error, or if there is no stream.
     pub fn copy_for_replica(&self) -> Result<ReplicaCopy<E>> {
         self.propagator.copy_for_replica(self)
     }
@@ -448,7 +448,7 @@ impl<E: Env> Databases<E> {
     /// Starts loading a replacement for every database.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn begin_loading(&self, context: Context) -> Result<Loading<'_, E>> {
         Loading::begin(self, context)
     }

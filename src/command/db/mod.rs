@@ -481,7 +481,7 @@ impl<E: Env> Databases<E> {
     /// Waits until no batch runs. Blocked clients stay blocked.
     ///
     /// # Errors
-    /// The store fails or contains unrecognized data. Do not run commands until a later call succeeds.
+    /// Fails on a storage error or unrecognized data. Do not run commands until a later call succeeds.
     pub fn reopen(&self, exchange: impl FnOnce()) -> Result<()> {
         let mut exclusive_lock = self.locks.lock_exclusive();
         let state = exclusive_lock.access.state_mut();
@@ -527,7 +527,7 @@ impl<E: Env> Databases<E> {
     /// Starts watching `key`. The `watch` flag is raised when the key changes.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn watch(
         &self,
         plan: &mut Plan,
@@ -563,7 +563,7 @@ impl<E: Env> Databases<E> {
     /// Visits the keys in a hash slot of database `db` until `visit` breaks.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn walk_slot(
         &self,
         context: Context,

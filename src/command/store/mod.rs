@@ -194,7 +194,7 @@ pub trait Store: Send + Sync {
     /// Returns a snapshot of the store.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     fn freeze(&self) -> Result<Arc<dyn Store>>;
 
     /// Returns the snapshot's location, if all its data is in an engine.

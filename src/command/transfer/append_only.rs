@@ -1,7 +1,7 @@
 //! Command log (AOF) lifecycle for in-memory databases: [`load`] at startup, [`begin`] for existing data, and
 //! [`rewrite`].
 //!
-//! The server and the simulator call them, one at a time. Clients may write meanwhile, except during a load.
+//! The server and the simulator never run two of these at once. Clients may keep writing, except during a load.
 
 use super::dump;
 use crate::base::Result;
@@ -28,7 +28,7 @@ pub struct LoadedLog {
 /// Loads the log at `paths` into empty databases, and attaches it for further commands. Returns `None` if there is no
 /// log.
 ///
-/// The data takes on the replication position recorded in the log. Clients must not write until that stream is resumed.
+/// Also restores the log's replication position. Clients must not write until the replication stream has resumed.
 ///
 /// # Errors
 /// Same as [`Files::load`] and [`CommandLog::open`].

@@ -9,15 +9,15 @@
 //! 3. The disk is *nearly full*: the engine sets a flag but still accepts every write. It is up to the caller to reject
 //!    those that add data.
 //!
-//! On a small disk, flushes and compactions write smaller files to keep the reserve small. A larger pre-existing file
-//! or memtable counts for at most an eighth of the disk, since data from an older release could otherwise block all
-//! writes. The flag stays clear until such a memtable is flushed, because that flush may briefly fill the disk or never
-//! fit.
+//! On a small disk, flushes and compactions write smaller files to keep the reserve small. An older release may have
+//! left a much larger file or WAL, and reserving its full size could block all writes, so each adds at most an eighth
+//! of the disk to the reserve. If WAL replay produces such an oversized memtable, the nearly-full flag stays clear
+//! until it is flushed, because that flush may briefly fill the disk or never fit.
 //!
 //! A [`DiskLimit`] tightens the same bounds on garbage, flushes and compactions, however much space is free.
 //!
-//! The commit leader measures the disk after each MiB, and the other threads after each flush, compaction and idle
-//! second.
+//! The commit leader measures free space after each MiB written. Other threads do so after each flush or compaction,
+//! and once a second while idle.
 //!
 //! **Limits:** this reserve is not backed by a file, so if another process takes the space, only the [small
 //! reserve](super::disk_full) remains. On a full disk, a large pre-existing file is only freed once most of its data is
@@ -156,7 +156,7 @@ pub(in crate::lsm) struct DiskSpaceGauge {
     has_covered_memtables: AtomicBool,
     /// The [`DiskLimit`], or 0 if there is none.
     limit_bytes: AtomicU64,
-    /// Size of the tables, blob files and memtables, which stand in for the WAL.
+    /// Size of the tables, blob files and memtables. The memtable size approximates the WAL size.
     used_bytes: AtomicU64,
 }
 

@@ -1,9 +1,10 @@
 //! [`TreeIndex`] tracks which trees need work, so that flushes and name lookups stay cheap with many keyspaces.
 //!
-//! A part of the engine's state, under its lock. **Invariant:** each change to a tree's memtables or tables is followed
-//! by [`update`](TreeIndex::update) before the lock is released. **No checker:** nothing compares the index with the
-//! trees. A missed update delays a flush or a compaction, which `a_keyspace_that_holds_back_the_log_is_flushed` shows
-//! in one case.
+//! Each keyspace has its own LSM tree. The index is protected by the engine's state lock.
+//!
+//! **Invariant:** each change to a tree's memtables or tables is followed by [`update`](TreeIndex::update) before the
+//! lock is released. **No checker:** nothing compares the index with the trees. A missed update would delay a flush or
+//! a compaction, and `a_keyspace_that_holds_back_the_log_is_flushed` covers only one such case.
 
 use super::compaction::picker;
 use super::memory::Sizes;

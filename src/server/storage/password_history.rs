@@ -14,12 +14,13 @@ use crate::server::user::history::PasswordHistory;
 
 const FILE: &str = "password-history";
 
+/// Returns whether `requirepass` came from an environment variable or a password file.
 fn is_external(config: &Config) -> bool {
     config.is_external(setting::REQUIREPASS.parameter)
 }
 
-/// Returns whether to keep a history, because stored ACL rules could override the password. Cluster nodes always do,
-/// since they may get their first password later.
+/// Returns whether to keep a history. It is needed when stored ACL rules could override an externally supplied
+/// password. Cluster nodes always keep one, since they may get their first password later.
 fn needs_history(config: &Config) -> bool {
     let stores_rules = config.sources.origin.is_some() || !config.value(setting::ACLFILE).is_empty();
     config.is_in_cluster() || is_external(config) && stores_rules

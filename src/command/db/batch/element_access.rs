@@ -30,7 +30,7 @@ impl Ctx<'_> {
     /// Returns a new id for the elements of a collection at `key`.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn new_id(&mut self, key: &[u8]) -> Result<u64, Failure> {
         let slot = format::slot_of_position(self.key(key)?.position);
         let number = self.shared.new_number()?;
@@ -55,7 +55,7 @@ impl Ctx<'_> {
     /// Reads an element by its store key.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     #[inline]
     pub fn element(&self, raw: &[u8]) -> Result<Option<Value>, Failure> {
         match self.work.elements.get(raw) {
@@ -146,7 +146,7 @@ impl Ctx<'_> {
     /// Iterates, forward or backward, over the elements between `from` (inclusive) and `to` (exclusive).
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn elements(&self, from: &[u8], to: &[u8], backward: bool) -> Result<Merged<'_>, Failure> {
         let walk = self.work.elements.walk(self.store, from, to, backward)?;
         let collected = self.collects().then_some(&self.work.collected);

@@ -349,7 +349,7 @@ impl<'e> Merged<'e> {
     /// Returns the next element: store key and value.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     #[expect(clippy::should_implement_trait, reason = "it lends the entry, which Iterator cannot")]
     pub fn next(&mut self) -> Result<Option<(&[u8], &[u8])>> {
         match self.last {
@@ -397,7 +397,7 @@ impl<'e> Merged<'e> {
     /// Moves forward, so that [`next`](Self::next) returns the element at `key` or the first one after it.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn seek(&mut self, key: &[u8]) -> Result<()> {
         debug_assert!(!self.backward, "walks seek in ascending order");
         if self.stored.key().is_some_and(|stored| stored < key) {

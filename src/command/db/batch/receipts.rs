@@ -1,6 +1,6 @@
 //! Lets the server store a client's replies atomically with its writes, as a *receipt* that survives a failover.
 //!
-//! The server defines their format and lifetime. This layer only adds them to the batch, under
+//! The server defines a receipt's format and lifetime. This layer only adds it to the batch, under
 //! [`RECEIPT_KEYS`](crate::command::db::format::RECEIPT_KEYS).
 
 use super::Batch;
@@ -9,7 +9,8 @@ use crate::env::Env;
 
 /// Produces the receipt for a blocked client, inside the batch that serves it.
 pub trait WaiterReceipt: Send + Sync {
-    /// Returns the value of [`openings`](crate::command::Databases::openings) under which the client may be served.
+    /// Returns the [reopen count](crate::command::Databases::openings) for the term in which the client blocked. The
+    /// client is skipped if the count has changed, because another leader may have served it since.
     fn opening(&self) -> u64;
 
     /// Returns the receipt's key and value.

@@ -73,7 +73,7 @@ impl Ctx<'_> {
     /// Reads a key.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn get(&mut self, key: &[u8]) -> Result<Option<Object<'_>>, Failure> {
         self.look_up(key, self.reading)
     }
@@ -128,7 +128,7 @@ impl Ctx<'_> {
     /// Reads a key for the client. It counts as a hit or a miss even if the command writes.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn read(&mut self, key: &[u8]) -> Result<Option<Object<'_>>, Failure> {
         self.look_up(key, true)
     }
@@ -136,7 +136,7 @@ impl Ctx<'_> {
     /// Reads a key's header.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn header(&mut self, key: &[u8]) -> Result<Option<Header>, Failure> {
         Ok(self.get(key)?.map(|object| object.header))
     }
@@ -167,7 +167,7 @@ impl Ctx<'_> {
     /// deleted. A long string is split into elements, so that records stay small.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails on a storage error, or if the key is too long.
     #[inline]
     pub fn put(&mut self, key: &[u8], header: Header, payload: &[&[u8]]) -> Result<(), Failure> {
         (self.shared.upkeep(header.kind).put)(self, key, header, payload)
@@ -225,7 +225,7 @@ impl Ctx<'_> {
     /// Changes the expiry of a key.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     ///
     /// # Panics
     /// The key is absent.
@@ -258,7 +258,7 @@ impl Ctx<'_> {
     /// Removes a key with all its elements. Returns whether it existed.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn remove(&mut self, key: &[u8]) -> Result<bool, Failure> {
         // This lookup is neither a hit nor a miss.
         let reading = std::mem::replace(&mut self.reading, false);
@@ -285,7 +285,7 @@ impl Ctx<'_> {
     /// Removes a key whose elements the caller has already deleted.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn remove_record(&mut self, key: &[u8]) -> Result<(), Failure> {
         let key = self.key(key)?;
         self.stage_record(&key, KeyState::Absent)?;
@@ -296,7 +296,7 @@ impl Ctx<'_> {
     /// exist.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails on a storage error, or if the key is too long.
     pub fn copy(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
         self.put_elsewhere(from, to, to_db, true)
     }
@@ -340,7 +340,7 @@ impl Ctx<'_> {
     /// Renames `from` to `to` in database `to_db`, and replaces any value there. `from` must exist, and be another key.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails on a storage error, or if the key is too long.
     pub fn rename(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
         // Within a database, the elements keep their id. Moving to another database changes the epoch, so they must be
         // copied.

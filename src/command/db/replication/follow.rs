@@ -237,7 +237,7 @@ impl<'d, E: Env> Follower<'d, E> {
     /// if one failed. In both cases nothing is applied.
     ///
     /// # Errors
-    /// The store fails, and nothing was applied.
+    /// Fails on a storage error, in which case nothing is applied.
     pub fn commit(&mut self, offset: u64, notify: &mut dyn FnMut(&Plan)) -> Result<Option<Vec<Diverged>>> {
         let databases = self.databases;
         let position = StreamPosition { offset, database: self.db as u32 };

@@ -139,7 +139,7 @@ impl DatabaseSnapshot {
     /// Returns the snapshot's replication position and history, or `None` if it is not part of a stream.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn stream_state(&self) -> Result<Option<(StreamPosition, History)>> {
         stream_state(&*self.store)
     }
@@ -147,7 +147,7 @@ impl DatabaseSnapshot {
     /// Returns whether any hash field has an expiry.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn expires_fields(&self) -> Result<bool> {
         for db in &self.state.dbs {
             let (low, high) = records::epoch_range(Zone::Fields, db.epoch);
@@ -161,7 +161,7 @@ impl DatabaseSnapshot {
     /// Returns the source code of all function libraries.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn libraries(&self) -> Result<Vec<Vec<u8>>> {
         let (low, high) = function_keys();
         let mut walk = self.store.walk(&low, &high, false)?;

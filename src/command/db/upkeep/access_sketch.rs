@@ -1,8 +1,8 @@
 //! [`AccessSketch`] approximates how recently or how often each on-disk key was used, so that reads write nothing.
 //!
 //! It works like a count-min sketch with conservative updates. Each key hashes to two cells, an access warms both, and
-//! the colder one is the estimate. A cell holds a timestamp under an LRU policy, a [touch](Uses) under an LFU policy,
-//! and 0 until it is first used.
+//! the colder one is the estimate. A cell holds a timestamp under an LRU policy, a [decaying access counter](Uses)
+//! under an LFU policy, and 0 until it is first used.
 //!
 //! Collisions only make cold keys look warmer. With far more keys than cells, hot keys are therefore still protected,
 //! while the order among cold ones approaches random. Racing updates may lose an access, which is harmless.

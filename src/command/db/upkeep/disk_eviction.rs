@@ -68,7 +68,7 @@ impl<'r, E: Env> DiskEviction<'r, E> {
     /// covers no key.
     ///
     /// # Errors
-    /// The store fails.
+    /// Fails on a storage error.
     pub fn begin(
         databases: &'r Databases<E>,
         engine: &'r Engine<E>,
@@ -103,7 +103,7 @@ impl<'r, E: Env> DiskEviction<'r, E> {
     /// The caller must hold no locks.
     ///
     /// # Errors
-    /// The store fails. Keys evicted by earlier steps stay evicted.
+    /// Fails on a storage error. Keys evicted by earlier steps stay evicted.
     pub fn step(&mut self, hand: &mut EvictionHand, context: Context, notify: &mut dyn FnMut(&Plan)) -> Result<bool> {
         let databases = self.databases;
         let mut chosen = match self.policy.by {

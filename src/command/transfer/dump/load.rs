@@ -291,7 +291,7 @@ impl<E: Env> Received<'_, E> {
     /// were installed.
     ///
     /// # Errors
-    /// The store fails. The databases are then unchanged.
+    /// Fails on a storage error. The databases are then unchanged.
     pub fn finish(&mut self, group: usize, term: u64, offset: u64, history: History) -> Result<bool> {
         let Some(mut loading) = self.0.parts[group].take() else { return Ok(false) };
         loading.set_stream(term, StreamPosition { offset, ..self.0.position }, history);

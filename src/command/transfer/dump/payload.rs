@@ -56,7 +56,7 @@ impl Receiver for Payload {
 /// compression disabled.
 ///
 /// # Errors
-/// The store fails.
+/// Fails on a storage error.
 #[doc(hidden)]
 pub fn payload_of(ctx: &mut Ctx<'_>, key: &[u8], compresses: bool) -> Result<Option<Vec<u8>>, Failure> {
     let Some(header) = ctx.header(key)? else { return Ok(None) };

@@ -73,7 +73,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     /// groups, and `find` looks up command handlers.
     ///
     /// # Errors
-    /// The store fails, or a target has no position.
+    /// Fails on a storage error, or if a target has no position.
     pub fn new(env: &E, groups: usize, targets: &[Target<'d, E>], find: FindCommand) -> Result<StreamApplier<'d, E>> {
         let followers = (0..groups).map(|_| None).collect();
         let settings = targets.first().map(|target| target.databases.module_settings());
@@ -172,7 +172,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     /// the batch holds its locks. Targets whose term has ended are dropped.
     ///
     /// # Errors
-    /// The store fails. Each target has applied either all of its batch or none of it.
+    /// Fails on a storage error. Each target has applied either all of its batch or none of it.
     pub fn commit(&mut self, notify: &mut dyn FnMut(usize, &Plan)) -> Result<Applied> {
         let Router { followers, offset, database, .. } = &mut self.router;
         let has_several_groups = followers.len() > 1;

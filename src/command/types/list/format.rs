@@ -6,7 +6,10 @@
 //! | part | rest of the key, big-endian | value |
 //! |---|---|---|
 //! | 1 | position u64, fraction | the element |
-//! | 2 | stretch u64: position / 256 | elements in that stretch, u32 |
+//! | 2 | stretch u64: position / 256 | number of elements in that stretch, u32 |
+//!
+//! A *stretch* is a run of 256 consecutive positions. It normally holds one element per position. If edits in the
+//! middle of the list make it *uneven*, part 2 stores its element count.
 //!
 //! Payload of the record, little-endian:
 //!
@@ -14,7 +17,7 @@
 //! |---|---|---|
 //! | 0 | 8 | first: position of the first element |
 //! | 8 | 8 | last: position of the last element |
-//! | 16 | 4 | uneven: entries in part 2 |
+//! | 16 | 4 | uneven: number of entries in part 2 |
 //! | 20 | 4 | weight: the list's size as a single Redis listpack; 0 if the encoding is large |
 //!
 //! **Fractions** position elements between two neighbors. They are binary fractions of up to 16 bytes without trailing
@@ -22,8 +25,8 @@
 //! one element, without a fraction, at each position from first to last. Entries exist only for stretches within that
 //! range.
 //!
-//! Example: a list of `a`, `b` with `x` inserted before `b` has elements `8000000000000000`, `8000000000000000 10` and
-//! `8000000000000001`, and an entry `0080000000000000` of 3.
+//! Example: `a` is at `8000000000000000` and `b` at `8000000000000001`. Inserting `x` between them puts it at
+//! `8000000000000000 10`, and stores a count of 3 for stretch `0080000000000000`.
 
 use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;

@@ -1,4 +1,4 @@
-//! [`Set`]: a command's handle to the set at a key, implemented as a [`Table`] with empty cells.
+//! [`Set`]: a command's handle to the set at a key, implemented as a [`Table`] whose members have no values.
 
 use crate::command::db::Ctx;
 use crate::command::model::format::{Encoding, Header, Kind};
@@ -82,7 +82,8 @@ impl<'k> Set<'k> {
         self.0.save(ctx)
     }
 
-    /// Updates the set's encoding after `member` was added.
+    /// Updates the set's encoding after `member` was added. `ByValue`, `Text` and `Raw` correspond to Redis' intset,
+    /// listpack and hashtable.
     #[inline]
     fn update_encoding(&mut self, ctx: &Ctx<'_>, member: &[u8]) -> Outcome {
         let (compact_encoding, limit) = match self.header().encoding {
