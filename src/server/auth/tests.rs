@@ -245,3 +245,21 @@ async fn sessions_track_user_identity() {
     assert_eq!(client.say("ACL WHOAMI"), "", "a recreated user must not inherit sessions");
     assert!(admin.say("ACL DELUSER default").starts_with("-ERR The 'default' user cannot be removed"));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn snapshots_detect_a_recreated_user() {
+    use super::users::{Users, UsersSnapshot};
+
+    let users = Users::new(&crate::server::commands::COMMANDS, crate::server::user::set::default_alone(""));
+    let before_creation = UsersSnapshot::take(&users);
+    assert!(users.set(b"ada", &[b"on"]).is_ok());
+    let after_creation = UsersSnapshot::take(&users);
+    assert!(after_creation.reused_names(&before_creation).is_empty());
+
+    users.delete(&[b"ada"]);
+    assert!(users.set(b"ada", &[b"on"]).is_ok());
+    for earlier in [before_creation, after_creation] {
+        assert_eq!(UsersSnapshot::take(&users).reused_names(&earlier), [b"ada"]);
+    }
+}

@@ -30,6 +30,32 @@ pub(crate) struct Users {
     pub(crate) log: AclLog,
 }
 
+/// The users at one point in time.
+#[cfg(target_os = "linux")]
+pub(crate) struct UsersSnapshot {
+    users: Arc<UserSet>,
+    last_id: u64,
+}
+
+#[cfg(target_os = "linux")]
+impl UsersSnapshot {
+    pub(crate) fn take(users: &Users) -> UsersSnapshot {
+        let current = users.current.lock();
+        UsersSnapshot { users: current.clone(), last_id: users.last_id.load(Ordering::Relaxed) }
+    }
+
+    /// Lists the names that may have belonged to a different user at any time since the `earlier` snapshot.
+    pub(crate) fn reused_names(&self, earlier: &UsersSnapshot) -> Vec<&[u8]> {
+        let created = self.users.values().filter(|user| user.id > earlier.last_id);
+        let mut names: Vec<&[u8]> = created.map(|user| &user.name[..]).collect();
+        // If an ID is unaccounted for, its user was created and deleted in between, and could have had any name.
+        if names.len() as u64 == self.last_id - earlier.last_id {
+            names.retain(|name| earlier.users.contains_key(*name));
+        }
+        names
+    }
+}
+
 impl Users {
     /// Creates the registry from the initial users, which must include `default`.
     pub(crate) fn new(commands: &'static CommandTable, initial: UserSet) -> Users {

@@ -27,6 +27,7 @@ use crate::membership::bus::frame::HELLO_TIME;
 use crate::membership::bus::transport::Wire;
 use crate::planted;
 use crate::server::Server;
+use crate::server::auth::users::UsersSnapshot;
 use crate::server::clients::{Client, Registration, call};
 use crate::server::cluster::Cluster;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout, timeout_at};
@@ -180,7 +181,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
     ) {
         let mut deadline = None;
         for number in 0.. {
-            let earlier_users = server.users.all();
+            let earlier_users = UsersSnapshot::take(&server.users);
             registration.set_relayed(matches!(leader, Leader::Here(_)));
             let (node, wire): (_, Wire) = match leader {
                 Leader::There(node, wire) => (Some(node), wire),
@@ -218,10 +219,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             leader = next;
 
             // The leader restores a login by name, so it cannot tell that the user was deleted and recreated.
-            if let Some(saved) = SavedState::decode(&self.point.state).and_then(|state| state.properties)
-                && let Some(earlier) = earlier_users.get(&saved.user)
-                && server.users.get(&saved.user).is_none_or(|user| user.id != earlier.id)
-            {
+            if self.may_be_logged_in_as(&UsersSnapshot::take(&server.users).reused_names(&earlier_users)) {
                 break;
             }
         }
@@ -235,6 +233,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             self.socket.poll_send(cx)
         })
         .await;
+    }
+
+    /// Returns whether the connection may be logged in under one of these user names.
+    fn may_be_logged_in_as(&self, names: &[&[u8]]) -> bool {
+        // A receipt can hold a later login than the saved state.
+        let is_in_doubt = self.point.in_doubt_until > self.point.answered;
+        let saved = || SavedState::decode(&self.point.state).and_then(|state| state.properties);
+        !names.is_empty() && (is_in_doubt || saved().is_some_and(|saved| names.contains(&&saved.user[..])))
     }
 
     /// Waits for a leader that can resume the connection. Returns `None` if the connection has to be closed instead.
