@@ -1,7 +1,8 @@
 //! Layer 4: the Redis data model and data commands, backed by the engine or by memory.
 //!
 //! Server sessions run the commands in [`COMMANDS`] against [`db::Databases`]. Commands are deterministic: the state,
-//! arguments, time and seed determine the reply and the write batch, which keeps replicas identical.
+//! arguments, time and seed determine the reply and the write batch, which keeps replicas identical. An *epoch* is one
+//! generation of a database, which a flush ends.
 //!
 //! A module may depend only on those in the rows above it, which `tests/tidy.rs` enforces.
 //!

@@ -17,9 +17,9 @@
 //! backlog restarts at the data's offset.
 //!
 //! **Invariant:** the backlog and the dataset never disagree about the commands at an offset. A write that failed in
-//! the store may reappear after a restart, or another write may reuse its offsets, so its frame is durably rolled back
-//! and the next frame is appended only after the store has its data. A backlog that fails is deleted, because it may
-//! have missed such a step. **Checked by** `bytes_survive_a_restart_unless_rolled_back`,
+//! the store may reappear after a restart, or another write may reuse its offsets. Its frame is therefore durably
+//! rolled back, and the next frame is appended only after the store has its data. A backlog that fails is deleted,
+//! because it may have missed such a step. **Checked by** `bytes_survive_a_restart_unless_rolled_back`,
 //! `next_write_reuses_rolled_back_offsets` and `a_backlog_that_cannot_roll_back_is_removed`.
 //!
 //! **Limits:** whole segments are dropped beyond `bytes_max`, even if a reader still needs them. To leave room for

@@ -1,8 +1,8 @@
 //! [`StreamPosition`] and [`History`] record how much of which replication stream the dataset has applied.
 //!
-//! They are stored in the key range for collection elements, under an epoch that no database uses. Each batch writes
-//! the position atomically with its data, so the two agree after a crash. A release without replication deletes both
-//! records on open, which forces a full resync so that replicas miss nothing.
+//! They are stored in the key range for collection elements, under an epoch (database generation number) that no
+//! database uses. Each batch writes the position atomically with its data, so the two agree after a crash. A release
+//! without replication deletes both records on open, which forces a full resync so that replicas miss nothing.
 //!
 //! | store key | value |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Lists the backups in a [`Repository`] with any known corruption, and selects one to restore, without reading any
-//! pieces.
+//! pieces (file chunks).
 //!
 //! A piece is *usable* if it exists with the right size and has not failed a check. Any usable piece with identical
 //! contents can replace a lost one, so re-uploading a piece also repairs earlier backups.

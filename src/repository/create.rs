@@ -1,6 +1,6 @@
-//! Adds a backup to a [`Repository`], on the caller's thread.
+//! Adds a backup to a [`Repository`], on the caller's thread. Files are uploaded in chunks called *pieces*.
 //!
-//! 1. Fence off unfinished backups, and claim the next number.
+//! 1. Fence off unfinished backups with empty manifests, so that they can never complete, and claim the next number.
 //! 2. Write the RDB file, if there are keys outside the engine.
 //! 3. [Scrub](super::scrub) a subset of the existing pieces.
 //! 4. Read every engine file. Reuse intact pieces from the newest backup, and verify the blocks of other files before

@@ -1,5 +1,8 @@
 //! The backup repository format. Integers are little-endian.
 //!
+//! A *piece* is a file chunk, stored as one object. *Fencing* a backup takes its manifest name, so that it can never
+//! complete.
+//!
 //! ```text
 //! manifests/000007                              backup 7; an empty manifest fences an abandoned backup
 //! pieces/000007-00000000000000ab-4294967298     third piece from attempt 1 at backup 7; its hash ends in `ab`

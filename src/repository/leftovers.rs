@@ -1,9 +1,10 @@
-//! Leftovers from unfinished backups, whose pieces a later attempt either reuses or deletes.
+//! Leftovers from unfinished backups, whose pieces (file chunks) a later attempt either reuses or deletes. A *claim* is
+//! a marker object that allows an attempt's pieces to be reused.
 //!
 //! **Invariant:** no backup uses a piece that another process deletes. An attempt writes its own claim and then reuses
 //! only pieces whose claims still exist. A process that cleans up leftovers deletes their claims first, and stops if it
-//! then sees another attempt's claim or manifest, so at least one of the two notices the other. **Checked by**
-//! `a_superseded_backup_fails_and_the_next_one_removes_its_leftovers` and
+//! then sees another attempt's claim or manifest. Each side writes before it checks, so at least one of the two notices
+//! the other. **Checked by** `a_superseded_backup_fails_and_the_next_one_removes_its_leftovers` and
 //! `an_attempt_reuses_only_intact_claimed_pieces`.
 
 use super::format::{CLAIMS, Claim, PieceId, manifest_key};
@@ -17,7 +18,8 @@ impl<E: Env> Repository<E> {
         Ok(self.list(CLAIMS, Claim::parse)?.into_keys().collect())
     }
 
-    /// Fences off unfinished backups. Returns the newest complete backup's number and the next unused number.
+    /// Fences off unfinished backups, so that they can never complete. Returns the newest complete backup's number and
+    /// the next unused number.
     ///
     /// # Errors
     /// Fails on a storage error, or if the newest backup is older than `number_min`.

@@ -2,7 +2,7 @@
 //!
 //! A backup has up to three parts:
 //! - the engine's files, with the sequence number at which to read each slot group, so that tables captured later still
-//!   yield a consistent cut;
+//!   yield a consistent snapshot;
 //! - an RDB file with the keys that are not in a local engine, because they are in memory or on other nodes;
 //! - the ACL users.
 //!

@@ -1,7 +1,8 @@
 //! Deletes the backups that a [`Retention`] does not keep, and the objects that no backup needs.
 //!
-//! Any delete may be denied, for example by Object Lock. If a manifest cannot be deleted, its pieces are kept. A
-//! corrupt manifest has no known origin, and protects every piece that it might reference.
+//! Any delete may be denied, for example by Object Lock. If a manifest cannot be deleted, its pieces (file chunks) are
+//! kept. A corrupt manifest cannot be attributed to a server or cluster (its *origin*), and protects every piece that
+//! it might reference.
 
 use super::format::{DAMAGED, manifest_key};
 use super::{Repository, Retention, complete};

@@ -1,7 +1,8 @@
 //! [`OpenBackup`] reads a backup key by key, for both restores and verification.
 //!
 //! Engine files are downloaded to a scratch directory and the RDB file is streamed, so encrypted data never reaches
-//! disk as plaintext. Each piece is checked against its hash, and on a mismatch a duplicate is used instead.
+//! disk as plaintext. Each piece (file chunk) is checked against its hash, and on a mismatch a duplicate is used
+//! instead.
 
 use super::Repository;
 use super::catalog::Inventory;

@@ -1,4 +1,4 @@
-//! Scrubs a subset of the existing pieces during each backup, and marks the corrupt ones.
+//! Scrubs a subset of the existing pieces (file chunks) during each backup, and marks the corrupt ones.
 //!
 //! The schedule is stateless. A piece's name assigns it a time in a six-day cycle, and the first backup after that time
 //! checks it. Each backup also checks about [`ROTATION_BYTES`] in rotation, so a small repository is fully scrubbed

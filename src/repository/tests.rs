@@ -1,4 +1,4 @@
-//! Tests piece sharing, corruption, concurrent writers, and a crash at every write.
+//! Tests the sharing of pieces (file chunks), corruption, concurrent writers, and a crash at every write.
 
 use super::*;
 use crate::aof::archive::{ObjectSource, PutOutcome};

@@ -260,7 +260,7 @@ impl<E: Env> Databases<E> {
     /// directive cannot revert it.
     ///
     /// Returns the term in which directive `number` is in effect, or `None` if `term` has ended or the group has
-    /// applied a later directive. A new term starts only if the master changes.
+    /// applied a later directive. A new term (a period under one master) starts only if the master changes.
     ///
     /// # Errors
     /// Fails on a storage error, in which case nothing is changed.

@@ -1,4 +1,5 @@
-//! Storage format of the database metadata in the system zone: layout, counters and ids.
+//! Storage format of the database metadata in the system zone (key prefix 0): layout, counters and ids. The *layout*
+//! maps each database to its current generation, or *epoch*. Counters are split into *stripes* to avoid contention.
 //!
 //! Store keys begin with a zero byte and a name. Integers in keys are big-endian, in values little-endian.
 //!

@@ -1,4 +1,4 @@
-//! [`Databases`]: the numbered databases over one [`Store`], with their locks, counters and epochs.
+//! [`Databases`]: the numbered databases over one [`Store`], with their locks, counters and epochs (generations).
 //!
 //! Every session of the server has a handle, and runs each of its read buffers as a [`Batch`]:
 //!
@@ -11,7 +11,7 @@
 //! ```
 //!
 //! **Invariants**
-//! - Lock order: keys, layout, count stripe, ids; or layout, term, stream turn. A thread holds one batch at a time.
+//! - Lock order: keys, layout, count stripe, ids; or layout, term, stream lock. A thread holds one batch at a time.
 //! - A key is read only under its lock, and written only under its exclusive lock (asserted).
 //! - A database's counters match its records, the expiry indexes list exactly the records with an expiry time, and
 //!   every stored element belongs to a record or a copy marker ([`Databases::check`]). Only `Batch::commit` updates
@@ -44,9 +44,9 @@
 //!
 //! | component | owns |
 //! |---|---|
-//! | `LockManager` | key and layout locks, watches and blocked clients |
+//! | `LockManager` | locks on keys and on the layout (each database's epoch), watches and blocked clients |
 //! | `Evictor` | the memory limit, eviction candidates and key access tracking |
-//! | `Following` | whether there is a master, and the term |
+//! | `Following` | whether there is a master, and the term (the period under one master or leader) |
 //! | `Propagator` | the stream to replicas, and the command log |
 //! | `Counts`, `Ids` | persistent key counts; collection id allocation |
 //! | `NextExpiry`, `Leftovers` | pending maintenance work |

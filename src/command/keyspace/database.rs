@@ -1,7 +1,7 @@
 //! Commands on whole databases: `DBSIZE`, `FLUSHDB`, `FLUSHALL`, `SWAPDB`.
 //!
-//! A flush assigns the database a new epoch, which takes constant time. The old keys are removed in the background, so
-//! `SYNC` and `ASYNC` are equivalent.
+//! A flush assigns the database a new epoch (the generation number that prefixes its keys), which takes constant time.
+//! The old keys are removed in the background, so `SYNC` and `ASYNC` are equivalent.
 //!
 //! Source: `db.c` of Redis 7.0, for the error texts.
 

@@ -1,8 +1,9 @@
 //! [`MemoryStore`]: a non-persistent, in-memory [`Store`].
 //!
-//! Records and elements are partitioned into 64 shards of 256 adjacent slots, so within a zone and epoch, shard order
-//! matches key order. One extra shard holds everything else, such as counters and the expiry index. Each shard has a
-//! lock that is held only for the duration of an operation.
+//! Records and elements are partitioned into 64 shards of 256 adjacent slots. A store key starts with its zone (kind of
+//! data) and epoch (database generation), followed by the slot. Within a zone and epoch, shard order matches key order.
+//! One extra shard holds everything else, such as counters and the expiry index. Each shard has a lock that is held
+//! only for the duration of an operation.
 //!
 //! **Atomicity:** a batch locks one shard at a time and applies all of that shard's operations. A multi-shard batch
 //! holds a *gate* lock in shared mode throughout. A multi-shard reader takes the gate exclusively and then the shard

@@ -298,7 +298,7 @@ pub trait InMemory {
     /// Returns the memory of all entries in bytes, including overhead.
     fn held_bytes(&self) -> usize;
 
-    /// Sets the touch of entries created from now on.
+    /// Sets the touch (access metadata for eviction) of entries created from now on.
     fn begin_touch(&self, touch: u32);
 
     /// Returns the touch of an entry, if it exists.

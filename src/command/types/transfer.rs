@@ -1,5 +1,6 @@
 //! Each type exports and imports its values as [`Piece`]s in its own `transfer.rs`, so `DUMP` payloads, RDB files and
-//! log rewrites share one implementation per type.
+//! log rewrites share one implementation per type. A piece is one part of a value, such as a list element, hash field
+//! or string chunk.
 //!
 //! An import buffers a few thousand pieces at a time, then opens the value, adds them and saves it. Values of any size
 //! therefore need little memory, and small ones are written only once.

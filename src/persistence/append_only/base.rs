@@ -105,7 +105,7 @@ impl<E: Env> CommandFile<E> {
         self.key_created = false;
     }
 
-    /// Adds the next piece of the current key's value.
+    /// Adds the next piece (an element or string chunk) of the current key's value.
     ///
     /// # Errors
     /// Same as [`create`](Self::create).

@@ -3,7 +3,8 @@
 //! Sessions append under their key locks, so the log order matches the commit order. The commands of a batch form one
 //! transaction, so half a batch is never loaded.
 //!
-//! **A rewrite** replaces the logged commands with the data itself:
+//! **A rewrite** replaces the logged commands with the data itself. The log consists of a snapshot (the *base*) and
+//! files of later commands (*increments*):
 //!
 //! ```text
 //! prepare          create the next increment and add it to the manifest; appends still go to the previous one
@@ -11,9 +12,9 @@
 //! finish           the base is complete and durable: the manifest lists it and the new increment; remove old files
 //! ```
 //!
-//! A crash between any two steps leaves a log that loads the same data. Each incremental file (*increment*) is synced
-//! before the next is written, so a power loss leaves no gap. A log started on existing data ([`CommandLog::begin`])
-//! gets its real manifest at the first `finish`. Until then, a placeholder manifest marks its files for removal.
+//! A crash between any two steps leaves a log that loads the same data. Each increment is synced before the next is
+//! written, so a power loss leaves no gap. A log started on existing data ([`CommandLog::begin`]) gets its real
+//! manifest at the first `finish`. Until then, a placeholder manifest marks its files for removal.
 //!
 //! **After a failed sync**, reads may return cached bytes that are not on disk and that no later sync will write. This
 //! outlives the process, so [`CommandLog::open`] continues from a copy of the last non-empty file.

@@ -9,9 +9,9 @@
 //! Each line consists of key-value pairs in any order. Unknown keys are skipped for forward compatibility, lines that
 //! start with `#` are comments, and names with spaces or special bytes are quoted.
 //!
-//! **Invariants:** there is at most one base. The increments are in the order of their numbers. All files are in the
-//! same directory. The manifest is replaced atomically, so a crash leaves the old or the new one. **Checked by**
-//! `errors_report_the_malformed_line` and `a_rewrite_keeps_the_data_at_every_step`.
+//! **Invariants:** there is at most one base. The incremental files (*increments*) are in the order of their numbers.
+//! All files are in the same directory. The manifest is replaced atomically, so a crash leaves the old or the new one.
+//! **Checked by** `errors_report_the_malformed_line` and `a_rewrite_keeps_the_data_at_every_step`.
 //!
 //! Source: `aofLoadManifestFromFile` in `aof.c` of Redis 7.0.
 

@@ -1,4 +1,4 @@
-//! Decodes a value in any RDB encoding and emits it in pieces.
+//! Decodes a value in any RDB encoding and emits it in pieces, such as list elements or hash fields.
 
 use super::format::types;
 use super::input::Input;

@@ -354,7 +354,8 @@ fn read_type(input: &mut Input<'_>) -> Result<(u8, Kind)> {
 /// checksum in its footer.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is corrupt or a piece is rejected.
+/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is corrupt or part of the value is
+/// rejected.
 pub fn read_payload(payload: &[u8], emit: &mut Give<'_>) -> Result<()> {
     with_payload_input(payload, |input| {
         let (encoding, _) = read_type(input)?;

@@ -128,7 +128,7 @@ impl<E: Env> Saver<E> {
         field.put(&mut self.out, Some(key), self.options.compresses);
     }
 
-    /// Writes out the buffer if it is full. Call this every few pieces to bound memory use.
+    /// Writes out the buffer if it is full. Call this every few elements to bound memory use.
     ///
     /// # Errors
     /// Any I/O error.

@@ -279,7 +279,8 @@ pub(super) fn packs(entries: u64) -> u64 {
     entries.div_ceil(PACK_ENTRIES)
 }
 
-/// Encodes a stream from its pieces. Pending entries are buffered, because the format lists them before the consumers.
+/// Encodes a stream from its pieces (entries, groups, consumers and so on). Pending entries are buffered, because the
+/// format lists them before the consumers.
 #[derive(Debug, Default)]
 pub(super) struct Packer {
     /// The first entry ID in the listpack being built.

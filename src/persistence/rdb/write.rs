@@ -72,7 +72,7 @@ pub fn put_database(out: &mut Vec<u8>, db: u64, keys: u64, expires: u64) {
     format::put_len(out, expires);
 }
 
-/// Encodes one value, piece by piece.
+/// Encodes one value, one piece (an element or string chunk) at a time.
 #[derive(Debug)]
 pub struct Body {
     shape: Shape,

@@ -98,7 +98,7 @@ impl TouchedKey {
     }
 }
 
-/// A change to an epoch's key counts.
+/// A change to the key counts of one epoch (database generation).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::command::db) struct Delta {
     pub(in crate::command::db) epoch: u32,

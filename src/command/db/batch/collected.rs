@@ -1,6 +1,6 @@
 //! [`Collected`]: limits the memory that a single command may use to buffer elements.
 //!
-//! An on-disk collection can be larger than RAM. Most commands therefore work in [steps](super::steps) and
+//! An on-disk collection can be larger than RAM. Most commands therefore work in bounded [steps](super::steps) and
 //! [stream their replies](super::large_reply). The others count the elements that they buffer, and fail at the limit.
 //! Everything that is counted here is also reserved in the [working set](super::working_set).
 //!

@@ -2,7 +2,8 @@
 //!
 //! Every step runs under the batch's locks:
 //! 1. [`collect`] converts the changed records and elements into store operations, including expiry index updates.
-//! 2. The key counts, layout and replication position are added to the same write.
+//! 2. The key counts, layout (which generation, or *epoch*, each database is in) and replication position are added to
+//!    the same write.
 //! 3. After the write, in-memory state is updated and watches are triggered. Blocked clients get their replies last.
 //!
 //! **Invariant:** a failed commit changes nothing. Counts and layout in memory change only after the store has accepted

@@ -1,8 +1,8 @@
 //! [`Ctx`]: a running command's view of one database.
 //!
 //! [`Batch::execute`](crate::command::db::Batch::execute) creates one per command. Commands use it to read and write
-//! user keys and collection elements, and never see counters, epochs or the expiry index. Reads include the batch's own
-//! changes. An expired key reads as missing, and its deletion is added to the batch.
+//! user keys and collection elements, and never see counters, epochs (database generations) or the expiry index. Reads
+//! include the batch's own changes. An expired key reads as missing, and its deletion is added to the batch.
 //!
 //! **Collections.** A small collection is stored inline in its record, while a large one stores its elements separately
 //! under a collection id ([`format`](crate::command::model::format)). A data type loads the record with

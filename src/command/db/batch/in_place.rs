@@ -2,8 +2,9 @@
 //! the batch commits.
 //!
 //! An update costs one tree lookup, and reads need no merging. The trees maintain entry counts, so sorted sets need no
-//! fences. Record updates are still deferred to the commit, because scans and eviction read records without key locks.
-//! Deleting a whole collection is also deferred, since no command uses its id again.
+//! fences (stored per-page counts) to compute ranks. Record updates are still deferred to the commit, because scans and
+//! eviction read records without key locks. Deleting a whole collection is also deferred, since no command uses its id
+//! again.
 //!
 //! **Why not decoded objects?** Every type would need a second representation with its own snapshots and undo. The
 //! trees provide both, and let each type use the same code in memory and on disk. The price is one tree lookup per

@@ -63,7 +63,8 @@ pub struct Batch<'d, E: Env> {
     pub(super) block_options: BlockOptions,
     pub(super) retry_ms: Option<u64>,
     pub(super) line: Option<WaitingLine>,
-    /// Every `(database, epoch)` pair produced by a flush or swap in this batch, even if it was later swapped back.
+    /// Every `(database, epoch)` pair produced by a flush or swap in this batch, even if it was later swapped back. An
+    /// epoch is one generation of a database.
     exchanged: Vec<(usize, u32)>,
     /// Whether this batch swaps in newly loaded data.
     is_load: bool,

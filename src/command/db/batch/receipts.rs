@@ -9,8 +9,8 @@ use crate::env::Env;
 
 /// Produces the receipt for a blocked client, inside the batch that serves it.
 pub trait WaiterReceipt: Send + Sync {
-    /// Returns the [reopen count](crate::command::Databases::openings) for the term in which the client blocked. The
-    /// client is skipped if the count has changed, because another leader may have served it since.
+    /// Returns the [reopen count](crate::command::Databases::openings) for the leadership term in which the client
+    /// blocked. The client is skipped if the count has changed, because another leader may have served it since.
     fn opening(&self) -> u64;
 
     /// Returns the receipt's key and value.

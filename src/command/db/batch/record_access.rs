@@ -342,8 +342,8 @@ impl Ctx<'_> {
     /// # Errors
     /// Fails on a storage error, or if the key is too long.
     pub fn rename(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
-        // Within a database, the elements keep their id. Moving to another database changes the epoch, so they must be
-        // copied.
+        // Within a database, the elements keep their id. Moving to another database changes the store key prefix (the
+        // epoch), so they must be copied.
         let keeps_elements = to_db == self.db;
         self.put_elsewhere(from, to, to_db, !keeps_elements)?;
         if keeps_elements {

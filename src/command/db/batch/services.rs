@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 pub(in crate::command::db) trait BatchServices: Sync {
     /// Allocates a collection number.
     fn new_number(&self) -> Result<u64>;
-    /// Takes a collection's companion. The caller holds the key's lock.
+    /// Takes a collection's companion (its cached in-memory state). The caller holds the key's lock.
     fn take_companion(&self, id: u64) -> Option<Box<dyn Companion>>;
     /// Returns the data attached by the layer above.
     fn attached(&self) -> Option<&(dyn Any + Send + Sync)>;
@@ -72,7 +72,7 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn is_expiry_paused(&self, _now_ms: u64) -> bool {
         false
     }
-    /// Records that the store may contain a copy marker.
+    /// Records that the store may contain a copy marker, which flags elements that no record refers to yet.
     fn note_copy_marker(&self) {}
 }
 

@@ -1,12 +1,12 @@
 //! [`Sorter`]: a stable external merge sort for intermediate results that may not fit in memory.
 //!
 //! Rows stay in memory while the memory pool has room. Beyond that, they are sorted and spilled to the store as a run
-//! of blocks, under a temporary id with a [marker](super::steps), so they are encrypted like all other data and are
-//! deleted after a crash. At the end, the sorter takes a snapshot and deletes the id. [`SortedRows`] merges the
-//! runs from that snapshot, and can therefore outlive the command.
+//! of blocks, so they are encrypted like all other data. Runs use a temporary collection id, whose
+//! [marker](super::steps) tells maintenance to delete them after a crash. At the end, the sorter takes a snapshot and
+//! deletes the id. [`SortedRows`] merges the runs from that snapshot, and can therefore outlive the command.
 //!
-//! **Limits:** the merge holds one block per run. Runs grow with their number, so that the memory needed is
-//! proportional to the square root of the input: about 8 MiB for 1 GiB of small rows.
+//! **Limits:** the merge holds one block per run. To limit the number of runs, later runs are made larger. The memory
+//! needed is therefore proportional to the square root of the input: about 8 MiB for 1 GiB of small rows.
 
 use super::steps::{StepBudget, StepWriter};
 use crate::base::coding::{Decoder, put_slice, put_u64};

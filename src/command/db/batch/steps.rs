@@ -2,7 +2,8 @@
 //!
 //! A command builds its result under a new collection id and calls [`Ctx::step`] as it goes, which moves the buffered
 //! elements to the store. Readers cannot see them, because no record refers to the id until the batch commits. The
-//! first step also writes a [copy marker](crate::command::db::format::copy_key), which the commit deletes.
+//! first step also writes a [copy marker](crate::command::db::format::copy_key), a key that flags the id as unfinished.
+//! The commit deletes it.
 //!
 //! A large removal uses the same mechanism: it copies the remaining elements to a new id, and the commit drops the old
 //! id with one range deletion. [`Ctx::should_rewrite`] chooses between that and deleting elements individually.

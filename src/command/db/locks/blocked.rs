@@ -2,8 +2,9 @@
 //!
 //! A blocking command runs like any other. If it finds no data, it is queued on its keys as a [`BlockedClient`] before
 //! the locks are released. When a batch changes one of those keys, it runs the waiting commands in FIFO order
-//! immediately after the command that made the change, until every [line](super::waiters) runs out of data. The client
-//! receives its reply once the batch is in the store, or the error if the write fails.
+//! immediately after the command that made the change, until every [line](super::waiters) (a queue of clients that
+//! compete for the same data) runs out of data. The client receives its reply once the batch is in the store, or the
+//! error if the write fails.
 //!
 //! A waiter can be queued on keys with different locks, so it has its own mutex to ensure that only one batch serves
 //! it. That mutex is acquired after the key locks, for one waiter at a time, and is held while the command runs.

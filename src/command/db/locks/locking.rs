@@ -15,7 +15,8 @@
 //!   another batch has used since. Time therefore never goes backward for any key. **Tripped by**
 //!   `server_clock_before_locks`.
 //! - A batch that locks a key exclusively also holds the locks needed to serve the clients blocked on it.
-//! - Only a batch that holds all keys locks the layout exclusively, so it never waits for another batch there.
+//! - Only a batch that holds all keys locks the layout (each database's current generation, or *epoch*) exclusively, so
+//!   it never waits for another batch there.
 
 use super::lock_table::{Claim, LockId, LockTable, RequestId, WHOLE, lock_of, lock_of_key};
 use super::releases::{Listener, Releases};

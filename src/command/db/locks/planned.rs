@@ -1,4 +1,4 @@
-//! [`PlannedKeys`]: a plan's keys, hashed once before the locks are acquired.
+//! [`PlannedKeys`]: the keys that a batch declares in its lock plan, hashed once before the locks are acquired.
 //!
 //! Commands usually access keys in plan order, so they can reuse the hash and position stored here. The batch also
 //! prefetches the records into the CPU cache: lookups in a large keyspace are dominated by cache misses, and starting
@@ -24,7 +24,8 @@ const KEY_BYTES_MAX: usize = 128;
 
 #[derive(Debug)]
 struct PlannedKey {
-    /// Where the record's store key lies in `bytes`. Its epoch is a placeholder until prefetching sets it.
+    /// Where the record's store key lies in `bytes`. Its epoch (database generation) is a placeholder until prefetching
+    /// sets it.
     raw: Range<usize>,
     hash: u64,
     position: u64,

@@ -11,7 +11,8 @@
 //! - The data reflects exactly the commands before its position, even after a crash, because both are written
 //!   atomically.
 //! - The position never advances past a failed command, because the whole batch is discarded.
-//! - A batch is written only during the [term](super::following) in which its commands arrived.
+//! - A batch is written only during the [term](super::following) (the period under one master or leader) in which its
+//!   commands arrived.
 //!
 //! **Tripped by** `repl_place_apart` and `repl_place_in_multi`. **Checked by**
 //! `position_stays_before_a_command_that_fails` and `the_latest_directive_wins`.

@@ -1,8 +1,8 @@
 //! [`Loading`]: loads new databases alongside the current ones, then swaps them in atomically.
 //!
-//! The new databases get their own epochs, which are reserved in the store before the first key is written, so an
-//! aborted load leaves the current databases unchanged. Its orphaned data is deleted immediately, by maintenance if
-//! that write fails, or when the databases are next opened.
+//! The new databases get their own epochs (generation numbers that prefix their keys), which are reserved in the store
+//! before the first key is written. An aborted load therefore leaves the current databases unchanged. Its orphaned data
+//! is deleted immediately, by maintenance if that write fails, or when the databases are next opened.
 //!
 //! No locks are needed, because no other thread can see the loaded data. Each step works like a batch, except that only
 //! the last one writes the counters.
@@ -41,7 +41,8 @@ pub struct Loading<'d, E: Env> {
     counts: Vec<Delta>,
     /// The earliest expiry time in the loaded data.
     due: u64,
-    /// For data from a master, the term and the replication stream that continues from it.
+    /// For data from a master, the term (the period under that master) and the replication stream that continues from
+    /// it.
     stream: Option<(u64, StreamPosition, History)>,
     /// The databases' reopen count when the load started.
     opening: u64,

@@ -1,4 +1,5 @@
-//! Database replication and persistence: producing and loading the command log, the replication stream and snapshots.
+//! Database replication and persistence: producing and loading the command log, the replication stream and snapshots. A
+//! *term* is a period under one master or leader.
 //!
 //! | type | owns |
 //! |---|---|

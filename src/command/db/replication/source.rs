@@ -4,8 +4,8 @@
 //! Valkey keep the empty document. This server replicates the key deletion explicitly.
 //!
 //! **Invariant:** replay deletes an emptied document only if a snapshot from the same log or stream was written by
-//! Redis 8 or later. A stream with a new id may come from a different server, so the previous id's marker does not
-//! apply. **Checked by** `an_emptied_document_stays_unless_redis_8_has_deleted_it` and
+//! Redis 8 or later. A stream with a new id may come from a different server, so what is known about the previous id
+//! does not apply. **Checked by** `an_emptied_document_stays_unless_redis_8_has_deleted_it` and
 //! `a_successor_of_redis_8_is_an_unknown_source`.
 
 use super::stream_records::stream_history;

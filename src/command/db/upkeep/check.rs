@@ -43,7 +43,7 @@ pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<
     Ok(violations)
 }
 
-/// Lists orphaned epochs that are not scheduled for deletion.
+/// Lists orphaned epochs (database generations) that are not scheduled for deletion.
 fn leaked_epochs<E: Env>(databases: &Databases<E>, layout: &Layout) -> Result<Vec<u32>> {
     let mut epochs = orphaned_epochs(&*databases.store, layout)?;
     let opening = databases.following.openings();
@@ -153,7 +153,7 @@ fn check_expiry_indexes<E: Env>(
     Ok(())
 }
 
-/// Checks that each element belongs to a record or a copy marker.
+/// Checks that each element belongs to a record or a copy marker, which flags an unfinished result.
 fn check_elements<E: Env>(
     databases: &Databases<E>,
     db: &Db,

@@ -18,7 +18,7 @@ const STRIPES_MAX: u16 = 4096;
 const STRIPES_USED: usize = 256;
 const _: () = assert!(STRIPES_USED <= STRIPES_MAX as usize);
 
-/// The stored counts for all epochs, paired with their stripe numbers.
+/// The stored counts for all epochs (database generations), paired with their stripe numbers.
 pub(in crate::command::db) type StoredCounts = Vec<(u16, Delta)>;
 
 /// Striped key counts for each epoch.

@@ -2,10 +2,10 @@
 //! enforce `maxdisk`.
 //!
 //! Sampling random keys for every victim, as the [in-memory evictor](super::maxmemory) does, would cost several disk
-//! seeks each. Instead, a round samples a few hundred keys once, to find the rank above which the coldest ones lie. An
-//! [`EvictionHand`] then sweeps the keys sequentially, as in the CLOCK algorithm, and evicts those that reach this
-//! cutoff. Because the cutoff is global, the sweep passes over a hot database or hash tag. The `volatile-*` policies
-//! sweep the expiry index, and `volatile-ttl` simply takes its first entries.
+//! seeks each. Instead, each eviction run (a *round*) samples a few hundred keys once and ranks them by how cold they
+//! are, which yields a cutoff rank. An [`EvictionHand`] then sweeps the keys sequentially, as in the CLOCK algorithm,
+//! and evicts those that reach this cutoff. Because the cutoff is global, the sweep passes over a hot database or hash
+//! tag. The `volatile-*` policies sweep the expiry index, and `volatile-ttl` simply takes its first entries.
 //!
 //! **Invariant:** a round evicts only keys that the policy covers, and stops once it has freed its bytes.
 //! **Checked by** `each_policy_evicts_its_coldest_keys_from_disk`.
@@ -33,7 +33,7 @@ const SWEPT_KEYS_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub struct EvictionHand {
     db: usize,
-    /// The next store key, without its zone and epoch.
+    /// The next store key, without its per-database prefix (zone and epoch).
     suffix: Vec<u8>,
 }
 

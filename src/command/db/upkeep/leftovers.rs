@@ -2,8 +2,9 @@
 //! [stepwise commands](crate::command::db::batch::steps), which maintenance deletes.
 //!
 //! **Invariant:** a load's data is written or deleted only if the databases have not been reopened since it started,
-//! because reopened databases may reuse its epochs. **No checker:** no test reopens the databases during an unfinished
-//! load. `maintenance_deletes_an_unfinished_load_once_the_store_takes_writes` covers the case without a reopen.
+//! because reopened databases may reuse its epochs (the generation numbers that prefix its keys). **No checker:** no
+//! test reopens the databases during an unfinished load.
+//! `maintenance_deletes_an_unfinished_load_once_the_store_takes_writes` covers the case without a reopen.
 
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::batch::commit::delete_epoch;
@@ -26,7 +27,8 @@ pub(in crate::command::db) struct Leftovers<E: Env> {
     /// The epochs whose deletion failed. `has_epochs` avoids locking when there are none.
     epochs: Mutex<E, Vec<LeftoverEpoch>>,
     has_epochs: AtomicBool,
-    /// Whether the store may contain copy markers that maintenance has not seen.
+    /// Whether the store may contain copy markers that maintenance has not seen. Each flags a stepwise command's
+    /// unfinished result.
     may_have_copy_markers: AtomicBool,
 }
 

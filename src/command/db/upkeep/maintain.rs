@@ -1,9 +1,9 @@
 //! [`ExpiryRound`]: active expiry, which removes expired keys and hash fields in the background.
 //!
-//! The server calls [`Databases::remove_expired`] from its timer. Each call does a bounded amount of work and locks
-//! keys like a session. Correctness does not depend on it, because readers never see expired keys. A scan runs only
-//! when something may have expired, and starts at the earliest possible expiry time to skip the tombstones left by
-//! earlier scans.
+//! The server calls [`Databases::remove_expired`] from its timer. Each call (a *round*) does a bounded amount of work
+//! and locks keys like a session. Correctness does not depend on it, because readers never see expired keys. A scan
+//! runs only when something may have expired, and starts at the earliest possible expiry time to skip the tombstones
+//! left by earlier scans.
 
 use super::next_expiry::NextExpiry;
 use crate::base::Result;
@@ -114,7 +114,8 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         let databases = self.databases;
         let mut result = Maintained::default();
 
-        // Read the epochs up front, because a concurrent swap could move one into a database that was already scanned.
+        // Read the epochs (database generations) up front, because a concurrent swap could move one into a database
+        // that was already scanned.
         let epochs = databases.locks.layout().layout().epochs;
         for (db, &epoch) in epochs.iter().enumerate().take(databases.count()) {
             for zone in EXPIRY_INDEXES {

@@ -363,8 +363,8 @@ pub(super) fn is_by_use(policy: Policy) -> bool {
     matches!(policy.by, By::LastUse | By::Frequency)
 }
 
-/// Picks one of `dbs`, given as epochs with key counts, at random. Returns its index and epoch, or `None` if there are
-/// no keys.
+/// Picks one of `dbs`, given as epochs (database generations) with key counts, at random. Returns its index and epoch,
+/// or `None` if there are no keys.
 pub(super) fn sample_database(dbs: &[(u32, u64)], seed: u64) -> Option<(usize, u32)> {
     let total: u64 = dbs.iter().map(|(_, keys)| keys).sum();
     if total == 0 {

@@ -80,7 +80,7 @@ pub(in crate::command) struct StoredValue<'v> {
 }
 
 impl StoredValue<'_> {
-    /// Returns the companion, if one is cached.
+    /// Returns the collection's companion (derived in-memory state), if one is cached.
     pub(in crate::command) fn companion<C: Companion>(&self) -> Option<&C> {
         (self.companion? as &dyn Any).downcast_ref()
     }

@@ -55,7 +55,7 @@ pub(crate) fn recount_copy(env: &impl crate::env::Env, store: &dyn Store) -> Res
     recount(store, false, ReplicationId::random(|| env.rand_u64()))
 }
 
-/// Returns an epoch's record count and how many of those records have an expiry.
+/// Returns the record count of an epoch (database generation) and how many of those records have an expiry.
 fn count_records(store: &dyn Store, epoch: u32) -> Result<(u64, u64)> {
     let (low, high) = records::epoch_range(Zone::Record, epoch);
     let mut walk = store.walk(&low, &high, false)?;

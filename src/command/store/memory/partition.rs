@@ -1,5 +1,8 @@
 //! [`Partition`]: maps a store key to its shard, and orders the shards for iteration.
 //!
+//! A partition is a contiguous key range, derived from a key's zone (kind of data), epoch (database generation) and
+//! slot.
+//!
 //! Every byte string has a partition, even one that the databases never write. Partition numbers are monotonic in key
 //! order:
 //!

@@ -54,7 +54,7 @@ impl Shard {
         if is_record(key) { self.records.get(key).map(Entry::owned_value) } else { self.others.get(key) }
     }
 
-    /// Reads a value, and updates its touch.
+    /// Reads a value, and updates its touch (access metadata for eviction).
     #[inline]
     pub(super) fn get_touched(&self, key: &[u8], touch: &dyn Fn(u32) -> u32) -> Option<Value> {
         if !is_record(key) {

@@ -1,8 +1,9 @@
 //! [`MemoryWalk`]: an ordered range iterator over a point-in-time snapshot of the shards.
 //!
 //! The iterator stays in one shard until the end of a [`Partition`], then tries the following partitions whose keys
-//! have the same zone and epoch prefix. Once those are exhausted, it searches all shards for the nearest key. The
-//! cheaper [`TreeWalk`] handles ranges within a single partition, such as a collection's elements.
+//! have the same zone (kind of data) and epoch (database generation). Once those are exhausted, it searches all shards
+//! for the nearest key. The cheaper [`TreeWalk`] handles ranges within a single partition, such as a collection's
+//! elements.
 
 use super::super::Walk;
 use super::super::tree::Cursor;

@@ -5,8 +5,9 @@
 //!              selects a root                      | four bits for each branch    |  a seeded hash finds it in the bucket
 //! ```
 //!
-//! A key's *path* is its first eleven bytes, zero-padded if necessary. Branches follow the path, so the buckets are in
-//! store order. A [`RecordCursor`] sorts one bucket at a time, which lets `SCAN` use positions as cursors.
+//! The *zone* identifies the kind of data, and the *epoch* is the database generation. A key's *path* is its first
+//! eleven bytes, zero-padded if necessary. Branches follow the path, so the buckets are in store order. A
+//! [`RecordCursor`] sorts one bucket at a time, which lets `SCAN` use positions as cursors.
 //!
 //! A lookup incurs one CPU cache miss for the slot and one for the entry; the branches for a million keys take 400 KB.
 //! Each bucket is grown, split and copied independently, so no step touches more than [`BUCKET_ENTRIES_MAX`] entries. A
@@ -364,7 +365,8 @@ impl RecordTable {
         self.roots_between(from, Some(to)).iter().filter(move |(root, _)| Some(*root) != end)
     }
 
-    /// Returns a random entry in `from..to` with its touch, if there is one. The choice is uniform over an epoch.
+    /// Returns a random entry in `from..to` with its touch (access metadata for eviction), if there is one. The choice
+    /// is uniform over an epoch.
     pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
         let mut to_skip = (random as usize).checked_rem(self.len_around(from, to))?;
         let mut key = Vec::new();

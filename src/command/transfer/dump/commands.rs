@@ -1,4 +1,5 @@
-//! Writes a snapshot as the commands that recreate it, for a command log base without an RDB preamble.
+//! Writes a snapshot as the commands that recreate it, for use as a command log's base file when the RDB preamble is
+//! disabled.
 
 use super::{Receiver, export};
 use crate::base::Result;

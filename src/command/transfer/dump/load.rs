@@ -429,7 +429,7 @@ impl<'d, E: Env> Loader<'d, E> {
         Ok(())
     }
 
-    /// Adds the collected pieces to the value of the current key.
+    /// Adds the collected pieces (elements or string chunks) to the value of the current key.
     fn put_gathered(&mut self) -> PieceResult {
         let Some((part, db, key, mut builder)) = self.key.take() else { return Ok(()) };
         self.gathered += builder.gathered();

@@ -1,7 +1,8 @@
 //! [`Hash`]: a command's handle to the hash at a key.
 //!
-//! It wraps a [`Table`] whose cells hold values and expiry times. Expired fields are removed when the hash is opened. A
-//! replica must keep them until its master removes them, so its reads of a large hash only filter them out.
+//! It wraps a [`Table`] that maps each field to a *cell*: its value and expiry time. Expired fields are removed when
+//! the hash is opened. A replica must keep them until its master removes them, so its reads of a large hash only filter
+//! them out.
 
 use crate::command::db::{Class, Ctx};
 use crate::command::model::format::{Encoding, Header, Kind};

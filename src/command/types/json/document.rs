@@ -1,8 +1,8 @@
 //! [`Document`]: finds and changes values in the text of an open document.
 //!
-//! Every search is a single [`pass`](Document::pass) over an array or object, and scans only its first and last leaf.
-//! The leaves and pages in between are skipped when their links show that they contain neither the target nor the
-//! closing bracket.
+//! Every search is a single [`pass`](Document::pass) over an array or object, and scans only its first and last leaf. A
+//! *leaf* is a chunk of the text, a *page* lists leaves, and a *link* summarizes either. The leaves and pages in
+//! between are skipped when their links show that they contain neither the target nor the closing bracket.
 
 use super::format::{Link, MemberName};
 use super::rope::{Rewrite, Rope, STEP_BYTES, TextPosition};

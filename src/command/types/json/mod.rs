@@ -1,9 +1,9 @@
 //! JSON documents, compatible with the commands of the `ReJSON` module.
 //!
 //! A document is stored as compact JSON text, which preserves member order and keeps `2.0` a float. Short documents are
-//! inline in their record, and long ones are split into indexed leaves. Paths are evaluated directly on the text and an
-//! update splices it, so a command's cost is roughly proportional to the values that it touches, and reading a whole
-//! document is a plain copy. Commands are logged verbatim.
+//! inline in their record, and long ones are split into indexed chunks (*leaves*). Paths are evaluated directly on the
+//! text and an update splices it, so a command's cost is roughly proportional to the values that it touches, and
+//! reading a whole document is a plain copy. Commands are logged verbatim.
 //!
 //! **Why not a binary format?** Every whole-document read would have to serialize it.
 //! **Why not one element per value?** Accessing a whole document would take one store operation per value.

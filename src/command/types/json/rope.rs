@@ -1,4 +1,4 @@
-//! [`Rope`]: an open document's text, as pages of leaves that are loaded on demand.
+//! [`Rope`]: an open document's text, loaded on demand in chunks (*leaves*), which are grouped into *pages*.
 //!
 //! Changes stay in the rope until [`finish`](Rope::finish) lists the elements to write. A document that is stored as a
 //! string is a rope too, with all its leaves in memory.

@@ -1,6 +1,6 @@
 //! [`Shortcuts`]: temporary indexes that a command builds when it scans the same text repeatedly.
 //!
-//! A scan is cheapest for a single search. However, thousands of paths into one object would each scan its leaves, and
+//! A scan is cheapest for a single search. However, thousands of paths into one object would each scan its text, and
 //! `..` would scan a value once per enclosing level. The document therefore tracks its scan cost, and builds a table
 //! once the scans have cost about as much as building it would.
 //!

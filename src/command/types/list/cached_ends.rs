@@ -1,4 +1,4 @@
-//! [`CachedEnds`]: caches the head and tail of a split on-disk list, which speeds up repeated reads such as timeline
+//! [`CachedEnds`]: caches the head and tail of a large on-disk list, which speeds up repeated reads such as timeline
 //! queries.
 //!
 //! A range that starts at either end is cached when read, so later reads need no store scan. Pushes and pops update the

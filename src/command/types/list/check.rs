@@ -10,7 +10,7 @@ use crate::command::model::format::Encoding;
 use crate::command::types::packed;
 use std::collections::BTreeMap;
 
-/// Reports invariant violations in a value and in its cached companion.
+/// Reports invariant violations in a value and in its cached in-memory state (its companion).
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     value.check_count(report)?;
     if let Some(ends) = value.companion::<CachedEnds>()
@@ -97,7 +97,7 @@ fn check_stretches(
     let mut next = stretch(span.first);
     for locations in locations.chunk_by(|a, b| stretch(a.position) == stretch(b.position)) {
         let number = stretch(locations[0].position);
-        // Stretches in between have no elements, so their counts must be 0.
+        // Stretches (blocks of 256 positions) in between have no elements, so their counts must be 0.
         for number in next..number {
             if counts.remove(&number) != Some(0) {
                 report(format!("stretch {number} has no elements and no count"));

@@ -1,7 +1,7 @@
 //! Commands on elements by index or by value.
 //!
-//! An index is resolved as an offset from the first position, or by summing counts if the list has holes. A lookup by
-//! value is a linear scan.
+//! An index is resolved as an offset from the first position, or by summing stored per-block element counts if the list
+//! was edited in the middle. A lookup by value is a linear scan.
 
 use super::handle::List;
 use super::span::End;

@@ -2,8 +2,8 @@
 //! encoded bytes.
 //!
 //! A command opens the list, validates its arguments, makes its changes and must then call [`List::store`]. A list is
-//! `packed` up to 64 elements and 2 KiB, and split beyond that. It can be packed again only when it is rewritten, which
-//! happens once less than a quarter of its positions are occupied.
+//! `packed` up to 64 elements and 2 KiB, and split into one store entry per element beyond that. It can be packed again
+//! only when it is rewritten, which happens once less than a quarter of its positions are occupied.
 //!
 //! **Store operations** on a split list: a push takes 1 read and 2 writes, a pop 2 reads and 2 writes, and an element
 //! lookup 2 reads. A range takes one read and one scan.

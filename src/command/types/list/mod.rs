@@ -1,5 +1,8 @@
 //! List commands. Lists are ordered by the client, and are mostly accessed at their ends.
 //!
+//! A small list is *packed* into its record, while a large one is *split* into one store entry per element. A *stretch*
+//! is a block of 256 positions, which edits in the middle of the list make *uneven*.
+//!
 //! | module | content |
 //! |---|---|
 //! | `ends` | commands that push, pop and move |

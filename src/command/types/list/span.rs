@@ -2,8 +2,8 @@
 //!
 //! Most lists change only at their ends, so their positions are consecutive: an index is a simple offset, and a push or
 //! pop touches one element. Removing an element from the middle leaves a hole, and inserting one uses a fractional
-//! position. Such an *uneven* stretch of positions has a stored count (see [`counts`](super::counts)), and
-//! [`Span::locate`] sums these counts.
+//! position. Either makes the surrounding block of 256 positions (a *stretch*) *uneven*. An uneven stretch has a stored
+//! count (see [`counts`](super::counts)), and [`Span::locate`] sums these counts.
 //!
 //! **Invariants:** there is an element at both positions `first` and `last`, so that no read begins among the
 //! tombstones of popped elements. The fields match the store when each method returns. **Tripped by**

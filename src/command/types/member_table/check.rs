@@ -9,7 +9,7 @@ use crate::command::model::number::parse_integer;
 use crate::command::types::packed::{self, PackedItems};
 use std::collections::BTreeSet;
 
-/// Reports invariant violations in a value and in its cached companion.
+/// Reports invariant violations in a value and in its cached in-memory state (its companion).
 pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
     let sample = value.companion::<Sample>();

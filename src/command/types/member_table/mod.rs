@@ -4,7 +4,8 @@
 //! for the storage format.
 //!
 //! **Invariants** (checked by `check`)
-//! - A table is either packed or split into elements. A table without members has no record.
+//! - A table is either packed into its record or split into separately stored elements. A table without members has no
+//!   record.
 //! - The record holds the element count and the earliest field expiry. [`format::TIMES`] lists exactly the fields with
 //!   an expiry.
 //! - A split table stays split until it is rewritten, which happens when removed members far outnumber the remaining

@@ -1,9 +1,9 @@
 //! Picks members uniformly at random, without a full scan when only a few are needed.
 //!
-//! Split tables use rejection sampling. Each attempt reads a window of the hash space that starts at a random hash and
-//! holds eight members on average, picks a random index below 16, and retries if the window has no such member. This is
-//! uniform for any hash distribution, except for members closely preceded by 16 others: one in a hundred is picked a
-//! few percent less often. A larger bound would fix that, but double the retries.
+//! Large (split) tables use rejection sampling. Each attempt reads a window of the hash space that starts at a random
+//! hash and holds eight members on average. It then picks a random index below 16, and retries if the window has no
+//! such member. This is uniform for any hash distribution, except for members closely preceded by 16 others: one in a
+//! hundred is picked a few percent less often. A larger bound would fix that, but double the retries.
 
 use super::Table;
 use super::format::{self, Cell, SORT_KEY_AT};

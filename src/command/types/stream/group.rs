@@ -5,9 +5,9 @@
 //! consumer.
 //!
 //! **Rounds.** In a queue workload, every acknowledgment leaves a tombstone in front of the pending entries. When
-//! tombstones far outnumber pending entries, `store` rewrites the latter under the next round and range-deletes the old
-//! round, so a scan skips few tombstones wherever it starts. Scans also count elements and stop at the last one,
-//! because stepping past it could run into more tombstones.
+//! tombstones far outnumber pending entries, `store` rewrites the pending entries under a new generation number (a
+//! *round*) and range-deletes the old round. A scan therefore skips few tombstones wherever it starts. Scans also count
+//! elements and stop at the last one, because stepping past it could run into more tombstones.
 
 use super::format::{self, Consumer, Keys, Pending, behind, parse_owned, parse_pending};
 use super::handle::Stream;

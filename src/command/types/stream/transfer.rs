@@ -83,7 +83,7 @@ fn export_group(ctx: &Ctx<'_>, group: &Group<'_>, receiver: &mut dyn Receiver) -
     })
 }
 
-/// An owned copy of a stream piece, buffered for import.
+/// An owned copy of a stream piece (such as an entry, group or consumer), buffered for import.
 #[derive(Debug)]
 enum Part {
     Entry(Id, Vec<u8>),

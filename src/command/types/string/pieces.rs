@@ -1,4 +1,4 @@
-//! [`Pieces`]: a long string stored in chunks, so that commands access only the parts they need.
+//! [`Pieces`]: a long string stored in chunks (*pieces*), so that commands access only the parts they need.
 //!
 //! [`put`] writes every string that is too long for its record. [`Ctx::put`] calls it for all commands.
 

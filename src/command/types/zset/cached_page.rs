@@ -1,4 +1,5 @@
-//! [`CachedPage`]: a cached page, which speeds up repeated pops from one end of a set, as in a priority queue.
+//! [`CachedPage`]: a cached page (a run of adjacent entries), which speeds up repeated pops from one end of a set, as
+//! in a priority queue.
 //!
 //! It belongs to the [`Directory`](super::directory::Directory), and changes with the page. When the page is split,
 //! copied or merged, its cached entries are returned and dropped.

@@ -9,7 +9,7 @@ use crate::command::model::format::Encoding;
 use crate::command::types::packed;
 use std::collections::BTreeMap;
 
-/// Reports invariant violations in a value and in its cached companion.
+/// Reports invariant violations in a value and in its cached in-memory state (its companion).
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
     let cached = value.companion::<Directory>();

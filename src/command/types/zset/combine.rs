@@ -2,7 +2,7 @@
 //! allowed, with a score of 1 for each member.
 //!
 //! The inputs are processed in sequence. A union sorts all entries by member. The other two read the entries of one
-//! set, the smallest or the first, a step at a time, and look them up in the others.
+//! set, the smallest or the first, in bounded chunks (*steps*), and look them up in the others.
 //!
 //! Source: `zunionInterDiffGenericCommand` of Redis 7, for options, error texts and the handling of infinities.
 

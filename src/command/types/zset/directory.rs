@@ -1,5 +1,5 @@
 //! [`Directory`]: an in-memory index of a split set's fences, which maps a rank or sort key to its page without reading
-//! the store.
+//! the store. A *page* is a run of adjacent entries, and its *fence* stores its upper bound (*end*) and entry count.
 //!
 //! It has two levels: fences are arranged in groups of up to [`GROUP_MAX`], and each group stores its total live entry
 //! count. A lookup by sort key binary-searches both levels. A lookup by rank sums the groups, and then the fences

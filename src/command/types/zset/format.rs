@@ -3,7 +3,8 @@
 //! **Packed** sets are stored inline, ordered by score and then member. Each pair is two `packed` items: the member,
 //! and the score as an 8-byte little-endian f64. `packed` defines two more encodings for these items.
 //!
-//! **Split** sets store the next page number (u32, little-endian) as the record payload, and have these elements:
+//! **Split** sets group their entries into pages, each with a *fence* that holds its upper bound and entry counts. They
+//! store the next page number (u32, little-endian) as the record payload, and have these elements:
 //!
 //! | part | rest of the key | value |
 //! |---|---|---|

@@ -1,7 +1,8 @@
 //! [`Zset`]: the sorted set at a key. It hides whether the set is packed, split into pages, or ranked by the store.
 //!
 //! An open set reads on demand, and applies changes at once. [`save`](Zset::save) writes the record, or removes the key
-//! if the set is empty. Dropping the set returns its directory to the cache for the next command.
+//! if the set is empty. Dropping the set returns its directory (the in-memory page index) to the cache for the next
+//! command.
 //!
 //! **Invariants:** an empty set is never stored. -0 is stored as 0, so that equal scores have equal bytes.
 //! **Checked by** `sorted_sets_match_a_model` and `sim/src/check/server/laws.rs`.

@@ -1,4 +1,5 @@
-//! Reads and removes ranges of a sorted set one step at a time, so that they can be larger than memory.
+//! Reads and removes ranges of a sorted set one bounded chunk (a *step*) at a time, so that they can be larger than
+//! memory.
 //!
 //! Each operation first reads one step of its range. If that is all of it, the range needs no ranks and no snapshot.
 

@@ -1,4 +1,5 @@
-//! A split set's member-to-score index, ordered by member hash. Both paged and ranked sets use it.
+//! A split set's member-to-score index, ordered by member hash. Both paged (on-disk) and ranked (in-memory) sets use
+//! it.
 
 use super::format::{self, Keys};
 use super::handle::Scan;

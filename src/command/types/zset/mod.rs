@@ -1,5 +1,7 @@
 //! Sorted sets: members ordered by score, and by their bytes if the scores are equal.
 //!
+//! On disk, a large set is divided into *pages*, each with a *fence* that stores its upper bound and entry count.
+//!
 //! | module | content |
 //! |---|---|
 //! | `format` | the format: sortable scores, packed sets, members, entries, fences |

@@ -1,4 +1,5 @@
-//! [`Ranked`]: a large sorted set in memory. The store counts its entries, so it has no pages, fences or directory.
+//! [`Ranked`]: a large sorted set in memory. The store counts its entries, so it needs none of the pages and per-page
+//! counts that give ranks on disk.
 //!
 //! **Invariant:** each member has one entry, and one element with its score (`check`). **Tripped by**
 //! `cmd_old_score_kept`.
