@@ -153,7 +153,8 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     }
 
     fn apply_with(&self, mut entries: &[Entry], members: &Members) -> Result<()> {
-        // After a full-disk error the caller retries all entries, but those before a cut may already be applied.
+        // After a full-disk error the caller retries all entries, but those before a backup marker may already be
+        // applied.
         let applied = self.flushed.lock().applied();
         if applied == 0 {
             self.mark_filled(self.generation());

@@ -8,14 +8,14 @@
 //! each replica   applies up to the marker, takes a snapshot if this node wants one, then applies the rest
 //! ```
 //!
-//! **D15: no reply that follows a cut is sent until all groups are marked.** A client that observes a write missing
-//! from the backup therefore does so after every log has been marked, so its own later writes are not in the backup
-//! either. The caller aborts unless all groups are marked within [`MARK_TIME`]. Replies are held until they are
+//! **D15: no reply that follows a cut is sent until all groups are marked.** Suppose that a client observes a write
+//! that is missing from the backup. By then every log has its marker, so the client's own later writes are not in the
+//! backup either. The caller aborts unless all groups are marked within [`MARK_TIME`]. Replies are held until they are
 //! released or the longer [`HOLD_TIME`] expires. A new leader applies the marker before it serves, and holds replies
 //! from then on.
 //!
-//! **A cut marks each log once.** The request may reach a later leader after the replies were released, when a second
-//! marker would capture a later state. A leader therefore does not repeat its group's most recent cut, and a replica
+//! **A cut marks each log once.** The request may reach a new leader after the replies were released. A second marker
+//! would then capture a later state. A leader therefore does not repeat its group's most recent cut, and a replica
 //! keeps its first snapshot.
 //!
 //! Several nodes can take backups concurrently, each with its own cut. An unclaimed snapshot is dropped after

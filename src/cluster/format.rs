@@ -11,8 +11,8 @@
 //! | ... | value, or the exclusive end of a range (empty if unbounded) |
 //!
 //! An engine key is the replica's *generation* (4 bytes, big-endian) followed by the [store
-//! key](crate::command::format). The group's log records the current generation, and data in other generations is
-//! dropped.
+//! key](crate::command::format). A generation numbers one copy of the data, and each installed snapshot starts a new
+//! one. The group's log records the current generation, and data in other generations is dropped.
 //!
 //! A snapshot chunk is encoded as an entry that contains only puts, in key order.
 //!

@@ -6,7 +6,7 @@
 //!          -> send the replies once they are confirmed
 //! ```
 //!
-//! Worker threads run the [`raft`] rounds, one thread does their background work, and another reopens a group's
+//! Worker threads run the [`raft`] loops, one thread does their background work, and another reopens a group's
 //! databases whenever the node gains or loses leadership. Calls from other threads never block on disk I/O or on
 //! another node.
 //!

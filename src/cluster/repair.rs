@@ -1,8 +1,9 @@
 //! [`DamageSurvey`]: finds the groups that have data in corrupt tables, and drops those tables once all such groups
-//! have new generations.
+//! have been resynced.
 //!
-//! A new generation's keys sort after those in every existing table, so the resync can write into the same engine
-//! without restarting the node or affecting its other groups.
+//! A resync writes a new *generation*, a copy of the group's data under its own key prefix. Its keys sort after those
+//! in every existing table, so the resync can write into the same engine without restarting the node or affecting its
+//! other groups.
 //!
 //! **Invariant:** a corrupt table is kept while a current or incoming generation has keys in its range. **Tripped by**
 //! `repair_drops_table_early`.

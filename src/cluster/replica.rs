@@ -129,7 +129,7 @@ struct StagedEntry {
     writes: u32,
     /// The entry's index, if its writes embed it.
     index: Option<u64>,
-    /// Whether the entry is a cut marker, which accepts no other writes.
+    /// Whether the entry is a cut marker, which fixes a backup's position in the log. It accepts no other writes.
     is_cut: bool,
 }
 
@@ -274,7 +274,7 @@ impl<E: Env> ReplicaStore<E> {
         let store = |index| ReplicaStore {
             engine: engine.clone(),
             nodes,
-            // A deferred group's default generation may already be in use by another group.
+            // A deferred group's default generation (key prefix) may already be in use by another group.
             generation: if index < groups - later { Generation::first_of(GroupId::at(index)).0 } else { 0 }.into(),
             numbers: numbers.clone(),
             received: Mutex::<E, _>::default(),

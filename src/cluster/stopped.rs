@@ -5,9 +5,9 @@
 //! contain a write whose client never learned the outcome. Nothing is modified, so the node can be restarted
 //! afterwards.
 //!
-//! A node may host only some groups. Combining several nodes yields the [`Latest`] replica of each group, which by
-//! Raft's election rule has every committed entry that any of them has. The other replicas are rolled forward to the
-//! same entry and used wherever the latest is corrupt.
+//! A node may host only some groups. Combining several nodes yields the [`Latest`] replica of each group. By Raft's
+//! election rule, that replica has every committed entry that any of them has. The other replicas are rolled forward to
+//! the same entry and used wherever the latest is corrupt.
 
 use super::frozen::Frozen;
 use super::lossy_marker::is_lossy;

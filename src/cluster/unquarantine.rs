@@ -1,8 +1,9 @@
 //! Restores a [quarantined](SetAside) engine that turns out to be readable, for example after transient disk errors.
 //!
-//! The log stays in place during quarantine and records each group's generation. Data from that generation as of any
-//! entry in the log is as good as a snapshot, because the later entries can be reapplied. Groups that the replacement
-//! engine has meanwhile received from other nodes are copied into the quarantined engine before it is restored.
+//! The log stays in place during quarantine and records each group's *generation*, the number of its current copy of
+//! the data. The quarantined data is usable if it has that generation and the log still reaches back to its last
+//! applied entry, because the later entries can then be reapplied. Groups that the replacement engine has meanwhile
+//! received from other nodes are copied into the quarantined engine before it is restored.
 //!
 //! **Invariant:** no group has less data afterwards. **Tripped by** `repair_forgets_set_aside`.
 

@@ -102,7 +102,7 @@ impl<P: Platform> Membership<P> {
 
                 // One name may resolve to all nodes.
                 for found in resolve::<P>(&contact.host, 0).await.unwrap_or_default() {
-                    // Errors are ignored because the next round retries.
+                    // Errors are ignored because the loop retries.
                     let _ =
                         self.links.requester_at(&ListedNode { host: found.ip().to_string(), ..contact.clone() }).await;
                 }

@@ -1,5 +1,5 @@
 //! Metadata changes requested by operators and other servers: adding and removing nodes, and updating settings,
-//! function libraries and users.
+//! function libraries and users. They go through the *meta group*, the Raft group that stores the metadata.
 //!
 //! ```text
 //! any node -> leader of the meta group -> one change at a time -> reply once it is committed, and no node acts on the old state
@@ -10,7 +10,7 @@
 //!
 //! **Invariants:**
 //! - A dead node is removed only if each of its groups has a majority of other voters that have all reported since the
-//!   request, because otherwise that node may be the only way to regain quorum. **Tripped by**
+//!   request. Otherwise the dead node may be the only way to regain quorum. **Tripped by**
 //!   `cluster_forget_trusts_leader`.
 //! - A refusal is definitive: no earlier attempt is unresolved, and either a majority has confirmed the refusing leader
 //!   or no leader received the request. Any other failure reports an unknown outcome. **Tripped by**

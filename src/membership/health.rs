@@ -3,7 +3,7 @@
 //!
 //! | State | Detected from |
 //! |---|---|
-//! | stalled | the age of the oldest round, read or probe under way. **Tripped by** `health_stall_unnoticed` |
+//! | stalled | the oldest unfinished Raft iteration, read or probe. **Tripped by** `health_stall_unnoticed` |
 //! | damaged | corruption flags in the engine and the log (see `repair`) |
 //! | full | the space available to the log |
 //! | catching up | the members of its groups, and the applied indexes that their leaders report |

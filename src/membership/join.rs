@@ -5,8 +5,9 @@
 //! with a list     ask the listed nodes if they already form a cluster; otherwise start as an initial node
 //! ```
 //!
-//! Any node forwards the request to the meta group leader, which assigns a node ID and returns the contents of the
-//! `MEMBER` file. The joining node writes that file to its directory, where it overrides the settings from then on:
+//! Any node forwards the request to the leader of the meta group (the Raft group that stores the metadata), which
+//! assigns a node ID and returns the contents of the `MEMBER` file. The joining node writes that file to its directory,
+//! where it overrides the settings from then on:
 //!
 //! | line | meaning |
 //! |---|---|

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The new cluster starts like one with seed data (see [`Bootstrap`]), and its initial metadata inherits the settings
-//! and users. It gets a new cluster ID, and its `former-clusters` setting fences off nodes from earlier clusters, which
+//! and users. It gets a new cluster ID, and its `former-clusters` setting locks out nodes from earlier clusters, which
 //! stop when they contact it (see `split_brain`).
 //!
 //! **Invariants:**

@@ -2,7 +2,7 @@
 //!
 //! | Corruption | Remedy |
 //! |---|---|
-//! | a table or blob file in an open engine | the affected groups get new generations (see `cluster::repair`) |
+//! | a table or blob file in an open engine | the affected groups are resynced (see `cluster::repair`) |
 //! | the engine does not open | it is [quarantined](SetAside), and a new one is filled from the log or snapshots |
 //! | a quarantined engine opens after all | it is restored (see `cluster::unquarantine`) |
 //! | `aidb repair` dropped entries from the engine | it is quarantined, and only a recovery restores it |

@@ -1,4 +1,5 @@
-//! Split-brain detection: stops a node that encounters a *rival*, a different cluster occupying the place of its own.
+//! Split-brain detection: stops a node that encounters a *rival*, a different cluster that claims to be the node's own
+//! or its successor.
 //!
 //! **After a [recovery](super::recovery),** lost nodes may come back with their old directories. Every HELLO from the
 //! new cluster names the one it replaced, so they stop on their first connection to it. A starting node contacts all

@@ -517,7 +517,8 @@ impl<E: Env> RaftCore<E> {
 
         let offered = self.node.raft.prs().get(replica.0)?.pending_snapshot;
         match self.anchor() {
-            // raft-rs does not know that the snapshot of an anchor is older than the applied data.
+            // raft-rs does not know that a snapshot held for a repair (see `group::splice`) is older than the applied
+            // data.
             Some(anchor) => Some(offered.min(anchor.index)),
             None => Some(offered),
         }

@@ -1,6 +1,7 @@
 //! One Raft group on a node: [`GroupShared`] is visible to other threads, and [`GroupDriver`] is owned by the worker.
 //!
-//! Each round serves all of a worker's groups (see [`Node`](super::Node)) and calls the [`GroupDriver`] in this order:
+//! Each *round* (one pass of the worker loop) serves all of a worker's groups (see [`Node`](super::Node)) and calls the
+//! [`GroupDriver`] in this order:
 //!
 //! ```text
 //! receive messages, tick -> propose staged writes -> begin_round, and one frame for all groups is written -> end_round
@@ -10,8 +11,8 @@
 //! the state machine is notified before it sees an entry from another leader. A leader may also [transfer] it.
 //!
 //! **Write stalls** never block a round. A stalled leader keeps applying entries while the layer above stops admitting
-//! writes. A stalled follower defers applying and tells the leader, where writers also wait if no quorum is possible
-//! without stalled followers.
+//! writes. A stalled follower defers applying and tells the leader. Writers on the leader then wait too, but only if no
+//! quorum is possible without stalled followers.
 
 mod confirmations;
 mod repair;
@@ -593,7 +594,8 @@ impl<E: Env> GroupDriver<E> {
 
     /// Applies the next committed entries in one batch. Backs off if the disk is full.
     fn apply_batch(&mut self) -> Result<()> {
-        // End the batch at a membership change or an anchor, since both must take effect before the next entry.
+        // End the batch at a membership change or an anchor (see `splice`), since both must take effect before the next
+        // entry.
         let ends_batch = |entry: &Entry| is_change(&entry.data) || self.is_anchor(entry);
         let count = self.committed.iter().position(ends_batch).map_or(self.committed.len(), |at| at + 1);
         let batch = &self.committed[..count];

@@ -30,7 +30,8 @@ pub type OnConfirmed = Box<dyn FnOnce(Confirmation) + Send>;
 
 /// The state that a group replicates. The Raft worker calls one method at a time, unless a method says otherwise.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Switches to the data of `generation`, and drops all other generations.
+    /// Switches to the data of `generation`, and drops all other generations. A *generation* is one numbered copy of
+    /// the data, and each installed snapshot starts a new one.
     ///
     /// # Errors
     /// Fails on an I/O error.

@@ -30,7 +30,7 @@
 //! - D4: a failed write or sync stops the node. A full disk only makes it refuse entries.
 //! - D5: the batch that applies entries also records the index of the last one. The log is truncated only up to the
 //!   index that the state machine has made durable.
-//! - D6: a snapshot is durable under a new generation before the log refers to that generation.
+//! - D6: a snapshot is durable as a new *generation* (numbered copy of the data) before the log refers to it.
 //! - D7: a replica that has lost or dropped its log is replaced by one with a new ID. The tombstone with that ID is
 //!   synced before any data is deleted. Messages never create replicas.
 //! - D8: membership is part of the applied state. The frame in which the commit index passes a membership change also

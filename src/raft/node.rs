@@ -12,8 +12,8 @@
 //!
 //! **Confirmation.** After staging writes or reading data, a caller [requests confirmation](Node::confirm). The request
 //! succeeds once an entry proposed after it is applied or, if there is no such entry, once a majority confirms that
-//! this node is still the leader. A majority that commits an entry has seen no later term, so a read made before the
-//! proposal cannot have missed a write.
+//! this node is still the leader. An entry also confirms reads, because the majority that commits it has seen no later
+//! term. No newer leader existed when it was proposed, so an earlier read cannot have missed a write.
 //!
 //! **Batching.** Rounds and messages have a fixed cost, so requests that arrive while others are in flight are batched
 //! for up to a millisecond. Followers apply entries in batches when no caller is waiting for them.

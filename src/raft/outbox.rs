@@ -1,4 +1,4 @@
-//! [`Outbox`]: a round's outgoing messages, batched by destination node.
+//! [`Outbox`]: the outgoing messages from one pass of the worker loop, batched by destination node.
 //!
 //! Heartbeats and their replies bypass a backlogged link's queue, so that large entries cannot cause an election.
 

@@ -12,8 +12,8 @@
 //!   when it learns the floor. The replica ignores all messages from terms up to the floor. It acknowledges later
 //!   entries, but neither votes nor campaigns until it has applied one, which completes recovery.
 //!
-//! **Why this is safe.** Any leader of a term above the floor was elected without the lost replica. A majority that
-//! acknowledged an entry still overlaps that leader's voters even with the lost replica removed, so the leader has
+//! **Why this is safe.** Any leader of a term above the floor was elected without the lost replica. Its voters overlap
+//! every majority that acknowledged an entry, and the shared node cannot be the lost replica. The leader therefore has
 //! every committed entry. So does the recovering replica, once it has the first entry of that term.
 //!
 //! **A replica that joins a group** has no initial members to ask and no floor, because its ID is new. It may vote

@@ -1,7 +1,7 @@
 //! [`Replays`]: rebuilds each group's state by replaying the log frames in order.
 //!
 //! The log may start at any frame, so the first entries found are treated as the start of their group until a STATE
-//! record supplies the base.
+//! record supplies the *base*, the last compacted entry.
 
 use super::entries::EntryIndex;
 use super::format::{self, Record, State};

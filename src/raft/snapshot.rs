@@ -1,4 +1,5 @@
-//! [`Snapshots`]: sends and receives a group's data when a follower needs entries that the leader has compacted.
+//! [`Snapshots`]: sends and receives a group's data when a follower needs entries that the leader has compacted. The
+//! follower stores it as a new *generation*, a numbered copy next to its current data.
 //!
 //! ```text
 //! leader    sends OFFER (index, term) and holds a snapshot of its current data
@@ -113,8 +114,8 @@ impl<E: Env> Snapshots<E> {
         self.net.send(message.receiver().node(), bytes.into());
     }
 
-    /// Offers the data held at the anchor, or else the current data, in which case the applied index must equal the
-    /// offer's index. Called by the Raft worker.
+    /// Offers the data held at the anchor (the index agreed on for a repair), or else the current data, in which case
+    /// the applied index must equal the offer's index. Called by the Raft worker.
     pub(super) fn offer(&self, offer: &Message) {
         let now = self.env.now();
         let data = self.data_at_anchor(offer.index).unwrap_or_else(|| self.machine.hold());

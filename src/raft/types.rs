@@ -81,7 +81,7 @@ pub struct EntryId {
 pub struct Generation(pub u32);
 
 impl Generation {
-    /// The lowest valid generation.
+    /// The lowest valid generation. Generations number the successive copies of a replica's data.
     pub const FIRST: Generation = Generation(1);
 
     /// Returns a group's initial generation.

@@ -2,8 +2,8 @@
 //!
 //! Integers are little-endian. A `slice` has a varint length prefix. A `maybe` is either 0, or 1 followed by a slice.
 //!
-//! An [`Attempt`] is the body of an ASK frame: the attempt number (8), the session (8; 0 for reads), the first call's
-//! sequence number (8), and then each [`Request`] prefixed with its kind (1):
+//! An [`Attempt`], a batch of calls, is the body of an ASK frame: the attempt number (8), the session (8; 0 for reads),
+//! the first call's sequence number (8), and then each [`Request`] prefixed with its kind (1):
 //!
 //! | kind | request | fields |
 //! |---|---|---|

@@ -5,10 +5,10 @@
 //! other's backups.
 //!
 //! **Invariant:** a backup contains every write acknowledged before it was requested. Old backups are deleted only
-//! after a new one completes, and only by the origin that wrote them, so neither a second server nor one that lost its
-//! directory can purge them. If the [last backup](last) is missing from the target, backups stop until an operator
-//! accepts that target. **Tripped by** `server_forgets_backup_target` and `repository_ignores_cut`. **Checked by**
-//! `a_server_deletes_only_its_own_backups`.
+//! after a new one completes, and only by their *origin*, the server or cluster that wrote them. A second server has a
+//! different origin, as does one that lost its directory, so neither can purge them. If the [last backup](last) is
+//! missing from the target, backups stop until an operator accepts that target. **Tripped by**
+//! `server_forgets_backup_target` and `repository_ignores_cut`. **Checked by** `a_server_deletes_only_its_own_backups`.
 
 mod last;
 mod origin;

@@ -27,7 +27,7 @@
 //! | 4 | protocol version, 1 if absent: 2 adds PUBLISHED, 3 STATUS and client connections, 4 ASK and TOLD, 5 requests, 6 gossip and leases, 7 expiring replicated map keys, JSON and Bloom filters, 8 the 0.2.0 features, 9 those of 0.3.0. With `compatible-with`, a node sends that release's version |
 //! | 4 | the [`Purpose`] of the connection: 0 Raft, 1 a request, 2 a client's connection |
 //! | 8 | cluster ID, or 0 if the node has no cluster metadata yet |
-//! | 8 | the sender's last [`Start`] |
+//! | 8 | the sender's last [`Start`] (incarnation ID) |
 //! | 8 | the receiver's last start that the sender has seen, 0 for none |
 //!
 //! Only the connecting node sends messages. The accepting node sends keep-alives, as does the connecting node when

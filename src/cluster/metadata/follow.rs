@@ -1,8 +1,8 @@
 //! Applies the local copy of the cluster metadata: sets each group's target membership, prepares new replicas, and
 //! drops released ones.
 //!
-//! The copy may be stale, but it never causes a replica from a later revision to be dropped, because that replica's ID
-//! is higher than any it knows.
+//! The copy may be stale. A replica added by a later revision has a higher ID than any that the copy lists, so it is
+//! recognized as newer and is never dropped.
 //!
 //! **Tripped by** `cluster_copy_dropped_early` and `cluster_spares_vote`.
 
@@ -53,7 +53,7 @@ impl<E: Env> Node<E> {
 }
 
 /// Returns the meta group's target, given its current `members`. Nodes with data replicas are voters and the rest are
-/// learners, so losing a spare node never costs the quorum.
+/// learners, so losing a *spare* (a node without data replicas) never costs the quorum.
 fn meta_target(
     metadata: &ClusterMetadata,
     members: &Members,

@@ -17,7 +17,7 @@
 //! `replica_keeps_its_id_until_released`.
 //!
 //! **The meta group** has a replica on every node, which is cheap because it is rarely written. Nodes serve only while
-//! it has a quorum, so only nodes with data replicas are voters. Spare nodes are learners, as are dead nodes whose
+//! it has a quorum, so only nodes with data replicas are voters. The others are learners, including dead nodes whose
 //! replicas have been rebuilt elsewhere.
 
 mod follow;

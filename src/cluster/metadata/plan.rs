@@ -1,6 +1,7 @@
 //! [`plan`]: the replica placement planner, which picks the next metadata change from the latest node reports.
 //!
-//! It is a pure function that the meta group leader calls repeatedly. The first matching rule wins:
+//! It is a pure function, called repeatedly by the leader of the *meta group* (the Raft group that stores the
+//! metadata). A group's *target* is the membership that it should have. The first matching rule wins:
 //!
 //! 1. a group that has reached its target releases its outgoing replicas, and a fully drained node is removed;
 //! 2. a new node gets a meta group replica, but only votes once it has data replicas. A draining node gives up its meta

@@ -4,8 +4,9 @@
 //! Every node therefore records its own incarnations (*starts*) and the latest one it has seen from each peer. A stale
 //! directory lacks a start that its peers have seen, so the node stops participating and the peers reject it.
 //!
-//! A copy taken from a running node includes its latest start, so a running node [renews](Incarnations::renew) its
-//! start twice a minute and gossips the new one. **Tripped by** `cluster_start_never_renewed`.
+//! A copy taken from a running node includes its latest start and would go undetected. A running node therefore
+//! [renews](Incarnations::renew) its start twice a minute and gossips the new one. **Tripped by**
+//! `cluster_start_never_renewed`.
 //!
 //! The `STARTS` file has one line per start: the node ID, a space, and the [`Start`] as 16 hexadecimal digits. It keeps
 //! the node's own last [`HISTORY_LEN`] starts.

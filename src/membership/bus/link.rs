@@ -84,7 +84,7 @@ const GOSSIP_DELAY: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keep-alive interval on an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval at which a node renews its start; see `incarnations`.
+/// The interval at which a node renews its incarnation ID; see `incarnations`.
 const RENEWAL_INTERVAL_MS: u64 = 30_000;
 /// Maximum size of a STATUS or CLIENT frame.
 const STATUS_BYTES_MAX: usize = 16 << 10;

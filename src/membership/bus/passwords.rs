@@ -2,8 +2,8 @@
 //!
 //! Such a cluster runs on one machine, where any process can reach the bus ports. Because a node has access to all
 //! data, a server must know an administrator's password to become one. It proves this in its HELLO when it asks to join
-//! or first contacts a node. After that its log identity, which is never revealed to untrusted peers, serves as its
-//! credential, so changing the password does not lock nodes out.
+//! or first contacts a node. After that its credential is its *log identity*, the unique ID of its Raft log, which is
+//! never revealed to untrusted peers. Changing the password therefore does not lock nodes out.
 //!
 //! ```text
 //! proof = the first 16 bytes of SHA-256("aidb node 1" | SHA-256 of the password | sender's number | sender's identity)

@@ -1,4 +1,5 @@
-//! [`PeerIdentities`]: records each peer's log identity in order to detect a node that has lost its log.
+//! [`PeerIdentities`]: records each peer's *log identity* (the unique ID of its Raft log) in order to detect a node
+//! that has lost its log.
 //!
 //! A node that comes back empty has lost its votes and acknowledgements, so it could help form a majority that lacks
 //! acknowledged writes. Each node therefore records a peer's identity on first contact, before accepting any message. A

@@ -1,4 +1,5 @@
-//! Processes the raft-rs `Ready` in each round: outgoing messages, state to sync, and committed entries.
+//! Processes the raft-rs `Ready` in each *round* (one pass of the worker loop): outgoing messages, state to sync, and
+//! committed entries.
 //!
 //! ```text
 //! begin: send the messages that depend on no new state, stage the frame
@@ -132,7 +133,7 @@ impl<E: Env> RaftCore<E> {
             || entries.iter().any(|entry| is_change(&entry.data) && entry.mark.index <= committed)
     }
 
-    /// Takes the new generation and log base that this frame records after a snapshot install or a repair.
+    /// Takes the new data generation and log base that this frame records after a snapshot install or a repair.
     fn take_restored(&mut self, ready: &Ready) -> Option<(Generation, EntryId)> {
         let snapshot = ready.snapshot().get_metadata();
         let base = EntryId { index: snapshot.index, term: snapshot.term };
@@ -149,8 +150,8 @@ impl<E: Env> RaftCore<E> {
         Some((generation, base))
     }
 
-    /// Sends a raft-rs message. However old the message is, a snapshot refers to the anchor if there is one, and
-    /// otherwise to the current data.
+    /// Sends a raft-rs message. However old the message is, a snapshot refers to the anchor (the index held for a
+    /// repair; see `group::splice`) if there is one, and otherwise to the current data.
     fn send(&self, message: proto::Message, send: &mut dyn FnMut(Message)) {
         let mut message = message_from_proto(message);
         if message.kind == MessageKind::InstallSnapshot {

@@ -1,5 +1,7 @@
 //! Repairs a replica whose data is corrupt or lost but whose log is intact.
 //!
+//! A replica's *fitness* ranks how suitable it is as leader. A *generation* is one numbered copy of its data.
+//!
 //! ```text
 //! follower  reports its fitness in each reply -> learns the leader's -> stops applying and requests a snapshot
 //! leader    offers one and keeps sending entries
@@ -106,7 +108,8 @@ impl<E: Env> RaftCore<E> {
         self.repair.anchor = anchor;
     }
 
-    /// If the leader is active but has unreadable data, returns its anchor index (0 if it has none).
+    /// If the leader is active but has unreadable data, returns its *anchor*, the index at which replicas hold their
+    /// data for a repair (0 if it has none).
     pub(in crate::raft) fn anchor_of_unreadable_leader(&self) -> Option<u64> {
         let source = self.repair.source?;
         let is_unreadable = source.fitness == Some(Fitness::Unreadable);

@@ -1,5 +1,8 @@
 //! [`ConfirmationQueue`]: tracks one group's confirmation requests from arrival to completion.
 //!
+//! A request asks for proof that the caller's writes are committed and its reads are current. A *round* is one pass of
+//! the worker loop.
+//!
 //! ```text
 //! queued -> a round proposes an entry, or asks for a read index -> in flight -> the entry is applied -> answered
 //! ```

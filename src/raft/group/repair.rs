@@ -1,4 +1,4 @@
-//! Drives replica repair from a group's rounds. The layer above detects corruption and issues a [`RepairOrder`]; the
+//! Drives replica repair from the worker loop. The layer above detects corruption and issues a [`RepairOrder`]; the
 //! protocol is described in `core::repair`.
 
 use super::GroupDriver;
@@ -23,14 +23,14 @@ pub(crate) enum RepairOrder {
 /// Repair state shared between threads.
 #[derive(Default)]
 pub(in crate::raft) struct RepairFlags {
-    /// The generation with data in a corrupt file, or 0 for none.
+    /// The generation (numbered copy of the data) with keys in a corrupt file, or 0 for none.
     pub(in crate::raft) damaged: AtomicU32,
     pub(in crate::raft) order: AtomicU8,
     pub(in crate::raft) is_slow: AtomicBool,
     /// Whether disk reads are hanging, in which case work started as leader may never finish.
     pub(in crate::raft) is_hanging: AtomicBool,
     pub(in crate::raft) lacks_data: AtomicBool,
-    /// Whether the replica is holding an anchor; see `splice`.
+    /// Whether the replica is holding its data at an *anchor*, an index agreed on for a repair; see `splice`.
     pub(in crate::raft) is_splicing: AtomicBool,
 }
 

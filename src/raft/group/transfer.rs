@@ -2,8 +2,8 @@
 //!
 //! Each group has a *preferred leader*. Any other leader transfers leadership to it once it has been reachable for a
 //! while, and a node that is shutting down transfers every group it leads. Once a transfer starts, no thread begins new
-//! work in this term. The leader commits in-flight work, waits for its [pins](crate::raft::pin), and then sends
-//! TimeoutNow to the target. If the target is not elected, the leader resumes.
+//! work in this term. The leader commits in-flight work, waits for callers to release their leadership
+//! [pins](crate::raft::pin), and then sends TimeoutNow to the target. If the target is not elected, the leader resumes.
 //!
 //! The time for which the preferred leader must be reachable doubles after each transfer, so a flapping node causes few
 //! elections.
@@ -147,7 +147,8 @@ impl<E: Env> GroupDriver<E> {
         let has_failed =
             if transfer.is_handed_over { !self.core.is_transferring() } else { transfer.ticks > DRAIN_TICKS_MAX };
 
-        // If the leader stepped down in this round, keep blocking requests until `publish_state` has published that.
+        // If the leader stepped down in this iteration, keep blocking requests until `publish_state` has published
+        // that.
         let still_leads = self.core.lead().map(LeaderTerm) == self.lead;
         if has_failed && still_leads {
             self.transfer = None;

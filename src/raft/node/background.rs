@@ -1,4 +1,4 @@
-//! [`Background`]: work that must not block a round. One thread flushes state machines, creates and deletes log
+//! [`Background`]: work that must not block a Raft worker. One thread flushes state machines, creates and deletes log
 //! segments, and transfers snapshots.
 
 use super::{Node, warn_unless_fatal};

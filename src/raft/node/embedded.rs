@@ -9,7 +9,7 @@ use crate::raft::{Entry, GroupId, LeaderTerm};
 use std::sync::atomic::Ordering;
 
 impl<E: Env> Node<E> {
-    /// Runs `work` between rounds. Blocks if a round is waiting for the disk.
+    /// Runs `work` between passes of the worker loop. Blocks if the worker is waiting for the disk.
     fn with_core<T>(&self, group: GroupId, work: impl FnOnce(&mut RaftCore<E>) -> T) -> T {
         let mut state = self.worker_of(group).state.lock();
         work(&mut state.driver(group).core)

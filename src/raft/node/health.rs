@@ -1,4 +1,4 @@
-//! Methods for monitoring a [`Node`]'s disk and directing repairs. None of them blocks on a round or on I/O.
+//! Methods for monitoring a [`Node`]'s disk and directing repairs. None of them blocks on a Raft worker or on I/O.
 
 use super::Node;
 use crate::env::Env;
@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 impl<E: Env> Node<E> {
-    /// Returns the age of the oldest round in progress.
+    /// Returns the age of the oldest round (pass of a worker loop) in progress.
     pub(crate) fn round_age(&self) -> Duration {
         let now = self.env.now();
         self.workers.iter().map(|worker| worker.round.age(now)).max().unwrap_or_default()
@@ -57,7 +57,8 @@ impl<E: Env> Node<E> {
         self.groups.iter().map(|group| group.snapshots.received_bytes.load(Relaxed)).sum()
     }
 
-    /// Sets the group's corrupt generation, if any, and the next repair step for a corrupt or empty replica.
+    /// Sets the group's corrupt generation (numbered copy of its data), if any, and the next repair step for a corrupt
+    /// or empty replica.
     pub(crate) fn set_damaged(&self, group: GroupId, generation: Option<Generation>, order: RepairOrder) {
         let flags = &self.group(group).repair;
         flags.order.store(order as u8, Relaxed);

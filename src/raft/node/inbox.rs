@@ -1,7 +1,8 @@
 //! [`Inbox`]: a Raft worker's input queue, filled by other threads.
 //!
 //! In an idle cluster, waking the worker costs more than the work itself, so plain heartbeats and their replies stay
-//! queued until the next tick. A round handles them before it ticks, so they cannot cause an early timeout.
+//! queued until the next tick. A *round* (one pass of the worker loop) handles them before it ticks, so they cannot
+//! cause an early timeout.
 
 use crate::env::NodeId;
 use crate::raft::machine::{LeaderTerm, OnConfirmed};

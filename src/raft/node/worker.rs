@@ -1,4 +1,5 @@
-//! [`Worker`]: a set of groups that share rounds and an inbox. One thread runs the rounds and sleeps between them.
+//! [`Worker`]: a set of groups that share a thread and an inbox. The thread works in *rounds*, each of which drains the
+//! inbox and advances the groups, and sleeps between them.
 
 use super::TICK;
 use super::inbox::Inbox;

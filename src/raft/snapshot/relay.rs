@@ -1,5 +1,5 @@
-//! Relays the chunks of a spliced snapshot that the leader cannot read. They come from *holders*, the replicas that
-//! hold their data at the same anchor (see `group::splice`).
+//! Relays the chunks of a snapshot that the leader cannot read from its own data. They come from *holders*, the
+//! replicas that hold their data at the same log index, the *anchor* (see `group::splice`).
 //!
 //! ```text
 //! follower  PULL -> leader hits corruption -> forwards the PULL to all holders -> relays the first CHUNK back

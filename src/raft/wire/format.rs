@@ -26,8 +26,8 @@
 //! | a HEARTBEAT to such a replica | the same fields for the leader, where 0 means fit |
 //! | a PRE_VOTE | applied index and term, last membership change index (8 each); per member: replica (8), roles (1) |
 //!
-//! A leader may send FETCH_SNAPSHOT to a replica that has reported an anchor. The SNAPSHOT_CHUNK reply is a refusal if
-//! that chunk is corrupt on the replica.
+//! A leader may send FETCH_SNAPSHOT to a replica that has reported an *anchor*, the index at which it holds its data
+//! for a repair. The SNAPSHOT_CHUNK reply is a refusal if that chunk is corrupt on the replica.
 //!
 //! **Validity.** The receiver validates a whole message before using any of it. A malformed message closes the
 //! connection and has no other effect, since Raft retransmits lost messages.

@@ -3,10 +3,11 @@
 //! A handle has one queue for writes and one for reads, each with a `driver` that sends its calls to the leader.
 //!
 //! **Invariants:**
-//! - A failed call reports [`Unknown`](crate::ErrorKind::Unknown) unless it is certain that no attempt executed it.
-//!   **Tripped by** `replicated_open_call_refused`.
-//! - A call's position determines its sequence number in the session, so a call that the leader may have seen is only
-//!   removed from the front, even if its caller already has a result.
+//! - A failed call reports [`Unknown`](crate::ErrorKind::Unknown) unless it is certain that no *attempt* (batch sent to
+//!   the leader) executed it. **Tripped by** `replicated_open_call_refused`.
+//! - A call's position determines its sequence number in the session, so removing one would renumber those behind it. A
+//!   call that the leader may have seen is therefore only removed from the front, even if its caller already has a
+//!   result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

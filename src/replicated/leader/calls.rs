@@ -1,4 +1,5 @@
-//! [`Leader`]: executes an attempt's calls against the store, exactly once each.
+//! [`Leader`]: executes an attempt's calls against the store, exactly once each. An *attempt* is a batch of calls from
+//! one node, and its *answer* is the batch of replies.
 //!
 //! A handle numbers its writes within a session assigned by the leader. The leader stores each call's number and reply
 //! in the same batch as its writes, so a retried call gets the stored reply from this leader or any later one.

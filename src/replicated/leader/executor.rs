@@ -1,4 +1,4 @@
-//! [`Executor`]: schedules the attempts that reach the leader and sends the replies.
+//! [`Executor`]: schedules the *attempts* (batches of calls) that reach the leader and sends the replies.
 //!
 //! Nodes take turns in arrival order. Waiting nodes get a progress notice after each turn, so their calls do not time
 //! out while the leader is making progress. Replies are sent once a majority has confirmed all the reads and writes

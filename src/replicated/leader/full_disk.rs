@@ -1,9 +1,10 @@
 //! [`Allowance`]: decides which writes a leader admits while the disk is full.
 //!
-//! The log has little space left at that point, and an entry that does not fit makes the leader step down, so the space
-//! is reserved for writes that free more. Small range deletes are always admitted, and other batches with deletes share
-//! a budget. On a full disk the engine only reclaims space for range deletes, so point deletes are rewritten as
-//! single-key ranges. Rewriting starts as soon as a flush fails, even if the log still has plenty of space.
+//! The log has little space left at that point, and an entry that does not fit makes the leader step down. The
+//! remaining space is therefore reserved for writes that free more. Small range deletes are always admitted, and other
+//! batches with deletes share a budget. On a full disk the engine only reclaims space for range deletes, so point
+//! deletes are rewritten as single-key ranges. Rewriting starts as soon as a flush fails, even if the log still has
+//! plenty of space.
 
 use crate::base::Result;
 use crate::base::key::ValueKind;

@@ -126,7 +126,7 @@ impl<'a, P: Platform> Term<'a, P> {
         StagingRules {
             has_deadlines: self.state.schedule.due_ms() != NEVER,
             expired_ms: time.expiring_ms(),
-            // Older leaders do not shift provisional deadlines.
+            // Older leaders do not shift provisional deadlines (those set while the node clocks disagreed).
             is_provisional: time.is_provisional() && self.node.check_all_have(LEASES).is_ok(),
             recording: self.state.recording,
         }

@@ -1,7 +1,7 @@
-//! [`TermStore`]: the map's store, fenced to one leader's term.
+//! [`TermStore`]: the map's store, valid only during one leader's term.
 //!
 //! A [`ReplicaStore`] appears empty while the node is not the leader, and includes other leaders' writes once the node
-//! is re-elected. Without fencing, a long-running command could observe either state.
+//! is re-elected. Without the term check, a long-running command could observe either state.
 //!
 //! **Invariant:** a read succeeds only if the node is still the leader in the same term when it finishes. A scan sees
 //! the state as of its start. **Checked by** `the_reads_of_a_deposed_command_fail`.

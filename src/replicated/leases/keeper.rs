@@ -4,8 +4,9 @@
 //! replies to earlier ones.
 //!
 //! **Invariant:** the holder treats a lease as valid for nine tenths of its TTL, measured from when an acknowledged
-//! renewal was *sent*. The leader measures from its arrival, so the holder stops trusting a lease before the leader
-//! expires it, unless their clock rates differ by a tenth. **Tripped by** `replicated_holder_trusts_too_long`.
+//! renewal was *sent*. The leader measures the full TTL from the renewal's arrival. The holder therefore stops trusting
+//! a lease before the leader expires it, unless their clock rates differ by a tenth. **Tripped by**
+//! `replicated_holder_trusts_too_long`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

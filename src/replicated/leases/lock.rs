@@ -4,8 +4,8 @@
 //! only its predecessor, and when that disappears it looks for an earlier entry in the local replica. A local read is
 //! enough because entries are never inserted before existing ones.
 //!
-//! **Invariant:** at most one handle considers a lock held, and tokens increase from holder to holder. **Tripped by**
-//! `replicated_lock_jumps_queue`.
+//! **Invariant:** at most one handle considers a lock held, and fencing tokens increase from holder to holder.
+//! **Tripped by** `replicated_lock_jumps_queue`.
 
 use std::fmt;
 use std::time::Duration;

@@ -4,8 +4,8 @@
 //! incarnation of the same directory is an *orphan*. The node revokes its orphans when it first reaches a leader, and
 //! the leader also revokes them before it grants that node a lock.
 //!
-//! A file lock proves that the previous incarnation has ended. The engine's own file lock would not, because a handle
-//! gives it up while reopening after a disk error and keeps its leases meanwhile.
+//! A file lock proves that the previous incarnation has ended. The engine's own file lock cannot serve as that proof,
+//! because a handle gives it up while reopening after a disk error and keeps its leases meanwhile.
 //!
 //! **Invariants:**
 //! - A restart frees the node's locks and queue positions. **Tripped by** `replicated_orphans_kept` and

@@ -1,4 +1,5 @@
-//! [`Renewals`]: the leader's lease thread, which answers renewals and sends the probes that expire leases.
+//! [`Renewals`]: the leader's lease thread, which answers renewals and sends *probes*, the periodic leadership
+//! confirmations that must succeed before a lease can expire.
 //!
 //! A dedicated thread means that renewals never wait behind a command. It writes no user keys; the write thread deletes
 //! the keys of ended leases.

@@ -16,7 +16,7 @@ use crate::replicated::{AsyncReplicated, Call};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, sleep};
 
-/// Minimum interval between rounds, which limits the retries against a leader whose disk is full.
+/// Minimum interval between batches of revocations, which limits the retries against a leader whose disk is full.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
 /// The leases that are waiting for a revoke call.

@@ -124,8 +124,8 @@ impl LastHolders {
     }
 }
 
-/// Adds deletes for an ended lease until `batch` reaches `bytes_max`. Returns the attachment at which the next batch
-/// resumes.
+/// Adds deletes for an ended lease until `batch` reaches `bytes_max`. Returns the attached key's record at which the
+/// next batch resumes.
 pub(crate) fn remove_lease(
     store: &dyn Store,
     ended: &EndedLease,

@@ -1,8 +1,8 @@
 //! [`LeaseTable`]: one leader's in-memory lease timers, measured on its monotonic clock.
 //!
 //! Renewals only update this table, so a new leader knows nothing about them and gives every lease its full TTL. So
-//! does a leader that temporarily lost its quorum. It detects this with *probes*, leadership confirmations requested
-//! four times a second, by noticing a gap between two of them.
+//! does a leader that temporarily lost its quorum. To detect that, it requests a leadership confirmation, or *probe*,
+//! four times a second. A gap between two probes reveals the outage.
 //!
 //! An abandoned lease must expire even under repeated elections. A leader therefore persists, at increasing intervals,
 //! the *silence* of each lease it has not heard from: the time without a renewal. Silence accumulates across leaders,
@@ -64,7 +64,7 @@ impl LeaseTimer {
 pub(crate) struct EndedLease {
     pub(crate) lease: u64,
     pub(crate) has_expired: bool,
-    /// The attachment at which removal resumes, or `None` before the first batch.
+    /// The attached key's record at which removal resumes, or `None` before the first batch.
     pub(crate) resume_at: Option<Vec<u8>>,
 }
 

@@ -35,7 +35,7 @@ const EXPIRY_BATCH_ENTRIES: usize = 1024;
 const EXPIRY_BATCH_TOMBSTONES: usize = 4096;
 /// Maximum tombstones skipped when looking for the next deadline.
 const SEARCH_TOMBSTONES: usize = 64;
-/// Time jumps smaller than this leave provisional deadlines unchanged.
+/// Time jumps smaller than this leave provisional deadlines (those set while the node clocks disagreed) unchanged.
 const JUMP_MS_MIN: u64 = 100;
 
 /// Returns [`EXPIRY_BATCH_BYTES`], which the simulator may lower.

@@ -52,7 +52,7 @@ pub(crate) struct Feed<P: Platform> {
     pub(crate) wakeup: Wakeup<P>,
     /// Signaled when the applied index advances.
     advanced: Changes,
-    /// Allows only one log read at a time, because log reads delay Raft rounds.
+    /// Allows only one log read at a time, because log reads delay the Raft worker.
     log_read_lock: tokio::sync::Mutex<()>,
 }
 

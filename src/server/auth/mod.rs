@@ -14,8 +14,8 @@
 //!
 //! **Invariants**, each with the planted bugs that break it:
 //! - A1: once a user change is acknowledged, no command starts with the old permissions. A batch checks the generation
-//!   after acquiring its locks, and a blocked client is rechecked before it is served (`acl_old_rights`,
-//!   `acl_waits_on`). In a cluster, the reply waits at most one second for the other nodes.
+//!   (a counter of user changes) after acquiring its locks, and a blocked client is rechecked before it is served
+//!   (`acl_old_rights`, `acl_waits_on`). In a cluster, the reply waits at most one second for the other nodes.
 //! - A2: the commands of `EXEC` and scripts, and the keys that `SORT` reads for `BY` and `GET`, are checked like
 //!   requests of the client (`acl_exec_free`, `acl_script_free`, `acl_sort_free`).
 //! - A3: a failed `ACL SETUSER` or `ACL LOAD` changes nothing, and passwords are never logged (`acl_half_set`).

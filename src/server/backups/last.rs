@@ -2,8 +2,8 @@
 //!
 //! An unmounted share, an emptied bucket and a different endpoint all look like a new target. To detect them, a
 //! standalone server records its last backup in the `backup-last` file, and a cluster records it in a shared setting.
-//! The record holds the backup number, the origin in hexadecimal, and `backup-target`. It is ignored for a target with
-//! a different name.
+//! The record holds the backup number, the origin (the writer's ID) in hexadecimal, and `backup-target`. It is ignored
+//! for a target with a different name.
 
 use std::io::ErrorKind;
 use std::sync::Arc;

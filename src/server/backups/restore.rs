@@ -2,7 +2,7 @@
 //!
 //! The disk engine's data is restored before the server opens it. The memory engine loads the backup in place of a
 //! snapshot, leaving no file that a later startup would prefer to a newer backup. The server inherits the backup's
-//! origin, and with it responsibility for retention.
+//! origin (the ID of its writer), and with it responsibility for retention.
 //!
 //! **Invariants:** a directory that contains data files is never overwritten, even if they hold no keys. The server
 //! starts empty only if the target has no backup; any other failure aborts startup. **Checked by**

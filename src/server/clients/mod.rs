@@ -5,8 +5,8 @@
 //! [outbox](Client::post). The session reacts only while waiting, never in the middle of a command.
 //!
 //! **A killed client makes no further changes** once `CLIENT KILL` has replied. A session announces that a request is
-//! about to take effect and then checks the kill flag, while the killer sets the flag and then waits for any announced
-//! request, so at least one of them sees the other.
+//! about to take effect and then checks the kill flag. The killer sets the flag and then waits for any announced
+//! request. At least one of them therefore sees the other.
 //!
 //! **Invariants:** identifiers grow and are never reused, except that a resumed connection keeps its own. A client is
 //! registered exactly as long as its session runs: [`Registration`] removes it when dropped. **Checked by**
@@ -147,7 +147,7 @@ pub struct Client {
     key_wait_nanos: AtomicU64,
     /// Whether it has sent `CLIENT CAPA redirect`.
     can_redirect: AtomicBool,
-    /// Whether this is the entry node's end of a resumable connection, whose session is registered separately.
+    /// Whether this is the client-facing end of a resumable connection, whose session is registered separately.
     is_relayed: AtomicBool,
     /// Whether that session is on this node, and is listed and counted in place of this client.
     is_hidden: AtomicBool,

@@ -3,8 +3,9 @@
 //! Sessions check for a pause before each request, and keep their buffered input while suspended. A replica checks
 //! before each batch from its master.
 //!
-//! **Invariant:** once a pause [is drained](Pause::is_drained), no client writes until it ends. A session publishes its
-//! epoch before checking for pauses, and a pause is published before the sessions are inspected, so at least one side
+//! **Invariant:** once a pause [is drained](Pause::is_drained), no client writes until it ends. Each pause increments a
+//! counter, the *epoch*, and is drained when no request from an earlier epoch is running. A session publishes its epoch
+//! before checking for pauses, and a pause is published before the sessions are inspected. At least one side therefore
 //! sees the other. `CLIENT PAUSE`, failover and shutdown all wait for the drain. **Tripped by**
 //! `server_pause_undrained`.
 

@@ -4,9 +4,8 @@
 //! lock is held while a message is put into the outboxes, so that all subscribers see the messages of all publishers in
 //! one order.
 //!
-//! **Invariant:** the hub lists a client exactly where its session has subscribed. When the session ends, it leaves all
-//! channels. **Checked by** `subscribers_receive_messages_in_publish_order` and
-//! `sim/src/check/server/messages.rs`.
+//! **Invariant:** `PubSub` lists a client exactly where its session has subscribed. When the session ends, it leaves
+//! all channels. **Checked by** `subscribers_receive_messages_in_publish_order` and `sim/src/check/server/messages.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 //! | `view`, `report` | the state of the cluster for the log and for commands |
 //! | `membership/` | the settings and commands that create a cluster, and add nodes to it |
 //! | `metadata/` | cluster-wide users, functions and settings, and their lease |
-//! | `backup/` | one consistent cut of all slots |
+//! | `backup/` | one consistent snapshot of all slots |
 //! | `shard_channels` | delivers `SPUBLISH` messages to a slot's replicas |
 //! | `idle` | a server that waits for `CLUSTER MEET` |
 //! | `data_dir_check` | detects whether a directory holds cluster or standalone data |

@@ -1,8 +1,10 @@
 //! Saves the state of a [resumable](crate::server::resume) session, and restores it on the next leader.
 //!
-//! The entry node holds the state as a log of records. Subscriptions and queued requests are sent incrementally, and
-//! the log is rewritten when most of it is obsolete. Receipts never contain queued requests, which may hold passwords,
-//! because no write happens while a transaction is open.
+//! The *entry node*, to which the client is connected, holds the state as a log of records. Subscriptions and queued
+//! requests are sent incrementally, and the log is rewritten when most of it is obsolete.
+//!
+//! Each write also stores a *receipt* with the replies and the state. Queued requests may hold passwords, but they
+//! never reach a receipt, because no write happens while a transaction is open.
 //!
 //! **Limits:** a connection cannot be resumed while its subscriptions and queued requests exceed [`LIVE_BYTES_MAX`].
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "this build has no cluster support"))]

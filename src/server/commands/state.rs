@@ -122,7 +122,7 @@ pub(crate) enum Flow {
     Memory,
     /// Retry the request after `CLIENT PAUSE`.
     Paused,
-    /// Retry the request once the client's entry node has acknowledged all earlier replies.
+    /// Retry the request once the node that the client is connected to has acknowledged all earlier replies.
     AwaitAck,
     /// End the session, leaving the request for the connection's next session.
     Detach,

@@ -1,5 +1,8 @@
 //! [`Attachments`]: the leader's table of resumable connections, and the receipts that they have in the store.
 //!
+//! An *attachment* links the client's node (the *entry node*) to one session on the leader. A *receipt* holds replies
+//! that were stored with a write, for replay after a failover.
+//!
 //! **Invariant:** a connection has at most one [`Attachment`] on a node, and only its holders can write for that
 //! connection. A broken link can lead back to the same leader, so a later attachment tells the earlier one to stop and
 //! waits until it is dropped. A blocked request holds it too, until the batch that serves it has ended. **Tripped by**
@@ -120,7 +123,7 @@ impl Attachments {
     }
 }
 
-/// An attachment that has not fenced its predecessor yet.
+/// An attachment that has not stopped its predecessor yet.
 pub(crate) struct PendingAttachment {
     id: ConnectionId,
     number: u64,

@@ -1,4 +1,5 @@
-//! Formats of resumable connections, which nodes use once all of them speak protocol version 9.
+//! Formats of resumable connections, which nodes use once all of them speak protocol version 9. The *entry node* is the
+//! one that the client is connected to, and an *attachment* is its link to one session on the leader.
 //!
 //! Fixed-size integers are little-endian, and all others are varints. A string is a varint length and its bytes, and a
 //! list is a varint count and its items. A *connection ID* is the entry node, its incarnation (8) and a number.
@@ -29,10 +30,10 @@
 //! | 5 | a request queued by `MULTI`: a list of arguments |
 //! | 6 | `Blocked`, in the order of its declaration |
 //!
-//! **Receipts** are stored under `00 "receipt"`, the connection ID and a part number. Part 0 is empty and exists only
-//! if the client was killed. Other parts hold a kind (1; 1 complete, 2 the replies were too large), state records as a
-//! string, and one or more segments, each an input offset and a string of replies. Earlier releases replicate these
-//! keys and otherwise ignore them, so they need no format marker.
+//! **Receipts**, the replies saved with each write, are stored under `00 "receipt"`, the connection ID and a part
+//! number. Part 0 is empty and exists only if the client was killed. Other parts hold a kind (1; 1 complete, 2 the
+//! replies were too large), state records as a string, and one or more segments, each an input offset and a string of
+//! replies. Earlier releases replicate these keys and otherwise ignore them, so they need no format marker.
 //!
 //! **Notices** are ASK frames on the cluster bus: 16 asks which of a list of connections are closed, and 17 lists
 //! those. 18 carries a script as flags (1), digest and code, and 19 empties the script cache.

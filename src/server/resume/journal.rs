@@ -1,8 +1,8 @@
 //! [`Journal`]: stores a session's replies in the batches of its writes, so that the next leader can replay them.
 //!
-//! Each batch that writes adds one *receipt*, with the replies up to its last write that are neither acknowledged by
-//! the entry node nor in an earlier receipt. A receipt's key is reused once it is acknowledged, so a client without
-//! pipelining has a single key, and a long pipeline stores each reply only once.
+//! Each batch that writes adds one *receipt*, which holds the replies up to its last write. It omits those that are in
+//! an earlier receipt, or that the client's node (the *entry node*) has acknowledged. A receipt's key is reused once it
+//! is acknowledged, so a client without pipelining has a single key, and a long pipeline stores each reply only once.
 //!
 //! **Invariant:** the receipts hold every reply between the acknowledged offset and the last write. That includes
 //! reads, because a repeated `GET` would see the `SET` that followed it. **Tripped by** `resume_reads_unreceipted`.

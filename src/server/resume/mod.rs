@@ -10,12 +10,13 @@
 //! ```
 //!
 //! When an attachment ends, the entry node sends its offset and state to the current leader. The leader first replays
-//! any receipts beyond that offset, and the entry node then resends the input that is still unanswered.
+//! any *receipts* (replies stored with a write) beyond that offset, and the entry node then resends the input that is
+//! still unanswered.
 //!
 //! | module | role |
 //! |---|---|
 //! | `format` | frames, session state and receipts as bytes |
-//! | `attachments` | the leader's connection table, which fences earlier attachments |
+//! | `attachments` | the leader's connection table, which stops earlier attachments |
 //! | `journal` | decides what each receipt contains |
 //! | `commands::saved_state`, `session::resumable` | save and restore a session, and frame its output |
 //! | `net::node` | the two ends of an attachment, receipt deletion and script propagation |

@@ -22,8 +22,8 @@
 //! **A leadership transfer loses no replies.** A session pins the leadership from admission until confirmation, and
 //! while its client is blocked. **Tripped by** `cluster_handover_unpinned`.
 //!
-//! **Without a lease**, the node's users and functions may be stale, so it runs only commands that report its own
-//! state.
+//! **Without a metadata lease**, the node's users and functions may be stale, so it runs only commands that report its
+//! own state.
 
 use std::ops::Range;
 

@@ -192,7 +192,8 @@ impl Session {
         let received = self.input.len();
         let needed = capacity - self.input.capacity() + self.parser.memory();
 
-        // Reserve for a long argument's whole life at once, or partial uploads would fill the pool and none could run.
+        // Reserve all the memory that a long argument will need at once, or partial uploads would fill the pool and
+        // none could run.
         let missing = self.parser.missing(received);
         let is_upload = is_long_argument && received >= SMALL_INPUT_BYTES;
         let lifetime_bytes = missing + (received + missing) * self.server.footprint().copies;

@@ -93,7 +93,7 @@ where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
     let mut session = Session::new(server, registration.client.clone());
-    // Resumable sessions do not stream, because their frames and receipts contain whole replies.
+    // Resumable sessions do not stream, because their replies are framed and stored whole.
     session.state.out.allow_deferring();
     let (mut reader, mut writer) = tokio::io::split(io);
     session.run(&mut reader, &mut writer).await;
@@ -137,7 +137,7 @@ enum BlockedOn {
     Key(BlockedRequest, Option<Instant>),
     /// Other nodes or replicas do not have the last writes yet (`WAIT`).
     Copies(Copies),
-    /// The entry node has not acknowledged the replies up to this input offset.
+    /// The client's node has not acknowledged the replies up to this input offset.
     Ack(Arc<Attachment>, u64),
 }
 

@@ -4,7 +4,8 @@
 //! - It *closes* the connection, for the same reasons as any session.
 //! - It *detaches* when it is drained or its term ends. It answers what it has executed, and leaves the rest of the
 //!   input, including a blocked request, to the next session.
-//! - It is *abandoned* when a confirmation fails. It sends nothing more, and the receipts decide what has happened.
+//! - It is *abandoned* when a confirmation fails. It sends nothing more, and the *receipts* (replies stored with each
+//!   write) decide what has happened.
 //!
 //! Input that reached a session which did not detach is *in doubt*. Without a receipt it has written nothing, but it
 //! may have had other effects, so its messages are dropped and an administrative command closes the connection.
@@ -79,7 +80,7 @@ pub(super) struct Framing {
     /// Whether the last executed request was withdrawn while it was blocked.
     is_withdrawn: bool,
     wants_ack: bool,
-    /// Whether the entry node has the whole state as of the last frame.
+    /// Whether the entry node (the one that the client is connected to) has the whole state as of the last frame.
     is_state_saved: bool,
     /// The frame to send after the replies that are being streamed.
     trailer: Option<(OutputHead, Vec<u8>)>,

@@ -3,8 +3,9 @@
 //! The budget is the lesser of `maxmemory` and five eighths of the process's memory limit. The remainder is left for
 //! the binary and the page cache, without which every log or table read would hit the disk.
 //!
-//! Once a second the server charges its other memory to the budget, which shrinks the engine's cache: companions,
-//! client buffers, Lua, the Raft log and any remaining allocator pages. Small containers also limit the thread count.
+//! Once a second the server charges its other memory to the budget, which shrinks the engine's cache. That memory
+//! consists of *companions* (cached per-collection state), client buffers, Lua, the Raft log and any remaining
+//! allocator pages. Small containers also limit the thread count.
 
 use crate::env::Env;
 use crate::lsm::{MEMORY_BYTES_MIN, Statistics};

@@ -8,7 +8,7 @@
 //! - While the *files* exceed the limit, such commands wait for eviction and compaction to catch up.
 //!
 //! Writers do not wait for an excess that they did not cause: garbage pinned by a snapshot, or data from before the
-//! limit was lowered. That excess is tolerated, and paid off with half of the space that is reclaimed later.
+//! limit was lowered. That excess is tolerated, and the tolerance shrinks by half of any space that is reclaimed later.
 //!
 //! **Invariants**
 //! - No key on disk is evicted unless `maxdisk` is set. **Tripped by** `server_evicts_without_maxdisk`.
@@ -32,7 +32,8 @@ use crate::server::clients::pause::Pause;
 use crate::server::config::Config;
 use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, sleep};
 
-/// A round evicts this fraction of the limit beyond the excess, so that rounds and their flushes are infrequent.
+/// Each eviction round frees this fraction of the limit beyond the excess, so that rounds and their flushes are
+/// infrequent.
 const HEADROOM_PART: u64 = 64;
 const HEADROOM_BYTES_MAX: u64 = 256 << 20;
 /// The access sketch gets this fraction of the limit within the bounds below, but no more of the memory budget.

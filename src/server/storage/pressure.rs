@@ -8,8 +8,8 @@
 //! 3. Stalled clients are disconnected, largest first.
 //! 4. The request is rejected, at once if it could only fit by taking memory from clients that queue behind it.
 //!
-//! **Invariant:** every wait ends, because a waiting session holds no key locks and keeps sending its replies, and both
-//! the wait with priority and priority itself are limited in time. **Checked by**
+//! **Invariant:** every wait ends. A waiting session holds no key locks and keeps sending its replies. There are also
+//! time limits on how long a client may hold priority, and on how long it may wait while holding it. **Checked by**
 //! `transactions_that_cannot_all_fit_do_not_deadlock` and `a_stalled_reader_is_evicted_for_a_waiting_request`.
 
 use std::sync::Arc;

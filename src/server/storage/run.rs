@@ -227,7 +227,8 @@ impl CommandRun<'_> {
         out.len() >= BATCH_BYTES_MAX || self.journal.as_deref().is_some_and(overflows_receipt)
     }
 
-    /// Adds the receipt for the executed requests to their batch, and prepares the one for a blocked request.
+    /// Adds the receipt (replies to replay after a failover) for the executed requests to their batch, and prepares the
+    /// one for a blocked request.
     #[inline(never)]
     pub(super) fn add_receipts(&mut self, batch: &mut Batch<'_, HostEnv>, report: &RunReport, out: &Encoder) {
         let Some(journal) = &mut self.journal else { return };

@@ -19,7 +19,7 @@
 //! | 1 | group count; each: group (4), term (8), leader (2), then voters and outgoing voters as count (1), nodes (2) |
 //! | 1 | number of nodes that the sender is connected to; each: node (2), its address (2, ...) |
 //! | 1 | number of groups in which the sender's replica is recovering; each: group (4) |
-//! | 8 | the [`Start`] that the sender has renewed last, 0 for none |
+//! | 8 | the [`Start`] (incarnation ID) that the sender has renewed last, 0 for none |
 //! | 8 | the index of the last entry that it has applied in the first group |
 //!
 //! From 0.1.1 on, the sender's [`Vitals`] follow:

@@ -3,7 +3,8 @@
 //! A REQUEST is a cluster-wide operation sent by a node or a joining server after its HELLO. It holds a [`RequestKind`]
 //! (1) and a payload. The peer answers with a REPLY, which holds a status (1: 0 done, 1 refused, 2 redirect) and a
 //! payload. A refusal carries a message for the operator, and a redirect carries the ID of the responsible node (8).
-//! The connection can be reused for more requests.
+//! The connection can be reused for more requests. A *cut* is a consistent snapshot across all groups, taken for a
+//! backup.
 //!
 //! | kind | bytes | reply |
 //! |---|---|---|

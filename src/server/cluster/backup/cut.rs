@@ -1,4 +1,5 @@
-//! Coordinates a consistent cut of all slots for a backup. See [`cluster::cut`](crate::cluster::cut).
+//! Coordinates a *cut*, a causally consistent snapshot of all slots, for a backup. See
+//! [`cluster::cut`](crate::cluster::cut).
 //!
 //! The coordinating node reads the groups that it replicates locally. For the other groups, the leaders hold a snapshot
 //! that it fetches through `remote_keys`.

@@ -1,4 +1,5 @@
-//! Streams backup keys from groups that the saving node does not replicate.
+//! Streams backup keys from groups that the saving node does not replicate. They are read at the backup's *cut*, its
+//! consistent snapshot across all groups.
 //!
 //! ```text
 //! the node that saves   asks each leader for its groups -> gets the summaries -> writes its own keys -> appends those of each leader

@@ -14,7 +14,7 @@ use crate::server::error::ServerError;
 use crate::server::storage::save::View;
 use crate::server::user::set::{UserSet, parse_shared};
 
-/// The shared setting that stores a restored cluster's backup origin.
+/// The shared setting that stores a restored cluster's backup origin, the ID under which it writes backups.
 const ORIGIN: &str = "backup-origin";
 const NOT_FORMED: &str = "the cluster has not formed yet: see CLUSTER INFO";
 
@@ -62,7 +62,7 @@ impl Cluster {
     /// Returns a consistent view of all groups, along with the ACL users. Blocks the calling thread.
     ///
     /// # Errors
-    /// Fails if no cut can be taken, or if this node's users and functions may be stale.
+    /// Fails if no consistent snapshot can be taken, or if this node's users and functions may be stale.
     pub(crate) fn view_for_backup(self: &Arc<Self>) -> Result<(View, UserSet), ServerError> {
         self.check_cuts().map_err(|error| error.reason())?;
         let known = if self.lease_state() == LeaseState::Held { self.known_metadata() } else { None };

@@ -56,7 +56,7 @@ const DATABASES: usize = 16;
 /// The data source selected by `cluster-load`.
 enum LoadSource {
     File(PathBuf),
-    /// A backup, and the backup origin that the new cluster will use.
+    /// A backup, and the backup origin (writer ID) that the new cluster will use.
     Backup(Box<OpenBackup<HostEnv>>, u64),
     Databases {
         snapshot: DatabaseSnapshot,

@@ -1,5 +1,8 @@
 //! The leader's end of a [resumable](crate::server::resume) connection.
 //!
+//! An *attachment* links the client's node (the *entry node*) to a session here. *Fencing* the previous one stops it
+//! and waits until it has ended. *Receipts* are the replies that were stored with the connection's writes.
+//!
 //! ```text
 //! greet -> read RESUME -> fence the previous attachment -> read the receipts -> confirm leadership -> run a session
 //! ```

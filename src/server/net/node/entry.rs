@@ -1,4 +1,5 @@
-//! The entry node's end of a [resumable](crate::server::resume) connection.
+//! The entry node's end of a [resumable](crate::server::resume) connection. The *entry node* is the one that the client
+//! is connected to, and an *attachment* is its link to one session on the leader.
 //!
 //! One task per client relays bytes to and from the current leader, and attaches the connection again whenever that
 //! link ends. It never parses the client's input or the replies.
@@ -275,7 +276,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
     /// Relays the connection over `wire` until that ends. Also returns whether the session sent any output frame.
     async fn attach(&mut self, cluster: &Cluster, node: Option<NodeId>, mut wire: Wire) -> (LinkEnd, bool) {
         // The leader must know of the attachment before it gets any input. Otherwise delayed input could arrive after
-        // the connection has closed and its receipts are gone.
+        // the connection has closed and its stored replies are gone.
         let mut greeting = [0; OutputHead::BYTES];
         let greeted = timeout(HELLO_TIME, wire.read_exact(&mut greeting)).await;
         if !matches!(greeted, Ok(Ok(_))) || OutputHead::decode(&greeting) != Some(OutputHead::default()) {

@@ -1,6 +1,7 @@
 //! The leader's background work for resumable connections: deleting receipts and propagating scripts.
 //!
-//! **Receipts.** Once a second, the leader asks the entry nodes about connections that have receipts but no session. A
+//! **Receipts.** A receipt holds replies that were stored with a write, for replay after a failover. Once a second, the
+//! leader asks the *entry nodes*, which hold the client sockets, about connections that have receipts but no session. A
 //! closed connection stays closed, so the answer is valid however late it arrives, and a lost one is simply requested
 //! again. A restarted node reports all connections of its earlier incarnations as closed.
 //!

@@ -53,7 +53,7 @@ fn execute(replication: &Replication, args: &[&[u8]]) -> Result<(), String> {
     }
 }
 
-/// Blocks while writes are paused. The link keeps reading into the spool.
+/// Blocks while writes are paused. The link keeps reading into its buffer.
 ///
 /// # Errors
 /// The server stops during the pause.

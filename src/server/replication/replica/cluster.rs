@@ -9,7 +9,8 @@
 //! the other groups. Links are merged once they have caught up.
 //!
 //! **Invariants**
-//! - One link at a time writes to a group: each link begins a new term of its databases.
+//! - One link at a time writes to a group: each link begins a new replication *term* in its databases, which then
+//!   reject writes from earlier links.
 //! - A group never returns to an earlier order, also under a leader whose metadata is behind.
 //!
 //! **Checked by** `the_latest_directive_wins`, `load_writes_nothing_for_a_later_leader` and

@@ -1,7 +1,7 @@
 //! A link to the master: one task that connects, reads, and acknowledges.
 //!
-//! Incoming data goes to the spool, which the [`apply`](super::apply) thread drains. After a failure the link
-//! reconnects, backing off to a few seconds and resolving the master's name each time.
+//! Incoming data goes to the *spool* (a buffer that spills to disk), which the [`apply`](super::apply) thread drains.
+//! After a failure the link reconnects, backing off to a few seconds and resolving the master's name each time.
 //!
 //! Acknowledgements are sent once a second and on request. While a snapshot is transferred or loaded, an empty line or
 //! an acknowledgement of offset 0 serves as a keepalive. The latter also releases the stream that a master holds back

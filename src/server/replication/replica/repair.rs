@@ -1,7 +1,7 @@
 //! [`ReplicaRepair`]: repairs a replica by running a full resync and then dropping its corrupt tables.
 //!
-//! A full resync writes to fresh epochs, so it depends on no older table. If it fails, the replica resumes streaming
-//! and retries later, since the master may be corrupt too.
+//! A full resync writes under fresh key prefixes (*epochs*), so it depends on no older table. If it fails, the replica
+//! resumes streaming and retries later, since the master may be corrupt too.
 //!
 //! **Invariant:** a resync starts only after a delayed second read confirms the corruption. Corrupt data is kept until
 //! the resync has replaced it. If there is no room for both, it is deleted once the master has started sending and has

@@ -1,4 +1,5 @@
-//! [`ReplicaState`]: the master that this server follows, and the links to it.
+//! [`ReplicaState`]: the master that this server follows, and the links to it. Each change of master starts a new
+//! *term*, which is unrelated to Raft terms.
 //!
 //! **Invariant:** a replica that has become a master is still one after a power loss. **Tripped by**
 //! `server_promotion_unsynced`.

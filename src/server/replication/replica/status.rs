@@ -1,6 +1,7 @@
 //! [`LinkStatus`]: the slot groups that a replication link feeds, and its progress.
 //!
-//! A standalone server has one link with one member. A cluster node has links for the groups that it leads.
+//! Each such group is a *member* of the link. A standalone server has one link with one member. A cluster node has
+//! links for the groups that it leads.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

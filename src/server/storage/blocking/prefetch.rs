@@ -2,8 +2,8 @@
 //!
 //! A read that blocks on the disk moves all other sessions to another thread, which costs more than the read itself.
 //! While such reads are frequent, a session therefore prefetches its keys' records and yields, so that they are in the
-//! page cache by its next turn. Reads from a whole pipeline, and from all sessions on a thread, reach the disk
-//! together.
+//! page cache by its next *turn*, the next time that the runtime polls it. Reads from a whole pipeline, and from all
+//! sessions on a thread, reach the disk together.
 //!
 //! A prefetch is only a hint: it takes no key locks and returns no data, so it cannot affect replies. If a record has
 //! not arrived after [`TURNS_MAX`] turns, the server has little else to do, and the command blocks as usual.
