@@ -1,4 +1,5 @@
-//! Benchmarks the simulator, measuring switch points and crash-recovery cycles per second.
+//! Benchmarks the simulator, measuring switch points (calls where the scheduler may switch threads) and crash-recovery
+//! cycles per second.
 #![allow(clippy::disallowed_methods, reason = "measures real time")]
 
 use aidb::env::{Disk, DiskFile, Env, EnvJoin, Mutex, OpenMode, SyncKind};

@@ -1,4 +1,5 @@
-//! Workload-independent shrinking of faults, conditions and the schedule.
+//! Workload-independent shrinking of faults, whole-run conditions (such as latency and clock drift) and the schedule. A
+//! *trial* is one candidate configuration to run.
 //!
 //! [`shrink`](crate::shrink) builds on this to also shrink a case's workload. [`test`](crate::test) uses it directly,
 //! because an arbitrary program has no operation list.

@@ -1,8 +1,8 @@
 //! Builds the simulator from the instrumented copy, dropping mutants whose switches do not compile.
 //!
-//! A switch can break the build, by hiding from the compiler that a call never returns or that a branch moves a value.
-//! Such a build fails before code generation, and cargo caches the crates that succeeded, so each retry costs no more
-//! than a `cargo check` and every crate is optimised only once.
+//! A switch is the runtime check that enables one mutant. It can break the build by hiding from the compiler that a
+//! call never returns or that a branch moves a value. Such a build fails before code generation, and cargo caches the
+//! crates that succeeded, so each retry costs no more than a `cargo check` and every crate is optimised only once.
 
 use crate::copy::Sources;
 use crate::places::Site;
@@ -64,7 +64,7 @@ pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
         }
     };
 
-    // The spare mutants stay compiled into the binary, but are never enabled.
+    // The surplus mutants stay compiled into the binary, but are never enabled.
     draw.mutants.truncate(draw.count);
     draw.count = draw.mutants.len();
     store.save_draw(&draw)?;

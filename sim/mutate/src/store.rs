@@ -27,7 +27,8 @@ const LOCK: &str = "mutation.lock";
 #[derive(Serialize, Deserialize)]
 pub struct Draw {
     pub seed: u64,
-    /// The number of mutants to test. Until the first build finishes, `mutants` also contains spares.
+    /// The number of mutants to test. Until the first build finishes, `mutants` also contains replacements for those
+    /// that fail to compile.
     pub count: usize,
     pub profiles: Vec<String>,
     pub is_debug: bool,
@@ -57,7 +58,7 @@ pub struct Mutant {
 pub struct Survey {
     pub profile: String,
     pub passed: Vec<SurveyedSeed>,
-    /// The seeds that fail without a mutant, and why. They are excluded from the trials.
+    /// The seeds that fail without a mutant, and why. They are not used to test mutants.
     pub failed: Vec<(u64, String)>,
     pub cost: Duration,
 }
@@ -84,7 +85,7 @@ pub enum Verdict {
         /// The number of surveyed seeds that reach the mutant.
         seeds: usize,
         runs: usize,
-        /// The number of runs whose events differ from those in the survey.
+        /// The number of runs whose events differ from those in the survey (the baseline pass without mutants).
         changed_runs: usize,
         cost: Duration,
     },

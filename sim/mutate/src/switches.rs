@@ -1,8 +1,8 @@
 //! Runtime switches for mutants. `cargo mutate` adds this file to the instrumented copy as the `mutant` module.
 //!
-//! `AIDB_MUTANT` selects the mutant to enable. `AIDB_MUTANT_HITS` is the path to a file with one hit byte per mutant,
-//! which is memory-mapped so that the survey can read and clear it between seeds. If neither variable is set, the
-//! program behaves like the original.
+//! `AIDB_MUTANT` selects the mutant to enable. `AIDB_MUTANT_HITS` is the path to a file with one hit byte per mutant.
+//! The file is memory-mapped so that the survey (the baseline pass that finds which seeds reach each mutant) can read
+//! and clear it between seeds. If neither variable is set, the program behaves like the original.
 #![allow(unsafe_code, reason = "maps a file")]
 
 use std::os::fd::AsRawFd;

@@ -67,8 +67,8 @@ fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec
     case
 }
 
-/// Asserts that `bug` is detected when four connections send the same rounds, and that the seed passes without it. `|`
-/// separates rounds, `,` separates requests, and `#` expands to a number unique to each round.
+/// Asserts that `bug` is detected when four connections send the same rounds of pipelined requests, and that the seed
+/// passes without it. `|` separates rounds, `,` separates requests, and `#` expands to a number unique to each round.
 fn assert_rounds_detect(bug: &str, kind: &str, (topology, flags): (Topology, &[&str]), rounds: &str) {
     let step = |id: u32| {
         let round = |(number, (requests, connection)): (u32, (&str, u8))| {

@@ -90,7 +90,7 @@ pub fn crash_at_each(scenario: impl Fn(&mut Harness)) {
     }
 }
 
-/// Runs one incarnation of the process; returns how it ended and its result, if it returned one.
+/// Runs the process once, and returns how it ended and its result, if it returned one.
 pub fn process<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv) -> T + 'static) -> (Exit, Option<T>) {
     let result = Rc::new(RefCell::new(None));
     let result_slot = Rc::clone(&result);

@@ -12,7 +12,7 @@ use std::fmt;
 #[repr(u8)]
 #[allow(missing_docs, reason = "the names say it")]
 pub enum Event {
-    /// Operands: incarnation, 0.
+    /// Operands: incarnation (a count of process starts), 0.
     Start = 1,
     /// Operands: incarnation, 0.
     Finish,

@@ -81,7 +81,7 @@ pub struct History {
     pub first_min: u64,
     /// Upper bound on the log's first ID: the highest requested truncation point.
     pub first_max: u64,
-    /// The highest fence that was acknowledged.
+    /// The highest fencing token that was acknowledged.
     pub fence: u64,
     /// The pinned ID for each pin name. An entry is added on acknowledgement and dropped when the next call starts.
     pub pins: BTreeMap<u8, u64>,

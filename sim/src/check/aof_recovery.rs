@@ -2,14 +2,19 @@
 //!
 //! **Invariant.** A reopened log has contiguous ids. Each record is intact and appears once. It is either the record
 //! acknowledged under its id, or part of an append that never returned, in which case that entire append is present.
-//! Positions and times never decrease. Every record promised before the stop is present: after a close, all appended
-//! records; after a power loss, all that were awaited, flushed, or seen by a reader; after a process crash, also those
-//! seen by a reader of written records. No record whose truncation was acknowledged reappears, as long as the manifest
-//! is kept. Old records disappear only through a requested truncation, unless both the manifest and archived objects
-//! were lost. The next id follows the last record.
+//! Positions and times never decrease.
+//!
+//! Which records must be present depends on how the process stopped. A close keeps all appended records. A power loss
+//! keeps those that were awaited, flushed, or seen by a reader. A process crash also keeps those seen by a reader that
+//! accepts unsynced records.
+//!
+//! No record whose truncation was acknowledged reappears, as long as the manifest is kept. Old records disappear only
+//! through a requested truncation, unless both the manifest and archived objects were lost. The next id follows the
+//! last record.
 //!
 //! At-rest corruption may truncate the log because it is indistinguishable from a torn write. After a clean close, only
-//! records that share the final bytes with the MARK may be lost; otherwise any tail may be.
+//! records that share the final bytes with the MARK (the trailing durability marker) may be lost. Otherwise any tail
+//! may be.
 //!
 
 use super::aof_history::{Got, History, Known, Stop};

@@ -1,10 +1,11 @@
-//! Backup checker for the `node` profile: a backup must be a consistent cut across all groups.
+//! Backup checker for the `node` profile: a backup must be a consistent cut, meaning that it captures all Raft groups
+//! at one logical point in time.
 //!
 //! Clients increment one counter per group. A backup contains an increment if its counter is at least the value that
 //! the increment returned.
 //!
-//! **Invariant.** A backup contains every write that was acknowledged before the backup started, or before any
-//! write in the backup was issued.
+//! **Invariant.** A backup contains every write that was acknowledged before the backup started. If it contains a
+//! write, it also contains every write that was acknowledged before that one was issued.
 //!
 //! **Tripped by** `cluster_moment_not_held` and `cluster_moment_in_batch`.
 

@@ -1,6 +1,7 @@
 //! Durability oracle: acknowledged <= recovered <= issued, in whole values, as a prefix in commit order.
 //!
-//! It compares everything the clients wrote during an incarnation with the contents of the reopened database.
+//! It compares everything the clients wrote between a process's start and its exit or crash with the contents of the
+//! reopened database.
 //!
 //! **Invariant.** With commits ordered by sequence number, the recovered state equals the state after some prefix:
 //! batches are atomic and no other values appear. The prefix includes every commit guaranteed to survive, meaning

@@ -1,8 +1,8 @@
 //! The history of client calls and results that the checkers verify.
 //!
-//! Client fibers record the history, and the checkers read it after each incarnation of the process. It is stored
-//! outside the simulated process, so it survives crashes. A logical clock advances on every call and return, which
-//! captures the real-time order of operations.
+//! Client fibers record the history, and the checkers read it after each *incarnation*, which is one execution of the
+//! process from start to exit or crash. It is stored outside the simulated process, so it survives crashes. A logical
+//! clock advances on every call and return, which captures the real-time order of operations.
 //!
 //! Only the current incarnation is kept in full. Once a reopened database has been fully read and validated, its
 //! contents become the new [`History::base`]. Earlier commits are used only to decide whether at-rest corruption could

@@ -6,7 +6,8 @@
 //! after its call, or never.
 //!
 //! The search places one possible operation after another, and backtracks when none fits. It does not visit a state
-//! twice. It also skips a state that it reached before with fewer unanswered operations.
+//! twice. It also skips a state that it reached before using fewer unanswered operations, because the earlier visit had
+//! more of them left to choose from.
 //!
 //! **Limits:** after [`STATES_MAX`] states the checker gives no verdict.
 //!

@@ -1,4 +1,5 @@
-//! Metadata lease checker for the `node` profile.
+//! Metadata lease checker for the `node` profile. The metadata is the cluster's users, functions and settings. A node's
+//! lease lets it treat its own copy as current for a limited time.
 //!
 //! **Invariant.** Once a change is acknowledged, every node either has it or holds no lease. A client would notice a
 //! violation only by using the right node at the right moment, so the rule is checked directly whenever a change is

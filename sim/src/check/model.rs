@@ -14,9 +14,10 @@
 //! - shows each key the same on every read.
 //!
 //! Sequence numbers follow real time too. A commit that is called after another one's acknowledgement has the larger
-//! number, no two share one, and none is reused after recovery. Versions of unanswered commits have no number,
-//! so seeing one is legal. A key is skipped if such a commit explains its absence, or if it has merges and such a
-//! commit writes it.
+//! number, no two share one, and none is reused after recovery.
+//!
+//! An unacknowledged commit has no known sequence number, so a view may see its writes. The checker skips a key if such
+//! a commit could explain its absence. It also skips a key with merge operands if such a commit writes it.
 //!
 //! **Tripped by** `visible_before_batch_complete`, `compaction_ignores_snapshots`, `compaction_drops_tombstone_early`,
 //! `l0_newest_order_wrong`, `immutable_dropped_before_install`, `seq_reused_after_recovery`, `merge_across_snapshot`,

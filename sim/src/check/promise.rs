@@ -9,10 +9,13 @@
 //! **A lost disk** loses promises that others may rely on. After a disk was replaced, a node votes and stands for
 //! election only when its log has an entry of a later term than any lost promise ([`Lost`]).
 //!
-//! **A wrong term or generation causes harm only after a second event,** so both are checked immediately. Within a log,
-//! a group's term and generation never decrease, and a vote never changes within its term. No two groups share a
-//! generation. A recovering replica's term floor is at least the term of every promise it lost and of each node's
-//! first reply to it.
+//! **A wrong term or generation causes harm only after a second event,** so both are checked immediately. A
+//! *generation* numbers one copy of a group's data, and installing a snapshot starts a new one. Within a log, a group's
+//! term and generation never decrease, and a vote never changes within its term. No two groups share a generation.
+//!
+//! A replica that is recovering from a lost disk computes a *term floor*, the highest term in which it may have made a
+//! promise. The floor must be at least the term of every promise it lost, and at least the term in each node's first
+//! reply to it.
 //!
 //! **A dropped replica** also loses its promises, so its successor gets a different replica ID.
 //!
@@ -146,7 +149,8 @@ impl Durable {
             return Err(format!("node {from} sent {kind:?} in term {term} to {to}, but {durable_state}"));
         }
 
-        // In the same round, a later leader may have replaced entries that the node acknowledged to an earlier one.
+        // In the same pass of the `Ready` loop, a later leader may have replaced entries that the node acknowledged to
+        // an earlier one.
         if *kind == MessageKind::AppendEntriesReply && !refuses && promised == *term && kept.last.index < *index {
             let durable_state = format!("a power loss would leave the log up to entry {}", kept.last.index);
             return Err(format!("node {from} acknowledged entry {index}, but {durable_state}"));

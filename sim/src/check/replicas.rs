@@ -3,7 +3,8 @@
 //! **Invariant.** No two nodes lead in the same term. The last applied entry determines a node's data: all nodes have
 //! the same data at the same entry, before and after crashes.
 //!
-//! A replica votes only once it has data. Its node keeps it until the group has removed that voter.
+//! A replica votes only once it has data. A node must not drop a voting replica until the group has removed it from the
+//! membership.
 //!
 //! **Tripped by** `raft_learner_promoted_early` and `cluster_copy_dropped_early`.
 

@@ -15,7 +15,7 @@
 //! | a read | it returns the values and revisions of a state during its call | `wrong-read`, `wrong-revision` |
 //! | a time to live | the time never goes back; a key lasts that long, and no call sees it afterwards | `wrong-expiry` |
 //! | a deadline | after each entry, exactly the keys whose last put had a time to live have one | `wrong-expiry` |
-//! | a lease, a lock | while a handle is valid, or was to be, its lease does not end, and no later token holds its lock | `false-holder` |
+//! | a lease, a lock | a lease lasts as long as its holder was promised; until then, no later fencing token holds its lock | `false-holder` |
 //! | a watch | it yields the next write under its prefix and skips none | `wrong-change` |
 //! | a cache | it has the keys of its revision | `wrong-cache` |
 

@@ -54,7 +54,8 @@ pub enum At {
     WallRead(u64),
     /// The n-th archive operation.
     Remote(u64),
-    /// The n-th switch point, or the first one after it that a thread reaches.
+    /// The n-th switch point, or the first one after it that a thread reaches. A switch point is a call where the
+    /// scheduler may switch threads.
     Point(u64),
     /// The n-th frame that one node sends to another.
     Frame {

@@ -1,7 +1,8 @@
 //! [`ThreadDelays`]: stalls a thread between two operations for the duration of a flush or longer.
 //!
-//! Random scheduling almost never starves a thread for that long, so some switch points are selected in advance and a
-//! thread that reaches one sleeps there. Stalls are more likely in the middle of a multi-step read of shared state.
+//! Random scheduling almost never starves a thread for that long. Some switch points (calls where the scheduler may
+//! switch threads) are therefore selected in advance, and a thread that reaches one sleeps there. Stalls are more
+//! likely in the middle of a multi-step read of shared state.
 
 use crate::base::chooser::roll_at;
 use crate::fault::{At, Fault, FaultConfig, FaultEvent, FaultPlan};

@@ -83,7 +83,7 @@ fn power_loss<S: Subject>(harness: &mut Harness, shared: &Shared<S>, index: u64)
     shared.with(|state| state.stop = state.stop.map(|stop| if stop == Stop::Close { stop } else { Stop::Power }));
 }
 
-/// Records how an incarnation ended and returns whether the run should continue.
+/// Records how a process ended and returns whether the run should continue.
 fn survived<S: Subject>(harness: &mut Harness, shared: &Shared<S>, exit: Exit) -> bool {
     let sync_failures = harness.fired().iter().filter(may_fail_syncs).count();
     let (violation, unavailable) = shared.with(|state| {

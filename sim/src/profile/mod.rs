@@ -9,9 +9,9 @@
 //! | `steps.rs` | client steps, barriers and the `Work` trait |
 //! | `focus.rs` | focused seeds |
 //! | `shared.rs` | state that survives a process: plan, progress, recorded errors; `Subject`, which a profile implements |
-//! | `drive.rs` | the run: starts, crashes, the last opening |
+//! | `drive.rs` | the run: starts, crashes, the final open |
 //! | `database.rs` | history recording and checking for database profiles |
-//! | `walk.rs` | walks through iterators |
+//! | `walk.rs` | iterator scans |
 
 pub mod aof;
 pub mod cluster;

@@ -59,7 +59,7 @@ pub(super) trait Subject: Sized + 'static {
     /// Returns whether the same process reopens the subject after a failure, instead of exiting.
     fn same_process(state: &State<Self>) -> bool;
 
-    /// Runs the last incarnation without faults: all data is read and checked, and `finished` is set.
+    /// Runs the process one last time, without faults: all data is read and checked, and `finished` is set.
     fn finish(env: &SimEnv, shared: &Shared<Self>);
 
     /// Called between two processes if the first one finished its segment.

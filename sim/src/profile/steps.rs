@@ -1,10 +1,11 @@
 //! Steps: client operations for any profile, as plain, shrinkable data.
 //!
-//! Steps run in order for each client and concurrently between clients. [`Step::Reopen`] is a barrier. After a crash
-//! each client continues after its interrupted step, so every step runs at most once and every written value is unique.
+//! Steps run in order for each client and concurrently between clients. [`Step::Reopen`] is a barrier that all clients
+//! must reach before any continues. After a crash each client continues after its interrupted step, so every step runs
+//! at most once and every written value is unique.
 //!
-//! A profile defines its operations and its endings, and implements [`Work`]. The rest is here: counting, removing,
-//! splitting into segments.
+//! A profile defines its operations and the ways its process can exit, and implements [`Work`]. This module counts
+//! steps, removes them, and splits them into *segments*, the steps between two barriers.
 
 pub use crate::check::value::StepId;
 

@@ -5,11 +5,11 @@
 //! It provides exactly the guarantees of an immutable object store. Barring injected faults, an object stays intact
 //! until it is deleted. A put never overwrites an object, and listings are complete and sorted.
 //!
-//! **Each operation** passes a switch point, gets its index ([`At::Remote`]) and latency, applies any delayed requests
-//! due at that index, takes effect subject to faults, and passes another switch point. The process may crash just
-//! before or after the effect. Like disk writes, puts and deletes count as mutating operations, so crash enumeration
-//! covers them. A put reads its source first, so a crash before its effect models an interrupted upload. With
-//! [`Fault::RemoteLate`] the put still completes.
+//! **Each operation** begins and ends with a switch point, where the scheduler may switch threads. In between, it gets
+//! its index ([`At::Remote`]) and latency, and applies any delayed requests due at that index. It then takes effect,
+//! subject to faults. The process may crash just before or after the effect. Like disk writes, puts and deletes count
+//! as mutating operations, so crash enumeration covers them. A put reads its source first, so a crash before its effect
+//! models an interrupted upload. With [`Fault::RemoteLate`] the put still completes.
 //!
 //! Fibers access it through [`ArchiveStorage`]. The harness accesses it directly, in which case operations neither fail
 //! nor count.

@@ -20,7 +20,8 @@ pub enum Schedule {
     BySeed,
     /// No preemption: a fiber runs until it blocks, and is followed by the one that has waited longest.
     Calm,
-    /// At each switch point, with a probability of one in `one_in`, the scheduler switches to a random runnable fiber.
+    /// At each switch point (a call where a fiber can be preempted), with a probability of one in `one_in`, the
+    /// scheduler switches to a random runnable fiber.
     Random {
         /// The inverse switch probability. With 1, a fiber is picked at every operation.
         one_in: u32,

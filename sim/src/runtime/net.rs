@@ -2,8 +2,8 @@
 //!
 //! Nodes use their node numbers as addresses, while clients and supervisors use higher ones. A frame stays queued at
 //! its destination until it is due and received, even if no fiber is waiting.
-//! [`Faults::frame`](crate::fault::Faults::frame) decides which faults it suffers in transit. Frames sent by a dying
-//! fiber are dropped.
+//! [`Faults::frame`](crate::fault::Faults::frame) decides which faults it suffers in transit. Frames sent by a fiber
+//! that is being killed are dropped.
 
 use crate::base::trace::{Event, mix};
 use crate::runtime::env::tell;

@@ -3,7 +3,8 @@
 //! The main thread started by [`Harness::run_process`](crate::Harness::run_process), and any threads it spawns, run
 //! outside the nodes. They call [`SimEnv::run_node`] to run the program on a node (numbered from 1), see how it exited,
 //! and restart it if needed. Nodes share only time and the network ([`SimNet`](crate::runtime::net::SimNet)). Never
-//! share a lock between a node and fibers that survive its crash, because a dying fiber does not wake waiters.
+//! share a lock between a node and fibers that survive its crash, because a fiber that is being killed does not wake
+//! waiters.
 
 use crate::base::trace::Event;
 use crate::fault::Loss;

@@ -70,7 +70,8 @@ pub(crate) enum State {
     Ended,
 }
 
-/// Identifies a process by its node and incarnation number. Incarnations are counted from 1 across all nodes.
+/// Identifies a process by its node and incarnation number. Each process start is a new incarnation, counted from 1
+/// across all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     /// 0 if there is only one node, and for fibers outside the nodes.
@@ -263,7 +264,8 @@ impl Core {
         self.live.iter().map(|fiber| (*fiber, &self.threads[*fiber as usize]))
     }
 
-    /// Advances time when the running fiber `me` reaches a switch point. Returns the fiber to switch to, if any.
+    /// Advances time when the running fiber `me` reaches a switch point, where it can be preempted. Returns the fiber
+    /// to switch to, if any.
     ///
     /// A fiber that `yields` is spinning, so by default the fiber that has waited longest runs first.
     #[inline]

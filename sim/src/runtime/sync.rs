@@ -5,8 +5,9 @@
 //! writer blocks new readers, as in `parking_lot`, where a recursive read lock can deadlock. A condition variable
 //! enqueues the waiter before releasing the mutex.
 //!
-//! Outside a simulation and in the test body, only uncontended locks can be acquired. In a dying fiber, locking always
-//! succeeds. Each lock is assigned an ID on first use, so that traces and hashes never depend on memory addresses.
+//! Outside a simulation and in the test body, only uncontended locks can be acquired. In a fiber that is unwinding
+//! after a crash, locking always succeeds. Each lock is assigned an ID on first use, so that traces and hashes never
+//! depend on memory addresses.
 
 use crate::base::trace::Event;
 use crate::runtime::scheduler::{Process, Reason};

@@ -35,7 +35,7 @@ pub(crate) struct Tasks {
     pub(crate) mode: Cell<TaskMode>,
     /// Set unless the mode is [`TaskMode::Idle`].
     pub(crate) describe_panic: Cell<Option<DescribePanic>>,
-    /// The incarnations that have crashed or exited.
+    /// The processes that have crashed or exited.
     pub(crate) dead: RefCell<BTreeSet<u64>>,
     orphaned_jobs: RefCell<Vec<Box<dyn FnOnce()>>>,
 }

@@ -3,7 +3,7 @@
 //!
 //! The oracle records every appended frame by position. Recovery must return a byte-identical prefix that includes all
 //! acknowledged frames. After bit rot, it may instead fail with an error that identifies the file. If the log was
-//! closed cleanly, bit rot may only lose the frames right before the final MARK.
+//! closed cleanly, bit rot may only lose the frames right before the final MARK (a durability marker frame).
 //!
 //! These runs must also detect each of the log's planted bugs within a fixed number of seeds.
 #![allow(clippy::disallowed_types, reason = "the oracle is shared between fibers of one OS thread")]

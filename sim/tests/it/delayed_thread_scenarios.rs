@@ -1,4 +1,5 @@
-//! Delays a thread at each switch point in turn, for long enough that a flush and a compaction can finish.
+//! Delays a thread at each switch point in turn, for long enough that a flush and a compaction can finish. A switch
+//! point is a call where the scheduler may switch threads.
 
 use super::support::{DIR, Db, run_once, with_planted_bug};
 use aidb::env::EnvJoin;

@@ -1,5 +1,5 @@
-//! Programs written for 0.2.0 keep compiling: the items that it has added to the profiles. `tests/released` builds
-//! without them.
+//! Checks that programs using the profile items added in 0.2.0 keep compiling. `tests/released` cannot check this,
+//! because it builds without the profiles.
 
 use aidb_sim::Harm;
 use aidb_sim::case::Case;

@@ -316,7 +316,8 @@ fn tiered_compactions_write_half_as_much() {
     assert_compaction_output(CompactionStyle::Tiered, 30..60);
 }
 
-/// Counts the switch points in a run where an engine and a log sit idle for `days` and then get one more write each.
+/// Counts the switch points (calls where a thread can be preempted) in a run where an engine and a log sit idle for
+/// `days` and then get one more write each.
 fn idle_steps(days: u32) -> u64 {
     let workload = move |env: &SimEnv| {
         let db = Engine::open_in(env.clone(), "/db", options())?;

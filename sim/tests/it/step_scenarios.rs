@@ -1,4 +1,5 @@
-//! Crashes commands that write in steps. Each must take effect entirely or not at all, and leave nothing behind.
+//! Crashes commands that split a large write into several commits, called steps. Each command must take effect entirely
+//! or not at all, and leave nothing behind.
 
 use super::support::{fail_everywhere, power_fails, run_with_state, small, with_planted_bug, write_fails};
 use aidb::base::Result;

@@ -90,7 +90,7 @@ pub(super) fn with_planted_bug(bug: Option<&str>, config: WorldConfig) -> WorldC
     WorldConfig { planted: bug.into_iter().map(str::to_owned).collect(), ..config }
 }
 
-/// Returns a fault-free config that switches threads at each switch point with probability `1 / one_in`.
+/// Returns a fault-free config that switches threads at each opportunity with probability `1 / one_in`.
 pub(super) fn shuffled(seed: u64, one_in: u32) -> WorldConfig {
     WorldConfig { seed, schedule: Schedule::Random { one_in }, ..world(Vec::new()) }
 }

@@ -1,6 +1,7 @@
 //! The state that the driver shares with the tasks of one run.
 //!
-//! It lives in a thread-local, like the world, which lets [`Sim`](super::Sim) be `Copy` and `Send`.
+//! It lives in a thread-local, like the rest of the simulation's state. This lets [`Sim`](super::Sim) be `Copy` and
+//! `Send`.
 
 use super::SimResult;
 use crate::{Loss, SimEnv, host};

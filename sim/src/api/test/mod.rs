@@ -321,7 +321,7 @@ impl Trial for TestTrial<'_> {
     }
 }
 
-/// Returns the smallest failing trial found, and how many runs the search took.
+/// Returns the smallest failing configuration found, and how many runs the search took.
 fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64), String> {
     Ok(Shrinker::new(trial, Bounds::runs(test.shrink_runs))?.exhaust(|shrinker| {
         let before = shrinker.best.clone();

@@ -4,11 +4,11 @@
 //! | from this moment on | a write survives |
 //! |---|---|
 //! | its reply, with a log | the end of the process |
-//! | its reply under `appendfsync always`; `WAITAOF`; [`SYNCED_NS`] under `everysec`; `SAVE`; an orderly end | a power loss |
+//! | its reply under `appendfsync always`; `WAITAOF`; [`SYNCED_NS`] under `everysec`; `SAVE`; a graceful shutdown | a power loss |
 //! | without a log: twice that time under `save 1 1`; the reply to a later `FLUSHALL` | a power loss |
-//! | in a cluster, any reply that rests on it | every fault |
+//! | in a cluster, any reply that depends on it | every fault |
 //!
-//! A fault exempts only writes that have not yet reached these points, and only on the affected node. If a log has
+//! A fault may lose only writes that have not yet reached these points, and only on the affected node. If a log has
 //! unsynced bytes when durability is promised, the node becomes a *suspect*: the profile immediately cuts its power and
 //! checks what it recovers.
 
@@ -328,7 +328,8 @@ impl ServerModel {
         }
     }
 
-    /// Advances the horizon to the latest time that any clock has shown, and returns it.
+    /// Advances the horizon to the latest time that any clock has shown, and returns it. Comparisons ignore data that
+    /// has expired by the horizon.
     fn advance_horizon(&mut self) -> u64 {
         let peak_us = world().core.borrow().wall_peak_us;
         let latest_us = peak_us.max(wall(0).now_us);

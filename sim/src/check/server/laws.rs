@@ -1,12 +1,12 @@
 //! Properties that every data command must satisfy, derived from its registry entry rather than its handler.
 //!
-//! The reference runs the production handlers and so shares their bugs. These laws catch such bugs in any command,
-//! including newly added ones.
+//! The reference, which computes the expected replies, runs the production handlers and so shares their bugs. These
+//! laws catch such bugs in any command, including newly added ones.
 //!
 //! | law | derived from |
 //! |---|---|
 //! | a failed command changes nothing | its reply |
-//! | a command changes only keys that it names, and none whose use is `RO`; so a read changes nothing | the uses of its keys |
+//! | a command changes only keys that it names, and none flagged `RO`; so a read changes nothing | its key flags |
 //! | it creates a key only with `insert` or `update`, and removes one only with `delete` or `update` | the same |
 //! | a key keeps its type and its expiry, and a new key has no expiry; with `OW` the key is a new one | the same, and [`SETS_EXPIRY`] |
 //! | no empty collection remains | |

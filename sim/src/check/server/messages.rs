@@ -2,7 +2,7 @@
 //! payload.
 //!
 //! **Invariants.** A subscriber gets each message and keyspace event of its node once, before the reply to any request
-//! that it sends later. Messages arrive in the order of their client's requests, and of their batches. None leaves
+//! that it sends later. Messages arrive in the order of their client's requests, and of their batches. None is sent
 //! before its batch is committed.
 
 use super::session::SessionModel;

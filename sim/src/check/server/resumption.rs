@@ -1,4 +1,5 @@
-//! Follows connections that are resumed on another session in a single-group cluster.
+//! Follows connections that are resumed on another session in a single-group cluster. The *entry node* holds the
+//! client's socket and forwards its requests to the leader. An *attachment* links the connection to one session there.
 //!
 //! Replies are checked when a session sends them, but the entry node may never receive them. The model therefore keeps
 //! a checkpoint before each undelivered output, and rolls the connection back when its attachment ends. The commands

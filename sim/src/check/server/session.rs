@@ -129,7 +129,8 @@ pub(super) struct SessionModel {
     is_watching: bool,
     has_lost_watch: bool,
     is_resumed: bool,
-    /// Whether the reply being checked comes from a receipt, and so describes an earlier session.
+    /// Whether the reply being checked comes from a receipt (a reply stored for replay after a failover), and so
+    /// describes an earlier session.
     is_replaying: bool,
     /// When the request being checked was sent.
     answering: Time,

@@ -1,8 +1,8 @@
 //! A sweep's pending work and results, as plain data with no access to processes or clocks.
 //!
 //! **Invariants:** each seed is assigned once, in order. The profiles get equal shares of the time, however long their
-//! runs take. Shrinking takes at most half of the time while there are seeds to run. One case of each signature is
-//! shrunk.
+//! runs take. Shrinking takes at most half of the time while there are seeds to run. Violations are grouped by
+//! signature (their kind and message without run-specific details), and one case per group is shrunk.
 
 use crate::Violation;
 use crate::case::Case;

@@ -1,4 +1,4 @@
-//! The log workload as plain, shrinkable data: options, followers and a flat list of steps.
+//! The log workload as plain, shrinkable data: options, followers (readers that tail the log) and a flat list of steps.
 
 use crate::SimArchive;
 use crate::profile::steps::{self, Ending, Work};
@@ -90,7 +90,7 @@ pub enum Op {
         /// How the client uses the ticket.
         wait: Wait,
     },
-    /// Appends a record on condition that the log's next ID is as expected and no higher fence has been seen.
+    /// Appends a record on condition that the log's next ID is as expected and no higher fencing token has been seen.
     AppendIf {
         /// The record length.
         bytes: u32,

@@ -1,7 +1,7 @@
 //! A client: runs its steps against the open log and records its calls and their results.
 //!
-//! Each client runs on its own fiber and checks reads, IDs, fences and rejections immediately. Recovery is left to the
-//! checkers.
+//! Each client runs on its own fiber and checks reads, IDs, fencing tokens and rejections immediately. Recovery is left
+//! to the checkers.
 
 use super::case::{LogPosition, Op, Wait, retention};
 use super::process::{self, DIR};

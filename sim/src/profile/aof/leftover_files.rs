@@ -1,10 +1,12 @@
 //! Checks for leftover files during the final open, when the disk and archive are healthy.
 //!
 //! **Invariants.** Expired records are removed, except for pinned records and the segment that contains the oldest kept
-//! record. The log and manifest directories keep spare files in case the disk fills up, and contain no file that
-//! the log would not adopt. The manifest lists every archived object, as a segment or as an abandoned
-//! upload, unless the manifest was lost. One exception: a put that takes effect after its abandoned upload was
-//! collected twice leaves an unknown object.
+//! record. The log and manifest directories keep preallocated spare files in case the disk fills up, and contain no
+//! file that the log would not adopt. The manifest lists every archived object, as a segment or as an abandoned upload,
+//! unless the manifest was lost.
+//!
+//! There is one exception. The log deletes an abandoned upload's object, deletes it again at the next open, and then
+//! forgets it. A delayed put that takes effect after both deletes leaves an unlisted object.
 //!
 //! **Tripped by** `aof_ttl_uses_wall_only`, `aof_no_reserve`, `aof_spares_forgotten`, `aof_archive_attempt_forgotten`.
 

@@ -1,17 +1,17 @@
 //! Profile `aof`: tests the segmented record log and its archive under concurrent clients and readers, crashes, and
 //! disk and archive faults.
 //!
-//! The process opens the log and checks the recovered state, then serves clients and followers until they finish, it is
-//! killed, or a failed write poisons the log. The manifest may be lost between restarts. Finally, every record is read
-//! and verified, and one more is appended.
+//! The process opens the log and checks the recovered state, then serves clients and followers (readers that tail the
+//! log) until they finish, it is killed, or a failed write poisons the log. The manifest may be lost between restarts.
+//! Finally, every record is read and verified, and one more is appended.
 //!
 //! | file | holds |
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload |
-//! | `process.rs` | one incarnation |
+//! | `process.rs` | the process under test |
 //! | `client.rs` | one client |
-//! | `reader.rs` | cursors, followers, read-only openings |
+//! | `reader.rs` | cursors, followers, read-only instances |
 //! | `leftover_files.rs` | the remaining files after the last close |
 //! | `corruption.rs` | deliberate corruption that verification must detect |
 //! | `shared.rs` | profile-specific state that survives restarts |

@@ -1,4 +1,4 @@
-//! One incarnation of the process: opens the log, checks recovery, serves the clients, and exits cleanly or uncleanly.
+//! The process under test: opens the log, checks recovery, serves the clients, and exits cleanly or uncleanly.
 
 use super::case::{End, Follower, Workload};
 use super::client::Client;

@@ -1,4 +1,4 @@
-//! Log readers: cursors, tailing readers and a read-only process. Each record is checked on arrival.
+//! Log readers: cursors, followers (which tail the log) and a read-only process. Each record is checked on arrival.
 //!
 //! **Invariant.** Records arrive in order without a gap, and each equals the one appended under its id. A record that
 //! is not durable is returned only on request. A cursor ends only at its bound, or after the last record that was

@@ -1,10 +1,10 @@
 //! Metamorphic test: one operation log gives the same answers under every set of options.
 //!
 //! The engine is its own model. The test runs the log of one client: writes, batches, reads both ways, cursors,
-//! snapshots, flushes, compactions, reopenings, in order. The first run uses baseline options, which cause almost no
+//! snapshots, flushes, compactions, reopens, in order. The first run uses baseline options, which cause almost no
 //! background work. Further runs use random options: tiny blocks and memtables, few levels, compression, filters, level
-//! 0 limits. Every answer is compared: values, the results of iterators, sequence numbers, the content at each opening.
-//! Half of the logs are also written to a second keyspace.
+//! 0 limits. Every answer is compared: values, the results of iterators, sequence numbers, the contents after each
+//! open. Half of the logs are also written to a second keyspace.
 //!
 //! **Invariant.** Options change speed and space, never an answer. Without faults no call fails.
 //!

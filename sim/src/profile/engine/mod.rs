@@ -8,12 +8,12 @@
 //! | `case.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload |
 //! | `mode.rs`, `prefixes.rs` | how a step is executed; prefix filters |
-//! | `process.rs` | one incarnation |
+//! | `process.rs` | the process under test |
 //! | `client.rs` | one client |
 //! | `async_client/` | its steps through `AsyncDb`, with cancellation |
 //! | `backups.rs`, `read_only.rs` | checkpoints and backups; reading alongside the writer |
 //! | `repair.rs` | repair of corrupted checkpoints |
-//! | `trials.rs` | expiry under merges, the rate of flushes, and space, in a new database |
+//! | `trials.rs` | single-client tests of merge expiry, flush rate limits and space reclamation |
 //! | `meta.rs` | one log under many options |
 
 mod async_client;

@@ -60,7 +60,8 @@ impl common::Subject for Subject {
         state.history.commits.len().is_multiple_of(2)
     }
 
-    /// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
+    /// Runs the process one last time, without faults: the whole database is read and verified, and receives one more
+    /// write.
     fn finish(env: &SimEnv, shared: &Shared) {
         let Some(opened) = open(env, shared) else { return };
         if !check_recovery(env, shared, &opened) {
@@ -73,7 +74,8 @@ impl common::Subject for Subject {
         shared.with(|state| meta::note(state, || "the end".into()));
         drop(engine);
         shut_down(env, shared, opened, true);
-        // Metamorphic runs skip the trials, because shrinking the operation log cannot minimize a trial failure.
+        // Metamorphic runs skip the tests in `trials.rs`, because shrinking the operation log cannot minimize their
+        // failures.
         if shared.with(|state| state.own.answers.is_none()) {
             trials::run(env, shared);
         }

@@ -80,7 +80,7 @@ pub(super) fn is_changed(shared: &Shared, step: StepId) -> bool {
     shared.with(|state| state.own.trial.as_ref().is_some_and(|trial| trial.step == step))
 }
 
-/// Corrupts, repairs and checks the checkpoint of `step` in `dir`, or resumes an interrupted trial.
+/// Corrupts, repairs and checks the checkpoint of `step` in `dir`, or resumes an interrupted repair test.
 pub(super) fn check(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
     if values_can_vanish(shared) {
         return;

@@ -1,9 +1,9 @@
-//! Tests for guarantees that cannot be checked from a concurrent history. After the final open, some runs perform one
-//! on a fresh database with the same options, a single client and no faults.
+//! Trials: tests for guarantees that cannot be checked from a concurrent history. After the final open, some runs
+//! perform one on a fresh database with the same options, a single client and no faults.
 //!
 //! **Invariants.**
-//! - An operand expires with the value below it, and one that is merged later begins a new value. No flush or
-//!   compaction changes that, even for a snapshot.
+//! - A merge operand expires with the value it was merged into. An operand written after that expiry begins a new
+//!   value. No flush or compaction changes that, even for a snapshot.
 //! - Flushes respect the background write rate limit while no writer is stalled, even after earlier stalls.
 //! - With leveled compaction, deleted values count as garbage until their space is freed.
 //! - A close trims the log if every commit is in a table.

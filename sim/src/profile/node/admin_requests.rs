@@ -46,7 +46,7 @@ pub(super) const SAVING: [&str; 7] =
     ["backup", "bgrewriteaof", "bgsave", "bgsave", "compact", "config|set", "config|set"];
 /// Options that cancel an earlier invocation of the same command.
 const CANCEL_OPTIONS: [&str; 2] = ["ABORT", "CANCEL"];
-/// Settings that affect durability guarantees. Conversations change the others.
+/// Settings that affect durability guarantees. The requests in `conversation.rs` change the others.
 const DURABILITY_SETTINGS: [&str; 5] =
     ["appendonly yes", "appendonly no", "appendfsync always", "appendfsync everysec", "appendfsync no"];
 /// The least durable value for both settings.

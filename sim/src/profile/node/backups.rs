@@ -4,11 +4,11 @@
 //! disappear or reject deletes. Cluster nodes do not share a target here, so the operator accepts each new one with
 //! `BACKUP ANEW`.
 //!
-//! **Invariants:** every listed backup is always restorable and a consistent cut. An acknowledged backup is kept until
-//! a newer one exists, and contains the writes, library and user that preceded its request. After the last fault, a
-//! backup succeeds and all nodes are ready. Bit rot exempts only backups that need the corrupted chunk, and these are
-//! no longer listed as intact once a newer backup is acknowledged. No backup is acknowledged while the previous
-//! backup's target is missing.
+//! **Invariants:** every listed backup is always restorable and captures all groups at one logical point in time. An
+//! acknowledged backup is kept until a newer one exists, and contains the writes, library and user that preceded its
+//! request. After the last fault, a backup succeeds and all nodes are ready. Bit rot exempts only backups that need the
+//! corrupted chunk, and these are no longer listed as intact once a newer backup is acknowledged. No backup is
+//! acknowledged while the previous backup's target is missing.
 
 use super::case::{Metadata, TargetFault};
 use super::client::{Client, Connection, Outcome, deadline};

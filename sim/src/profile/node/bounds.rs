@@ -1,6 +1,7 @@
 //! Checks disk and memory bounds under continuous load and data churn.
 //!
-//! **Invariants**, after a turnover and at the end of each run, however busy a server is:
+//! **Invariants**, after a turnover (a step that writes, reads and removes data in bulk) and at the end of each run,
+//! however busy a server is:
 //!
 //! - Its tables and value files take at most one and a half times the live data, plus the garbage that the manual
 //!   allows. The simulated disk gives the sizes. **Tripped by** `space_waits_for_idle`.

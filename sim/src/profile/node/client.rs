@@ -1,8 +1,8 @@
 //! A client's connections to the nodes, and the [`Outcome`] of a request.
 //!
 //! **Invariant:** a request counts as refused only if the server said so or never received it. A connection that closes
-//! without a reply also counts as a refusal unless an abrupt fault occurred meanwhile, because a graceful shutdown must
-//! not drop the reply to a committed command.
+//! without a reply also counts as a refusal because a graceful shutdown must not drop the reply to a committed command.
+//! That does not apply if a fault that can lose replies, such as a crash, occurred meanwhile.
 
 use super::observe::{current, report};
 use super::shared::{Shared, now_ns, world};

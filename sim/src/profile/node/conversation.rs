@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// The kinds of round that a conversation can contain.
+/// The kinds of round (a group of pipelined requests) that a conversation can contain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topic {
     Pipeline,

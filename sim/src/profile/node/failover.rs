@@ -35,7 +35,8 @@ const INTERRUPTIONS: [Interruption; 6] = [
 ];
 /// The time limit for a reply, which covers failure detection and `cluster-wait`.
 const TIMEOUT_MS: u32 = 12_000;
-/// The duration of an outage, which exceeds an election timeout and the interval at which receipts are deleted.
+/// The duration of an outage, which exceeds an election timeout and the interval at which receipts (replies stored for
+/// replay after a failover) are deleted.
 const OUTAGE_MS: u32 = 2_500;
 const LATE_MS: u32 = 600;
 
@@ -53,7 +54,7 @@ pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     production::insert(workload, 0, Op { pause_ms: 0, node: MASTER, action });
 }
 
-/// Why a round has ended early.
+/// Why the test of one interruption has ended early.
 enum Mishap {
     /// A request was refused, or the interruption has not happened yet.
     Inconclusive,

@@ -1,4 +1,4 @@
-//! Fences a client with `CLIENT KILL` while one of its writes is in flight.
+//! Disconnects a client with `CLIENT KILL` while one of its writes is in flight.
 //!
 //! **Invariant:** after the reply to `CLIENT KILL`, the killed client changes nothing. **Tripped by**
 //! `server_killed_client_goes_on`.

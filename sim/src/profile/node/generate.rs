@@ -43,7 +43,7 @@ const PULSE_ONE_IN: u64 = 24;
 const UPGRADE_ONE_IN: u64 = 4;
 /// Inverse probability that the servers stay able to downgrade to an earlier release.
 const COMPATIBLE_ONE_IN: u64 = 10;
-/// Number of focused requests per conversation in a focused seed.
+/// Number of focused requests per conversation (a step that sends generated requests to one node) in a focused seed.
 const FOCUSED_PER_TALK: u64 = 16;
 /// The range of node numbers in steps, which divides evenly among up to six nodes.
 const NODE_NUMBERS: u32 = 60;

@@ -112,7 +112,7 @@ const OPERATIONS: [(OperationKind, [u64; 3]); 14] = [
 ];
 
 impl OperationKind {
-    /// Returns whether the operation may lose a reply, which excludes it from gentle runs.
+    /// Returns whether the operation may lose a reply, which excludes it from gentle (fault-free) runs.
     fn may_lose_replies(self) -> bool {
         use OperationKind::{Arrange, Crash, Cut, Move, Restore, Wipe};
         matches!(self, Crash | Cut | Wipe | Restore | Move | Arrange)

@@ -14,7 +14,7 @@
 //! | `generate.rs`, `kinds.rs`, `focus.rs` | case generation; step weights for mixed and focused seeds |
 //! | `production.rs` | seeds that reproduce production conditions |
 //! | `request_generator.rs`, `aging.rs`, `settings.rs` | random requests; aging workloads; random settings |
-//! | `conversation.rs`, `commands.rs` | rounds of generated requests; requests with unchecked replies |
+//! | `conversation.rs`, `commands.rs` | pipelines of generated requests; requests with unchecked replies |
 //! | `observe.rs` | events for the model, and faults at coverage points |
 //! | `shared.rs` | node state and recorded history |
 //! | `supervisor.rs` | node starts and exits |
@@ -29,7 +29,7 @@
 //! | `bounds.rs` | continuous load and data churn |
 //! | `fault_scenarios.rs` | correlated and transient faults |
 //! | `impostors.rs` | impostors on cluster links |
-//! | `healing.rs`, `drills.rs` | checks and operator drills after the last fault |
+//! | `healing.rs`, `drills.rs` | checks and operations that must succeed after the last fault |
 //! | `drive.rs` | the run |
 //!
 //! | checker | file | kinds of violation |

@@ -1,7 +1,8 @@
 //! Mixed-version testing: nodes on older releases, downgrades, and data compatibility checks.
 //!
 //! An old node runs the current code but reports an earlier version. The real binary rejects a directory with a format
-//! marker and exits when its peers reject it, after which the operator restarts it on the current release.
+//! marker, which records that the data needs a newer release. It also exits when its peers reject it. The operator then
+//! restarts it on the current release.
 //!
 //! **Invariant:** a node never holds data that its release would misread. **Tripped by** `gate_mark_not_written`,
 //! `gate_follower_unmarked` and `gate_old_node_admitted`. A node that has always been a member on its release is never

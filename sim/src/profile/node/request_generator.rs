@@ -1,7 +1,8 @@
 //! Generates requests from the server's command table, which covers new commands automatically.
 //!
 //! Each seed uses only a few commands, keys and arguments, so that requests collide and repeat the same pattern for a
-//! long time. Half of the seeds switch to other commands after a few conversations.
+//! long time. Half of the seeds switch to other commands after a few conversations (steps that send generated requests
+//! to one node).
 
 use super::aging::{self, AGING_WORKLOADS, AgingWorkload};
 use crate::base::chooser::Salted;

@@ -1,8 +1,9 @@
 //! Checks that a free lock with a healthy waiter is granted, and reports `idle-lock` otherwise.
 //!
-//! The workload's short TTLs and faults would hide a blocked queue, so this check runs after it, on the same disks. It
-//! queues a healthy waiter behind a random node's holder or waiters, all with a TTL of an hour, and then disrupts that
-//! node. The lock must be granted within seconds, while the disruption lasts.
+//! The workload's short TTLs and faults would hide a blocked queue, so this check runs after it, on the same disks. A
+//! random node holds or waits for the lock, and a healthy waiter queues behind it. All use a TTL of an hour, so expiry
+//! cannot unblock the queue. The check then disrupts the first node. The lock must be granted within seconds, while the
+//! disruption lasts.
 
 use super::drive::MapRun;
 use crate::base::chooser::Salted;

@@ -5,8 +5,9 @@
 //! outcome. Some transfer leadership or stop their node while it holds a lease. At the end every lease and TTL must
 //! expire, in some runs under constant leader changes, and each node's watch and cache must then catch up.
 //!
-//! In some runs the map remembers calls for seconds only, and must have forgotten all at the end. In some the nodes
-//! close while they wait for a lock. A quarter of the runs end with the check in `lock_liveness`.
+//! In some runs the map keeps its call deduplication records for only seconds, and must have dropped them all by the
+//! end. In some the nodes close while they wait for a lock. A quarter of the runs end with the check in
+//! `lock_liveness`.
 //!
 //! Applications match [`Profile`](super::Profile) and [`Workload`](super::Workload) exhaustively, so neither can gain a
 //! variant. These cases therefore use the [`cluster`](super::cluster) profile's seeds starting at [`FIRST_SEED`], which

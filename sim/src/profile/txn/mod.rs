@@ -1,16 +1,16 @@
 //! Profile `txn`: concurrent transactions on the engine, under crashes and disk faults.
 //!
-//! Some keys are accounts. Transactions transfer between them, collect ranges of them, and settle one against all
-//! others, always preserving the total. Other keys also receive blind writes from transactions and standalone batches.
-//! Three independent black-box checkers verify serializability: the bank total, replay in commit order, and dependency
-//! cycles. A fourth verifies locking in pessimistic transactions.
+//! Some keys are accounts. Transactions transfer between them, merge a range of them into one, and recompute one
+//! balance from all the others, always preserving the total. Other keys also receive blind writes from transactions and
+//! standalone batches. Three independent black-box checkers verify serializability: the bank total, replay in commit
+//! order, and dependency cycles. A fourth verifies locking in pessimistic transactions.
 //!
 //! | file | holds |
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload |
 //! | `opened.rs` | the engine and its keyspaces |
-//! | `process.rs` | one incarnation |
+//! | `process.rs` | the process under test |
 //! | `client.rs` | one client |
 //! | `attempt.rs` | one attempt at a transaction |
 //! | `counter.rs` | a counter incremented by the calls that retry automatically |

@@ -59,7 +59,8 @@ impl common::Subject for Subject {
         state.history.commits.len().is_multiple_of(2)
     }
 
-    /// Runs the last incarnation without faults: the whole database is read and verified, and receives one more write.
+    /// Runs the process one last time, without faults: the whole database is read and verified, and receives one more
+    /// write.
     fn finish(env: &SimEnv, shared: &Shared) {
         let Some(opened) = open(env, shared) else { return };
         if !check_recovery(env, shared, &opened) {

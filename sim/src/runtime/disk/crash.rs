@@ -1,6 +1,6 @@
 //! The effects of power loss, failed syncs and at-rest corruption on a disk.
 //!
-//! Each effect is a pure function of the disk state and a salt. See [`LossMode`].
+//! Each effect is a pure function of the disk state and a salt, which seeds its random choices. See [`LossMode`].
 
 use super::change::{Change, DirChange, put};
 use super::state::{DiskState, Node, SECTOR_BYTES};

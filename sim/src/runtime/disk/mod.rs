@@ -12,9 +12,10 @@
 //!   the changes and leaves the rest for the next sync;
 //! - handles follow inodes across rename and remove. A process crash keeps the page cache and releases locks.
 //!
-//! **Each operation** passes a switch point, gets its index and latency, takes effect subject to faults, and passes
-//! another switch point. The process may crash just before or after the effect. A sync covers only writes issued before
-//! it started, and other fibers keep running while it is in progress.
+//! **Each operation** begins and ends with a switch point, where the scheduler may switch threads. In between, it gets
+//! its index in the fault plan and its latency, and then takes effect, subject to faults. The process may crash just
+//! before or after the effect. A sync covers only writes issued before it started, and other fibers keep running while
+//! it is in progress.
 //!
 //! Sources: Pillai et al., "All File Systems Are Not Created Equal"; Rebello et al., "Can Applications Recover from
 //! fsync Failures?"; SQLite's "Atomic Commit" on powersafe overwrite; TigerBeetle's `testing/storage.zig`.
