@@ -10,7 +10,7 @@
 //! | `cursor` | sequential reads |
 //! | `manifest` | the state of each segment |
 //! | `archive` | segments in object storage |
-//! | `tiered` | one chain over archived and local segments |
+//! | `tiered` | archived and local segments as one sequence |
 //! | `reader_pool` | limits on cursors and open segments |
 //!
 //! Rules R1 to R11, cited in these files, are defined in the `log` module.

@@ -1,7 +1,7 @@
 //! [`ReaderPool`] limits the number of cursors and caches recently read segments.
 //!
-//! [`ReaderPool`] wraps another chain, so that cursors reuse open segments and their indexes. It is thread-safe, and
-//! holds its lock while searching a small table or opening a segment.
+//! [`ReaderPool`] wraps another chain (an ordered list of segments), so that cursors reuse open segments and their
+//! indexes. It is thread-safe, and holds its lock while searching a small table or opening a segment.
 //!
 //! **Invariants**
 //! - At most `cursors_max` cursors exist.

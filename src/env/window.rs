@@ -1,8 +1,8 @@
 //! [`Window`]: small writes through a memory mapping, which avoids system calls.
 //!
-//! A few pages of the file are mapped into memory. Bytes copied there are immediately in the page cache, just as after
-//! a `write`: they survive a process crash, are visible through any handle and are covered by the next sync. A system
-//! call takes ten times as long.
+//! The *window* is a few pages of the file that are mapped into memory. Bytes copied there are immediately in the page
+//! cache, just as after a `write`: they survive a process crash, are visible through any handle and are covered by the
+//! next sync. A system call takes ten times as long.
 //!
 //! The window opens after a run of small sequential writes with no sync in between. Its whole range is first written
 //! with a system call, so that I/O and out-of-space errors surface there and no page has to be read. The caller's lock

@@ -8,10 +8,11 @@
 //!
 //! **Space.** A frame is staged only if the active segment file is already allocated that far, so writing it later
 //! needs no new space. [`LogBuffer::push`] rejects a frame that does not fit, without side effects. The caller then
-//! allocates space under the I/O lock, or gets an error if the disk is full. Space for one MARK is always reserved.
+//! allocates space under the I/O lock, or gets an error if the disk is full. Space for one MARK (a durability marker
+//! frame) is always reserved.
 //!
-//! **During a roll**, staging switches to the next segment immediately. Up to [`ROLLING_BYTES`] of frames accumulate
-//! while the old segment is synced and the new file is renamed into place.
+//! **During a roll** (segment rollover), staging switches to the next segment immediately. Up to [`ROLLING_BYTES`] of
+//! frames accumulate while the old segment is synced and the new file is renamed into place.
 //!
 //! **Invariants:** `start + bytes.len() == end`; no frame crosses the end of its segment; times never go back; no frame
 //! records a position after its own start as durable; all staged frames are in one segment; each append moves the end.

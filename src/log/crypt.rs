@@ -11,11 +11,11 @@
 //!
 //! **Nonce uniqueness.** Each segment has its own key. The log ID, segment number and epoch distinguish it from the
 //! log's other segments, and a fresh salt distinguishes it from segments in a diverged copy of the directory. The nonce
-//! is the LSN, and a segment never holds two different frames at one LSN: frames are encrypted under the append lock
-//! when their position is assigned, a recovered file is never appended to (R1), and a failed write poisons the log in
-//! this process (R7). A tail copied by recovery keeps its LSNs but is encrypted with the new segment's key. If the copy
-//! is retried using the reserve, both attempts write identical bytes. An archived object gets a fresh salt every time
-//! it is built, because the same block may compress differently.
+//! is the LSN, and a segment never holds two different frames at one LSN. Frames are encrypted under the append lock
+//! when their position is assigned, a recovered file is never appended to (rule R1 in `log`), and a failed write
+//! poisons the log in this process (R7). A tail copied by recovery keeps its LSNs but is encrypted with the new
+//! segment's key. If the copy is retried in a file reserved for a full disk, both attempts write identical bytes. An
+//! archived object gets a fresh salt every time it is built, because the same block may compress differently.
 //!
 //! **Protected:** payload confidentiality and integrity. A frame fails to decrypt if it is moved to another position or
 //! segment or its header is altered, and a plaintext frame in an encrypted segment is rejected. **Not protected:**

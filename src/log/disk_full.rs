@@ -2,20 +2,20 @@
 //!
 //! Part of the log's write path. The locks and the lock order are documented in `handle`.
 //!
-//! **Retryable failures.** A write that runs out of space has stored some or none of its bytes, beyond all earlier
-//! writes, and is later retried with the same bytes at the same offset. Until then, any complete frame there really was
-//! appended, and an incomplete one fails its checksum, which covers its position. The bytes can therefore stay pending
-//! in the batch without poisoning the log. Likewise, a roll pauses at the failed step and resumes later. Any other
-//! write error indicates a failing device, and a failed sync may have lost pages, so both poison the log, even if the
-//! sync failed for lack of space.
+//! **Retryable failures.** A write that runs out of space has stored some or none of its bytes, all of them past the
+//! end of earlier writes. It is later retried with the same bytes at the same offset. Until then, any complete frame
+//! there really was appended, and an incomplete one fails its checksum, which covers its position. The bytes can
+//! therefore stay pending in the batch without poisoning the log. Likewise, a segment roll pauses at the failed step
+//! and resumes later. Any other write error indicates a failing device, and a failed sync may have lost pages, so both
+//! poison the log, even if the sync failed for lack of space.
 //!
 //! **Pending bytes are bounded.** An append first tries to write any pending bytes, and is rejected if that fails.
 //!
-//! **A write-through append** is rolled back if its write fails. No other thread has seen the frame, because the append
-//! lock is held during the write, and a crash cannot resurrect it, because it is incomplete on disk. If the missing
-//! part is only padding, or bytes already in the file, the write counts as successful. The frame's position is durably
-//! cleared before it is reused. Otherwise, matching bytes from the next frame could complete the rejected one in a
-//! crash.
+//! **A write-through append**, which writes its frame to the OS immediately, is rolled back if its write fails. No
+//! other thread has seen the frame, because the append lock is held during the write, and a crash cannot resurrect it,
+//! because it is incomplete on disk. If the missing part is only padding, or bytes already in the file, the write
+//! counts as successful. The frame's position is durably cleared before it is reused. Otherwise, matching bytes from
+//! the next frame could complete the rejected one in a crash.
 
 use super::format::{FRAME_BYTES, frame_bytes};
 use super::handle::{ActiveSegment, LogInner};
@@ -119,8 +119,8 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Atomically appends a frame and writes it to the OS. If `allow_carry` is set, the frame may be carried across a
-    /// roll in progress (see `roll`). Otherwise the roll is finished first.
+    /// Atomically appends a frame and writes it to the OS. If `allow_carry` is set, the frame may be carried (written
+    /// past the old segment's footer) during a roll in progress (see `roll`). Otherwise the roll is finished first.
     pub(super) fn append_through(&self, append: &Append<'_>, allow_carry: bool) -> Result<Appended> {
         let len = self.admit(append)?;
         let crc = if self.encrypts() { 0 } else { crc32c(&[], append.parts) };

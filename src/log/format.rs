@@ -29,7 +29,7 @@
 //! | 72 | 4 | key id, 0 = not encrypted; from version 2 |
 //! | 76 | 1 | codec, 0 = not compressed |
 //! | 77 | 3 | 0 |
-//! | 80 | 16 | salt: random, for this generation of the file |
+//! | 80 | 16 | salt: random, new each time the file is reused |
 //! | 96 | 8 | oldest retained segment number when this one was created; lower-numbered files are stale |
 //! | 104 | 8 | key check: derived from the segment's key, 0 if there is none; from version 2 |
 //! | 112 | 144 | 0 |
@@ -51,7 +51,7 @@
 //! | 36 | 4 | tag |
 //!
 //! The frame at file offset `o` has LSN `base LSN + o - 4096`. The checksum covers the LSN, so it rejects a frame that
-//! is misplaced or belongs to another log or an earlier generation of the file. The salt catches one case that the LSN
+//! is misplaced or belongs to another log or an earlier use of a recycled file. The salt catches one case that the LSN
 //! cannot: a tail that an interrupted recovery copied into a file that is later reused.
 //!
 //! **Torn tail or corruption.** Reading stops at the first invalid header or payload. In any segment but the last, that

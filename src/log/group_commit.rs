@@ -2,16 +2,16 @@
 //!
 //! Called by [`Log::sync_for`](super::Log::sync_for) on the threads of the log's callers.
 //!
-//! Threads that need a sync *join* the open generation. One becomes the leader, which closes the generation, syncs
-//! everything appended so far, and releases the other threads. Threads that arrive in the meantime join the next
-//! generation.
+//! A *generation* is the set of threads that share one sync. Threads that need a sync *join* the open generation. One
+//! becomes the leader, which closes the generation, syncs everything appended so far, and releases the other threads.
+//! Threads that arrive in the meantime join the next generation.
 //!
 //! **Gathering.** Released threads return within microseconds while a sync takes about a hundred, so it pays to wait
-//! for them. A generation is complete once it has as many threads as the last sync served plus those it found waiting,
-//! and the thread that completes it leads immediately. If some never arrive, the first thread that found no leader
-//! takes over after one sync duration, capped at [`GATHER_MAX`]. Gathering then backs off, for up to [`BACKOFF_MAX`]
-//! generations, until a generation is complete again. Waiting for as long as threads keep arriving would give larger
-//! groups but lower throughput.
+//! for them. The expected number of threads is those that the last sync served plus those it found waiting. A
+//! generation is *complete* once that many have joined, and the last to join leads immediately. If some never arrive,
+//! the first thread that found no leader takes over after one sync duration, capped at [`GATHER_MAX`]. Gathering then
+//! backs off, for up to [`BACKOFF_MAX`] generations, until a generation is complete again. Waiting for as long as
+//! threads keep arriving would give larger groups but lower throughput.
 //!
 //! **Invariants**
 //! - A generation has one leader, and only one generation has a leader at a time.

@@ -4,21 +4,21 @@
 //!
 //! **Locking.** A frame passes through three stages, each with its own lock. It is staged in the `LogBuffer` under the
 //! append lock (a copy and two checksums, no I/O), written to the OS under the I/O lock, and synced under the sync lock
-//! while the other two are free. A fourth lock is held during a roll. The lock order is roll, I/O, append or sync, and
-//! finally the segment list.
+//! while the other two are free. A fourth lock is held during a roll (segment rollover). The lock order is roll, I/O,
+//! append or sync, and finally the segment list.
 //!
 //! **Group commit.** [`Log::sync_to`] makes one of the waiting threads the leader: it takes the staged frames, writes
 //! them and syncs. Threads that arrive meanwhile form the next `SyncGroup`.
 //!
 //! **Invariants**
-//! - `durable <= written <= end`, and none of them decreases. Appends are acknowledged in LSN order (R8).
+//! - `durable <= written <= end`, and none of them decreases. Appends are acknowledged in LSN order (rule R8 in `log`).
 //! - A segment is durable before the next is renamed into place (R4), and the rename is durable before anything in the
 //!   new segment is acknowledged (R5).
 //! - Only one sync runs at a time. Some systems report a failure to one caller only, and every waiting thread must see
 //!   it.
 //! - After a failed write or sync, the log stops writing, syncing and acknowledging (R7), unless a write ran out of
 //!   space or a file descriptor was unavailable.
-//! - Bytes before `written` are not written again, except frames that a roll carries to the next segment.
+//! - Bytes before `written` are not written again, except frames that a roll copies to the next segment.
 //!
 //! **Tripped by** `aof_ack_later_appends`, `aof_roll_without_sync`, `aof_no_dir_sync_on_roll`, `aof_sync_beside_roll`,
 //! `aof_ignore_sync_error` and `aof_tail_after_failed_roll`.
@@ -81,7 +81,7 @@ pub(super) struct LogInner<E: Env> {
     /// The out-of-space error that is keeping appended frames from being written.
     pub(super) full: Mutex<E, Option<Error>>,
     pub(super) is_full: AtomicBool,
-    /// Set if a full disk has kept the reserve incomplete ever since the log was opened.
+    /// Set if a full disk has kept the reserve (spare files for recovery) incomplete ever since the log was opened.
     pub(super) lacks_reserve: AtomicBool,
     pub(super) is_closed: AtomicBool,
     pub(super) end: AtomicU64,
@@ -91,7 +91,8 @@ pub(super) struct LogInner<E: Env> {
     pub(super) flushes: FlushStats<E>,
     /// Approximate number of bytes covered by a recent sync.
     pub(super) sync_bytes: AtomicU64,
-    /// The LSN at which to request a spare file, or the maximum value once it has been requested.
+    /// The LSN at which to request a spare (a file for the next segment), or the maximum value once it has been
+    /// requested.
     pub(super) spare_at: AtomicU64,
     pub(super) stats: Counters,
 }
@@ -304,7 +305,8 @@ impl<E: Env> Log<E> {
         Ok(())
     }
 
-    /// Writes a MARK if everything is durable and no frame records that yet. Call it when the log is idle.
+    /// Writes a MARK (durability marker) if everything is durable and no frame records that yet. Call it when the log
+    /// is idle.
     ///
     /// The MARK lets recovery distinguish corruption in the last frames from a torn write. It is not synced.
     ///

@@ -1,6 +1,8 @@
 //! Layer 2: the segmented append-only log used by the engine, the Raft layer and the record store.
 //!
-//! [`Log`] appends frames to segment files, syncs them with group commit, and recovers them after a crash.
+//! [`Log`] appends frames to segment files, syncs them with group commit, and recovers them after a crash. A *frame* is
+//! the unit of checksumming, and its *LSN* is its byte position in the log. A *roll* switches to the next segment, and
+//! a *spare* is an allocated file that can become a segment.
 //!
 //! ```text
 //! append -> buffer (in process) -> write (OS cache) -> sync (durable) -> roll -> truncate -> recycle as a spare

@@ -5,7 +5,7 @@
 //! inspect the log themselves. Any thread may notify, and wakers run on that thread, outside the lock.
 //!
 //! **No wake-up is lost.** A waiter registers under the lock before it checks its condition. A notifier checks for
-//! waiters after it has published. Both sides have a fence between the two steps, so one of them sees the other.
+//! waiters after it has published. Both sides have a memory fence between the two steps, so one of them sees the other.
 //! Without waiters, a notification costs a fence and one relaxed load.
 //!
 //! Conditions are evaluated under the notifier's lock, so a notifying thread must not hold any lock that a condition

@@ -1,8 +1,9 @@
 //! Reads one local or archived segment, using a [`SegmentReader`] on top of a [`ReadAt`] source.
 //!
-//! The same code reads a local segment file and the image of an archived one, through [`ReadAt`]. Readers are shared:
-//! [`Log::open_segment`](super::handle::Log::open_segment) returns the existing reader while any caller holds it. The
-//! log does not overwrite a file that is being read (R11). It unlinks the file, and the reader keeps its bytes.
+//! The same code reads a local segment file and the decoded contents (*image*) of an archived one, through [`ReadAt`].
+//! Readers are shared: [`Log::open_segment`](super::handle::Log::open_segment) returns the existing reader while any
+//! caller holds it. The log does not overwrite a file that is being read (rule R11 in `log`). It unlinks the file, and
+//! the reader keeps its bytes.
 //!
 //! Reads may run on any thread and take none of the writer's locks.
 //!

@@ -1,8 +1,9 @@
-//! Opens a log's directory: classifies its files, checks the chain, replays the frames, and begins a new segment.
+//! Opens a log's directory: classifies its files, checks segment continuity, replays the frames, and begins a new
+//! segment.
 //!
 //! [`Log::open`](super::Log::open) runs recovery once, on the calling thread, before anything else touches the
 //! directory. A crash may interrupt any step, in which case the next open starts over, so nothing is overwritten or
-//! dropped until its replacement is durable.
+//! dropped until its replacement is durable. Rules R1 to R11 are defined in `log`.
 //!
 //! 1. List the directory. Unknown names are left alone and reported (R10).
 //! 2. Read all segment headers, and check for consecutive numbers, a single log ID and ascending base LSNs (R6). A bad
@@ -14,24 +15,24 @@
 //!    is corruption (R2). Otherwise the log ends there, cleanly or with a torn write.
 //! 5. Let `D` be the highest durable LSN recorded by a valid frame. Frames from `D` to `X` may exist only in the page
 //!    cache, even after a failed sync, so they must be made durable before the caller sees them (R3). Copy them into a
-//!    new segment with base LSN `D`, followed by a MARK that records the copy as durable. They are not rewritten in
-//!    place, because a crash could then leave garbage that looks like a torn tail. A FOOTER among them belongs to a
-//!    segment that never got a successor, and is replaced by a MARK of the same length.
+//!    new segment with base LSN `D`, followed by a marker frame (MARK) that records the copy as durable. They are not
+//!    rewritten in place, because a crash could then leave garbage that looks like a torn tail. A FOOTER among them
+//!    belongs to a segment that never got a successor, and is replaced by a MARK of the same length.
 //! 6. Rename the new segment into place and sync the directory (R5). It replaces the last segment if that had no frames
 //!    before `D`, and follows it otherwise. A file with a recovered tail is never appended to (R1).
 //! 7. Replay the last segment.
 //!
 //! **After a failed directory sync**, directory entries may exist only in the cache, and a later sync is not guaranteed
 //! to write them. Only the last segment is at risk, because a segment gets frames or a successor only once its entry is
-//! durable. If it may never have been appended to, because it is empty or ends with the MARK from step 5, it is
-//! replaced by a full copy under a new entry. On a full disk the previous copy may be the only space available, in
-//! which case a later sync has to be trusted.
+//! durable. If that segment is empty or ends with the MARK from step 5, it may never have been appended to, so nothing
+//! proves that its entry is durable. It is then replaced by a full copy under a new entry. On a full disk the previous
+//! copy may be the only space available, in which case a later sync has to be trusted.
 //!
 //! **A frequently reopened log** would gain one file per run, so starting with open number [`OPENS_WITH_NEW_SEGMENT`], a short
 //! last segment is also replaced by a full copy.
 //!
-//! **On a full disk** both copies use the reserve (R9), and the last segment is copied whole if it fits there. Only a
-//! tail that does not fit is rewritten in place, as `rewrite` describes.
+//! **On a full disk** both copies use the *reserve*, spare files preallocated for this purpose (R9). The last segment
+//! is copied whole if it fits there. Only a tail that does not fit is rewritten in place, as `rewrite` describes.
 
 use super::buffer::{MARK_PAYLOAD, Position};
 use super::crypt::{KeyRing, SegmentKey, assign_key, assign_key_by_id, segment_key};

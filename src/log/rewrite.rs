@@ -1,12 +1,13 @@
 //! Rewrites a recovered tail in place when the disk has no room for a copy (step 5 of `recovery`).
 //!
 //! A power loss can garble any range that is being written, and the tail may contain frames acknowledged as durable.
-//! Each chunk is therefore first saved durably in a spare file, as in a doublewrite buffer. If recovery finds a saved
-//! chunk for the last segment, it restores the chunk before reading the segment or touching any spare. This is
-//! idempotent, because a recovered segment is never appended to (R1).
+//! Each chunk is therefore first saved durably in a *spare* (an allocated file that holds no segment), as in a
+//! doublewrite buffer. If recovery finds a saved chunk for the last segment, it restores the chunk before reading the
+//! segment or touching any spare. This is idempotent, because a recovered segment is never appended to (rule R1 in
+//! `log`).
 //!
 //! **A saved chunk** is a spare file with the segment's header, except that the epoch is 0 and the base LSN is the
-//! chunk's position. A single MARK follows, with the chunk as its payload.
+//! chunk's position. A single marker frame (MARK) follows, with the chunk as its payload.
 //!
 //! Read-only users such as views, `verify` and salvage overlay the saved chunk on the last segment ([`saved_chunk`]).
 

@@ -1,7 +1,8 @@
 //! Segment rollover: switches to the next segment while appends and writes continue.
 //!
 //! 1. The staged frames and a FOOTER end the active segment. Later appends are staged for the next one.
-//! 2. The old segment is synced (R4), followed by the header of the next one, which is still a spare file.
+//! 2. The old segment is synced (rule R4 in `log`), followed by the header of the next one. That file is still a
+//!    *spare*, meaning that it has no segment name yet.
 //! 3. The next segment is renamed into place and becomes active.
 //! 4. The directory is synced (R5).
 //!

@@ -1,7 +1,7 @@
 //! Reads a segment's frames front to back, and searches for frames after a bad one.
 //!
-//! Called by recovery on the opening thread. Memory is limited to one window, or to one frame if that is larger. A
-//! length is used only if the header's checksum is good and the file is long enough.
+//! Called by recovery on the opening thread. Memory is limited to one read buffer (the *window*), or to one frame if
+//! that is larger. A length is used only if the header's checksum is good and the file is long enough.
 //!
 //! **Invariants:** [`FrameReader::next`] yields only frames whose header and payload are good and that end at or before
 //! the limit. After [`Step::Bad`] and [`Step::End`] its position does not change. **Tripped by** `aof_no_crc`.

@@ -3,9 +3,9 @@
 //! [`SegmentFile`] is written under the log's I/O lock and synced outside it. [`Segments`] has its own lock, taken at
 //! rolls and truncations only.
 //!
-//! **Creating a segment** (rules R4, R5): take a spare file, write and sync its header and any copied tail, rename it
-//! to the segment name, and sync the directory. The segment appears atomically, so a bad segment header always means
-//! corruption rather than an interrupted creation.
+//! **Creating a segment** (rules R4 and R5 in `log`): take a *spare* (an allocated file that holds no segment), write
+//! and sync its header and any tail that recovery copied, rename it to the segment name, and sync the directory. The
+//! segment appears atomically, so a bad segment header always means corruption rather than an interrupted creation.
 //!
 //! **Choosing the file.** A recycled segment is preferred, because its blocks are allocated and syncing an overwrite
 //! costs a third as much as syncing a growing file. Otherwise a new file is zero-filled ahead of the writes. On a full
@@ -13,8 +13,8 @@
 //! first such open takes one of them. Each later open copies the last segment to the other and keeps the replaced file
 //! as the next spare.
 //!
-//! **Invariant:** while the reserve is incomplete, the frames of the last segment and a MARK fit both its own file and
-//! a spare. So any number of opens need no space. **Tripped by** `aof_no_reserve`. **Checked by**
+//! **Invariant:** while the reserve is incomplete, the frames of the last segment and a durability marker (MARK) fit
+//! both its own file and a spare. So any number of opens need no space. **Tripped by** `aof_no_reserve`. **Checked by**
 //! `a_disk_that_stays_full_opens_any_number_of_times`.
 
 use super::buffer::MARK_PAYLOAD;
@@ -507,8 +507,8 @@ impl<E: Env> Segments<E> {
         self.sync_dir()
     }
 
-    /// Trims the space that carried frames added to the last closed segment. Errors are ignored, because they only
-    /// waste space.
+    /// Trims the space taken by frames written past the last closed segment's footer during a roll. Errors are ignored,
+    /// because they only waste space.
     pub(super) fn shorten_last(&mut self, file: &SegmentFile<E>) {
         let Some(last) = self.closed.back_mut() else { return };
         let kept = file.offset(last.end_lsn).next_multiple_of(BLOCK_BYTES).max(self.segment_bytes);

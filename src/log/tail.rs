@@ -4,7 +4,7 @@
 //! Checkpoints and backups use this, on any thread, to copy the log from a given position while writes continue.
 //!
 //! **Invariants**
-//! - A tail opens its segments when it is created, so truncation does not affect it (R11).
+//! - A tail opens its segments when it is created, so truncation does not affect it (rule R11 in `log`).
 //! - A tail ends at the last frame that had been written to the OS when it was created.
 //!
 //! **Checked by** `checkpoints_during_writes_hold_a_prefix` and `backups_during_writes_hold_a_prefix`.

@@ -9,9 +9,10 @@
 //! | `system` | real | real | real until set | fixed sequence |
 //! | `in_memory` | under a new in-memory directory | real | manual | constant |
 //!
-//! Only images can crash. Writes go to their cache and are remembered as dirty. A sync copies dirty ranges to the
-//! durable content; a failed one forgets them, as kernels do. A power loss replaces the cache by the durable content,
-//! including names. The simulator adds torn sectors, reordering and threads.
+//! Only *images*, in-memory files with separate cached and durable content, can crash. Writes go to their cache and are
+//! remembered as dirty. A sync copies dirty ranges to the durable content; a failed one forgets them, as kernels do. A
+//! power loss replaces the cache by the durable content, including names. The simulator adds torn sectors, reordering
+//! and threads.
 
 mod disk;
 mod image;

@@ -239,6 +239,6 @@ pub struct LogStats {
     pub rolls: u64,
     /// Segments written to a recycled file.
     pub recycled: u64,
-    /// MARK frames written.
+    /// Durability markers (MARK frames) written.
     pub marks: u64,
 }

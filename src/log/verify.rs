@@ -10,8 +10,8 @@
 //! the frame or header.
 //!
 //! **Two things are not corruption.** Bytes past the end of a segment are zeros or stale data in a recycled file.
-//! Incomplete frames in the last segment count as torn bytes, unless a frame records them as durable (R2). A torn write
-//! may be missing just one byte, which is then either zero or at the end of its frame.
+//! Incomplete frames in the last segment count as torn bytes, unless a frame records them as durable (rule R2 in
+//! `log`). A torn write may be missing just one byte, which is then either zero or at the end of its frame.
 
 use super::format::{ALIGN, FRAME_BYTES, Fault as Bad, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader};
 use super::index::format::Footer;

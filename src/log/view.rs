@@ -3,15 +3,15 @@
 //! Any number of processes may read. Nothing is locked, created, written or synced, and the writer does not notice.
 //!
 //! **Visibility.** The writer's in-memory position is unknown, so [`Visibility::Durable`] ends at the highest durable
-//! LSN recorded by frames and segments (R2, R4). That covers every durable frame once the writer goes idle and writes a
-//! MARK. Without a writer, synced frames past that LSN stay hidden until the log is reopened. [`Visibility::Written`]
-//! includes all valid frames.
+//! LSN recorded by frames and segments (rules R2 and R4 in `log`). That covers every durable frame once the writer goes
+//! idle and writes a durability marker (MARK). Without a writer, synced frames past that LSN stay hidden until the log
+//! is reopened. [`Visibility::Written`] includes all valid frames.
 //!
 //! **Concurrent changes.** When the writer rolls, even during a listing, the directory is listed again. Segments that
-//! it drops disappear. It may recycle a dropped segment that is still open here, but it writes the header first and
-//! uses a new salt, so new frames fail the old generation's checksum. A bad frame in a file that is no longer the same
-//! segment is reported as truncated. After reopening, the writer may replace the last segment with one that has the
-//! same number and a different salt.
+//! it drops disappear. It may recycle a dropped segment that is still open here. It first writes a header with a new
+//! salt, so the new frames fail this reader's checksums, which use the old salt. A bad frame in a file that is no
+//! longer the same segment is reported as truncated. After reopening, the writer may replace the last segment with one
+//! that has the same number and a different salt.
 //!
 //! **Invariant:** the visible chain has no gaps, and was in the directory at one time. **Checked by**
 //! `a_roll_during_a_refresh_hides_no_records` and `a_view_follows_a_writer_that_dies_and_comes_back`.

@@ -1,4 +1,4 @@
-//! The write path of [`Log`](super::Log): staging frames, making space, writing, leading a group.
+//! The write path of [`Log`](super::Log): staging frames, making space, writing, leading a group commit.
 //!
 //! Runs on the caller's thread. The locks, lock order and invariants are documented in `handle`.
 //!
@@ -273,7 +273,7 @@ impl<E: Env> LogInner<E> {
         let grown = if self.restore_reserve() {
             segment.grow(*file_bytes, segment.offset(lsn), segment.offset(limit), self.is_stream())
         } else {
-            // The next open must be able to copy this segment, so grow a spare to match.
+            // The next open must be able to copy this segment, so grow a spare (unused) file to match.
             let bytes = (segment.offset(lsn) + MARK_BYTES).next_multiple_of(BLOCK_BYTES);
             self.segments.lock().lengthen_longest(bytes)?;
             segment.grow(*file_bytes, bytes, bytes, false).map(|bytes| bytes - MARK_BYTES)
@@ -284,7 +284,8 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Tries to replenish the reserve if recovery used it. Returns false if it is still incomplete.
+    /// Tries to replenish the reserve (spare files for opening on a full disk) if recovery used it. Returns false if it
+    /// is still incomplete.
     pub(super) fn restore_reserve(&self) -> bool {
         if !self.lacks_reserve.load(Ordering::Relaxed) {
             return true;

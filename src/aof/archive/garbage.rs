@@ -1,6 +1,7 @@
 //! Archive garbage collection: deletes objects from abandoned uploads and from expired or truncated segments.
 //!
-//! The [`Archiver`] runs these steps on the store's background thread.
+//! The [`Archiver`] runs these steps on the store's background thread. An *attempt* is one try at uploading a segment,
+//! the *first id* is the oldest visible record, and "commit" records a new status in the manifest.
 //!
 //! ```text
 //! attempt abandoned -> delete -> commit collected -> at the next open: delete again -> commit dropped

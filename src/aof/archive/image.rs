@@ -1,7 +1,8 @@
 //! Builds the archived object of a sealed segment: [`archive_segment`].
 //!
-//! Runs on the store's background thread. Every frame is read, verified and, if necessary, decrypted, so corruption is
-//! detected before the archived copy becomes the only one.
+//! The object stores the segment's *image*: its header and frames in plaintext. It is built on the store's background
+//! thread. Every frame is read, verified and, if necessary, decrypted, so corruption is detected before the archived
+//! copy becomes the only one.
 //!
 //! **Invariants:** the image of an unencrypted segment equals the file up to the end of its last frame, byte for byte.
 //! The image of an encrypted one has every frame at the same offset. It differs in the key fields of its header, in

@@ -11,7 +11,7 @@
 //! **Invariants**
 //! - Every returned byte was checked by the CRC-32C of its block, and with a key by the block's tag.
 //! - A reader only requests ranges inside the object, and allocates at most one block size per block.
-//! - An image is the same whether it was encrypted, compressed, both or neither.
+//! - The *image* (the decoded segment) is the same whether the object was encrypted, compressed, both or neither.
 //!
 //! **Checked by** `any_change_gives_the_image_or_a_named_error`, `images_round_trip_with_all_options` and
 //! `inconsistent_indexes_are_refused`.

@@ -17,8 +17,8 @@
 //! where the next segment begins. A lone candidate is accepted if its header, index and trailer checksums match.
 //! Multiple candidates are read in full, and the first complete one is accepted, since the others are unfinished
 //! uploads. The entry takes both checksums from the object, and later reads are checked against them. Segments below
-//! the first gap are reported and left alone. The first ID, fence and pins are lost with the manifest, so records that
-//! were truncated but not yet deleted reappear.
+//! the first gap are reported and left alone. The first visible record ID, the fencing token and the retention pins are
+//! lost with the manifest, so records that were truncated but not yet deleted reappear.
 //!
 //! **Invariant:** this module deletes only temporary files, local files of truncated segments, and local files of
 //! archived segments before a gap. **Checked by** `every_crash_leaves_every_record_readable_once` and

@@ -1,8 +1,8 @@
 //! Reading archived segments: [`RemoteSegments`] finds and opens them for a [`TieredChain`].
 //!
-//! Cursors on any thread read an archived segment's image just like a local file, with blocks coming from the cache or
-//! the archive. Readahead starts at 1 block after a seek and doubles with each sequential read, up to 16 blocks (1
-//! MiB).
+//! Cursors on any thread read an archived segment's *image* (its decompressed, decrypted bytes) just like a local file,
+//! with blocks coming from the cache or the archive. Readahead starts at 1 block after a seek and doubles with each
+//! sequential read, up to 16 blocks (1 MiB).
 //!
 //! **Invariants**
 //! - A segment has one image while any reader holds it, and its object is not deleted meanwhile.

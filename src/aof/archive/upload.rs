@@ -11,8 +11,8 @@
 //!
 //! **Invariants**
 //! - One upload at a time, oldest segment first, so the archived segments have no gap.
-//! - Nothing is put, deleted or unlinked unless the current archive is the known one.
-//! - Each attempt has its own key, which is in the manifest before the put.
+//! - Nothing is put, deleted or unlinked until the configured archive has been identified as this log's own.
+//! - Each upload attempt has its own object key, which is recorded in the manifest (the *intent*) before the put.
 //! - A local file is removed only after its segment was committed as archived. That commit comes only after the object
 //!   was read back whole and its checksum matched the sent bytes.
 //! - After an archive error the outcome is unknown, so the attempt is abandoned and its key is never reused.

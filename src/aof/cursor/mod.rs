@@ -12,7 +12,7 @@
 //!
 //! **Invariants**
 //! - Records come in the order of their ids, each once, and a gap is an error.
-//! - Bytes beyond the visible end are never read (R8).
+//! - Bytes beyond the visible end are never read (rule R8 in `log`).
 //! - A frame's records are returned only if its checksums are good.
 //! - After an error a cursor yields nothing until [`seek`](Cursor::seek) is called.
 //!

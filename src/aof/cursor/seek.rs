@@ -1,7 +1,7 @@
 //! How a cursor finds its first frame and moves from segment to segment.
 //!
-//! Part of [`Cursor`]. A seek asks the chain for the segment, and the segment's index for a frame at or before the
-//! target. [`SeekTarget`] then skips the records before the target.
+//! Part of [`Cursor`]. A seek asks the chain (the log's ordered list of segments) for the segment, and the segment's
+//! index for a frame at or before the target. [`SeekTarget`] then skips the records before the target.
 
 use super::*;
 use crate::log::format::{Fault, FrameHeader, position_in};

@@ -13,7 +13,9 @@
 //!
 //! # Edit: a tag byte, then its fields
 //!
-//! `v` is a varint, `slice` a varint length and as many bytes.
+//! `v` is a varint, and `slice` is a varint length followed by that many bytes. The *first id* is the oldest visible
+//! record, the *fence* is the highest fencing token seen, and a *pin* is a named record ID that truncation may not
+//! pass. An *entry* describes a segment, and an *attempt* is one try at uploading it.
 //!
 //! | tag | edit | fields |
 //! |---|---|---|

@@ -1,5 +1,5 @@
-//! The durable metadata of a store: [`Manifest`] records the status of each segment and upload attempt, the first id,
-//! the fence and the pins.
+//! The durable metadata of a store: [`Manifest`] records the status of each segment and upload attempt, the first
+//! visible record ID, the highest fencing token, and the *pins* (named record IDs that truncation may not pass).
 //!
 //! Called on any thread: commits come from the background thread, `append_if`, pins and truncation; cursors read the
 //! state. The caller holds the lock of the store's directory. Names of pins and keys of objects are not encrypted.

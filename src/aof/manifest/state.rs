@@ -100,7 +100,7 @@ pub enum Edit {
     LogId([u8; 16]),
     /// Records before this one are truncated.
     FirstId(u64),
-    /// The highest fence passed to `append_if`.
+    /// The highest fencing token passed to `append_if`.
     Fence(u64),
     /// Keeps records from `id` on; replaces an existing pin with the same name.
     Pin {
@@ -146,7 +146,7 @@ pub struct ManifestState {
     pub log_id: [u8; 16],
     /// The oldest retained record, or 0 if the log has never been truncated.
     pub first_id: u64,
-    /// The highest fence.
+    /// The highest fencing token.
     pub fence: u64,
     /// The oldest record that each pin keeps.
     pub pins: BTreeMap<String, u64>,

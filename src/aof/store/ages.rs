@@ -6,11 +6,11 @@
 //!
 //! **Invariants**
 //! - When the wall clock jumps ahead, records appended since the store was opened do not become older.
-//! - When it steps back for a while, records still expire: only a jump of the log's time counts, and that time does not
-//!   step back behind the last record.
+//! - When it steps back for a while, records still expire. Ages are only corrected for jumps in the log's time, which
+//!   never falls below the last record's timestamp.
 //! - A record with a future time ages with the log's own time, which advances even while the wall clock is behind it.
-//! - Once the clock is set, a time before 2020 means that the clock was not set at the append. Such records from before
-//!   the last open count as old as the first later records with a correct time.
+//! - Once the clock is set, a time before 2020 means that the clock was not set at the append. If such a record
+//!   predates the last open, it takes the age of the first later record that has a correct time.
 //!
 //! **Checked by** `a_forward_clock_jump_ages_no_record`, `retention_by_age_does_not_follow_a_clock_that_steps_back`,
 //! `a_future_dated_record_ages_with_the_log` and `records_expire_although_the_clock_was_not_set_at_the_open`.

@@ -1,7 +1,8 @@
 //! The [`Aof`] append methods, in blocking, non-blocking, conditional and synchronous variants.
 //!
 //! Called on any thread. The plain path checks for background errors and back-pressure (loads only), appends to the log
-//! (its one lock), and compares with the flusher's alarm (two loads).
+//! (its one lock), and checks whether it has reached the *alarm*, the position or record ID at which to wake the
+//! flusher (two loads).
 
 use super::super::manifest::Edit;
 use super::super::record::format::{LENGTH_BYTES_MAX, Length, RECORD_BYTES_MAX, RECORDS_MAX};

@@ -1,4 +1,5 @@
-//! The store's background thread, which handles spare segments, retention, archiving and the idle durability marker.
+//! The store's background thread, which handles segment preallocation, retention, archiving and the idle durability
+//! marker.
 //!
 //! Each store runs one from open to close. It checks for work every
 //! [`background_interval`](super::AofConfig::background_interval), and immediately when signaled. If the log is idle
@@ -91,7 +92,7 @@ impl<E: Env> Background<E> {
     }
 }
 
-/// State of the thread between rounds.
+/// State of the thread between rounds (iterations of its loop).
 #[derive(Default)]
 struct LoopState {
     /// The end of the log, and when it last moved.
@@ -99,7 +100,7 @@ struct LoopState {
     marked: bool,
     /// When creating a spare last failed.
     spare_failed_at: Option<Mono>,
-    /// Whether the log ends with a MARK and had been idle for [`DORMANT_AFTER`] as of the last round.
+    /// Whether the log ends with a durability marker and had been idle for [`DORMANT_AFTER`] as of the last round.
     is_settled: bool,
 }
 
@@ -185,7 +186,7 @@ impl<E: Env> Shared<E> {
                 if !state.marked && now.since(since) >= IDLE_MARK_DELAY && self.log.durable().0 >= end {
                     state.marked = true;
                     match self.log.mark() {
-                        // The mark stays staged and is written with the next frames.
+                        // The marker stays staged and is written with the next frames.
                         Err(_) if self.log.poisoned().is_none() => {}
                         marked => marked?,
                     }

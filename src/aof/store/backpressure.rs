@@ -64,7 +64,7 @@ impl<E: Env> Shared<E> {
         Ok(())
     }
 
-    /// Triggers a sync and an archiving round to reduce the backlog.
+    /// Triggers a sync and an archiving pass to reduce the backlog.
     fn relieve(&self) {
         self.flusher.request(self.log.end());
         self.background.kick();

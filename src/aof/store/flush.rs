@@ -1,7 +1,8 @@
 //! The flusher: the thread that syncs records which no caller waits for.
 //!
-//! Each store runs one from open to close. Blocking callers lead their own syncs, so the flusher leads only when the
-//! [`FlushStrategy`] requires it, a task awaits a ticket, or so many bytes are pending that appends would soon block.
+//! Each store runs one from open to close. Blocking callers run their own syncs, so the flusher syncs only when the
+//! [`FlushStrategy`] requires it, a task awaits a ticket (the handle that an append returns), or so many bytes are
+//! pending that appends would soon block.
 //!
 //! **Appends stay cheap.** The flusher publishes the position or record ID at which to wake it ([`Alarm`]), so an
 //! append only compares two numbers. No wakeup is lost, because the alarm is set before the log position is read under

@@ -17,7 +17,7 @@
 //! | `archiving` | the archive, if there is one |
 //! | `segments` | the list of all segments, local and archived |
 //! | `reading` | cursors |
-//! | `view` | the chain of a read-only open |
+//! | `view` | the segments of a read-only store |
 //! | `verify` | checking every byte |
 //! | `metrics` | counters |
 //! | `errors` | passing errors of both threads to callers |

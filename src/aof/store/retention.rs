@@ -1,7 +1,8 @@
 //! Truncation, pins and retention. All of them raise one number, the *first id*: the oldest visible record.
 //!
 //! Called by users on any thread and by the background thread. The first id is committed to the manifest, then whole
-//! segments before it are dropped. Earlier records in the first id's own segment stay on disk but are hidden.
+//! segments before it are dropped. Earlier records in the first id's own segment stay on disk but are hidden. A *pin*
+//! is a named record ID that keeps that record and all later ones from being dropped.
 //!
 //! **Invariants**
 //! - The first id only grows, and is never above the lowest pin or the id after the last durable record.
@@ -10,8 +11,8 @@
 //!
 //! **Tripped by** `aof_truncate_ignores_pins`, `aof_truncation_not_persisted` and `aof_ttl_uses_wall_only`.
 //!
-//! A local file can be unlinked while a cursor reads it, and the cursor continues (rule R11). Objects in the archive
-//! are deleted only when no cursor reads them.
+//! A local file can be unlinked while a cursor reads it, and the cursor continues (rule R11 in `log`). Objects in the
+//! archive are deleted only when no cursor reads them.
 
 use super::super::manifest::{Edit, SegmentEntry};
 use super::ages::{Ages, Times};

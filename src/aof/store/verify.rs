@@ -1,8 +1,9 @@
 //! Checks every byte of a store: local segments, the manifest's segments, and whole archived objects.
 //!
 //! Runs on the calling thread. The writing process checks everything in one pass, concurrently with appends, cursors
-//! and background work, by holding each segment open and blocking manifest commits during their checks. Another process
-//! cannot pin files, so it repeats any check that finds corruption. Concurrently truncated segments are skipped.
+//! and background work. It holds each segment open while checking it, and blocks manifest commits while checking the
+//! manifest. Another process cannot pin files, so it repeats any check that finds corruption. Concurrently truncated
+//! segments are skipped.
 //!
 //! Local segments are checked before the archive: a segment that leaves the disk in between is archived by then.
 

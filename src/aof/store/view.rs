@@ -1,5 +1,5 @@
-//! The chain of a read-only open: [`StoreView`] combines local segments, archived ones and the manifest. Another
-//! process writes all of them.
+//! The segment list (*chain*) of a read-only store: [`StoreView`] combines local segments, archived ones and the
+//! manifest. Another process writes all of them.
 //!
 //! Called by cursors on any thread. Local segments are listed before the manifest is read. A segment that left the disk
 //! in between has an entry in the manifest by then, so none is missed.

@@ -1,5 +1,5 @@
-//! [`TestDisk`] adds counters and fault injection to every kind of [`Files`]. Only images are really synced, since only
-//! they can crash.
+//! [`TestDisk`] adds counters and fault injection to every kind of [`Files`]. Only in-memory disk images are really
+//! synced, since only they can crash.
 
 use super::State;
 use super::image::ImageDisk;

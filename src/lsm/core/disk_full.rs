@@ -2,16 +2,17 @@
 //!
 //! A delete frees no space until it has been flushed. The flush thread therefore periodically examines the memtables
 //! ([`SpaceSearch`]) and flushes those that would free more space than they use. Under write load they must free twice
-//! as much, so that same-size overwrites do not qualify. The [reserve](super::disk_space) keeps the engine's own
-//! writers from filling the disk.
+//! as much, so that same-size overwrites do not qualify. [Compaction headroom](super::disk_space) keeps the engine's
+//! own writers from filling the disk.
 //!
 //! The device counts as full once a write has failed, or a memtable with range tombstones would not fit. Then:
 //!
-//! 1. A WAL or MANIFEST write that runs out of space is retried with space from the [`Reserve`]. For the WAL, this only
-//!    applies to writes with range deletes.
+//! 1. A WAL or MANIFEST write that runs out of space is retried with space from the [`Reserve`], a preallocated ballast
+//!    file. For the WAL, this only applies to writes with range deletes.
 //! 2. Each memtable with range tombstones is flushed, however little they cover. Later writes go to the next one.
-//! 3. That memtable and all older ones in its keyspace are flushed to a single table that omits the covered entries and
-//!    overwrites the reserve. Recovery therefore needs no extra space if nearly all data was deleted.
+//! 3. That memtable and all older ones in its keyspace are flushed to a single table that omits the covered entries.
+//!    The table is written over the reserve file. Recovery therefore needs no extra space if nearly all data was
+//!    deleted.
 //! 4. Log segments that are not needed are deleted instead of being kept for reuse.
 //! 5. The first output of a compaction that involves range tombstones also overwrites the reserve, because a table with
 //!    a few surviving entries must be rewritten before it frees anything.

@@ -1,11 +1,11 @@
 //! [`DiskSpace`] tracks free disk space, and how much of it the engine needs in order to reclaim more.
 //!
-//! A delete only frees space after a flush and a compaction, which both write first. The *reserve* therefore covers the
-//! memtables, the largest file (one compaction [step](super::compaction::steps)), and some slack for the WAL and
-//! tombstones. As free space approaches the reserve:
+//! A delete only frees space after a flush and a compaction, which both write first. The *reserve*, the space kept free
+//! for them, therefore covers the memtables, the largest file (one compaction [step](super::compaction::steps)), and
+//! some slack for the WAL and tombstones. As free space approaches the reserve:
 //!
 //! 1. Less garbage is allowed, and large compactions run in steps.
-//! 2. The disk is *tight*: memtables are flushed early, and the log keeps no spare segments.
+//! 2. The disk is *tight*: memtables are flushed early, and the log keeps no segment files for reuse.
 //! 3. The disk is *nearly full*: the engine sets a flag but still accepts every write. It is up to the caller to reject
 //!    those that add data.
 //!

@@ -138,8 +138,8 @@ impl<E: Env> FlushJob<'_, E> {
             Ok(table) => table,
             Err(error) => {
                 if !core.options.wal && core.space.is_full() {
-                    // The table may have overwritten the reserve file. Reclaim it rather than deleting it, or the
-                    // caller's own log would consume the space.
+                    // The table may have overwritten the reserve (the ballast file for a full disk). Reclaim it rather
+                    // than deleting it, or the caller's own log would consume the space.
                     core.space.reserve.take_back(&table_path(&core.dir, number));
                 }
                 core.remove_unused_files(&[values.abandon(), vec![number]].concat());

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Number of consecutive idle rounds after which there is nothing left to free. The thread then sleeps for
-/// [`DORMANT_TIMEOUT`] or until the next write.
+/// Number of consecutive idle rounds (loop iterations) after which there is nothing left to free. The thread then
+/// sleeps for [`DORMANT_TIMEOUT`] or until the next write.
 const IDLE_ROUNDS: u32 = 8;
 const DORMANT_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -116,7 +116,8 @@ impl<'a, E: Env> Flusher<'a, E> {
         let core = self.core;
         core.chunks.trim();
         if !core.options.wal {
-            // A flush may have consumed the reserve, and space only returns once the caller truncates its own log.
+            // A flush may have consumed the reserve (ballast) file, and space only returns once the caller truncates
+            // its own log.
             core.space.reserve.fill();
         }
 

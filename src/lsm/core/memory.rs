@@ -1,7 +1,7 @@
 //! [`MemoryAccount`] keeps an engine's memory usage within its [`Budget`].
 //!
 //! - The commit leader periodically totals the active memtables and switches the largest if they exceed their share.
-//!   So do a budget change and the idle flush thread, because there may be no further writes.
+//!   The same check runs after a budget change and on the idle flush thread, because there may be no further writes.
 //! - A switch waits while the immutable memtables of all keyspaces exceed their share.
 //! - New tables are partitioned once unpartitioned (*whole*) indexes have used up their share. If those far exceed it,
 //!   their tables are rewritten.
@@ -11,8 +11,9 @@
 //! `memory_share_for_each_keyspace`, `memory_indexes_stay_whole`.
 //!
 //! **Limits:** only the cache can shrink, and only to its minimum size. The budget can therefore be exceeded by a batch
-//! larger than a memtable, memtables pinned by iterators, replay of a WAL written under a larger budget, top indexes
-//! (1/4000 of the data), and unpartitioned tables while format compatibility rules out partitions.
+//! larger than a memtable, memtables pinned by iterators, replay of a WAL written under a larger budget, the top-level
+//! indexes of partitioned tables (1/4000 of the data), and unpartitioned tables while format compatibility rules out
+//! partitions.
 
 use super::state::Core;
 use crate::base::Result;

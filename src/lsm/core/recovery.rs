@@ -4,7 +4,8 @@
 //!
 //! 1. List the directory. If `CURRENT` is missing but tables exist, fail without changing anything.
 //! 2. Read the MANIFEST that `CURRENT` points to, which yields the keyspaces, tables, last sequence number and WAL
-//!    position. Every table and blob file must exist. If it refers to a cold directory, lock and list that too.
+//!    position. Every table and blob file must exist. If it refers to a cold directory (slower storage for the bottom
+//!    levels), lock and list that too.
 //! 3. Replay the log from that position into memtables. Sequence numbers must continue without a gap. Operations that a
 //!    keyspace's tables already hold are skipped, and so are those of dropped keyspaces. The log must reach as far as
 //!    the tables of each keyspace. It must not continue after an ingest that the MANIFEST does not record.
@@ -12,8 +13,8 @@
 //! 5. Remove files that the MANIFEST does not list. A crash at any point leaves either the old or the new MANIFEST in
 //!    effect, and the two are equivalent.
 //!
-//! If the disk lacks space for step 4 even with the reserve, the engine opens under the old MANIFEST and serves reads.
-//! The first write does steps 4 and 5, and is refused while there is no space.
+//! If the disk lacks space for step 4 even after shrinking the reserve (a ballast file), the engine opens under the old
+//! MANIFEST and serves reads. The first write does steps 4 and 5, and is refused while there is no space.
 //!
 //! File numbers continue after the highest one in the MANIFEST and in both directories, so none is reused.
 

@@ -37,7 +37,7 @@ pub(in crate::lsm) struct Held<E: Env> {
     has_pinned: AtomicBool,
 }
 
-/// A keyspace ID and its pinned super-version.
+/// A keyspace ID and its pinned super-version (memtables and tables).
 type PinnedVersion<E> = (u32, Arc<SuperVersion<E>>);
 
 impl<E: Env> Held<E> {

@@ -1,11 +1,11 @@
 //! [`Core`]: the state shared by the handles, the commit leader and the background threads of one engine.
 //!
-//! - Lock order: leader, commit queue, manifest, state, snapshots, super-version. No I/O happens under the state or
-//!   super-version lock.
+//! - Lock order: leader, commit queue, manifest, state, snapshots, super-version (the memtables and tables that readers
+//!   see). No I/O happens under the state or super-version lock.
 //! - The set of tables changes only through [`Core::install`]: first in the MANIFEST, durably, then in memory.
-//! - Rule 1: a failed write or sync of the log, the MANIFEST or the directory poisons the engine. Reads continue, and
-//!   all writes are refused. If the log or MANIFEST only refuses an operation, for lack of space or of a file
-//!   descriptor, the engine is not poisoned.
+//! - Rule 1 in `lsm`: a failed write or sync of the log, the MANIFEST or the directory poisons the engine. Reads
+//!   continue, and all writes are refused. If the log or MANIFEST only refuses an operation, for lack of space or of a
+//!   file descriptor, the engine is not poisoned.
 //! - A table's file is removed once no reader holds a version with it; its number is not reused.
 
 use super::commit::{CommitQueue, Leader};
@@ -639,7 +639,7 @@ impl<E: Env> Core<E> {
         self.check_log_result(self.log.truncate_before(needed))
     }
 
-    /// Appends `edit`, first rolling the MANIFEST if it is unusable. Draws on the reserve if the disk is full.
+    /// Appends `edit`, first rolling the MANIFEST if it is unusable. Shrinks the ballast file if the disk is full.
     fn append_edit(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>, edit: &VersionEdit) -> Result<()> {
         let mut append = || {
             if manifest.is_unusable() {

@@ -11,7 +11,8 @@
 //! 4. The log before that position is truncated.
 //!
 //! The WAL must be kept from the oldest memtable's first entry onward, so a rarely written keyspace can pin it for all
-//! others. Such a memtable is flushed early once that frees many times what the flush costs ([`laggards`]).
+//! others. Such a memtable is flushed early once the WAL space that this would free is many times the cost of the flush
+//! ([`laggards`]).
 //!
 //! **Invariant:** every truncated record precedes both the durable replay position in the MANIFEST and the first entry
 //! of every memtable. **Tripped by** `log_rested_too_early`.
@@ -108,7 +109,7 @@ impl<E: Env> Core<E> {
         recorded.transpose()?;
         self.truncate_log()?;
 
-        // Release the truncated segments. The new segment may also have used a spare prepared in the meantime.
+        // Release the truncated segments. The new segment may also have used a file preallocated in the meantime.
         self.log.release_space();
         self.env.reached("lsm.log_rested");
         Ok(())

@@ -1,7 +1,8 @@
 //! Keeps RDB files, AOF rewrites and local backups out of an engine's compaction reserve.
 //!
-//! The server rejects writes once the free space falls to the reserve (see `core::disk_space`). An export therefore
-//! asks the [`ExportGuard`] before each write, and fails while there is still room for clients.
+//! The server rejects writes once the free space falls to the reserve, which flushes and compactions need (see
+//! `core::disk_space`). An export therefore asks the [`ExportGuard`] before each write, and fails while there is still
+//! room for clients.
 //!
 //! **Invariant:** an export never makes the engine's disk nearly full. **Checked by**
 //! `an_export_that_does_not_fit_fails_before_writes_are_rejected`.

@@ -10,7 +10,7 @@
 
 /// Compactions ignore less garbage than this.
 pub(in crate::lsm) const GARBAGE_BYTES_MIN: u64 = 1 << 20;
-/// From this limit on, the WAL's spare segments are negligible.
+/// From this limit on, the segment files that the WAL keeps for reuse are negligible.
 const SPARES_LIMIT_MIN: u64 = 4 << 30;
 
 /// A size limit for an engine's files.

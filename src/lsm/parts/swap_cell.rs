@@ -1,5 +1,5 @@
-//! [`SwapCell`] holds the super-version, which every lookup reads and which flushes, compactions and memtable switches
-//! replace.
+//! [`SwapCell`] holds the super-version (a keyspace's current memtables and tables), which every lookup reads and which
+//! flushes, compactions and memtable switches replace.
 //!
 //! Read on any thread, replaced under the engine's state lock.
 //!

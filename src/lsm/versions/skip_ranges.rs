@@ -6,9 +6,9 @@
 //!
 //! - **Invariant:** a reader only skips a range in which it could not have seen any value.
 //! - A range is *watched* as soon as it is recorded: when the commit leader writes a value inside it, it cuts that key
-//!   out before the value becomes visible. Values committed during the scan may predate the watch, so the range only
-//!   becomes *confirmed*, and usable, once it has been traversed by a scan that sees everything from before the watch.
-//!   The first scan often qualifies.
+//!   out before the value becomes visible. Values committed during the scan may predate the watch, so the range is not
+//!   usable yet. It becomes usable (*confirmed*) once a scan that sees every commit from before the watch has traversed
+//!   it. The first scan often qualifies.
 //! - The leader announces the highest sequence number that it will write, then checks for watched ranges. A scan marks
 //!   its range as watched, then reads the announced number. At least one of them therefore sees the other.
 //! - An expired value is still live for earlier readers, so each range is only valid from a certain sequence number and
@@ -18,8 +18,8 @@
 //! `a_queue_drains_despite_concurrent_inserts_anywhere` and `expired_ranges_are_skipped_only_at_later_times`.
 //!
 //! There is no fixed limit on ranges per keyspace, because every queue needs one. Their number is instead bounded by
-//! scan work: recording a range takes [`RECORD_AFTER`] steps and allows writes [`SPLITS_PER_RANGE`] splits. A range is
-//! dropped if it goes unused for as long as it takes to fill a memtable.
+//! scan work: recording a range takes [`RECORD_AFTER`] steps, and each recorded range lets writes make
+//! [`SPLITS_PER_RANGE`] more splits. A range is dropped if it goes unused for as long as it takes to fill a memtable.
 
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::{Env, RwLock};

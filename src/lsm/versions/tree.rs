@@ -6,8 +6,8 @@
 //! one continuous log rather than a file per memtable, switching memtables needs no I/O and a batch that spans trees is
 //! a single record.
 //!
-//! Readers access a tree lock-free through its super-version. Changes go through [`TreeState`], under the engine's
-//! state lock.
+//! Readers access a tree lock-free through its super-version (its current memtables and tables). Changes go through
+//! [`TreeState`], under the engine's state lock.
 //!
 //! - Tree IDs are never reused, so WAL replay can recognize operations on a dropped keyspace.
 //! - Entries of a tree with a sequence number up to `TreeState::flushed` are in its tables, all others in its

@@ -4,7 +4,7 @@
 //! 2. Make room: sleep if writes are [slowed down](crate::lsm::core::stall), and switch full memtables.
 //! 3. Gather a group from the queue, and check its commits in order.
 //! 4. Number the operations, and append them to the log as one record.
-//! 5. Insert and publish them, or add the group to the pipeline.
+//! 5. Insert and publish them, or add the group to the pipeline, where writers insert in parallel.
 
 use super::memtables::LeaderMemtables;
 use super::queue::CommitGroup;

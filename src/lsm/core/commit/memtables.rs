@@ -5,7 +5,8 @@
 //! [stall](crate::lsm::core::stall).
 //!
 //! - The leader writes to the memtables that readers see.
-//! - A memtable is switched only between two groups, with the pipeline drained, and only if it has entries.
+//! - A memtable is switched only between two commit groups, after all pipelined inserts have finished, and only if it
+//!   has entries.
 
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, Result};

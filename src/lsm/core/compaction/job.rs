@@ -8,7 +8,7 @@
 //!   ends.
 //! - It ends early if its index takes too much of the memory budget, or if the compaction [splits](super::steps).
 //! - It also ends before each [`untouched`] table, which stays in the output level.
-//! - Versions of one user key never span two output tables. A range tombstone that spans two is cut.
+//! - Versions of one user key never span two output tables. A range tombstone that spans two is split between them.
 //! - Large values go to blob files, and stay there unless the file is mostly garbage. Each compaction only collects the
 //!   worst files, because the old copies occupy disk space until it finishes.
 //! - Outputs and their directory entries are durable before the MANIFEST names them. The output level determines the

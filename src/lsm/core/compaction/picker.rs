@@ -7,8 +7,8 @@
 //! 3. The level with the highest score, if that is 1 or more. The score of level 0 is its number of tables relative to
 //!    [`Options::l0_compaction_files`]. The score of other levels is their bytes relative to their size in the tree's
 //!    [`LevelSizes`].
-//! 4. Tables that mostly consist of tombstones or expired values, and a level 0 whose deletes free much for the bytes
-//!    rewritten.
+//! 4. Tables that mostly consist of tombstones or expired values, and level 0 if its deletes would free a lot of space
+//!    relative to the bytes rewritten.
 //! 5. Tables that refer to blob files that are mostly garbage.
 //! 6. Many small neighbours ([`small_tables`]).
 //! 7. Level 0, if it has caused readers enough extra work ([`read_debt`](crate::lsm::versions::read_debt)).

@@ -17,8 +17,8 @@
 //! 2. Of the remaining keys that may have an older version, a few are read from disk, about 150 in 100,000. An average
 //!    would be far off for a table that mixes small counters and large documents.
 //!
-//! Range tombstones are measured by the indexes in memory. Those do not show where the separated values of a table lie,
-//! so a sample of the short ranges is read.
+//! Range tombstones are measured by the indexes in memory. Those do not show where the table's values in blob files
+//! lie, so a sample of the short ranges is read.
 
 use super::Read;
 use super::delete_only::runs_by_age;

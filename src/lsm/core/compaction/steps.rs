@@ -1,8 +1,8 @@
 //! Splits a compaction into smaller steps when it does not fit in the free disk space.
 //!
-//! A compaction keeps its inputs until all outputs are written, and L0 may overlap the whole database, so on a nearly
-//! full disk the compaction that would free space cannot run. A preparatory step runs instead, which splits the upper
-//! tables at the boundaries of the tables below them:
+//! A compaction keeps its inputs until all outputs are written, and L0 may overlap the whole database. On a nearly full
+//! disk, the very compaction that would free space may therefore not fit. A preparatory step runs instead, which splits
+//! the upper tables at the boundaries of the tables below them:
 //!
 //! - A table below L0 is split within its level.
 //! - The oldest tables of level 0 are split into the empty level above their output level.

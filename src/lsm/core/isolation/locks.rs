@@ -6,10 +6,10 @@
 //! - Any number of transactions hold a lock in shared mode, or one holds it exclusively.
 //! - Waiters are served in FIFO order, except that a holder upgrading its shared lock goes ahead of non-holders, which
 //!   would otherwise deadlock with it.
-//! - A transaction waits for one lock at a time, and starts and stops waiting under the wait-for graph's lock, so it
-//!   sees all other waiters. The transaction that closes a cycle detects the deadlock and fails immediately. There are
-//!   no false positives, because the others in the cycle are blocked and cannot release anything.
-//! - Lock order: the graph, then a stripe. Taking a free lock needs only its stripe.
+//! - A transaction waits for one lock at a time, and starts and stops waiting under the wait-for graph's lock. It
+//!   therefore sees all other waiters. The transaction that closes a cycle detects the deadlock and fails immediately.
+//!   There are no false positives, because the others in the cycle are blocked and cannot release anything.
+//! - Lock order: the graph, then a *stripe* (one shard of the table). Taking a free lock needs only its stripe.
 
 use super::describe_key;
 use crate::base::hash::hash64;

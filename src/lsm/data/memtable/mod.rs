@@ -1,7 +1,7 @@
 //! The memtable: entries that are written but not flushed yet, in internal key order.
 //!
-//! Entries are inserted by the commit leader or, in a wide memtable, by several writers at once. Any number of readers
-//! can look up and iterate concurrently without blocking. A flush starts after the last insert.
+//! Entries are inserted by the commit leader or, in a *wide* (B+tree) memtable, by several writers at once. Any number
+//! of readers can look up and iterate concurrently without blocking. A flush starts after the last insert.
 //!
 //! - A reader sees an entry completely or not at all. It sees every entry whose `insert` returned before the read
 //!   began.

@@ -1,7 +1,8 @@
 //! [`RangeDeleteFilter`]: a cursor over one source that omits entries covered by range tombstones.
 //!
-//! It wraps a source below the merging iterator and works in both directions. It is only used when there are range
-//! tombstones, so other reads pay nothing. The omitted entries are invisible at the cursor's sequence number and later.
+//! It wraps a source (a memtable, table or level) below the merging iterator and works in both directions. It is only
+//! used when there are range tombstones, so other reads pay nothing. The omitted entries are invisible at the cursor's
+//! sequence number and later.
 //!
 //! - Entries covered by a newer source's tombstone are all older than it, so a single seek skips them without reading
 //!   their blocks or tables.

@@ -1,4 +1,5 @@
-//! Format of a table's range tombstone block, which is sealed but never compressed.
+//! Format of a table's range tombstone block, which is checksummed or encrypted like any other block, but never
+//! compressed.
 //!
 //! | size | field |
 //! |---|---|

@@ -1,8 +1,8 @@
 //! [`Fragments`]: the range tombstones that a flush or compaction writes, distributed over its tables.
 //!
-//! As with point entries, snapshots divide the history into stripes, and only the newest tombstone over a key in each
-//! stripe matters. A tombstone can be dropped if every reader sees it and lower levels hold no older data in its range,
-//! because the same job drops the entries that it covers.
+//! As with point entries, snapshots divide the history into *stripes*, the sequence number ranges between adjacent
+//! snapshots. Only the newest tombstone over a key in each stripe matters. A tombstone can be dropped if every reader
+//! sees it and lower levels hold no older data in its range, because the same job drops the entries that it covers.
 //!
 //! - All fragments together cover exactly the ranges of the kept tombstones. A tombstone that extends beyond a table is
 //!   cut there, and the rest goes to the next table.

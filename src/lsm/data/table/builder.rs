@@ -10,7 +10,7 @@
 //! - After an error every call returns the same error, and the caller abandons the file.
 //!
 //! A block ends when it is full, or when the next entry would put it more than 25% over its target size. A jumbo entry
-//! (over 64 KiB) gets its own block. A block's separator cannot be chosen until the next key arrives.
+//! (over 64 KiB) gets its own block. A block's separator (its index key) cannot be chosen until the next key arrives.
 
 use super::block::{BlockBuilder, entry_bytes_max};
 use super::compress::Backoff;

@@ -1,8 +1,9 @@
 //! Block compression: codecs, the decision to compress, and bounded decompression.
 //!
-//! Sealing a block calls this module ([`format`](super::format)). If a codec does not shrink a block by at least an
-//! eighth, the block is stored as is, and reading it is a plain slice. Decompression never writes or allocates past the
-//! stated length. That length is bounded by the maximum that the codec can produce from the payload.
+//! Compression is the first step in *sealing* a block, that is, encoding it for storage ([`format`](super::format)). If
+//! a codec does not shrink a block by at least an eighth, the block is stored as is, and reading it is a plain slice.
+//! Decompression never writes or allocates past the stated length. That length is bounded by the maximum that the codec
+//! can produce from the payload.
 //!
 //! Level 0 is compressed too, even though most of its tables are soon rewritten. This reduces write volume, and lets a
 //! table that overlaps no others move down unchanged.

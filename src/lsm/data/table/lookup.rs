@@ -1,4 +1,4 @@
-//! Locates a key's block, using either the table's filter and index or its top index and one partition.
+//! Locates a key's block, using either the table's filter and index or its top-level index and one index partition.
 //!
 //! These functions run on any thread and may read a partition from disk. Only those documented as doing no reads may be
 //! called under the engine's state lock.

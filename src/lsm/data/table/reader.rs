@@ -7,7 +7,7 @@
 //! - The file stays open, so that it can be removed from its directory while readers continue.
 //!
 //! A [lookup](super::lookup) checks the filter, the index, one block (from the cache or with one read) and its
-//! fingerprint column. It holds no lock during the read.
+//! fingerprint column (a one-byte hash per key). It holds no lock during the read.
 
 use super::block::Block;
 use super::filter::Filter;

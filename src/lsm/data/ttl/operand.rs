@@ -4,9 +4,9 @@
 //! `e`, and its operands from oldest to newest:
 //!
 //! - Before `e` all operands are merged onto the value.
-//! - From `e` on the value is absent, and so are the operands before the first one that was committed at `e` or later.
-//!   That operand and all newer ones are merged onto an absent value. Sequence numbers define the order, since the
-//!   commit times of concurrent commits may be in another order.
+//! - From `e` on the value is absent. Take the first operand that was committed at `e` or later. The operands before it
+//!   expire with the value, while it and all newer ones are merged onto an absent value. Sequence numbers define the
+//!   order, since the commit times of concurrent commits may be in another order.
 //! - An operand without a commit time, from an earlier version, outlives the value.
 //!
 //! **Invariant:** merging operands early changes no result. [`merge_by_expiry`] merges those that expire together for

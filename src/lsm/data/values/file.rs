@@ -1,7 +1,7 @@
 //! [`ValueFile`]: an open blob file, readable from any thread. `ValueFileWriter` creates one.
 //!
-//! - Header and footer are checked on open. A record is checked whenever it is read from the file: its seal, position
-//!   and key.
+//! - Header and footer are checked on open. A record is checked whenever it is read from the file: its checksum or
+//!   authentication tag, position and key.
 //! - A record needs one read, and is offered to the block cache like a block.
 //! - The file stays open, so that it can be removed from its directory while readers continue.
 

@@ -34,8 +34,8 @@
 //!
 //! **Evolution.** Any other change needs a new version. A reader refuses a version that it does not know.
 //!
-//! **Example.** `k = "v"`, uncompressed, is the first record of file 1: `0c000000`, then `01 6b 76`, then the seal
-//! `00 03000000` and the CRC. The reference to it is `01 30 10`.
+//! **Example.** `k = "v"`, uncompressed, is the first record of file 1: `0c000000`, then `01 6b 76`, then the block
+//! trailer `00 03000000` and the CRC. The reference to it is `01 30 10`.
 
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64, put_varint};

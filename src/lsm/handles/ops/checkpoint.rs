@@ -8,7 +8,7 @@
 //! 3. Copy the unflushed records into a new WAL.
 //! 4. Write the MANIFEST and complete the directory (`EngineDirBuilder`).
 //!
-//! Tables keep their keys. The new log and MANIFEST use the engine's current key.
+//! Tables keep their encryption keys. The new log and MANIFEST use the engine's current key.
 
 use super::dir_builder::EngineDirBuilder;
 use super::files::{LinkOutcome, link_or_copy};

@@ -10,10 +10,10 @@
 //! [`Durability::Os`](crate::lsm::Durability::Os) or more. **Tripped by** `read_only_looks_once` and
 //! `read_only_without_log`.
 //!
-//! A scan can race with the writer, which follows three ordering rules: it only removes a table or WAL segment after a
-//! newer MANIFEST is in effect, only removes a MANIFEST after switching `CURRENT`, and only mentions a keyspace, merge
-//! operator or ingest in the WAL after the MANIFEST does. A scan that finds one of these missing is therefore retried,
-//! and only reports corruption if `CURRENT` and the MANIFEST did not change in the meantime.
+//! A scan can race with the writer, which follows three ordering rules. It only removes a table or WAL segment after a
+//! newer MANIFEST is in effect. It only removes a MANIFEST after switching `CURRENT`. It only mentions a keyspace,
+//! merge operator or ingest in the WAL after the MANIFEST does. A scan that finds one of these missing is therefore
+//! retried, and only reports corruption if `CURRENT` and the MANIFEST did not change in the meantime.
 
 use crate::base::hash::hash64;
 use crate::base::key::SeqNum;

@@ -1,8 +1,9 @@
 //! [`TxnSkipHints`]: [skip ranges](crate::lsm::versions::skip_ranges) for iterators in a transaction with buffered writes.
 //!
-//! Such an iterator sees different keys from other readers, so it records private skip ranges for the transaction's
-//! later iterators, and the transaction's writes split them. It only shares ranges with the keyspace in the gaps
-//! between the keys that the transaction wrote.
+//! A skip range has no live keys, so scans can seek past it. A transaction's iterator sees different keys from other
+//! readers, so it records private ranges for the transaction's later iterators. A buffered write splits the range that
+//! contains its key. The iterator only shares ranges with the keyspace in the gaps between the keys that the
+//! transaction wrote.
 //!
 //! **Invariant:** a skip range exchanged with the keyspace contains no key that the transaction has written.
 //! **Checked by** `merged_view_matches_a_map` and `transactions_with_open_iterators`.

@@ -1,8 +1,8 @@
 //! [`WideIterator`]: iterates over the wide memtable in both directions.
 //!
-//! A cursor is used by one thread at a time. It remembers its entry, its leaf and the leaf's permutation, and checks
-//! for changes before each step. If the permutation has grown it recomputes its position, and if the leaf was replaced
-//! it seeks again. A step therefore sees every entry whose insert returned before the step began.
+//! A cursor is used by one thread at a time. It remembers its entry, its leaf and the leaf's permutation (its slots in
+//! key order), and checks for changes before each step. If the permutation has grown it recomputes its position, and if
+//! the leaf was replaced it seeks again. A step therefore sees every entry whose insert returned before the step began.
 //!
 //! The entries of a leaf are scattered over the arena. When a forward step enters a leaf, it prefetches all following
 //! entries and the next leaf.

@@ -22,9 +22,9 @@
 //! `src/lsm/data/memtable/wide/model.rs`.
 //!
 //! **A read misses no entry** whose insert returned before the read began. No node on its path was replaced before the
-//! read began, by induction from the root: otherwise ordering 2 would have updated all references to the node, and the
-//! read would have loaded its replacement. A node that was replaced later or never holds all entries of its range from
-//! before the read.
+//! read began, by induction from the root. If one had been, the split would already have updated all references to it
+//! (ordering 2), and the read would have loaded its replacement. A node that was replaced later or never holds all
+//! entries of its range from before the read.
 //!
 //! The target is within the range of every node on the path, because a reader reloads the order after loading a child.
 //! Separators are published first, so an unchanged order means that the child was not replaced by a narrower one.

@@ -12,8 +12,9 @@
 //! | `Leaf::latch` | 4 | excludes other writers. A leaf takes 192 bytes, three cache lines |
 //! | `Inner::children` | 15 x 4 | one before the first separator, then one for each slot. 256 bytes, four lines |
 //!
-//! - A slot is written once, before the order that contains it is stored with `Release`. A reader that loads an order
-//!   with `Acquire` may therefore read the slots below its length, without atomics and without a second check.
+//! - A slot is written once, before the *order* (the word that lists the slots in key order) that contains it is stored
+//!   with `Release`. A reader that loads an order with `Acquire` may therefore read the slots below its length, without
+//!   atomics and without a second check.
 //! - An entry is written once, before the first slot that refers to it is published.
 //! - The target of a reference is written before the reference is stored with `Release`.
 #![expect(unsafe_code, reason = "a leaf module: nodes in an arena, read while other threads write")]

@@ -7,7 +7,8 @@
 //! - A full leaf is split into halves, including the new entry. If the new entry follows all others in the last leaf,
 //!   that leaf stays full and gets a new neighbour. Inner nodes are split likewise.
 //! - A new node skips the prefix shared by the two bounds of its range, but only if that is at least 4 bytes longer
-//!   than the old node's prefix. Otherwise the existing heads still tell keys apart and are not worth recomputing.
+//!   than the old node's prefix. Otherwise the existing *heads* (the 8 cached key bytes after the prefix) still tell
+//!   keys apart and are not worth recomputing.
 //! - Nodes at the edges of the tree have a range that is open on one side, so they skip nothing.
 #![expect(unsafe_code, reason = "calls functions that require a single writer")]
 

@@ -14,7 +14,7 @@
 //!
 //! **What is salvaged.** Tables stay in their levels if the MANIFEST that CURRENT points to is complete, or if CURRENT
 //! is corrupt but the newest MANIFEST is complete. Each corrupt table is replaced by its readable part. Without a
-//! complete MANIFEST, the live tables and their order are unknown, so every table not known to be obsolete is merged
+//! complete MANIFEST, the live tables and their order are unknown. Every table not known to be obsolete is then merged
 //! with the whole WAL, by sequence number, into new last-level tables. A corrupt WAL is read around its gaps, its
 //! unflushed records are written to tables, and a new WAL is started.
 //!
