@@ -23,6 +23,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 const BLOCKS_PER_STEP: usize = 16;
+/// An encoded row's number and its two varint lengths.
+const ROW_HEADER_BYTES_MAX: usize = 18;
 /// The largest run, however much memory there is.
 const RUN_BYTES_MAX: usize = 256 << 20;
 /// A run may use the command's spare memory divided by this number, since a command can have several sorters.
@@ -100,8 +102,9 @@ impl RowSlot {
 /// Collects rows, and returns them in order.
 pub(in crate::command) struct Sorter<'c> {
     order: RowOrder,
+    /// The encoded rows that have not been spilled.
     bytes: Vec<u8>,
-    slots: Vec<RowSlot>,
+    buffered_rows: usize,
     len: u64,
     /// The memory that the rows may use before the sorter has to reserve more or spill.
     granted_bytes: usize,
@@ -133,7 +136,7 @@ impl<'c> Sorter<'c> {
         Sorter {
             order,
             bytes: Vec::new(),
-            slots: Vec::new(),
+            buffered_rows: 0,
             len: 0,
             granted_bytes: step_bytes,
             run_bytes_max: ctx.internal_limit("cmd.sort_run_bytes", run_bytes_max as u64) as usize,
@@ -161,19 +164,13 @@ impl<'c> Sorter<'c> {
             return;
         }
 
-        let name_at = self.bytes.len();
-        self.bytes.extend_from_slice(row.name);
-        self.bytes.extend_from_slice(row.extra);
-        self.slots.push(RowSlot {
-            number: row.number,
-            name_at,
-            extra_at: name_at + row.name.len(),
-            name_len: row.name.len() as u32,
-            extra_len: row.extra.len() as u32,
-        });
+        // One reservation for all fields, instead of several small ones while the buffer is short.
+        self.bytes.reserve(ROW_HEADER_BYTES_MAX + row.name.len() + row.extra.len());
+        row.encode(&mut self.bytes);
+        self.buffered_rows += 1;
 
         // Sorting needs a second copy of the slots.
-        let used = self.bytes.len() + 2 * size_of_val(&self.slots[..]);
+        let used = self.bytes.len() + 2 * self.buffered_rows * size_of::<RowSlot>();
         if used > self.granted_bytes && !self.grow(used) {
             self.outcome = self.spill();
         }
@@ -195,13 +192,26 @@ impl<'c> Sorter<'c> {
         true
     }
 
-    fn sort(&mut self) {
-        self.slots.sort_by(|a, b| (self.order)(&a.row(&self.bytes), &b.row(&self.bytes)));
+    /// Returns the locations of the buffered rows in order.
+    fn sorted_slots(&self) -> Vec<RowSlot> {
+        let mut slots = Vec::with_capacity(self.buffered_rows);
+        let mut at = 0;
+        while let Some(slot) = RowSlot::decode(&self.bytes, at) {
+            at = slot.end();
+            slots.push(slot);
+        }
+
+        let compare = |a: &RowSlot, b: &RowSlot| (self.order)(&a.row(&self.bytes), &b.row(&self.bytes));
+        // A stable sort allocates its scratch space even if the rows are already in order.
+        if !slots.is_sorted_by(|a, b| compare(a, b).is_le()) {
+            slots.sort_by(compare);
+        }
+        slots
     }
 
     /// Writes the rows in memory as a run.
     fn spill(&mut self) -> Outcome {
-        self.sort();
+        let slots = self.sorted_slots();
         let mut writes = WriteBatch::new();
         let id = match self.id {
             Some(id) => id,
@@ -217,8 +227,8 @@ impl<'c> Sorter<'c> {
         let mut run = first..first;
         let mut block = Vec::new();
         let mut block_bytes_max = 0;
-        for (at, slot) in self.slots.iter().enumerate() {
-            let is_last = at + 1 == self.slots.len();
+        for (at, slot) in slots.iter().enumerate() {
+            let is_last = at + 1 == slots.len();
             slot.row(&self.bytes).encode(&mut block);
             if is_last || block.len() >= self.step_bytes / BLOCKS_PER_STEP {
                 writes.put(sort_block_key(&prefix, run.end), &block);
@@ -234,7 +244,7 @@ impl<'c> Sorter<'c> {
         self.runs.push(run);
         self.merge_bytes += block_bytes_max;
         self.bytes.clear();
-        self.slots.clear();
+        self.buffered_rows = 0;
         Ok(())
     }
 
@@ -243,8 +253,8 @@ impl<'c> Sorter<'c> {
         self.outcome.clone()?;
         let source = match self.id {
             None => {
-                self.sort();
-                RowSource::Memory(std::mem::take(&mut self.bytes), std::mem::take(&mut self.slots).into_iter())
+                let slots = self.sorted_slots();
+                RowSource::Memory(std::mem::take(&mut self.bytes), slots.into_iter())
             }
             Some(id) => {
                 self.spill()?;
