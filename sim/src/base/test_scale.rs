@@ -10,20 +10,20 @@ pub fn is_whole() -> bool {
     std::env::var_os("AIDB_TEST_WHOLE").is_some()
 }
 
-/// Returns `full` at full scale, and `reduced` otherwise.
-pub fn scaled(reduced: u64, full: u64) -> u64 {
-    if is_whole() { full } else { reduced }
+/// Returns `full` at full scale, and `sample_size` otherwise.
+pub fn scaled(sample_size: u64, full: u64) -> u64 {
+    if is_whole() { full } else { sample_size }
 }
 
-/// Splits `range` into `count` equal ranges and picks one number from each. Returns every number at full scale, or if
-/// there are at most `count`.
-pub fn sampled(range: Range<u64>, count: u64) -> impl Iterator<Item = u64> {
-    let len = range.end.saturating_sub(range.start);
-    let count = if is_whole() { len } else { count.min(len) };
+/// Splits `all` into `sample_size` equal ranges and picks one number from each. Returns every number at full scale, or
+/// if there are at most `sample_size`.
+pub fn sampled(all: Range<u64>, sample_size: u64) -> impl Iterator<Item = u64> {
+    let len = all.end.saturating_sub(all.start);
+    let sample_size = if is_whole() { len } else { sample_size.min(len) };
     // Vary the offset within each range, because a fixed stride would miss periodic patterns.
-    (0..count).map(move |index| {
-        let from = index * len / count;
-        let to = (index + 1) * len / count;
-        range.start + from + index.wrapping_mul(0x9E37_79B9_7F4A_7C15) % (to - from)
+    (0..sample_size).map(move |at| {
+        let from = at * len / sample_size;
+        let to = (at + 1) * len / sample_size;
+        all.start + from + at.wrapping_mul(0x9E37_79B9_7F4A_7C15) % (to - from)
     })
 }

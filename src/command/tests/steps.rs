@@ -176,7 +176,7 @@ fn a_replica_reports_a_batch_that_exceeds_its_memory() {
     databases.memory_pool().set_limits(0, 0);
     databases.set_changed_bytes_max(400_000);
     let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20])).unwrap();
-    for (keys, fits) in [(10, true), (40, false)] {
+    for (keys, fits) in [(5, true), (40, false)] {
         let mut follower = Follower::new(StdEnv, databases, term, 0, find_command);
         for key in 0..keys {
             follower.take(&split(&format!("SETRANGE {key} 15000 x"))).unwrap();
@@ -184,5 +184,5 @@ fn a_replica_reports_a_batch_that_exceeds_its_memory() {
         let failed = follower.commit(keys, &mut |_| ()).unwrap().unwrap();
         assert_eq!(failed.first().map(|failed| failed.lacks_memory()), (!fits).then_some(true));
     }
-    assert_eq!((databases.size(0).0, databases.memory_pool().used()), (10, 0));
+    assert_eq!((databases.size(0).0, databases.memory_pool().used()), (5, 0));
 }

@@ -206,7 +206,7 @@ settings! {
     BACKUP_AT: TimeOfDay = storage "backup-at", Text, Live, "00:00",
         "time of day (UTC) that the backup schedule is aligned to";
     BACKUP_KEEP: Keep = storage "backup-keep", Text, Live, "7",
-        "backup retention: N (the latest N, plus one each from N intervals) or ages like 24h 7d 4w 12mo; 0 = all";
+        "backup retention: N (the latest N, plus one per interval for N intervals) or ages like 24h 7d 4w 12mo; 0 = all";
     BACKUP_RESTORE_IF_EMPTY: bool = storage "backup-restore-if-empty", Flag, AtStart, "no",
         "restore the latest backup from backup-target when a server or cluster starts without data";
     APPENDONLY: bool = storage "appendonly", Flag, Live, "no",

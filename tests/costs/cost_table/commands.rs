@@ -338,5 +338,5 @@ fn a_planted_slowdown_names_its_row() {
     let sound = measure(Storage::Disk, &workloads::COUNTER, 1, 0).rewritten("");
     let differences = measure(Storage::DiskWithoutCache, &workloads::COUNTER, 1, 0).differences(&sound);
 
-    assert!(differences.iter().any(|line| line == "DEARER  GET key: gets 0 -> 1"), "{differences:#?}");
+    assert!(differences.iter().any(|line| line == "HIGHER  GET key: gets 0 -> 1"), "{differences:#?}");
 }

@@ -88,7 +88,7 @@ fn every_kind_of_difference_is_reported() {
     let measured = sheet_of(&[("same", 104.0), ("more", 107.0), ("less", 90.0), ("young", 1.0)]);
 
     let expected =
-        ["DEARER  more: allocations 100 -> 107", "cheaper less: allocations 100 -> 90", "new     young", "gone    old"];
+        ["HIGHER  more: allocations 100 -> 107", "lower   less: allocations 100 -> 90", "new     young", "gone    old"];
     assert_eq!(measured.differences(&committed), expected);
     assert!(measured.differences(&measured.rewritten(&committed)).is_empty());
 }
@@ -98,5 +98,5 @@ fn small_steps_add_up_in_spite_of_rewrites() {
     let first = sheet_of(&[("row", 100.0)]).rewritten("");
     let second = sheet_of(&[("row", 104.0)]).rewritten(&first);
 
-    assert_eq!(sheet_of(&[("row", 108.0)]).differences(&second), ["DEARER  row: allocations 100 -> 108"]);
+    assert_eq!(sheet_of(&[("row", 108.0)]).differences(&second), ["HIGHER  row: allocations 100 -> 108"]);
 }

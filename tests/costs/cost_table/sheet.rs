@@ -72,7 +72,7 @@ impl Sheet {
             };
             for ((column, before), &now) in self.columns.iter().zip(before).zip(measured) {
                 if !column.agrees(before, now) {
-                    let verdict = if now > before { "DEARER " } else { "cheaper" };
+                    let verdict = if now > before { "HIGHER " } else { "lower  " };
                     differences.push(format!("{verdict} {name}: {} {before} -> {now}", column.name));
                 }
             }
