@@ -1,7 +1,7 @@
 //! The active segment file, and management of the log's segment and spare files.
 //!
 //! [`SegmentFile`] is written under the log's I/O lock and synced outside it. [`Segments`] has its own lock, taken at
-//! rolls and truncations only.
+//! segment rollovers (*rolls*) and truncations only.
 //!
 //! **Creating a segment** (rules R4 and R5 in `log`): take a *spare* (an allocated file that holds no segment), write
 //! and sync its header and any tail that recovery copied, rename it to the segment name, and sync the directory. The
@@ -13,9 +13,9 @@
 //! first such open takes one of them. Each later open copies the last segment to the other and keeps the replaced file
 //! as the next spare.
 //!
-//! **Invariant:** while the reserve is incomplete, the frames of the last segment and a durability marker (MARK) fit
-//! both its own file and a spare. So any number of opens need no space. **Tripped by** `aof_no_reserve`. **Checked by**
-//! `a_disk_that_stays_full_opens_any_number_of_times`.
+//! **Invariant:** while the reserve is incomplete, the last segment's file and a spare are each large enough for that
+//! segment's frames plus a durability marker (MARK), so the log can be reopened repeatedly without allocating space.
+//! **Tripped by** `aof_no_reserve`. **Checked by** `a_disk_that_stays_full_opens_any_number_of_times`.
 
 use super::buffer::MARK_PAYLOAD;
 use super::crypt::KeyRing;

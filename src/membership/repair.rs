@@ -4,8 +4,8 @@
 //! |---|---|
 //! | a table or blob file in an open engine | the affected groups are resynced (see `cluster::repair`) |
 //! | the engine does not open | it is [quarantined](SetAside), and a new one is filled from the log or snapshots |
-//! | a quarantined engine opens after all | it is restored (see `cluster::unquarantine`) |
-//! | `aidb repair` dropped entries from the engine | it is quarantined, and only a recovery restores it |
+//! | a quarantined engine becomes readable again | it is restored (see `cluster::unquarantine`) |
+//! | `aidb repair` dropped entries from the engine | it is quarantined, and only a cluster recovery restores it |
 //! | the log or a node state file | see `rejoin` |
 //!
 //! **Invariant:** a node discards data only after it has seen the corruption twice, with a delay in between, and has
@@ -221,7 +221,7 @@ impl<P: Platform> Membership<P> {
 
     fn has_current_data(&self, node: NodeId) -> bool {
         match self.state_of(node) {
-            // Being full masks the catching-up state, so check the lag too.
+            // The disk-full state masks the catching-up state, so check the lag too.
             Some(HealthState::Full) => self.links.vitals(node).is_some_and(|vitals| vitals.behind == 0),
             state => state.is_some_and(HealthState::is_ready),
         }

@@ -385,7 +385,7 @@ impl<P: Platform> Replicated<P> {
     ///
     /// # Errors
     /// Same as [`grant`](Self::grant). Once the caller is in the queue, it waits through outages, and fails only when the
-    /// node ends.
+    /// node stops.
     pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock<P>> {
         self.calls.lock(name, ttl).wait()
     }

@@ -466,7 +466,7 @@ impl<E: Env> Databases<E> {
         &self.common.limits
     }
 
-    /// Returns the settings for data of Redis modules. They can be read and changed at any time.
+    /// Returns the settings for Redis module types. They can be read and changed at any time.
     #[doc(hidden)]
     pub fn module_settings(&self) -> &ModuleSettings {
         &self.common.module_settings

@@ -3,11 +3,11 @@
 //! | file | content |
 //! |---|---|
 //! | [`format`](mod@format) | the format |
-//! | `input` | reads a file in order, with position and checksum |
-//! | `read` | reads files section by section, and payloads |
+//! | `input` | reads a file sequentially, tracking its offset and checksum |
+//! | `read` | parses RDB files and `DUMP` payloads |
 //! | `parallel` | reads a file on a background thread |
-//! | `body`, `stream`, `packed`, `lzf` | read values in all encodings of the Redis family |
-//! | `module` | reads and writes the values of modules |
+//! | `body`, `stream`, `packed`, `lzf` | read values in every encoding that Redis and its forks use |
+//! | `module` | reads and writes module values |
 //! | `write`, `save` | encode a snapshot, and write the file |
 //! | `strings` | string-map snapshots for applications |
 //!

@@ -91,7 +91,7 @@ struct SharedCache<P: Platform> {
     dropped: Latch,
 }
 
-/// The keys with a prefix, in memory and kept up to date; see
+/// An automatically updated in-memory copy of the keys under a prefix; see
 /// [`Replicated::cache`](crate::replicated::Replicated::cache).
 ///
 /// Reads never block. As with [`local`](crate::replicated::Replicated::local), they may miss the latest writes, and
@@ -173,7 +173,7 @@ impl<P: Platform> fmt::Debug for Cache<P> {
 struct CacheFollower<P: Platform>(Arc<SharedCache<P>>);
 
 impl<P: Platform> CacheFollower<P> {
-    /// Keeps the cache up to date until the node ends.
+    /// Keeps the cache up to date until the node stops.
     async fn run(&self) {
         loop {
             self.follow().await;

@@ -1,7 +1,7 @@
 //! Transactions: MULTI queues requests, EXEC executes them as one batch, and WATCH makes EXEC depend on unchanged keys.
 //!
 //! EXEC locks all keys, including watched ones, checks whether a watched key has changed, and writes everything at
-//! once. Other clients see all of it or nothing, also after a crash. Session commands run in order among the others. As
+//! once. Other clients see all of it or nothing, even after a crash. Session commands run in order among the others. As
 //! in Redis, a command that fails does not undo the others. If the storage refuses the batch, the whole transaction
 //! fails.
 //!

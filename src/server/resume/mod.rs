@@ -15,8 +15,8 @@
 //!
 //! | module | role |
 //! |---|---|
-//! | `format` | frames, session state and receipts as bytes |
-//! | `attachments` | the leader's connection table, which stops earlier attachments |
+//! | `format` | encodes frames, session state and receipts |
+//! | `attachments` | the leader's connection table, which fences off superseded attachments |
 //! | `journal` | decides what each receipt contains |
 //! | `commands::saved_state`, `session::resumable` | save and restore a session, and frame its output |
 //! | `net::node` | the two ends of an attachment, receipt deletion and script propagation |

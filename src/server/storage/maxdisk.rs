@@ -2,9 +2,9 @@
 //!
 //! Deleting a key frees no space until a compaction has run, so two figures are controlled separately:
 //!
-//! - While the *live data* exceeds its [share](DiskLimit), a background thread evicts keys. If the policy covers none,
-//!   commands that may add data are rejected. The engine only accounts for deletes that it has flushed, so the thread
-//!   flushes before either decision.
+//! - While the *live data* exceeds its [share](DiskLimit) of the limit, a background thread evicts keys. If no key is
+//!   evictable, commands that may add data are rejected. The engine only accounts for deletes that it has flushed, so
+//!   the thread flushes before either decision.
 //! - While the *files* exceed the limit, such commands wait for eviction and compaction to catch up.
 //!
 //! Writers do not wait for an excess that they did not cause: garbage pinned by a snapshot, or data from before the
@@ -32,11 +32,11 @@ use crate::server::clients::pause::Pause;
 use crate::server::config::Config;
 use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, sleep};
 
-/// Each eviction round frees this fraction of the limit beyond the excess, so that rounds and their flushes are
-/// infrequent.
+/// Each eviction round frees an extra `limit / HEADROOM_PART` bytes, so that rounds and their flushes are infrequent.
 const HEADROOM_PART: u64 = 64;
 const HEADROOM_BYTES_MAX: u64 = 256 << 20;
-/// The access sketch gets this fraction of the limit within the bounds below, but no more of the memory budget.
+/// The access sketch size is `limit / SKETCH_PART`, clamped to the bounds below and then capped at
+/// `memory_budget / SKETCH_PART`.
 const SKETCH_PART: u64 = 16;
 const SKETCH_BYTES_MIN: u64 = 4 << 20;
 const SKETCH_BYTES_MAX: u64 = 256 << 20;

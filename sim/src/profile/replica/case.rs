@@ -78,7 +78,7 @@ impl Ending for End {
 /// A node's storage backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Storage {
-    /// The engine.
+    /// The disk engine.
     Engine,
     /// Memory, with an append-only file.
     Log {

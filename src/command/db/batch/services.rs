@@ -26,12 +26,12 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn attached(&self) -> Option<&(dyn Any + Send + Sync)>;
     /// Returns the limits for small collections.
     fn limits(&self) -> &Limits;
-    /// Returns the settings for data of Redis modules. Snapshot readers use the default.
+    /// Returns the settings for Redis module types. Snapshot readers use the default settings.
     fn module_settings(&self) -> &ModuleSettings {
         static USUAL: ModuleSettings = ModuleSettings::new();
         &USUAL
     }
-    /// Returns the access time table, if the store does not keep them.
+    /// Returns the access time table, or `None` if the store tracks access times itself.
     fn last_uses(&self) -> Option<&LastUses>;
     /// Returns a data type's housekeeping hooks. Snapshot readers use the default.
     fn upkeep(&self, _kind: Kind) -> &'static Upkeep {
@@ -119,7 +119,7 @@ impl<E: Env> BatchServices for Databases<E> {
     }
 
     fn writes_in_steps(&self) -> bool {
-        // Only the databases of a cluster are reopened.
+        // A nonzero reopen count implies a cluster, where the store must be able to wait for steps to replicate.
         self.is_on_disk
             && self.store.persistent()
             && (self.following.openings() == 0 || self.store.can_await_replication())

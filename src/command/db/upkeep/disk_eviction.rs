@@ -7,7 +7,7 @@
 //! and evicts those that reach this cutoff. Because the cutoff is global, the sweep passes over a hot database or hash
 //! tag. The `volatile-*` policies sweep the expiry index, and `volatile-ttl` simply takes its first entries.
 //!
-//! **Invariant:** a round evicts only keys that the policy covers, and stops once it has freed its bytes.
+//! **Invariant:** a round evicts only keys eligible under the policy, and stops once it has met its byte target.
 //! **Checked by** `each_policy_evicts_its_coldest_keys_from_disk`.
 
 use super::leftovers::copy_markers;

@@ -67,7 +67,7 @@ impl Shard {
         if is_record(key) { self.records.get(key).map(Entry::touch) } else { self.others.get(key).map(|_| 0) }
     }
 
-    /// Applies a put, delete or range delete. `touch` is the initial touch for a new record.
+    /// Applies a put, delete or range delete. `touch` is the initial access metadata for a new record.
     #[inline]
     pub(super) fn apply(&mut self, operation: &Operation<'_>, touch: u32, garbage: &mut Garbage) {
         let Operation { key, value, .. } = *operation;
@@ -94,7 +94,7 @@ impl Shard {
         self.records.len_around(from, to) + others
     }
 
-    /// Returns a random entry in `from..to` with its touch, if there is one.
+    /// Returns a random entry in `from..to` with its access metadata, if there is one.
     pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
         let record = || self.records.pick(from, to, random);
         let other = || Some((self.others.pick(from, to, random)?, 0));

@@ -62,13 +62,13 @@ impl ReceiveBuffer {
 }
 
 /// Loads a snapshot alongside the data of `targets`, then swaps it in. `groups` is the total number of slot groups.
-/// Targets whose term has ended are left unchanged and removed from the list.
+/// Targets whose replication term has ended are left unchanged and removed from the list.
 ///
-/// `read_more` runs on a dedicated thread and must block until it can append at least one byte. `tick` is called every few
-/// thousand keys.
+/// `read_more` runs on a dedicated thread and must block until it can append at least one byte. `tick` is called every
+/// few thousand keys.
 ///
-/// With several groups, function libraries are stored outside them. If group 0 is a target, `share` receives the
-/// commands that replace the libraries.
+/// In a multi-group cluster, function libraries do not belong to any group. The commands that replace them are passed
+/// to the `share` callback instead, but only if group 0 is a target.
 ///
 /// # Errors
 /// Fails on a store error, or if the snapshot is corrupt, truncated or contains data that the targets cannot hold. Each

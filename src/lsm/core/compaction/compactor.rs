@@ -117,8 +117,8 @@ impl<'a, E: Env> Compactor<'a, E> {
         None
     }
 
-    /// Returns whether a flush or an iterator still holds the inputs of earlier compactions, whose space the next one
-    /// needs under a disk limit. A snapshot's reader may hold them for hours, so it is not waited for.
+    /// Returns whether a flush or an iterator still holds the inputs of earlier compactions. Under a disk limit, the
+    /// next compaction needs that space. Returns false while a snapshot is open, because it may hold them for hours.
     fn has_pinned_inputs(&self, state: &State<E>) -> bool {
         let Some(limit) = self.core.gauge.limit() else { return false };
         let tables = state.obsolete.iter().map(|table| table.info().file_bytes);

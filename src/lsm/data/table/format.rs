@@ -3,7 +3,8 @@
 //! ```text
 //! file        := data blocks | filter? | index | range tombstones? | properties | key header? | footer  (no gap between them)
 //!              | data blocks | partitions | top index | range tombstones? | properties | key header? | footer  (versions 3 and 4)
-//! Only encrypted tables have a key header (see `crypt::format`). Everything before it is a sealed block:
+//! Only encrypted tables have a key header (see `crypt::format`).
+//! Everything except the key header and footer is stored in sealed blocks, which consist of a payload and a trailer:
 //!   payload   possibly compressed, then possibly encrypted
 //!   u8        compression of the payload: 0 none, 1 LZ4 block, 2 Snappy raw, 3 zstd frame
 //!   u32       length of the payload once decompressed
@@ -44,10 +45,11 @@
 //! properties: (varint id | varint length | bytes)*, ids ascending; unknown ids are skipped
 //!   1 smallest: u64 tag, user key     2 largest: the same
 //!   3 keyspace: varint number, its name; omitted for the default keyspace
-//!   4 ingested: varint sequence number, older than the one that the MANIFEST gives every entry; those stored are 0
+//!   4 ingested: varint sequence number of the last commit before the ingest. Entries are stored with sequence
+//!      number 0, and the MANIFEST assigns them all one that is newer than that commit.
 //!   5 blob references: varint file count; then per file, ascending: varint file number, varint values, varint bytes
 //!   20 expiring values, if any: varint count, varint approximate median expiry time, varint latest expiry time
-//!   21 varint, about how many bytes its entries hid when it was written, in older tables and in this one, if any
+//!   21 shadowed bytes, if any: varint write-time estimate of the bytes its entries shadow here and in older tables
 //!   22 varint, the latest expiry time of its entries of kind 8 (tombstones of expired values), if there are any
 //!   23 prefix filter, if there is one: u8 1 and a varint length, or u8 2 and the delimiter byte. A reader that does not know
 //!      the property or its first byte ignores it, because the extra bits in the filter cannot hide a key.
@@ -129,7 +131,7 @@ pub enum FormatVersion {
     V1 = 1,
     /// Blocks are encrypted, and there is a key header.
     V2 = 2,
-    /// Version 1 plus partitions. Requires release 0.2.0, so it is only written after the format marker.
+    /// Version 1 plus partitions. Requires release 0.2.0, so it is only used once the format marker is written.
     V3 = 3,
     /// Version 2 plus partitions.
     V4 = 4,

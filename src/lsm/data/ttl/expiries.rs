@@ -1,6 +1,6 @@
 //! [`Expiries`] summarizes when a table's values expire, so that compaction can be scheduled without reading it.
 //!
-//! The thread that writes or verifies the table records each entry. Both produce the same result.
+//! The summary is deterministic, so verifying a table produces the same one as writing it.
 //!
 //! The count and the latest expiry time are exact. The median is estimated from a sample, which starts with every value
 //! and drops every other one whenever it fills up.

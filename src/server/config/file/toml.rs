@@ -1,4 +1,4 @@
-//! A settings file in TOML, with a key for each setting in its section.
+//! Reads and rewrites TOML settings files, which group the settings into sections.
 //!
 //! **Rewriting** replaces only the bytes of changed values, and adds missing keys after the last key of their section.
 //! Comments and order are preserved.

@@ -62,6 +62,7 @@ impl Default for ReplicaOptions {
 pub(super) enum SyncPhase {
     /// The replica is waiting for its snapshot.
     Waits,
+    /// The replica is receiving its snapshot.
     Copies,
     /// The replica is receiving the command stream.
     Online,
@@ -83,8 +84,8 @@ pub(super) struct ReplicaLink {
     /// The stream offset sent so far.
     pub(super) sent: AtomicU64,
     lag: Mutex<Lag>,
-    /// Returns whether the replica reads the current stream. Its session may stay blocked in a send long after a load
-    /// has started a new stream.
+    /// Returns whether the replica reads the current stream. Its session may stay blocked in a send long after a data
+    /// reload has started a new stream.
     is_current: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -153,7 +154,7 @@ impl ReplicaLink {
         &self.client.peer
     }
 
-    /// Returns the address for clients.
+    /// Returns the host at which clients can reach the replica.
     fn address(&self) -> String {
         match self.address.is_empty() {
             false => self.address.clone(),
@@ -255,7 +256,7 @@ impl Replicas {
     }
 
     /// Counts the replicas that have acknowledged `offset`, or have it on disk if `synced` is set. Offset 0 stands for
-    /// the data from before the stream, which a replica has once it has loaded its copy.
+    /// the data from before the stream, which a replica has once it has loaded its snapshot.
     pub(crate) fn count(&self, offset: u64, synced: bool) -> usize {
         let reached = |link: &Arc<ReplicaLink>| {
             let counter = if synced { &link.synced } else { &link.acked };
@@ -409,7 +410,7 @@ impl Replication {
     #[rustfmt::skip]
     pub(crate) fn report_replicas(&self, run_id: &str, list: &mut FigureList) {
         let now = self.env.now();
-let config = self.config();
+        let config = self.config();
         let replicas: Vec<Arc<ReplicaLink>> = self.replicas.all.lock().values().cloned().collect();
         list.gauge("connected_slaves", replicas.len(), "Connected replicas.");
         if config.value(setting::MIN_REPLICAS_TO_WRITE) > 0 {
@@ -425,8 +426,8 @@ let config = self.config();
             };
             let lag = if link.phase() == SyncPhase::Online { link.silent_seconds(now) } else { 0 };
             let address = link.address();
-let port = link.port;
-let acked = link.acked.load(Ordering::Relaxed);
+        let port = link.port;
+        let acked = link.acked.load(Ordering::Relaxed);
             let parts = [("ip", address.into()), ("port", port.into()), ("state", state.into()), ("offset", acked.into()), ("lag", lag.into())];
             list.field(format!("slave{number}"), Parts(parts.into()));
         }
