@@ -130,7 +130,7 @@ impl<P: Platform> Repairs<P> {
             && error.damaged_file().is_some()
             && !rejoin::is_log_corruption(dir, error)
         {
-            move_engine(&set_aside, &error)?;
+            move_engine(&set_aside, error)?;
             env.reached("server.engine_set_aside");
             opened = open_with_retries();
         }

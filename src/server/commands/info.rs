@@ -173,7 +173,7 @@ fn persistence_section(server: &Server, list: &mut FigureList) {
     }
 
     let saves = server.saves.progress();
-let now = server.env.now();
+    let now = server.env.now();
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
     list.gauge("rdb_changes_since_last_save", server.saves.unsaved_changes(), "Key changes since the last snapshot.");
     list.gauge("rdb_bgsave_in_progress", saves.began.is_some(), "1 while a snapshot is being written.");

@@ -11,7 +11,7 @@ use crate::server::metrics::figures::FigureValue::{Decimal, Status};
 #[rustfmt::skip]
 fn add_health(server: &Server, list: &mut FigureList) {
     let health = server.health();
-let seconds_since = |seconds: u64| (server.env.wall().0 / 1_000_000).saturating_sub(seconds);
+    let seconds_since = |seconds: u64| (server.env.wall().0 / 1_000_000).saturating_sub(seconds);
     list.field("aidb_health", health.state.to_string());
     list.field("aidb_health_cause", sanitize(&health.cause));
     list.gauge("aidb_health_seconds", seconds_since(health.since_ms / 1000), "Seconds since the health state changed.");

@@ -21,7 +21,7 @@ pub(crate) fn section(server: &Server, list: &mut FigureList) {
     let used = server.memory.note_memory_peak();
     let resident = resident_bytes(server).unwrap_or(used.total());
     let peak = server.stats.memory_peak.get();
-let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
+    let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
     let config = server.config();
     let percent = |part: u64, whole: u64| format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64);
     let ratio = |a: u64, b: u64| Decimal(a as f64 / b.max(1) as f64, 2);

@@ -426,8 +426,8 @@ impl Replication {
             };
             let lag = if link.phase() == SyncPhase::Online { link.silent_seconds(now) } else { 0 };
             let address = link.address();
-        let port = link.port;
-        let acked = link.acked.load(Ordering::Relaxed);
+            let port = link.port;
+            let acked = link.acked.load(Ordering::Relaxed);
             let parts = [("ip", address.into()), ("port", port.into()), ("state", state.into()), ("offset", acked.into()), ("lag", lag.into())];
             list.field(format!("slave{number}"), Parts(parts.into()));
         }

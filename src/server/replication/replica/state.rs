@@ -188,7 +188,7 @@ impl ReplicaState {
         let Some((host, port)) = &following.master else { return false };
         let (link, phase) = following.slowest();
         let now = replication.env.now();
-let config = replication.config();
+        let config = replication.config();
         let is_up = phase.state == LinkState::Up;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let heard = match phase.state {
@@ -209,7 +209,7 @@ let config = replication.config();
 
         if is_copying {
             let all = phase.copy_bytes.unwrap_or(0);
-let copied = read(&link.copied_bytes);
+            let copied = read(&link.copied_bytes);
             list.field("master_sync_total_bytes", all);
             list.field("master_sync_read_bytes", copied);
             list.field("master_sync_left_bytes", all.saturating_sub(copied));
