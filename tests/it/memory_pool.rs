@@ -1,5 +1,5 @@
 //! Client loads that add up to several times a 256 MiB container, on one server and on a three-node cluster. The tests
-//! need permission to create memory cgroups.
+//! need permission to create memory cgroups. Set `AIDB_TEST_AIKV` to test an optimized binary.
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
 use std::path::PathBuf;
@@ -52,7 +52,8 @@ impl Container {
         let server = command(dir.path(), flags);
         let mut shell = Command::new("sh");
         shell.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(&group.0);
-        shell.arg(server.get_program()).args(server.get_args()).args(["--bind", "127.0.0.1", "--threads", "2"]);
+        let program = std::env::var_os("AIDB_TEST_AIKV").unwrap_or_else(|| server.get_program().to_owned());
+        shell.arg(program).args(server.get_args()).args(["--bind", "127.0.0.1", "--threads", "2"]);
         let (process, mut output) = Process::run(&mut shell);
         thread::spawn(move || std::io::copy(&mut output, &mut std::io::stderr()));
         Some(Container { process, _group: group, _dir: dir })
@@ -91,7 +92,7 @@ fn read_one_hash(server: &Process) {
 
 /// Repeats a write whose node has lost its leadership or lease, as happens on a busy machine. `OOM` is a failure.
 fn write_large_values(server: &Process) {
-    let set = request(&["SET", "{b}large", &noise(3 << 20)]);
+    let set = request(&["SET", "{b}large", &noise(8 << 20)]);
     together(server, 40, |client| {
         let mut first = Some(client);
         until(|| {
