@@ -108,6 +108,10 @@ impl Resumable {
     }
 
     fn forget_queue(&mut self) {
+        if self.sent_requests > 0 {
+            // A properties record is what removes the old requests from the log, so send one even if it is unchanged.
+            self.sent_properties.clear();
+        }
         self.sent_requests = 0;
         self.queue_bytes = 0;
         self.unsent_requests.clear();
@@ -251,7 +255,7 @@ impl SessionState {
         Properties { still_queued, ..self.properties(modes) }.put(&mut properties);
 
         let mut records = std::mem::take(&mut resumable.unsent_records);
-        if properties != resumable.sent_properties || self.queue.is_some() {
+        if properties != resumable.sent_properties || !resumable.unsent_requests.is_empty() {
             records.extend_from_slice(&properties);
             records.extend(std::mem::take(&mut resumable.unsent_requests));
         }
