@@ -121,6 +121,7 @@ fn a_node_that_lost_entries_reports_damage() {
 }
 
 #[test]
+#[expect(clippy::disallowed_types, reason = "the channel never blocks")]
 fn a_backlogged_link_gets_urgent_heartbeats_and_few_resends() {
     struct Backlogged(std::sync::mpsc::Sender<&'static str>);
     impl crate::env::Net for Backlogged {

@@ -137,6 +137,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'stat
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "the channel never blocks")]
 mod tests {
     use std::sync::mpsc::{Sender, channel};
 
