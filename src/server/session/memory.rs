@@ -160,7 +160,9 @@ impl Session {
     fn grow_input(&mut self, spare: usize) -> bool {
         let received = self.input.len();
         let missing = self.parser.missing(received);
-        if self.memory.is_waiting() || missing > 0 && missing <= spare {
+        // A buffer below the read size must grow anyway, or a pipeline would run in tiny batches.
+        let argument_fits = missing > 0 && missing <= spare && self.input.capacity() >= self.read_bytes;
+        if self.memory.is_waiting() || argument_fits {
             return false;
         }
 

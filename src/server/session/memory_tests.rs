@@ -175,3 +175,17 @@ async fn subscribers_share_a_backlog_and_are_evicted_when_it_fills_the_pool() {
     assert_eq!(server.clients.evictions(), 4);
     assert!(!reader.client.is_killed());
 }
+
+#[tokio::test]
+async fn the_input_buffer_grows_when_a_read_ends_within_a_short_argument() {
+    let server = server();
+    let registration = server.clients.register("peer".into(), "here".into(), server.env.now(), 10).unwrap();
+    let mut session = Session::new(server, registration.client.clone());
+    assert!(session.make_room());
+    session.input.extend_from_slice(b"*2\r\n$4\r\nINCR\r\n$7\r\ncoun");
+    session.parser.parse(&mut session.input, 100, MIB).unwrap();
+
+    session.read_bytes = READ_BYTES_BUSY;
+    assert!(session.make_room());
+    assert!(session.input.capacity() >= READ_BYTES_BUSY);
+}
