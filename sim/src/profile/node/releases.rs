@@ -52,8 +52,13 @@ pub(super) fn install(shared: &Shared, node: u8) {
 
 /// Checks an event from the engine on `node`.
 pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
+    let is_readable_by = |reader: Release| match event {
+        GateEvent::Needs(release) => release <= reader,
+        // Earlier releases reject every marker. What a marker requires is reported as `Needs`.
+        GateEvent::FoundMark => reader >= Release::V0_2_0,
+    };
     if let Ok(limit) = setting(shared, node, "compatible-with").parse::<Release>()
-        && !matches!(event, GateEvent::Needs(release) if release <= limit)
+        && !is_readable_by(limit)
     {
         world().violate("old-node-misreads", format!("a node cannot downgrade to {limit}; node {node}, {event:?}"));
     }
