@@ -41,7 +41,7 @@ impl Test {
     ///
     /// # Example
     /// ```
-    /// use std::duration::Duration;
+    /// use std::time::Duration;
     ///
     /// // Node 1 repeats its greeting until node 2 has answered.
     /// aidb_sim::test(0..20).nodes(2).run(

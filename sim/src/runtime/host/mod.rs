@@ -23,8 +23,10 @@ pub(crate) use machine::Machines;
 pub(crate) use machine::{OUTSIDE, name_of};
 pub use machine::{has_address, look_up, on_terminate};
 pub use task::{block_on, now_ns, sleep_until};
+#[cfg(feature = "profiles")]
+pub(crate) use tcp::SocketFilter;
+pub(crate) use tcp::Tcp;
 pub use tcp::{Listener, Stream};
-pub(crate) use tcp::{SocketFilter, Tcp};
 
 use crate::runtime::scheduler::Process;
 use crate::runtime::world::{self, World};
