@@ -1,102 +1,128 @@
-"""Measures aikv beside Kvrocks, Redis and Valkey, in turns, and prints one table. Needs Linux and redis-benchmark 7."""
+"""Compares aikv with Kvrocks, Redis and Valkey, and prints Markdown tables. Needs Linux and redis-benchmark 7.
+
+If a workload fails, the others still run and the exit status is 1. Ctrl-C prints the results so far.
+"""
 
 import argparse
+import math
 import os
+import shutil
 import signal
 import sys
-from contextlib import ExitStack, closing
-from itertools import zip_longest
-from statistics import median
 
-from clients import Figure
+import workloads
+from large import large
+from latency import latency
+from locks import serial
+from nodes import cluster
+from runner import Results, Workload, run_all
 from systems import System
-from workloads import WORKLOADS, Workload
+from tables import render
 
-Table = dict[str, dict[System, list[Figure]]]
+# The workloads behind docs/benchmarks/server.md. Earlier ones get any spare time first.
+DEFAULT = [
+    Workload(workloads.pipelined, "Commands", 30),
+    Workload(latency, "Latency", 165, is_exclusive=True),
+    Workload(large, "Large dataset", 90, is_exclusive=True),
+    Workload(cluster, "Cluster", 30),
+    Workload(workloads.values, "Commands", 8),
+    Workload(workloads.cold, "Cold data", 15),
+    Workload(workloads.members, "Cold data", 8),
+    Workload(workloads.queue, "Commands", 8),
+    Workload(workloads.hashes, "Commands", 12),
+    Workload(workloads.modules, "Commands", 8),
+    Workload(workloads.heavy, "Commands", 12),
+    Workload(workloads.footprint, "Commands", 12),
+    Workload(workloads.idle, "Commands", 12),
+]
+OPTIONAL = [
+    Workload(workloads.single, "Commands", 60),
+    Workload(workloads.always, "Commands", 10),
+    Workload(workloads.small, "Commands", 30),
+    Workload(workloads.expiry, "Commands", 50),
+    Workload(workloads.hot, "Commands", 50),
+    Workload(workloads.restart, "Commands", 40),
+    Workload(serial, "Commands", 60),
+]
+WORKLOADS = {workload.name: workload for workload in DEFAULT + OPTIONAL}
+DEFAULT_MINUTES = 7.75
 
 
 def parse_arguments() -> argparse.Namespace:
-    groups = "groups:\n" + "\n".join(f"  {name:10} {workload.__doc__}" for name, workload in WORKLOADS.items())
-    parser = argparse.ArgumentParser("python3 benches/server", None, __doc__, groups, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("aikv", help="the program to measure")
+    epilog = ""
+    for title, listed in [("default workloads", DEFAULT), ("other workloads", OPTIONAL)]:
+        epilog += f"\n{title}:\n" + "".join(f"  {workload.name:10} {workload.run.__doc__}\n" for workload in listed)
+    parser = argparse.ArgumentParser(
+        "python3 benches/server", None, __doc__, epilog, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("aikv", help="the binary to measure")
     for peer in ("kvrocks", "redis", "valkey"):
-        parser.add_argument(f"--{peer}", metavar="PROGRAM", help="compare with this server")
-    parser.add_argument("--before", metavar="PROGRAM", help="compare with another build of aikv")
-    parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=WORKLOADS, metavar="GROUP")
-    parser.add_argument("--scale", type=float, default=1, help="multiplies the numbers of keys and requests")
-    parser.add_argument("--rounds", type=int, default=5, help="the median counts")
-    parser.add_argument("--cores", type=int, help="gives each server so many cores, and the clients the others; by default all share all")
+        parser.add_argument(f"--{peer}", metavar="BINARY", help="compare with this server")
+    parser.add_argument("--before", metavar="BINARY", help="compare with another aikv build")
+    parser.add_argument("--only", nargs="+", choices=WORKLOADS, metavar="WORKLOAD", help="run these workloads")
+    parser.add_argument("--scale", type=float, default=1, help="multiply key counts, request counts and durations")
+    parser.add_argument("--rounds", type=int, default=3, help="report the median of up to this many (default: 3)")
+    parser.add_argument("--minutes", type=float, help=f"time limit (default: {DEFAULT_MINUTES}, or none with --only)")
+    parser.add_argument("--cores", type=int, help="pin servers to this many cores, and clients to the rest")
     arguments = parser.parse_args()
-    if arguments.scale < 0.01 or arguments.rounds < 1:
-        parser.error("--scale must be at least 0.01, and --rounds at least 1")
-    available = sorted(os.sched_getaffinity(0))
-    if arguments.cores is not None and not 1 <= arguments.cores <= len(available):
-        parser.error(f"--cores must be from 1 to {len(available)}")
-    arguments.cores = tuple(available[: arguments.cores])
-    os.sched_setaffinity(0, available[len(arguments.cores) :] or available)
+
+    if arguments.minutes is None:
+        arguments.minutes = math.inf if arguments.only else DEFAULT_MINUTES
+    if not (0.01 <= arguments.scale < math.inf and arguments.rounds >= 1 and arguments.minutes > 0):
+        parser.error("--scale must be at least 0.01, --rounds at least 1, and --minutes positive")
+    servers = (arguments.aikv, arguments.kvrocks, arguments.redis, arguments.valkey, arguments.before)
+    for program in (*servers, "redis-benchmark", "taskset"):
+        if program is not None and not shutil.which(program):
+            parser.error(f"cannot run {program!r}: install it or correct the path")
+    available = len(os.sched_getaffinity(0))
+    if arguments.cores is not None and not 1 <= arguments.cores <= available:
+        parser.error(f"--cores must be from 1 to {available}")
     return arguments
 
 
-def measure(workload: Workload, systems: list[System], scale: float, table: Table) -> None:
-    with ExitStack() as stack:
-        runs = [stack.enter_context(closing(workload(system, scale))) for system in systems]
-        for turn in zip_longest(*runs):
-            for system, measured in zip(systems, turn):
-                if measured:
-                    table.setdefault(measured[0], {}).setdefault(system, []).append(measured[1])
-
-
-def rounded(number: float) -> str:
-    return f"{number:.{0 if number >= 20 else 1 if number >= 0.995 else 2}f}"
-
-
-def own_cell(own: Figure) -> str:
-    return rounded(own.cost) + (f" ({rounded(own.rate / 1000)})" if own.rate else "")
-
-
-def cell(own: Figure | None, peer: Figure | None) -> str:
-    if not own or not peer or peer.cost <= 0:
-        return ""
-    others = f" ({rounded(own.rate / peer.rate)}, {rounded(own.p99_ms / peer.p99_ms)})" if peer.p99_ms else ""
-    return rounded(own.cost / peer.cost) + others
-
-
-def report(table: Table, own: list[System], peers: list[System]) -> None:
-    pairs = [(system, peer) for system in own for peer in peers if peer.is_durable == system.is_durable]
-    heads = [system.name for system in own] + [f"{system.name} / {peer.name}" for system, peer in pairs]
-    print("Microseconds of processor time, unless the row names a unit.")
-    print("In brackets: thousands a second; the ratios of rate and of p99.\n")
-    print(f"| | {' | '.join(heads)} |\n|---|{'--:|' * len(heads)}")
-    for name, rounds in table.items():
-        row = {system: Figure(*map(median, zip(*figures))) for system, figures in rounds.items()}
-        cells = [own_cell(row[system]) if system in row else "" for system in own]
-        cells += [cell(row.get(system), row.get(peer)) for system, peer in pairs]
-        print(f"| {name} | {' | '.join(cells)} |")
+def describe(arguments: argparse.Namespace, systems: list[System], results: Results) -> str:
+    """Returns the first line of the output, which benches/report copies into the manual."""
+    parts = [", ".join(dict.fromkeys(system.version() for system in systems)), f"scale {arguments.scale:g}"]
+    if arguments.cores:
+        parts.append(f"`--cores {arguments.cores}`")
+    for count in sorted(set(results.rounds.values())):
+        names = ", ".join(f"`{workload.name}`" for workload, rounds in results.rounds.items() if rounds == count)
+        parts.append(f"one round of {names}" if count == 1 else f"medians of {count} rounds of {names}")
+    return "; ".join(parts)
 
 
 def main() -> None:
     arguments = parse_arguments()
-    cores = arguments.cores
-    own = [System("disk", arguments.aikv, "aikv", True, cores), System("memory", arguments.aikv, "aikv", False, cores)]
-    known = [
-        System("Kvrocks", arguments.kvrocks, "kvrocks", True, cores),
-        *(System("Redis", arguments.redis, "redis", is_durable, cores) for is_durable in (True, False)),
-        System("Valkey", arguments.valkey, "redis", False, cores),
-        *(System("before", arguments.before, "aikv", is_durable, cores) for is_durable in (True, False)),
-    ]
-    peers = [peer for peer in known if peer.program]
-    table: Table = {}
+    available = sorted(os.sched_getaffinity(0))
+    cores = tuple(available[: arguments.cores])
+    os.sched_setaffinity(0, available[len(cores) :] or available)
+
+    candidates = {
+        System("aikv on disk", arguments.aikv, "aikv", True, cores): [
+            System("Kvrocks", arguments.kvrocks, "kvrocks", True, cores),
+            System("Redis", arguments.redis, "redis", True, cores),
+            System("before", arguments.before, "aikv", True, cores),
+        ],
+        System("aikv in memory", arguments.aikv, "aikv", False, cores): [
+            System("Redis", arguments.redis, "redis", False, cores),
+            System("Valkey", arguments.valkey, "redis", False, cores),
+            System("before", arguments.before, "aikv", False, cores),
+        ],
+    }
+    peers = {own: [peer for peer in others if peer.program] for own, others in candidates.items()}
+    systems = [system for own in peers for system in (own, *peers[own])]
+    selected = [WORKLOADS[name] for name in arguments.only] if arguments.only else DEFAULT
+
+    results = Results()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        for number in range(arguments.rounds):
-            for name in arguments.only:
-                print(f"round {number + 1}: {name}", file=sys.stderr)
-                measure(WORKLOADS[name], own + peers, arguments.scale, table)
-    except (OSError, KeyboardInterrupt) as error:
-        sys.exit(str(error) or "interrupted")
+        run_all(selected, systems, arguments.scale, arguments.rounds, arguments.minutes * 60, results)
+    except KeyboardInterrupt:
+        sys.exit("interrupted")
     finally:
-        if table:
-            report(table, own, peers)
+        print(describe(arguments, systems, results), render(results, peers), sep="\n\n")
+    sys.exit(1 if results.failures else 0)
 
 
-main()
+if __name__ == "__main__":
+    main()

@@ -1,4 +1,4 @@
-"""Puts a load on a server, and measures what a request costs."""
+"""Closed-loop load generators, which measure throughput, p99 latency and CPU time per request."""
 
 import csv
 import os
@@ -6,36 +6,27 @@ import selectors
 import socket
 import subprocess
 import time
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import cycle, islice
-from typing import NamedTuple
 
-from systems import LAST_REPLY, LAST_REQUEST, Server
-
-
-class Figure(NamedTuple):
-    # Microseconds of processor time for a request, unless the row names another unit.
-    cost: float
-    rate: float = 0
-    p99_ms: float = 0
-
-
-Rows = Generator[tuple[str, Figure], None, None]
+from figures import Figure, percentile
+from systems import LAST_REPLY, LAST_REQUEST, REPLY_TIMEOUT_SECONDS, Server
 
 
 def benchmark(server: Server, command: str, count: int, depth: int, keys: int = 1_000_000, clients: int = 50) -> Figure:
-    """Runs redis-benchmark with pipelines of `depth` requests. Each `#` in `command` becomes a random number below `keys`."""
+    """Runs redis-benchmark with pipeline depth `depth`. Each `#` in `command` becomes a random number below `keys`."""
     before = server.settle()
     # With threads, redis-benchmark measures its time in steps of 250 ms.
     threads = len(os.sched_getaffinity(0)) // (2 if os.sched_getaffinity(0) & set(server.system.cores) else 1)
     options = f"--csv --threads {threads}" if threads > 1 else "--csv"
-    line = f"redis-benchmark -h 127.0.0.1 -p {server.port} -c {clients} -P {depth} -n {count} -r {keys} {options} {command}"
-    done = subprocess.run(line.replace("#", "__rand_int__").split(), capture_output=True, text=True, check=False)
+    line = f"redis-benchmark -h 127.0.0.1 -p {server.port} -c {clients} -P {depth} -n {count} -r {keys} {options}"
+    words = line.split() + command.replace("#", "__rand_int__").split()
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
     if done.returncode:
-        raise OSError(f"{server.system.name} refuses {command}: {done.stderr.strip()}")
+        raise OSError(f"{server.system.name} rejected {command}: {done.stderr.strip()}")
     row = next(csv.DictReader(done.stdout.splitlines()))
-    return Figure((server.settle() - before) / count * 1e6, float(row["rps"]), float(row["p99_latency_ms"]))
+    return Figure(float(row["rps"]), float(row["p99_latency_ms"]), (server.settle() - before) / count * 1e6)
 
 
 def pipelines(requests: Iterable[bytes], depth: int = 16) -> list[bytes]:
@@ -44,13 +35,17 @@ def pipelines(requests: Iterable[bytes], depth: int = 16) -> list[bytes]:
 
 
 def send(server: Server, prepared: Sequence[bytes], count: int, clients: int = 8) -> Figure:
-    """Sends prepared pipelines with `count` requests in all. Each client awaits the replies to one before it sends the next."""
+    """Sends prepared pipelines that hold `count` requests in total. Each client has one pipeline in flight."""
     before = server.settle()
-    return exchange({server: iter(prepared)}, count, clients)._replace(cost=(server.settle() - before) / count * 1e6)
+    rate, p99_ms = exchange({server: iter(prepared)}, count, clients)
+    return Figure(rate, p99_ms, (server.settle() - before) / count * 1e6)
 
 
-def exchange(left: dict[Server, Iterator[bytes]], count: int, clients: int) -> Figure:
-    """As `send`, with the pipelines for each of some servers. The figure has no cost."""
+def exchange(left: dict[Server, Iterator[bytes]], count: int, clients: int) -> tuple[float, float]:
+    """Sends each server its pipelines, and returns the requests per second and the p99 in milliseconds.
+
+    An error or nil reply fails the run, because it is cheaper than the work that should be measured.
+    """
     began = time.monotonic()
     latencies: list[float] = []
     # When each client has sent its pipeline, and the last bytes that it has received.
@@ -67,15 +62,19 @@ def exchange(left: dict[Server, Iterator[bytes]], count: int, clients: int) -> F
             selector.register(link, selectors.EVENT_READ, (server, link))
             send_next(server, link)
         while waiting:
-            for server, link in (key.data for key, _ in selector.select()):
+            ready = selector.select(REPLY_TIMEOUT_SECONDS)
+            if not ready:
+                raise OSError(f"no reply for {REPLY_TIMEOUT_SECONDS} seconds")
+            for server, link in (key.data for key, _ in ready):
                 (sent, tail), part = waiting.pop(link), link.recv(1 << 18)
                 seen = tail + part
-                if not part or b"\r\n-" in seen:
-                    raise OSError(f"{server.system.name} replies {seen[seen.find(b'-') :][:200]!r}")
+                if not part:
+                    raise OSError("the server closed the connection")
+                if (at := max(seen.find(b"\r\n-"), seen.find(b"\r\n$-1"))) >= 0:
+                    raise OSError(f"unexpected reply {seen[at + 2 : at + 200]!r}")
                 if seen.endswith(LAST_REPLY):
                     latencies.append(time.monotonic() - sent)
                     send_next(server, link)
                 else:
                     waiting[link] = (sent, seen[-len(LAST_REPLY) :])
-    rate, p99 = count / (time.monotonic() - began), sorted(latencies)[len(latencies) * 99 // 100]
-    return Figure(0, rate, p99 * 1e3)
+    return count / (time.monotonic() - began), percentile(latencies, 0.99) * 1e3

@@ -1,16 +1,17 @@
-"""Starts the servers on loopback, and reads what their processes use."""
+"""Starts servers on loopback and reads their resource usage."""
 
 import os
+import re
 import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import cycle, islice
 from pathlib import Path
-from typing import Literal
+from typing import IO, Literal
 
 Word = bytes | str | int
 
@@ -20,9 +21,11 @@ def request(*words: Word) -> bytes:
     return b"*%d\r\n" % len(encoded) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in encoded)
 
 
-# The last request of a pipeline and its reply. With them no other reply has to be parsed.
+# A sentinel request ends every pipeline, so that the client need not parse the other replies.
 LAST_REQUEST = request("ECHO", "<end>")
 LAST_REPLY = b"$5\r\n<end>\r\n"
+
+REPLY_TIMEOUT_SECONDS = 60
 
 
 @dataclass(frozen=True)
@@ -31,6 +34,9 @@ class Tuning:
     cache_mib: int = 256
     # Small, so that short runs pay for flushes and compactions.
     memtable_mib: int = 16
+
+
+DEFAULT_TUNING = Tuning()
 
 
 @dataclass(frozen=True)
@@ -46,7 +52,17 @@ class System:
     def has_tables(self) -> bool:
         return self.is_durable and self.family != "redis"
 
-    def settings(self, tuning: Tuning) -> dict[str, Word]:
+    def version(self) -> str:
+        output = subprocess.run([self.program, "--version"], capture_output=True, text=True, check=False).stdout
+        if self.family == "aikv":
+            return output.strip()
+        number = re.search(r"\d+\.\d+\.\d+", output)
+        return f"{self.name} {number[0] if number else '(unknown version)'}"
+
+    def settings(self, tuning: Tuning | None) -> dict[str, Word]:
+        """Translates `tuning` into this server's settings. `None` keeps a disk engine's own defaults."""
+        if tuning is None:
+            return {} if self.has_tables else self.settings(DEFAULT_TUNING)
         if self.family == "kvrocks":
             return {
                 "workers": len(self.cores),
@@ -71,7 +87,7 @@ PORTS = cycle(range(25_100, 25_500))
 
 
 def free_port() -> int:
-    """A node of a cluster also listens 10,000 and 20,000 above its port."""
+    """Finds a port that also suits a cluster node, which listens 10,000 and 20,000 above it too."""
     for port in islice(PORTS, 400):
         with suppress(OSError), ExitStack() as bound:
             for offset in (0, 10_000, 20_000):
@@ -81,17 +97,18 @@ def free_port() -> int:
 
 
 class Server:
-    """The process of a system."""
+    """A running server process."""
 
-    def __init__(self, system: System, tuning: Tuning, directory: str, port: int, more: dict[str, Word]) -> None:
-        self.system, self.directory, self.port = system, Path(directory), port
-        settings = {"bind": "127.0.0.1", "port": self.port, "dir": directory, **system.settings(tuning), **more}
-        self.line = [system.program, *(word for name, value in settings.items() for word in (f"--{name}", str(value)))]
+    def __init__(self, system: System, line: list[str], directory: Path, port: int, log: IO[bytes]) -> None:
+        self.system = system
+        self.line = line
+        self.directory = directory
+        self.port = port
+        self.log = log
         self.spawn()
 
     def spawn(self) -> None:
-        pinned = ["taskset", "-c", ",".join(map(str, self.system.cores)), *self.line]
-        self.process = subprocess.Popen(pinned, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.process = subprocess.Popen(self.line, stdout=self.log, stderr=self.log)
         self.proc = Path(f"/proc/{self.process.pid}")
 
     def await_ready(self) -> None:
@@ -100,14 +117,14 @@ class Server:
                 self.call("EXISTS", "none")
                 return
             time.sleep(0.02)
-        raise OSError(f"this has ended at its start: {' '.join(self.line)}")
+        raise OSError(f"the server exited during startup: {' '.join(self.line)}")
 
     def kill(self) -> None:
         self.process.kill()
         self.process.wait()
 
     def connect(self) -> socket.socket:
-        link = socket.create_connection(("127.0.0.1", self.port), timeout=300)
+        link = socket.create_connection(("127.0.0.1", self.port), timeout=REPLY_TIMEOUT_SECONDS)
         link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return link
 
@@ -119,14 +136,14 @@ class Server:
                 part = link.recv(1 << 16)
                 reply += part
                 if not part or reply.startswith(b"-"):
-                    raise OSError(f"{self.system.name} refuses {words[0]!r}: {reply!r}")
+                    raise OSError(f"{self.system.name} rejected {words[0]!r}: {reply!r}")
             return reply.removesuffix(LAST_REPLY)
 
     def load_script(self, source: str) -> str:
         return self.call("SCRIPT", "LOAD", source).split()[1].decode()
 
-    def processor_seconds(self) -> float:
-        """Includes the children that have ended."""
+    def cpu_seconds(self) -> float:
+        """Includes child processes that have exited, such as an AOF rewrite."""
         children = sum(map(int, status(self.proc)[13:15])) / os.sysconf("SC_CLK_TCK")
         # This is the number that `clock_getcpuclockid` returns.
         return time.clock_gettime(~self.process.pid << 3 | 2) + children
@@ -140,19 +157,22 @@ class Server:
         return self.system.family == "redis" and b"aof_rewrite_in_progress:1" in self.call("INFO", "persistence")
 
     def settle(self) -> float:
-        """Waits up to a minute for the end of background work. Returns the processor time."""
+        """Waits up to a minute for background work to finish, and returns the total CPU time."""
         for _ in range(1500):
-            before = self.processor_seconds()
+            before = self.cpu_seconds()
             time.sleep(0.04)
-            if self.processor_seconds() - before < 0.003 and not self.is_busy():
+            if self.cpu_seconds() - before < 0.003 and not self.is_busy():
                 break
-        return self.processor_seconds()
+        return self.cpu_seconds()
 
     def memory_bytes(self) -> int:
         return field(self.proc / "status", "RssAnon") << 10
 
+    def peak_memory_bytes(self) -> int:
+        return field(self.proc / "status", "VmHWM") << 10
+
     def allocated_bytes(self) -> int:
-        """Leaves out the pages that the allocator has yet to return."""
+        """Excludes free pages that the allocator has yet to return."""
         name = b"allocator_allocated:" if self.system.family == "aikv" else b"used_memory:"
         return int(self.call("INFO", "memory").partition(name)[2].split()[0])
 
@@ -171,7 +191,7 @@ class Server:
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def stored_bytes(self) -> int:
-        """Leaves out the logs of the engines, which are bounded and partly preallocated."""
+        """Excludes write-ahead logs, which are bounded and partly preallocated."""
         files = (path for path in self.directory.rglob("*") if path.is_file())
         return sum(path.stat().st_size for path in files if not self.system.has_tables or path.suffix in TABLES)
 
@@ -185,17 +205,29 @@ def field(file: Path, name: str) -> int:
 
 
 @contextmanager
-def started(system: System, tuning: Tuning, port: int, more: dict[str, Word]) -> Iterator[Server]:
-    with tempfile.TemporaryDirectory(prefix="aikv-bench-") as directory:
-        server = Server(system, tuning, directory, port, more)
+def started(system: System, port: int, settings: dict[str, Word], wrapper: Sequence[str] = ()) -> Iterator[Server]:
+    """Runs a server in a temporary directory, without waiting for it. `wrapper` is a command that execs it."""
+    with tempfile.TemporaryDirectory(prefix="aikv-bench-") as directory, tempfile.TemporaryFile() as log:
+        line = [*wrapper, "taskset", "-c", ",".join(map(str, system.cores)), system.program]
+        for name, value in {"bind": "127.0.0.1", "port": port, "dir": directory, **settings}.items():
+            line += [f"--{name}", str(value)]
+
+        server = Server(system, line, Path(directory), port, log)
         try:
             yield server
+        except OSError as error:
+            # A dying server closes its sockets before its exit status is available.
+            with suppress(subprocess.TimeoutExpired):
+                code = server.process.wait(0.2)
+                log.seek(0)
+                raise OSError(f"{error}; exit status {code}, last output {log.read()[-300:]!r}") from error
+            raise
         finally:
             server.kill()
 
 
 @contextmanager
-def running(system: System, tuning: Tuning = Tuning()) -> Iterator[Server]:
-    with started(system, tuning, free_port(), {}) as server:
+def running(system: System, tuning: Tuning | None = DEFAULT_TUNING, wrapper: Sequence[str] = ()) -> Iterator[Server]:
+    with started(system, free_port(), system.settings(tuning), wrapper) as server:
         server.await_ready()
         yield server

@@ -1,4 +1,4 @@
-"""The groups of rows. Each is a generator that measures one system, so that the systems can take turns after each row."""
+"""Single-server workloads. Each is a generator that measures one system, so that systems can alternate by row."""
 
 import base64
 import json
@@ -8,12 +8,9 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 
-from clients import Figure, Rows, benchmark, pipelines, send
-from locks import serial
-from nodes import cluster
+from clients import benchmark, pipelines, send
+from figures import Row, Rows
 from systems import Server, System, Tuning, Word, request, running
-
-Workload = Callable[[System, float], Rows]
 
 TEXT = base64.b64encode(random.Random(1).randbytes(3 << 20))
 
@@ -24,7 +21,7 @@ def text(number: int, size: int) -> bytes:
 
 
 def key(number: int) -> bytes:
-    """Returns a key as redis-benchmark makes it of `k:#`."""
+    """Formats a key the way redis-benchmark expands `k:#`."""
     return b"k:%012d" % number
 
 
@@ -32,8 +29,8 @@ def commands(system: System, count: int, depth: int) -> Rows:
     with running(system) as server:
         digest = server.load_script("return redis.call('incr', KEYS[1])")
         for name in ("SET", "GET"):
-            yield f"{name}, {depth}", benchmark(server, f"-t {name}", count, depth, keys=count)
-        # Pops must find elements, and Kvrocks takes long for those of a sorted set.
+            yield f"{name}, depth {depth}", benchmark(server, f"-t {name}", count, depth, keys=count)
+        # Pops must find elements, and ZPOPMIN is very slow in Kvrocks.
         for name, command, share in [
             ("INCR", "-t incr", 1),
             ("HSET", "-t hset", 1),
@@ -46,27 +43,27 @@ def commands(system: System, count: int, depth: int) -> Rows:
             ("MSET", "-t mset", 0.25),
             ("EVALSHA", f"EVALSHA {digest} 1 n:#", 0.5),
         ]:
-            yield f"{name}, {depth}", benchmark(server, command, int(count * share), depth)
+            yield f"{name}, depth {depth}", benchmark(server, command, int(count * share), depth)
 
 
 def pipelined(system: System, scale: float) -> Rows:
-    """twelve commands, 16 at a time"""
-    return commands(system, int(400_000 * scale), 16)
+    """twelve basic commands at pipeline depth 16"""
+    return commands(system, int(100_000 * scale), 16)
 
 
 def single(system: System, scale: float) -> Rows:
-    """the same, one at a time"""
+    """the same commands without pipelining"""
     return commands(system, int(60_000 * scale), 1)
 
 
 def always(system: System, scale: float) -> Rows:
-    """a sync before each reply"""
+    """SET with a sync before each reply"""
     if system.is_durable:
         with running(system, Tuning(sync="always")) as server:
             for depth, count in [(16, 200_000), (1, 30_000)]:
                 # Kvrocks syncs for each request.
                 count = 2400 if system.family == "kvrocks" else int(count * scale)
-                yield f"SET always, {depth}", benchmark(server, "-t set", count, depth)
+                yield f"Synced SET, depth {depth}", benchmark(server, "-t set", count, depth)
 
 
 # For each type: the command that adds, the words in front of an element, and the request that reads all.
@@ -79,41 +76,74 @@ TYPES: dict[str, tuple[str, Callable[[int], Sequence[Word]], str]] = {
 
 
 def collections(system: System, kind: str, count: int) -> Rows:
-    (add, front, read), row = TYPES[kind], f"{kind} of 10"
+    (add, front, read), row = TYPES[kind], f"Small {kind}"
     # Python makes a request more slowly than a server runs it, so keys share their elements.
-    elements = ([word for at in range(first, first + 10) for word in (*front(at), text(at, 12))] for first in range(0, 40_960, 10))
+    elements = (
+        [word for at in range(first, first + 10) for word in (*front(at), text(at, 12))]
+        for first in range(0, 40_960, 10)
+    )
     bodies = [request(add, key(0), *words).split(key(0)) for words in elements]
     with running(system, Tuning(memtable_mib=4)) as server:
         empty = server.memory_bytes()
-        yield f"{row}: create", send(server, pipelines(key(at).join(bodies[at % len(bodies)]) for at in range(count)), count)
+        yield (
+            f"{row}: create",
+            send(server, pipelines(key(at).join(bodies[at % len(bodies)]) for at in range(count)), count),
+        )
         held = server.memory_bytes() - empty
-        yield f"{row}: {read.split()[0]}", benchmark(server, read, min(count, 100_000), 16, keys=count)
+        yield f"{row}: {read.split()[0]}", benchmark(server, read, count // 2, 16, keys=count)
         if system.has_tables:
-            # This fills the memtable, so that all keys are in tables.
-            send(server, pipelines([request("SET", "filler", bytes(8000))] * 640), 640, clients=1)
-        yield f"{row}: bytes a key", Figure((server.stored_bytes() if system.is_durable else held) / count)
+            # Overflow the memtable with values that compress to almost nothing, so that all keys are in tables.
+            send(server, pipelines(request("SET", f"filler{at}", bytes(900)) for at in range(6000)), 6000, clients=1)
+        yield f"{row}: bytes per key", (server.stored_bytes() if system.is_durable else held) / count
         if kind == "hash":
-            yield f"{row}: HSET", benchmark(server, "HSET k:# field5 #", min(count, 100_000), 16, keys=count)
+            yield f"{row}: HSET", benchmark(server, "HSET k:# field5 #", count // 2, 16, keys=count)
+
+
+def hashes(system: System, scale: float) -> Rows:
+    """many hashes of ten fields"""
+    return collections(system, "hash", int(80_000 * scale))
 
 
 def small(system: System, scale: float) -> Rows:
-    """many collections of ten elements"""
-    for kind in TYPES:
-        yield from collections(system, kind, int((1_000_000 if kind == "hash" else 250_000) * scale))
+    """many sorted sets, lists and sets of ten elements"""
+    for kind in ("zset", "list", "set"):
+        yield from collections(system, kind, int(80_000 * scale))
+
+
+def add_integers(server: Server, command: str, prefix: str, count: int, per_key: int) -> None:
+    """Adds `count` elements, substituting each element's number for `#` in `command`."""
+    name, arguments = command.split(" ", 1)
+    batch = 1 if name == "XADD" else 10
+    requests = []
+    for first in range(0, count, batch):
+        elements = " ".join(arguments.replace("#", str(at)) for at in range(first, min(first + batch, count)))
+        requests.append(request(name, f"{prefix}{first // per_key}", *elements.encode().split()))
+    send(server, pipelines(requests, 100), count, clients=1)
 
 
 def footprint(system: System, scale: float) -> Rows:
-    """the memory of collections of numbers"""
-    count = int(1_000_000 * scale)
-    for add in ("RPUSH #", "XADD * sensor 17 value #", "HSET # #", "SADD #", "ZADD # #") if not system.is_durable else ():
-        name, *words = add.split()
+    """memory per element in collections of integers"""
+    if system.is_durable:
+        return
+    count = int(200_000 * scale)
+    commands = {
+        "List": "RPUSH #",
+        "Stream": "XADD * sensor 17 value #",
+        "Hash": "HSET # #",
+        "Set": "SADD #",
+        "Sorted set": "ZADD # #",
+    }
+    # Free blocks in jemalloc's thread caches count as allocated in aikv's statistics, but not in Redis'.
+    wrapper = ["env", "MALLOC_CONF=tcache:false", "_RJEM_MALLOC_CONF=tcache:false"] if system.family == "aikv" else []
+    for kind, add in commands.items():
         for size in (100, count):
-            requests = (request(name, at // size, *(at if word == "#" else word for word in words)) for at in range(count))
-            with running(system) as server:
+            with running(system, wrapper=wrapper) as server:
+                # Trigger one-time allocations, which would otherwise count as data.
+                add_integers(server, add, "warmup", count // 10, size)
                 empty = server.allocated_bytes()
-                send(server, pipelines(requests, 100), count, clients=1)
+                add_integers(server, add, "", count, size)
                 held = server.allocated_bytes() - empty
-            yield f"{name}, {'100 a key' if size == 100 else 'one key'}: bytes an element", Figure(held / count)
+            yield f"{kind}, {'100 per key' if size == 100 else 'one large key'}: bytes per element", held / count
 
 
 DOCUMENT = "{id = 7, name = 'mail', price = 12.5, tags = {'a', 'b', 'c'}, options = {attempts = 3, urgent = true}}"
@@ -126,8 +156,8 @@ LIBRARIES = {
 
 
 def heavy(system: System, scale: float) -> Rows:
-    """bitmaps of 1 MB, ranges of 1,000 elements, and 1,000 calls of Lua's libraries"""
-    count = max(2, int(100 * scale))
+    """1 MB bitmaps, 1,000-element ranges, and scripts that make 1,000 Lua library calls"""
+    count = max(2, int(40 * scale))
     with running(system) as server:
         adds = (request("XADD", "x", "*", "f", at) + request("ZADD", "z", at, at) for at in range(1000 * count + 1000))
         send(server, pipelines(adds, 100), count)
@@ -140,7 +170,8 @@ def heavy(system: System, scale: float) -> Rows:
             "BITOP": [request("BITOP", "XOR", "c", "a", "b")] * count,
         }
         for name, call in LIBRARIES.items():
-            rows[name] = [request("EVAL", f"local value = {DOCUMENT} for at = 1, 1000 do {call} end", 0)] * count
+            script = f"local value = {DOCUMENT} for at = 1, 1000 do {call} end return 1"
+            rows[f"Lua {name}"] = [request("EVAL", script, 0)] * count
         for name, requests in rows.items():
             yield name, send(server, pipelines(requests), len(requests), clients=1)
 
@@ -157,9 +188,9 @@ def expiry(system: System, scale: float) -> Rows:
             time.sleep(0.1)
         seconds, cost = time.monotonic() - began, (server.settle() - before) / count * 1e6
     yield "SET PX", written
-    yield "SET PX, with the removal", Figure(cost)
+    yield "SET PX including expiry: CPU µs", cost
     if removes:
-        yield "SET PX: seconds until all are gone", Figure(max(seconds, 0.1))
+        yield "SET PX: seconds until all are gone", max(seconds, 0.1)
 
 
 ADD_JOB = """
@@ -186,31 +217,43 @@ return fields"""
 
 def queue(system: System, scale: float) -> Rows:
     """job queues on a list, on a stream, and in scripts"""
-    count, job = int(100_000 * scale), text(0, 100)
+    count, job = int(40_000 * scale), text(0, 100)
     with running(system) as server:
         server.call("LPUSH", "q", *[job] * 1000)
-        yield "job: list", send(server, pipelines([request("LPUSH", "q", job) + request("BRPOP", "q", 1)] * count, 8), count)
-        # Kvrocks trims only exactly, and takes long for that.
+        yield (
+            "Job queue on a list",
+            send(server, pipelines([request("LPUSH", "q", job) + request("BRPOP", "q", 1)] * count, 8), count),
+        )
+        # Kvrocks supports only exact trimming, which is slow.
         count, trim = (count // 20, "=") if system.family == "kvrocks" else (count // 2, "~")
         server.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
         read, ids = request(*"XREADGROUP GROUP g c COUNT 1 STREAMS s >".split()), (f"{at + 1}-1" for at in range(count))
-        steps = (request("XADD", "s", "MAXLEN", trim, 1000, at, "f", job) + read + request("XACK", "s", "g", at) for at in ids)
-        yield "job: stream", send(server, pipelines(steps, 8), count, clients=1)
+        steps = (
+            request("XADD", "s", "MAXLEN", trim, 1000, at, "f", job) + read + request("XACK", "s", "g", at)
+            for at in ids
+        )
+        yield "Job queue on a stream", send(server, pipelines(steps, 8), count, clients=1)
         keys = [f"b:{name}" for name in "id wait events job: marker active done".split()]
-        add, run = (request("EVALSHA", server.load_script(code.replace("~", trim)), len(keys), *keys, job) for code in (ADD_JOB, RUN_JOB))
+        add, run = (
+            request("EVALSHA", server.load_script(code.replace("~", trim)), len(keys), *keys, job)
+            for code in (ADD_JOB, RUN_JOB)
+        )
         send(server, pipelines([add] * 200), 200)
-        yield "job: scripts", send(server, pipelines([add + run] * (count // 5), 4), count // 5)
+        yield "Job queue in Lua", send(server, pipelines([add + run] * (count // 5), 4), count // 5)
 
 
 def values(system: System, scale: float) -> Rows:
     """strings of 4 KB and of 100 KB"""
-    for size, count in [(4096, int(60_000 * scale)), (100_000, int(3000 * scale))]:
+    for size, count in [(4096, int(24_000 * scale)), (100_000, int(1200 * scale))]:
         keys, label = count // 3, f"{size // 1000} KB"
         with running(system) as server:
             before, order = server.written_bytes(), random.Random(1).sample(range(count), count)
-            yield f"SET {label}", send(server, pipelines((request("SET", key(at % keys), text(at, size)) for at in order), 4), count)
+            yield (
+                f"SET {label}",
+                send(server, pipelines((request("SET", key(at % keys), text(at, size)) for at in order), 4), count),
+            )
             if system.has_tables:
-                yield f"SET {label}: bytes written for one", Figure((server.written_bytes() - before) / count / size)
+                yield f"SET {label}: write amplification", (server.written_bytes() - before) / count / size
             yield f"GET {label}", benchmark(server, "GET k:#", count, 4, keys=keys, clients=8)
 
 
@@ -219,14 +262,27 @@ def modules(system: System, scale: float) -> Rows:
     if system.family == "redis":
         return
     with running(system) as server:
-        for items, count in [(16, int(60_000 * scale)), (1600, int(1500 * scale))]:
+        for items, count in [(16, int(15_000 * scale)), (1600, int(360 * scale))]:
             keys, label = count // 3, f"{items // 16} KB"
-            content = json.dumps({"total": 0, "items": [{"id": at, "name": f"{at * 7919:020}", "price": at / 4} for at in range(items)]})
-            yield f"JSON.SET {label}", send(server, pipelines((request("JSON.SET", key(at % keys), "$", content) for at in range(count)), 4), count)
-            for row, command in [("GET {}", "GET k:#"), ("GET {}, one value", "GET k:# $.total"), ("SET {}, one value", "SET k:# $.total 1")]:
+            content = json.dumps(
+                {"total": 0, "items": [{"id": at, "name": f"{at * 7919:020}", "price": at / 4} for at in range(items)]}
+            )
+            yield (
+                f"JSON.SET {label}",
+                send(
+                    server,
+                    pipelines((request("JSON.SET", key(at % keys), "$", content) for at in range(count)), 4),
+                    count,
+                ),
+            )
+            for row, command in [
+                ("GET {}", "GET k:#"),
+                ("GET {}, one path", "GET k:# $.total"),
+                ("SET {}, one path", "SET k:# $.total 1"),
+            ]:
                 yield f"JSON.{row.format(label)}", benchmark(server, f"JSON.{command}", count, 4, keys=keys, clients=8)
         send(server, pipelines([request("BF.RESERVE", "filter", "0.01", "100000")]), 1)
-        yield "BF.ADD", benchmark(server, "BF.ADD filter #", int(20_000 * scale), 16)
+        yield "BF.ADD", benchmark(server, "BF.ADD filter #", int(5000 * scale), 16)
 
 
 def hot(system: System, scale: float) -> Rows:
@@ -235,7 +291,7 @@ def hot(system: System, scale: float) -> Rows:
     with running(system, Tuning(cache_mib=max(1, count * 50 >> 20), memtable_mib=4)) as server:
         send(server, pipelines(request("SET", key(at), text(at, 100)) for at in range(count)), count)
         for command in ("GET k:#", "SET k:# v"):
-            yield f"hot keys: {command[:3]}", benchmark(server, command, count, 16, keys=count // 100)
+            yield f"Hot keys: {command[:3]}", benchmark(server, command, count, 16, keys=count // 100)
 
 
 def uncached(server: Server, row: str, requests: Iterable[bytes], depth: int) -> Rows:
@@ -245,40 +301,59 @@ def uncached(server: Server, row: str, requests: Iterable[bytes], depth: int) ->
     before = server.read_bytes()
     figure = send(server, pipelines(listed, depth), len(listed), clients=32)
     read = server.read_bytes() - before
-    yield f"cold {row}, {depth}", figure
-    yield f"cold {row}, {depth}: KB read", Figure(read / len(listed) / 1000)
+    yield f"Cold {row}, depth {depth}", figure
+    yield f"Cold {row}, depth {depth}: KB read", read / len(listed) / 1000
 
 
 def cold(system: System, scale: float) -> Rows:
-    """data of ten times the cache"""
-    count, row = int(640_000 * scale), "ten times the cache"
+    """strings that total ten times the block cache"""
+    count, row = int(200_000 * scale), "10x cache"
     if system.has_tables:
         with running(system, Tuning(cache_mib=max(1, count * 50 >> 20), memtable_mib=4)) as server:
-            yield f"{row}: SET", send(server, pipelines(request("SET", key(at), text(at, 500)) for at in range(count)), count)
+            yield (
+                f"{row}: SET",
+                send(server, pipelines(request("SET", key(at), text(at, 500)) for at in range(count)), count),
+            )
             ranks = random.Random(1).choices(range(count), [(rank + 1) ** -0.99 for rank in range(count)], k=count // 2)
-            yield f"{row}: skewed GET", send(server, pipelines(request("GET", key(rank * 7919 % count)) for rank in ranks), len(ranks))
-            yield f"{row}: MB of memory", Figure(server.memory_bytes() / 1e6)
-            draw = random.Random(2)
+            yield (
+                f"{row}: skewed GET",
+                send(server, pipelines(request("GET", key(rank * 7919 % count)) for rank in ranks), len(ranks)),
+            )
+            yield f"{row}: MB of memory", server.memory_bytes() / 1e6
+            rng = random.Random(2)
             for depth in (1, 16):
-                yield from uncached(server, "GET", (request("GET", key(at)) for at in draw.sample(range(count), count // 80)), depth)
-            writes = [request("SET", key(at), text(-at, 500)) for at in draw.sample(range(count), count)]
+                yield from uncached(
+                    server, "GET", (request("GET", key(at)) for at in rng.sample(range(count), count // 80)), depth
+                )
+            writes = [request("SET", key(at), text(-at, 500)) for at in rng.sample(range(count), count)]
             yield from uncached(server, "SET", writes[-count // 80 :], 16)
             before = server.written_bytes()
             yield f"{row}: overwrite", send(server, pipelines(writes), count)
-            yield f"{row}: overwrite, KB written", Figure((server.written_bytes() - before) / count / 1000)
+            yield f"{row}: overwrite, KB written", (server.written_bytes() - before) / count / 1000
 
 
 def members(system: System, scale: float) -> Rows:
-    """cold members of collections of 2,000"""
-    keys, draw = max(1, int(160 * scale)), random.Random(1)
+    """uncached members of 2,000-element collections"""
+    keys, rng = max(1, int(50 * scale)), random.Random(1)
     if system.has_tables:
         with running(system, Tuning(cache_mib=max(1, keys // 10), memtable_mib=4)) as server:
             for add, read in [("HSET", "HGET"), ("ZADD", "ZSCORE")]:
-                pairs = [(text(at, 100), text(-at, 150)) if add == "HSET" else (at, text(at, 100)) for at in range(2000)]
-                parts = [[word for pair in pairs[first : first + 100] for word in pair] for first in range(0, 2000, 100)]
-                send(server, pipelines((request(add, f"{add}{at}", *part) for at in range(keys) for part in parts), 4), keys)
+                pairs = [
+                    (text(at, 100), text(-at, 150)) if add == "HSET" else (at, text(at, 100)) for at in range(2000)
+                ]
+                parts = [
+                    [word for pair in pairs[first : first + 100] for word in pair] for first in range(0, 2000, 100)
+                ]
+                send(
+                    server,
+                    pipelines((request(add, f"{add}{at}", *part) for at in range(keys) for part in parts), 4),
+                    keys,
+                )
                 for depth in (1, 16):
-                    reads = (request(read, f"{add}{draw.randrange(keys)}", text(draw.randrange(2000), 100)) for _ in range(50 * keys))
+                    reads = (
+                        request(read, f"{add}{rng.randrange(keys)}", text(rng.randrange(2000), 100))
+                        for _ in range(50 * keys)
+                    )
                     yield from uncached(server, read, reads, depth)
 
 
@@ -292,19 +367,21 @@ def idle(system: System, scale: float) -> Rows:
             link.sendall(request("SET", "k", "v"))
             link.recv(64)
         before = server.settle()
-        time.sleep(2)
-        rows = [
-            ("5,000 idle: ms a second", Figure((server.processor_seconds() - before) * 500)),
-            ("5,000 idle: KB each", Figure((server.memory_bytes() - empty) / 5e6)),
-            ("5,000 idle: GET, 1", benchmark(server, "-t get", int(40_000 * scale), 1)),
+        time.sleep(1)
+        rows: list[Row] = [
+            ("5,000 idle clients: CPU ms per second", (server.cpu_seconds() - before) * 1000),
+            ("5,000 idle clients: KB each", (server.memory_bytes() - empty) / 5e6),
+            ("5,000 idle clients: GET, depth 1", benchmark(server, "-t get", int(20_000 * scale), 1)),
         ]
     yield from rows
 
 
 def restart(system: System, scale: float) -> Rows:
-    """the start after kill -9"""
+    """recovery time after kill -9"""
     count = int(100_000 * scale) * 10
-    pairs = ([word for at in range(first, first + 10) for word in (key(at), text(at, 100))] for first in range(0, count, 10))
+    pairs = (
+        [word for at in range(first, first + 10) for word in (key(at), text(at, 100))] for first in range(0, count, 10)
+    )
     with running(system, Tuning(memtable_mib=64)) as server:
         send(server, pipelines(request("MSET", *words) for words in pairs), count)
         if not system.is_durable:
@@ -313,12 +390,8 @@ def restart(system: System, scale: float) -> Rows:
         began = time.monotonic()
         server.spawn()
         server.await_ready()
-        seconds, used = time.monotonic() - began, server.processor_seconds()
+        seconds, used = time.monotonic() - began, server.cpu_seconds()
         if server.call("EXISTS", key(count - 1)) != b":1\r\n":
             raise OSError(f"{system.name} has lost keys")
-    yield "start after a kill: seconds", Figure(seconds)
-    yield "start after a kill: processor seconds", Figure(used)
-
-
-GROUPS = (pipelined, single, serial, always, small, footprint, heavy, expiry, queue, values, modules, hot, cold, members, idle, restart, cluster)
-WORKLOADS: dict[str, Workload] = {workload.__name__: workload for workload in GROUPS}
+    yield "Restart after kill -9: seconds", seconds
+    yield "Restart after kill -9: CPU seconds", used

@@ -1,0 +1,71 @@
+"""Tests page filling, chart generation and the staleness check."""
+
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+from xml.etree import ElementTree
+
+from charts import charts
+from pages import fill, unfilled_rows
+
+HEADER = "| Commands | Rate | vs. Redis | CPU | vs. Redis |\n|---|--:|--:|--:|--:|\n"
+PAGE = f"<!-- run -->\n\nOld\nrun.\n\n<!-- measured -->\n\n{HEADER}| GET | 9 | 9 | 9 | 9 |\n| SET | 9 | - | 9 | 9 |\n"
+
+
+def chart_page(options, row, title="Title"):
+    table = f"| operations/s | aidb | fjall |\n|---|--:|--:|\n| {row} |\n"
+    return f"<!-- chart\n{options}\n-->\n![{title}](charts/a.svg)\n\n{table}"
+
+
+def draw(*arguments):
+    [(_, svg)] = charts(chart_page(*arguments))
+    return ElementTree.fromstring(svg)
+
+
+class Filling(unittest.TestCase):
+    def test_old_figures_never_survive_under_a_new_description(self):
+        page = fill(PAGE, [f"v2\n\n{HEADER}| GET | 1 | 2 | 3 | failed |\n| DEL | 1 | 1 | 1 | 1 |"], "here")
+        self.assertTrue(page.endswith("| GET | 1 | 2 | 3 | ? |\n| SET | ? | - | ? | ? |\n"))
+        self.assertIn("\n\nMeasured here: v2.\n\n", page)
+        self.assertEqual(unfilled_rows(page), ["Commands: GET", "Commands: SET"])
+
+    def test_later_output_replaces_rows(self):
+        first = f"a\n\n{HEADER}| GET | 1 | 2 | 3 | 4 |\n| SET | 1 | - | 1 | failed |\n"
+        page = fill(PAGE, [first, f"b\n\n{HEADER}| SET | 5 | - | 7 | 8 |\n"], "here")
+        self.assertIn("| GET | 1 | 2 | 3 | 4 |\n| SET | 5 | - | 7 | 8 |\n", page)
+
+    def test_unrelated_output_is_rejected(self):
+        with self.assertRaisesRegex(ValueError, "another benchmark"):
+            fill(PAGE, [HEADER.replace("Commands", "records/s")], "here")
+
+
+class Charts(unittest.TestCase):
+    def test_text_is_escaped(self):
+        svg = draw('values = ["aidb"]', "<a> & b | **1,300** | 2", "x < y & z")
+        self.assertEqual(svg.findtext("{*}title"), "x < y & z")
+        self.assertEqual(svg.findtext("{*}desc"), "<a> & b: aidb 1,300.")
+
+    def test_engine_cells_are_understood(self):
+        options = 'ratios = ["fjall"]\nnumerator = "aidb"\npart = 2'
+        for cells, ratio in [("1.20M | 400k", "3"), ("- / 2.0 | 1 / 8", "0.25"), ("5 | **failed**", "n/a")]:
+            self.assertEqual(draw(options, f"put | {cells}").findtext("{*}desc"), f"put: aidb vs. fjall {ratio}.")
+
+    def test_losses_depend_on_the_direction(self):
+        for higher, losses in [("[]", 1), ('["aidb"]', 0)]:
+            svg = draw(f'ratios = ["aidb"]\nhigher = {higher}', "put | 2 | 2")
+            self.assertEqual(len(svg.findall("*[@class='loss']")), losses)
+
+    def test_bad_definitions_are_rejected(self):
+        for options in ("", 'values = ["redb"]', 'values = ["fjall"]', 'values = ["aidb"]\ncolor = 1'):
+            with self.subTest(options), self.assertRaises(ValueError):
+                draw(options, "put | 1 | 1 / 2")
+
+    def test_check_finds_absent_stale_and_orphaned_charts(self):
+        directory = self.enterContext(tempfile.TemporaryDirectory())
+        line = [sys.executable, "-B", Path(__file__).parent, "--directory", directory]
+        for text in (*(chart_page('values = ["aidb"]', f"put | {value} | 1") for value in (1, 2)), "No chart."):
+            Path(directory, "page.md").write_text(text)
+            runs = [subprocess.run(line + flags, capture_output=True) for flags in (["--check"], [], ["--check"])]
+            self.assertEqual([run.returncode for run in runs], [1, 0, 0])
