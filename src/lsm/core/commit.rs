@@ -18,6 +18,8 @@
 //!   into account. If validation fails, that commit writes nothing.
 //! - A batch of at least half a memtable's size becomes a memtable itself. Its writer sorts it before it waits for the
 //!   leader, and it is committed without a group.
+//! - A batch with thousands of point deletes is also sorted by its writer, and attached to the memtable as a
+//!   [`DeleteRun`].
 //! - If the log refuses an append, for example because the device is full, the group fails and nothing changes. If an
 //!   append poisons the log, the engine is poisoned too: the log's end is unknown, and a later record would follow a
 //!   gap.
@@ -47,7 +49,7 @@ use crate::env::{Env, Mono};
 use crate::log::Lsn;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::manifest::format::VersionEdit;
-use crate::lsm::data::memtable::SortedBatch;
+use crate::lsm::data::memtable::{DeleteRun, SortedBatch};
 use crate::lsm::parts::options::Durability;
 use crate::lsm::parts::timings::Timed;
 use leader::LoggedGroup;
@@ -73,6 +75,8 @@ pub(in crate::lsm) enum Batch {
     Small(WriteBatch),
     /// A batch so large that it is sorted and installed as a memtable.
     Large(Arc<SortedBatch>),
+    /// A batch whose point deletes are attached to the memtable.
+    Deletes(Arc<DeleteRun>),
 }
 
 impl Deref for Batch {
@@ -82,6 +86,7 @@ impl Deref for Batch {
         match self {
             Batch::Small(batch) => batch,
             Batch::Large(sorted) => sorted.batch(),
+            Batch::Deletes(run) => run.batch(),
         }
     }
 }
@@ -166,6 +171,11 @@ impl<E: Env> Core<E> {
         }
 
         // Sort before joining the queue, so that the sort does not delay other writers.
+        if let Batch::Small(batch) = &mut commit.batch
+            && DeleteRun::suits(&self.env, batch)
+        {
+            commit.batch = Batch::Deletes(Arc::new(DeleteRun::new(std::mem::take(batch))));
+        }
         if let Batch::Small(batch) = &mut commit.batch
             && batch.bytes() >= self.large_batch_bytes()
         {

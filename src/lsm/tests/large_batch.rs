@@ -1,8 +1,9 @@
-//! Large batches that serve as memtables, mixed with ordinary writes.
+//! Large batches that serve as memtables or delete runs, mixed with ordinary writes.
 
 use super::{key, open, value};
 use crate::env::{Env, EnvJoin, StdEnv};
-use crate::lsm::{DB, KeyspaceOptions, TransactionOptions, WriteBatch};
+use crate::lsm::{DB, KeyspaceOptions, Options, TransactionOptions, WriteBatch};
+use std::collections::BTreeSet;
 use tempfile::TempDir;
 
 /// Returns a batch that puts keys `0..count`, overwrites the last one, and deletes every tenth.
@@ -91,4 +92,55 @@ fn concurrent_large_and_small_batches_are_all_applied() {
     assert!(writers.into_iter().all(EnvJoin::join), "a writer panicked");
     assert_eq!((db.iter().count(), other.iter().count()), (2 * 2_000 + 3 * 20, 2_000));
     assert!(db.validate_integrity().unwrap().is_sound());
+}
+
+#[test]
+fn delete_runs_match_a_map() {
+    const KEYS: u64 = 40;
+    let dir = TempDir::new().unwrap();
+    let db = DB::open(dir.path(), Options::default()).unwrap();
+    let keys_of = |entries: &mut dyn Iterator<Item = <crate::lsm::DbIterator as Iterator>::Item>| -> Vec<Vec<u8>> {
+        entries.map(|entry| entry.unwrap().key.to_vec()).collect()
+    };
+
+    // The fifth batch finds no slot, and is inserted.
+    let mut model = BTreeSet::new();
+    let mut snapshots = Vec::new();
+    for round in 0..5 {
+        let mut batch = WriteBatch::new();
+        for step in 0..60 {
+            let random = crate::base::hash::scatter(round * 100 + step);
+            let number = random % KEYS;
+            match (random >> 32) % 16 {
+                0 => {
+                    batch.delete_range(key(number)..key(number + 12));
+                    model.retain(|other| !(key(number)..key(number + 12)).contains(other));
+                }
+                1..7 => {
+                    batch.delete(key(number));
+                    model.remove(&key(number));
+                }
+                _ => {
+                    batch.put(key(number), "");
+                    model.insert(key(number));
+                }
+            }
+        }
+        for absent in 0..4096_u16 {
+            batch.delete([b'z', (absent >> 8) as u8, absent as u8]);
+        }
+        db.write(batch).unwrap();
+        let attached = db.core().tree.current().memtable.delete_runs().len() as u64;
+        assert_eq!(attached / 4096, (round + 1).min(4), "the leader must not insert the deletes");
+        snapshots.push((db.snapshot(), Vec::from_iter(model.clone())));
+    }
+
+    for _ in ["in the memtable", "flushed"] {
+        for (snapshot, expected) in &snapshots {
+            assert_eq!(&keys_of(&mut snapshot.prefix("key")), expected);
+            assert!(keys_of(&mut snapshot.prefix("key").rev()).iter().eq(expected.iter().rev()));
+            assert!((0..KEYS).map(key).all(|key| snapshot.get(&key).unwrap().is_some() == expected.contains(&key)));
+        }
+        db.flush().unwrap();
+    }
 }

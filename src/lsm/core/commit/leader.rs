@@ -218,10 +218,9 @@ impl<E: Env> Leader<E> {
     fn may_overfill(&self, core: &Core<E>, batch: &Batch, error: &Error) -> bool {
         // The batch is already in the caller's own log, so rejecting it would only delay it.
         let is_logged_by_caller = !core.options.wal && error.is_transient();
-        let frees_space =
-            *error.kind() == ErrorKind::NoSpace && matches!(batch, Batch::Small(batch) if deletes_ranges(batch));
-        let deletes_corruption = error.is_corruption()
-            && matches!(batch, Batch::Small(batch) if core.state.lock().deletes_corruption(batch));
+        let joins_memtable = !matches!(batch, Batch::Large(_));
+        let frees_space = *error.kind() == ErrorKind::NoSpace && joins_memtable && deletes_ranges(batch);
+        let deletes_corruption = error.is_corruption() && joins_memtable && core.state.lock().deletes_corruption(batch);
 
         // Every memtable must be able to grow, because other batches may join the group.
         (is_logged_by_caller || frees_space || deletes_corruption) && self.memtables.can_grow()
@@ -231,7 +230,7 @@ impl<E: Env> Leader<E> {
     /// edit or is large. That batch's writer will lead a later group.
     fn gather(&self, core: &Core<E>, leader_commit: &PendingCommit<E>) -> CommitGroup<E> {
         let mut group = CommitGroup::new();
-        if matches!(leader_commit.batch, Batch::Large(_)) {
+        if !matches!(leader_commit.batch, Batch::Small(_)) {
             return group;
         }
 
@@ -324,6 +323,7 @@ impl<E: Env> Leader<E> {
                 Batch::Large(sorted) if !self.memtables.has_entries(sorted.keyspace()) => {
                     self.memtables.install_sorted_batch(core, position, sorted)
                 }
+                Batch::Deletes(run) => self.memtables.attach_deletes(core, position, run),
                 _ => self.memtables.insert_all(core, position, count, operations()),
             };
             assert_eq!(inserted, last, "every operation in the group has a sequence number");

@@ -17,7 +17,7 @@ use crate::lsm::core::state::{Core, State};
 use crate::lsm::core::wal_trim::laggards;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
-use crate::lsm::data::memtable::{AnyMemtable, PREFETCHED_TOGETHER_MAX, SortedBatch};
+use crate::lsm::data::memtable::{AnyMemtable, DeleteRun, PREFETCHED_TOGETHER_MAX, SortedBatch};
 use crate::lsm::parts::budget::Budget;
 use crate::lsm::parts::options::KeyspaceOptions;
 use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, Tree, TreeState, provisional_options};
@@ -76,6 +76,19 @@ impl<E: Env> LeaderMemtable<E> {
 
     fn is_full(&self) -> bool {
         self.bytes() >= self.bytes_max
+    }
+
+    /// Inserts an operation, and returns whether the memtable has to be switched after this group.
+    #[inline(always)]
+    fn insert(&self, core: &Core<E>, seq: SeqNum, operation: Operation<'_>) -> bool {
+        self.memtable.entries.insert(operation.key, Tag::new(seq, operation.kind), operation.value);
+        if self.tree.dead.is_watched() {
+            self.tree.dead.remove_key(operation.key, operation.kind);
+        }
+
+        let forces_switch = operation.kind == ValueKind::RangeDelete
+            && core.space.switches_after_range_delete(core, operation.keyspace);
+        forces_switch || self.is_full()
     }
 }
 
@@ -238,19 +251,37 @@ impl<E: Env> LeaderMemtables<E> {
             }
 
             seq.0 += 1;
-            active.memtable.entries.insert(operation.key, Tag::new(seq, operation.kind), operation.value);
-            if active.tree.dead.is_watched() {
-                active.tree.dead.remove_key(operation.key, operation.kind);
-            }
-
-            let forces_switch =
-                operation.kind == ValueKind::RangeDelete && core.space.switches_after_range_delete(core, keyspace);
-            if (forces_switch || active.is_full()) && full.last() != Some(&keyspace) {
+            if active.insert(core, seq, operation) && full.last() != Some(&keyspace) {
                 full.push(keyspace);
             }
             core.env.yield_point();
         }
         seq
+    }
+
+    /// Like [`insert_all`](Self::insert_all), but attaches the point deletes as a whole if the memtable accepts them.
+    pub(super) fn attach_deletes(&mut self, core: &Core<E>, position: CommitPosition, run: &Arc<DeleteRun>) -> SeqNum {
+        let count = run.batch().len() as u64;
+        let active = &self.by_keyspace[&run.keyspace()];
+        let runs = active.memtable.entries.delete_runs();
+        if !runs.accepts(run) {
+            return self.insert_all(core, position, count, run.batch().iter());
+        }
+
+        let last = SeqNum(position.seq.0 + count);
+        active.memtable.begin_at(position);
+        active.tree.dead.announce(last);
+        runs.attach(run, position.seq);
+
+        let mut must_switch = runs.is_full() || active.is_full();
+        for (seq, operation) in run.others(position.seq) {
+            core.env.yield_point();
+            must_switch |= active.insert(core, seq, operation);
+        }
+        if must_switch {
+            self.full.push(run.keyspace());
+        }
+        last
     }
 
     /// Installs `sorted`, logged at `position`, in place of the empty active memtable. Returns the last sequence number

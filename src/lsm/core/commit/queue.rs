@@ -50,7 +50,7 @@ impl<E: Env> CommitQueue<E> {
     pub(super) fn first_small_batch(&self) -> Option<&WriteBatch> {
         match &self.waiting.front()?.commit()?.batch {
             Batch::Small(batch) => Some(batch),
-            Batch::Large(_) => None,
+            Batch::Large(_) | Batch::Deletes(_) => None,
         }
     }
 

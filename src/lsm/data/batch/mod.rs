@@ -114,7 +114,7 @@ impl WriteBatch {
     }
 
     #[inline]
-    pub(in crate::lsm) fn push(&mut self, operation: Operation<'_>) {
+    pub(crate) fn push(&mut self, operation: Operation<'_>) {
         if !self.fits(&operation) {
             let error = self.limit_error(&operation);
             self.first_error.get_or_insert(error);

@@ -4,11 +4,12 @@
 //!
 //! The commit leader, the engine state and the super-versions all hold clones, which share the same memtable.
 
+use super::delete_runs::DeleteRuns;
 use super::filter::MemtableFilter;
 use super::{ChunkPool, Memtable, NewEntry, SkipList, SortedBatch, WideTable};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
-use crate::lsm::data::internal_iterator::InternalIterator;
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Edge, MemoryRanges, RangeTombstones, Rewritten};
 use crate::lsm::parts::options::MemtableKind;
 use crate::planted;
@@ -36,6 +37,7 @@ pub(super) struct PlantedBugs {
 pub struct AnyMemtable {
     entries: Entries,
     ranges: Arc<MemoryRanges>,
+    delete_runs: Arc<DeleteRuns>,
     planted: PlantedBugs,
 }
 
@@ -60,13 +62,18 @@ impl AnyMemtable {
             MemtableKind::Wide => Entries::Wide(Arc::new(WideTable::build(filter, planted))),
             MemtableKind::SkipList => Entries::SkipList(Arc::new(SkipList::build(filter))),
         };
-        AnyMemtable { entries, ranges: Arc::new(MemoryRanges::new::<E>()), planted }
+        AnyMemtable { entries, ranges: Arc::new(MemoryRanges::new::<E>()), delete_runs: Arc::default(), planted }
     }
 
     /// Creates a memtable from `batch`. It accepts no further entries.
     pub(in crate::lsm) fn of_batch<E: Env>(batch: Arc<SortedBatch>) -> AnyMemtable {
         let ranges = Arc::new(MemoryRanges::new::<E>());
-        AnyMemtable { entries: Entries::Sorted(batch), ranges, planted: PlantedBugs::default() }
+        AnyMemtable {
+            entries: Entries::Sorted(batch),
+            ranges,
+            delete_runs: Arc::default(),
+            planted: PlantedBugs::default(),
+        }
     }
 
     /// Makes a wide memtable recycle its chunks through `pool`.
@@ -74,6 +81,11 @@ impl AnyMemtable {
         if let Entries::Wide(table) = &self.entries {
             table.use_pool(pool);
         }
+    }
+
+    /// Returns the point deletes that were attached in bulk.
+    pub(in crate::lsm) fn delete_runs(&self) -> &DeleteRuns {
+        &self.delete_runs
     }
 
     /// Returns false if the memtable was created from a batch.
@@ -137,11 +149,12 @@ impl AnyMemtable {
     /// Returns the newest entry for `key` that is visible at `seq`, which may be a tombstone.
     #[inline]
     pub fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])> {
-        match &self.entries {
+        let entry = match &self.entries {
             Entries::Wide(table) => table.get(key, seq),
             Entries::SkipList(list) => list.get(key, seq),
             Entries::Sorted(batch) => batch.get(key, seq),
-        }
+        };
+        if self.delete_runs.is_empty() { entry } else { self.delete_runs.newest(key, seq, entry) }
     }
 
     /// Returns the sequence number of the newest range tombstone that covers `key` at `seq`, or 0 if there is none.
@@ -171,13 +184,19 @@ impl AnyMemtable {
         self.planted.covered_shown_backward
     }
 
-    /// Returns a cursor. It also sees entries inserted after its creation.
+    /// Returns a cursor. It also sees entries inserted after its creation, but not delete runs attached since.
     pub fn iter(&self) -> Box<dyn InternalIterator> {
-        match &self.entries {
+        let entries: Box<dyn InternalIterator> = match &self.entries {
             Entries::Wide(table) => Box::new(table.iter()),
             Entries::SkipList(list) => Box::new(list.iter()),
             Entries::Sorted(batch) => Box::new(batch.iter()),
+        };
+        if self.delete_runs.is_empty() {
+            return entries;
         }
+
+        let runs = self.delete_runs.sorted().map(|run| Box::new(run.iter()) as Box<dyn InternalIterator>);
+        Box::new(MergingIterator::new(runs.chain([entries]).collect()))
     }
 
     /// Returns true if any entry lies between `low` and `edge`. Does not allocate.
@@ -188,6 +207,7 @@ impl AnyMemtable {
         };
         match &self.entries {
             _ if self.is_empty() => false,
+            _ if self.delete_runs.sorted().any(|run| has_entry(&mut run.iter())) => true,
             Entries::Wide(table) => has_entry(&mut table.iter()),
             Entries::SkipList(list) => has_entry(&mut list.iter()),
             Entries::Sorted(batch) => has_entry(&mut batch.iter()),
@@ -202,16 +222,17 @@ impl AnyMemtable {
             Entries::SkipList(list) => list.bytes(),
             Entries::Sorted(batch) => batch.bytes(),
         };
-        bytes + self.ranges.bytes()
+        bytes + self.ranges.bytes() + self.delete_runs.bytes()
     }
 
     /// Returns the number of entries, excluding range tombstones.
     pub fn len(&self) -> usize {
-        match &self.entries {
+        let inserted = match &self.entries {
             Entries::Wide(table) => table.len(),
             Entries::SkipList(list) => list.len(),
             Entries::Sorted(batch) => batch.len(),
-        }
+        };
+        inserted + self.delete_runs.len()
     }
 
     /// Returns true if there are no entries and no range tombstones.

@@ -49,6 +49,11 @@ impl MemtableFilter {
         MemtableFilter { blocks: OnceLock::new(), len: len.max(1) }
     }
 
+    /// Returns the size of the filter once it is built.
+    pub(super) fn bytes(&self) -> usize {
+        self.len * size_of::<Block>()
+    }
+
     fn empty_blocks(&self) -> Box<[Block]> {
         (0..self.len).map(|_| Block::default()).collect()
     }
@@ -57,7 +62,7 @@ impl MemtableFilter {
     /// writer.
     #[inline]
     pub(super) fn fill_if_due<I: InternalIterator>(&self, bytes: usize, entries: impl FnOnce() -> I) {
-        if self.blocks.get().is_none() && bytes >= self.len * size_of::<Block>() {
+        if self.blocks.get().is_none() && bytes >= self.bytes() {
             self.fill(&mut entries());
         }
     }

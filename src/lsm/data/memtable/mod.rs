@@ -13,6 +13,7 @@
 
 mod any;
 mod arena;
+mod delete_runs;
 mod filter;
 mod pool;
 mod skiplist;
@@ -22,6 +23,7 @@ mod wide;
 
 pub use crate::lsm::parts::options::MemtableKind;
 pub use any::AnyMemtable;
+pub(in crate::lsm) use delete_runs::DeleteRun;
 pub(in crate::lsm) use pool::ChunkPool;
 pub use skiplist::{SkipList, SkipListIterator};
 pub(in crate::lsm) use sorted::SortedBatch;

@@ -51,21 +51,30 @@ impl SortedBatch {
             return Err(batch);
         }
 
-        let first = batch.operation_at(0).key;
-        let prefix_len =
-            batch.iter().fold(first.len(), |prefix_len, operation| common_len(&first[..prefix_len], operation.key));
+        Ok(SortedBatch::of_selected(batch, |_| true))
+    }
+
+    /// Sorts the selected operations of `batch`, of which there must be at least one. Readers do not see the others.
+    pub(super) fn of_selected(batch: WriteBatch, is_selected: impl Fn(&Operation<'_>) -> bool) -> SortedBatch {
+        let first = batch.iter().find(&is_selected).expect("an operation is selected").key;
+        let prefix_len = batch
+            .iter()
+            .filter(&is_selected)
+            .fold(first.len(), |prefix_len, operation| common_len(&first[..prefix_len], operation.key));
         let position = |(number, (at, operation)): (usize, (usize, Operation<'_>))| OperationRef {
             head: head_behind(operation.key, prefix_len),
             at: at as u32,
             number: number as u32,
         };
-        let mut positions: Vec<OperationRef> = batch.positions().enumerate().map(position).collect();
+        let mut positions = Vec::with_capacity(batch.len());
+        positions
+            .extend(batch.positions().enumerate().filter(|(_, (_, operation))| is_selected(operation)).map(position));
         let key = |position: &OperationRef| batch.operation_at(position.at as usize).key;
         positions.sort_unstable_by(|a, b| {
             let keys = a.head.cmp(&b.head).then_with(|| key(a).cmp(key(b)));
             keys.then(b.number.cmp(&a.number))
         });
-        Ok(SortedBatch { batch, positions, prefix_len, before: OnceLock::new() })
+        SortedBatch { batch, positions, prefix_len, before: OnceLock::new() }
     }
 
     /// Returns the batch.
