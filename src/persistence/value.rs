@@ -187,6 +187,11 @@ pub trait Content {
     fn key(&mut self, head: Head<'_>) -> PieceResult;
     /// Receives a piece of the current key's value. A collection with no pieces is empty, so its key does not exist.
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult;
+    /// Returns whether a long string should arrive in several pieces. By default it is read whole.
+    #[doc(hidden)]
+    fn streams_strings(&self) -> bool {
+        false
+    }
     /// Starts a key with a Redis module type. Rejected by default.
     #[doc(hidden)]
     fn module_key(&mut self, head: ModuleHead<'_>) -> PieceResult {

@@ -228,6 +228,10 @@ impl<E: Env> OpenBackup<E> {
 struct KeyCount(u64);
 
 impl Content for KeyCount {
+    fn streams_strings(&self) -> bool {
+        true
+    }
+
     fn library(&mut self, _: &[u8]) -> PieceResult {
         Ok(())
     }

@@ -48,7 +48,7 @@ fn the_cli_handles_more_data_than_its_container_has_memory() {
     let flags = ["--maxmemory", "30mb", "--backup-target", backups.to_str().unwrap()];
     let server = Process::start(&dir.path().join("data"), &flags);
 
-    // The strings and the hash each exceed the container's memory.
+    // The short strings, the long one and the hash each exceed the container's memory.
     let mut client = server.connect();
     let value = digits(1, 8000);
     for number in 0..9000 {
@@ -56,6 +56,7 @@ fn the_cli_handles_more_data_than_its_container_has_memory() {
         client.send(request(&["HSET", "hash", &number.to_string(), &value]));
         client.expect("+OK\r\n:1\r\n");
     }
+    client.ask("SETRANGE 0 79999999 x", ":80000000\r\n");
     client.ask("BACKUP", "+OK\r\n");
     assert_eq!(server.terminate(), Some(0));
 
@@ -73,5 +74,7 @@ fn the_cli_handles_more_data_than_its_container_has_memory() {
         let output = container.command(env!("CARGO_BIN_EXE_aidb"), arguments).current_dir(&dir).output().unwrap();
         assert!(output.status.success(), "aidb {arguments}: {output:?}");
     }
-    Process::start(&dir.path().join("copy"), &[]).connect().ask("DBSIZE\r\nHLEN hash", ":9001\r\n:9000\r\n");
+    Process::start(&dir.path().join("copy"), &[])
+        .connect()
+        .ask("DBSIZE\r\nHLEN hash\r\nSTRLEN 0", ":9001\r\n:9000\r\n:80000000\r\n");
 }

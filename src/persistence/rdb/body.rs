@@ -33,6 +33,7 @@ pub(super) fn kind(encoding: u8) -> Option<Kind> {
 /// Reads a value in the given `encoding`, which must be one that [`kind`] recognizes.
 pub(super) fn read(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
     match encoding {
+        types::STRING if input.streams_strings => input.string_in_parts(&mut |_, _, part| emit(Piece::Text(part))),
         types::STRING => {
             let offset = input.offset();
             let text = input.string()?;

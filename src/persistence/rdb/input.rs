@@ -13,6 +13,8 @@ use std::io;
 use std::path::Path;
 
 const BUFFER_BYTES: u64 = 64 << 10;
+/// A long compressed string is read this many bytes at a time, which expand to 352 KiB at most.
+const COMPRESSED_PART_BYTES: u64 = 4 << 10;
 /// The value of `end` for a stream of unknown length.
 const UNKNOWN_END: u64 = u64::MAX;
 
@@ -33,6 +35,8 @@ pub struct Input<'i> {
     crc: Crc64,
     /// Whether to interpret types as Valkey 9 does.
     pub(super) is_valkey: bool,
+    /// Whether long string values are emitted in several pieces.
+    pub(super) streams_strings: bool,
 }
 
 impl<'i> Input<'i> {
@@ -48,6 +52,7 @@ impl<'i> Input<'i> {
             checksummed: 0,
             crc: Crc64::redis(),
             is_valkey: false,
+            streams_strings: false,
         }
     }
 
@@ -196,20 +201,46 @@ impl<'i> Input<'i> {
         self.string_with_prefix(offset, prefix)
     }
 
-    /// Streams a string to `emit`, which receives the total length, the chunk offset and the chunk. Compressed strings
-    /// arrive as a single chunk.
+    /// Streams a string to `emit`, which receives the total length, the chunk offset and the chunk.
     pub(super) fn string_in_parts(&mut self, emit: &mut dyn FnMut(u64, u64, &[u8]) -> PieceResult) -> Result<()> {
         let offset = self.offset();
         let prefix = self.prefix()?;
+        if matches!(prefix, LenPrefix::Special(COMPRESSED)) {
+            return self.compressed_in_parts(offset, emit);
+        }
         let LenPrefix::Len(len @ 1..) = prefix else {
             let decoded = self.string_with_prefix(offset, prefix)?;
             return self.explain(offset, emit(decoded.len() as u64, 0, &decoded));
         };
+        self.ensure_remaining(len)?;
         for at in (0..len).step_by(BUFFER_BYTES as usize) {
             let part = self.bytes(BUFFER_BYTES.min(len - at))?;
             self.explain(offset, emit(len, at, &part))?;
         }
         Ok(())
+    }
+
+    fn compressed_in_parts(&mut self, offset: u64, emit: &mut dyn FnMut(u64, u64, &[u8]) -> PieceResult) -> Result<()> {
+        let mut stored_left = self.len()?;
+        let len = self.len()?;
+        self.ensure_remaining(stored_left)?;
+
+        let mut expander = lzf::Expander::with_capacity(len.min(BUFFER_BYTES) as usize);
+        let mut at = 0;
+        loop {
+            let stored = self.bytes(stored_left.min(COMPRESSED_PART_BYTES))?;
+            stored_left -= stored.len() as u64;
+            let is_last = stored_left == 0;
+            let fits =
+                |part: &&[u8]| if is_last { at + part.len() as u64 == len } else { at + (part.len() as u64) < len };
+            let part = expander.expand(stored, is_last).filter(fits);
+            let part = part.ok_or_else(|| self.wrong(offset, "corrupt compressed string"))?;
+            self.explain(offset, emit(len, at, part))?;
+            if is_last {
+                return Ok(());
+            }
+            at += part.len() as u64;
+        }
     }
 
     fn string_with_prefix(&mut self, offset: u64, prefix: LenPrefix) -> Result<Vec<u8>> {

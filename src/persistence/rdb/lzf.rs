@@ -23,8 +23,39 @@ pub(super) fn expand(input: &[u8], len: usize) -> Option<Vec<u8>> {
         return None;
     }
     let mut out = Vec::with_capacity(len);
-    let mut rest = input;
-    while let Some((&control, tail)) = rest.split_first() {
+    expand_into(&mut out, input, 0, len)?;
+    (out.len() == len).then_some(out)
+}
+
+/// Decompresses a string that arrives in parts, keeping only as much output as a back-reference can reach.
+pub(super) struct Expander {
+    /// The end of the last part, which may hold an incomplete instruction.
+    unread: Vec<u8>,
+    out: Vec<u8>,
+}
+
+impl Expander {
+    pub(super) fn with_capacity(bytes: usize) -> Expander {
+        Expander { unread: Vec::new(), out: Vec::with_capacity(bytes) }
+    }
+
+    /// Returns the output for the next part of the input, or `None` if it is malformed.
+    pub(super) fn expand(&mut self, mut part: Vec<u8>, is_last: bool) -> Option<&[u8]> {
+        part.splice(..0, self.unread.drain(..));
+        self.out.drain(..self.out.len().saturating_sub(DISTANCE_MAX));
+
+        let start = self.out.len();
+        let unread = expand_into(&mut self.out, &part, if is_last { 0 } else { LITERALS_MAX }, usize::MAX)?;
+        self.unread.extend_from_slice(unread);
+        Some(&self.out[start..])
+    }
+}
+
+/// Decompresses `rest` until at most `unread_max` bytes remain, and returns those. Fails if `out` outgrows `len`.
+fn expand_into<'i>(out: &mut Vec<u8>, mut rest: &'i [u8], unread_max: usize, len: usize) -> Option<&'i [u8]> {
+    while rest.len() > unread_max
+        && let Some((&control, tail)) = rest.split_first()
+    {
         rest = tail;
         if control < 32 {
             let (literals, tail) = rest.split_at_checked(usize::from(control) + 1)?;
@@ -53,7 +84,7 @@ pub(super) fn expand(input: &[u8], len: usize) -> Option<Vec<u8>> {
             return None;
         }
     }
-    (out.len() == len).then_some(out)
+    Some(rest)
 }
 
 /// Compresses `input`. Returns `None` if that would not make it shorter.
@@ -88,7 +119,8 @@ pub(super) fn compress(input: &[u8]) -> Option<Vec<u8>> {
     (out.len() < input.len()).then_some(out)
 }
 
-fn put_literals(out: &mut Vec<u8>, bytes: &[u8]) {
+/// Appends `bytes` without compressing them.
+pub(super) fn put_literals(out: &mut Vec<u8>, bytes: &[u8]) {
     for run in bytes.chunks(LITERALS_MAX) {
         out.push(run.len() as u8 - 1);
         out.extend_from_slice(run);

@@ -37,7 +37,7 @@ pub use parallel::read_beside;
 pub use read::{is_whole, open, payload_kind, read_file, read_front, read_libraries, read_opened, read_payload};
 #[doc(hidden)]
 pub use read::{payload_module, read_module_payload};
-pub(crate) use read::{payload_module_or_array, payload_version};
+pub(crate) use read::{payload_module_or_array, payload_version, read_payload_as};
 pub use save::{SaveOptions, Saver, Sink};
 pub use strings::{DatabaseData, load_rdb, save_rdb};
 pub use write::{Body, end_payload, put_about, put_database, put_library, put_string};

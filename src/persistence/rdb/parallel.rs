@@ -140,6 +140,7 @@ struct Channel<E: Env, R> {
 struct Sender<E: Env, R> {
     channel: Arc<Channel<E, R>>,
     batch: Batch,
+    streams_strings: bool,
 }
 
 impl<E: Env, R> Sender<E, R> {
@@ -169,6 +170,10 @@ impl<E: Env, R> Sender<E, R> {
 }
 
 impl<E: Env, R> Content for Sender<E, R> {
+    fn streams_strings(&self) -> bool {
+        self.streams_strings
+    }
+
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
         let item = Call::About(self.batch.put(name), self.batch.put(value));
         self.add(item)
@@ -241,7 +246,8 @@ pub fn read_beside<E: Env, R: Send + 'static>(
     let queue = Queue { batches: VecDeque::new(), result: None, is_closed: false };
     let channel: Arc<Channel<E, R>> =
         Arc::new(Channel { queue: Mutex::<E, _>::new(queue), changed: Condvar::<E>::default() });
-    let mut sender = Sender { channel: channel.clone(), batch: Batch::default() };
+    let mut sender =
+        Sender { channel: channel.clone(), batch: Batch::default(), streams_strings: content.streams_strings() };
     let thread = env.spawn("rdb-reader", move || {
         let read = read(&mut sender);
         let sent = sender.send(true);

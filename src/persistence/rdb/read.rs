@@ -89,6 +89,7 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
     const PROGRESS_KEYS: u64 = 1024;
     let end = input.offset() + input.left();
     let version = read_version(input)?;
+    input.streams_strings = content.streams_strings();
     let mut next = NextKey::default();
     let mut keys = 0u64;
     loop {
@@ -357,7 +358,13 @@ fn read_type(input: &mut Input<'_>) -> Result<(u8, Kind)> {
 /// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is corrupt or part of the value is
 /// rejected.
 pub fn read_payload(payload: &[u8], emit: &mut Give<'_>) -> Result<()> {
+    read_payload_as(payload, false, emit)
+}
+
+/// Like [`read_payload`], but emits a long string in several pieces if `streams_strings` is set.
+pub(crate) fn read_payload_as(payload: &[u8], streams_strings: bool, emit: &mut Give<'_>) -> Result<()> {
     with_payload_input(payload, |input| {
+        input.streams_strings = streams_strings;
         let (encoding, _) = read_type(input)?;
         body::read(input, encoding, emit)?;
         expect_end(input)

@@ -80,6 +80,8 @@ pub struct Body {
     /// Whether to use Valkey's encoding for field expiry.
     is_valkey: bool,
     piece_count: u64,
+    /// The pieces of a compressed string, which are held back because their total length comes first.
+    compressed: Option<Vec<u8>>,
     stream: stream::Packer,
 }
 
@@ -144,7 +146,7 @@ impl Body {
             Kind::Stream => format::put_len(out, stream::packs(shape.len)),
             _ => format::put_len(out, shape.len),
         }
-        Body { shape, compresses, is_valkey, piece_count: 0, stream: stream::Packer::default() }
+        Body { shape, compresses, is_valkey, piece_count: 0, compressed: None, stream: stream::Packer::default() }
     }
 
     /// Adds the next piece, which must match the value's type.
@@ -152,16 +154,8 @@ impl Body {
         self.piece_count += 1;
         let put_string = |out: &mut Vec<u8>, text: &[u8]| put_string_as(out, text, self.compresses);
         match piece {
-            Piece::Text(text) => {
-                if self.piece_count == 1 && text.len() as u64 == self.shape.len {
-                    put_string(out, text);
-                } else {
-                    if self.piece_count == 1 {
-                        format::put_len(out, self.shape.len);
-                    }
-                    out.extend_from_slice(text);
-                }
-            }
+            Piece::Text(text) if self.piece_count == 1 && text.len() as u64 == self.shape.len => put_string(out, text),
+            Piece::Text(text) => self.put_partial_text(out, text),
             Piece::Item(item) => put_string(out, item),
             Piece::Scored(score, member) => {
                 put_string(out, member);
@@ -185,9 +179,36 @@ impl Body {
         }
     }
 
+    /// Adds one of several pieces of a string. The first piece decides whether the string is worth compressing.
+    fn put_partial_text(&mut self, out: &mut Vec<u8>, text: &[u8]) {
+        if let Some(all) = &mut self.compressed {
+            // Separately compressed pieces form a valid LZF string when they are concatenated.
+            match lzf::compress(text) {
+                Some(compressed) => all.extend(compressed),
+                None => lzf::put_literals(all, text),
+            }
+            return;
+        }
+
+        if self.piece_count == 1 {
+            if self.compresses && self.shape.len <= COMPRESSED_BYTES_MAX as u64 {
+                self.compressed = lzf::compress(text).filter(|compressed| compressed.len() < text.len() / 4 * 3);
+            }
+            if self.compressed.is_some() {
+                return;
+            }
+            format::put_len(out, self.shape.len);
+        }
+        out.extend_from_slice(text);
+    }
+
     /// Finishes the value and returns whether it had the declared number of pieces. If not, the output is corrupt.
     #[must_use]
     pub fn end(self, out: &mut Vec<u8>) -> bool {
+        if let Some(compressed) = &self.compressed {
+            format::put_compressed(out, compressed.len() as u64, self.shape.len);
+            out.extend_from_slice(compressed);
+        }
         match self.shape.kind {
             Kind::String => self.piece_count > 0,
             Kind::Stream => self.stream.end(out, self.shape.len),

@@ -466,6 +466,10 @@ fn is_redis_8(version: &[u8]) -> bool {
 }
 
 impl<E: Env> Content for Loader<'_, E> {
+    fn streams_strings(&self) -> bool {
+        true
+    }
+
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
         let number = || parse_integer(value).and_then(|number| u64::try_from(number).ok());
         match name {

@@ -227,7 +227,7 @@ fn restore_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u
 
     let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
     let mut stepped = Ok(());
-    let read = rdb::read_payload(payload, &mut |piece| {
+    let read = rdb::read_payload_as(payload, true, &mut |piece| {
         if builder.gather(piece) {
             builder.put(ctx, key).map_err(refusal)?;
             stepped = step(ctx, key);

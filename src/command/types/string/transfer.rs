@@ -1,10 +1,15 @@
-//! Exports and imports strings.
+//! Exports and imports strings, in pieces if they are long.
 
+use super::body::Body;
 use super::pieces::Text;
 use crate::command::model::format::Encoding;
 use crate::command::types::transfer::{Importer, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
+use std::ops::ControlFlow;
+
+/// The most bytes of a string that are held in memory. A longer one is transferred in pieces of this size.
+const PIECE_BYTES: usize = if cfg!(test) { 32 << 10 } else { 1 << 20 };
 
 /// Exports the string at a key.
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
@@ -14,33 +19,59 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver)
     match text {
         Text::Whole(bytes) => Ok(receiver.piece(Piece::Text(bytes))?),
         Text::Pieces(pieces) => {
-            // Pass a long string as one piece, so that it is compressed as a whole.
-            let contents = pieces.to_vec(ctx)?;
-            receiver.piece(Piece::Text(&contents)).map_err(Failure::from)
+            // `DUMP` holds the string twice. Snapshots are not charged.
+            ctx.collected().hold_briefly(2 * pieces.len() as usize)?;
+            let mut piece = Vec::with_capacity(PIECE_BYTES.min(pieces.len() as usize));
+            for from in (0..pieces.len().max(1)).step_by(PIECE_BYTES) {
+                piece.clear();
+                pieces.visit(ctx, from, pieces.len().min(from + PIECE_BYTES as u64), &mut |part| {
+                    piece.extend_from_slice(part);
+                    ControlFlow::Continue(())
+                })?;
+                receiver.piece(Piece::Text(&piece))?;
+            }
+            Ok(())
         }
     }
 }
 
-/// Buffers an imported string and writes it in one step.
+/// Buffers an imported string, and writes it a piece at a time.
 #[derive(Default)]
-pub(super) struct TextImporter(Vec<u8>);
+pub(super) struct TextImporter {
+    bytes: Vec<u8>,
+    has_written: bool,
+}
 
 impl Importer for TextImporter {
     fn gather(&mut self, piece: Piece<'_>) -> bool {
         let Piece::Text(text) = piece else { unreachable!("{piece:?} is not part of a string") };
-        self.0.extend_from_slice(text);
-        false
+        self.bytes.extend_from_slice(text);
+        self.bytes.len() > PIECE_BYTES
     }
 
     fn gathered(&self) -> usize {
-        self.0.len()
+        self.bytes.len()
     }
 
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-        self.end(ctx, key, None).map(drop)
+        if std::mem::replace(&mut self.has_written, true) {
+            let mut body = Body::open_or_new(ctx, key)?;
+            body.write(ctx, body.len(), &self.bytes)?;
+            body.save(ctx)?;
+        } else {
+            ctx.put_string(key, Encoding::ByValue, None, &[&self.bytes])?;
+        }
+        self.bytes.clear();
+        Ok(())
     }
 
     fn end(&mut self, ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
-        ctx.put_string(key, Encoding::ByValue, expiry, &[&self.0]).map(|()| true)
+        if self.has_written {
+            self.put(ctx, key)?;
+            ctx.set_expiry(key, expiry)?;
+        } else {
+            ctx.put_string(key, Encoding::ByValue, expiry, &[&self.bytes])?;
+        }
+        Ok(true)
     }
 }
