@@ -243,6 +243,7 @@ impl<'d, 'c> Document<'d, 'c> {
             return self.rope.copy(node.at, self.end(node)?, out);
         }
         text::check_size(out.len() + first.len(), 0)?;
+        self.ctx().collected().hold_briefly(out.len() + first.len())?;
         out.extend_from_slice(first);
         Ok(())
     }

@@ -45,6 +45,9 @@ const DEBUG: &[Command] = &[
         .docs(JSON, "8.0.0", "O(touched values)", "Returns the stored bytes of the values at a path."),
 ];
 
+/// Roughly how much longer a value is in RESP than in JSON.
+const VALUE_REPLY_BYTES: usize = 4;
+
 /// Replies with the whole document, or null if the key does not exist.
 fn reply_whole(ctx: &mut Ctx<'_>, key: &[u8], is_legacy: bool, out: &mut Encoder) -> Outcome {
     let Some(stored) = StoredText::read(ctx, key)? else {
@@ -56,7 +59,7 @@ fn reply_whole(ctx: &mut Ctx<'_>, key: &[u8], is_legacy: bool, out: &mut Encoder
         out.raw(open.as_bytes());
         stored.copy_to(ctx, out.buffer())?;
         out.raw(close.as_bytes());
-        Ok(())
+        ctx.hold_reply(stored.len())
     })
 }
 
@@ -105,7 +108,12 @@ fn reply_text(ctx: &mut Ctx<'_>, key: &[u8], paths: &[Path<'_>], spacing: Spacin
         }
         text.push(b'}');
     }
-    out.bulk(&if is_compact { text } else { spacing.apply(&text)? });
+    if !is_compact {
+        text = spacing.apply(ctx, &text)?;
+    }
+    ctx.hold_reply(text.len())?;
+    ctx.collected().hold_briefly(text.len())?;
+    out.bulk(&text);
     Ok(())
 }
 
@@ -274,7 +282,9 @@ fn objkeys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     inspect(ctx, args, out, errors, &|document, object, out| {
         out.array(document.len(object)?);
         let visited = document.visit_children(object, &mut |member| {
-            out.bulk(&token::unquote(document.name(member)?));
+            let name = document.name(member)?;
+            document.ctx().hold_reply(name.len() + VALUE_REPLY_BYTES)?;
+            out.bulk(&token::unquote(name));
             CONTINUE
         });
         visited.map(drop)
@@ -338,7 +348,11 @@ fn memory(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn resp(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     inspect(ctx, args, out, LookupErrors { path: Some(NO_PATH), ..LookupErrors::default() }, &|document, node, out| {
-        encode(&document.text(node)?, out);
+        let text = document.text(node)?;
+        let values_max = text.iter().filter(|byte| matches!(byte, b',' | b':' | b'[' | b'{')).count();
+        document.ctx().hold_reply(text.len() + values_max * VALUE_REPLY_BYTES)?;
+        document.ctx().collected().hold_briefly(text.len())?;
+        encode(&text, out);
         Ok(())
     })
 }

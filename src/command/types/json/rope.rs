@@ -339,6 +339,7 @@ impl<'r, 'c> Rope<'r, 'c> {
     pub(super) fn copy(&self, from: TextPosition, to: TextPosition, out: &mut Vec<u8>) -> Outcome {
         self.visit(from, to, |leaf, range| {
             text::check_size(out.len() + range.len(), 0)?;
+            self.ctx.collected().hold_briefly(out.len() + range.len())?;
             out.extend_from_slice(&self.text(leaf)?[range]);
             Ok(())
         })

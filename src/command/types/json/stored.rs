@@ -81,6 +81,15 @@ impl Parts {
         text.filter(|text| text.len() == leaf.summary.bytes).ok_or_else(malformed)
     }
 
+    /// Appends the text of a page to `out`.
+    pub(super) fn copy_page(self, ctx: &Ctx<'_>, page: &Link, out: &mut Vec<u8>) -> Outcome {
+        let leaves = self.read_page(ctx, page)?;
+        for run in leaves.chunk_by(|leaf, next| leaf.number.checked_add(1) == Some(next.number)) {
+            self.read_run(ctx, run, out)?;
+        }
+        Ok(())
+    }
+
     /// Appends the text of consecutively numbered leaves to `out`.
     fn read_run(self, ctx: &Ctx<'_>, run: &[Link], out: &mut Vec<u8>) -> Outcome {
         if run.len() <= SINGLE_READS_MAX {
@@ -154,10 +163,7 @@ impl StoredText {
                 ctx.collected().hold_briefly(self.len())?;
                 out.reserve(self.len());
                 for page in pages {
-                    let leaves = parts.read_page(ctx, page)?;
-                    for run in leaves.chunk_by(|leaf, next| leaf.number.checked_add(1) == Some(next.number)) {
-                        parts.read_run(ctx, run, out)?;
-                    }
+                    parts.copy_page(ctx, page, out)?;
                 }
             }
         }

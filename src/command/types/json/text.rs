@@ -300,16 +300,20 @@ pub(super) struct Spacing<'a> {
 
 impl Spacing<'_> {
     /// Pretty-prints compact JSON. Fails if the output exceeds [`BYTES_MAX`].
-    pub(super) fn apply(self, text: &[u8]) -> Result<Vec<u8>, Failure> {
+    pub(super) fn apply(self, ctx: &Ctx<'_>, text: &[u8]) -> Result<Vec<u8>, Failure> {
         let mut out = Vec::with_capacity(text.len());
         let mut depth = 0_usize;
         let mut previous = 0;
+        let reserve = |bytes: usize| -> Outcome {
+            check_size(bytes, 0)?;
+            Ok(ctx.collected().hold_briefly(text.len() + bytes)?)
+        };
         for token in token::all(text) {
             let closes = matches!(token[0], b']' | b'}');
             depth = depth.saturating_sub(usize::from(closes));
             // Empty arrays and objects are printed on one line.
             if previous == b',' || token::is_container(previous) != closes {
-                check_size(out.len() + self.newline.len() + depth * self.indent.len(), 0)?;
+                reserve(out.len() + self.newline.len() + depth * self.indent.len())?;
                 out.extend_from_slice(self.newline);
                 for _ in 0..depth {
                     out.extend_from_slice(self.indent);

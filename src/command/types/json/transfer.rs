@@ -7,6 +7,7 @@
 //! | 3 | Redis Stack, Redis up to 8.6 | the text |
 //! | 4 | Redis 8.8 | [CBOR](super::cbor) |
 
+use super::stored::StoredText;
 use super::{cbor, stored, text, token};
 use crate::command::types::transfer::{Emit, Importer, NewImporter, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
@@ -19,14 +20,35 @@ pub(super) const OTHER_VERSIONS: &[(ModuleId, NewImporter)] = &[
     (ModuleId::new(NAME, 2), || StringImporter::boxed(Content::TextAndIndex)),
     (ModuleId::new(NAME, 4), || StringImporter::boxed(Content::Cbor)),
 ];
+/// Documents up to this size are exported whole, so that they can be compressed. Longer ones go page by page.
+const WHOLE_BYTES_MAX: u64 = if cfg!(test) { 4 << 10 } else { 16 << 20 };
 const MALFORMED: Failure = Failure::Text("ERR the fields of a JSON document do not match its encoding version");
 
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver) -> Outcome {
-    let Some(text) = stored::load(ctx, key)? else { return Ok(()) };
-    for field in [Field::Begin(ID), Field::Bytes { len: text.len() as u64, at: 0, part: &text }, Field::End] {
-        receiver.field(field)?;
+    let Some(stored) = StoredText::read(ctx, key)? else { return Ok(()) };
+    let len = stored.len() as u64;
+    receiver.field(Field::Begin(ID))?;
+
+    let mut part = Vec::new();
+    match &stored {
+        StoredText::Whole(text) => receiver.field(Field::Bytes { len, at: 0, part: text })?,
+        StoredText::Leaves(parts, pages) if len > WHOLE_BYTES_MAX => {
+            // `DUMP` holds the text twice. Snapshots are not charged.
+            ctx.collected().hold_briefly(2 * stored.len())?;
+            let mut at = 0;
+            for page in pages {
+                part.clear();
+                parts.copy_page(ctx, page, &mut part)?;
+                receiver.field(Field::Bytes { len, at, part: &part })?;
+                at += part.len() as u64;
+            }
+        }
+        StoredText::Leaves(..) => {
+            stored.copy_to(ctx, &mut part)?;
+            receiver.field(Field::Bytes { len, at: 0, part: &part })?;
+        }
     }
-    Ok(())
+    Ok(receiver.field(Field::End)?)
 }
 
 pub(super) fn rewrite(ctx: &mut Ctx<'_>, key: &[u8], emit: Emit<'_>) -> Outcome {
