@@ -10,7 +10,7 @@ use super::bounds::parse_score;
 use super::handle::{ScoredMember, Zset};
 use super::range::{entries_len, reply_entry};
 use super::span::Span;
-use super::store::NewZset;
+use super::store::{NewZset, sort_entries};
 use crate::command::db::{SortRow, Sorter};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::format::Kind;
@@ -229,8 +229,14 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: AllowedOptions) -> R
 /// Called with each batch of result entries.
 type OnEntries<'e> = &'e mut dyn FnMut(&mut Ctx<'_>, &[ScoredMember]) -> Outcome;
 
-/// Computes the result a step at a time, in no particular order.
-fn combine(ctx: &mut Ctx<'_>, operation: SetOperation, mut request: Request<'_>, emit: OnEntries<'_>) -> Outcome {
+/// Computes the result a step at a time, in no particular order. The last step is returned instead of emitted, so that
+/// a small result needs no [`Sorter`].
+fn combine(
+    ctx: &mut Ctx<'_>,
+    operation: SetOperation,
+    mut request: Request<'_>,
+    emit: OnEntries<'_>,
+) -> Result<Vec<ScoredMember>, Failure> {
     let aggregate = request.aggregate;
     for input in &mut request.inputs {
         input.is_counted = aggregate == Aggregate::Count;
@@ -246,40 +252,68 @@ fn combine(ctx: &mut Ctx<'_>, operation: SetOperation, mut request: Request<'_>,
         return union(ctx, &request.inputs, aggregate, emit);
     }
 
-    let mut next = Some(0);
-    while let Some(from) = next {
+    let mut from = 0;
+    loop {
         let mut found = Vec::new();
-        next = first.visit_step(ctx, from, |score, name| found.push((score, name.to_vec())))?;
+        let next = first.visit_step(ctx, from, |score, name| found.push((score, name.to_vec())))?;
         for other in others {
             other.filter(ctx, &mut found, |score, other| match operation {
                 SetOperation::Difference => other.is_none().then_some(score),
                 _ => other.map(|other| aggregate.join(score, other)),
             })?;
         }
+        let Some(next) = next else { return Ok(found) };
         emit(ctx, &found)?;
+        from = next;
     }
-    Ok(())
 }
 
-fn union(ctx: &mut Ctx<'_>, inputs: &[Input<'_>], aggregate: Aggregate, emit: OnEntries<'_>) -> Outcome {
-    // The sort is stable, so the scores of a member stay in the order of their sets.
+fn union(
+    ctx: &mut Ctx<'_>,
+    inputs: &[Input<'_>],
+    aggregate: Aggregate,
+    emit: OnEntries<'_>,
+) -> Result<Vec<ScoredMember>, Failure> {
+    // Both sorts are stable, so the scores of a member stay in the order of their sets.
     let mut by_name = Sorter::new(ctx, inputs[0].key, |a, b| a.name.cmp(b.name));
+    let mut found: Vec<ScoredMember> = Vec::new();
+    let mut budget = ctx.step_budget();
+    let mut add = |score, name: &[u8]| {
+        if budget.spend(name.len()).is_continue() {
+            return found.push((score, name.to_vec()));
+        }
+        for (score, name) in found.drain(..) {
+            by_name.push(SortRow::new(score, &name));
+        }
+        by_name.push(SortRow::new(score, name));
+    };
     for input in inputs {
         let mut next = Some(0);
         while let Some(from) = next {
-            next = input.visit_step(ctx, from, |score, name| by_name.push(SortRow::new(score, name)))?;
+            next = input.visit_step(ctx, from, &mut add)?;
         }
     }
 
+    if by_name.len() == 0 {
+        found.sort_by(|a, b| a.1.cmp(&b.1));
+        found.dedup_by(|next, kept| {
+            let is_same = next.1 == kept.1;
+            if is_same {
+                kept.0 = aggregate.join(kept.0, next.0);
+            }
+            is_same
+        });
+        return Ok(found);
+    }
+
     let mut rows = by_name.finish()?;
-    let mut found: Vec<ScoredMember> = Vec::new();
     loop {
         let is_complete = rows.visit(ctx.step_budget(), |row| match found.last_mut() {
             Some((score, name)) if name == row.name => *score = aggregate.join(*score, row.number),
             _ => found.push((row.number, row.name.to_vec())),
         })?;
         if is_complete {
-            return emit(ctx, &found);
+            return Ok(found);
         }
 
         // The last member may have more scores in the next step.
@@ -298,12 +332,24 @@ fn reply_result(ctx: &mut Ctx<'_>, operation: SetOperation, args: &[&[u8]], out:
     )?;
     let with_scores = request.with_scores;
     let mut result = Sorter::new(ctx, request.inputs[0].key, SortRow::by_number_and_name);
-    combine(ctx, operation, request, &mut |_, found| {
+    let mut last = combine(ctx, operation, request, &mut |_, found| {
         for (score, name) in found {
             result.push(SortRow::new(*score, name));
         }
         Ok(())
     })?;
+    if result.len() == 0 {
+        sort_entries(&mut last);
+        out.array(entries_len(last.len(), with_scores, out.protocol));
+        for (score, name) in &last {
+            reply_entry(*score, name, with_scores, out);
+        }
+        return Ok(());
+    }
+
+    for (score, name) in last {
+        result.push(SortRow::new(score, &name));
+    }
     out.array(entries_len(result.len() as usize, with_scores, out.protocol));
     result.finish()?.reply(ctx, out, move |row, out| reply_entry(row.number, row.name, with_scores, out))
 }
@@ -336,13 +382,16 @@ fn store_result(
     }
 
     let mut result = NewZset::new(ctx, key);
-    combine(ctx, operation, request, &mut |ctx, found| {
+    let last = combine(ctx, operation, request, &mut |ctx, found| {
         for (score, name) in found {
             result.push(*score, name);
         }
         if logs_result { log_added(ctx, key, found) } else { Ok(()) }
     })?;
-    result.store(ctx, event, out)
+    if logs_result {
+        log_added(ctx, key, &last)?;
+    }
+    result.store_with(ctx, last, event, out)
 }
 
 fn is_count(option: &[u8], value: &[u8]) -> bool {
@@ -364,10 +413,10 @@ fn zintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let request = parse(ctx, &args[1..], AllowedOptions { weights: false, scores: false, limit: true })?;
     let limit = if request.limit == 0 { u64::MAX } else { request.limit };
     let mut count = 0;
-    combine(ctx, SetOperation::Intersection, request, &mut |_, found| {
+    let last = combine(ctx, SetOperation::Intersection, request, &mut |_, found| {
         count += found.len() as u64;
         Ok(())
     })?;
-    out.integer(count.min(limit) as i64);
+    out.integer((count + last.len() as u64).min(limit) as i64);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! [`NewZset`]: builds the result of a command such as `ZUNIONSTORE`, which may be larger than memory.
 
-use super::handle::{Body, Zset};
+use super::handle::{Body, ScoredMember, Zset};
 use super::pages::PageWriter;
 use crate::command::db::{SortRow, SortedRows, Sorter};
 use crate::command::types::member;
@@ -12,6 +12,11 @@ pub(in crate::command) struct NewZset<'k, 'c> {
     key: &'k [u8],
     /// Sorts the entries in store order. A long member has its abbreviation as the name, and itself as extra data.
     sorter: Sorter<'c>,
+}
+
+/// Sorts entries by score, and then by name.
+pub(super) fn sort_entries(entries: &mut [ScoredMember]) {
+    entries.sort_by(|a, b| SortRow::by_number_and_name(&SortRow::new(a.0, &a.1), &SortRow::new(b.0, &b.1)));
 }
 
 fn member_of(row: SortRow<'_>) -> &[u8] {
@@ -30,6 +35,27 @@ impl<'k, 'c> NewZset<'k, 'c> {
         let mut short = Vec::with_capacity(member::LONG_BYTES_MIN);
         member::put(&mut short, name);
         self.sorter.push(SortRow { number: score, name: &short, extra: name });
+    }
+
+    /// Like [`store`](Self::store), but first adds the `last` entries, which fill one step at most.
+    pub(super) fn store_with(
+        mut self,
+        ctx: &mut Ctx<'_>,
+        mut last: Vec<ScoredMember>,
+        event: &'static str,
+        out: &mut Encoder,
+    ) -> Outcome {
+        if self.sorter.len() > 0 || last.is_empty() {
+            for (score, name) in last {
+                self.push(score, &name);
+            }
+            return self.store(ctx, event, out);
+        }
+
+        sort_entries(&mut last);
+        out.integer(last.len() as i64);
+        let entries: Vec<_> = last.iter().map(|(score, name)| (score + 0.0, &name[..])).collect();
+        Zset::store(ctx, self.key, &entries, event)
     }
 
     /// Stores the set, or removes the key if it is empty. Replies with the number of members.
