@@ -77,6 +77,8 @@ pub(super) struct TestStore {
     bug: &'static str,
     /// Overrides the step size and the sorted run size; 0 keeps the defaults.
     pub(super) step_bytes: AtomicU64,
+    /// The most operations in one write, not counting point deletes, which the engine can attach in bulk.
+    pub(super) inserts_max: AtomicU64,
     pub(super) refuses: AtomicBool,
     /// Makes the nth read from now fail, counting from 1; 0 disables this.
     pub(super) fails: AtomicU64,
@@ -134,6 +136,7 @@ impl Store for TestStore {
             return Err(Error::io("write", "wal".as_ref(), std::io::ErrorKind::StorageFull.into()));
         }
         let count = |kind| writes.iter().filter(|operation| operation.kind == kind).count() as u64;
+        self.inserts_max.fetch_max(writes.len() as u64 - count(ValueKind::Delete), Ordering::Relaxed);
         self.cost.lock().writes += writes.len() as u64;
         self.cost.lock().puts += count(ValueKind::Put);
         self.cost.lock().ranges += count(ValueKind::RangeDelete);
@@ -160,6 +163,7 @@ impl Store for TestStore {
     fn limit(&self, name: &'static str, usual: u64) -> u64 {
         match (name, self.step_bytes.load(Ordering::Relaxed)) {
             ("cmd.step_bytes" | "cmd.sort_run_bytes", bytes @ 1..) => bytes,
+            ("cmd.step_operations", 1..) => 16,
             _ => usual,
         }
     }

@@ -24,6 +24,12 @@ const TICKS_PER_SECOND: u64 = 10;
 /// Maximum number of keys that one maintenance step removes. A full step is followed by another one.
 const STEP_KEYS_MAX: u64 = 200;
 
+/// While clients are active, expiry on disk pauses this many times as long as it works, so it takes a quarter of a core.
+const EXPIRY_PAUSE_FACTOR: u32 = 3;
+const EXPIRY_PAUSE_MAX: Duration = Duration::from_millis(10);
+/// A backlog of expired keys that lasts longer than this is removed at full speed.
+const PACED_EXPIRY_MAX: Duration = Duration::from_secs(10);
+
 /// Runs until the server stops.
 pub(super) async fn run(server: Arc<Server>) {
     let [checking, expiring, evicting] = [(); 3].map(|()| Arc::new(AtomicBool::new(false)));
@@ -137,6 +143,9 @@ fn rewrite_suspends_syncs(server: &Server) -> bool {
 /// Removes expired keys until none is left. Each step locks only its own keys.
 fn expire(server: &Arc<Server>) {
     let keys_max = server.env.limit("server.expiry_step", STEP_KEYS_MAX) as usize;
+    let is_on_disk = server.config().engine != EngineKind::Memory;
+    let backlog_began = server.env.now();
+    let mut commands = server.stats.commands.get();
     while server.expires_actively.load(Ordering::Relaxed) && !server.pause.blocks_writes(&server.env) {
         let began = server.env.now();
         let context = Context { now_ms: server.now_ms(), seed: server.env.rand_u64() };
@@ -155,6 +164,11 @@ fn expire(server: &Arc<Server>) {
             // The health state reports the corruption, and other writes continue.
             Err(error) if error.is_corruption() => return,
             Err(error) => return server.backend.write_failed(&error),
+        }
+
+        let has_clients = std::mem::replace(&mut commands, server.stats.commands.get()) != commands;
+        if is_on_disk && has_clients && began.since(backlog_began) < PACED_EXPIRY_MAX {
+            server.env.sleep((took * EXPIRY_PAUSE_FACTOR).min(EXPIRY_PAUSE_MAX));
         }
     }
 }

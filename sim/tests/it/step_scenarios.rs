@@ -32,6 +32,11 @@ const CASES: &[Case] = &[
     ("BITFIELD k", "SET u8 1#00 # SET u8 300000 1", "BITOP NOT k k", "DIGEST k"),
 ];
 
+/// A removal with enough point deletes for the engine to attach them to its memtable as a run.
+fn bulk_removal() -> Case {
+    ("RPUSH k", "# x ".repeat(30).leak().trim_end(), "LREM k 0 x", "LRANGE k 0 -1")
+}
+
 /// An engine on which a few dozen elements fill a step.
 struct SmallSteps(EngineStore<SimEnv>);
 
@@ -65,7 +70,11 @@ impl Store for SmallSteps {
     }
 
     fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        if matches!(name, "cmd.step_bytes" | "cmd.sort_run_bytes") { 3000 } else { usual }
+        match name {
+            "cmd.step_bytes" | "cmd.sort_run_bytes" => 3000,
+            "cmd.step_operations" => 20,
+            _ => usual,
+        }
     }
 
     fn planted(&self, name: &'static str) -> bool {
@@ -135,7 +144,7 @@ fn a_stepwise_store_survives_crashes() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn stepwise_commands_survive_a_fault_at_every_step() {
-    for case in CASES {
+    for case in CASES.iter().chain([&bulk_removal()]) {
         let scenario = scenario(case);
         let calm = scenario(&world(Vec::new()));
         assert_eq!(calm.violation, None, "{case:?}");

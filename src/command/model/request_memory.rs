@@ -89,6 +89,11 @@ impl RequestMemory {
         if self.has_priority.load(Relaxed) { free } else { free.min(self.pool.shared_limit()) }
     }
 
+    /// Returns whether this client may reserve beyond the pool's shared limit.
+    pub(in crate::command) fn has_priority(&self) -> bool {
+        self.has_priority.load(Relaxed)
+    }
+
     /// Sets whether this client may reserve beyond the pool's shared limit.
     pub fn set_priority(&self, has_priority: bool) {
         self.has_priority.store(has_priority, Relaxed);

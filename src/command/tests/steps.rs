@@ -1,8 +1,9 @@
 //! Runs commands in tiny steps, and compares them with the in-memory store, which takes none.
 
 use super::*;
-use crate::command::db::Follower;
+use crate::command::db::{Follower, Request};
 use crate::command::find_command;
+use crate::command::request_memory::RequestMemory;
 use crate::replication::ReplicationId;
 
 fn stepwise() -> (Client, Arc<TestStore>) {
@@ -185,4 +186,119 @@ fn a_replica_reports_a_batch_that_exceeds_its_memory() {
         assert_eq!(failed.first().map(|failed| failed.lacks_memory()), (!fits).then_some(true));
     }
     assert_eq!((databases.size(0).0, databases.memory_pool().used()), (5, 0));
+}
+
+#[test]
+fn heavy_commands_insert_few_entries_per_write() {
+    let sorted = numbered("ZADD k", 300, "# m#");
+    for (fill, command) in [
+        (&sorted, "ZREMRANGEBYSCORE k 1 150"),
+        (&sorted, "ZREMRANGEBYSCORE k 1 230"),
+        (&sorted, "ZUNIONSTORE k 2 k k"),
+        (&numbered("SADD k", 300, "m#"), "SPOP k 150"),
+        (&numbered("RPUSH k", 300, "# x"), "LTRIM k 5 300"),
+    ] {
+        let (mut client, store) = stepwise();
+        client.reply(fill);
+        store.inserts_max.store(0, Ordering::Relaxed);
+        client.reply(command);
+        let inserts = store.inserts_max.load(Ordering::Relaxed);
+        assert!((1..=40).contains(&inserts), "{command}: {inserts}");
+    }
+}
+
+#[test]
+fn a_long_string_is_dumped_and_restored_in_pieces() {
+    let noise: String = (0..5000).map(|number| format!("{:016x}", crate::base::hash::scatter(number))).collect();
+    for (offset, payload_bytes_max) in [(0, 81_000), (200_000, 90_000)] {
+        let (mut client, store) = stepwise();
+        client.reply(&format!("SETRANGE s {offset} {noise}"));
+        let payload = client.reply("DUMP s").into_bulk();
+        assert!(payload.len() < payload_bytes_max);
+
+        let args: [&[u8]; 4] = [b"RESTORE", b"copy", b"9000", &payload];
+        store.take_cost();
+        let mut batch = client.databases.begin(client.plan.only(&[args]), client.context);
+        let _ = execute(&mut batch, 0, &args, &mut Encoder::new(Protocol::Resp2));
+        assert!(store.take_cost().bytes > 40_000, "most of the string is written before the commit");
+        batch.commit().unwrap();
+        assert!(client.reply("GET copy") == client.reply("GET s"));
+        assert_eq!(client.run_all("TTL copy"), ":9\n");
+        client.check();
+    }
+}
+
+#[test]
+fn a_blocked_pop_that_exceeds_the_memory_limit_is_streamed_or_fails() {
+    for may_stream in [true, false] {
+        let (mut client, _) = stepwise();
+        client.databases.set_collected_bytes_max(1000);
+        let args = &split("BLMPOP 0 1 k LEFT COUNT 400");
+        let (run, spec) = find_command(args).unwrap();
+        let reply = Arc::new(std::sync::OnceLock::new());
+        let delivered = reply.clone();
+        let deliver = Box::new(move |reply| delivered.set(reply).unwrap());
+
+        let mut out = Encoder::new(Protocol::Resp3);
+        let mut batch = client.databases.begin(client.plan.only(&[args]), client.context);
+        let Executed::Empty(empty) = execute(&mut batch, 0, args, &mut out) else { panic!("there is no list yet") };
+        let waiter = batch.wait(Request { db: 0, run, spec, args, protocol: out.protocol, deliver }, empty);
+        if may_stream {
+            waiter.allow_streaming();
+        }
+        drop(batch);
+
+        let push = numbered("RPUSH k", 400, "a-rather-long-element-#");
+        let mut batch = client.databases.begin(client.plan.only(&[split(&push)]), client.context);
+        let _ = execute(&mut batch, 0, &split(&push), &mut out);
+        batch.serve(0);
+        batch.commit().unwrap();
+
+        out.truncate(0);
+        waiter.write_reply(reply.get().unwrap().as_ref().unwrap(), &mut out);
+        let reply = read_replies(out);
+        assert_eq!(reply.starts_with("-OOM"), !may_stream);
+        assert_eq!(reply.matches("element-").count(), if may_stream { 400 } else { 0 });
+    }
+}
+
+/// Runs a request on behalf of a client that has `memory`, and discards its changes.
+fn run_charged(client: &Client, memory: &Arc<RequestMemory>, request: &str) -> Executed {
+    let mut plan = Plan::charged_to(memory.clone(), 2);
+    let mut out = Encoder::new(Protocol::Resp2);
+    let executed = execute(
+        &mut client.databases.begin(plan.only(&[split(request)]), client.context),
+        0,
+        &split(request),
+        &mut out,
+    );
+    assert_eq!(out.errors(), 0, "{}", out.bytes().escape_ascii());
+    executed
+}
+
+#[test]
+fn a_sort_on_a_full_disk_waits_for_memory_instead_of_spilling() {
+    let (mut client, store) = stepwise();
+    client.reply(&numbered("ZADD z", 200, "# m#"));
+    client.databases.refuse_growth_while(Arc::new(true.into()));
+    store.refuses.store(true, Ordering::Relaxed);
+    client.databases.memory_pool().set_limits(5000, 100_000);
+    let memory = Arc::new(RequestMemory::new(client.databases.memory_pool()));
+
+    assert_eq!(run_charged(&client, &memory, "ZUNION 2 z z"), Executed::Unlocked);
+    memory.set_priority(true);
+    assert!(memory.try_reserve(2 * memory.shortage()));
+    assert_eq!(run_charged(&client, &memory, "ZUNION 2 z z"), Executed::Done);
+}
+
+#[test]
+#[cfg(feature = "json")]
+fn json_replies_are_reserved_before_they_are_built() {
+    let (mut client, _) = stepwise();
+    client.reply(&format!("JSON.SET j $ [[{}1]]", format!("\"{}\",", "v".repeat(1000)).repeat(100)));
+    client.databases.memory_pool().set_limits(200_000, 200_000);
+    for request in ["JSON.RESP j", "JSON.GET j $[0]", "JSON.GET j INDENT _"] {
+        let memory = Arc::new(RequestMemory::new(client.databases.memory_pool()));
+        assert_eq!(run_charged(&client, &memory, request), Executed::Unlocked, "{request}");
+    }
 }

@@ -34,6 +34,12 @@ impl ClientPool {
     fn pool(&self) -> &Arc<MemoryPool> {
         self.pool.get_or_init(Arc::default)
     }
+
+    fn report_overdraft(&self) {
+        if self.pool().used() > self.pool().hard_limit() / 4 * 3 {
+            self.overdrawn.notify_one();
+        }
+    }
 }
 
 /// The memory that one client holds.
@@ -113,10 +119,7 @@ impl Client {
 
     /// Asks for room if memory that was taken without waiting has nearly filled the pool.
     pub(crate) fn report_overdraft(&self) {
-        let shared = &self.outbox_limit.memory;
-        if shared.pool().used() > shared.pool().hard_limit() / 4 * 3 {
-            shared.overdrawn.notify_one();
-        }
+        self.outbox_limit.memory.report_overdraft();
     }
 
     /// Returns whether the outbox is too large to copy to the send buffer at once.
@@ -177,6 +180,11 @@ impl Clients {
         assert!(self.outbox_limit.memory.pool.set(pool).is_ok(), "the pool is set before the first client connects");
     }
 
+    /// Like [`Client::report_overdraft`], for memory that belongs to no client.
+    pub(crate) fn report_overdraft(&self) {
+        self.outbox_limit.memory.report_overdraft();
+    }
+
     /// Completes after a client has [reported an overdraft](Client::report_overdraft).
     pub(crate) async fn overdrawn(&self) {
         self.outbox_limit.memory.overdrawn.notified().await;
@@ -185,5 +193,11 @@ impl Clients {
     /// Returns how many clients were disconnected to free memory.
     pub(crate) fn evictions(&self) -> u64 {
         self.outbox_limit.memory.evictions.get()
+    }
+
+    /// Resets the disconnection counters, for `CONFIG RESETSTAT`.
+    pub(crate) fn reset_counts(&self) {
+        self.outbox_limit.overflows.store(0, Relaxed);
+        self.outbox_limit.memory.evictions.set(0);
     }
 }

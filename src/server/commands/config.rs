@@ -46,6 +46,7 @@ fn reset_stat(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     server.stats.reset();
     server.backend.stats().reset();
     server.users.log.reset_counts();
+    server.clients.reset_counts();
     state.ok()
 }
 

@@ -174,6 +174,10 @@ async fn subscribers_share_a_backlog_and_are_evicted_when_it_fills_the_pool() {
     }
     assert_eq!(server.clients.evictions(), 4);
     assert!(!reader.client.is_killed());
+
+    reader.client.give_up();
+    publisher.say("CONFIG RESETSTAT");
+    assert_eq!((server.clients.evictions(), server.clients.output_overflows()), (0, 0));
 }
 
 #[tokio::test]

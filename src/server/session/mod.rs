@@ -718,7 +718,7 @@ impl Session {
                 self.state.note_write(&self.server);
                 match reply.strip_prefix(b"-") {
                     Some(text) => self.state.out.error(text.trim_ascii_end()),
-                    None => self.state.out.raw(&reply),
+                    None => waiting.waiter.write_reply(&reply, &mut self.state.out),
                 }
                 waiting.invalidate_outdated(&self.server.tracking, self.state.client.id);
                 self.note_served();

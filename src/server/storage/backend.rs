@@ -484,7 +484,7 @@ impl Backend {
         self.fit_caches(store);
     }
 
-    pub(super) fn process_limit(&self) -> Option<u64> {
+    pub(crate) fn process_limit(&self) -> Option<u64> {
         Some(self.process_limit.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
@@ -580,6 +580,17 @@ impl Backend {
     /// Syncs and closes the data. No command may be executed afterwards.
     pub(crate) fn close(&self) -> Result<()> {
         self.sync()?;
-        self.engine.as_ref().map_or(Ok(()), |store| store.engine().close())
+        let Some(engine) = self.engine.as_ref().map(|store| store.engine()) else { return Ok(()) };
+
+        // Opening replays the WAL into memory, and the next process may have less of it than this one.
+        const UNFLUSHED_BYTES_MAX: u64 = 16 << 20;
+        engine.set_background_rate(0);
+        let statistics = engine.statistics();
+        if statistics.memtable_bytes + statistics.immutable_memtable_bytes > UNFLUSHED_BYTES_MAX
+            && let Err(error) = engine.flush()
+        {
+            tracing::warn!(%error, "cannot flush the memtables; the next start will replay the WAL");
+        }
+        engine.close()
     }
 }

@@ -38,7 +38,7 @@ impl Footprint {
         let bytes = bytes_of(args) as usize;
         match spec.has(DENYOOM) {
             true if spec.group == HASH => self.of_any(bytes, args.len()),
-            true => bytes * self.copies + args.len() * STORED_ARG_BYTES,
+            true => bytes * self.copies + (args.len() - 1) * STORED_ARG_BYTES,
             false if spec.name.ends_with("publish") => bytes * self.copies,
             false => bytes + args.len() * OTHER_ARG_BYTES,
         }

@@ -203,7 +203,10 @@ impl CommandRun<'_> {
                 && self.may_wait
             {
                 out.truncate(start);
-                report.waiting = Some(block(self, batch, request, out.protocol, empty));
+                let waiting = report.waiting.insert(block(self, batch, request, out.protocol, empty));
+                if out.may_defer() {
+                    waiting.waiter.allow_streaming();
+                }
                 break;
             }
 
@@ -281,7 +284,7 @@ pub(crate) struct RunReport {
 
 /// A client that is blocked on a key.
 pub(crate) struct BlockedRequest {
-    pub(super) waiter: Arc<BlockedClient<HostEnv>>,
+    pub(crate) waiter: Arc<BlockedClient<HostEnv>>,
     /// The group that serves the key.
     pub(super) group: usize,
     /// The leadership under which the client is blocked, in a cluster.

@@ -138,6 +138,11 @@ impl Collected {
         (self.bytes.get() + self.changed_bytes.get()) as usize + self.held_bytes.get()
     }
 
+    /// Returns whether the last command exceeded a per-command limit.
+    pub(in crate::command::db) fn is_exceeded(&self) -> bool {
+        self.exceeded_limit().is_some()
+    }
+
     /// Returns the limit that the command has exceeded.
     #[inline]
     fn exceeded_limit(&self) -> Option<u64> {

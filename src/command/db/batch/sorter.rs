@@ -5,14 +5,18 @@
 //! [marker](super::steps) tells maintenance to delete them after a crash. At the end, the sorter takes a snapshot and
 //! deletes the id. [`SortedRows`] merges the runs from that snapshot, and can therefore outlive the command.
 //!
+//! If the disk has little room, the rows may instead use the whole pool, for which the command may have to wait.
+//!
 //! **Limits:** the merge holds one block per run. To limit the number of runs, later runs are made larger. The memory
 //! needed is therefore proportional to the square root of the input: about 8 MiB for 1 GiB of small rows.
 
 use super::steps::{StepBudget, StepWriter};
+use crate::base::Error;
 use crate::base::coding::{Decoder, put_slice, put_u64};
 use crate::base::memory_pool::Reservation;
 use crate::command::db::format::{copy_key, sort_block_key};
 use crate::command::db::{Ctx, damaged, records};
+use crate::command::model::request_memory::RequestMemory;
 use crate::command::store::Store;
 use crate::command::{Failure, Outcome};
 use crate::lsm::{Value, WriteBatch};
@@ -111,6 +115,8 @@ pub(in crate::command) struct Sorter<'c> {
     run_bytes_max: usize,
     step_bytes: usize,
     reservation: Option<Reservation>,
+    /// The client's share of the pool, if the command can be repeated.
+    memory: Option<Arc<RequestMemory>>,
     writer: StepWriter<'c>,
     epoch: u32,
     /// A key that the batch has locked, which keeps maintenance away from the temporary id.
@@ -127,12 +133,7 @@ impl<'c> Sorter<'c> {
     /// Creates a sorter for a command that holds the lock of `key`.
     pub(in crate::command) fn new(ctx: &Ctx<'c>, key: &[u8], order: RowOrder) -> Sorter<'c> {
         let step_bytes = ctx.step_budget().bytes();
-        // A nearly full disk rejects large spills, so keep the rows in memory for as long as possible.
-        let run_bytes_max = if ctx.shared.is_disk_nearly_full() {
-            ctx.spare_bytes().max(1)
-        } else {
-            (ctx.spare_bytes() / RUN_SHARE).clamp(1, RUN_BYTES_MAX)
-        };
+        let run_bytes_max = (ctx.spare_bytes() / RUN_SHARE).clamp(1, RUN_BYTES_MAX);
         Sorter {
             order,
             bytes: Vec::new(),
@@ -142,6 +143,7 @@ impl<'c> Sorter<'c> {
             run_bytes_max: ctx.internal_limit("cmd.sort_run_bytes", run_bytes_max as u64) as usize,
             step_bytes,
             reservation: None,
+            memory: ctx.work.collected.working_set.repeatable().cloned(),
             writer: ctx.step_writer(),
             epoch: ctx.epoch,
             owner: key.to_vec(),
@@ -172,7 +174,7 @@ impl<'c> Sorter<'c> {
         // Sorting needs a second copy of the slots.
         let used = self.bytes.len() + 2 * self.buffered_rows * size_of::<RowSlot>();
         if used > self.granted_bytes && !self.grow(used) {
-            self.outcome = self.spill();
+            self.outcome = if self.lacks_disk() { self.grow_with_priority(used) } else { self.spill() };
         }
     }
 
@@ -190,6 +192,38 @@ impl<'c> Sorter<'c> {
         }
         self.granted_bytes = wanted;
         true
+    }
+
+    /// Returns whether the disk might reject the spills of rows that could still fit in memory.
+    fn lacks_disk(&self) -> bool {
+        let shared = self.writer.shared;
+        let is_smaller_than_pool = || shared.pool().is_some_and(|pool| shared.free_bytes() < pool.hard_limit() as u64);
+        self.id.is_none() && !self.writer.may_use_reserve && (shared.is_disk_nearly_full() || is_smaller_than_pool())
+    }
+
+    /// Reserves room beyond the usual limit of a run, and spills only if the whole pool is too small.
+    #[cold]
+    fn grow_with_priority(&mut self, used: usize) -> Outcome {
+        let (Some(pool), Some(reservation)) = (self.writer.shared.pool(), &mut self.reservation) else {
+            return self.spill();
+        };
+        let wanted = used + used / 8;
+        if let Some(memory) = &self.memory {
+            if memory.has_priority() {
+                // The session has reserved memory for this attempt, which must not count twice.
+                memory.set(memory.buffers(), memory.work().saturating_sub(wanted));
+            } else if !reservation.try_resize(wanted) {
+                // Asking for more than the shared limit makes the server shrink its caches before the next attempt.
+                memory.set_shortage(pool.shared_limit().saturating_add(self.step_bytes));
+                return Err(Error::invalid_argument("the memory pool is exhausted").into());
+            }
+        }
+
+        if !reservation.try_resize_with_priority(wanted) {
+            return self.spill();
+        }
+        self.granted_bytes = wanted;
+        Ok(())
     }
 
     /// Returns the locations of the buffered rows in order.

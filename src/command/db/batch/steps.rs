@@ -14,6 +14,7 @@
 //!
 //! **Limits:** the old and the new value both take disk space until the next compaction.
 
+use super::elements::Elements;
 use super::services::BatchServices;
 use crate::command::db::format::copy_key;
 use crate::command::db::{Ctx, records};
@@ -28,6 +29,8 @@ const STEP_BYTES: u64 = 256 << 10;
 /// What an element counts in addition to its length. This also bounds the time that a step of tiny elements takes.
 pub(super) const ELEMENT_WEIGHT: usize = 64;
 
+/// The most operations in one store write of a step. Other writers wait while the engine inserts them.
+const WRITE_OPERATIONS_MAX: usize = 256;
 /// In a cluster, a command waits for a majority after this many steps.
 const UNREPLICATED_STEPS_MAX: u64 = 4;
 /// After this many steps, a command that adds data fails instead of using the disk space reserved for compactions.
@@ -61,12 +64,13 @@ pub(super) struct StepWriter<'c> {
     pub(super) store: &'c dyn Store,
     pub(super) shared: &'c dyn BatchServices,
     /// Whether the command may write to a nearly full disk.
-    may_use_reserve: bool,
+    pub(super) may_use_reserve: bool,
     steps: u64,
 }
 
 impl StepWriter<'_> {
-    /// Writes one step, and clears `writes`. The first step under each id must include its marker.
+    /// Writes one step, and clears `writes`. The first step under each id must begin with its marker,
+    /// because a step is not atomic.
     pub(super) fn write(&mut self, writes: &mut WriteBatch) -> Outcome {
         self.steps += 1;
         if self.steps > STEPS_IN_RESERVE_MAX && !self.may_use_reserve && self.shared.is_disk_nearly_full() {
@@ -76,12 +80,30 @@ impl StepWriter<'_> {
             self.store.yield_thread();
         }
 
-        let written = self.store.write(writes);
+        let written = self.write_in_parts(writes);
         self.shared.note_copy_marker();
         written?;
         if self.steps.is_multiple_of(UNREPLICATED_STEPS_MAX) {
             self.store.await_replication()?;
         }
+        Ok(())
+    }
+
+    fn write_in_parts(&self, writes: &mut WriteBatch) -> crate::base::Result<()> {
+        let operations_max = self.store.limit("cmd.step_operations", WRITE_OPERATIONS_MAX as u64) as usize;
+        if writes.len() <= operations_max {
+            return self.store.write(writes).map(drop);
+        }
+
+        writes.accepted()?;
+        let mut part = WriteBatch::new();
+        for (number, operation) in (1..).zip(writes.iter()) {
+            part.push(operation);
+            if part.len() == operations_max || number == writes.len() {
+                self.store.write(&mut part)?;
+            }
+        }
+        writes.clear();
         Ok(())
     }
 }
@@ -124,23 +146,26 @@ impl<'c> Ctx<'c> {
         }
 
         let (low, high) = records::element_range(self.epoch, id);
-        let mut writes = WriteBatch::new();
         self.reserve_changes()?;
-        self.work.elements.take_step(&low, &high, &mut writes);
-        self.write_step(key, id, &mut writes)
+        self.write_step(key, id, |elements, writes| elements.take_step(&low, &high, writes))
     }
 
-    fn write_step(&mut self, key: &[u8], id: u64, writes: &mut WriteBatch) -> Outcome {
+    fn write_step(&mut self, key: &[u8], id: u64, fill: impl FnOnce(&mut Elements, &mut WriteBatch)) -> Outcome {
+        let mut writes = WriteBatch::new();
         let marker = copy_key(self.epoch, id);
         let is_first = self.work.elements.get(&marker).is_none();
         planted!(self, "cmd_step_unmarked" => let is_first = false);
         planted!(self, "cmd_step_marker_kept" => let is_first = { writes.put(&marker, key); false });
         if is_first {
             writes.put(&marker, key);
+        }
+        fill(&mut self.work.elements, &mut writes);
+        // This comes last, because a step only drops the undo entries at the end of the log.
+        if is_first {
             self.delete_element(&marker);
         }
 
-        self.step_writer().write(writes)?;
+        self.step_writer().write(&mut writes)?;
         self.work.steps += 1;
         Ok(())
     }
@@ -188,7 +213,6 @@ impl<'c> Ctx<'c> {
         let (low, high) = records::element_range(epoch, id);
         let mut source = super::large_reply::ElementCursor::new(low, high, false, u64::MAX);
         let mut copies = Vec::new();
-        let mut writes = WriteBatch::new();
         loop {
             let is_complete = source.visit(self, self.step_budget(), |raw, value| {
                 copies.push(([&prefix, &raw[prefix.len()..]].concat(), value.to_vec()));
@@ -199,10 +223,11 @@ impl<'c> Ctx<'c> {
             }
 
             // Full steps bypass the overlay, because nothing reads them first.
-            for (raw, value) in copies.drain(..) {
-                writes.put(raw, value);
-            }
-            self.write_step(key, new_id, &mut writes)?;
+            self.write_step(key, new_id, |_, writes| {
+                for (raw, value) in copies.drain(..) {
+                    writes.put(raw, value);
+                }
+            })?;
         }
 
         for (raw, value) in copies {

@@ -68,6 +68,11 @@ impl WorkingSet {
         Ok(())
     }
 
+    /// Returns the client's share of the pool, if the running command can be repeated after a shortage.
+    pub(super) fn repeatable(&self) -> Option<&Arc<RequestMemory>> {
+        if self.is_forced || self.replica_bytes_max > 0 { None } else { self.memory.as_ref() }
+    }
+
     fn is_denied(&self) -> bool {
         !self.is_forced && self.memory.as_ref().is_some_and(|memory| memory.shortage() > 0)
     }
@@ -166,8 +171,7 @@ impl Ctx<'_> {
     /// Returns the client's share of the pool, if the running command can be repeated after a shortage.
     #[doc(hidden)]
     pub fn request_memory(&self) -> Option<&RequestMemory> {
-        let set = &self.work.collected.working_set;
-        if set.is_forced || set.replica_bytes_max > 0 { None } else { set.memory.as_deref() }
+        self.work.collected.working_set.repeatable().map(Arc::as_ref)
     }
 }
 

@@ -26,7 +26,7 @@ use crate::command::registry::{Keys, READONLY, Spec};
 use crate::command::{CommandFn, Failure};
 use crate::env::{Env, Mutex};
 use crate::planted;
-use crate::resp::{Encoder, Protocol};
+use crate::resp::{Encoder, Protocol, ReplyStream};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -101,6 +101,9 @@ pub struct BlockedClient<E: Env> {
     is_waiting: Mutex<E, bool>,
     is_outdated: AtomicBool,
     receipt: OnceLock<Box<dyn WaiterReceipt>>,
+    may_stream: AtomicBool,
+    /// The reply with its deferred parts, if it has any.
+    stream: OnceLock<Mutex<E, Option<ReplyStream>>>,
 }
 
 impl<E: Env> BlockedClient<E> {
@@ -108,6 +111,22 @@ impl<E: Env> BlockedClient<E> {
     #[doc(hidden)]
     pub fn set_receipt(&self, receipt: Box<dyn WaiterReceipt>) {
         assert!(self.receipt.set(receipt).is_ok(), "a blocked client has one receipt");
+    }
+
+    /// Lets a large reply be streamed, unless it is needed for a receipt. The callback may then receive only its start,
+    /// and must pass that to [`write_reply`](Self::write_reply). Must be called before the blocking batch ends.
+    #[doc(hidden)]
+    pub fn allow_streaming(&self) {
+        self.may_stream.store(true, Ordering::Relaxed);
+    }
+
+    /// Appends the delivered `reply` to `out`, along with its deferred parts.
+    #[doc(hidden)]
+    pub fn write_reply(&self, reply: &[u8], out: &mut Encoder) {
+        match self.stream.get().and_then(|stream| stream.lock().take()) {
+            Some(mut stream) => out.put_back(&mut stream, 0..reply.len()),
+            None => out.raw(reply),
+        }
     }
 
     /// Returns the request with its [replaced arguments](BlockOptions::args).
@@ -258,6 +277,8 @@ impl<E: Env> Batch<'_, E> {
             is_waiting: Mutex::<E, _>::new(true),
             is_outdated: AtomicBool::new(false),
             receipt: OnceLock::new(),
+            may_stream: AtomicBool::new(false),
+            stream: OnceLock::new(),
         });
 
         self.databases.observe(|| Observed::Blocked {
@@ -365,6 +386,9 @@ impl<E: Env> Batch<'_, E> {
         }
 
         let mut out = Encoder::new(waiter.protocol);
+        if receipt.is_none() && waiter.may_stream.load(Ordering::Relaxed) {
+            out.allow_deferring();
+        }
         self.begin_command();
         let mut ctx = self.ctx(db);
         ctx.command = waiter.spec.name;
@@ -381,7 +405,8 @@ impl<E: Env> Batch<'_, E> {
             if matches!(failure, Failure::Empty(_)) {
                 return Attempt::FoundNothing;
             }
-            if !waiter.fails {
+            // A client whose reply is too large must be told, or it would stay blocked although there is data.
+            if !waiter.fails && !self.plan.work.collected.is_exceeded() {
                 // The key holds the wrong type for this client.
                 return Attempt::Skipped;
             }
@@ -402,6 +427,9 @@ impl<E: Env> Batch<'_, E> {
         }
         self.databases.reached("cmd.waiter_served");
         let served = ServedClient { waiter: waiter.clone(), reply: out.bytes().to_vec(), changes_seen: self.changes() };
+        if out.has_deferred() {
+            waiter.stream.get_or_init(|| Mutex::<E, _>::new(Some(out.take_replies())));
+        }
         self.served.push(served);
         Attempt::Finished
     }

@@ -168,6 +168,11 @@ impl<'d, E: Env> Follower<'d, E> {
         text_bytes + size_of_val(&self.requests[..]) + 3 * size_of_val(&self.ends[..])
     }
 
+    /// Charges the queued commands and `incoming_bytes` more to the memory pool.
+    pub(in crate::command) fn charge_memory(&self, incoming_bytes: usize) {
+        self.memory.set(self.queued_bytes() + incoming_bytes, 0);
+    }
+
     /// Returns the next batch's remaining memory allowance. A batch may use up to half of the process limit.
     pub(in crate::command) fn spare_bytes(&self) -> usize {
         match self.databases.common.changed_bytes_max.load(Ordering::Relaxed) as usize {
@@ -247,7 +252,7 @@ impl<'d, E: Env> Follower<'d, E> {
 
         // Give new keys the current time as their access time.
         databases.begin_uses(self.env.wall().millis());
-        self.memory.set(self.queued_bytes(), 0);
+        self.charge_memory(0);
         self.plan.work.collected.working_set.replica_bytes_max = self.spare_bytes();
         self.plan.clear();
         for request in &self.requests {

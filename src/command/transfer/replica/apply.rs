@@ -31,6 +31,8 @@ const BATCH_COMMANDS_MAX: u64 = 4096;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of a command or a single argument.
 const COMMAND_BYTES_MAX: usize = 3 << 30;
+/// Unparsed bytes are copied for the batch, and again for sub-replicas.
+const UNPARSED_COPIES: usize = 3;
 
 const SINGLE_GROUP_HINT: &str = "create the cluster with --cluster-groups 1";
 
@@ -108,8 +110,20 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     /// Returns whether the queued commands and `unparsed_bytes` more are too large for this replica's memory.
     #[doc(hidden)]
     pub fn lacks_memory(&self, unparsed_bytes: usize) -> bool {
-        // Unparsed bytes are copied for the batch, and again for sub-replicas.
-        self.router.followers.iter().flatten().any(|(follower, _)| follower.spare_bytes() <= 3 * unparsed_bytes)
+        self.router
+            .followers
+            .iter()
+            .flatten()
+            .any(|(follower, _)| follower.spare_bytes() <= UNPARSED_COPIES * unparsed_bytes)
+    }
+
+    /// Charges the queued commands and `unparsed_bytes` more to the memory pool, so that the caches can shrink before a
+    /// large command or transaction is complete.
+    #[doc(hidden)]
+    pub fn charge_memory(&self, mut unparsed_bytes: usize) {
+        for (follower, _) in self.router.followers.iter().flatten() {
+            follower.charge_memory(UNPARSED_COPIES * std::mem::take(&mut unparsed_bytes));
+        }
     }
 
     /// Returns whether every target's term has ended.

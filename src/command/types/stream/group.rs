@@ -267,7 +267,7 @@ impl<'g> Group<'g> {
         if ctx.is_logged() {
             self.changes.assigned(id, new);
         }
-        Ok(())
+        ctx.reserve_changes()
     }
 
     /// Removes an entry from the pending entries list. `old` is its current state.

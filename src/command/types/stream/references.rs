@@ -105,10 +105,17 @@ impl<'n> Groups<'n> {
         Ok(was_pending)
     }
 
-    /// Saves and logs every modified group.
-    pub(super) fn store(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-        for (mut group, _) in self.0.into_iter().filter(|(_, is_dirty)| *is_dirty) {
+    /// Logs the acknowledgments so far, which takes less memory than remembering them.
+    pub(super) fn log(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) {
+        for (group, _) in self.0.iter_mut().filter(|(_, is_dirty)| *is_dirty) {
             group.log(ctx, key);
+        }
+    }
+
+    /// Saves and logs every modified group.
+    pub(super) fn store(mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        self.log(ctx, key);
+        for (group, _) in self.0.into_iter().filter(|(_, is_dirty)| *is_dirty) {
             group.store(ctx)?;
         }
         Ok(())

@@ -17,8 +17,8 @@ use std::ops::ControlFlow;
 /// Maximum nodes and entries that an approximate trim removes without `LIMIT`.
 const NODES_MAX: u64 = 100;
 const LIMIT_MAX: u64 = 1_000_000;
-/// Maximum number of ids in a logged `XDEL`.
-const XDEL_IDS_MAX: usize = 1024;
+/// Maximum number of ids in a logged `XACK` or `XDEL`.
+const LOGGED_IDS_MAX: usize = 1024;
 
 /// The part of a stream to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,17 +145,21 @@ impl Trim {
             let names = Groups::names(ctx, stream)?;
             let mut groups = Groups::open(ctx, stream, &names)?;
             let removals = self.find_removals(ctx, stream, keep, &groups)?;
+            ctx.collected().hold(size_of_val(&removals.pending[..]) + size_of_val(&removals.later[..]))?;
             // A pending entry has two elements in each of its groups.
             relocated =
                 stream.relocate_for(ctx, (2 * names.len() * removals.pending.len() + removals.later.len()) as u64)?;
             if relocated.is_some() {
                 groups = Groups::open(ctx, stream, &names)?;
             }
-            for id in &removals.pending {
-                groups.acknowledge(ctx, None, *id)?;
-                if let Some(collection) = relocated {
-                    ctx.step(stream.key, collection)?;
+            for ids in removals.pending.chunks(LOGGED_IDS_MAX) {
+                for id in ids {
+                    groups.acknowledge(ctx, None, *id)?;
+                    if let Some(collection) = relocated {
+                        ctx.step(stream.key, collection)?;
+                    }
                 }
+                groups.log(ctx, stream.key);
             }
             groups.store(ctx, stream.key)?;
             later = removals.later;
@@ -169,7 +173,7 @@ impl Trim {
         if front > 0 && logs_effect {
             ctx.propagate_as(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
         }
-        for ids in later.chunks(XDEL_IDS_MAX) {
+        for ids in later.chunks(LOGGED_IDS_MAX) {
             log_removed(ctx, stream.key, ids);
             stream.delete(ctx, ids)?;
             if let Some(collection) = relocated {

@@ -225,6 +225,8 @@ impl Applier {
             if applier.lacks_memory(buffer.len()) {
                 return Err(self.resync_for_memory("a command or transaction", applier.offset()));
             }
+            applier.charge_memory(buffer.len());
+            self.replication.clients.report_overdraft();
 
             let mut other = |args: &[&[u8]]| match args[0].eq_ignore_ascii_case(b"function") {
                 true => self.change_libraries(args),

@@ -237,7 +237,10 @@ impl Link<'_> {
         let config = self.replication.config();
         let is_plain = config.key_file.as_os_str().is_empty();
         let name = format!("replication/spool-{}", members.first().ok_or(NO_SLOTS)?.group);
-        let spool = Arc::new(Spool::new(is_plain.then(|| config.data_dir.join(name))));
+        let spool = Arc::new(Spool::new(
+            is_plain.then(|| config.data_dir.join(name)),
+            self.replication.backend.process_limit(),
+        ));
         let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
         let spool_guard = SpoolGuard(spool.clone());
         let (ended, mut end) = oneshot::channel();

@@ -18,6 +18,8 @@ use crate::server::host::{HostEnv, Mutex};
 
 /// Maximum number of bytes buffered in memory.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
+/// The buffer is also limited to the process's memory limit divided by this number.
+const MEMORY_DIVISOR: u64 = 64;
 const CHUNK_BYTES: usize = 256 << 10;
 const FILE_BYTES_MIN: u64 = 4 << 20;
 /// Spill files may use at most `1 / SPACE_DIVISOR` of the available space.
@@ -40,6 +42,7 @@ enum Chunk {
 struct State {
     chunks: VecDeque<Chunk>,
     memory_bytes: usize,
+    memory_bytes_max: usize,
     /// The path for spill files, or `None` if spilling is disabled or has failed.
     path: Option<PathBuf>,
     /// The total size of the spill files.
@@ -78,12 +81,14 @@ impl SpoolFile {
 
 impl Spool {
     /// Creates an empty spool. If `path` is `None`, it never spills to disk.
-    pub(super) fn new(path: Option<PathBuf>) -> Spool {
+    pub(super) fn new(path: Option<PathBuf>, process_limit: Option<u64>) -> Spool {
         // Ignore the result: the file exists only if a previous process left it behind.
         if let Some(path) = &path {
             let _ = HostEnv.disk().remove(path);
         }
-        let state = State { path, ..State::default() };
+        let memory_bytes_max =
+            (process_limit.unwrap_or(u64::MAX) / MEMORY_DIVISOR).min(MEMORY_BYTES_MAX as u64) as usize;
+        let state = State { path, memory_bytes_max, ..State::default() };
         Spool { state: Mutex::new(state), filled: Condvar::<HostEnv>::default(), space_freed: Notify::new() }
     }
 
@@ -127,7 +132,7 @@ impl Spool {
     /// Returns whether the link may keep reading.
     pub(super) fn has_space(&self) -> bool {
         let state = self.state.lock();
-        state.memory_bytes < MEMORY_BYTES_MAX || state.path.is_some() && !state.is_full
+        state.memory_bytes < state.memory_bytes_max || state.path.is_some() && !state.is_full
     }
 
     /// Waits until the spool has space.
@@ -185,7 +190,7 @@ impl State {
     fn write(&mut self, bytes: &[u8]) -> io::Result<bool> {
         let has_file = matches!(self.chunks.back(), Some(Chunk::File(file)) if file.end < file.bytes_max);
         let Some(path) = &self.path else { return Ok(false) };
-        if !has_file && self.memory_bytes < MEMORY_BYTES_MAX {
+        if !has_file && self.memory_bytes < self.memory_bytes_max {
             return Ok(false);
         }
 
@@ -210,7 +215,7 @@ mod tests {
 
     /// Sends twice the memory limit through a spool. Returns whether it ever filled up, and the bytes read back.
     fn round_trip(path: Option<PathBuf>) -> (bool, Vec<u8>) {
-        let spool = Spool::new(path);
+        let spool = Spool::new(path, None);
         let mut was_full = false;
         let mut all = Vec::new();
         for number in 0..2 * MEMORY_BYTES_MAX / CHUNK_BYTES {
