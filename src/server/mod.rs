@@ -319,6 +319,7 @@ pub struct Server {
     http: http::HttpState,
     /// A standalone server's most recently computed health.
     health: Mutex<NodeHealth>,
+    samples: commands::info::ProcessSamples,
     /// The addresses bound at start.
     addresses: Vec<SocketAddr>,
     endpoints: Endpoints,
@@ -462,6 +463,7 @@ impl Server {
             idle: OnceLock::new(),
             endpoints: Endpoints::default(), http: Default::default(),
             health: Mutex::default(),
+samples: Default::default(),
             since: HostEnv.now(),
             run_id: random_name::<HostEnv>(),
             expires_actively: AtomicBool::new(true),

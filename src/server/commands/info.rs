@@ -3,7 +3,6 @@
 //! Fields about features that AiDb lacks are 0, because tools read them by name and some fail if one is absent. AiDb's
 //! own fields have the prefix `aidb_`.
 
-use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,8 +22,12 @@ use crate::server::table::REDIS_VERSION;
 
 pub(crate) mod disk;
 mod memory;
+mod sources;
 
-type Section = (&'static str, fn(&Server, &mut FigureList));
+use sources::InfoSources;
+pub(crate) use sources::ProcessSamples;
+
+type Section = (&'static str, fn(&InfoSources<'_>, &mut FigureList));
 
 /// The per-command sections, which `INFO` omits by default.
 const PER_COMMAND_SECTIONS: [&str; 2] = ["Commandstats", "Latencystats"];
@@ -69,7 +72,9 @@ fn text(server: &Server, wanted: &[&[u8]]) -> String {
         |words: &[&str]| wanted.iter().any(|name| words.iter().any(|word| name.eq_ignore_ascii_case(word.as_bytes())));
     let all = named(&["all", "everything"]);
     let default = wanted.is_empty() || named(&["default"]);
-    let mut text = String::with_capacity(4096);
+    let mut text = String::with_capacity(8192);
+    let sources = InfoSources::new(server);
+    let mut list = FigureList::default();
     for (name, add) in SECTIONS {
         if all
             || default && !PER_COMMAND_SECTIONS.contains(name)
@@ -78,9 +83,9 @@ fn text(server: &Server, wanted: &[&[u8]]) -> String {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
-            let mut list = FigureList::default();
-            add(server, &mut list);
-            let _ = write!(text, "# {name}\r\n{}", list.lines());
+            text.extend(["# ", name, "\r\n"]);
+            add(&sources, &mut list);
+            list.drain_lines(&mut text);
         }
     }
     text
@@ -88,20 +93,21 @@ fn text(server: &Server, wanted: &[&[u8]]) -> String {
 
 /// Returns the fields of all sections except the per-command ones.
 pub(crate) fn figures(server: &Server) -> FigureList {
+    let sources = InfoSources::new(server);
     let mut list = FigureList::default();
     for (_, add) in SECTIONS.iter().filter(|(name, _)| !PER_COMMAND_SECTIONS.contains(name)) {
-        add(server, &mut list);
+        add(&sources, &mut list);
     }
     list
 }
 
 #[rustfmt::skip]
-fn cluster_section(server: &Server, list: &mut FigureList) {
+fn cluster_section(server: &InfoSources<'_>, list: &mut FigureList) {
     list.gauge("cluster_enabled", server.is_sharded(), "1 if clients have to route by hash slot.");
 }
 
 #[rustfmt::skip]
-fn server_section(server: &Server, list: &mut FigureList) {
+fn server_section(server: &InfoSources<'_>, list: &mut FigureList) {
     let uptime = server.uptime().as_secs();
     list.field("redis_version", REDIS_VERSION);
     let commit = version::commit().unwrap_or("00000000");
@@ -124,14 +130,13 @@ fn server_section(server: &Server, list: &mut FigureList) {
     list.field("hz", 10);
     list.field("configured_hz", 10);
     list.field("lru_clock", (server.env.wall().0 / 1_000_000) & 0xff_ffff);
-    let line = system_memory::text(&server.env, Path::new("/proc/self/cmdline")).unwrap_or_default();
-    list.field("executable", line.split('\0').next().unwrap_or_default());
+    list.field("executable", server.executable());
     let file = server.config().sources.origin.as_ref().map(|origin| origin.path.display().to_string());
     list.field("config_file", file.unwrap_or_default());
 }
 
 #[rustfmt::skip]
-fn clients_section(server: &Server, list: &mut FigureList) {
+fn clients_section(server: &InfoSources<'_>, list: &mut FigureList) {
     list.gauge("connected_clients", server.clients.len(), "Open client connections.");
     list.gauge("cluster_connections", 0, "Always 0; see aidb_cluster_nodes_connected.");
     list.gauge("maxclients", server.config().maxclients, "Maximum number of connected clients.").named(&["max_clients", "config_maxclients"]);
@@ -158,7 +163,7 @@ fn clients_section(server: &Server, list: &mut FigureList) {
 }
 
 #[rustfmt::skip]
-fn persistence_section(server: &Server, list: &mut FigureList) {
+fn persistence_section(server: &InfoSources<'_>, list: &mut FigureList) {
     let refuses = server.backend.refuses_writes() || server.syncer.is_failing();
     list.gauge("loading", !server.loading.is_over(), "1 while the server loads its data.").named(&["loading_dump_file"]);
     list.field("async_loading", 0);
@@ -220,7 +225,7 @@ fn persistence_section(server: &Server, list: &mut FigureList) {
     list.gauge("aof_last_write_status", Status(!refuses, "ok", "err"), "0 while the disk refuses writes or syncs, else 1.");
     list.field("aof_last_cow_size", 0);
 
-    if let Some((bytes, base)) = report.bytes.or(server.backend.log_bytes().map(|bytes| (bytes, 0))) {
+    if let Some((bytes, base)) = report.bytes.or(server.engine_statistics().map(|engine| (engine.wal.bytes, 0))) {
         list.gauge("aof_current_size", bytes, "Size of the AOF or write-ahead log in bytes.").named(&["aof_current_size_bytes"]);
         list.gauge("aof_base_size", base, "Bytes of the append-only file after its last load or rewrite.").named(&["aof_base_size_bytes"]);
         list.field("aof_pending_rewrite", 0);
@@ -231,7 +236,7 @@ fn persistence_section(server: &Server, list: &mut FigureList) {
 }
 
 #[rustfmt::skip]
-fn stats_section(server: &Server, list: &mut FigureList) {
+fn stats_section(server: &InfoSources<'_>, list: &mut FigureList) {
     let stats = &server.stats;
     list.counter("total_connections_received", stats.connections.get(), "Connections accepted.").named(&["connections_received_total"]);
     list.counter("total_commands_processed", stats.commands.get(), "Commands executed.").named(&["commands_processed_total"]);
@@ -284,7 +289,7 @@ fn stats_section(server: &Server, list: &mut FigureList) {
         .named(&["unexpected_error_replies"]);
 }
 
-fn command_section(server: &Server, list: &mut FigureList) {
+fn command_section(server: &InfoSources<'_>, list: &mut FigureList) {
     for (name, Calls { calls, rejected, failed, time, .. }) in server.stats.calls() {
         let micros = time.as_nanos() as f64 / 1000.0;
         let per_call = micros / calls.max(1) as f64;
@@ -295,13 +300,13 @@ fn command_section(server: &Server, list: &mut FigureList) {
     }
 }
 
-fn error_section(server: &Server, list: &mut FigureList) {
+fn error_section(server: &InfoSources<'_>, list: &mut FigureList) {
     for (code, count) in server.stats.error_codes() {
         list.field(format!("errorstat_{code}"), format!("count={count}"));
     }
 }
 
-fn latency_section(server: &Server, list: &mut FigureList) {
+fn latency_section(server: &InfoSources<'_>, list: &mut FigureList) {
     let percentiles = server.config().value(setting::LATENCY_TRACKING_INFO_PERCENTILES);
     for (name, calls) in server.stats.calls().into_iter().filter(|(_, calls)| calls.histogram.calls() > 0) {
         let format_percentile = |percent: &str| {
@@ -313,7 +318,7 @@ fn latency_section(server: &Server, list: &mut FigureList) {
     }
 }
 
-fn replication_section(server: &Server, list: &mut FigureList) {
+fn replication_section(server: &InfoSources<'_>, list: &mut FigureList) {
     if !server.replication.replica.report(&server.replication, list) {
         list.field("role", "master");
     }
@@ -321,12 +326,12 @@ fn replication_section(server: &Server, list: &mut FigureList) {
 }
 
 #[rustfmt::skip]
-fn modules_section(_: &Server, list: &mut FigureList) {
+fn modules_section(_: &InfoSources<'_>, list: &mut FigureList) {
 for (name, release) in crate::command::modules() { list.field("module", format!("name={name},ver={release},api=1,filters=0,usedby=[],using=[],options=[]")); }
 }
 
-fn cpu_section(server: &Server, list: &mut FigureList) {
-    let (user, system) = cpu_seconds(server).unwrap_or((0.0, 0.0));
+fn cpu_section(server: &InfoSources<'_>, list: &mut FigureList) {
+    let (user, system) = server.cpu_seconds().unwrap_or((0.0, 0.0));
     list.counter("used_cpu_sys", Decimal(system, 6), "System CPU time in seconds.").named(&["cpu_sys_seconds_total"]);
     list.counter("used_cpu_user", Decimal(user, 6), "User CPU time in seconds.").named(&["cpu_user_seconds_total"]);
     list.counter("used_cpu_sys_children", Decimal(0.0, 6), "Always 0, since the server has no child processes.")
@@ -335,7 +340,7 @@ fn cpu_section(server: &Server, list: &mut FigureList) {
         .named(&["cpu_user_children_seconds_total"]);
 }
 
-fn keyspace_section(server: &Server, list: &mut FigureList) {
+fn keyspace_section(server: &InfoSources<'_>, list: &mut FigureList) {
     // In a single-group cluster a follower reports its local keys, like a Redis replica. In a sharded cluster each node
     // reports only the keys that it leads, because tools sum the counts.
     let follower = server.cluster.as_ref().filter(|cluster| cluster.has_one_group() && cluster.lead(0).is_none());
@@ -351,7 +356,7 @@ fn keyspace_section(server: &Server, list: &mut FigureList) {
 }
 
 /// Reports when the active certificates expire.
-fn tls_section(server: &Server, list: &mut FigureList) {
+fn tls_section(server: &InfoSources<'_>, list: &mut FigureList) {
     for (name, serial, seconds) in server.tls.certificates() {
         list.field(format!("tls_{name}_cert_serial"), serial);
         list.field(format!("tls_{name}_cert_expires_in_seconds"), seconds);
@@ -359,7 +364,7 @@ fn tls_section(server: &Server, list: &mut FigureList) {
 }
 
 #[rustfmt::skip]
-fn aidb_section(server: &Server, list: &mut FigureList) {
+fn aidb_section(server: &InfoSources<'_>, list: &mut FigureList) {
     let config = server.config();
     let (syncs, failures) = server.syncer.counts();
     list.field("aidb_engine", config.engine_name());

@@ -73,7 +73,8 @@ macro_rules! values {
 }
 
 values!(bool, u16, u32, u64, usize, i32, i64 => |number| FigureValue::Integer(number as i128));
-values!(&str, &String, String => |text| FigureValue::Text(text.to_string()));
+values!(&str, &String => |text| FigureValue::Text(text.to_string()));
+values!(String => |text| FigureValue::Text(text));
 
 /// One field of `INFO` or `CLUSTER INFO`.
 pub(crate) struct Figure {
@@ -175,11 +176,25 @@ impl FigureList {
     }
 
     /// Formats the figures as `INFO` lines.
-    pub(crate) fn lines(&self) -> String {
+    pub(crate) fn lines(mut self) -> String {
         let mut text = String::new();
-        for figure in self.iter() {
-            write!(text, "{}:{}\r\n", figure.name, figure.value).expect("writing to a String cannot fail");
-        }
+        self.drain_lines(&mut text);
         text
+    }
+
+    /// Appends the figures as `INFO` lines, and empties the list.
+    pub(crate) fn drain_lines(&mut self, text: &mut String) {
+        for figure in &self.0 {
+            text.push_str(&figure.name);
+            text.push(':');
+            // Most values are a single digit or text, which need no formatter.
+            match &figure.value {
+                FigureValue::Integer(digit @ 0..=9) => text.push(char::from(b'0' + *digit as u8)),
+                FigureValue::Text(value) => text.push_str(value),
+                value => write!(text, "{value}").expect("writing to a String cannot fail"),
+            }
+            text.push_str("\r\n");
+        }
+        self.0.clear();
     }
 }

@@ -476,7 +476,7 @@ impl Backend {
         if store.engine().memory_budget().is_some() {
             self.raft_log_bytes.store(cluster.map_or(0, Replicated::log_memory_bytes), Ordering::Relaxed);
             let active = allocator::figures().map(|figures| figures.active);
-            let parts = self.parts_with(store, &store.engine().statistics());
+            let parts = self.parts_with(&store.engine().statistics());
             let overhead = overhead + self.databases().access_sketch_bytes() as u64;
             let charge = parts.charge(overhead, active, self.allowed_bytes);
             store.engine().charge_memory(if self.are_caches_shrunk() { parts.budget } else { charge });
@@ -527,11 +527,6 @@ impl Backend {
         self.engine.as_deref().map(EngineStore::engine)
     }
 
-    /// Returns the WAL size in bytes, if the data is on disk.
-    pub(crate) fn log_bytes(&self) -> Option<u64> {
-        self.engine().map(|engine| engine.statistics().wal.bytes)
-    }
-
     /// Returns how long writes have waited for compactions and flushes since the start.
     pub(crate) fn stall_time(&self) -> Duration {
         let statistics = self.engine().map(Engine::statistics);
@@ -540,23 +535,26 @@ impl Backend {
 
     /// Returns the memory that the data takes, or that the engine uses, in bytes.
     pub(super) fn held_bytes(&self) -> u64 {
-        match &self.engine {
-            Some(store) => {
-                self.parts_with(store, &store.engine().statistics()).total()
-                    + self.databases().access_sketch_bytes() as u64
-            }
+        self.held_bytes_with(self.memory_parts())
+    }
+
+    /// Like [`held_bytes`](Self::held_bytes), given the current [`memory_parts`](Self::memory_parts).
+    pub(super) fn held_bytes_with(&self, parts: Option<MemoryParts>) -> u64 {
+        match parts {
+            Some(parts) => parts.total() + self.databases().access_sketch_bytes() as u64,
             None => self.databases().store().in_memory().map_or(0, |memory| memory.held_bytes() as u64),
         }
     }
 
     /// Returns the disk engine's memory breakdown.
     pub(crate) fn memory_parts(&self) -> Option<MemoryParts> {
-        self.engine.as_ref().map(|store| self.parts_with(store, &store.engine().statistics()))
+        self.engine.as_ref().map(|store| self.parts_with(&store.engine().statistics()))
     }
 
-    fn parts_with(&self, store: &EngineStore<HostEnv>, engine: &Statistics) -> MemoryParts {
+    /// Like [`memory_parts`](Self::memory_parts), given the engine's current statistics.
+    pub(crate) fn parts_with(&self, engine: &Statistics) -> MemoryParts {
         MemoryParts {
-            records: store.cached_bytes() as u64,
+            records: self.engine.as_ref().map_or(0, |store| store.cached_bytes() as u64),
             companions: self.databases().companion_bytes() as u64,
             raft_log: self.raft_log_bytes.load(Ordering::Relaxed),
             ..MemoryParts::of(engine)

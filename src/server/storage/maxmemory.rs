@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use super::backend::Backend;
+use super::budget::MemoryParts;
 use crate::command::Context;
 use crate::command::db::{Eviction, bytes_of};
 use crate::command::registry::{DENYOOM, REACHES, Spec};
@@ -141,14 +142,19 @@ impl MemoryLimit {
     }
 
     /// Returns the memory in use.
-    pub(super) fn used_memory(&self) -> UsedMemory {
+    fn used_memory(&self, parts: Option<MemoryParts>) -> UsedMemory {
         let buffers = self.clients.all().iter().map(|client| client.held_bytes()).sum();
-        UsedMemory { data: self.backend.held_bytes(), buffers, lua: self.backend.scripts.held_bytes() as u64 }
+        UsedMemory { data: self.backend.held_bytes_with(parts), buffers, lua: self.backend.scripts.held_bytes() as u64 }
     }
 
     /// Updates the peak memory usage and returns the current usage.
     pub(crate) fn note_memory_peak(&self) -> UsedMemory {
-        let used = self.used_memory();
+        self.note_peak_with(self.backend.memory_parts())
+    }
+
+    /// Like [`note_memory_peak`](Self::note_memory_peak), given the disk engine's current memory breakdown.
+    pub(crate) fn note_peak_with(&self, parts: Option<MemoryParts>) -> UsedMemory {
+        let used = self.used_memory(parts);
         self.stats.memory_peak.set(self.stats.memory_peak.get().max(used.total()));
         used
     }

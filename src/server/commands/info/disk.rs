@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::InfoSources;
 use crate::env::{Disk, Env};
 use crate::server::Server;
 use crate::server::metrics::figures::FigureList;
@@ -45,7 +46,7 @@ pub(crate) fn syncs(server: &Server) -> (u64, Duration) {
 }
 
 #[rustfmt::skip]
-pub(super) fn section(server: &Server, list: &mut FigureList) {
+pub(super) fn section(server: &InfoSources<'_>, list: &mut FigureList) {
     add_health(server, list);
     if let Ok(bytes) = server.env.disk().free_space(&server.config().data_dir) {
         list.gauge("aidb_disk_free_bytes", bytes, "Free bytes on the data disk.");
@@ -54,7 +55,7 @@ pub(super) fn section(server: &Server, list: &mut FigureList) {
     let (syncs, time) = syncs(server);
     list.counter("aidb_disk_syncs", syncs, "Syncs of the write-ahead log, AOF or Raft log.");
     list.counter("aidb_disk_sync_seconds", Decimal(time.as_secs_f64(), 6), "Seconds spent on syncs of the log.");
-    let Some(engine) = server.backend.engine().map(|engine| engine.statistics()) else { return };
+    let Some(engine) = server.engine_statistics() else { return };
     let stalled = engine.stall_delay_time + engine.stall_stop_time;
     list.gauge("aidb_disk_table_bytes", engine.total_size, "Bytes of all tables.");
     list.gauge("aidb_disk_pending_compaction_bytes", engine.pending_compaction_bytes, "Bytes that wait for a compaction.");
@@ -98,7 +99,7 @@ fn add_compaction(server: &Server, list: &mut FigureList) {
 }
 
 #[rustfmt::skip]
-pub(super) fn backup_section(server: &Server, list: &mut FigureList) {
+pub(super) fn backup_section(server: &InfoSources<'_>, list: &mut FigureList) {
     let status = server.backups.status();
     list.gauge("aidb_backup_enabled", status.is_some(), "1 if the server has a backup-target.");
     let Some(status) = status else { return };

@@ -8,20 +8,21 @@
 
 use std::fmt::Write as _;
 
-use super::resident_bytes;
+use super::InfoSources;
 use crate::server::Server;
 use crate::server::config::parameters::Parameter;
 use crate::server::metrics::figures::FigureList;
 use crate::server::metrics::figures::FigureValue::Decimal;
 use crate::server::os::allocator::{self, Figures};
-use crate::server::os::system_memory;
 
 #[rustfmt::skip]
-pub(crate) fn section(server: &Server, list: &mut FigureList) {
-    let used = server.memory.note_memory_peak();
-    let resident = resident_bytes(server).unwrap_or(used.total());
+pub(super) fn section(server: &InfoSources<'_>, list: &mut FigureList) {
+    let parts = server.engine_statistics().map(|engine| server.backend.parts_with(engine));
+    let used = server.memory.note_peak_with(parts);
+    let (resident, allocator) = server.process_memory();
+    let resident = resident.unwrap_or(used.total());
     let peak = server.stats.memory_peak.get();
-    let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
+    let total = server.system_bytes().unwrap_or(0);
     let config = server.config();
     let percent = |part: u64, whole: u64| format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64);
     let ratio = |a: u64, b: u64| Decimal(a as f64 / b.max(1) as f64, 2);
@@ -36,7 +37,7 @@ pub(crate) fn section(server: &Server, list: &mut FigureList) {
     list.gauge("used_memory_startup", 0, "Always 0, since the program itself is not counted.").named(&["memory_used_startup_bytes"]);
     list.gauge("used_memory_dataset", used.data, "Bytes of the data in memory, or of the engine.").named(&["memory_used_dataset_bytes"]);
     list.field("used_memory_dataset_perc", percent(used.data, used.total()));
-    let allocator = allocator::figures().unwrap_or_else(|| {
+    let allocator = allocator.unwrap_or_else(|| {
         // Like Redis without allocator statistics, use the resident size excluding Lua.
         let pages = resident.saturating_sub(used.lua);
         Figures { allocated: used.total(), active: pages, resident: pages, retained: 0 }
@@ -88,8 +89,8 @@ fn pool(server: &Server, list: &mut FigureList) {
 
 /// Adds the disk engine's breakdown of `used_memory_dataset`.
 #[rustfmt::skip]
-fn budget(server: &Server, list: &mut FigureList) {
-    let Some(parts) = server.backend.memory_parts() else { return };
+fn budget(server: &InfoSources<'_>, list: &mut FigureList) {
+    let Some(parts) = server.engine_statistics().map(|engine| server.backend.parts_with(engine)) else { return };
     list.gauge("aidb_memory_budget_bytes", parts.budget, "The limit for used memory, from maxmemory or the container; 0 for none.");
     list.gauge("aidb_memory_memtable_bytes", parts.memtables, "Bytes of memtables.");
     list.gauge("aidb_memory_block_bytes", parts.blocks, "Bytes of cached blocks.");
