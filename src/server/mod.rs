@@ -463,7 +463,7 @@ impl Server {
             idle: OnceLock::new(),
             endpoints: Endpoints::default(), http: Default::default(),
             health: Mutex::default(),
-samples: Default::default(),
+            samples: commands::info::ProcessSamples::default(),
             since: HostEnv.now(),
             run_id: random_name::<HostEnv>(),
             expires_actively: AtomicBool::new(true),

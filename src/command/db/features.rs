@@ -51,9 +51,16 @@ impl Feature {
     pub(in crate::command) const EDITED_COLLECTIONS: Feature = Feature::new("edited-collections", 8);
     /// Large JSON documents split into indexed leaves.
     pub(in crate::command) const JSON_LEAVES: Feature = Feature::new("json-leaves", 8);
+    /// Strings with patches or mixed chunk sizes, and wide chunks for very long strings and short JSON documents.
+    pub(in crate::command) const PATCHED_STRINGS: Feature = Feature::new("patched-strings", 9);
     /// All features except those that introduce a [data type](super::Upkeep::feature).
-    const KNOWN: &[Feature] =
-        &[Feature::XNACK, Feature::WIDE_PIECES, Feature::EDITED_COLLECTIONS, Feature::JSON_LEAVES];
+    const KNOWN: &[Feature] = &[
+        Feature::XNACK,
+        Feature::WIDE_PIECES,
+        Feature::EDITED_COLLECTIONS,
+        Feature::JSON_LEAVES,
+        Feature::PATCHED_STRINGS,
+    ];
 
     /// Defines a format that nodes can read from version `protocol` onward.
     pub(in crate::command) const fn new(name: &'static str, protocol: u32) -> Feature {

@@ -4,6 +4,9 @@
 //! so it needs no server state and survives a restart. Because a key's position never changes, a scan returns every key
 //! that exists throughout. There are 2^46 positions, and keys that share one are returned together.
 //!
+//! A pattern without wildcards reads one position, and a pattern with a hash tag before its first wildcard reads one
+//! slot.
+//!
 //! **Limits:** a `SCAN` call reads `COUNT` keys, expired or not, plus any that share the last key's position. On disk
 //! it stops early after skipping 32 tombstones per requested key, or when its reply reaches a quarter of the
 //! per-command memory limit.
@@ -12,13 +15,14 @@
 
 use crate::command::db::Ctx;
 use crate::command::model::arguments::Arguments;
-use crate::command::model::glob;
+use crate::command::model::format::{POSITION_END, first_position, key_hash, position};
 use crate::command::model::number::parse_cursor;
+use crate::command::model::{glob, slot};
 use crate::command::registry::{GENERIC, Keys, READONLY, WHOLE, acl};
 use crate::command::types::member_table::Found;
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -35,13 +39,28 @@ pub(super) const COMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output", "request_policy:special"]),
 ];
 
+/// Returns the positions at which keys can match `pattern`.
+fn positions_of(pattern: &[u8]) -> Range<u64> {
+    let (prefix, is_exact) = glob::literal_prefix(pattern);
+    if is_exact {
+        let position = position(&prefix, key_hash(&prefix));
+        return position..position + 1;
+    }
+    if slot::tag(&prefix).is_none() {
+        return 0..POSITION_END;
+    }
+    let slot = slot::slot(&prefix);
+    first_position(slot)..first_position(slot + 1)
+}
+
 fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let pattern = args[1];
     let mut found = Found::default();
     let collected = ctx.collected().clone();
     let mut reservation = Ok(());
-    ctx.walk_keys(0, &mut |_, key, _| {
-        if glob::matches(pattern, key) {
+    let now_ms = ctx.now_ms;
+    ctx.walk_records(positions_of(pattern), &mut |_, key, header| {
+        if !header.expired(now_ms) && glob::matches(pattern, key) {
             found.push(key);
             reservation = collected.add(key.len());
         }
@@ -70,14 +89,16 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
     }
 
-    let end = ctx.scan_end(cursor, count)?;
+    let positions = pattern.map_or(0..POSITION_END, positions_of);
+    let cursor = cursor.max(positions.start);
+    let end = ctx.scan_end(cursor..positions.end, count)?;
     let mut found = Found::default();
     let mut examined = 0;
     let mut last = cursor;
     let mut next = end.unwrap_or(0);
     let bytes_max = ctx.collected().scan_bytes_max();
     let now_ms = ctx.now_ms;
-    ctx.walk_records(cursor, end, &mut |position, key, header| {
+    ctx.walk_records(cursor..end.unwrap_or(positions.end), &mut |position, key, header| {
         if (examined >= count || found.text_bytes() >= bytes_max) && position != last {
             next = position;
             return ControlFlow::Break(());

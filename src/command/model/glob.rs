@@ -40,6 +40,21 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
+/// Returns the bytes that every match starts with, and whether they are the only match.
+pub(in crate::command) fn literal_prefix(mut pattern: &[u8]) -> (Vec<u8>, bool) {
+    let mut prefix = Vec::new();
+    loop {
+        let (literal, rest) = match pattern {
+            // Some clients escape a character by putting it in a class.
+            [b'[', literal, b']', rest @ ..] if !b"^]\\".contains(literal) => (literal, rest),
+            [] | [b'*' | b'?' | b'[', ..] => return (prefix, pattern.is_empty()),
+            [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (literal, rest),
+        };
+        prefix.push(*literal);
+        pattern = rest;
+    }
+}
+
 /// Matches `byte` against the first token in `pattern`, which must not be `*`. Returns the token's length on a match.
 fn match_token(pattern: &[u8], byte: u8) -> Option<usize> {
     match pattern {
@@ -128,6 +143,23 @@ mod tests {
         ];
         for (pattern, text) in non_matching {
             assert!(!matches(pattern.as_bytes(), text.as_bytes()), "{pattern} {text}");
+        }
+    }
+
+    #[test]
+    fn literal_prefix_agrees_with_matching() {
+        const BYTES: &[u8; 8] = b"a*?[]\\^-";
+        let all = |len_max: u32| {
+            let of_len =
+                |len| (0..8_usize.pow(len)).map(move |code| (0..len).map(|at| BYTES[code >> (3 * at) & 7]).collect());
+            (0..=len_max).flat_map(of_len).collect::<Vec<Vec<u8>>>()
+        };
+        let texts = all(2);
+        for pattern in all(4) {
+            let (prefix, is_exact) = literal_prefix(&pattern);
+            for text in texts.iter().filter(|text| matches(&pattern, text)) {
+                assert!(if is_exact { *text == prefix } else { text.starts_with(&prefix) }, "{pattern:?} {text:?}");
+            }
         }
     }
 

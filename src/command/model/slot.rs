@@ -62,7 +62,8 @@ pub fn part_of(slot: u16, parts: usize) -> usize {
     ((usize::from(slot) + 1) * parts - 1) / usize::from(SLOTS)
 }
 
-fn tag(key: &[u8]) -> Option<&[u8]> {
+/// Returns a key's hash tag.
+pub(in crate::command) fn tag(key: &[u8]) -> Option<&[u8]> {
     let open = key.iter().position(|&byte| byte == b'{')?;
     let inside = &key[open + 1..];
     let close = inside.iter().position(|&byte| byte == b'}')?;

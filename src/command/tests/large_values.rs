@@ -1,6 +1,7 @@
 //! Tests command memory use and cost in the presence of large values and many tombstones.
 
 use super::*;
+use crate::base::release::Release;
 
 const FIELDS: usize = 300;
 
@@ -188,8 +189,9 @@ fn repeated_changes_of_an_element_take_little_memory_and_are_undone() {
 
 #[test]
 fn undo_data_counts_toward_the_memory_limit() {
-    let dir = tempfile::tempdir().unwrap();
-    let client = &mut engine(&dir);
+    // Without patches, each small write changes its chunk.
+    let options = Options { compatible_with: Some(Release::V0_2_0), ..Options::default() };
+    let client = &mut Client::new(Arc::new(EngineStore::new(crate::DB::open_in_memory(options).unwrap())));
     client.databases.set_changed_bytes_max(100_000);
     // The second command overwrites 50 uncommitted pieces, so their old values must be kept for undo.
     let fill = format!("SETRANGE k 0 {}", "x".repeat(50 << 12));

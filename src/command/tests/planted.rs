@@ -104,6 +104,15 @@ fn a_cached_list_end_sees_replaced_elements() {
 }
 
 #[test]
+fn cached_list_counts_see_removals() {
+    assert_detects("cmd_cached_count_stale", |client, _| {
+        client.run_all(&format!("RPUSH k{};LREM k 0 hole", format!("{} hole", " x".repeat(199)).repeat(20)));
+        client.run_all("LSET k 1900 middle;LPOP k");
+        client.run(&["LINDEX", "k", "1899"]) == "\"middle\"\n"
+    });
+}
+
+#[test]
 fn sampling_never_returns_a_removed_member() {
     assert_detects("cmd_sample_stale", |client, _| {
         client.batch(&[add("SADD k", 600)]);

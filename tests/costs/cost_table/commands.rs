@@ -299,12 +299,14 @@ sheets! {
     SORTED_SET: zset_10 = 10, zset_60 = 60, zset_120 = 120 edited, zset_600 = 600;
     GEO: geo_10 = 10, geo_200 = 200;
     LIST: list_10 = 10, list_60 = 60 edited, list_120 = 120, list_1200 = 1200;
+    LIST_WITH_HOLES: holes_4200 = 4200;
+    LONG_MEMBERS: long_members_100 = 100;
     STREAM: stream_10 = 10, stream_300 = 300;
-    STRING: string_16 = 16, string_1000 = 1000, string_10000 = 10_000, string_20000 = 20_000, string_100000 = 100_000,
+    STRING: string_16 = 16, string_1000 = 1000, string_10000 = 10_000 edited, string_20000 = 20_000, string_100000 = 100_000,
         string_600000 = 600_000;
     COUNTER: counter = 1;
-    SKETCH: sketch_10 = 10, sketch_2000 = 2000;
-    JSON: json_10 = 10, json_100 = 100, json_400 = 400, json_3000 = 3000;
+    SKETCH: sketch_10 = 10, sketch_2000 = 2000 edited;
+    JSON: json_10 = 10, json_100 = 100, json_400 = 400 edited, json_3000 = 3000;
     BLOOM: bloom_100 = 100, bloom_100000 = 100_000;
     KEYSPACE: keyspace_10 = 10, keyspace_300 = 300;
 }

@@ -35,6 +35,8 @@ const MEASURED: &[(&str, &Workload, &[usize])] = &[
     ("zset", &workloads::SORTED_SET, &[120, 300]),
     ("geo", &workloads::GEO, &[200]),
     ("list", &workloads::LIST, &[120, 1200]),
+    ("holes", &workloads::LIST_WITH_HOLES, &[4200]),
+    ("long_members", &workloads::LONG_MEMBERS, &[100]),
     ("stream", &workloads::STREAM, &[120]),
     ("hyperloglog", &workloads::SKETCH, &[10, 2000]),
     ("json", &workloads::JSON, &[100, 3000]),

@@ -100,6 +100,7 @@ pub(super) const SET: Workload = Workload {
     reads: &[
         "SISMEMBER key <member>",
         "SMISMEMBER key <member> <member> <member> <new>",
+        "SMISMEMBER key <all>",
         "SCARD key",
         "SMEMBERS key",
         "SRANDMEMBER key",
@@ -223,6 +224,29 @@ pub(super) const LIST: Workload = Workload {
     ..PLAIN
 };
 
+/// One element in 200 has been removed.
+pub(super) const LIST_WITH_HOLES: Workload = Workload {
+    create: "RPUSH key <all>; LREM key 0 100",
+    all: |size| (0..size).map(|at| (at % 200).to_string()).collect(),
+    reads: &["LINDEX key -2", "LINDEX key 2000", "LRANGE key 2000 2009"],
+    writes: &["LPOP key", "RPOP key"],
+    ..PLAIN
+};
+
+fn long_member(number: usize) -> String {
+    format!("{number:01030}")
+}
+
+/// All members have the same score, and share more bytes than their store keys hold.
+pub(super) const LONG_MEMBERS: Workload = Workload {
+    create: "ZADD key <all>",
+    member: long_member,
+    all: |size| (0..size).flat_map(|at| ["1".to_owned(), long_member(at)]).collect(),
+    reads: &["ZRANK key <member>", "ZRANGE key <rank> <rank>", "ZRANGEBYLEX key [<member> + LIMIT 0 3"],
+    writes: &["ZPOPMIN key", "ZADD key 1 <new>; ZPOPMAX key"],
+    ..PLAIN
+};
+
 /// All entries are pending for the consumer `first` of the group `workers`.
 pub(super) const STREAM: Workload = Workload {
     create: "XGROUP CREATE key workers $ MKSTREAM",
@@ -261,6 +285,7 @@ pub(super) const STREAM: Workload = Workload {
 /// The size is in bytes.
 pub(super) const STRING: Workload = Workload {
     create: "SET key <all>",
+    edit: "BITFIELD key INCRBY u8 #<rank> 1",
     all: |size| vec![(0..size / 8).map(|at| format!("{:08x}", scattered(at))).collect()],
     reads: &[
         "GET key",
@@ -281,6 +306,8 @@ pub(super) const STRING: Workload = Workload {
         "APPEND key <value>",
         "SET key <all>",
         "SET key <all>; SETBIT key <rank> 1",
+        "GETEX key PX <later>; PERSIST key",
+        "BITOP AND other key twin",
     ],
     ..PLAIN
 };
@@ -338,6 +365,7 @@ pub(super) const COUNTER: Workload = Workload {
 /// The smaller sketch is sparse, and the larger one dense.
 pub(super) const SKETCH: Workload = Workload {
     create: "PFADD key <all>",
+    edit: "PFADD key <new>",
     reads: &["PFCOUNT key", "PFCOUNT key twin", "PFDEBUG ENCODING key"],
     writes: &["PFADD key <new>", "PFADD key <new>; PFCOUNT key", "PFMERGE other key twin"],
     ..PLAIN
@@ -353,6 +381,7 @@ fn document(size: usize) -> Vec<String> {
 
 pub(super) const JSON: Workload = Workload {
     create: "JSON.SET key $ <all>",
+    edit: "PEXPIRE key <later>",
     all: document,
     reads: &[
         "JSON.GET key",
@@ -413,7 +442,7 @@ pub(super) const BLOOM: Workload = Workload {
 pub(super) const KEYSPACE: Workload = Workload {
     create: "SET key 1; MSET <all>",
     all: pairs,
-    reads: &["DBSIZE", "SCAN 0", "KEYS member:0000*", "RANDOMKEY"],
+    reads: &["DBSIZE", "SCAN 0", "KEYS member:0000*", "KEYS <member>", "SCAN 0 MATCH {key}* COUNT 1000", "RANDOMKEY"],
     writes: &["SWAPDB 0 1; SWAPDB 0 1", "FLUSHDB; SET twin 1", "FLUSHALL; SET twin 1"],
     ..PLAIN
 };

@@ -1,5 +1,5 @@
 //! Golden records and elements of the feature `edited-collections`: counted collections, detached ones with each stage
-//! of patches, and a short string in a wide piece.
+//! of patches, and a short string in a wide piece. Also those of `patched-strings`.
 
 use super::golden::same_as;
 use super::{corpus, rewriting};
@@ -9,7 +9,7 @@ use aidb::env::StdEnv;
 use aidb::resp::{Encoder, Protocol};
 use aidb::{DB, Options};
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::Arc;
 
 const READS: [&str; 7] = [
@@ -21,10 +21,6 @@ const READS: [&str; 7] = [
     "SMEMBERS members",
     "GET text",
 ];
-
-fn golden() -> PathBuf {
-    corpus("formats/v8").join("edited_collections.txt")
-}
 
 fn open() -> (DB, Databases<StdEnv>) {
     let engine = DB::open_in_memory(Options::default()).unwrap();
@@ -86,24 +82,59 @@ fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
 }
 
-#[test]
-fn edited_collections_are_written_as_before_and_can_be_read() {
-    let (engine, databases) = written();
+/// Compares an engine's records and elements with a golden file, and returns databases restored from that file.
+fn restored_from(golden: &Path, engine: &DB) -> Databases<StdEnv> {
     let entries = engine.range([Zone::Record as u8]..[Zone::Expiry as u8]).map(Result::unwrap);
     let text: String = entries.map(|entry| format!("{}={}\n", hex(&entry.key), hex(&entry.value))).collect();
     if rewriting() {
-        fs::create_dir_all(corpus("formats/v8")).unwrap();
-        fs::write(golden(), &text).unwrap();
+        fs::write(golden, &text).unwrap();
     }
-
-    same_as(&golden(), text.as_bytes());
+    same_as(golden, text.as_bytes());
 
     let (engine, restored) = open();
-    for line in fs::read_to_string(golden()).unwrap().lines() {
+    for line in fs::read_to_string(golden).unwrap().lines() {
         let (key, value) = line.split_once('=').unwrap();
         engine.put(unhex(key), unhex(value)).unwrap();
     }
+    restored
+}
 
+#[test]
+#[cfg(feature = "json")]
+fn patched_strings_are_written_as_before_and_can_be_read() {
+    let (engine, databases) = open();
+    let text = "text".repeat(700);
+    for request in [
+        &format!("SET detached {text}"),
+        "APPEND detached 1",
+        "APPEND detached 2",
+        "SETRANGE detached 2797 EX",
+        "SETRANGE regular 20000 patch",
+        &format!("SETRANGE mixed 655360 {}", "wide".repeat(8192)),
+        &format!("SETRANGE mixed 4096 {}", &text[..600]),
+        "SETRANGE mixed 660001 ID",
+        &format!("JSON.SET first $ \"{text}\""),
+        "RENAME first document",
+    ] {
+        assert!(!run(&databases, request).starts_with('-'), "{request}");
+    }
+
+    let restored = restored_from(&corpus("formats/v9").join("patched_strings.txt"), &engine);
+    for (read, expected) in [
+        ("GETRANGE detached -6 -1", "tEXt12"),
+        ("GETRANGE regular -6 -1", "\0patch"),
+        ("GETRANGE mixed 4095 4099", "\0text"),
+        ("GETRANGE mixed 660000 660003", "wIDe"),
+        ("JSON.GET document", &format!("\"{text}\"")),
+    ] {
+        assert_eq!(run(&restored, read).lines().nth(1), Some(expected), "{read}");
+    }
+}
+
+#[test]
+fn edited_collections_are_written_as_before_and_can_be_read() {
+    let (engine, databases) = written();
+    let restored = restored_from(&corpus("formats/v8").join("edited_collections.txt"), &engine);
     for read in READS {
         assert_eq!(run(&restored, read), run(&databases, read), "{read}");
     }

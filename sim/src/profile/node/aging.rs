@@ -182,6 +182,8 @@ const LARGE_STRINGS: AgingWorkload = &[
     &[Text("set"), OneOfTwoKeys("stri"), Filler(OFFSET_MAX)],
     &[Text("setrange"), OneOfTwoKeys("stri"), Offset, SHORT_TEXT],
     &[Text("setrange"), OneOfTwoKeys("stri"), Offset, LargeValue],
+    &[Text("setrange"), OneOfTwoKeys("stri"), Offset, Filler(OFFSET_MAX)],
+    &[Text("bitop XOR"), OneOfTwoKeys("stri"), Key("stri0"), Key("stri1")],
     &[Text("append"), OneOfTwoKeys("stri"), SHORT_TEXT],
     &[Text("setbit"), OneOfTwoKeys("stri"), Joined(&[Offset, Text("3")]), Text("1")],
     &[Text("getrange"), OneOfTwoKeys("stri"), Offset, Offset],
@@ -201,6 +203,8 @@ const JSON_DOCUMENTS: AgingWorkload = &[
     &[Text("json.set"), OneOfTwoKeys("json"), Joined(&[Text("$.o."), Field]), JSON_TEXT],
     &[Text("json.del"), OneOfTwoKeys("json"), Joined(&[Text("$.o."), Field])],
     &[Text("json.numincrby"), OneOfTwoKeys("json"), Text("$.n"), NUMBER],
+    &[Text("json.set"), Key("json2"), Text(r#"$ {"s":"s*3000"}"#)],
+    &[Text("pexpire"), Key("json2"), Text("900000")],
     &[Text("json.strappend"), OneOfTwoKeys("json"), Text("$.s"), JSON_TEXT],
     &[Text("json.get"), OneOfTwoKeys("json"), Joined(&[Text("$.a["), NUMBER, Text("]")]), Text("$.n")],
 ];

@@ -33,6 +33,8 @@ use std::ops::Range;
 
 /// On disk, payloads longer than this are not rewritten for every small change.
 const REWRITTEN_BYTES_MAX: u64 = 1024;
+/// The record cache holds payloads up to this length, so moving them out of their records would slow down reads.
+const INLINE_EDIT_BYTES_MAX: u64 = 2560;
 /// The step from one seed to the next, as in SplitMix64.
 const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -199,6 +201,15 @@ impl<'c> Ctx<'c> {
     #[inline]
     pub(in crate::command) fn is_expensive_to_rewrite(&self, bytes: usize) -> bool {
         !self.is_in_place() && bytes as u64 > self.internal_limit("cmd.rewritten_bytes", REWRITTEN_BYTES_MAX)
+    }
+
+    /// Returns whether a payload is expensive to rewrite, and is read about as fast from an element as from its record.
+    #[inline]
+    pub(in crate::command) fn is_worth_detaching(&self, bytes: usize) -> bool {
+        // Integers and `embstr` strings must stay inline under any limit.
+        bytes > 64
+            && !self.is_in_place()
+            && bytes as u64 > self.internal_limit("cmd.inline_edit_bytes", INLINE_EDIT_BYTES_MAX)
     }
 
     /// Returns whether a [planted bug](crate::command::HANDLER_PLANTED_BUGS) is switched on; never without debug

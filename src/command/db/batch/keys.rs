@@ -3,7 +3,7 @@
 use crate::command::Failure;
 use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{self, Header, POSITION_END, Zone};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 /// A callback that receives each key's position, name and header.
 pub type VisitKey<'v> = dyn FnMut(u64, &[u8], &Header) -> ControlFlow<()> + 'v;
@@ -26,32 +26,31 @@ impl Ctx<'_> {
     /// Returns an error if a store read fails. Some keys may already have been visited.
     pub fn walk_keys(&mut self, from: u64, visit: &mut VisitKey<'_>) -> Result<(), Failure> {
         let now_ms = self.now_ms;
-        self.walk_records(from, None, &mut |position, key, header| {
+        self.walk_records(from..POSITION_END, &mut |position, key, header| {
             if header.expired(now_ms) { ControlFlow::Continue(()) } else { visit(position, key, header) }
         })
     }
 
-    /// Returns the position at which a scan for `count` keys must stop, if many tombstones follow `from`.
-    pub(in crate::command) fn scan_end(&self, from: u64, count: i64) -> Result<Option<u64>, Failure> {
-        if from >= POSITION_END {
+    /// Returns the position at which a scan for `count` keys must stop, if it would pass many tombstones.
+    pub(in crate::command) fn scan_end(&self, positions: Range<u64>, count: i64) -> Result<Option<u64>, Failure> {
+        if positions.is_empty() {
             return Ok(None);
         }
 
-        let (low, high) = records_from(self.epoch, from);
+        let (low, high) = record_range(self.epoch, &positions);
         let Some(horizon) = self.horizon(&low, &high, count)? else { return Ok(None) };
         let Some((last, _)) = format::parse_record_key(&horizon) else { return Ok(None) };
         let end = last + 1;
-        Ok((end < POSITION_END).then_some(end))
+        Ok((end < positions.end).then_some(end))
     }
 
-    /// Like [`walk_keys`](Self::walk_keys), but includes expired keys and stops before position `end`.
+    /// Like [`walk_keys`](Self::walk_keys), but includes expired keys and covers only `positions`.
     pub(in crate::command) fn walk_records(
         &mut self,
-        from: u64,
-        end: Option<u64>,
+        positions: Range<u64>,
         visit: &mut VisitKey<'_>,
     ) -> Result<(), Failure> {
-        if from >= POSITION_END {
+        if positions.is_empty() {
             return Ok(());
         }
 
@@ -60,8 +59,7 @@ impl Ctx<'_> {
             Ok::<_, Failure>(visit(position, key, header))
         };
 
-        let (low, high) = records_from(self.epoch, from);
-        let high = end.map_or(high, |end| records_from(self.epoch, end).0);
+        let (low, high) = record_range(self.epoch, &positions);
         let mut changed = self.work.records.listed_from(low.clone()).take_while(|(raw, _)| *raw < high).peekable();
         let mut stored = self.store.walk(&low, &high, false)?;
 
@@ -95,10 +93,16 @@ impl Ctx<'_> {
     }
 }
 
-/// Returns the half-open key range for the records in `epoch`, starting at `position`.
-fn records_from(epoch: u32, position: u64) -> (Vec<u8>, Vec<u8>) {
-    let mut low = Vec::with_capacity(16);
-    format::put_prefix(&mut low, Zone::Record, epoch);
-    format::put_position(&mut low, position);
-    (low, format::epoch_range(Zone::Record, epoch).1)
+/// Returns the half-open key range for the records at `positions` in `epoch`.
+fn record_range(epoch: u32, positions: &Range<u64>) -> (Vec<u8>, Vec<u8>) {
+    let bound = |position| {
+        if position >= POSITION_END {
+            return format::epoch_range(Zone::Record, epoch).1;
+        }
+        let mut raw = Vec::with_capacity(16);
+        format::put_prefix(&mut raw, Zone::Record, epoch);
+        format::put_position(&mut raw, position);
+        raw
+    };
+    (bound(positions.start), bound(positions.end))
 }

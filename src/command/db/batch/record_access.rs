@@ -232,7 +232,8 @@ impl Ctx<'_> {
     pub fn set_expiry(&mut self, key: &[u8], expiry: Option<u64>) -> Result<(), Failure> {
         let (header, payload, is_expensive) = self.record(key)?;
         let may_change_again = header.expiry.is_some() || payload.len() > FIRST_EXPIRY_BYTES_MAX;
-        let may_split = is_expensive && may_change_again && expiry.is_some();
+        let may_split =
+            is_expensive && may_change_again && (expiry.is_some() || self.is_worth_detaching(payload.len()));
         self.rewrite_record(key, Header { expiry, ..header }, &payload, may_split)
     }
 

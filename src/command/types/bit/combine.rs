@@ -1,12 +1,16 @@
 //! `BITOP`: combines strings bit by bit. Shorter strings count as padded with zeros.
 
 use crate::command::db::{Class, Ctx};
-use crate::command::model::format::Encoding;
-use crate::command::types::string::Body;
-use crate::command::types::string::format::PIECE_BYTES;
+use crate::command::model::format::{Encoding, Header};
+use crate::command::types::string::format::{PIECE_BYTES, WHOLE_BYTES_MAX, WIDE_BYTES};
+use crate::command::types::string::{Body, ChunkWriter};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
+
+/// A result is computed in windows of this size, which stay in the CPU cache. They end at chunk boundaries, so the
+/// destination can also be a source.
+const WINDOW_BYTES: usize = 2 * WIDE_BYTES;
 
 /// Combines result bytes in place with an equally long slice of a source string.
 type Combine = fn(&mut [u8], &[u8]);
@@ -76,27 +80,44 @@ impl BitOperation {
         )))
     }
 
-    /// Computes the bytes from offset `from` on into `result`, which must be zeroed.
-    fn run(self, ctx: &Ctx<'_>, from: u64, result: &mut [u8], first: &Body<'_>, others: &[Body<'_>]) -> Outcome {
-        let copy: Combine = bytewise!(|_, b| b);
+    /// Returns whether the result is propagated instead of the command, because Redis 7.4 lacks the operator.
+    fn logs_result(self) -> bool {
+        matches!(self, BitOperation::First(_) | BitOperation::One)
+    }
+
+    /// Replaces the contents of `result` with the `len` result bytes at offset `from`.
+    fn run(self, ctx: &Ctx<'_>, from: u64, len: usize, result: &mut Vec<u8>, sources: &[Body<'_>]) -> Outcome {
+        let start = usize::from(matches!(self, BitOperation::First(_)));
+        let others = &sources[start + 1..];
+        result.clear();
+        result.reserve(len);
+        sources[start].visit(ctx, from, from + len as u64, &mut |part| {
+            match self {
+                BitOperation::Not => result.extend(part.iter().map(|byte| !byte)),
+                _ => result.extend_from_slice(part),
+            }
+            ControlFlow::Continue(())
+        })?;
+        result.resize(len, 0);
+
         match self {
             BitOperation::All(operation) => {
-                combine(ctx, from, result, first, copy)?;
                 for source in others {
                     combine(ctx, from, result, source, operation)?;
                 }
                 Ok(())
             }
-            BitOperation::Not => combine(ctx, from, result, first, bytewise!(|_, b| !b)),
+            BitOperation::Not => Ok(()),
             BitOperation::First(operation) => {
                 for source in others {
                     combine(ctx, from, result, source, bytewise!(|a, b| a | b))?;
                 }
-                combine(ctx, from, result, first, operation)
+                combine(ctx, from, result, &sources[0], operation)
             }
+            BitOperation::One if others.len() == 1 => combine(ctx, from, result, &others[0], bytewise!(|a, b| a ^ b)),
             BitOperation::One => {
-                let mut seen = vec![0; result.len()];
-                for source in std::iter::once(first).chain(others) {
+                let mut seen = result.clone();
+                for source in others {
                     let mut at = 0;
                     source.visit(ctx, from, from + result.len() as u64, &mut |part| {
                         for (next, (once, seen)) in part.iter().zip(result[at..].iter_mut().zip(&mut seen[at..])) {
@@ -122,26 +143,33 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
     ctx.reads(false);
     let len = sources.iter().map(Body::len).max().unwrap_or(0) as usize;
     out.integer(len as i64);
-    if len / 2 > ctx.step_budget().bytes() {
-        return store_in_steps(ctx, key, operation, &sources, len);
-    }
-
-    let mut result = vec![0; len];
-    if !result.is_empty() {
-        operation.run(ctx, 0, &mut result, &sources[0], &sources[1..])?;
-        ctx.put_string(key, Encoding::Raw, None, &[&result])?;
-        ctx.notify(key, Class::String, "set");
-    } else {
+    if len == 0 {
         ctx.delete(key)?;
+        if operation.logs_result() {
+            ctx.propagate_as(&[b"DEL", key]);
+        }
+        return Ok(());
     }
 
-    // Redis 7.4 does not support `DIFF`, `DIFF1`, `ANDOR` or `ONE`, so propagate their result instead.
-    match operation {
-        BitOperation::First(_) | BitOperation::One if result.is_empty() => ctx.propagate_as(&[b"DEL", key]),
-        BitOperation::First(_) | BitOperation::One => ctx.propagate_as(&[b"SET", key, &result]),
-        BitOperation::All(_) | BitOperation::Not => {}
+    let logs_result = operation.logs_result() && ctx.is_logged();
+    let mut result = Vec::new();
+    if len / 2 > ctx.step_budget().bytes() {
+        store_in_steps(ctx, key, operation, &sources, len)?;
+    } else if len <= WHOLE_BYTES_MAX || logs_result {
+        operation.run(ctx, 0, len, &mut result, &sources)?;
+        ctx.put_string(key, Encoding::Raw, None, &[&result])?;
+        if logs_result {
+            ctx.propagate_as(&[b"SET", key, &result]);
+        }
+    } else {
+        let mut writer = ChunkWriter::new(ctx, key, Header::string(Encoding::Raw, None), len)?;
+        for from in (0..len).step_by(WINDOW_BYTES) {
+            operation.run(ctx, from as u64, WINDOW_BYTES.min(len - from), &mut result, &sources)?;
+            writer.push(ctx, &result)?;
+        }
+        writer.finish(ctx)?;
     }
-
+    ctx.notify(key, Class::String, "set");
     Ok(())
 }
 
@@ -152,16 +180,14 @@ fn store_in_steps(ctx: &mut Ctx<'_>, key: &[u8], operation: BitOperation, source
 
     let step_bytes = ctx.step_budget().bytes().next_multiple_of(PIECE_BYTES);
     let mut result = Body::new(key);
+    let mut part = Vec::new();
     for from in (0..len).step_by(step_bytes) {
-        let mut part = vec![0; step_bytes.min(len - from)];
-        operation.run(ctx, from as u64, &mut part, &sources[0], &sources[1..])?;
+        operation.run(ctx, from as u64, step_bytes.min(len - from), &mut part, sources)?;
         result.push_step(ctx, &part)?;
-        if matches!(operation, BitOperation::First(_) | BitOperation::One) {
+        if operation.logs_result() {
             ctx.propagate_as(&[if from == 0 { b"SET" } else { b"APPEND" }, key, &part]);
             ctx.reserve_changes()?;
         }
     }
-    result.save(ctx)?;
-    ctx.notify(key, Class::String, "set");
-    Ok(())
+    result.save(ctx)
 }

@@ -75,7 +75,10 @@ pub(super) fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 }
 
 pub(super) fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let hash = Hash::read(ctx, args[1])?;
+    let mut hash = Hash::read(ctx, args[1])?;
+    if let Some(hash) = &mut hash {
+        hash.expect_reads(args.len() - 2)?;
+    }
     out.array(args.len() - 2);
     for field in &args[2..] {
         let start = out.len();

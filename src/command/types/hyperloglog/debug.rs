@@ -2,25 +2,25 @@
 
 use super::estimate::{self, register_of};
 use super::format::{REGISTERS, SPARSE_BYTES_MAX, register, set_register};
+use super::read;
 use super::sketch::Sketch;
-use super::{read, write};
+use super::union::RegisterUnion;
 use crate::command::model::data_errors;
+use crate::command::types::string::Body;
 use crate::command::{Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
 pub(super) fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let found = read(ctx, args[2])?;
-    let (mut sketch, expiry) = found.ok_or(data_errors::HLL_NO_KEY)?;
+    let body = Body::open(ctx, args[2])?.ok_or(data_errors::HLL_NO_KEY)?;
+    let mut sketch = read(ctx, &body)?;
+    let mut converted = false;
     match args[1].to_ascii_lowercase().as_slice() {
         b"getreg" => {
-            if sketch.make_dense()? {
-                write(ctx, args[2], &sketch, expiry)?;
-            }
-            let mut registers = [0; REGISTERS];
-            sketch.visit(&mut |number, value| registers[number] = value)?;
+            converted = sketch.make_dense()?;
+            let registers = sketch.registers()?;
             out.array(REGISTERS);
-            for value in &registers {
-                out.integer(i64::from(*value));
+            for index in 0..REGISTERS {
+                out.integer(i64::from(registers.get(index)));
             }
         }
         b"decode" if sketch.is_dense() => return Err(data_errors::HLL_NOT_SPARSE),
@@ -34,16 +34,18 @@ pub(super) fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
         }
         b"encoding" => out.simple(if sketch.is_dense() { "dense" } else { "sparse" }),
         b"todense" => {
-            let converted = sketch.make_dense()?;
-            if converted {
-                write(ctx, args[2], &sketch, expiry)?;
-            }
+            converted = sketch.make_dense()?;
             out.integer(i64::from(converted));
         }
         _ => {
             let name = String::from_utf8_lossy(args[1]);
             return Err(Failure::Message(format!("ERR Unknown PFDEBUG subcommand '{name}'")));
         }
+    }
+
+    if converted {
+        let bytes = sketch.into_bytes();
+        body.save_as(ctx, &bytes)?;
     }
     Ok(())
 }
@@ -67,13 +69,13 @@ pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> O
     }
 
     let seed = ctx.random();
-    let mut reference = [0; REGISTERS];
+    let mut reference = RegisterUnion::new();
     let mut sketch = Sketch::default();
     let mut checkpoint = 1;
     for number in 1..=SELF_TEST_ELEMENTS {
         let element = (number ^ seed).to_string();
         let (at, run) = register_of(element.as_bytes());
-        reference[at] = run.max(reference[at]);
+        reference.raise(at, run);
         sketch.raise(at, run)?;
         if number != checkpoint {
             continue;

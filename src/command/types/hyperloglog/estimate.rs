@@ -4,6 +4,7 @@
 //! sketches", 2017.
 
 use super::format::REGISTERS;
+use super::union::RegisterUnion;
 use crate::base::coding::get_u64;
 
 /// A hash is split into `INDEX_BITS` that select the register and `RUN_BITS` that determine its value.
@@ -41,11 +42,8 @@ pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
 }
 
 /// Estimates the number of distinct elements.
-pub(super) fn count(registers: &[u8; REGISTERS]) -> u64 {
-    let mut histogram = [0u32; 64];
-    for value in registers {
-        histogram[usize::from(*value)] += 1;
-    }
+pub(super) fn count(registers: &RegisterUnion) -> u64 {
+    let histogram = registers.histogram();
     let total = REGISTERS as f64;
     let mut sum = total * tau((total - f64::from(histogram[RUN_BITS + 1])) / total);
     for frequency in histogram[1..=RUN_BITS].iter().rev() {
@@ -97,17 +95,17 @@ mod tests {
 
     #[test]
     fn estimates_stay_within_four_percent() {
-        let mut registers = [0u8; REGISTERS];
+        let mut registers = RegisterUnion::new();
         let mut size = 1u32;
         for number in 1..=200_000u32 {
             let (register, run) = register_of(number.to_string().as_bytes());
-            registers[register] = registers[register].max(run);
+            registers.raise(register, run);
             if number == size {
                 let error = (count(&registers) as f64 - f64::from(number)).abs();
                 assert!(error <= 0.04 * f64::from(number), "{number}: off by {error}");
                 size *= 3;
             }
         }
-        assert_eq!(count(&[0; REGISTERS]), 0);
+        assert_eq!(count(&RegisterUnion::new()), 0);
     }
 }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`format`](mod@format) | the format |
 //! | `sketch` | a value: its registers, and their changes |
+//! | `union` | merges the registers of several values |
 //! | `estimate` | maps elements to registers, and registers to an estimate |
 //! | `debug` | commands that show the internal state |
 //!
@@ -18,14 +19,15 @@ mod debug;
 mod estimate;
 pub mod format;
 mod sketch;
+mod union;
 
 pub(super) use estimate::murmur64;
 
 use self::format::REGISTERS;
 use self::sketch::Sketch;
+use self::union::RegisterUnion;
 use super::string::Body;
 use crate::command::db::Class;
-use crate::command::model::format::{Encoding, Header};
 use crate::command::registry::{ADMIN, DENYOOM, FAST, HYPERLOGLOG, Keys, READONLY, SYSCMD, WRITE};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
@@ -50,26 +52,20 @@ pub(super) const COMMANDS: &[Command] = &[
 /// The value has a valid header but is truncated.
 const CORRUPTED: Failure = Failure::Text("INVALIDOBJ Corrupted HLL object detected");
 
-/// Reads the sketch at `key` and its expiry. Returns `None` if the key does not exist.
-fn read(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<(Sketch, Option<u64>)>, Failure> {
-    let Some(body) = Body::open(ctx, key)? else { return Ok(None) };
+/// Parses a string as a sketch, which is empty if the key does not exist.
+fn read<'b>(ctx: &Ctx<'_>, body: &'b Body<'_>) -> Result<Sketch<'b>, Failure> {
+    if !body.exists() {
+        return Ok(Sketch::default());
+    }
     // If the string is too long to be a sketch, read only its header, which may still be valid.
-    let len = if body.len() > format::DENSE_BYTES as u64 { format::HEADER_BYTES } else { body.len() as usize };
-    let mut bytes = vec![0; len];
-    body.read(ctx, 0, &mut bytes)?;
-    let invalid = Failure::Text("WRONGTYPE Key is not a valid HyperLogLog string value.");
-    Ok(Some((Sketch::parse(bytes).ok_or(invalid)?, body.expiry())))
-}
-
-/// Stores a sketch at `key`.
-fn write(ctx: &mut Ctx<'_>, key: &[u8], sketch: &Sketch, expiry: Option<u64>) -> Outcome {
-    ctx.put(key, Header::string(Encoding::Raw, expiry), &[sketch.bytes()])
+    let len = if body.len() > format::DENSE_BYTES as u64 { format::HEADER_BYTES } else { format::DENSE_BYTES };
+    Sketch::parse(body.prefix(ctx, len)?).ok_or(Failure::Text("WRONGTYPE Key is not a valid HyperLogLog string value."))
 }
 
 fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let found = read(ctx, args[1])?;
-    let mut changed = found.is_none();
-    let (mut sketch, expiry) = found.unwrap_or_default();
+    let body = Body::open_or_new(ctx, args[1])?;
+    let mut sketch = read(ctx, &body)?;
+    let mut changed = !body.exists();
     for element in &args[2..] {
         let (register, run) = estimate::register_of(element);
         changed |= sketch.raise(register, run)?;
@@ -77,44 +73,48 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     if changed {
         sketch.forget_count();
-        write(ctx, args[1], &sketch, expiry)?;
+        let bytes = sketch.into_bytes();
+        body.save_as(ctx, &bytes)?;
         ctx.notify(args[1], Class::String, "pfadd");
     }
     out.integer(i64::from(changed));
     Ok(())
 }
 
-/// Merges the sketches at `keys` into `registers`. Returns whether any of them is dense.
-fn merge(ctx: &mut Ctx<'_>, keys: &[&[u8]], registers: &mut [u8; REGISTERS]) -> Result<bool, Failure> {
+/// Returns the union of the sketches at `keys`, and whether any of them is dense.
+fn merge(ctx: &mut Ctx<'_>, keys: &[&[u8]]) -> Result<(RegisterUnion, bool), Failure> {
+    let mut union = RegisterUnion::new();
     let mut is_dense = false;
     for key in keys {
-        if let Some((sketch, _)) = read(ctx, key)? {
+        if let Some(body) = Body::open(ctx, key)? {
+            let sketch = read(ctx, &body)?;
             is_dense |= sketch.is_dense();
-            sketch.visit(&mut |register, run| registers[register] = registers[register].max(run))?;
+            sketch.merge_into(&mut union)?;
         }
     }
-    Ok(is_dense)
+    Ok((union, is_dense))
 }
 
 fn pfcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if args.len() > 2 {
-        let mut registers = [0; REGISTERS];
-        merge(ctx, &args[1..], &mut registers)?;
-        out.integer(estimate::count(&registers) as i64);
+        let (union, _) = merge(ctx, &args[1..])?;
+        out.integer(estimate::count(&union) as i64);
         return Ok(());
     }
 
-    let Some((mut sketch, expiry)) = read(ctx, args[1])? else {
+    let Some(body) = Body::open(ctx, args[1])? else {
         out.integer(0);
         return Ok(());
     };
+    let mut sketch = read(ctx, &body)?;
     let count = match sketch.count() {
         Some(count) => count,
         None => {
             let count = sketch.estimate()?;
             // Cache the estimate in the value.
             sketch.keep_count(count);
-            write(ctx, args[1], &sketch, expiry)?;
+            let bytes = sketch.into_bytes();
+            body.save_as(ctx, &bytes)?;
             ctx.modified(args[1]);
             count
         }
@@ -124,20 +124,24 @@ fn pfcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let mut registers = [0; REGISTERS];
     ctx.reads(true);
-    let is_dense = merge(ctx, &args[1..], &mut registers)?;
+    let (union, is_dense) = merge(ctx, &args[1..])?;
     ctx.reads(false);
-    let (mut sketch, expiry) = read(ctx, args[1])?.unwrap_or_default();
+    let body = Body::open_or_new(ctx, args[1])?;
+    let mut sketch = read(ctx, &body)?;
     if is_dense {
-        sketch.make_dense()?;
+        sketch.set_dense(&union);
+    } else {
+        // Raising a sparse register scans the runs, so skip those that would not change.
+        let old = sketch.registers()?;
+        for register in (0..REGISTERS).filter(|register| union.get(*register) > old.get(*register)) {
+            sketch.raise(register, union.get(register))?;
+        }
     }
 
-    for (register, run) in registers.into_iter().enumerate().filter(|(_, run)| *run > 0) {
-        sketch.raise(register, run)?;
-    }
     sketch.forget_count();
-    write(ctx, args[1], &sketch, expiry)?;
+    let bytes = sketch.into_bytes();
+    body.save_as(ctx, &bytes)?;
     ctx.notify(args[1], Class::String, "pfadd");
     out.ok();
     Ok(())

@@ -8,9 +8,11 @@ use super::format::{
     COUNT_AT, DENSE, DENSE_BYTES, ENCODING_AT, HEADER_BYTES, MAGIC, REGISTERS, RegisterRun, SPARSE, SPARSE_BYTES_MAX,
     SPARSE_VALUE_MAX, register, set_register,
 };
+use super::union::RegisterUnion;
 use super::{CORRUPTED, estimate};
 use crate::base::coding::{get_u64, put_u64};
 use crate::command::{Failure, Outcome};
+use std::borrow::Cow;
 use std::ops::Range;
 
 /// The cached estimate's top bit, which marks it as stale.
@@ -20,32 +22,32 @@ const MERGE_SCAN_RUNS: usize = 5;
 
 /// A Redis-encoded HyperLogLog with a valid header.
 #[derive(Clone, Debug)]
-pub(super) struct Sketch {
-    bytes: Vec<u8>,
+pub(super) struct Sketch<'b> {
+    bytes: Cow<'b, [u8]>,
 }
 
-impl Default for Sketch {
+impl Default for Sketch<'_> {
     /// Creates an empty sketch.
-    fn default() -> Sketch {
+    fn default() -> Self {
         let mut bytes = MAGIC.to_vec();
         bytes.resize(HEADER_BYTES, 0);
         bytes[ENCODING_AT] = SPARSE;
         RegisterRun::encode(&mut bytes, 0, REGISTERS);
-        Sketch { bytes }
+        Sketch { bytes: bytes.into() }
     }
 }
 
-impl Sketch {
+impl<'b> Sketch<'b> {
     /// Parses a string value. Returns `None` if the header is invalid.
-    pub(super) fn parse(bytes: Vec<u8>) -> Option<Sketch> {
+    pub(super) fn parse(bytes: Cow<'b, [u8]>) -> Option<Sketch<'b>> {
         let is_valid = bytes.len() >= HEADER_BYTES
             && bytes.starts_with(MAGIC)
             && (bytes[ENCODING_AT] == SPARSE || bytes[ENCODING_AT] == DENSE && bytes.len() == DENSE_BYTES);
         is_valid.then_some(Sketch { bytes })
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.bytes
+    pub(super) fn into_bytes(self) -> Vec<u8> {
+        self.bytes.into_owned()
     }
 
     pub(super) fn is_dense(&self) -> bool {
@@ -62,12 +64,12 @@ impl Sketch {
     pub(super) fn keep_count(&mut self, count: u64) {
         let mut encoded = Vec::with_capacity(8);
         put_u64(&mut encoded, count);
-        self.bytes[COUNT_AT..HEADER_BYTES].copy_from_slice(&encoded);
+        self.bytes.to_mut()[COUNT_AT..HEADER_BYTES].copy_from_slice(&encoded);
     }
 
     /// Invalidates the cached estimate.
     pub(super) fn forget_count(&mut self) {
-        self.bytes[HEADER_BYTES - 1] |= STALE;
+        self.bytes.to_mut()[HEADER_BYTES - 1] |= STALE;
     }
 
     /// Estimates the number of distinct elements.
@@ -75,9 +77,14 @@ impl Sketch {
     /// # Errors
     /// Fails if the registers are truncated, as do the methods below.
     pub(super) fn estimate(&self) -> Result<u64, Failure> {
-        let mut registers = [0; REGISTERS];
-        self.visit(&mut |register, value| registers[register] = value)?;
-        Ok(estimate::count(&registers))
+        Ok(estimate::count(&self.registers()?))
+    }
+
+    /// Decodes all registers.
+    pub(super) fn registers(&self) -> Result<RegisterUnion, Failure> {
+        let mut registers = RegisterUnion::new();
+        self.merge_into(&mut registers)?;
+        Ok(registers)
     }
 
     /// Iterates over a sparse sketch, yielding `(first register, byte range, run)`.
@@ -93,15 +100,10 @@ impl Sketch {
         })
     }
 
-    /// Visits the non-zero registers in order.
-    pub(super) fn visit(&self, visitor: &mut dyn FnMut(usize, u8)) -> Outcome {
+    /// Raises the registers of `union` to those of this sketch.
+    pub(super) fn merge_into(&self, union: &mut RegisterUnion) -> Outcome {
         if self.is_dense() {
-            let registers = &self.bytes[HEADER_BYTES..];
-            for (index, value) in (0..REGISTERS).map(|index| (index, register(registers, index))) {
-                if value > 0 {
-                    visitor(index, value);
-                }
-            }
+            union.merge_dense(&self.bytes[HEADER_BYTES..]);
             return Ok(());
         }
 
@@ -115,7 +117,7 @@ impl Sketch {
             }
             if run.value > 0 {
                 for index in first..end {
-                    visitor(index, run.value);
+                    union.raise(index, run.value);
                 }
             }
         }
@@ -127,12 +129,16 @@ impl Sketch {
         if self.is_dense() {
             return Ok(false);
         }
+        self.set_dense(&self.registers()?);
+        Ok(true)
+    }
+
+    /// Replaces all registers, using the dense encoding.
+    pub(super) fn set_dense(&mut self, registers: &RegisterUnion) {
         let mut dense = self.bytes[..HEADER_BYTES].to_vec();
         dense[ENCODING_AT] = DENSE;
-        dense.resize(DENSE_BYTES, 0);
-        self.visit(&mut |index, value| set_register(&mut dense[HEADER_BYTES..], index, value))?;
-        self.bytes = dense;
-        Ok(true)
+        registers.put_dense(&mut dense);
+        self.bytes = dense.into();
     }
 
     /// Sets a register to `value` if it is currently lower. Returns whether it changed.
@@ -146,10 +152,9 @@ impl Sketch {
             self.make_dense()?;
         }
 
-        let registers = &mut self.bytes[HEADER_BYTES..];
-        let raised = register(registers, index) < value;
+        let raised = register(&self.bytes[HEADER_BYTES..], index) < value;
         if raised {
-            set_register(registers, index, value);
+            set_register(&mut self.bytes.to_mut()[HEADER_BYTES..], index, value);
         }
         Ok(raised)
     }
@@ -179,7 +184,7 @@ impl Sketch {
             return Ok(None);
         }
 
-        self.bytes.splice(range, new);
+        self.bytes.to_mut().splice(range, new);
         self.join(previous_run_start);
         self.forget_count();
         Ok(Some(true))
@@ -192,7 +197,7 @@ impl Sketch {
             let next = RegisterRun::decode(&self.bytes[at + run.bytes..]);
             match next.and_then(|next| run.join(next)) {
                 Some(joined) => {
-                    self.bytes.splice(at..at + 2, [joined]);
+                    self.bytes.to_mut().splice(at..at + 2, [joined]);
                 }
                 None => at += run.bytes,
             }

@@ -2,7 +2,8 @@
 //!
 //! **As a string.** A document of up to 16 KiB is stored as compact text in the
 //! [string format](crate::command::string::format). So is a longer one that was written by, or must stay readable by,
-//! release 0.1.1.
+//! release 0.1.1. With the `patched-strings` feature, a short document moves into one wide chunk when it is renamed or
+//! its expiry changes again.
 //!
 //! **In leaves,** with the `json-leaves` feature. The text is split at token boundaries into leaves of about 8 KiB, so
 //! a long string gets its own leaf. A page lists up to 64 leaves and the record lists the pages, both in text order.

@@ -192,12 +192,12 @@ pub(super) fn load(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Fai
 
 /// Stores compact JSON text at `key`, preserving the key's expiry.
 pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
-    let (expiry, old_parts) = match ctx.get(key)? {
+    let (expiry, is_split, old_parts) = match ctx.get(key)? {
         Some(old) if old.header().kind != Kind::Json => return Err(Failure::WRONG_TYPE),
-        Some(old) => (old.header().expiry, Parts::of(old.header(), old.payload())),
+        Some(old) => (old.header().expiry, old.header().split.is_some(), Parts::of(old.header(), old.payload())),
         None => {
             super::FEATURE.mark(ctx)?;
-            (None, None)
+            (None, false, None)
         }
     };
     planted!(ctx, "cmd_json_edit_drops_expiry" => let expiry = None);
@@ -207,7 +207,13 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
         if text.len() >= text::VALUES_MAX {
             text::check_size(text.len(), 1 + Link::to_leaf(0, text).summary.values)?;
         }
-        return ctx.put(key, Header { expiry, ..Header::new(Kind::Json) }, &[text]);
+        let header = Header { expiry, ..Header::new(Kind::Json) };
+        // Keep a document with a sliding expiry out of its record, or the next renewal would write it again.
+        return if is_split && expiry.is_some() {
+            string::put_detached(ctx, key, header, text)
+        } else {
+            ctx.put(key, header, &[text])
+        };
     }
 
     // Reuse the old id and element numbers, so that old elements are overwritten without tombstones.

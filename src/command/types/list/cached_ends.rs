@@ -7,6 +7,7 @@
 //! **Invariant:** the cached elements are a contiguous prefix and suffix of the list (`check`). **Tripped by**
 //! `cmd_list_end_stale`.
 
+use super::counts::StretchCount;
 use super::span::End;
 use crate::command::db::{Companion, Ctx};
 use crate::planted;
@@ -18,9 +19,13 @@ const BYTES_MAX: usize = 64 << 10;
 /// Memory overhead per element.
 const ITEM_OVERHEAD: usize = size_of::<Box<[u8]>>();
 
-/// The cached head and tail elements of a list.
+/// The cached head and tail elements of a list, and the counts that locate the elements in between.
 #[derive(Debug, Default)]
-pub(in crate::command) struct CachedEnds([CachedEnd; 2]);
+pub(in crate::command) struct CachedEnds {
+    ends: [CachedEnd; 2],
+    /// All stored [counts](super::counts) in order, once a lookup has needed them.
+    pub(super) counts: Option<VecDeque<StretchCount>>,
+}
 
 /// The elements cached at one end, outermost first.
 #[derive(Debug, Default)]
@@ -31,7 +36,8 @@ pub(super) struct CachedEnd {
 
 impl Companion for CachedEnds {
     fn bytes(&self) -> usize {
-        size_of::<CachedEnds>() + self.0.iter().map(|end| end.bytes).sum::<usize>()
+        let count_bytes = self.counts.as_ref().map_or(0, VecDeque::capacity) * size_of::<StretchCount>();
+        size_of::<CachedEnds>() + count_bytes + self.ends.iter().map(|end| end.bytes).sum::<usize>()
     }
 }
 
@@ -59,15 +65,27 @@ impl CachedEnds {
     /// Invalidates the cached elements of list `id` before a change that the cache does not track.
     pub(super) fn forget(ctx: &mut Ctx<'_>, id: u64) {
         planted!(ctx, "cmd_list_end_stale" => return);
-        drop(CachedEnds::take(ctx, id));
+        if let Some(mut cached) = CachedEnds::take(ctx, id).filter(|cached| cached.counts.is_some()) {
+            cached.ends = Default::default();
+            cached.keep(ctx, id);
+        }
+    }
+
+    /// Updates the cached counts of list `id`, if any.
+    pub(super) fn change_counts(ctx: &mut Ctx<'_>, id: u64, change: impl FnOnce(&mut VecDeque<StretchCount>)) {
+        let Some(mut cached) = CachedEnds::take(ctx, id) else { return };
+        if let Some(counts) = &mut cached.counts {
+            change(counts);
+        }
+        cached.keep(ctx, id);
     }
 
     pub(super) fn end(&self, end: End) -> &CachedEnd {
-        &self.0[usize::from(end == End::Right)]
+        &self.ends[usize::from(end == End::Right)]
     }
 
     pub(super) fn end_mut(&mut self, end: End) -> &mut CachedEnd {
-        &mut self.0[usize::from(end == End::Right)]
+        &mut self.ends[usize::from(end == End::Right)]
     }
 
     /// Removes `count` elements from one end. `len` is the list's length after the removal.

@@ -82,6 +82,11 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
         report(format!("first and last elements {ends:?}, {} counts, recorded {span:?}", counts.len()));
         return Ok(());
     }
+    if let Some(cached) = value.companion::<CachedEnds>().and_then(|cached| cached.counts.as_ref())
+        && !cached.iter().copied().eq(counts.clone())
+    {
+        report(format!("the cached counts {cached:?} differ from {counts:?}"));
+    }
     check_stretches(limits, &span, &locations, counts, report);
     Ok(())
 }

@@ -2,17 +2,29 @@
 //!
 //! A *stretch* is a block of 256 positions. It becomes *uneven* when an element is removed from its middle, leaving a
 //! hole, or inserted at a fractional position. It then has a stored count until it is trimmed away or the list is
-//! rewritten. An index lookup sums the counts and then scans one stretch.
+//! rewritten. An index lookup sums the counts from the nearer end of the list, and then scans part of one stretch.
+//! Lookups far from both ends use a copy of the counts in the collection cache.
+//!
+//! **Invariant:** cached counts equal the stored ones. **Tripped by** `cmd_cached_count_stale`.
 //!
 //! **Insertion** uses a sixteenth of the gap between two neighbors, on the side away from the pivot, because the next
 //! insertion often uses the same pivot. More than 800 elements fit next to one pivot, or 32 in the worst case, after
 //! which the stretch's elements are respaced evenly.
 
+use super::cached_ends::CachedEnds;
 use super::format::{ElementPosition, decode_count, encode_count, parse_count, put_stretch};
 use super::span::{End, Span};
 use crate::command::db::{Ctx, damaged};
 use crate::command::{Failure, Outcome};
+use crate::planted;
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
+
+/// A lookup that may pass this many stored counts uses the cached ones.
+const WALKED_COUNTS_MAX: u64 = 8;
+
+/// An uneven stretch's number and element count.
+pub(super) type StretchCount = (u64, u64);
 
 /// The result of a lookup by index.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +61,13 @@ impl Span {
     pub(super) fn put_count(&self, ctx: &mut Ctx<'_>, stretch: u64, count: u64) {
         let raw = self.count_key(ctx, stretch);
         ctx.put_element(&raw, encode_count(count));
+        planted!(ctx, "cmd_cached_count_stale" => return);
+        CachedEnds::change_counts(ctx, self.id, |counts| {
+            match counts.binary_search_by_key(&stretch, |(stretch, _)| *stretch) {
+                Ok(at) => counts[at].1 = count,
+                Err(at) => counts.insert(at, (stretch, count)),
+            }
+        });
     }
 
     /// Deletes the `count` stored counts for the stretches in `from..to`.
@@ -62,73 +81,140 @@ impl Span {
         } else {
             ctx.delete_singly(&low, &high, count as usize)?;
         }
+        CachedEnds::change_counts(ctx, self.id, |counts| {
+            let [from, to] = [from, to].map(|bound| counts.partition_point(|(stretch, _)| *stretch < bound));
+            counts.drain(from..to);
+        });
         self.uneven -= count;
         Ok(())
     }
 
+    /// Returns the end that is nearer to `index`, and the number of elements in between.
+    fn nearer_end(&self, index: u64) -> (End, u64) {
+        assert!(index < self.len, "index {index} is out of bounds for length {}", self.len);
+        let from_right = self.len - 1 - index;
+        if index <= from_right { (End::Left, index) } else { (End::Right, from_right) }
+    }
+
+    /// Returns a function that reads the next stored count, starting at `end`.
+    fn stored_counts(
+        &self,
+        ctx: &Ctx<'_>,
+        end: End,
+    ) -> Result<impl FnMut() -> Result<Option<StretchCount>, Failure>, Failure> {
+        let low = self.count_key(ctx, self.first / self.limits.stretch);
+        let high = self.count_key(ctx, self.last / self.limits.stretch + 1);
+        let mut walk = ctx.elements(&low, &high, end == End::Right)?;
+        Ok(move || {
+            let Some((raw, value)) = walk.next()? else { return Ok(None) };
+            Ok(Some(parse_count(raw, value).ok_or_else(|| damaged("malformed list stretch count"))?))
+        })
+    }
+
     /// Locates the element at `index`, which must be in bounds.
     pub(super) fn locate(&self, ctx: &Ctx<'_>, index: u64) -> Result<Located, Failure> {
-        assert!(index < self.len, "index {index} is out of bounds for length {}", self.len);
-        let mut remaining = index;
-        let mut position = self.first;
+        let (end, distance) = self.nearer_end(index);
+        if self.uneven == 0 {
+            return self.locate_from(ctx, end, distance, || Ok(None));
+        }
+
+        // Queue operations stay within the outermost stretch, whose count takes only a point read.
+        if distance < self.limits.stretch {
+            let stretch = if end == End::Left { self.first } else { self.last } / self.limits.stretch;
+            let (low, high) = self.positions(stretch);
+            let count = self.count(ctx, stretch)?;
+            if distance < count.unwrap_or(high - low + 1) {
+                return self.locate_from(ctx, end, distance, || Ok(count.map(|count| (stretch, count))));
+            }
+        }
+        self.locate_from(ctx, end, distance, self.stored_counts(ctx, end)?)
+    }
+
+    /// Like [`locate`](Self::locate), for an index that the client chose. Caches the counts if it would read many.
+    pub(super) fn seek(&self, ctx: &mut Ctx<'_>, index: u64) -> Result<ElementPosition, Failure> {
+        let (end, distance) = self.nearer_end(index);
+        let passed = u64::from(self.uneven).min(distance.div_ceil(self.limits.stretch));
+        if passed == 0 || passed < ctx.internal_limit("cmd.walked_counts", WALKED_COUNTS_MAX) {
+            return Ok(self.locate(ctx, index)?.location);
+        }
+
+        // Only one command can hold the cached counts, so a concurrent reader would have to reload them.
+        ctx.exclude_readers()?;
+        let mut cached = CachedEnds::take(ctx, self.id).unwrap_or_default();
+        let counts = match cached.counts.take() {
+            Some(counts) => counts,
+            None => {
+                let mut next = self.stored_counts(ctx, End::Left)?;
+                std::iter::from_fn(|| next().transpose()).collect::<Result<VecDeque<_>, _>>()?
+            }
+        };
+
+        let mut rest = counts.iter().copied();
+        let located =
+            self.locate_from(ctx, end, distance, || Ok(if end == End::Left { rest.next() } else { rest.next_back() }))?;
+        cached.counts = Some(counts);
+        cached.keep(ctx, self.id);
+        Ok(located.location)
+    }
+
+    /// Locates the element `distance` elements away from `end`. `next_count` yields the counts from that end.
+    fn locate_from(
+        &self,
+        ctx: &Ctx<'_>,
+        end: End,
+        mut distance: u64,
+        mut next_count: impl FnMut() -> Result<Option<StretchCount>, Failure>,
+    ) -> Result<Located, Failure> {
+        let mut passed_positions = 0;
         let mut passed = 0;
-        if self.uneven > 0 {
-            if let Some(located) = self.locate_near_end(ctx, index)? {
-                return Ok(located);
+        while passed < self.uneven
+            && let Some((stretch, count)) = next_count()?
+        {
+            let (low, high) = self.positions(stretch);
+            let start = if end == End::Left { low - self.first } else { self.last - high };
+            let even = start - passed_positions;
+            if distance < even {
+                break;
             }
-            let low = self.count_key(ctx, self.first / self.limits.stretch);
-            let high = self.count_key(ctx, self.last / self.limits.stretch + 1);
-            let mut walk = ctx.elements(&low, &high, false)?;
 
-            while passed < self.uneven
-                && let Some((raw, value)) = walk.next()?
-            {
-                let (stretch, count) =
-                    parse_count(raw, value).ok_or_else(|| damaged("malformed list stretch count"))?;
-                let start = (stretch * self.limits.stretch).max(self.first);
-                let even = start.saturating_sub(position);
-                if remaining < even {
-                    break;
-                }
-
-                remaining -= even;
-                if remaining < count {
-                    let location = self.nth(ctx, start, remaining)?;
-                    return Ok(Located { location, stored: Some(count), offset: remaining, passed });
-                }
-
-                remaining -= count;
-                passed += 1;
-                position = (stretch + 1) * self.limits.stretch;
+            distance -= even;
+            if distance < count {
+                let (offset, passed) = if end == End::Left {
+                    (distance, passed)
+                } else {
+                    (count - 1 - distance, self.uneven - 1 - passed)
+                };
+                return Ok(Located {
+                    location: self.nth(ctx, (stretch, count), offset)?,
+                    stored: Some(count),
+                    offset,
+                    passed,
+                });
             }
+
+            distance -= count;
+            passed += 1;
+            passed_positions = start + (high - low + 1);
         }
-        Ok(Located { location: ElementPosition::at(position + remaining), stored: None, offset: 0, passed })
+
+        let (position, passed) = match end {
+            End::Left => (self.first + passed_positions + distance, passed),
+            End::Right => (self.last - passed_positions - distance, self.uneven - passed),
+        };
+        Ok(Located { location: ElementPosition::at(position), stored: None, offset: 0, passed })
     }
 
-    /// Fast path for an index in the first or last stretch, if that stretch is even. This keeps queue operations cheap
-    /// when the list has holes elsewhere.
-    fn locate_near_end(&self, ctx: &Ctx<'_>, index: u64) -> Result<Option<Located>, Failure> {
-        let from_end = self.len - 1 - index;
-        let locations =
-            [(self.first, self.first.checked_add(index), 0), (self.last, self.last.checked_sub(from_end), self.uneven)];
-        for (end, position, passed) in locations {
-            let stretch = end / self.limits.stretch;
-            if let Some(position) = position.filter(|position| position / self.limits.stretch == stretch)
-                && self.count(ctx, stretch)?.is_none()
-            {
-                return Ok(Some(Located { location: ElementPosition::at(position), stored: None, offset: 0, passed }));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns the location of the element reached by skipping `skip` elements, starting at `position`.
-    fn nth(&self, ctx: &Ctx<'_>, position: u64, skip: u64) -> Result<ElementPosition, Failure> {
-        let low = self.key(ctx, ElementPosition::at(position));
-        let high = self.key_after(ctx, ElementPosition::last(self.last));
-        let mut remaining = skip;
+    /// Returns the location of the element at `offset` in an uneven stretch, scanning from the cheaper side.
+    fn nth(&self, ctx: &Ctx<'_>, (stretch, count): StretchCount, offset: u64) -> Result<ElementPosition, Failure> {
+        let (low, high) = self.positions(stretch);
+        let low = self.key(ctx, ElementPosition::at(low));
+        let high = self.key(ctx, ElementPosition::at(high + 1));
+        // A backward step costs several forward ones in a memtable.
+        let from_right = count - 1 - offset;
+        let (side, mut remaining) =
+            if offset <= 3 * from_right { (End::Left, offset) } else { (End::Right, from_right) };
         let mut found = None;
-        self.walk_keys(ctx, &low, &high, End::Left, &mut |location, _| {
+        self.walk_keys(ctx, &low, &high, side, &mut |location, _| {
             if remaining == 0 {
                 found = Some(location);
                 return ControlFlow::Break(());

@@ -51,7 +51,7 @@ fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if let Some(list) = List::open(ctx, args[1])?
         && let Some(index) = from_start(integer(args[2])?, list.len()).filter(|&index| index < list.len())
     {
-        return list.range(ctx, index, 1, End::Left, &mut |item| out.bulk(item));
+        return list.get(ctx, index, &mut |item| out.bulk(item));
     }
     out.null();
     Ok(())

@@ -154,7 +154,7 @@ impl<'k> List<'k> {
         if count == 1
             && let Repr::Split(span) = &self.repr
         {
-            visit_item(&span.get(ctx, index)?.1);
+            visit_item(&span.get(ctx, span.locate(ctx, index)?.location)?);
             return Ok(());
         }
 
@@ -169,15 +169,26 @@ impl<'k> List<'k> {
         if left == 0 { Ok(()) } else { Err(damaged("a list has fewer elements than its recorded length").into()) }
     }
 
+    /// Visits the element at `index`, which must be in bounds.
+    pub(super) fn get(&self, ctx: &mut Ctx<'_>, index: u64, visit_item: &mut dyn FnMut(&[u8])) -> Outcome {
+        let Repr::Split(span) = &self.repr else { return self.range(ctx, index, 1, End::Left, visit_item) };
+        let location = span.seek(ctx, index)?;
+        visit_item(&span.get(ctx, location)?);
+        Ok(())
+    }
+
     /// Like [`range`](Self::range), but stops after one step. Returns a cursor over the remaining elements, if any.
     fn first_step(
         &self,
-        ctx: &Ctx<'_>,
+        ctx: &mut Ctx<'_>,
         index: u64,
         count: u64,
         from: End,
         visit_item: &mut dyn FnMut(&[u8]),
     ) -> Result<Option<ElementCursor>, Failure> {
+        if count == 1 {
+            return self.get(ctx, index, visit_item).map(|()| None);
+        }
         let (Repr::Split(span), 2..) = (&self.repr, count) else {
             return self.range(ctx, index, count, from, visit_item).map(|()| None);
         };
@@ -401,14 +412,11 @@ impl<'k> List<'k> {
             }
             Repr::Split(span) => {
                 CachedEnds::forget(ctx, span.id);
-                let location = if self.weight.is_counted() {
-                    let (location, old) = span.get(ctx, index)?;
+                let location = span.seek(ctx, index)?;
+                if self.weight.is_counted() {
                     self.weight.add([item].into_iter());
-                    self.weight.remove(&old, 1);
-                    location
-                } else {
-                    span.locate(ctx, index)?.location
-                };
+                    self.weight.remove(&span.get(ctx, location)?, 1);
+                }
                 let raw = span.key(ctx, location);
                 ctx.put_element(&raw, item.to_vec());
                 Ok(())

@@ -116,32 +116,36 @@ impl Span {
         Ok(ctx.take_element(&raw)?.ok_or_else(|| damaged("an element of a list is missing"))?)
     }
 
-    /// Reads the element at an index, which must exist.
-    pub(super) fn get(&self, ctx: &Ctx<'_>, index: u64) -> Result<(ElementPosition, Value), Failure> {
-        let location = self.locate(ctx, index)?.location;
-        let value = ctx.element(&self.key(ctx, location))?.ok_or_else(|| damaged("an element of a list is missing"))?;
-        Ok((location, value))
+    /// Reads the element at a location, which must exist.
+    pub(super) fn get(&self, ctx: &Ctx<'_>, location: ElementPosition) -> Result<Value, Failure> {
+        Ok(ctx.element(&self.key(ctx, location))?.ok_or_else(|| damaged("an element of a list is missing"))?)
     }
 
     /// Visits elements from an index toward the other end until `visit` breaks.
     pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, visit: OnElement<'_>) -> Outcome {
-        let (low, high) = self.keys_from(ctx, index, from)?;
+        let (low, high) = self.keys_from(ctx, self.locate(ctx, index)?.location, from);
         self.walk_keys(ctx, &low, &high, from, visit)
     }
 
     /// Returns a cursor over `count` elements from an index toward the other end.
-    pub(super) fn cursor(&self, ctx: &Ctx<'_>, index: u64, count: u64, from: End) -> Result<ElementCursor, Failure> {
-        let (low, high) = self.keys_from(ctx, index, from)?;
+    pub(super) fn cursor(
+        &self,
+        ctx: &mut Ctx<'_>,
+        index: u64,
+        count: u64,
+        from: End,
+    ) -> Result<ElementCursor, Failure> {
+        let location = self.seek(ctx, index)?;
+        let (low, high) = self.keys_from(ctx, location, from);
         Ok(ElementCursor::new(low, high, from == End::Right, count))
     }
 
-    /// Returns the store key range from an index to the other end.
-    fn keys_from(&self, ctx: &Ctx<'_>, index: u64, from: End) -> Result<(Vec<u8>, Vec<u8>), Failure> {
-        let location = self.locate(ctx, index)?.location;
-        Ok(match from {
+    /// Returns the store key range from a location to the other end.
+    fn keys_from(&self, ctx: &Ctx<'_>, location: ElementPosition, from: End) -> (Vec<u8>, Vec<u8>) {
+        match from {
             End::Left => (self.key(ctx, location), self.key(ctx, ElementPosition::at(self.last + 1))),
             End::Right => (self.key(ctx, ElementPosition::at(self.first)), self.key_after(ctx, location)),
-        })
+        }
     }
 
     /// Visits the elements between two store keys.

@@ -116,6 +116,7 @@ fn run(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
         };
         for (at, item) in model.iter().enumerate() {
             list.range(ctx, at as u64, 1, End::Left, &mut |found| assert_eq!(found, item, "at {at}"))?;
+            list.get(ctx, at as u64, &mut |found| assert_eq!(found, item, "at {at}"))?;
         }
 
         // These reads also populate the head and tail cache for later steps.
@@ -257,4 +258,25 @@ fn fragmented_lists_are_rewritten() {
         }
     }
     assert_eq!((rewritten, client.words("LLEN q").0), (1, ":1103\r\n".to_owned()));
+}
+
+#[test]
+fn lookups_in_a_list_with_holes_do_not_read_all_counts() {
+    let mut client = Counted::new();
+    client.words(&format!("RPUSH q{}", format!("{} hole x", " x".repeat(198)).repeat(30)));
+    client.words("LREM q 0 hole");
+    for request in
+        ["RPOP q", "LPOP q", "RPOP q 3", "LINDEX q -2", "LSET q -1 y", "LTRIM q 0 -3", "RPOPLPUSH q q", "LREM q -1 x"]
+    {
+        let [gets, _, steps, _] = client.cost(request);
+        assert!(gets + steps <= 12, "{request}: {gets} gets, {steps} steps");
+    }
+
+    // The first lookup in the middle caches the counts, and later ones scan only their own stretch.
+    assert_eq!(client.words("LINDEX q 3000").1.walks, 2);
+    for change in ["RPOP q 300", "LPUSH q z", "LINSERT q AFTER z y", "LREM q 1 y", "LSET q 2500 y"] {
+        client.words(change);
+        assert_eq!(client.words("LINDEX q 3000").1.walks, 1, "after {change}");
+    }
+    client.check();
 }

@@ -141,6 +141,14 @@ impl<'k> Table<'k> {
         if self.header.split.is_some() { Ok(()) } else { self.packed.expect_searches(self.cell_items(), count) }
     }
 
+    /// Prepares for `count` lookups.
+    ///
+    /// # Errors
+    /// The record is corrupt.
+    pub(in crate::command) fn expect_reads(&mut self, count: usize) -> Outcome {
+        self.packed.expect_reads(self.cell_items(), count)
+    }
+
     /// Returns the header of the record, including unsaved changes.
     pub(in crate::command) fn header(&self) -> &Header {
         &self.header
@@ -283,7 +291,12 @@ impl<'k> Table<'k> {
     /// Finds a member of a packed table.
     #[inline]
     fn locate(&self, member: &[u8]) -> Result<Option<PackedMember<'_>>, Failure> {
-        let Some(at) = self.packed.find(self.cell_items(), member)? else { return Ok(None) };
+        let found = if self.is_intset() {
+            self.packed.find_integer(member)
+        } else {
+            self.packed.find(self.cell_items(), member)
+        };
+        let Some(at) = found? else { return Ok(None) };
         Entries { items: packed::items_from(self.packed.bytes(), at), ..self.entries() }.next().transpose()
     }
 

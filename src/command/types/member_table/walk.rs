@@ -5,7 +5,7 @@ use super::{PackedMember, Table, element, is_shown};
 use crate::command::db::{Ctx, ElementCursor, Merged};
 use crate::command::model::format::{Encoding, Kind};
 use crate::command::model::number::parse_integer;
-use crate::command::types::member;
+use crate::command::types::{member, packed};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
@@ -107,7 +107,7 @@ impl Table<'_> {
     }
 
     /// Returns whether Redis would return the members in numeric order, which some applications rely on.
-    fn is_intset(&self) -> bool {
+    pub(in crate::command) fn is_intset(&self) -> bool {
         self.header.kind == Kind::Set && self.header.encoding == Encoding::ByValue
     }
 
@@ -140,28 +140,10 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Lists the members of each table in the order of a [`walk`](Self::walk); `None` unless all tables are packed.
-    ///
-    /// # Errors
-    /// Any storage error.
-    pub(in crate::command) fn members_in_order(
-        ctx: &Ctx<'_>,
-        tables: &[&Table<'_>],
-    ) -> Result<Option<Vec<Found>>, Failure> {
-        if tables.iter().any(|table| table.header.split.is_some()) {
-            return Ok(None);
-        }
-
-        let mut lists = Vec::with_capacity(tables.len());
-        for table in tables {
-            let mut members = Found::with_capacity(table.len()? as usize, table.packed.bytes().len());
-            table.walk(ctx, 0, &mut |_, member, _| {
-                members.push(member);
-                ControlFlow::Continue(())
-            })?;
-            lists.push(members);
-        }
-        Ok(Some(lists))
+    /// Lists the members of a packed set in insertion order.
+    pub(in crate::command) fn packed_members(&self) -> impl Iterator<Item = Result<&[u8], Failure>> {
+        debug_assert!(self.header.kind == Kind::Set && self.header.split.is_none());
+        packed::items(self.packed.bytes())
     }
 }
 
@@ -185,10 +167,6 @@ pub(in crate::command) struct Found {
 }
 
 impl Found {
-    fn with_capacity(strings: usize, bytes: usize) -> Found {
-        Found { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(strings) }
-    }
-
     /// Adds a string.
     pub(in crate::command) fn push(&mut self, found: &[u8]) {
         self.bytes.extend_from_slice(found);

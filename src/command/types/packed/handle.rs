@@ -15,6 +15,8 @@
 
 use super::detached::{self, Detached};
 use super::format::{self, DETACHED_SIZE};
+use super::index::MemberIndex;
+use super::integers::find_integer;
 use super::patches::Patch;
 use super::{ITEMS_MAX, extra_items_per_member, items, search};
 use crate::base::Result;
@@ -29,7 +31,7 @@ use std::ops::Range;
 
 /// A change counts as small if its patches fit in this many bytes or in a quarter of the collection size.
 const SMALL_CHANGE_BYTES: usize = 160;
-/// Minimum number of lookups for which a command builds a [`Filter`].
+/// Minimum number of lookups for which a command builds a [`Filter`] or a [`MemberIndex`].
 const FILTERED_SEARCHES_MIN: usize = 16;
 const FILTER_WORDS: usize = 256;
 
@@ -145,6 +147,8 @@ pub(in crate::command::types) struct PackedItems {
     /// This command's changes. Not tracked for `Origin::Cheap`.
     changes: Vec<Patch>,
     filter: Option<Box<Filter>>,
+    /// Dropped when the items change.
+    index: Option<MemberIndex>,
 }
 
 impl Default for PackedItems {
@@ -168,6 +172,7 @@ impl PackedItems {
             has_feature_marker: false,
             changes: Vec::new(),
             filter: None,
+            index: None,
         }
     }
 
@@ -193,10 +198,30 @@ impl PackedItems {
     /// Returns the offset of a member, if it exists.
     #[inline]
     pub(in crate::command::types) fn find(&self, extra_items: usize, member: &[u8]) -> Result<Option<usize>, Failure> {
+        if let Some(index) = &self.index {
+            return Ok(index.find(&self.bytes, member));
+        }
         if self.filter.as_ref().is_some_and(|filter| !filter.may_have(member)) {
             return Ok(None);
         }
         Ok(search(&self.bytes, extra_items, Some(member))?.inspect_err(|len| self.len.set(Some(*len))).ok())
+    }
+
+    /// Like [`find`](Self::find), for a set that holds only integers.
+    pub(in crate::command::types) fn find_integer(&self, member: &[u8]) -> Result<Option<usize>, Failure> {
+        if self.index.is_some() || self.filter.is_some() {
+            self.find(0, member)
+        } else {
+            Ok(find_integer(&self.bytes, member))
+        }
+    }
+
+    /// Prepares for `count` lookups with no changes in between.
+    pub(in crate::command::types) fn expect_reads(&mut self, extra_items: usize, count: usize) -> Outcome {
+        if count >= FILTERED_SEARCHES_MIN && !self.bytes.is_empty() {
+            self.index = Some(MemberIndex::new(&self.bytes, extra_items, self.len(extra_items)? as usize)?);
+        }
+        Ok(())
     }
 
     /// Prepares for `count` lookups of mostly new members.
@@ -241,6 +266,7 @@ impl PackedItems {
                 self.changes.push(change);
             }
         }
+        self.index = None;
         self.bytes.splice(range, new);
     }
 

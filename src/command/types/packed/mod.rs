@@ -8,11 +8,14 @@
 //! |---|---|
 //! | `handle` | a command's access to the items; decides when to detach them |
 //! | `detached`, `patches` | items stored outside the record as a base plus patches; patch merging |
+//! | `index`, `integers` | faster lookups of many members, and of integers |
 //! | [`format`](mod@format) | the counted and detached encodings |
 
 mod detached;
 pub mod format;
 mod handle;
+mod index;
+mod integers;
 mod patches;
 
 pub(super) use detached::{delete_unread, element_bytes};

@@ -10,7 +10,7 @@ use crate::base::hash;
 use crate::command::db::{Class, Ctx, SortRow, SortedRows, Sorter};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{at_least, parse_integer};
-use crate::command::types::member_table::{Found, Ordered, Table};
+use crate::command::types::member_table::Ordered;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 
@@ -41,12 +41,11 @@ fn combine(ctx: &mut Ctx<'_>, operation: SetOperation, keys: &[&[u8]], visit: On
         return Ok(());
     }
 
-    let tables: Vec<_> = sets.iter().flatten().map(|set| &**set).collect();
-    if let Some(small) = Table::members_in_order(ctx, &tables)? {
-        combine_small(operation, small, visit);
-        return Ok(());
+    if sets.iter().flatten().all(|set| set.header().split.is_none()) {
+        return combine_small(ctx, operation, sets.into_iter().flatten().collect(), visit);
     }
 
+    let tables: Vec<_> = sets.iter().flatten().map(|set| &**set).collect();
     match operation {
         SetOperation::Union => union(Ordered::all(ctx, &tables)?, visit),
         SetOperation::Difference => {
@@ -65,23 +64,35 @@ fn combine(ctx: &mut Ctx<'_>, operation: SetOperation, keys: &[&[u8]], visit: On
 }
 
 /// Visits the result for small sets in the same order as Redis, which some applications rely on.
-fn combine_small(operation: SetOperation, mut sets: Vec<Found>, visit: OnMember<'_>) {
+fn combine_small(ctx: &Ctx<'_>, operation: SetOperation, mut sets: Vec<Set<'_>>, visit: OnMember<'_>) -> Outcome {
     if operation == SetOperation::Intersection {
-        sets.sort_by_key(Found::len);
+        // A corrupt set sorts first, and is reported below.
+        sets.sort_by_key(|set| set.len().ok());
     }
-    let (listed, rest) = sets.split_at(if operation == SetOperation::Union { sets.len() } else { 1 });
-    let others: Vec<hash::Set<&[u8]>> = rest.iter().map(|set| set.iter().collect()).collect();
+    let listed_sets = if operation == SetOperation::Union { sets.len() } else { 1 };
+    let (listed, others) = sets.split_at_mut(listed_sets);
+    let candidates = listed.iter().map(|set| set.len()).sum::<Result<u64, _>>()? as usize;
+    for other in &mut *others {
+        other.expect_reads(candidates)?;
+    }
 
     let mut seen = hash::Set::default();
-    let mut found = Vec::new();
-    for member in listed.iter().flat_map(Found::iter) {
-        let is_in_result = match operation {
-            SetOperation::Union => seen.insert(member),
-            SetOperation::Intersection => others.iter().all(|other| other.contains(member)),
-            SetOperation::Difference => !others.iter().any(|other| other.contains(member)),
-        };
-        if is_in_result {
-            found.push(member);
+    let mut found = Vec::with_capacity(candidates);
+    for set in &*listed {
+        let start = found.len();
+        for member in set.packed_members() {
+            let member = member?;
+            let mut is_in_result = operation != SetOperation::Union || seen.insert(member);
+            for other in &*others {
+                is_in_result =
+                    is_in_result && other.contains(ctx, member)? == (operation == SetOperation::Intersection);
+            }
+            if is_in_result {
+                found.push(member);
+            }
+        }
+        if set.is_intset() {
+            found[start..].sort_by_cached_key(|member| parse_integer(member));
         }
     }
 
@@ -91,6 +102,7 @@ fn combine_small(operation: SetOperation, mut sets: Vec<Found>, visit: OnMember<
         found[..integers].sort_by_cached_key(|member| parse_integer(member));
     }
     found.iter().all(|member| visit(member));
+    Ok(())
 }
 
 fn intersection(mut cursors: Vec<Ordered<'_>>, visit: OnMember<'_>) -> Outcome {

@@ -71,7 +71,10 @@ pub(super) fn sismember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) ->
 }
 
 pub(super) fn smismember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let set = Set::open(ctx, args[1])?;
+    let mut set = Set::open(ctx, args[1])?;
+    if let Some(set) = &mut set {
+        set.expect_reads(args.len() - 2)?;
+    }
     out.array(args.len() - 2);
     for member in &args[2..] {
         out.integer(membership_reply(ctx, set.as_ref(), member)?);

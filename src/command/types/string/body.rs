@@ -1,17 +1,24 @@
 //! [`Body`]: partial reads and writes of the string at a key.
 //!
 //! A short string is read whole from its record, while a long one is accessed only in the chunks needed. A command
-//! validates its arguments first, and calls [`save`](Body::save) after its changes.
+//! validates its arguments first, and calls [`save`](Body::save) after its changes. On disk, a small change moves a
+//! string of several kilobytes out of its record, so that further changes can be stored as patches.
 //!
 //! **Invariant:** a string is split into chunks before it outgrows its record. **Checked by**
 //! `long_string_commands_cost_what_they_return_or_change` and `strings_agree_with_a_vector`.
 
-use super::format::WHOLE_BYTES_MAX;
+use super::format::{PATCH_HEADER_BYTES, PIECE_BYTES, WHOLE_BYTES_MAX};
+use super::patches::PATCH_BYTES_MAX;
 use super::pieces::{OnPart, Pieces, Text};
-use crate::command::db::Ctx;
+use super::stored::put_detached;
+use crate::command::db::features::Feature;
+use crate::command::db::{Ctx, RecordPayload};
 use crate::command::model::format::{Encoding, Header};
 use crate::command::{Failure, Outcome};
-use std::ops::ControlFlow;
+use std::borrow::Cow;
+use std::ops::{ControlFlow, Range};
+
+static ZEROS: [u8; WHOLE_BYTES_MAX] = [0; WHOLE_BYTES_MAX];
 
 /// A handle for partial reads and writes of a string. Changes must be saved with `save`.
 pub(in crate::command) struct Body<'k> {
@@ -19,10 +26,14 @@ pub(in crate::command) struct Body<'k> {
     /// The key's header, or `None` if the key does not exist.
     stored: Option<Header>,
     repr: Repr,
+    /// Whether the record came from the store. If not, the batch writes all of it anyway.
+    is_committed: bool,
+    /// The number of bytes that the command has written.
+    written_bytes: usize,
 }
 
 enum Repr {
-    Whole(Vec<u8>),
+    Whole(RecordPayload),
     Pieces(Pieces),
 }
 
@@ -33,11 +44,16 @@ impl<'k> Body<'k> {
     /// `WRONGTYPE`, or any storage error.
     pub(in crate::command) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Body<'k>>, Failure> {
         let Some(object) = ctx.get(key)? else { return Ok(None) };
+        let stored = Some(*object.header());
+        let is_committed = object.is_stored();
         let repr = match Text::of(&object)? {
-            Text::Whole(bytes) => Repr::Whole(bytes.to_vec()),
-            Text::Pieces(pieces) => Repr::Pieces(pieces),
+            Text::Whole(_) => Repr::Whole(object.into_payload()),
+            Text::Pieces(mut pieces) => {
+                pieces.load(ctx)?;
+                Repr::Pieces(pieces)
+            }
         };
-        Ok(Some(Body { key, stored: Some(*object.header()), repr }))
+        Ok(Some(Body { key, stored, repr, is_committed, written_bytes: 0 }))
     }
 
     /// Opens the string at a key, or an empty one if there is no such key.
@@ -50,7 +66,7 @@ impl<'k> Body<'k> {
 
     /// Creates an empty string. Saving it replaces any value of the key.
     pub(in crate::command) fn new(key: &'k [u8]) -> Body<'k> {
-        Body { key, stored: None, repr: Repr::Whole(Vec::new()) }
+        Body { key, stored: None, repr: Repr::Whole(Vec::new().into()), is_committed: false, written_bytes: 0 }
     }
 
     /// Appends to a [new](Self::new) string, and takes a [step](Ctx::step).
@@ -95,6 +111,23 @@ impl<'k> Body<'k> {
         }
     }
 
+    /// Returns up to `len` bytes from the start of the string, without copying them if they are inline.
+    ///
+    /// # Errors
+    /// Any storage error.
+    pub(in crate::command) fn prefix(&self, ctx: &Ctx<'_>, len: usize) -> Result<Cow<'_, [u8]>, Failure> {
+        let len = self.len().min(len as u64);
+        Ok(match &self.repr {
+            Repr::Whole(bytes) => Cow::Borrowed(&bytes[..len as usize]),
+            Repr::Pieces(pieces) => Cow::Owned(pieces.copy(ctx, 0, len)?),
+        })
+    }
+
+    /// Returns the bytes to parse as a number, which are empty if the string is far too long to be one.
+    pub(super) fn digits(&self, ctx: &Ctx<'_>) -> Result<Cow<'_, [u8]>, Failure> {
+        self.prefix(ctx, if self.len() > WHOLE_BYTES_MAX as u64 { 0 } else { WHOLE_BYTES_MAX })
+    }
+
     /// Reads the bytes at a position. Bytes beyond the end are zeros.
     ///
     /// # Errors
@@ -116,12 +149,13 @@ impl<'k> Body<'k> {
     pub(in crate::command) fn reach(&mut self, ctx: &mut Ctx<'_>, len: u64) -> Outcome {
         if let Repr::Whole(bytes) = &mut self.repr {
             if len.max(bytes.len() as u64) <= WHOLE_BYTES_MAX as u64 {
-                bytes.resize(bytes.len().max(len as usize), 0);
+                let old_len = bytes.len();
+                if len as usize > old_len {
+                    bytes.splice(old_len..old_len, &ZEROS[old_len..len as usize]);
+                }
                 return Ok(());
             }
-            let mut pieces = Pieces::new(ctx, self.key)?;
-            pieces.write(ctx, 0, bytes)?;
-            self.repr = Repr::Pieces(pieces);
+            self.move_to_chunks(ctx)?;
         }
 
         if let Repr::Pieces(pieces) = &mut self.repr {
@@ -137,12 +171,32 @@ impl<'k> Body<'k> {
     /// Any storage error.
     pub(in crate::command) fn write(&mut self, ctx: &mut Ctx<'_>, at: u64, part: &[u8]) -> Outcome {
         let end = at + part.len() as u64;
-        if matches!(self.repr, Repr::Whole(_)) {
-            self.reach(ctx, end)?;
+        self.written_bytes += part.len();
+        if end.max(self.len()) > WHOLE_BYTES_MAX as u64 {
+            self.move_to_chunks(ctx)?;
+        } else {
+            self.reach(ctx, at)?;
         }
+
         match &mut self.repr {
-            Repr::Whole(bytes) => bytes[at as usize..end as usize].copy_from_slice(part),
-            Repr::Pieces(pieces) => pieces.write(ctx, at, part)?,
+            Repr::Whole(bytes) => bytes.splice(at as usize..bytes.len().min(end as usize), part),
+            Repr::Pieces(pieces) => {
+                // If a detached string's first edit is too long for a patch, later ones probably are too.
+                let is_first_edit = self.stored.is_some_and(|stored| stored.encoding != Encoding::Raw);
+                if is_first_edit && part.len() > PATCH_BYTES_MAX && pieces.is_detached() {
+                    pieces.split_wide_chunks(ctx)?;
+                }
+                pieces.write(ctx, at, part)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn move_to_chunks(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
+        if let Repr::Whole(bytes) = &self.repr {
+            let mut pieces = Pieces::new(ctx, self.key)?;
+            pieces.push(ctx, bytes)?;
+            self.repr = Repr::Pieces(pieces);
         }
         Ok(())
     }
@@ -151,20 +205,73 @@ impl<'k> Body<'k> {
     ///
     /// # Errors
     /// Fails if the key is too long, or on a storage error.
-    pub(in crate::command) fn save(&self, ctx: &mut Ctx<'_>) -> Outcome {
+    pub(in crate::command) fn save(self, ctx: &mut Ctx<'_>) -> Outcome {
         let header = Header::string(Encoding::Raw, self.expiry());
-        match &self.repr {
-            Repr::Whole(bytes) => ctx.put(self.key, header, &[bytes]),
+        let is_small_change = self.is_committed && self.written_bytes <= PATCH_BYTES_MAX;
+        match self.repr {
+            Repr::Whole(bytes) if bytes.len() > WHOLE_BYTES_MAX => ctx.put(self.key, header, &[&bytes]),
+            Repr::Whole(bytes) if is_small_change && ctx.is_worth_detaching(bytes.len()) => {
+                put_detached(ctx, self.key, header, &bytes)
+            }
+            Repr::Whole(bytes) => ctx.put_changed_record(self.key, header, &[], bytes),
             Repr::Pieces(pieces) => pieces.store(ctx, self.key, header),
         }
+    }
+
+    /// Saves `new` in place of a short string. If only a few bytes differ, they are written as patches.
+    ///
+    /// # Errors
+    /// Same as [`save`](Self::save).
+    pub(in crate::command) fn save_as(mut self, ctx: &mut Ctx<'_>, new: &[u8]) -> Outcome {
+        let header = Header::string(Encoding::Raw, self.expiry());
+        // Shorter values, such as sparse HyperLogLogs, change their length too often to leave their record.
+        let may_patch = new.len() > PIECE_BYTES
+            && self.len() == new.len() as u64
+            && ctx.is_worth_detaching(new.len())
+            && Feature::PATCHED_STRINGS.is_usable(ctx);
+        if !may_patch {
+            return ctx.put(self.key, header, &[new]);
+        }
+
+        let Some(changes) = few_differences(&self.prefix(ctx, new.len())?, new) else {
+            return match self.repr {
+                Repr::Whole(_) => ctx.put(self.key, header, &[new]),
+                Repr::Pieces(_) => put_detached(ctx, self.key, header, new),
+            };
+        };
+        for range in changes {
+            self.write(ctx, range.start as u64, &new[range])?;
+        }
+        self.save(ctx)
     }
 
     /// Saves the string if its `OBJECT ENCODING` has changed. Redis updates the encoding before it changes a string.
     ///
     /// # Errors
     /// Same as [`save`](Self::save).
-    pub(in crate::command) fn save_encoding(&self, ctx: &mut Ctx<'_>) -> Outcome {
+    pub(in crate::command) fn save_encoding(self, ctx: &mut Ctx<'_>) -> Outcome {
         let is_raw = self.stored.is_some_and(|stored| stored.encoding == Encoding::Raw || stored.split.is_some());
         if is_raw { Ok(()) } else { self.save(ctx) }
     }
+}
+
+/// Returns the ranges in which two equally long strings differ, or `None` if there are too many for patches.
+fn few_differences(old: &[u8], new: &[u8]) -> Option<Vec<Range<usize>>> {
+    const BLOCK_BYTES: usize = 128;
+    const DIFFERENCES_MAX: usize = 48;
+
+    let blocks = old.chunks(BLOCK_BYTES).zip(new.chunks(BLOCK_BYTES)).enumerate();
+    let offsets = blocks
+        .filter(|(_, (old, new))| old != new)
+        .flat_map(|(block, (old, _))| block * BLOCK_BYTES..block * BLOCK_BYTES + old.len());
+
+    let mut ranges: Vec<Range<usize>> = Vec::new();
+    for (count, at) in offsets.filter(|at| old[*at] != new[*at]).enumerate() {
+        match ranges.last_mut() {
+            _ if count == DIFFERENCES_MAX => return None,
+            Some(last) if at <= last.end + PATCH_HEADER_BYTES => last.end = at + 1,
+            _ => ranges.push(at..at + 1),
+        }
+    }
+    Some(ranges)
 }

@@ -5,7 +5,7 @@
 //!
 //! Source: the replies of Redis 8.8.
 
-use super::pieces::Text;
+use super::body::Body;
 use super::whole::{NewExpiry, log_set};
 use crate::command::db::{Class, Ctx};
 use crate::command::model::arguments::Arguments;
@@ -192,8 +192,8 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
 
     let at =
         options.expiry.map(|(when, text)| expiry::parse_option(when, text, ctx.now_ms, ctx.command)).transpose()?;
-    let (value, expiry) = match ctx.get(key)? {
-        Some(object) => (N::parse_stored(Text::of(&object)?.digits())?, object.header().expiry),
+    let (value, expiry) = match Body::open(ctx, key)? {
+        Some(body) => (N::parse_stored(&body.digits(ctx)?)?, body.expiry()),
         None => (zero, None),
     };
     out.array(2);

@@ -9,6 +9,8 @@
 //! | `increx` | `INCREX`: a number with bounds and an expiry |
 //! | `body` | access to parts of a string |
 //! | `pieces` | long strings, stored in chunks |
+//! | `patches` | small writes to chunked strings, kept in the record |
+//! | `stored` | writes, moves, deletes and checks whole strings |
 //! | `transfer` | strings in dumps and files |
 //! | [`format`](mod@format) | the format |
 //!
@@ -23,7 +25,9 @@ pub mod format;
 mod increx;
 mod lcs;
 mod number;
+mod patches;
 mod pieces;
+mod stored;
 mod substring;
 #[cfg(test)]
 mod tests;
@@ -31,7 +35,10 @@ mod transfer;
 mod whole;
 
 pub(in crate::command) use body::Body;
-pub(in crate::command) use pieces::{Text, UPKEEP};
+pub(in crate::command) use pieces::Text;
+#[cfg(feature = "json")]
+pub(in crate::command) use stored::put_detached;
+pub(in crate::command) use stored::{ChunkWriter, UPKEEP};
 pub(in crate::command) use whole::counted_pairs;
 
 use super::ValueType;

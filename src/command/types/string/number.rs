@@ -1,5 +1,6 @@
 //! Commands on numeric strings.
 
+use super::body::Body;
 use super::pieces::Text;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::data_errors;
@@ -47,8 +48,8 @@ fn decrby(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn incrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let number = |text: &[u8]| LongDouble::parse(text).ok_or(Failure::NOT_FLOAT);
-    let (value, expiry) = match ctx.get(args[1])? {
-        Some(object) => (number(Text::of(&object)?.digits())?, object.header().expiry),
+    let (value, expiry) = match Body::open(ctx, args[1])? {
+        Some(body) => (number(&body.digits(ctx)?)?, body.expiry()),
         None => (number(b"0")?, None),
     };
     let sum = value.checked_add(number(args[2])?).ok_or(data_errors::FLOAT_OVERFLOW)?.format();

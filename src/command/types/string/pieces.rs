@@ -1,16 +1,23 @@
 //! [`Pieces`]: a long string stored in chunks (*pieces*), so that commands access only the parts they need.
 //!
-//! [`put`] writes every string that is too long for its record. [`Ctx::put`] calls it for all commands.
+//! | write | goes to |
+//! |---|---|
+//! | up to 512 bytes, on disk | a [patch](super::patches) in the record |
+//! | at least 32 KiB | wide chunks, which the engine keeps in blob files and does not rewrite in compactions |
+//! | anything else, and folded patches | regular chunks, or the only chunk of a string of up to 16 KiB |
+//!
+//! **Invariant:** a write to the chunks removes the patches in its range. **Tripped by** `cmd_string_patch_stale`.
 
 use super::format::{
-    PIECE_BYTES, WHOLE_BYTES_MAX, WIDE, WIDE_STRING_BYTES_MAX, is_piece, parse_number, parse_width, put_number,
+    ChunkLayout, PIECE_BYTES, WHOLE_BYTES_MAX, WIDE, WIDE_BYTES, WIDE_STRING_BYTES_MAX, parse_number, put_number,
 };
+use super::patches::{PATCH_BYTES_MAX, StringPatches, budget_bytes};
 use crate::command::db::features::Feature;
-use crate::command::db::{Ctx, Object, RecordPayload, StepBudget, Upkeep, damaged};
-use crate::command::model::format::{Encoding, Header, Kind};
-use crate::command::model::long_double::LongDouble;
+use crate::command::db::{Ctx, Object, StepBudget, damaged};
+use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
+use crate::planted;
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
@@ -19,11 +26,11 @@ pub(in crate::command) type OnPart<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow
 
 /// Up to this many chunks are deleted individually. Larger deletions use a range delete.
 const SINGLE_DELETES_MAX: u64 = 64;
-/// Strings up to this length never leave their record.
-const DETACH_BYTES_MIN: usize = 1024;
+/// Maximum size of a string's patches, which lets the record cache hold its record.
+const PATCHES_BYTES_MAX: u64 = 2048;
 
 /// A string value, either inline or chunked.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(in crate::command) enum Text<'o> {
     /// Stored inline in the record.
     Whole(&'o [u8]),
@@ -47,22 +54,19 @@ impl<'o> Text<'o> {
         match object.header().split {
             _ if object.header().kind != kind => Err(Failure::WRONG_TYPE),
             None => Ok(Text::Whole(object.payload())),
-            Some((id, len)) => {
-                let width = parse_width(object.payload()).ok_or_else(|| damaged("malformed string record"))?;
-                Ok(Text::Pieces(Pieces { id, len, width }))
-            }
+            Some((id, len)) => Ok(Text::Pieces(Pieces::open(id, len, object.payload()).ok_or_else(malformed)?)),
         }
     }
 
     /// Returns the number of bytes.
-    pub(super) fn len(self) -> u64 {
+    pub(super) fn len(&self) -> u64 {
         match self {
             Text::Whole(bytes) => bytes.len() as u64,
             Text::Pieces(pieces) => pieces.len,
         }
     }
 
-    /// Returns the bytes to parse as a number. A chunked string is never a number, so it yields an empty slice.
+    /// Returns the bytes to parse as an integer. A chunked string is never an integer, so it yields an empty slice.
     #[inline]
     pub(super) fn digits(self) -> &'o [u8] {
         match self {
@@ -73,18 +77,60 @@ impl<'o> Text<'o> {
 }
 
 /// A long string stored in sparse chunks.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::command) struct Pieces {
     id: u64,
     len: u64,
-    /// How many chunk numbers each piece spans.
-    width: u8,
+    layout: ChunkLayout,
+    patches: StringPatches,
+    /// The only chunk of a short string, once it has been [loaded](Self::load).
+    loaded: Option<Value>,
+}
+
+fn malformed() -> Failure {
+    damaged("malformed string record").into()
+}
+
+/// Maps a byte offset to a chunk number and an offset within that chunk.
+fn locate(at: u64, chunk_bytes: usize) -> (u32, usize) {
+    let offset = at % chunk_bytes as u64;
+    (u32::try_from((at - offset) / PIECE_BYTES as u64).expect("bounded by the maximum string length"), offset as usize)
+}
+
+/// Returns the length above which a string may mix chunk sizes. Shorter strings are split all at once, so that their
+/// point reads take one lookup.
+fn mixed_bytes_min(ctx: &Ctx<'_>) -> u64 {
+    ctx.internal_limit("cmd.split_string_bytes", WIDE_STRING_BYTES_MAX)
 }
 
 impl Pieces {
     /// Creates an empty chunked string at `key`.
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Pieces, Failure> {
-        Ok(Pieces { id: ctx.new_id(key)?, len: 0, width: 1 })
+        Ok(Pieces::with(ctx.new_id(key)?, 0, ChunkLayout::Regular))
+    }
+
+    /// Returns a handle to chunks that have no patches.
+    pub(super) fn with(id: u64, len: u64, layout: ChunkLayout) -> Pieces {
+        Pieces { id, len, layout, patches: StringPatches::default(), loaded: None }
+    }
+
+    /// Decodes a record. Returns `None` if its payload has no known layout.
+    pub(super) fn open(id: u64, len: u64, payload: &[u8]) -> Option<Pieces> {
+        let (layout, patches) = ChunkLayout::parse(payload)?;
+        Some(Pieces { patches: StringPatches::new(patches), ..Pieces::with(id, len, layout) })
+    }
+
+    /// Returns whether the string would fit in its record, and has been moved to a single chunk.
+    pub(super) fn is_detached(&self) -> bool {
+        self.layout == ChunkLayout::Wide && self.len <= WHOLE_BYTES_MAX as u64
+    }
+
+    /// Reads a detached string's chunk, so that any number of accesses take one lookup.
+    pub(super) fn load(&mut self, ctx: &Ctx<'_>) -> Outcome {
+        if self.is_detached() {
+            self.loaded = self.chunk(ctx, 0)?;
+        }
+        Ok(())
     }
 
     /// Returns the number of bytes.
@@ -94,29 +140,21 @@ impl Pieces {
 
     /// Saves the string in the record of `key`.
     pub(super) fn store(&self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
-        ctx.put_record(
-            key,
-            Header { split: Some((self.id, self.len)), ..header },
-            if self.width == WIDE { &[&[WIDE]] } else { &[] },
-        )
+        let patches = self.patches.encoded();
+        let header = Header { split: Some((self.id, self.len)), ..header };
+        ctx.put_record(key, header, &[self.layout.tag(patches).as_slice(), patches])
     }
 
-    fn piece_bytes(&self) -> usize {
-        PIECE_BYTES * usize::from(self.width)
+    /// Returns the exclusive upper bound on the chunk numbers for the first `len` bytes.
+    fn end(&self, len: u64) -> u32 {
+        locate(len.next_multiple_of(self.layout.stride() as u64), PIECE_BYTES).0
     }
 
-    /// Maps a byte offset to a chunk number and an offset within that chunk.
-    fn split(&self, at: u64) -> (u32, usize) {
-        let offset = at % self.piece_bytes() as u64;
-        (
-            u32::try_from((at - offset) / PIECE_BYTES as u64).expect("bounded by the maximum string length"),
-            offset as usize,
-        )
-    }
-
-    /// Returns the exclusive upper bound on the string's chunk numbers.
-    fn end(&self) -> u32 {
-        self.split(self.len.next_multiple_of(self.piece_bytes() as u64)).0
+    fn chunk(&self, ctx: &Ctx<'_>, number: u32) -> Result<Option<Value>, Failure> {
+        match &self.loaded {
+            Some(chunk) if number == 0 => Ok(Some(chunk.clone())),
+            _ => ctx.element(&self.key(ctx, number)),
+        }
     }
 
     fn key(&self, ctx: &Ctx<'_>, number: u32) -> Vec<u8> {
@@ -133,7 +171,7 @@ impl Pieces {
             return out.bulk_in_parts(len, |out| self.read(ctx, from, to, &mut |bytes| out.raw(bytes)));
         }
 
-        let pieces = *self;
+        let pieces = self.clone();
         let mut at = from;
         let mut write_chunk = move |ctx: &Ctx<'_>, budget: StepBudget, out: &mut Encoder| {
             let end = to.min(at + budget.bytes() as u64);
@@ -155,10 +193,24 @@ impl Pieces {
     }
 
     /// Reads the whole string.
-    pub(in crate::command) fn to_vec(self, ctx: &Ctx<'_>) -> Result<Vec<u8>, Failure> {
-        ctx.collected().hold(self.len as usize)?;
-        let mut bytes = Vec::with_capacity(self.len as usize);
-        self.read(ctx, 0, self.len, &mut |piece| bytes.extend_from_slice(piece))?;
+    pub(in crate::command) fn to_vec(&self, ctx: &Ctx<'_>) -> Result<Vec<u8>, Failure> {
+        // Like an inline value, a detached one is too short to count.
+        if !self.is_detached() {
+            ctx.collected().hold(self.len as usize)?;
+        }
+        self.copy(ctx, 0, self.len)
+    }
+
+    /// Returns the bytes in `from..to`, which must exist.
+    pub(super) fn copy(&self, ctx: &Ctx<'_>, from: u64, to: u64) -> Result<Vec<u8>, Failure> {
+        let mut bytes = Vec::with_capacity((to - from) as usize);
+        if from < to {
+            self.visit_chunks(ctx, from, to, &mut |part| {
+                bytes.extend_from_slice(part);
+                ControlFlow::Continue(())
+            })?;
+        }
+        self.patches.apply(from, &mut bytes);
         Ok(bytes)
     }
 
@@ -178,8 +230,26 @@ impl Pieces {
         if from >= to {
             return Ok(());
         }
-        let first = self.split(from).0;
-        let last = self.split(to - 1).0;
+        if self.patches.is_empty() {
+            return self.visit_chunks(ctx, from, to, each);
+        }
+        // A hot counter stays in its patch, which saves reading a wide chunk.
+        if self.layout != ChunkLayout::Regular
+            && self.loaded.is_none()
+            && let Some(bytes) = self.patches.get(from, to)
+        {
+            let _ = each(bytes);
+            return Ok(());
+        }
+        self.visit_chunks(ctx, from, to, &mut self.patches.applying(from, each))
+    }
+
+    /// Like [`visit`](Self::visit), but ignores the patches. The range must not be empty.
+    fn visit_chunks(&self, ctx: &Ctx<'_>, from: u64, to: u64, each: OnPart<'_>) -> Outcome {
+        let first = locate(from, self.layout.stride()).0;
+        let last = locate(to - 1, self.layout.stride()).0;
+        // The range may begin inside a wide chunk.
+        let lowest = if self.layout == ChunkLayout::Mixed { first - first % WIDE } else { first };
         let mut at = from;
         let mut visit_piece = |number: u32, piece: &[u8]| {
             let start = u64::from(number) * PIECE_BYTES as u64;
@@ -194,11 +264,15 @@ impl Pieces {
         };
 
         if first == last {
-            if visit_piece(first, &ctx.element(&self.key(ctx, first))?.unwrap_or_default()).is_break() {
+            let (number, chunk) = match self.chunk(ctx, first)? {
+                None if lowest < first => (lowest, self.chunk(ctx, lowest)?),
+                chunk => (first, chunk),
+            };
+            if visit_piece(number, &chunk.unwrap_or_default()).is_break() {
                 return Ok(());
             }
         } else {
-            let mut walk = ctx.elements(&self.key(ctx, first), &self.key(ctx, last + 1), false)?;
+            let mut walk = ctx.elements(&self.key(ctx, lowest), &self.key(ctx, last + 1), false)?;
             while let Some((raw, piece)) = walk.next()? {
                 let number = parse_number(raw).ok_or_else(|| damaged("malformed string chunk"))?;
                 if visit_piece(number, piece).is_break() {
@@ -212,38 +286,151 @@ impl Pieces {
 
     /// Writes bytes at a position, which may lie beyond the end.
     pub(super) fn write(&mut self, ctx: &mut Ctx<'_>, at: u64, bytes: &[u8]) -> Outcome {
-        self.split_wide_chunks(ctx)?;
-        self.write_pieces(ctx, at, bytes)
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        if bytes.len() > PATCH_BYTES_MAX || ctx.is_in_place() || !Feature::PATCHED_STRINGS.is_usable(ctx) {
+            return self.write_through(ctx, at, bytes);
+        }
+
+        let end = at + bytes.len() as u64;
+        let is_append = at == self.len;
+        self.reach(ctx, end)?;
+        let spread = if is_append && !self.is_detached() { PIECE_BYTES as u64 } else { self.len };
+        self.mark(ctx)?;
+        self.patches.replace(at..end, bytes);
+
+        let budget =
+            budget_bytes(spread, bytes.len()).min(ctx.internal_limit("cmd.string_patch_bytes", PATCHES_BYTES_MAX));
+        while self.patches.encoded().len() as u64 > budget {
+            self.fold(ctx)?;
+        }
+        Ok(())
     }
 
-    /// Splits wide chunks into regular ones.
-    fn split_wide_chunks(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        if self.width == 1 {
+    /// Records the `patched-strings` feature, unless this string already uses it.
+    fn mark(&self, ctx: &mut Ctx<'_>) -> Outcome {
+        if self.patches.is_empty() && self.layout != ChunkLayout::Mixed {
+            Feature::PATCHED_STRINGS.mark(ctx)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Folds patches into the chunk that has the most.
+    fn fold(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
+        if !self.patches.are_valid(self.len) {
+            return Err(malformed());
+        }
+        let range = self.patches.densest_range(if self.is_detached() { WIDE_BYTES } else { PIECE_BYTES });
+        let patched = self.copy(ctx, range.start, range.end)?;
+        self.write_through(ctx, range.start, &patched)?;
+        self.load(ctx)
+    }
+
+    /// Writes bytes to the chunks, and changes their layout to suit writes of that size.
+    fn write_through(&mut self, ctx: &mut Ctx<'_>, at: u64, bytes: &[u8]) -> Outcome {
+        let end = at + bytes.len() as u64;
+        let is_bulk = bytes.len() >= WIDE_BYTES;
+        let layout = self.layout_for(ctx, at, end);
+        if layout == ChunkLayout::Regular {
+            self.split_wide_chunks(ctx)?;
+        } else {
+            self.mark(ctx)?;
+            self.layout = layout;
+        }
+
+        let replaced = at..end;
+        planted!(ctx, "cmd_string_patch_stale" => let replaced = if is_bulk { 0..0 } else { replaced });
+        self.patches.replace(replaced, &[]);
+        if layout != ChunkLayout::Mixed {
+            return self.write_chunks(ctx, at, bytes, layout.stride());
+        }
+
+        let (first, rest) = bytes.split_at(bytes.len().min(WIDE_BYTES - locate(at, WIDE_BYTES).1));
+        let mut at = at;
+        for part in std::iter::once(first).chain(rest.chunks(WIDE_BYTES)) {
+            self.write_group(ctx, at, part, is_bulk)?;
+            at += part.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Chooses the layout for a write to `at..end`.
+    fn layout_for(&self, ctx: &Ctx<'_>, at: u64, end: u64) -> ChunkLayout {
+        let is_bulk = end - at >= WIDE_BYTES as u64;
+        let starts_chunk = at == self.len && at.is_multiple_of(WIDE_BYTES as u64);
+        let len = self.len.max(end);
+        let preferred = match self.layout {
+            ChunkLayout::Mixed => return ChunkLayout::Mixed,
+            ChunkLayout::Wide if is_bulk || starts_chunk || len <= WHOLE_BYTES_MAX as u64 => ChunkLayout::Wide,
+            ChunkLayout::Wide if self.len > mixed_bytes_min(ctx) => ChunkLayout::Mixed,
+            ChunkLayout::Regular if is_bulk && self.len == 0 => ChunkLayout::Wide,
+            ChunkLayout::Regular if is_bulk && len > mixed_bytes_min(ctx) => ChunkLayout::Mixed,
+            _ => return ChunkLayout::Regular,
+        };
+        if Feature::PATCHED_STRINGS.is_usable(ctx) { preferred } else { ChunkLayout::Regular }
+    }
+
+    /// Writes within one group of a mixed string, converting it between one wide chunk and regular ones as needed.
+    fn write_group(&mut self, ctx: &mut Ctx<'_>, at: u64, part: &[u8], is_bulk: bool) -> Outcome {
+        let (number, offset) = locate(at, WIDE_BYTES);
+        let start = at - offset as u64;
+        let first = if start < self.len { self.chunk(ctx, number)? } else { None };
+        let is_covered = offset == 0 && (part.len() == WIDE_BYTES || at + part.len() as u64 >= self.len);
+
+        let chunk_bytes = match first.filter(|chunk| chunk.len() > PIECE_BYTES) {
+            Some(_) if is_bulk => WIDE_BYTES,
+            Some(wide) => {
+                self.loaded = None;
+                for (number, chunk) in (number..).zip(wide.chunks(PIECE_BYTES)) {
+                    ctx.set_element(&self.key(ctx, number), Some(chunk));
+                }
+                PIECE_BYTES
+            }
+            None if is_bulk && is_covered => {
+                self.delete(ctx, number + 1, self.end(self.len).min(number + WIDE));
+                WIDE_BYTES
+            }
+            None => PIECE_BYTES,
+        };
+        self.write_chunks(ctx, at, part, chunk_bytes)
+    }
+
+    /// Splits all wide chunks into regular ones.
+    pub(super) fn split_wide_chunks(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
+        if self.layout != ChunkLayout::Wide {
             return Ok(());
         }
         let whole = self.to_vec(ctx)?;
-        self.width = 1;
-        self.write_pieces(ctx, 0, &whole)
+        *self = Pieces::with(self.id, 0, ChunkLayout::Regular);
+        self.push(ctx, &whole)
     }
 
-    fn write_pieces(&mut self, ctx: &mut Ctx<'_>, mut at: u64, mut bytes: &[u8]) -> Outcome {
+    /// Appends to a string that is being written whole, overwriting any chunks of the previous value.
+    pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, bytes: &[u8]) -> Outcome {
+        self.write_chunks(ctx, self.len, bytes, self.layout.stride())
+    }
+
+    fn write_chunks(&mut self, ctx: &mut Ctx<'_>, mut at: u64, mut bytes: &[u8], chunk_bytes: usize) -> Outcome {
         while !bytes.is_empty() {
-            let (number, offset) = self.split(at);
-            let (part, rest) = bytes.split_at(bytes.len().min(self.piece_bytes() - offset));
+            let (number, offset) = locate(at, chunk_bytes);
+            let (part, rest) = bytes.split_at(bytes.len().min(chunk_bytes - offset));
             let raw = self.key(ctx, number);
             let is_new = at - offset as u64 >= self.len;
-            let is_covered = part.len() == self.piece_bytes() || at + part.len() as u64 >= self.len;
+            let is_covered = part.len() == chunk_bytes || at + part.len() as u64 >= self.len;
             if offset == 0 && is_covered {
                 ctx.set_element(&raw, Some(part));
             } else {
                 let mut piece =
-                    if is_new { Vec::new() } else { ctx.element(&raw)?.map_or_else(Vec::new, Value::into_vec) };
+                    if is_new { Vec::new() } else { self.chunk(ctx, number)?.map_or_else(Vec::new, Value::into_vec) };
                 let end = offset + part.len();
                 piece.resize(piece.len().max(end), 0);
                 piece[offset..end].copy_from_slice(part);
                 ctx.put_element(&raw, piece);
             }
 
+            self.loaded = None;
             at += part.len() as u64;
             self.len = self.len.max(at);
             bytes = rest;
@@ -253,11 +440,22 @@ impl Pieces {
 
     /// Extends the string to at least `len` bytes, filled with zeros.
     pub(super) fn reach(&mut self, ctx: &mut Ctx<'_>, len: u64) -> Outcome {
-        if len > self.len {
-            self.split_wide_chunks(ctx)?;
-            self.len = len;
+        if len <= self.len {
+            return Ok(());
         }
+        // Split now if the next small write would, because splitting later would store the zeros.
+        if self.layout_for(ctx, len - 1, len) == ChunkLayout::Regular {
+            self.split_wide_chunks(ctx)?;
+        } else {
+            self.mark(ctx)?;
+        }
+        self.len = len;
         Ok(())
+    }
+
+    /// Deletes the chunks that a previous value of `old_len` bytes has beyond the end of this one.
+    pub(super) fn delete_rest(&self, ctx: &mut Ctx<'_>, old_len: u64) {
+        self.delete(ctx, self.end(self.len), self.end(old_len));
     }
 
     /// Deletes the chunks numbered `from..to`.
@@ -266,7 +464,7 @@ impl Pieces {
             let (low, high) = (self.key(ctx, from), self.key(ctx, to));
             ctx.delete_elements(&low, &high);
         } else {
-            for number in (from..to).step_by(self.width.into()) {
+            for number in (from..to).step_by(self.layout.stride() / PIECE_BYTES) {
                 let raw = self.key(ctx, number);
                 ctx.delete_element(&raw);
             }
@@ -283,94 +481,4 @@ fn visit_zeros(at: u64, to: u64, each: OnPart<'_>) -> ControlFlow<()> {
         remaining -= chunk_len;
     }
     ControlFlow::Continue(())
-}
-
-/// Sets a key to the concatenation of `parts`, stored in chunks that replace the old value's.
-fn put_pieces(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]], len: usize) -> Outcome {
-    let is_wide = len <= WIDE_STRING_BYTES_MAX && Feature::WIDE_PIECES.is_usable(ctx);
-    if is_wide {
-        Feature::WIDE_PIECES.mark(ctx)?;
-    }
-
-    let width = if is_wide { WIDE } else { 1 };
-    let old = ctx.get(key)?.filter(|old| old.header().kind == header.kind && parse_width(old.payload()) == Some(width));
-    let (id, old_len) = old.and_then(|old| old.header().split).map_or_else(|| ctx.new_id(key).map(|id| (id, 0)), Ok)?;
-    let mut pieces = Pieces { id, len: 0, width };
-    for part in parts {
-        pieces.write_pieces(ctx, pieces.len, part)?;
-    }
-    pieces.delete(ctx, pieces.end(), Pieces { len: old_len, ..pieces }.end());
-    pieces.store(ctx, key, header)
-}
-
-/// Sets a key to the concatenation of `parts`, stored inline if it is short enough.
-#[inline]
-fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcome {
-    let len = parts.iter().map(|part| part.len()).sum();
-    if len > WHOLE_BYTES_MAX { put_pieces(ctx, key, header, parts, len) } else { ctx.put_record(key, header, parts) }
-}
-
-/// Moves a string into one wide chunk when its expiry or name changes. Strings that are modified in place stay inline,
-/// because every access would need an extra read. So do numbers, which commands expect in the record.
-fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: Vec<u8>) -> Outcome {
-    let is_opaque = header.kind == Kind::String
-        && header.encoding != Encoding::Raw
-        && bytes.len() > DETACH_BYTES_MIN
-        && LongDouble::parse(&bytes).is_none();
-    if !is_opaque || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
-        return put(ctx, key, header, &[&bytes]);
-    }
-
-    Feature::EDITED_COLLECTIONS.mark(ctx)?;
-    put_pieces(ctx, key, header, &[&bytes], bytes.len())
-}
-
-/// Returns the bytes of a string that [`put_apart`] has moved.
-fn gather(ctx: &Ctx<'_>, id: u64, len: u64, payload: &[u8]) -> Result<Option<RecordPayload>, Failure> {
-    if len > WHOLE_BYTES_MAX as u64 || parse_width(payload) != Some(WIDE) {
-        return Ok(None);
-    }
-    Ok(Some(Pieces { id, len, width: WIDE }.to_vec(ctx)?.into()))
-}
-
-/// Deletes all chunks of a `len`-byte string.
-fn delete_pieces(ctx: &mut Ctx<'_>, id: u64, len: u64) {
-    // Width 1 covers every chunk number, so this also deletes wide chunks.
-    let pieces = Pieces { id, len, width: 1 };
-    pieces.delete(ctx, 0, pieces.end());
-}
-
-/// Storage maintenance hooks for types that are stored as strings.
-pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
-    put,
-    put_apart,
-    gather,
-    delete_elements: |ctx, id, len| {
-        delete_pieces(ctx, id, len);
-        Ok(())
-    },
-    // Short strings expire in bulk, and every range tombstone slows later reads a little.
-    delete_expired: |ctx, id, len| {
-        if len <= WHOLE_BYTES_MAX as u64 { delete_pieces(ctx, id, len) } else { ctx.delete_collection(id) }
-    },
-    check: |value, report| {
-        let len = value.header.split.map_or(0, |(_, len)| len);
-        value.visit_elements(|raw, piece| {
-            if !parse_width(value.payload).is_some_and(|width| is_piece(raw, piece, len, width)) {
-                report(format!("invalid chunk for a string of {len} bytes: {raw:?}"));
-            }
-        })
-    },
-    ..Upkeep::PLAIN
-};
-
-impl Ctx<'_> {
-    /// Sets a key to a string, given in parts.
-    ///
-    /// # Errors
-    /// Fails if the key is too long, or on a storage error.
-    #[inline]
-    pub fn put_string(&mut self, key: &[u8], encoding: Encoding, expiry: Option<u64>, parts: &[&[u8]]) -> Outcome {
-        put(self, key, Header::string(encoding, expiry), parts)
-    }
 }

@@ -5,7 +5,7 @@ use super::body::Body;
 use super::pieces::Text;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::data_errors;
-use crate::command::model::format::{Encoding, Header};
+use crate::command::model::format::Encoding;
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STRING, WRITE};
 use crate::command::{Command, Failure, Outcome};
@@ -44,27 +44,17 @@ fn check_length(start: u64, added: usize) -> Outcome {
 fn append(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let key = args[1];
     let added = args[2];
-    let Some(object) = ctx.get(key)? else {
+    let Some(mut body) = Body::open(ctx, key)? else {
         ctx.put_string(key, Encoding::ByValue, None, &[added])?;
         ctx.notify(key, Class::String, "append");
         out.integer(added.len() as i64);
         return Ok(());
     };
 
-    let text = Text::of(&object)?;
-    let expiry = object.header().expiry;
-    let len = text.len();
+    let len = body.len();
     check_length(len, added.len())?;
-    match text {
-        Text::Whole(old) => {
-            let value = [old, added].concat();
-            ctx.put_string(key, Encoding::Raw, expiry, &[&value])?;
-        }
-        Text::Pieces(mut pieces) => {
-            pieces.write(ctx, len, added)?;
-            pieces.store(ctx, key, Header::string(Encoding::Raw, expiry))?;
-        }
-    }
+    body.write(ctx, len, added)?;
+    body.save(ctx)?;
 
     ctx.notify(key, Class::String, "append");
     out.integer((len + added.len() as u64) as i64);
@@ -76,13 +66,15 @@ fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let part = args[3];
     let start = u64::try_from(integer(args[2])?).map_err(|_| Failure::Text("ERR offset is out of range"))?;
     let mut body = Body::open_or_new(ctx, key)?;
+    let mut len = body.len();
     if !part.is_empty() {
         check_length(start, part.len())?;
         body.write(ctx, start, part)?;
+        len = body.len();
         body.save(ctx)?;
         ctx.notify(key, Class::String, "setrange");
     }
-    out.integer(body.len() as i64);
+    out.integer(len as i64);
     Ok(())
 }
 

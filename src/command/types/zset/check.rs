@@ -3,6 +3,7 @@
 use super::directory::Directory;
 use super::format::{self, LAST, Page, Part, RANKED_PAGE};
 use super::pages::{LIVE_MAX, TOMBSTONE_SLACK};
+use super::run_index::RunIndexes;
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::Encoding;
@@ -23,6 +24,10 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     let SetContents { mut members, mut entries, fences } = read(value, report)?;
     if members.len() as u64 != size {
         report(format!("{} members, the record says {size}", members.len()));
+    }
+    let indexes = cached.map(|cached| &cached.runs).or(value.companion::<RunIndexes>());
+    if indexes.is_some_and(|indexes| !indexes.matches(&members)) {
+        report("the cached order of long members differs from the store".to_owned());
     }
     let Some(next_page) = format::parse_split_payload(payload) else {
         let expected = members.into_iter().map(|(sort_key, name)| ((RANKED_PAGE, sort_key), name));

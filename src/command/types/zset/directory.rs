@@ -11,6 +11,7 @@
 use super::cached_page::{CachedPage, PageEntry};
 use super::format::{FIRST, LAST, Page};
 use super::long::is_in_run;
+use super::run_index::RunIndexes;
 use crate::command::db::Companion;
 use std::ops::Range;
 
@@ -45,11 +46,12 @@ pub(in crate::command) struct Directory {
     bytes: usize,
     /// Cached pages at the low and the high end, from which commands pop entries.
     open: [Option<CachedPage>; 2],
+    pub(super) runs: RunIndexes,
 }
 
 impl Companion for Directory {
     fn bytes(&self) -> usize {
-        self.bytes + self.open().map(CachedPage::bytes).sum::<usize>()
+        self.bytes + self.runs.bytes() + self.open().map(CachedPage::bytes).sum::<usize>()
     }
 }
 
@@ -57,7 +59,7 @@ impl Directory {
     /// Creates a directory from fences in ascending order. Returns `None` if they are out of order or the last page is
     /// missing.
     pub(super) fn new(fences: impl IntoIterator<Item = (Vec<u8>, Page)>) -> Option<Directory> {
-        let mut directory = Directory { groups: Vec::new(), bytes: 0, open: [None, None] };
+        let mut directory = Directory { groups: Vec::new(), bytes: 0, open: [None, None], runs: RunIndexes::default() };
         let mut before: Option<Vec<u8>> = None;
         for (end, page) in fences {
             if before.as_ref().is_some_and(|before| *before >= end) {

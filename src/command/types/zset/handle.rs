@@ -125,6 +125,11 @@ impl<'a, 'c> Zset<'a, 'c> {
         if let Body::Packed(packed) = &mut self.body { packed.expect_members(count) } else { Ok(()) }
     }
 
+    /// Prepares for `count` score lookups.
+    pub(super) fn expect_reads(&mut self, count: usize) -> Outcome {
+        if let Body::Packed(packed) = &mut self.body { packed.expect_reads(count) } else { Ok(()) }
+    }
+
     /// Returns the score of a member.
     ///
     /// # Errors
@@ -219,6 +224,7 @@ impl<'a, 'c> Zset<'a, 'c> {
 
     /// Sets a member's score. `old` is its current score, or `None` for a new member.
     pub(super) fn set(&mut self, name: &[u8], old: Option<f64>, score: f64) -> Outcome {
+        self.index_score(name, old, score)?;
         match &mut self.body {
             Body::Packed(packed) => {
                 if old.is_some() {
@@ -317,6 +323,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     pub(super) fn remove(&mut self, entries: &[ScoredMember]) -> Outcome {
         let remaining =
             self.len().checked_sub(entries.len() as u64).ok_or_else(|| damaged("more entries than members"))?;
+        self.unindex(entries)?;
         match &mut self.body {
             Body::Packed(packed) => {
                 for (_, name) in entries {

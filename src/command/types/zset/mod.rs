@@ -9,6 +9,7 @@
 //! | `packed`, `pages`, `ranked` | small sets in their record; large ones on disk, and in memory |
 //! | `members` | the scores of a large set, by member |
 //! | `directory`, `cached_page` | the fences in memory, and the cached pages |
+//! | `long`, `run_index`, `block_list` | the order of long members that share a prefix, and its cache |
 //! | `large`, `store` | replies, removals and new sets that may not fit in memory |
 //! | `span`, `bounds` | ranges of a set, and their syntax |
 //! | `add`, `read`, `range`, `remove`, `pick`, `combine` | the commands, a family each |
@@ -18,6 +19,7 @@
 //! Source: `t_zset.c` of Redis 7, for the order of checks and the error texts.
 
 mod add;
+mod block_list;
 mod blocking;
 mod bounds;
 mod cached_page;
@@ -36,6 +38,7 @@ mod range;
 mod ranked;
 mod read;
 mod remove;
+mod run_index;
 mod span;
 mod store;
 mod transfer;

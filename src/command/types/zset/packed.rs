@@ -82,6 +82,11 @@ impl Packed {
         self.items.expect_searches(SCORE_ITEMS, count)
     }
 
+    /// Prepares for `count` score lookups.
+    pub(super) fn expect_reads(&mut self, count: usize) -> Outcome {
+        self.items.expect_reads(SCORE_ITEMS, count)
+    }
+
     fn find(&self, name: &[u8]) -> Result<Option<Pair<'_>>, Failure> {
         self.items.find(SCORE_ITEMS, name)?.and_then(|at| pairs(self.items.bytes(), at).next()).transpose()
     }

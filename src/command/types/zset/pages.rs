@@ -27,6 +27,7 @@ use super::format::{self, FIRST, Keys, LAST, Page};
 use super::handle::{ScoredMember, Visit};
 use super::long::is_in_run;
 use super::members;
+use super::run_index::RunIndexes;
 use super::span::Span;
 use crate::command::db::{Companion, damaged};
 use crate::command::{Ctx, Failure, Outcome};
@@ -151,6 +152,12 @@ impl Pages {
             self.directory = Some(taken);
         }
         Ok(self.directory.as_mut().expect("set above"))
+    }
+
+    /// Returns the cached order of long members, for reading or updating.
+    pub(super) fn run_indexes(&mut self, ctx: &mut Ctx<'_>) -> Result<&mut RunIndexes, Failure> {
+        self.load(ctx)?;
+        Ok(&mut self.directory().runs)
     }
 
     fn read_fences(&self, ctx: &Ctx<'_>) -> Result<Directory, Failure> {

@@ -59,7 +59,10 @@ fn zscore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn zmscore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let zset = Zset::open(ctx, args[1])?;
+    let mut zset = Zset::open(ctx, args[1])?;
+    if let Some(zset) = &mut zset {
+        zset.expect_reads(args.len() - 2)?;
+    }
     out.array(args.len() - 2);
     for member in &args[2..] {
         reply_score(zset.as_ref(), member, out)?;

@@ -1,0 +1,133 @@
+//! Tests patched strings and mixed chunk sizes: their contents, the bytes that edits write, and the format gate.
+
+use super::*;
+use crate::base::hash::scatter;
+use crate::command::db::Common;
+use crate::command::db::format::feature_key;
+use crate::command::model::slot::SLOTS;
+use crate::command::testing::Counted;
+
+fn bulk(bytes: &[u8]) -> Vec<u8> {
+    [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat()
+}
+
+/// Edits a string of `len` bytes near its last chunk boundaries. Returns whether it stays equal to a vector.
+fn agrees_with_a_vector(mut client: Client, len: usize, write_bytes_max: usize) -> bool {
+    let text = (1..=251).collect::<Vec<u8>>().repeat(2500);
+    let mut model = text[..len].to_vec();
+    client.batch(&[vec![&b"SET"[..], b"k", &model]]);
+    for step in 0..scaled(120, 2000) as usize {
+        let random = |salt: usize, bound: usize| scatter((len + step * 8 + salt) as u64) as usize % bound;
+        let offset =
+            |salt| ((len / 4096 + 1).saturating_sub(random(salt, 24)) * 4096).saturating_sub(random(salt + 1, 4) * 100);
+        let at = if random(0, 10) == 0 { model.len() } else { offset(1) };
+        let sizes = [1, 1, 2, 8, 150, 150, 300, 600, write_bytes_max];
+        let part = &text[step..][..sizes[random(3, sizes.len())]];
+        model.resize(model.len().max(at + part.len()), 0);
+        model[at..][..part.len()].copy_from_slice(part);
+
+        let from = offset(4).min(model.len() - 1);
+        let to = (from + [0, 120, 9000][random(6, 3)]).min(model.len() - 1);
+        let [at, read] = [at.to_string(), format!("GETRANGE k {from} {to}")];
+        let replies = client.batch(&[vec![&b"SETRANGE"[..], b"k", at.as_bytes(), part], split(&read)]);
+        if replies[1] != bulk(&model[from..=to]) {
+            return false;
+        }
+        if step % 40 == 39 {
+            client.run_all("EXPIRE k 100;COPY k copy;RENAME copy k");
+            if client.batch(&[split("GET k")])[0] != bulk(&model) || !client.databases.check().unwrap().is_empty() {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+#[test]
+fn edited_strings_agree_with_a_vector() {
+    for (len, write_bytes_max) in [(5000, 900), (100_000, 40_000), (480_000, 70_000), (600_000, 70_000)] {
+        assert!(agrees_with_a_vector(Client::new(TestStore::as_on_disk("")), len, write_bytes_max), "{len} bytes");
+    }
+    assert!(agrees_with_a_vector(memory(), 600_000, 70_000));
+    assert!(!agrees_with_a_vector(Client::new(TestStore::as_on_disk("cmd_string_patch_stale")), 100_000, 40_000));
+}
+
+/// Returns requests that create a value of about 12 KB, each with a small edit in which `#` stands for a number.
+fn small_edits() -> [(String, &'static str); 6] {
+    let text = format!("SET k {}", "x".repeat(12_000));
+    [
+        ("SETBIT k 100000 1".to_owned(), "SETBIT k #1 1"),
+        ("SETBIT k 100000 1".to_owned(), "PEXPIRE k 1#"),
+        (text.clone(), "SETRANGE k # 12345678"),
+        (text.clone(), "APPEND k #"),
+        (text, "BITFIELD k INCRBY u16 # 1"),
+        ("PFADD k a;PFDEBUG TODENSE k".to_owned(), "PFADD k #"),
+    ]
+}
+
+/// Returns the mean number of bytes that an edit writes, and the resulting value.
+fn apply_edits(client: &mut Counted, create: &str, edit: &str) -> (u64, Vec<u8>) {
+    for request in create.split(';') {
+        client.words(request);
+    }
+    let written =
+        (0..101).map(|step| client.words(&edit.replace('#', &(1 + scatter(step) % 9999).to_string())).1.bytes);
+    let mean = written.collect::<Vec<_>>()[1..].iter().sum::<u64>() / 100;
+    client.check();
+    (mean, client.run(&split("GET k")).0)
+}
+
+#[test]
+fn small_edits_write_patches_unless_an_older_node_exists() {
+    for (create, edit) in small_edits() {
+        let common = Arc::new(Common::default());
+        common.set_cluster_version(8);
+        let mut mixed = Counted::new();
+        mixed.databases = Databases::open_part(mixed.store.clone(), 2, common, 0..SLOTS).unwrap();
+        let mut current = Counted::new();
+
+        let (whole_bytes, expected) = apply_edits(&mut mixed, &create, edit);
+        let (patched_bytes, found) = apply_edits(&mut current, &create, edit);
+        assert!(patched_bytes < 700 && whole_bytes > 11_000, "{edit}: {patched_bytes} and {whole_bytes} bytes");
+        assert!(found == expected, "{edit}");
+        assert_eq!(current.cost("BITFIELD_RO k GET u8 0 GET u8 50000 GET u8 90000"), [2, 0, 0, 0]);
+
+        mixed.run(&[b"SET", b"k", &vec![1; 600_000]]);
+        mixed.run(&[b"APPEND", b"k", &vec![1; 100_000]]);
+        let is_marked = |client: &Counted| client.store.get(&feature_key("patched-strings")).unwrap().is_some();
+        assert!(is_marked(&current) && !is_marked(&mixed), "{edit}");
+    }
+}
+
+#[test]
+fn bulk_writes_use_wide_chunks_at_any_length() {
+    let mut client = Counted::new();
+    let value = vec![1; 600_000];
+    let requests: [&[&[u8]]; 4] = [
+        &[b"SET", b"k", &value],
+        &[b"APPEND", b"k", &value],
+        &[b"SETRANGE", b"new", b"7", &value],
+        &[b"BITOP", b"NOT", b"new", b"new"],
+    ];
+    for request in requests {
+        let puts = client.run(request).1.puts;
+        assert!(puts < 25, "{}: {puts} puts", request[0].escape_ascii());
+    }
+    assert!(client.run(&split("GET new")).0 == bulk(&[vec![!0; 7], vec![!1; 600_000]].concat()));
+
+    // A smaller write splits only the chunk that it touches.
+    assert!(client.run(&[b"SETRANGE", b"k", b"50000", &[2; 1000]]).1.bytes < 34_000);
+    assert!(client.run(&[b"SETRANGE", b"k", b"50000", &[3; 1000]]).1.bytes < 4400);
+    client.check();
+}
+
+#[test]
+fn a_long_number_stays_a_number_outside_its_record() {
+    for increment in ["INCRBYFLOAT k 1", "INCREX k BYFLOAT 1"] {
+        let mut client = Counted::new();
+        client.words(&format!("SET k 1.{}", "0".repeat(3000)));
+        client.words("SETRANGE k 2 5");
+        assert!(client.words(increment).0.contains("\r\n2.5\r\n"));
+        client.check();
+    }
+}
