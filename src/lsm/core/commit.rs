@@ -172,7 +172,7 @@ impl<E: Env> Core<E> {
 
         // Sort before joining the queue, so that the sort does not delay other writers.
         if let Batch::Small(batch) = &mut commit.batch
-            && DeleteRun::suits(&self.env, batch)
+            && DeleteRun::suits(&self.env, batch, || batch.bytes() >= self.large_batch_bytes())
         {
             commit.batch = Batch::Deletes(Arc::new(DeleteRun::new(std::mem::take(batch))));
         }

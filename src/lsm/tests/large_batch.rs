@@ -144,3 +144,18 @@ fn delete_runs_match_a_map() {
         db.flush().unwrap();
     }
 }
+
+#[test]
+fn a_large_batch_with_many_deletes_and_puts_becomes_a_memtable() {
+    let dir = TempDir::new().unwrap();
+    let env = crate::log::test_env::TestEnv::system();
+    let options = Options { memtable_bytes: 64 << 10, ..Options::default() };
+    let db = crate::lsm::Engine::open_in(env.clone(), dir.path(), options).unwrap();
+    let mut batch = WriteBatch::new();
+    for number in 0..4096 {
+        batch.delete(key(number));
+        batch.put(key(number), "");
+    }
+    db.write(batch).unwrap();
+    assert!(env.was_reached("lsm.large_batch"));
+}

@@ -52,7 +52,12 @@ impl Expander {
 }
 
 /// Decompresses `rest` until at most `unread_max` bytes remain, and returns those. Fails if `out` outgrows `len`.
-fn expand_into<'i>(out: &mut Vec<u8>, mut rest: &'i [u8], unread_max: usize, len: usize) -> Option<&'i [u8]> {
+pub(super) fn expand_into<'i>(
+    out: &mut Vec<u8>,
+    mut rest: &'i [u8],
+    unread_max: usize,
+    len: usize,
+) -> Option<&'i [u8]> {
     while rest.len() > unread_max
         && let Some((&control, tail)) = rest.split_first()
     {

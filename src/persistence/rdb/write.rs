@@ -179,9 +179,10 @@ impl Body {
         }
     }
 
-    /// Adds one of several pieces of a string. The first piece decides whether the string is worth compressing.
+    /// Adds one of several pieces of a string.
     fn put_partial_text(&mut self, out: &mut Vec<u8>, text: &[u8]) {
-        if let Some(all) = &mut self.compressed {
+        if self.compresses && self.shape.len <= COMPRESSED_BYTES_MAX as u64 {
+            let all = self.compressed.get_or_insert_default();
             // Separately compressed pieces form a valid LZF string when they are concatenated.
             match lzf::compress(text) {
                 Some(compressed) => all.extend(compressed),
@@ -191,12 +192,6 @@ impl Body {
         }
 
         if self.piece_count == 1 {
-            if self.compresses && self.shape.len <= COMPRESSED_BYTES_MAX as u64 {
-                self.compressed = lzf::compress(text).filter(|compressed| compressed.len() < text.len() / 4 * 3);
-            }
-            if self.compressed.is_some() {
-                return;
-            }
             format::put_len(out, self.shape.len);
         }
         out.extend_from_slice(text);
@@ -205,9 +200,17 @@ impl Body {
     /// Finishes the value and returns whether it had the declared number of pieces. If not, the output is corrupt.
     #[must_use]
     pub fn end(self, out: &mut Vec<u8>) -> bool {
-        if let Some(compressed) = &self.compressed {
-            format::put_compressed(out, compressed.len() as u64, self.shape.len);
-            out.extend_from_slice(compressed);
+        match &self.compressed {
+            Some(compressed) if (compressed.len() as u64) < self.shape.len => {
+                format::put_compressed(out, compressed.len() as u64, self.shape.len);
+                out.extend_from_slice(compressed);
+            }
+            Some(incompressible) => {
+                format::put_len(out, self.shape.len);
+                out.reserve(incompressible.len());
+                lzf::expand_into(out, incompressible, 0, usize::MAX).expect("the compressor's output is valid");
+            }
+            None => {}
         }
         match self.shape.kind {
             Kind::String => self.piece_count > 0,

@@ -584,7 +584,10 @@ impl Backend {
         const UNFLUSHED_BYTES_MAX: u64 = 16 << 20;
         engine.set_background_rate(0);
         let statistics = engine.statistics();
+        // With a full L0, the flush would have to wait for a compaction.
+        let l0_files = statistics.levels.first().map_or(0, |level| level.files) + statistics.immutable_memtables;
         if statistics.memtable_bytes + statistics.immutable_memtable_bytes > UNFLUSHED_BYTES_MAX
+            && l0_files < Options::default().l0_stall_files as u64
             && let Err(error) = engine.flush()
         {
             tracing::warn!(%error, "cannot flush the memtables; the next start will replay the WAL");

@@ -117,6 +117,8 @@ pub(in crate::command) struct Sorter<'c> {
     reservation: Option<Reservation>,
     /// The client's share of the pool, if the command can be repeated.
     memory: Option<Arc<RequestMemory>>,
+    /// The part of that share which the batch was already using.
+    batch_bytes: usize,
     writer: StepWriter<'c>,
     epoch: u32,
     /// A key that the batch has locked, which keeps maintenance away from the temporary id.
@@ -133,7 +135,13 @@ impl<'c> Sorter<'c> {
     /// Creates a sorter for a command that holds the lock of `key`.
     pub(in crate::command) fn new(ctx: &Ctx<'c>, key: &[u8], order: RowOrder) -> Sorter<'c> {
         let step_bytes = ctx.step_budget().bytes();
-        let run_bytes_max = (ctx.spare_bytes() / RUN_SHARE).clamp(1, RUN_BYTES_MAX);
+        let writer = ctx.step_writer();
+        // A command that may spill into the reserve of a nearly full disk does so as late as possible.
+        let run_bytes_max = if writer.may_use_reserve && ctx.shared.is_disk_nearly_full() {
+            ctx.spare_bytes().max(1)
+        } else {
+            (ctx.spare_bytes() / RUN_SHARE).clamp(1, RUN_BYTES_MAX)
+        };
         Sorter {
             order,
             bytes: Vec::new(),
@@ -144,7 +152,8 @@ impl<'c> Sorter<'c> {
             step_bytes,
             reservation: None,
             memory: ctx.work.collected.working_set.repeatable().cloned(),
-            writer: ctx.step_writer(),
+            batch_bytes: ctx.work.collected.working_set.settled_bytes + ctx.work.collected.total(),
+            writer,
             epoch: ctx.epoch,
             owner: key.to_vec(),
             id: None,
@@ -211,7 +220,10 @@ impl<'c> Sorter<'c> {
         if let Some(memory) = &self.memory {
             if memory.has_priority() {
                 // The session has reserved memory for this attempt, which must not count twice.
-                memory.set(memory.buffers(), memory.work().saturating_sub(wanted));
+                let unused = memory.work().saturating_sub(self.batch_bytes);
+                let moved = unused.min(wanted.saturating_sub(reservation.bytes()));
+                memory.set(memory.buffers(), memory.work() - moved);
+                reservation.resize(reservation.bytes() + moved);
             } else if !reservation.try_resize(wanted) {
                 // Asking for more than the shared limit makes the server shrink its caches before the next attempt.
                 memory.set_shortage(pool.shared_limit().saturating_add(self.step_bytes));

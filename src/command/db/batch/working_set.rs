@@ -29,7 +29,7 @@ pub(in crate::command::db) struct WorkingSet {
     /// The replies of completed commands and the Lua state.
     other_bytes: usize,
     /// The whole working set at the end of the last command.
-    settled_bytes: usize,
+    pub(super) settled_bytes: usize,
 }
 
 impl WorkingSet {

@@ -42,6 +42,19 @@ pub(super) struct TextImporter {
     has_written: bool,
 }
 
+impl TextImporter {
+    /// Moves the first `len` buffered bytes to the end of the string.
+    fn write(&mut self, ctx: &mut Ctx<'_>, key: &[u8], len: usize) -> Outcome {
+        let part = self.bytes.drain(..len);
+        if !std::mem::replace(&mut self.has_written, true) {
+            return ctx.put_string(key, Encoding::ByValue, None, &[part.as_slice()]);
+        }
+        let mut body = Body::open_or_new(ctx, key)?;
+        body.write(ctx, body.len(), part.as_slice())?;
+        body.save(ctx)
+    }
+}
+
 impl Importer for TextImporter {
     fn gather(&mut self, piece: Piece<'_>) -> bool {
         let Piece::Text(text) = piece else { unreachable!("{piece:?} is not part of a string") };
@@ -54,20 +67,13 @@ impl Importer for TextImporter {
     }
 
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-        if std::mem::replace(&mut self.has_written, true) {
-            let mut body = Body::open_or_new(ctx, key)?;
-            body.write(ctx, body.len(), &self.bytes)?;
-            body.save(ctx)?;
-        } else {
-            ctx.put_string(key, Encoding::ByValue, None, &[&self.bytes])?;
-        }
-        self.bytes.clear();
-        Ok(())
+        // Whole pieces end at chunk boundaries, so no chunk is written twice.
+        self.write(ctx, key, self.bytes.len() / PIECE_BYTES * PIECE_BYTES)
     }
 
     fn end(&mut self, ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
         if self.has_written {
-            self.put(ctx, key)?;
+            self.write(ctx, key, self.bytes.len())?;
             ctx.set_expiry(key, expiry)?;
         } else {
             ctx.put_string(key, Encoding::ByValue, expiry, &[&self.bytes])?;

@@ -40,11 +40,12 @@ pub(in crate::lsm) struct DeleteRun {
 
 impl DeleteRun {
     /// Returns whether `batch` writes to a single keyspace, and has enough point deletes to make up most of its size.
+    /// A batch that `is_large` and has many puts is better off as a memtable of its own, if it can become one.
     #[inline]
-    pub(in crate::lsm) fn suits<E: Env>(env: &E, batch: &WriteBatch) -> bool {
+    pub(in crate::lsm) fn suits<E: Env>(env: &E, batch: &WriteBatch, is_large: impl FnOnce() -> bool) -> bool {
         // Even with a lowered limit, the smallest batches must still form commit groups.
         let deletes_min = env.limit("lsm.delete_run", DELETES_MIN).max(3) as usize;
-        batch.len() >= deletes_min && is_mostly_deletes(batch, deletes_min)
+        batch.len() >= deletes_min && is_mostly_deletes(batch, deletes_min, is_large())
     }
 
     /// Indexes a batch that [suits](Self::suits) a run.
@@ -77,20 +78,23 @@ impl DeleteRun {
     }
 }
 
-fn is_mostly_deletes(batch: &WriteBatch, deletes_min: usize) -> bool {
+fn is_mostly_deletes(batch: &WriteBatch, deletes_min: usize, is_large: bool) -> bool {
     let keyspace = batch.operation_at(0).keyspace;
     let mut deletes = 0;
     let mut other_bytes = 0;
+    let mut has_ranges = false;
     for operation in batch.iter() {
         match operation.kind {
             ValueKind::Delete => deletes += 1,
             _ => other_bytes += operation.key.len() + operation.value.len(),
         }
+        has_ranges |= operation.kind == ValueKind::RangeDelete;
         if operation.keyspace != keyspace || other_bytes > batch.bytes() / 2 {
             return false;
         }
     }
-    deletes >= deletes_min
+    let suits_own_memtable = is_large && !has_ranges && batch.len() - deletes >= deletes_min;
+    deletes >= deletes_min && !suits_own_memtable
 }
 
 /// The runs of one memtable, oldest first. Only the commit leader attaches them.
