@@ -240,6 +240,12 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Makes earlier writes through any handle of this file durable.
     fn sync(&self, kind: SyncKind) -> io::Result<()>;
 
+    /// Like [`sync`](Self::sync) with [`SyncKind::Data`], but only the bytes before `end` have to become durable.
+    #[doc(hidden)]
+    fn sync_before(&self, _end: u64) -> io::Result<()> {
+        self.sync(SyncKind::Data)
+    }
+
     /// Truncates the file to `bytes`, or extends it with zeros.
     fn truncate(&self, bytes: u64) -> io::Result<()>;
 

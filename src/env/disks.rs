@@ -154,6 +154,10 @@ impl DiskFile for StdFile {
         self.file().sync(kind)
     }
 
+    fn sync_before(&self, end: u64) -> io::Result<()> {
+        self.file().sync_before(end)
+    }
+
     fn truncate(&self, bytes: u64) -> io::Result<()> {
         self.file().truncate(bytes)
     }

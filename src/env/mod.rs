@@ -16,6 +16,7 @@
 mod blocking_pool;
 #[cfg(target_os = "linux")]
 mod condvar;
+mod cpu_sharing;
 mod disk;
 mod disks;
 mod memory;
@@ -24,6 +25,7 @@ pub mod memory_limit;
 mod net;
 mod planted;
 mod pool;
+mod prefault;
 mod std;
 mod sync;
 #[cfg_attr(unix, path = "unix.rs")]
@@ -150,6 +152,10 @@ pub trait Env: Clone + Send + Sync + 'static {
     fn relax(&self) {
         self.yield_point();
     }
+
+    /// Lets threads that are waiting for this CPU run. Background jobs call it every 100 us or so.
+    #[doc(hidden)]
+    fn share_cpu(&self) {}
 
     /// Spins until `done` returns true or sleeping would be cheaper, and returns the last result of `done`.
     ///

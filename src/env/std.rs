@@ -35,6 +35,8 @@ pub(super) mod marks {
         pub(in crate::env) static DEVICE_READS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
         /// See [`set_open_hook`](crate::env::set_open_hook).
         pub(in crate::env) static OPEN_HOOK: std::cell::Cell<Option<fn(&std::path::Path)>> = const { std::cell::Cell::new(None) };
+        /// The clock reading from which [`Env::share_cpu`](super::Env::share_cpu) yields again.
+        pub(in crate::env) static NEXT_YIELD: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
         /// See [`Env::mark_thread`](super::Env::mark_thread).
         pub(super) static MARK: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
         /// See [`plant`](super::plant).
@@ -112,6 +114,10 @@ impl Env for StdEnv {
 
     fn relax(&self) {
         std::thread::yield_now();
+    }
+
+    fn share_cpu(&self) {
+        super::cpu_sharing::share_cpu();
     }
 
     fn spin(&self, done: impl Fn() -> bool) -> bool {
@@ -398,7 +404,7 @@ impl SystemFile {
     fn close_window(&self) {
         let pages = self.window.lock().close();
         if let Some(pages) = pages {
-            window::release_pages(&pages);
+            window::release_pages(&pages, u64::MAX);
         }
     }
 }
@@ -437,14 +443,7 @@ impl DiskFile for SystemFile {
     }
 
     fn write_over(&self, bytes: &mut Vec<u8>, offset: u64, end: u64) -> io::Result<()> {
-        let window_end = {
-            let mut window = self.window.lock();
-            let now = window::coarse_now();
-            if window.put(bytes, offset, now) {
-                return Ok(());
-            }
-            window.note(bytes.len(), offset, end, now)
-        };
+        let Err(window_end) = self.window.lock().write(bytes, offset, end, window::coarse_now()) else { return Ok(()) };
 
         let Some(to) = window_end else {
             fill_block(bytes, offset, end);
@@ -453,7 +452,9 @@ impl DiskFile for SystemFile {
         bytes.resize((to - offset) as usize, 0);
         self.write_at(bytes, offset)?;
         self.file.with(|file| {
-            self.window.lock().slide(file, offset, to);
+            let mut window = self.window.lock();
+            window.slide(file, offset, to);
+            window.prefault(end);
             Ok(())
         })
     }
@@ -531,6 +532,14 @@ impl DiskFile for SystemFile {
             SyncKind::All => file.sync_all(),
         };
         wait_hook::wait(|| self.file.with(|file| system::sync(file, sync)))
+    }
+
+    fn sync_before(&self, end: u64) -> io::Result<()> {
+        let pages = self.window.lock().begin_range_sync(end);
+        let Some(pages) = pages else { return self.sync(SyncKind::Data) };
+        window::release_pages(&pages, end);
+        // Only Linux has a window. There `msync` is `fdatasync` for a range, however its pages were written.
+        wait_hook::wait(|| pages.flush_range(0, end as usize))
     }
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {

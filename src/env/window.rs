@@ -8,10 +8,14 @@
 //! with a system call, so that I/O and out-of-space errors surface there and no page has to be read. The caller's lock
 //! on the file tail protects the window.
 //!
-//! **Invariant:** the window lies entirely within the file, and its range was written at most [`AGE_MAX`] ago. The
-//! kernel may still evict a page. If it then cannot read the page back, because another process truncated the file or
-//! the disk failed, the next write kills the process with SIGBUS. **Checked by**
-//! `mapped_writes_are_visible_through_every_handle` and
+//! A long, fast run is a *stream*. Its pages are [prefaulted](super::prefault) in the background, which detects the
+//! same errors, so that the window advances without a system call. Prefaulted pages are dirty, so a stream is synced by
+//! range, or they would be written to the device twice.
+//!
+//! **Invariant:** the window lies entirely within the file, and its range was written at most [`AGE_MAX`] ago, or
+//! prefaulted in the last few seconds. The kernel may still evict a page. If it then cannot read the page back,
+//! because another process truncated the file or the disk failed, the next write kills the process with SIGBUS.
+//! **Checked by** `mapped_writes_are_visible_through_every_handle` and
 //! `opens_on_small_writes_and_closes_on_sync_or_timeout`.
 //!
 //! Only enabled on ext4, XFS and tmpfs. Other file systems may allocate space when a page is overwritten, so a full
@@ -21,6 +25,7 @@
 //! is therefore large and long-lived, and may extend past the end of the file. Its pages are released before a sync,
 //! since the kernel would otherwise interrupt the writer once per page.
 
+use super::prefault::Prefault;
 use memmap2::{MmapOptions, MmapRaw};
 use std::fs::File;
 use std::io;
@@ -41,6 +46,13 @@ const SMALL_WRITE_BYTES_MAX: usize = 8 << 10;
 /// How long a run of writes may take to open the window, and how long the window then stays valid. The kernel rarely
 /// writes a page back this soon.
 const AGE_MAX: Duration = Duration::from_millis(10);
+/// The length at which a fast run becomes a stream.
+const STREAM_BYTES_MIN: u64 = 256 << 10;
+/// A stream survives a pause this long, such as its thread being preempted. It ends when its steps stay slow.
+const STREAM_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Another [`PREFAULT_BYTES`] are requested when a stream has less than [`LEAD_BYTES_MIN`] ahead of it.
+const PREFAULT_BYTES: u64 = 512 << 10;
+const LEAD_BYTES_MIN: u64 = 512 << 10;
 const PAGE_BYTES: u64 = 4096;
 
 /// The mapped part of a file, where the next writes go.
@@ -49,6 +61,8 @@ pub(super) struct Window {
     map: Option<Mapping>,
     /// End of the last write.
     next: u64,
+    /// Where the current run of writes began.
+    run_start: u64,
     /// Number of sequential small writes.
     writes: u32,
     /// Number of times the step size has been doubled.
@@ -66,15 +80,39 @@ struct Mapping {
     /// End of the prefaulted range that is safe to write.
     ready: u64,
     pages: Arc<MmapRaw>,
+    /// The pages ahead of the current stream, if there is one.
+    ahead: Option<Prefault>,
+    /// The file offset up to which any stream has requested pages.
+    prefaulted_end: u64,
 }
 
 impl Window {
+    /// Writes `bytes` at `offset` through the window, in a file that extends to `end`.
+    ///
+    /// # Errors
+    /// The caller must use a system call. If the error holds an offset, it must write up to there and then
+    /// [`slide`](Self::slide) the window.
+    #[inline]
+    pub(super) fn write(&mut self, bytes: &[u8], offset: u64, end: u64, now: Duration) -> Result<(), Option<u64>> {
+        if self.put(bytes, offset, now) {
+            return Ok(());
+        }
+
+        let to = self.note(bytes.len(), offset, end, now).ok_or(None)?;
+        self.advance(to);
+        if !self.put(bytes, offset, now) {
+            return Err(Some(to));
+        }
+        self.prefault(end);
+        Ok(())
+    }
+
     /// Copies `bytes` to `offset` at time `now`. Returns false if the bytes are not in the window and must be written
     /// with a system call.
-    pub(super) fn put(&mut self, bytes: &[u8], offset: u64, now: Duration) -> bool {
+    fn put(&mut self, bytes: &[u8], offset: u64, now: Duration) -> bool {
         let Some(map) = &self.map else { return false };
         let end = offset.saturating_add(bytes.len() as u64);
-        if offset < map.from || end > map.ready || now > self.since + AGE_MAX {
+        if offset < self.run_start.max(map.from) || end > map.ready || now > self.since + AGE_MAX {
             return false;
         }
 
@@ -91,10 +129,15 @@ impl Window {
 
     /// Records a write of `len` bytes to `offset` at time `now`. If the window should move there, returns the offset,
     /// at most `end`, up to which the caller must write.
-    pub(super) fn note(&mut self, len: usize, offset: u64, end: u64, now: Duration) -> Option<u64> {
-        let continues_run = len <= SMALL_WRITE_BYTES_MAX && offset == self.next && now <= self.since + AGE_MAX;
+    fn note(&mut self, len: usize, offset: u64, end: u64, now: Duration) -> Option<u64> {
+        let is_stream = self.doublings > 0 && self.map.as_ref().is_some_and(|map| map.ahead.is_some());
+        let pause_max = if is_stream { STREAM_PAUSE_MAX } else { AGE_MAX };
+        let continues_run = len <= SMALL_WRITE_BYTES_MAX && offset == self.next && now <= self.since + pause_max;
         self.writes = if continues_run { self.writes.saturating_add(1) } else { 0 };
         self.next = offset + len as u64;
+        if self.writes <= 1 {
+            self.run_start = offset;
+        }
         self.doublings = match (self.writes > WRITES_MIN, now <= self.since + AGE_MAX / 4) {
             (false, _) => 0,
             (true, true) => DOUBLINGS_MAX.min(self.doublings + 1),
@@ -112,6 +155,46 @@ impl Window {
         should_slide.then_some(to)
     }
 
+    /// Extends the window up to `to` if those pages have been prefaulted.
+    fn advance(&mut self, to: u64) {
+        if let Some(map) = &mut self.map
+            && map.ahead.as_ref().is_some_and(|ahead| ahead.covers(map.ready - map.from..to - map.from))
+        {
+            map.ready = to;
+        }
+    }
+
+    /// Requests more pages, up to the file offset `end`, if the writes form a stream that will soon need them.
+    pub(super) fn prefault(&mut self, end: u64) {
+        let Some(map) = &mut self.map else { return };
+        let is_stream = self.doublings == DOUBLINGS_MAX && self.next >= self.run_start + STREAM_BYTES_MIN;
+        // A range can only be synced through a mapping that includes the start of the file.
+        if !is_stream || map.from > 0 || map.ready < self.next {
+            return;
+        }
+
+        let ready = map.ready / PAGE_BYTES * PAGE_BYTES;
+        let ahead = map.ahead.get_or_insert_with(|| Prefault::at(ready));
+        let Some(from) = ahead.finished_end() else { return };
+        if from < ready {
+            *ahead = Prefault::at(ready);
+        }
+
+        let from = from.max(ready);
+        let to = (from + PREFAULT_BYTES).min(end / PAGE_BYTES * PAGE_BYTES).min(MAP_BYTES);
+        if from < to && from < ready + LEAD_BYTES_MIN {
+            ahead.extend(&map.pages, to);
+            map.prefaulted_end = map.prefaulted_end.max(to);
+        }
+    }
+
+    /// Returns a mapping through which to sync the file up to `end`, if there are prefaulted pages to leave out. Closes
+    /// the window unless a stream is using it.
+    pub(super) fn begin_range_sync(&mut self, end: u64) -> Option<Arc<MmapRaw>> {
+        let map = self.map.as_ref().filter(|map| end < map.prefaulted_end)?;
+        if map.ahead.is_some() { Some(Arc::clone(&map.pages)) } else { self.close() }
+    }
+
     /// Moves the window to `offset..to`, which was just written. If that fails, the window is closed.
     pub(super) fn slide(&mut self, file: &File, offset: u64, to: u64) {
         if !*self.is_mappable.get_or_insert_with(|| is_mappable(file)) {
@@ -122,8 +205,9 @@ impl Window {
         let map = match self.map.take().filter(covers) {
             Some(map) => Ok(map),
             None => {
-                let pages = MmapOptions::new().offset(page).len(MAP_BYTES as usize).map_raw(file);
-                pages.map(|pages| Mapping { from: page, ready: page, pages: Arc::new(pages) })
+                let from = if to <= MAP_BYTES { 0 } else { page };
+                let pages = MmapOptions::new().offset(from).len(MAP_BYTES as usize).map_raw(file);
+                pages.map(|pages| Mapping { from, ready: from, pages: Arc::new(pages), ahead: None, prefaulted_end: 0 })
             }
         };
 
@@ -147,21 +231,23 @@ impl Window {
     fn invalidate(&mut self) {
         if let Some(map) = &mut self.map {
             map.ready = map.from;
+            map.ahead = None;
         }
     }
 }
 
-/// Releases `pages` from this process's memory. A concurrent write maps its page again.
+/// Releases the whole pages before `end` from this process's memory. A concurrent write maps its page again.
 #[cfg(target_os = "linux")]
-pub(super) fn release_pages(pages: &MmapRaw) {
+pub(super) fn release_pages(pages: &MmapRaw, end: u64) {
+    let bytes = (end.min(MAP_BYTES) / PAGE_BYTES * PAGE_BYTES) as usize;
     // SAFETY: the mapping is shared with the file, so the written bytes stay in the file.
     #[expect(unsafe_code, reason = "private pages would lose their bytes")]
     // If this fails, the sync releases the pages itself.
-    let _ = unsafe { pages.unchecked_advise(memmap2::UncheckedAdvice::DontNeed) };
+    let _ = unsafe { pages.unchecked_advise_range(memmap2::UncheckedAdvice::DontNeed, 0, bytes) };
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn release_pages(_pages: &MmapRaw) {}
+pub(super) fn release_pages(_pages: &MmapRaw, _end: u64) {}
 
 /// Reads a coarse clock that is accurate to a few milliseconds and five times cheaper than the precise one.
 #[cfg(target_os = "linux")]
@@ -188,14 +274,14 @@ fn is_mappable(_file: &File) -> bool {
     false
 }
 
-/// Prefaults cached pages for writing.
+/// Prefaults pages for writing.
 #[cfg(target_os = "linux")]
-fn populate(pages: &MmapRaw, at: usize, bytes: usize) -> io::Result<()> {
+pub(super) fn populate(pages: &MmapRaw, at: usize, bytes: usize) -> io::Result<()> {
     pages.advise_range(memmap2::Advice::PopulateWrite, at, bytes)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn populate(_pages: &MmapRaw, _at: usize, _bytes: usize) -> io::Result<()> {
+pub(super) fn populate(_pages: &MmapRaw, _at: usize, _bytes: usize) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -239,6 +325,7 @@ mod tests {
                 }
                 match next_action {
                     0..3 => file.sync(SyncKind::Data).unwrap(),
+                    4 => file.sync_before(expected.len() as u64).unwrap(),
                     3 => {
                         let offset = expected.len() as u64 + 100;
                         expected.resize(offset as usize, 0);
@@ -283,6 +370,46 @@ mod tests {
             assert_eq!(window.note(100, next + at * 100, FILE_BYTES, now), None, "slow writes must not open it");
             now += AGE_MAX / 4;
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_stream_makes_no_system_calls_even_across_syncs_and_pauses() {
+        use std::os::unix::fs::FileExt;
+        const WRITE_BYTES: usize = 1024;
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(FILE_BYTES).unwrap();
+        if !is_mappable(&file) {
+            return;
+        }
+
+        let expected: Vec<u8> = (0..FILE_BYTES / 1024).flat_map(|at| [at as u8 | 1; WRITE_BYTES]).collect();
+        let mut window = Window::default();
+        let mut now = Duration::ZERO;
+        for (offset, bytes) in (0..).step_by(WRITE_BYTES).zip(expected.chunks(WRITE_BYTES)) {
+            if let Err(to) = window.write(bytes, offset, FILE_BYTES, now) {
+                assert!(offset < 2 * STREAM_BYTES_MIN, "the write at {offset} needed a system call");
+                file.write_all_at(bytes, offset).unwrap();
+                if let Some(to) = to {
+                    window.slide(&file, offset, to);
+                    window.prefault(FILE_BYTES);
+                }
+            }
+            while window.map.iter().flat_map(|map| &map.ahead).any(|ahead| ahead.finished_end().is_none()) {
+                std::hint::spin_loop();
+            }
+            if offset == 1 << 20 {
+                now += STREAM_PAUSE_MAX;
+                window.begin_range_sync(offset).unwrap().flush_range(0, offset as usize).unwrap();
+            }
+        }
+
+        let mut found = vec![0; expected.len()];
+        file.read_exact_at(&mut found, 0).unwrap();
+        assert!(found == expected);
+        window.close();
+        window.advance(FILE_BYTES);
+        assert!(!window.put(&[0], FILE_BYTES - 1, Duration::ZERO), "the file may have been truncated since");
     }
 
     #[test]

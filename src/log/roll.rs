@@ -349,13 +349,21 @@ impl<E: Env> LogInner<E> {
     /// Replaces `ended` with the next segment as the active one. Returns the segment list's guard, which keeps earlier
     /// segments from being dropped until the rename is durable.
     fn activate_next(&self, ended: &SegmentFile<E>) -> Result<MutexGuard<'_, E, Segments<E>>> {
-        let mut io = self.io.lock();
+        let (mut io, mut segments) = loop {
+            let io = self.io.lock();
+            if let Some(segments) = self.segments.try_lock() {
+                break (io, segments);
+            }
+            // A truncation holds the list while it syncs the directory. Wait for that without blocking writes.
+            drop(io);
+            drop(self.segments.lock());
+        };
+
         let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
         next.write_carried(&self.env).map_err(|error| self.fail_unless_full(error))?;
         let segment = next.segment.clone();
         let file_bytes = next.file_bytes;
         let base_lsn = next.segment.header.base_lsn;
-        let mut segments = self.segments.lock();
         segments.closed.push_back(SealedSegment {
             header: ended.header,
             number: ended.header.segment_no,

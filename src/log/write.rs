@@ -19,7 +19,7 @@ use super::metrics::{FlushCause, FlushSample};
 use super::segment::{BLOCK_BYTES, MARK_BYTES, SegmentFile, ahead_bytes_min};
 use super::types::{Append, Appended};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{DiskFile, Env, SyncKind};
+use crate::env::{DiskFile, Env};
 use crate::planted;
 use std::sync::atomic::Ordering;
 
@@ -333,8 +333,10 @@ impl<E: Env> LogInner<E> {
             io.file_bytes = file_bytes;
         }
 
+        // Deleting files can take long, so let writes continue. The roll lock keeps the segment active.
+        drop(io);
         let mut segments = self.segments.lock();
-        segments.active_bytes = io.file_bytes;
+        segments.active_bytes = file_bytes;
         segments.release_spares();
     }
 
@@ -492,7 +494,7 @@ impl<E: Env> LogInner<E> {
             planted!(self.env, "aof_ack_before_sync" => if cause != FlushCause::Roll { return Ok(()) });
             planted!(self.env, "aof_roll_without_sync" => if cause == FlushCause::Roll { return Ok(()) });
             count(&self.stats.syncs, 1);
-            file.file.sync(SyncKind::Data)
+            file.file.sync_before(file.offset(target.lsn))
         };
 
         let start = self.env.now();

@@ -123,6 +123,14 @@ impl Disk for TestDisk {
 }
 
 impl TestFile {
+    fn sync_with(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if self.disk.state.lock().syncs_fail {
+            return Err(io::Error::other("the device is gone"));
+        }
+        self.disk.state.lock().steps.push('s');
+        if matches!(self.disk.files, Files::Images) { sync() } else { Ok(()) }
+    }
+
     fn check_write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         if !self.disk.state.lock().writes_fail {
             return Ok(());
@@ -161,11 +169,11 @@ impl DiskFile for TestFile {
     }
 
     fn sync(&self, kind: SyncKind) -> io::Result<()> {
-        if self.disk.state.lock().syncs_fail {
-            return Err(io::Error::other("the device is gone"));
-        }
-        self.disk.state.lock().steps.push('s');
-        if matches!(self.disk.files, Files::Images) { self.file.sync(kind) } else { Ok(()) }
+        self.sync_with(|| self.file.sync(kind))
+    }
+
+    fn sync_before(&self, end: u64) -> io::Result<()> {
+        self.sync_with(|| self.file.sync_before(end))
     }
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {

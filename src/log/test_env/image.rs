@@ -185,6 +185,12 @@ impl DiskFile for ImageFile {
     }
 
     fn sync(&self, _: SyncKind) -> io::Result<()> {
+        self.sync_before(u64::MAX)
+    }
+
+    /// Leaves every byte from `end` onward unsynced.
+    fn sync_before(&self, end: u64) -> io::Result<()> {
+        let end = usize::try_from(end).unwrap_or(usize::MAX);
         self.disk.count_operation()?;
         {
             let mut state = self.disk.0.lock();
@@ -203,7 +209,11 @@ impl DiskFile for ImageFile {
         let dirty: Vec<(Range<usize>, Vec<u8>)> = {
             let image = &mut *self.node.lock();
             let ranges = std::mem::take(&mut image.dirty);
-            ranges.into_iter().map(|range| (range.clone(), image.cache[range].to_vec())).collect()
+            image
+                .dirty
+                .extend(ranges.iter().filter(|range| range.end > end).map(|range| range.start.max(end)..range.end));
+            let synced = ranges.iter().filter(|range| range.start < end).map(|range| range.start..range.end.min(end));
+            synced.map(|range| (range.clone(), image.cache[range].to_vec())).collect()
         };
         let hook = self.disk.0.lock().during_sync.take();
         if let Some(hook) = hook {
