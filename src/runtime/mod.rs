@@ -113,6 +113,12 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Lets other tasks run first.
     fn yield_now() -> impl Future<Output = ()> + Send;
 
+    /// Like [`yield_now`](Self::yield_now), but if no other task had work, also blocks the thread for about `pause`,
+    /// which should be well below the timer's resolution of a millisecond.
+    fn yield_or_pause(_pause: Duration) -> impl Future<Output = ()> + Send {
+        Self::yield_now()
+    }
+
     /// Returns the stack size of the calling task.
     fn stack_bytes() -> usize;
 

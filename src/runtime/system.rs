@@ -24,6 +24,8 @@ const STACK_BYTES: usize = 16 << 20;
 const STACK_BYTES_DEFAULT: usize = 2 << 20;
 /// How long a task waits for another thread to take over. The wait is bounded because none may be available.
 const HANDOFF_TIMEOUT: Duration = Duration::from_millis(10);
+/// A yield that returns this soon has polled the sockets and found next to nothing to do.
+const IDLE_YIELD_MAX: Duration = Duration::from_micros(10);
 /// How long an idle thread is kept. While there are too many threads, reads block in place.
 const THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// How long to wait for remaining tasks at exit. They are safe to abandon.
@@ -125,6 +127,14 @@ impl Runtime for Tokio {
 
     fn yield_now() -> impl Future<Output = ()> + Send {
         tokio::task::yield_now()
+    }
+
+    async fn yield_or_pause(pause: Duration) {
+        let before = std::time::Instant::now();
+        tokio::task::yield_now().await;
+        if before.elapsed() < IDLE_YIELD_MAX {
+            std::thread::sleep(pause);
+        }
     }
 
     fn stack_bytes() -> usize {

@@ -74,6 +74,50 @@ fn engine() {
     sheet.hold(&figures_path("library/engine"));
 }
 
+/// Counts the system calls that read a value which is not in the block cache, as the server does for a cold `GET`.
+#[test]
+#[cfg(target_os = "linux")]
+fn cold_get() {
+    use super::sheet::Column;
+    const READ_COLUMNS: &[Column] = &[
+        Column { name: "reads", factor: 1.05, allowance: 0.2 },
+        Column { name: "bytes", factor: 1.05, allowance: 0.0 },
+    ];
+    let counters = || {
+        let text = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        let field = |name| text.lines().find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok()).unwrap();
+        [field("syscr: "), field("rchar: ")]
+    };
+
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { block_cache_bytes: 0, compression: aidb::Compression::None, ..Options::default() };
+    let db = DB::open(dir.path(), options).unwrap();
+    // The tables overlap, so only their filters keep a lookup from reading them all.
+    for table in 0..4 {
+        let mut batch = WriteBatch::new();
+        for number in (table..KEYS).step_by(4) {
+            batch.put(key(number), VALUE);
+        }
+        db.write(batch).unwrap();
+        db.flush().unwrap();
+    }
+
+    let mut sheet = Sheet::new(READ_COLUMNS);
+    for (name, prefetches) in [("cold get", false), ("cold get after a prefetch", true)] {
+        let before = counters();
+        let steps = 8 * STEPS;
+        for key in (0..steps).map(|at| key(scattered(at) % KEYS)) {
+            if prefetches {
+                db.prefetch(key);
+            }
+            assert!(db.get(key).unwrap().is_some());
+        }
+        let after = counters();
+        sheet.add(name.to_owned(), &[0, 1].map(|at| (after[at] - before[at]) / steps as f64));
+    }
+    sheet.hold(&figures_path("library/cold_get"));
+}
+
 /// The column `written` has the growth of the log.
 #[test]
 fn record_log() {

@@ -5,8 +5,11 @@
 //! page cache by its next *turn*, the next time that the runtime polls it. Reads from a whole pipeline, and from all
 //! sessions on a thread, reach the disk together.
 //!
-//! A prefetch is only a hint: it takes no key locks and returns no data, so it cannot affect replies. If a record has
-//! not arrived after [`TURNS_MAX`] turns, the server has little else to do, and the command blocks as usual.
+//! A prefetch is only a hint: it takes no key locks and returns no data, so it cannot affect replies.
+//!
+//! On a thread with nothing else to do, turns pass much faster than a disk responds, so the thread pauses briefly
+//! between them. That is cheaper than polling or a handoff and, unlike a blocking read, cannot hang with the disk. If a
+//! record has not arrived after [`TURNS_MAX`] turns, the command blocks as usual.
 //!
 //! **Credit.** Prefetching a cached record wastes a lookup, so each key costs one credit and each read that hit the
 //! disk earns [`CREDIT_PER_READ`]. Sessions skip prefetching when the credit runs out.
@@ -18,6 +21,7 @@
 //! hash, set or sorted set.
 
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use crate::env::Env;
 use crate::planted;
@@ -25,6 +29,9 @@ use crate::server::host::{Host, HostEnv, Runtime};
 
 /// Maximum number of times that a session yields while waiting for its records.
 const TURNS_MAX: usize = 8;
+/// An idle thread's pause starts at about one SSD read, and doubles with each turn up to the maximum.
+const PAUSE_MIN: Duration = Duration::from_micros(50);
+const PAUSE_MAX: Duration = Duration::from_micros(200);
 /// Credit earned per disk read. This many wasted prefetches cost about as much as one thread handoff.
 const CREDIT_PER_READ: u32 = 32;
 /// Maximum number of keys prefetched per batch. Also caps the credit.
@@ -74,12 +81,12 @@ impl Prefetcher {
         }
 
         self.note(missing.len() as u32, keys.len() as u32);
-        for _ in 0..TURNS_MAX {
+        for turn in 0..TURNS_MAX {
             if missing.is_empty() {
                 break;
             }
             planted!(HostEnv, "srv_prefetch_keeps_turn" => continue);
-            Host::yield_now().await;
+            Host::yield_or_pause(PAUSE_MAX.min(PAUSE_MIN * (1 << turn))).await;
             // Reads complete roughly in order, so stop at the first record that is still missing.
             let arrived = missing.iter().take_while(|key| prefetch(key)).count();
             missing.drain(..arrived);
