@@ -156,8 +156,6 @@ pub(in crate::lsm) struct DiskSpaceGauge {
     has_covered_memtables: AtomicBool,
     /// The [`DiskLimit`], or 0 if there is none.
     limit_bytes: AtomicU64,
-    /// Size of the tables, blob files and memtables. The memtable size approximates the WAL size.
-    used_bytes: AtomicU64,
 }
 
 impl Default for DiskSpaceGauge {
@@ -167,7 +165,6 @@ impl Default for DiskSpaceGauge {
             is_nearly_full: Arc::default(),
             has_covered_memtables: AtomicBool::new(false),
             limit_bytes: AtomicU64::new(0),
-            used_bytes: AtomicU64::new(0),
         }
     }
 }
@@ -189,10 +186,6 @@ impl DiskSpaceGauge {
         self.limit_bytes.store(limit.map_or(0, DiskLimit::bytes), Ordering::Relaxed);
     }
 
-    pub(in crate::lsm) fn used_bytes(&self) -> u64 {
-        self.used_bytes.load(Ordering::Relaxed)
-    }
-
     /// Returns the flag that is set while the disk is nearly full.
     pub(in crate::lsm) fn nearly_full_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.is_nearly_full)
@@ -202,7 +195,6 @@ impl DiskSpaceGauge {
     pub(super) fn measure<E: Env>(&self, env: &E, dir: &Path, memory: &MemoryAccount) -> DiskSpace {
         let sizes = memory.sizes();
         let unflushed_bytes = sizes.full_memtable_bytes + memory.active_memtable_bytes();
-        self.used_bytes.store(sizes.stored_bytes + unflushed_bytes, Ordering::Relaxed);
 
         let room = if sizes.stored_bytes + unflushed_bytes >= DATA_BYTES_MIN
             && let Ok(free_bytes) = env.disk().free_space(dir)

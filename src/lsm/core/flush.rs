@@ -219,7 +219,7 @@ impl<E: Env> FlushJob<'_, E> {
         let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
         builder.set_keyspace(tree.id, &tree.name);
         builder.set_prefix_filter(core.prefix_filter(tree));
-        builder.warm(&core.cache);
+        core.warm_cache_from(&mut builder);
         core.memory.plan_l0_index(core, &mut builder);
 
         let mut iter = match full {
@@ -236,6 +236,7 @@ impl<E: Env> FlushJob<'_, E> {
             if entries_read.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
                 core.check_running()?;
                 core.env.yield_point();
+                core.env.share_cpu();
             }
             let entry = (iter.key(), iter.tag(), iter.value());
             rewrite.add(entry, || false, |entry| add(&mut builder, values, &mut shadowed, entry))?;

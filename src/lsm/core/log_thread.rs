@@ -1,6 +1,6 @@
 //! [`LogThread`] prepares, syncs and rolls WAL segments in the background, so that writers need not wait for that.
 //!
-//! The commit leader wakes it as the log grows.
+//! It also prepares memtable memory. The commit leader wakes it as the log grows.
 
 use super::state::Core;
 use crate::base::{ErrorKind, Result};
@@ -47,6 +47,8 @@ impl<E: Env> LogThread<E> {
     /// Runs the WAL thread until the engine stops.
     pub(super) fn run(&self, core: &Core<E>) {
         while self.wait_for_growth(core) {
+            let share_bytes = core.budget().map_or(usize::MAX, |budget| budget.active_memtable_bytes() as usize);
+            core.chunks.prepare(core.options.memtable_bytes.min(share_bytes));
             let result = self.underway.during(core.env.now(), || work_ahead(core));
 
             // If the disk is full, the write that needs the space reports it.

@@ -31,6 +31,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The format feature required for partitioned indexes and filters.
 const PARTITIONS: Need<'static> = Need { release: Release::V0_2_0, feature: "partitioned-indexes" };
+/// How far the cache is warmed before the first read.
+const UNREAD_CACHE_BYTES_MAX: u64 = 2 << 20;
 /// Cache space for partitions is added in steps of this size.
 const PARTITION_STEP_BYTES: u64 = 1 << 20;
 
@@ -248,6 +250,12 @@ impl<E: Env> Core<E> {
     /// Resizes the block cache to fit the remaining budget.
     pub(in crate::lsm) fn fit_cache(&self) {
         self.memory.fit_cache(&self.cache, &self.options);
+    }
+
+    /// Lets `builder` add its blocks to the cache, but only a few if nothing has been read yet, as in a bulk load.
+    pub(in crate::lsm) fn warm_cache_from(&self, builder: &mut TableBuilder<E>) {
+        let has_readers = self.timings.gets() + self.cache.hits() + self.cache.misses() > 0;
+        builder.warm(&self.cache, if has_readers { u64::MAX } else { UNREAD_CACHE_BYTES_MAX });
     }
 
     /// Finishes a table. If it is partitioned, the format marker is written first.

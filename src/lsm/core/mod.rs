@@ -10,6 +10,7 @@
 //! | `stall`, `overdraft` | write stalls, and delegating them to the caller |
 //! | `memory` | enforcing the memory budget |
 //! | `disk_space`, `disk_full` | the free space that compactions need; freeing space on a full device |
+//! | `footprint` | the space in use under a disk limit |
 //! | `format_marker` | the format marker that locks out older releases |
 //! | `scrub`, `integrity` | file verification, in the background and on demand |
 //! | `stats` | statistics |
@@ -21,6 +22,7 @@ pub(super) mod disk_full;
 pub(super) mod disk_space;
 pub(super) mod flush;
 mod flusher;
+pub(super) mod footprint;
 mod format_marker;
 pub mod integrity;
 pub(super) mod isolation;

@@ -754,7 +754,9 @@ impl<E: Env> Parts<'_, E> {
         let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("the default keyspace always exists").tree);
         let mut index = TreeIndex::default();
         let options = self.options.clone().within_budget();
+        let chunks = Arc::default();
         for tree_state in self.trees.values() {
+            tree_state.memtable.entries.use_pool(&chunks);
             index.add(tree_state, &options);
         }
 
@@ -785,7 +787,7 @@ impl<E: Env> Parts<'_, E> {
             log: self.log,
             unlogged: self.unlogged,
             cache: self.cache,
-            chunks: Arc::default(),
+            chunks,
             counters: Counters::default(),
             timings: Timings::new(),
             events: self.events,
@@ -798,6 +800,7 @@ impl<E: Env> Parts<'_, E> {
             next_file: AtomicU64::new(next_file),
             space: self.space,
             gauge: Default::default(),
+            footprint: Default::default(),
             memory,
             stall: WriteStall::default(),
             overdraft: Overdraft::default(),

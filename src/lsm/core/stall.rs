@@ -1,8 +1,9 @@
 //! [`WriteStall`] throttles and eventually stops writers when flushes and compactions fall behind.
 //!
 //! A memtable switch blocks while there are too many sorted runs in level 0, or while immutable memtables exceed their
-//! count limit or [budget](super::memory). Well before that, each commit group sleeps for up to 10 ms, in proportion to
-//! its size and the compaction debt, without reading a clock. On a cluster node the caller does both instead; see
+//! count limit or [budget](super::memory). Well before that, each commit group sleeps for up to 100 ms, in proportion
+//! to its size and without reading a clock. The rate is the lowest of those that the [`L0Pacer`], the compaction debt
+//! and the last memtable allow. On a cluster node the caller does both instead; see
 //! [`overdraft`](super::overdraft).
 
 use super::compaction::DeleteProgress;
@@ -10,6 +11,7 @@ use super::state::{Core, State};
 use crate::base::{Error, Result};
 use crate::env::{Env, EnvCondvar, Mono, MutexGuard};
 use crate::lsm::parts::events::Event;
+use crate::lsm::parts::l0_pacer::L0Pacer;
 use crate::lsm::parts::timings::Timed;
 use crate::lsm::versions::tree::TreeState;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -18,6 +20,8 @@ use std::time::Duration;
 /// The range of write rates used for throttling.
 const SLOW_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
 const SLOW_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// How often a throttled commit checks whether the limit has been lifted.
+const DELAY_STEP: Duration = Duration::from_millis(10);
 
 /// The current write limits. They are updated under the state lock but can be read without it.
 #[derive(Debug, Default)]
@@ -27,13 +31,18 @@ pub(in crate::lsm) struct WriteStall {
     /// Whether writes to some keyspace will stall when its active memtable fills up.
     is_last_memtable: AtomicBool,
     stopped_writers: AtomicUsize,
+    /// Never locked during an `Env` operation.
+    pacer: parking_lot::Mutex<L0Pacer>,
 }
 
 impl WriteStall {
-    /// Updates the limits after a tree changes. Throttling starts at a `pressure` of 0, and writes stop at 1.
-    pub(super) fn set_limits(&self, pressure: f64, is_last_memtable: bool) {
-        self.bytes_per_second.store(throttled_rate(pressure), Relaxed);
-        self.is_last_memtable.store(is_last_memtable, Relaxed);
+    /// Returns the rate limit for a level 0 that has `room_bytes` left; 0 means no limit.
+    fn l0_rate<E: Env>(&self, env: &E, room_bytes: Option<u64>) -> u64 {
+        if room_bytes.is_none() && !self.pacer.lock().is_pacing() {
+            return 0;
+        }
+        let now = env.now();
+        self.pacer.lock().update(room_bytes, now).map_or(0, |rate| rate.max(SLOW_BYTES_PER_SECOND_MIN))
     }
 
     /// Returns the current rate limit for writes in bytes per second; 0 means no limit. `fill` returns the size of the
@@ -46,11 +55,7 @@ impl WriteStall {
         }
 
         // Throttle progressively once the last memtable is half full.
-        let by_memtable = throttled_rate(2.0 * fill() - 1.0);
-        match (by_tables, by_memtable) {
-            (rate, 0) | (0, rate) => rate,
-            _ => by_tables.min(by_memtable),
-        }
+        lower_rate(by_tables, throttled_rate(2.0 * fill() - 1.0))
     }
 
     pub(super) fn has_stopped_writers(&self) -> bool {
@@ -130,8 +135,14 @@ impl<E: Env> Core<E> {
 
     /// Derives the write rate limits from `state`.
     pub(super) fn update_write_limits(&self, state: &State<E>) {
-        let pressure = if self.ignores_compaction_debt(state) { 0.0 } else { state.index.pressure() };
-        self.stall.set_limits(pressure, !state.index.at_memtable_limit.is_empty());
+        let (l0_room_bytes, pressure) = if self.ignores_compaction_debt(state) {
+            (None, 0.0)
+        } else {
+            (state.index.l0_room_bytes(&state.trees), state.index.pressure())
+        };
+        let rate = lower_rate(self.stall.l0_rate(&self.env, l0_room_bytes), throttled_rate(pressure));
+        self.stall.bytes_per_second.store(rate, Relaxed);
+        self.stall.is_last_memtable.store(!state.index.at_memtable_limit.is_empty(), Relaxed);
     }
 
     /// Returns the failure that keeps background work from making room in `keyspace`.
@@ -147,12 +158,29 @@ impl<E: Env> Core<E> {
 pub(super) fn delay_commit<E: Env>(core: &Core<E>, delay: Duration) {
     core.env.reached("lsm.write_delay");
     core.counters.stall_delays.add(1);
+
+    let delay =
+        if core.overdraft.delegate_delay(&core.env, delay) { delay } else { sleep_while_throttled(core, delay) };
     core.counters.stall_delay_nanos.add(delay.as_nanos() as u64);
     core.timings.note(Timed::Stall, delay);
+}
 
-    if !core.overdraft.delegate_delay(&core.env, delay) {
-        core.env.sleep(delay);
+/// Sleeps for `delay` or until writes are no longer throttled, and returns how long that was.
+fn sleep_while_throttled<E: Env>(core: &Core<E>, delay: Duration) -> Duration {
+    let mut slept = Duration::ZERO;
+    loop {
+        let step = DELAY_STEP.min(delay - slept);
+        core.env.sleep(step);
+        slept += step;
+        if slept == delay || core.stall.rate(|| 1.0) == 0 {
+            return slept;
+        }
     }
+}
+
+/// Returns the stricter of two rate limits, where 0 means no limit.
+fn lower_rate(a: u64, b: u64) -> u64 {
+    if a == 0 || b == 0 { a.max(b) } else { a.min(b) }
 }
 
 /// Reports that a stall has started, to the statistics and the listener.

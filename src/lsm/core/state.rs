@@ -12,6 +12,7 @@ use super::commit::{CommitQueue, Leader};
 use super::compaction::{CompactionSchedule, RateLimiter};
 use super::disk_full::SpaceMonitor;
 use super::disk_space::{DiskSpace, DiskSpaceGauge};
+use super::footprint::Footprint;
 use super::isolation::locks::LockTable;
 use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
@@ -81,6 +82,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) overdraft: Overdraft,
     pub(in crate::lsm) space: SpaceMonitor<E>,
     pub(in crate::lsm) gauge: DiskSpaceGauge,
+    pub(in crate::lsm) footprint: Footprint,
     pub(in crate::lsm) memory: MemoryAccount,
     pub(in crate::lsm) limiter: RateLimiter<E>,
     pub(in crate::lsm) scrub: Scrub<E>,
@@ -261,6 +263,9 @@ impl<E: Env> Core<E> {
 
     /// Measures free disk space. The caller must not hold the state lock.
     pub(in crate::lsm) fn measure_disk_space(&self) -> DiskSpace {
+        if self.gauge.limit().is_some() {
+            self.measure_wal();
+        }
         self.gauge.measure(&self.env, &self.dir, &self.memory)
     }
 
@@ -614,13 +619,14 @@ impl<E: Env> Core<E> {
 
         // If rolling fails for lack of space or file descriptors, keep using the old MANIFEST and retry on the next
         // edit.
-        if manifest.is_too_long(self.options.manifest_bytes_max)
+        if manifest.is_too_long(self.manifest_bytes_max())
             && let Err(error) = self.roll_manifest(manifest)
             && self.halted.load(Ordering::Acquire)
         {
             return Err(error);
         }
 
+        self.footprint.set_manifest_bytes(manifest.bytes());
         if self.space.reserve.cover(manifest.bytes()) && !self.space.is_full() {
             self.space.reserve.fill();
         }
@@ -713,7 +719,7 @@ impl<E: Env> Core<E> {
     /// Deletes obsolete files that are no longer in use, then resizes the block cache and measures free disk space.
     pub(in crate::lsm) fn purge_obsolete(&self) {
         self.snapshots.forget();
-        let (tables, unused) = {
+        let (tables, unused, unused_bytes) = {
             let mut state = self.state.lock();
             let State { trees, index, .. } = &mut *state;
             index.replaced.retain(|id| trees.get(id).is_some_and(|tree_state| !tree_state.tree.release_old()));
@@ -721,12 +727,16 @@ impl<E: Env> Core<E> {
             let held_bytes = state.flushed_memtables.iter().map(|(_, bytes)| bytes).sum();
             self.memory.set_held_memtable_bytes(held_bytes);
 
+            let obsolete_bytes = state.obsolete_bytes();
             let tables = take_unused(&mut state.obsolete);
             let values = take_unused(&mut state.obsolete_values);
             let mut numbers: Vec<u64> = tables.iter().map(|table| table.info().file_no).collect();
             numbers.extend(values.iter().map(|file| file.info().file_no));
             state.pending.extend(&numbers);
-            (tables, numbers)
+
+            let unused_bytes = obsolete_bytes - state.obsolete_bytes();
+            self.footprint.begin_delete(unused_bytes);
+            (tables, numbers, unused_bytes)
         };
 
         let mut partitioned = BTreeSet::new();
@@ -740,6 +750,7 @@ impl<E: Env> Core<E> {
 
         let tables: BTreeSet<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
         let mut removed = self.remove_files(&unused);
+        self.footprint.end_delete(unused_bytes);
         if !removed.is_empty() {
             self.space.reserve.fill();
         }

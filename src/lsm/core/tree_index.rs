@@ -33,6 +33,10 @@ pub(in crate::lsm) struct TreeIndex {
     pub(super) with_read_debt: BTreeSet<u32>,
     /// The [`pressure`] for each tree that is throttling writes.
     pressures: BTreeMap<u32, f64>,
+    /// The [`l0_room_bytes`] for each tree whose level 0 is crowded.
+    l0_rooms: BTreeMap<u32, u64>,
+    /// About how much the engine as a whole has recently written for each run that a tree added to level 0.
+    run_bytes: BTreeMap<u32, u64>,
     /// Trees whose readers may still hold replaced super-versions.
     pub(super) replaced: BTreeSet<u32>,
     /// Totals across all trees, maintained from the two fields below.
@@ -74,7 +78,27 @@ impl TreeIndex {
             Some(pressure) if pressure > 0.0 => self.pressures.insert(id, pressure),
             _ => self.pressures.remove(&id),
         };
+        self.update_l0_room(id, tree, options);
         self.update_sizes(id, tree.map(Sizes::of));
+    }
+
+    fn update_l0_room<E: Env>(&mut self, id: u32, tree: Option<&TreeState<E>>, options: &Options) {
+        let was_crowded = self.l0_rooms.remove(&id).is_some();
+        let Some(tree) = tree else {
+            self.run_bytes.remove(&id);
+            return;
+        };
+
+        // Keep the estimate while level 0 is crowded, so that only a compaction can increase the room.
+        let run_bytes = self.run_bytes.entry(id).or_insert(options.memtable_bytes as u64);
+        if !was_crowded && let Some(newest) = tree.immutables.back() {
+            // The WAL includes other keyspaces' writes, which are throttled too but use none of this room.
+            let wal_bytes = newest.end.lsn.0.saturating_sub(newest.begin.lsn.0);
+            *run_bytes = wal_bytes.max(newest.memtable.bytes() as u64).max(*run_bytes / 4 * 3);
+        }
+        if let Some(bytes) = l0_room_bytes(tree, options, *run_bytes) {
+            self.l0_rooms.insert(id, bytes);
+        }
     }
 
     fn update_sizes(&mut self, id: u32, new: Option<Sizes>) {
@@ -99,19 +123,32 @@ impl TreeIndex {
         self.to_flush.len()
     }
 
+    /// Returns the lowest [`l0_room_bytes`], ignoring corrupt trees because no compaction will make room in them.
+    pub(super) fn l0_room_bytes<E: Env>(&self, trees: &BTreeMap<u32, TreeState<E>>) -> Option<u64> {
+        let is_healthy = |id: &u32| trees.get(id).is_some_and(|tree| tree.damage.is_none());
+        self.l0_rooms.iter().filter(|(id, _)| is_healthy(id)).map(|(_, bytes)| *bytes).min()
+    }
+
     /// Returns the highest [`pressure`], or 0.
     pub(super) fn pressure(&self) -> f64 {
         self.pressures.values().copied().fold(0.0, f64::max)
     }
 }
 
-/// Returns the write pressure on `tree`: throttling starts at 0, and writes stop at 1.
-fn pressure<E: Env>(tree: &TreeState<E>, options: &Options) -> f64 {
+/// Returns about how much can be written before level 0 of `tree` stops writes, or `None` if that is still far off.
+fn l0_room_bytes<E: Env>(tree: &TreeState<E>, options: &Options, run_bytes: u64) -> Option<u64> {
     let runs = tree.version.runs().len();
-    let slowdown_runs = options.l0_compaction_files.midpoint(options.l0_stall_files);
-    let steps = (options.l0_stall_files - slowdown_runs).max(1) as f64;
-    let by_runs = (runs as f64 + 1.0 - slowdown_runs as f64) / steps;
+    if runs < options.l0_compaction_files.midpoint(options.l0_stall_files) {
+        return None;
+    }
+
+    // The active memtable can still be filled when level 0 is full. It is half full on average.
+    let free_runs = options.l0_stall_files.saturating_sub(runs) as u64;
+    Some(free_runs * run_bytes + run_bytes / 2)
+}
+
+/// Returns the write pressure from the levels below 0: throttling starts at 0, and is strongest at 1.
+fn pressure<E: Env>(tree: &TreeState<E>, options: &Options) -> f64 {
     let debt = picker::debt_bytes(&tree.version, options) as f64;
-    let by_debt = debt / options.level_bytes_base.saturating_mul(DEBT_FACTOR_MAX) as f64 - 0.25;
-    by_runs.max(by_debt)
+    debt / options.level_bytes_base.saturating_mul(DEBT_FACTOR_MAX) as f64 - 0.25
 }

@@ -1,6 +1,7 @@
 //! APIs for an application that keeps the engine's files within a [`DiskLimit`].
 
 use super::db::Engine;
+use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::env::{Env, EnvCondvar};
 use crate::lsm::core::compaction::garbage;
@@ -13,7 +14,7 @@ use crate::lsm::parts::disk_limit::DiskLimit;
 pub struct DiskUsage {
     /// What would remain after a full compaction.
     pub live_bytes: u64,
-    /// Garbage that cannot be reclaimed until a snapshot is released.
+    /// Garbage that cannot be reclaimed until a snapshot is released, and metadata beyond its share of the limit.
     pub pinned_bytes: u64,
 }
 
@@ -36,9 +37,38 @@ impl<E: Env> Engine<E> {
         self.core().gauge.limit()
     }
 
-    /// Returns the size of the tables, blob files and unflushed writes at the last measurement. Takes no lock.
+    /// Returns the size of the tables, blob files, WAL and metadata, plus the room needed to flush the memtables. The
+    /// figure is only meaningful while there is a limit. Does no I/O.
     pub fn used_disk_bytes(&self) -> u64 {
-        self.core().gauge.used_bytes()
+        self.core().used_disk_bytes()
+    }
+
+    /// Returns true if writers should wait because flushes are behind, and the next table would otherwise become too
+    /// large to compact within the limit.
+    pub fn is_flush_overdue(&self) -> bool {
+        self.core().is_flush_overdue() && self.core().state.lock().flush_error.is_none()
+    }
+
+    /// Flushes the memtables and drops their WAL, unless a running compaction is about to free space anyway. Call this
+    /// while writers wait for space, because otherwise only a write triggers a flush.
+    ///
+    /// # Errors
+    /// Same as [`flush`](Self::flush).
+    pub fn reclaim_wal(&self) -> Result<()> {
+        let core = self.core();
+        core.check_running()?;
+        if core.is_flush_overdue() {
+            core.run_as_leader(|leader| leader.check_sizes(core));
+            return Ok(());
+        }
+        if !core.has_reclaimable_wal() || core.state.lock().compactions.is_running() {
+            return Ok(());
+        }
+
+        core.check_log_result(core.log.seal())?;
+        core.flush_and_wait(None)?;
+        core.measure_disk_space();
+        Ok(())
     }
 
     /// Estimates the live data, without any I/O.
@@ -47,9 +77,11 @@ impl<E: Env> Engine<E> {
         let current = core.tree.current();
         let oldest = core.oldest_reader();
         let garbage_bytes = garbage::bytes(&current.version, ReadPoint { seq: SeqNum::MAX, ..oldest });
+        let metadata_bytes_max = core.gauge.limit().map_or(u64::MAX, DiskLimit::metadata_bytes);
         DiskUsage {
             live_bytes: current.version.stored_bytes() - garbage_bytes,
-            pinned_bytes: garbage_bytes.saturating_sub(garbage::bytes(&current.version, oldest)),
+            pinned_bytes: garbage_bytes.saturating_sub(garbage::bytes(&current.version, oldest))
+                + core.metadata_bytes().saturating_sub(metadata_bytes_max),
         }
     }
 

@@ -2,8 +2,9 @@
 //! database.
 //!
 //! Readers on any thread check the cache before reading a block and insert it after a miss. Flushes and compactions
-//! insert their blocks as long as a quarter of the cache is free. Entries are keyed by (file number, offset) and never
-//! go stale, because file numbers are not reused. A deleted file's blocks are evicted eagerly to free their space.
+//! insert their blocks as long as a quarter of the cache is free, but only a few before the first read. Entries are
+//! keyed by (file number, offset) and never go stale, because file numbers are not reused. A deleted file's blocks are
+//! evicted eagerly to free their space.
 //!
 //! - Its locks are internal and never held during an `Env` operation: readers call `get`, read the file, then call
 //!   `insert`. Two readers may read the same block at once; both get the same bytes.
@@ -191,10 +192,11 @@ impl BlockCache {
         }
     }
 
-    /// Warms the cache with a copy of `block`, unless that could evict other entries. Returns whether it was inserted.
-    pub(in crate::lsm) fn insert_if_room(&self, file_no: u64, offset: u64, block: &[u8]) -> bool {
+    /// Warms the cache with a copy of `block`, unless that could evict other entries or exceed `bytes_max`. Returns
+    /// whether it was inserted.
+    pub(in crate::lsm) fn insert_if_room(&self, file_no: u64, offset: u64, block: &[u8], bytes_max: u64) -> bool {
         // Leave headroom, because shards fill unevenly. A cache that holds only a few blocks is never warmed.
-        let has_room = self.bytes() + (SHARDS_MAX * block.len()) as u64 <= self.capacity_bytes() / 4 * 3;
+        let has_room = self.bytes() + (SHARDS_MAX * block.len()) as u64 <= bytes_max.min(self.capacity_bytes() / 4 * 3);
         if has_room {
             self.insert(file_no, offset, Bytes::copy_from_slice(block));
         }

@@ -4,9 +4,13 @@
 //! |---|---|---|
 //! | 88% | live data | the application, by deleting or rejecting data |
 //! | 9% | garbage | compactions |
-//! | 3% | the WAL | early flushes |
-//! | 1% more | slack, so that writers wait only while one of those is behind | the application |
-//! | 11% more | running compactions, and earlier inputs that a reader still holds | splitting them into steps |
+//! | 8% | the WAL, the tables that it will be flushed to, and metadata | early flushes and MANIFEST rewrites |
+//! | 11% | running compactions, and their inputs until they are deleted | splitting and delaying compactions |
+//! | 4% | the writes in flight, and the WAL segment that they may start | the application, by limiting its batches |
+//!
+//! The total of 120% does not depend on how fast background work runs. The application admits writes only while the
+//! first three rows together are within [`stall_bytes`](DiskLimit::stall_bytes), and a compaction starts only if it
+//! fits the fourth.
 
 /// Compactions ignore less garbage than this.
 pub(in crate::lsm) const GARBAGE_BYTES_MIN: u64 = 1 << 20;
@@ -36,9 +40,14 @@ impl DiskLimit {
         self.0.saturating_sub(self.garbage_bytes() + self.unflushed_bytes())
     }
 
+    /// Returns the usage that eviction, compaction and a flush can always get below.
+    pub fn settled_bytes(self) -> u64 {
+        self.0.saturating_add(self.0 / 25)
+    }
+
     /// Returns the usage above which writers should wait.
     pub fn stall_bytes(self) -> u64 {
-        self.0.saturating_add(self.0 / 100)
+        self.0.saturating_add(self.0 / 20)
     }
 
     /// Returns the largest suitable WAL segment size.
@@ -59,12 +68,26 @@ impl DiskLimit {
         self.0 / 100 * 3
     }
 
+    /// Returns the largest memtable whose table still fits into a compaction together with one other table.
+    pub(in crate::lsm) fn overdue_bytes(self) -> u64 {
+        self.0 / 25
+    }
+
     pub(in crate::lsm) fn compaction_bytes(self) -> u64 {
         self.0 / 13
     }
 
     pub(in crate::lsm) fn file_bytes(self) -> u64 {
         self.0 / 32
+    }
+
+    pub(in crate::lsm) fn manifest_bytes(self) -> u64 {
+        self.0.max(DiskLimit::BYTES_MIN) / 512
+    }
+
+    /// Returns the share for the MANIFEST and the ballast file.
+    pub(in crate::lsm) fn metadata_bytes(self) -> u64 {
+        self.0 / 50
     }
 
     /// Returns how much may be written between two measurements.

@@ -11,7 +11,8 @@
 //! | `prefix_filter` | the rule that extracts key prefixes for Bloom filters |
 //! | `gate` | the format marker that locks out older releases |
 //! | `corruption`, `open_retry`, `device_watch` | corruption tracking, retries on open, and hung I/O detection |
-//! | `counters`, `striped`, `timings`, `swap_cell`, `write_throttle` | metrics, a read-mostly cell and throttling |
+//! | `counters`, `striped`, `timings`, `swap_cell` | metrics and a read-mostly cell |
+//! | `write_throttle`, `l0_pacer` | write rate limits |
 
 pub(super) mod budget;
 pub mod cache;
@@ -27,6 +28,7 @@ pub(super) mod events;
 pub(crate) mod file_names;
 pub(super) mod file_writer;
 pub(super) mod gate;
+pub(super) mod l0_pacer;
 pub mod merge;
 #[doc(hidden)]
 pub mod open_retry;

@@ -56,6 +56,10 @@ impl<E: Env> Reserve<E> {
         self.bytes_max.swap(BYTES_MAX + extra, Ordering::Relaxed) > BYTES_MAX || extra > 0
     }
 
+    pub(in crate::lsm) fn target_bytes(&self) -> u64 {
+        self.bytes_max.load(Ordering::Relaxed)
+    }
+
     /// Resizes the file to its target size, as far as free space allows.
     pub(in crate::lsm) fn fill(&self) {
         let mut bytes = self.bytes.lock();

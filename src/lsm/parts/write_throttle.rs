@@ -8,7 +8,7 @@ use std::time::Duration;
 /// Minimum sleep. Shorter delays accumulate until they reach it.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 /// Maximum sleep. Any excess delay is discarded.
-const DELAY_MAX: Duration = Duration::from_millis(10);
+const DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// Accumulates the delay that writes have incurred.
 #[derive(Debug, Default)]
@@ -26,14 +26,16 @@ impl WriteThrottle {
         };
     }
 
-    /// Takes the accumulated delay, or returns `None` if it is still too short to sleep for.
+    /// Takes the accumulated delay, or returns `None` if it is still too short to sleep for. A write of `bytes` takes
+    /// at most a microsecond per byte, so that a small one does not pay for an earlier large one.
     #[inline]
-    pub(in crate::lsm) fn take_delay(&mut self) -> Option<Duration> {
-        let delay = self.owed.min(DELAY_MAX);
-        if delay < DELAY_MIN {
+    pub(in crate::lsm) fn take_delay(&mut self, bytes: usize) -> Option<Duration> {
+        if self.owed < DELAY_MIN {
             return None;
         }
-        self.owed = Duration::ZERO;
+        let owed = self.owed.min(DELAY_MAX);
+        let delay = Duration::from_micros(bytes as u64).clamp(DELAY_MIN, owed);
+        self.owed = owed - delay;
         Some(delay)
     }
 }
@@ -48,12 +50,15 @@ mod tests {
     fn short_delays_accumulate_and_long_ones_are_capped() {
         let mut throttle = WriteThrottle::default();
         throttle.note(MB / 2, 1000 * MB);
-        assert_eq!(throttle.take_delay(), None);
+        assert_eq!(throttle.take_delay(usize::MAX), None);
         throttle.note(MB, 1000 * MB);
-        assert_eq!(throttle.take_delay(), Some(Duration::from_micros(1500)));
-        assert_eq!(throttle.take_delay(), None);
+        assert_eq!(throttle.take_delay(usize::MAX), Some(Duration::from_micros(1500)));
+        assert_eq!(throttle.take_delay(usize::MAX), None);
         throttle.note(u64::MAX, 1);
-        assert_eq!(throttle.take_delay(), Some(DELAY_MAX));
+        assert_eq!(throttle.take_delay(usize::MAX), Some(DELAY_MAX));
+        throttle.note(MB, MB);
+        assert_eq!(throttle.take_delay(100), Some(DELAY_MIN));
+        assert_eq!(throttle.take_delay(usize::MAX), Some(DELAY_MAX - DELAY_MIN));
     }
 
     #[test]
@@ -61,12 +66,12 @@ mod tests {
         let mut throttle = WriteThrottle::default();
         throttle.note(MB / 2, 1000 * MB);
         throttle.note(100, MB);
-        assert_eq!(throttle.take_delay(), None, "the first write must be charged at the old rate");
+        assert_eq!(throttle.take_delay(usize::MAX), None, "the first write must be charged at the old rate");
         throttle.note(500, MB);
-        assert_eq!(throttle.take_delay(), Some(Duration::from_micros(1100)));
+        assert_eq!(throttle.take_delay(usize::MAX), Some(Duration::from_micros(1100)));
         throttle.note(500, MB);
         throttle.note(MB, 0);
         throttle.note(600, MB);
-        assert_eq!(throttle.take_delay(), None, "removing the limit must clear the delay");
+        assert_eq!(throttle.take_delay(usize::MAX), None, "removing the limit must clear the delay");
     }
 }

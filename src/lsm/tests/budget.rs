@@ -139,3 +139,23 @@ fn a_stepwise_compaction_finishes_under_writes_and_leaves_no_old_garbage() {
     db.compact_in_steps(&mut stop).unwrap();
     assert_eq!(steps, 1);
 }
+
+#[test]
+fn a_load_fills_the_cache_only_after_a_read() {
+    let db = DB::open_in_memory(Options {
+        compression: crate::Compression::None,
+        separated_value_bytes_min: None,
+        ..Options::default()
+    })
+    .unwrap();
+    let load = || {
+        for number in 0..100u8 {
+            db.put([number], [number; 30_000]).unwrap();
+        }
+        db.flush().unwrap();
+        db.statistics().cache_bytes
+    };
+    assert!(load() <= 2 << 20);
+    db.get("absent").unwrap();
+    assert!(load() > 3 << 20);
+}

@@ -7,6 +7,7 @@ mod callbacks;
 mod cold;
 mod compact_range;
 mod compaction;
+mod disk_limit;
 mod encryption;
 mod first_last;
 mod full_disk;

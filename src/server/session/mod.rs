@@ -293,7 +293,7 @@ impl Session {
 
             // Stricter limits apply until a request authenticates the client, so parse one request at a time.
             let requests_max = if self.state.needs_auth() { 1 } else { BATCH_REQUESTS_MAX };
-            let bytes_max = self.memory.batch_bytes_max();
+            let bytes_max = self.memory.batch_bytes_max().min(self.server.disk.batch_bytes_max());
             self.broken = self.parser.parse(&mut self.input, requests_max, bytes_max).err().map(|(_, error)| error);
             self.more = !self.parser.is_empty() || self.broken.is_some();
             if self.more && self.server.backend.prefetcher.is_on() && !self.state.needs_auth() {

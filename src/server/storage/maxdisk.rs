@@ -5,7 +5,7 @@
 //! - While the *live data* exceeds its [share](DiskLimit) of the limit, a background thread evicts keys. If no key is
 //!   evictable, commands that may add data are rejected. The engine only accounts for deletes that it has flushed, so
 //!   the thread flushes before either decision.
-//! - While the *files* exceed the limit, such commands wait for eviction and compaction to catch up.
+//! - While the *files* exceed theirs, such commands wait for eviction, flushes and compaction to catch up.
 //!
 //! Writers do not wait for an excess that they did not cause: garbage pinned by a snapshot, or data from before the
 //! limit was lowered. That excess is tolerated, and the tolerance shrinks by half of any space that is reclaimed later.
@@ -40,9 +40,11 @@ const HEADROOM_BYTES_MAX: u64 = 256 << 20;
 const SKETCH_PART: u64 = 16;
 const SKETCH_BYTES_MIN: u64 = 4 << 20;
 const SKETCH_BYTES_MAX: u64 = 256 << 20;
+/// A pipeline is admitted in batches of about `limit / BATCH_PART` bytes.
+const BATCH_PART: u64 = 256;
 /// How often a waiting writer checks for space.
 const POLL: Duration = Duration::from_millis(5);
-/// A writer proceeds after this long, so that it cannot hang if compactions are failing.
+/// A writer proceeds once no space has been freed for this long, so that it cannot hang if compactions are failing.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The pause after a round that failed or found nothing to evict.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -107,7 +109,7 @@ impl DiskQuota {
         engine.set_disk_limit(limit);
 
         let used_bytes = engine.used_disk_bytes();
-        let tolerated_bytes = used_bytes.saturating_sub(settings.bytes);
+        let tolerated_bytes = limit.map_or(0, |limit| used_bytes.saturating_sub(limit.settled_bytes()));
         let mut state = self.state.lock();
         *state = QuotaState { settings, tolerated_bytes, used_bytes, retry_at: None };
         self.stall_bytes.store(limit.map_or(0, |limit| limit.stall_bytes() + tolerated_bytes), Ordering::Relaxed);
@@ -121,9 +123,23 @@ impl DiskQuota {
         stall_bytes > 0 && self.is_catching_up(stall_bytes)
     }
 
+    /// Returns how many request bytes a session may execute between two checks for space.
+    #[inline]
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        match self.stall_bytes.load(Ordering::Relaxed) {
+            0 => usize::MAX,
+            bytes => usize::try_from(bytes.div_ceil(BATCH_PART)).unwrap_or(usize::MAX),
+        }
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.backend.engine().map_or(0, |engine| engine.used_disk_bytes())
+    }
+
     fn is_catching_up(&self, stall_bytes: u64) -> bool {
         let databases = self.backend.databases();
-        let is_over = self.backend.engine().is_some_and(|engine| engine.used_disk_bytes() > stall_bytes);
+        let is_over =
+            self.used_bytes() > stall_bytes || self.backend.engine().is_some_and(|engine| engine.is_flush_overdue());
         // There is no point in delaying a command that will be rejected.
         is_over && !databases.exceeds_maxdisk() && !databases.follows()
     }
@@ -131,10 +147,17 @@ impl DiskQuota {
     /// Waits until eviction and compaction have made room. The session holds no locks.
     pub(crate) async fn wait_for_space(self: &Arc<Self>) {
         self.waits.fetch_add(1, Ordering::Relaxed);
-        let deadline = Instant::now() + WAIT_MAX;
+        let mut lowest_bytes = self.used_bytes();
+        let mut deadline = Instant::now() + WAIT_MAX;
         while self.holds_writes_back() && Instant::now() < deadline {
             self.enforce();
             sleep(POLL).await;
+
+            let used_bytes = self.used_bytes();
+            if used_bytes < lowest_bytes {
+                lowest_bytes = used_bytes;
+                deadline = Instant::now() + WAIT_MAX;
+            }
         }
     }
 
@@ -179,7 +202,8 @@ impl DiskQuota {
         }
         if fits()? {
             self.set_full(settings, false);
-            return Ok(());
+            let may_retry = retry_at.is_none_or(|at| Instant::now() >= at);
+            return if may_retry && self.holds_writes_back() { engine.reclaim_wal() } else { Ok(()) };
         }
 
         let context = || Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
@@ -228,7 +252,7 @@ impl DiskQuota {
         let Some(limit) = DiskLimit::new(state.settings.bytes) else { return };
 
         let reclaimed_bytes = state.used_bytes.saturating_sub(used_bytes);
-        let excess_bytes = used_bytes.saturating_sub(limit.bytes());
+        let excess_bytes = used_bytes.saturating_sub(limit.settled_bytes());
         let unpaid_bytes = state.tolerated_bytes.saturating_sub(reclaimed_bytes / 2);
         // A replica's excess comes from its master, and must not stall writers after a promotion.
         let excused_bytes = if self.backend.databases().follows() { excess_bytes } else { pinned_bytes };

@@ -102,6 +102,11 @@ impl<E: Env> Leader<E> {
         self.memtables.shrink_to_budget(core, self.last_seq);
     }
 
+    /// Measures the memtables, and switches them if they are too large for the disk. Never waits for a flush.
+    pub(in crate::lsm) fn check_sizes(&mut self, core: &Core<E>) {
+        self.memtables.check_sizes(core, self.last_seq);
+    }
+
     /// Records that an ingest ending at `seq` is in the WAL but not yet in the MANIFEST.
     pub(in crate::lsm) fn begin_ingest(&mut self, env: &E, seq: SeqNum) {
         self.is_settled = false;
@@ -206,7 +211,7 @@ impl<E: Env> Leader<E> {
         core.check_running()?;
         assert!(bytes <= BATCH_BYTES_MAX - RECORD_HEADER_BYTES, "an oversized batch was admitted");
 
-        if let Some(delay) = self.throttle.take_delay() {
+        if let Some(delay) = self.throttle.take_delay(bytes) {
             stall::delay_commit(core, delay);
         }
 
@@ -362,7 +367,7 @@ impl<E: Env> Leader<E> {
     fn record_group(&mut self, core: &Core<E>, batches: u64, operations: u64, bytes: u64) {
         let rate = core.stall.rate(|| self.memtables.highest_fill());
         self.throttle.note(bytes, rate);
-        self.memtables.note_written(operations, bytes);
+        self.memtables.note_written(core, operations, bytes);
 
         core.counters.write_groups.add_exclusive(1);
         core.counters.write_batches.add_exclusive(batches);

@@ -317,8 +317,12 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Counts a group towards the next memory and disk space check.
-    pub(super) fn note_written(&mut self, operations: u64, bytes: u64) {
+    pub(super) fn note_written(&mut self, core: &Core<E>, operations: u64, bytes: u64) {
         self.unchecked_bytes += bytes + operations * OPERATION_BYTES;
+        if core.gauge.limit().is_some() {
+            // The application decides on the next write before that check runs.
+            core.memory.set_active_memtable_bytes(core.memory.active_memtable_bytes() + bytes);
+        }
     }
 }
 
@@ -341,7 +345,7 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     #[cold]
-    fn check_sizes(&mut self, core: &Core<E>, last_seq: SeqNum) {
+    pub(super) fn check_sizes(&mut self, core: &Core<E>, last_seq: SeqNum) {
         let sizes = self.by_keyspace.iter().map(|(keyspace, active)| (active.bytes() as u64, *keyspace));
         let sizes: Vec<(u64, u32)> = sizes.collect();
         let active_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();

@@ -31,6 +31,8 @@ const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(3600);
 /// How often, and how many times, to check whether readers have released the inputs of earlier compactions.
 const PINNED_POLL: Duration = Duration::from_millis(1);
 const PINNED_POLLS_MAX: u32 = 1000;
+/// How often to check while another job holds them.
+const JOB_POLL: Duration = Duration::from_millis(20);
 
 /// A keyspace and its tables.
 type Candidate<E> = (Arc<Tree<E>>, Arc<Version<E>>);
@@ -97,7 +99,11 @@ impl<'a, E: Env> Compactor<'a, E> {
         let mut state = core.state.lock();
         while !core.stopping() {
             if polls < PINNED_POLLS_MAX && self.has_pinned_inputs(&state) {
-                polls += 1;
+                if self.has_other_jobs(&state) {
+                    core.work.wait_for(&mut state, JOB_POLL);
+                } else {
+                    polls += 1;
+                }
                 drop(state);
                 core.env.sleep(PINNED_POLL);
                 core.purge_obsolete();
@@ -117,13 +123,19 @@ impl<'a, E: Env> Compactor<'a, E> {
         None
     }
 
-    /// Returns whether a flush or an iterator still holds the inputs of earlier compactions. Under a disk limit, the
-    /// next compaction needs that space. Returns false while a snapshot is open, because it may hold them for hours.
+    /// Returns whether the inputs of earlier compactions still take up the space that the next one needs under a disk
+    /// limit. Files that are in use do not count while a snapshot is open, because it may hold them for hours.
     fn has_pinned_inputs(&self, state: &State<E>) -> bool {
         let Some(limit) = self.core.gauge.limit() else { return false };
-        let tables = state.obsolete.iter().map(|table| table.info().file_bytes);
-        let blobs = state.obsolete_values.iter().map(|file| file.info().file_bytes);
-        tables.chain(blobs).sum::<u64>() > limit.file_bytes() && self.core.snapshots.len() == 0
+        let held_bytes = if self.core.snapshots.len() == 0 { state.obsolete_bytes() } else { 0 };
+        held_bytes + self.core.footprint.deleting_bytes() > limit.file_bytes()
+    }
+
+    /// Returns whether the engine itself may be holding or deleting obsolete files. Unlike an iterator, such a job is
+    /// certain to end, so waiting for it needs no timeout.
+    fn has_other_jobs(&self, state: &State<E>) -> bool {
+        let is_flushing = state.index.flushes() > 0 && state.flush_error.is_none();
+        is_flushing || state.compactions.is_running() || self.core.footprint.deleting_bytes() > 0
     }
 
     /// Sleeps until there may be work, and keeps track of the idle time.

@@ -44,7 +44,7 @@ use std::sync::Arc;
 /// How many entries to process between checks for shutdown.
 const ENTRIES_BETWEEN_CHECKS: u64 = 256;
 /// Limit on the blob bytes that a compaction relocates, as a multiple of its input size or the table size.
-const MOVED_TABLES_MAX: u64 = 4;
+pub(super) const MOVED_TABLES_MAX: u64 = 4;
 
 /// The number of bytes that a compaction read and wrote.
 #[derive(Clone, Copy, Debug, Default)]
@@ -255,7 +255,10 @@ struct Outputs<'a, E: Env> {
 fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> BTreeSet<u64> {
     let urgency = compaction.urgency.unwrap_or(GcThreshold::Eager { key_id: core.key_id() });
     let default_limit = compaction.input_bytes().max(options.table_bytes).saturating_mul(MOVED_TABLES_MAX);
-    let bytes_max = default_limit.min(core.room().compaction_bytes.saturating_sub(compaction.input_bytes()));
+    let room = core.room();
+    // A relocated value exists twice until its old file is unreferenced, so earlier jobs may have used up some room.
+    let excess_bytes = room.limit.map_or(0, |limit| core.used_disk_bytes().saturating_sub(limit.stall_bytes()));
+    let bytes_max = default_limit.min(room.compaction_bytes.saturating_sub(compaction.input_bytes() + excess_bytes));
 
     let mut collected = BTreeSet::new();
     let mut bytes = 0;
@@ -274,6 +277,20 @@ fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options:
     collected
 }
 
+/// Returns the target size of the output tables.
+fn output_table_bytes<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> u64 {
+    let room = core.room();
+    let bytes_max = options.table_bytes.min(room.file_bytes_max);
+    let input_bytes = compaction.input_bytes();
+    if room.limit.is_none() || input_bytes <= bytes_max {
+        return bytes_max;
+    }
+
+    // Under a disk limit most compactions add a little to a single table. Split it evenly, because cutting it at the
+    // maximum would leave another tiny table behind every time.
+    input_bytes.div_ceil(input_bytes.div_ceil(bytes_max))
+}
+
 impl<'a, E: Env> Outputs<'a, E> {
     fn new(core: &'a Core<E>, compaction: &'a Compaction<E>) -> Outputs<'a, E> {
         let first_key = Vec::new();
@@ -285,7 +302,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         let is_cold = options.is_cold(compaction.output_level, compaction.version.levels().len());
         let collected = files_to_collect(core, compaction, &options);
         let values = Separator::new(core, Arc::clone(&options), Arc::clone(compaction.version.values()), collected);
-        let table_bytes = options.table_bytes.min(core.room().file_bytes_max);
+        let table_bytes = output_table_bytes(core, compaction, &options);
         Outputs {
             core,
             compaction,
@@ -378,6 +395,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             if entries_read.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
                 core.check_running()?;
                 core.env.yield_point();
+                core.env.share_cpu();
             }
 
             let key = iter.key();
@@ -465,7 +483,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
             builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
             builder.set_prefix_filter(core.prefix_filter(&self.compaction.tree));
-            builder.warm(&core.cache);
+            core.warm_cache_from(&mut builder);
             let replaced = self.compaction.inputs().filter(|(level, _)| *level > 0).map(|(_, table)| table);
             core.memory.plan_index_below(
                 core,

@@ -117,6 +117,7 @@ impl LimitedWrites {
         // Report even without a limit, so that one that is set later is not charged for earlier output.
         if self.unchecked_bytes >= CHUNK_BYTES {
             self.unchecked_bytes = 0;
+            core.env.share_cpu();
             let written = written();
             core.limiter.acquire(core, self.writer, written.saturating_sub(self.reported));
             self.reported = self.reported.max(written);

@@ -16,6 +16,7 @@
 //! **Limits:** tiered compactions are not split, nor are compactions from level 0 directly into level 1.
 
 use super::RunningCompactions;
+use super::job::MOVED_TABLES_MAX;
 use super::level_sizes::bytes;
 use super::picker::{self, PickerInput};
 use super::plan::{Compaction, Work};
@@ -46,6 +47,9 @@ pub(in crate::lsm) fn fit<E: Env>(
     if compaction.reason == CompactionReason::Small && would_undo_split(&compaction, room_bytes) {
         return None;
     }
+    if room.limit.is_some() && !has_room_for_blobs(&compaction, busy, room_bytes) {
+        return None;
+    }
     if needed.saturating_add(busy.input_bytes().unwrap_or(0)) <= room_bytes {
         return Some(compaction);
     }
@@ -72,6 +76,17 @@ pub(in crate::lsm) fn fit<E: Env>(
         env.reached("lsm.compaction_divided");
     }
     Some(step.unwrap_or(compaction))
+}
+
+/// Returns false if `compaction` and the running ones could together relocate more blob values than there is room for.
+/// A compaction that runs alone limits itself.
+fn has_room_for_blobs<E: Env>(compaction: &Compaction<E>, busy: &RunningCompactions<E>, room_bytes: u64) -> bool {
+    let Some(running_bytes) = busy.input_bytes() else { return true };
+    let (_, live_blob_bytes, _) = compaction.version.values().sizes();
+    let input_bytes = running_bytes + compaction.input_bytes();
+    let table_bytes = compaction.tree.options().table_bytes.saturating_mul(busy.count() as u64 + 1);
+    let moved_bytes = input_bytes.saturating_add(table_bytes).saturating_mul(MOVED_TABLES_MAX);
+    input_bytes + moved_bytes.min(live_blob_bytes) <= room_bytes
 }
 
 /// Returns true if merging these small tables would produce one that must be split again.

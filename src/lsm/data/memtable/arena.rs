@@ -4,7 +4,7 @@
 //! arena is dropped, so a pointer into one stays valid as long as the arena is alive.
 //!
 //! - One thread allocates at a time. [`Arena::alloc`] and [`Arena::alloc_at`] are unsafe for this reason only.
-//! - Chunk sizes double from 4 KiB to 1 MiB, so that a tiny memtable uses little memory. An allocation larger than a
+//! - Chunk sizes double from 4 KiB to 2 MiB, so that a tiny memtable uses little memory. An allocation larger than a
 //!   quarter of a chunk gets a dedicated chunk to avoid waste.
 //! - Large chunks use `mmap`, so that dropping the arena returns them to the OS. The global allocator might hold on to
 //!   a memtable's worth of memory or more. Under heavy writes, a [`ChunkPool`] recycles them instead.
@@ -16,7 +16,7 @@
 //! A reader obtains an address from an `Acquire` load of a reference that was published later, so it sees a directory
 //! that contains the chunk. It also loads the directory with `Acquire`, in case it has been replaced since.
 //!
-//! An arena holds at most 32,767 chunks. After the first few, each is at least 256 KiB.
+//! An arena holds at most 16,383 chunks. After the first few, each is at least 512 KiB.
 //!
 //! The differential and concurrency tests for both memtables also exercise the arena.
 #![expect(unsafe_code, reason = "a leaf type: memory whose lifetime is the arena's, not a single owner's")]
@@ -30,21 +30,22 @@ use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 const CHUNK_BYTES_MIN: usize = 4 * 1024;
-const CHUNK_BYTES_MAX: usize = 1024 * 1024;
+/// The size of a huge page.
+pub(super) const CHUNK_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Chunks at least this large are allocated with `mmap`.
-const MAPPED_BYTES_MIN: usize = CHUNK_BYTES_MAX / 4;
+const MAPPED_BYTES_MIN: usize = 256 * 1024;
 /// Every allocation starts at a multiple of this.
 pub(super) const ALIGN: usize = 8;
 /// Chunks are aligned to a cache line, which is also the largest alignment that [`Arena::alloc_at`] supports.
 const ALIGN_MAX: usize = 64;
 /// Number of low bits in an [`ArenaRef`] that hold the offset within the chunk.
-const OFFSET_BITS: u32 = 17;
+const OFFSET_BITS: u32 = 18;
 const OFFSET_MASK: u32 = (1 << OFFSET_BITS) - 1;
 const CHUNKS_MAX: usize = 1 << (u32::BITS - OFFSET_BITS);
 const DIRECTORY_LEN_MIN: usize = 8;
 
 const _: () = assert!(CHUNK_BYTES_MAX / ALIGN == 1 << OFFSET_BITS);
-const _: () = assert!(CHUNKS_MAX == 32_768);
+const _: () = assert!(CHUNKS_MAX == 16_384);
 
 /// A compact pointer to an allocation within an arena. Never 0.
 pub(super) type ArenaRef = u32;
@@ -239,7 +240,14 @@ impl Memory {
     fn new(bytes: usize) -> Memory {
         let layout = Layout::from_size_align(bytes, ALIGN_MAX).expect("limits keep an entry far below isize::MAX");
         let memory = if bytes >= MAPPED_BYTES_MIN {
-            MmapMut::map_anon(bytes).ok().map(|map| Memory::Mapped(map.into()))
+            MmapMut::map_anon(bytes).ok().map(|map| {
+                // A small memtable may barely touch its last chunk, so a huge page could double its memory.
+                #[cfg(all(target_os = "linux", not(miri)))]
+                if bytes == CHUNK_BYTES_MAX {
+                    let _ = map.advise(memmap2::Advice::NoHugePage);
+                }
+                Memory::Mapped(map.into())
+            })
         } else {
             // SAFETY: the layout's size is not zero: callers ask for at least one byte.
             NonNull::new(unsafe { alloc(layout) }).map(|start| Memory::Allocated(Allocation { start, layout }))
@@ -315,6 +323,19 @@ mod tests {
         pool.trim();
         pool.trim();
         assert_eq!(count_use(), 1);
+    }
+
+    #[test]
+    fn chunks_are_prepared_only_for_a_large_memtable_that_is_growing() {
+        let pool = ChunkPool::default();
+        pool.prepare(64 << 20);
+        assert!(pool.take().is_none());
+        pool.prepare(8 << 20);
+        assert_eq!(pool.bytes(), 0);
+        for _ in 0..2 {
+            pool.prepare(1 << 30);
+            assert_eq!(pool.bytes(), 2 * CHUNK_BYTES_MAX as u64);
+        }
     }
 
     #[test]

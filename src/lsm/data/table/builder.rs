@@ -52,8 +52,8 @@ pub struct TableBuilder<E: Env> {
     file_no: u64,
     key: Option<FileKey>,
     options: TableOptions,
-    /// The block cache to warm with new blocks, until it runs out of room.
-    cache: Option<BlockCache>,
+    /// The block cache to warm with new blocks, until it runs out of room or holds the given number of bytes.
+    cache: Option<(BlockCache, u64)>,
     keyspace: Option<(u32, String)>,
     ingested_after: Option<SeqNum>,
     prefix_filter: Option<PrefixFilter>,
@@ -152,9 +152,9 @@ impl<E: Env> TableBuilder<E> {
         self.hidden_bytes = bytes;
     }
 
-    /// Adds blocks to `cache` as they are written, which saves the first readers from loading them.
-    pub(in crate::lsm) fn warm(&mut self, cache: &BlockCache) {
-        self.cache = Some(cache.clone());
+    /// Adds blocks to `cache` until it holds `bytes_max`, which saves the first readers from loading them.
+    pub(in crate::lsm) fn warm(&mut self, cache: &BlockCache, bytes_max: u64) {
+        self.cache = Some((cache.clone(), bytes_max));
     }
 
     /// Partitions the index and filter if their combined size exceeds `whole_bytes_max`. Releases before 0.2.0 cannot
@@ -417,7 +417,10 @@ impl<E: Env> TableBuilder<E> {
         }
         self.payload.clear();
         self.block.finish(&mut self.payload);
-        self.cache = self.cache.take().filter(|cache| cache.insert_if_room(self.file_no, self.offset(), &self.payload));
+        self.cache = self
+            .cache
+            .take()
+            .filter(|(cache, bytes_max)| cache.insert_if_room(self.file_no, self.offset(), &self.payload, *bytes_max));
         self.seal_block()
     }
 
