@@ -542,7 +542,10 @@ impl Session {
 
     /// Moves finished replies and pending messages to the send buffer.
     fn take_output(&mut self) {
-        if self.state.client.called(call::SHARD) != 0 {
+        // A closing session sends no messages, because their subscription's confirmation may have been withdrawn.
+        let reviews_shards = !self.ending;
+        planted!(HostEnv, "server_message_after_withdrawal" => let reviews_shards = true);
+        if reviews_shards && self.state.client.called(call::SHARD) != 0 {
             self.state.client.withdraw(call::SHARD);
             self.state.begin_reply();
             subscribe::leave_moved(&self.server, &mut self.state);
