@@ -2,9 +2,9 @@
 
 use super::support::{Content, DIR, Db, content, run_fault_free, verified};
 use aidb::Result;
-use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode};
 use aidb::lsm::{Compression, Durability, Engine, KeyspaceOptions, Options, WriteBatch};
-use aidb_sim::SimEnv;
+use aidb_sim::{SimEnv, Spell};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
@@ -273,6 +273,25 @@ fn resumed_compaction_also_covers_the_writes_since_the_stop() {
         let after = db.statistics();
         assert_eq!(after.levels.iter().map(|level| level.entries).sum::<u64>(), KEYS - 1);
         assert!(after.compaction_bytes_written - before < DATA_BYTES * 3 / 2, "{after}");
+        db.close()
+    });
+}
+
+#[test]
+fn a_read_that_hangs_while_a_new_table_is_opened_is_reported() {
+    run_fault_free(|env| {
+        let scrub_every = Some(Duration::from_secs(3600));
+        let db = Engine::open_in(env.clone(), DIR, Options { scrub_every, ..options() })?;
+        db.put(key(0), VALUE)?;
+        env.cast(0, Spell::ReadsHang, Duration::from_secs(10));
+        let flushed_db = db.clone();
+        let flusher = env.spawn_local("flusher", move || flushed_db.flush().unwrap());
+
+        env.sleep(Duration::from_secs(1));
+        assert_eq!(db.device_wait(), Duration::ZERO, "the age counts from the first poll");
+        env.sleep(Duration::from_secs(3));
+        assert!(db.device_wait() >= Duration::from_secs(3));
+        assert!(flusher.join());
         db.close()
     });
 }

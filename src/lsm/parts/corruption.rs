@@ -43,6 +43,12 @@ pub(in crate::lsm) struct CorruptionState {
 }
 
 impl CorruptionState {
+    /// Runs a read at `offset` with hung I/O detection.
+    #[inline]
+    pub(in crate::lsm) fn watched<T>(&self, offset: u64, read: impl FnOnce() -> T) -> T {
+        if self.is_watched.load(Ordering::Relaxed) { self.device.during(offset, read) } else { read() }
+    }
+
     pub(in crate::lsm) fn is_zero(&self) -> bool {
         self.flagged_files.load(Ordering::Acquire) == 0
     }
@@ -97,7 +103,7 @@ impl CorruptionFlag {
     /// Runs a read at `offset` with hung I/O detection.
     #[inline]
     pub(in crate::lsm) fn watched<T>(&self, offset: u64, read: impl FnOnce() -> T) -> T {
-        if self.state.is_watched.load(Ordering::Relaxed) { self.state.device.during(offset, read) } else { read() }
+        self.state.watched(offset, read)
     }
 
     /// Flags the file if `error` is corruption, and returns the error with recovery advice attached.

@@ -94,11 +94,15 @@ impl<E: Env> Table<E> {
     /// The file is unreadable, corrupt or was written under another number, or [`Key`](crate::ErrorKind::Key) if its
     /// key is missing or wrong.
     pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<Table<E>> {
-        let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
-        let (footer, version, footer_offset) = read_footer(&file, path, file_no)?;
-        let header = read_key_header(&file, path, &footer, footer_offset)?;
-        let key = header.map(|header| FileKey::open(keys, FileKind::Table, file_no, header, path)).transpose()?;
-        let meta = read_metadata(&file, path, (&footer, version), footer_offset, seal_of(env, file_no, key.as_ref()))?;
+        let (file, footer_offset, key, meta) = cache.damage().watched(0, || -> Result<_> {
+            let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
+            let (footer, version, footer_offset) = read_footer(&file, path, file_no)?;
+            let header = read_key_header(&file, path, &footer, footer_offset)?;
+            let key = header.map(|header| FileKey::open(keys, FileKind::Table, file_no, header, path)).transpose()?;
+            let seal = seal_of(env, file_no, key.as_ref());
+            let meta = read_metadata(&file, path, (&footer, version), footer_offset, seal)?;
+            Ok((file, footer_offset, key, meta))
+        })?;
         let memory = cache.charge_pinned(meta.memory_bytes());
         let mark = CorruptionFlag::new(&cache);
         Ok(Table {
@@ -248,7 +252,7 @@ impl<E: Env> Table<E> {
         let path = self.path.as_path();
         let (footer, version, footer_offset) =
             self.mark.watched(0, || read_footer(file, path, self.meta.info.file_no))?;
-        let header = read_key_header(file, path, &footer, footer_offset)?;
+        let header = self.mark.watched(0, || read_key_header(file, path, &footer, footer_offset))?;
         if header.as_ref() != self.key.as_ref().map(FileKey::header) {
             return Err(Error::corruption(
                 path,
@@ -257,7 +261,8 @@ impl<E: Env> Table<E> {
             ));
         }
 
-        let mut meta = read_metadata(file, path, (&footer, version), footer_offset, self.seal())?;
+        let mut meta =
+            self.mark.watched(0, || read_metadata(file, path, (&footer, version), footer_offset, self.seal()))?;
         let mut verifier = Verifier { info: None, last: None, values: Uses::default(), expiring: Sample::default() };
         let unsealed = |handle: BlockHandle| {
             let stored = self.mark.watched(handle.offset, || read(file, path, handle))?;

@@ -257,7 +257,7 @@ impl<E: Env> ValueFile<E> {
     /// Reads a range of the file. The caller has checked its length against the file's.
     fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
         let mut bytes = vec![0; len];
-        match self.file.read_exact_at(&mut bytes, offset) {
+        match self.mark.watched(offset, || self.file.read_exact_at(&mut bytes, offset)) {
             Ok(()) => Ok(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Err(Error::corruption(&self.path, offset, "the blob file is truncated"))
