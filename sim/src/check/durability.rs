@@ -22,15 +22,17 @@
 //! `aof_no_dir_sync_on_roll`, `manifest_not_synced`, `wal_deleted_before_flush_installed`, `table_not_synced`,
 //! `current_rename_without_dir_sync`, and most other planted bugs of the engine.
 
+use super::Thoroughness;
 use super::history::{Commit, History, Promise, Stop};
 use crate::check::value::{KeyId, Stamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of synced commits that one corrupted sector can turn into a torn tail, given that the smallest record
 /// is 80 bytes.
 pub const DAMAGE_COMMITS: usize = 8;
-/// How many orderings of unacknowledged commits the checker tries before it gives up and lets the run pass.
-const ARRANGEMENTS_MAX: usize = 20_000;
+/// How many orderings of unacknowledged commits the checker tries before it checks each key separately.
+pub(crate) const ARRANGEMENTS_MAX: usize = 20_000;
+const KEY_ARRANGEMENTS_MAX: usize = 500;
 
 /// The database contents.
 pub type Content = BTreeMap<KeyId, Stamp>;
@@ -61,6 +63,17 @@ pub struct Recovered<'a> {
 /// Fails if a write is lost, the contents are not a prefix, or they include commits beyond the reported sequence
 /// number.
 pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: usize) -> Result<(), Fault> {
+    check_within(history, recovered, stop, damages, ARRANGEMENTS_MAX).map(drop)
+}
+
+/// Like [`check`], but tries at most `tries_max` orderings, and reports whether that was enough.
+pub(crate) fn check_within(
+    history: &History,
+    recovered: Recovered<'_>,
+    stop: Stop,
+    damages: usize,
+    tries_max: usize,
+) -> Result<Thoroughness, Fault> {
     let mut acked: Vec<&Commit> = history.commits.iter().filter(|commit| commit.seqs().is_some()).collect();
     acked.sort_by_key(|commit| commit.seqs());
     let unknown: Vec<&Commit> =
@@ -73,25 +86,38 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
         let (from, to) = history.fading.moments_of_opening();
         // Corruption may also affect the persisted clock.
         let clock_bounds = (if damages > 0 { 0 } else { from }, to);
-        let mut search =
-            Search { history, recovered, clock_bounds, acked, seq_max, tried: 0, order: Vec::new(), prefix_len: None };
-        let placed = search.place(&unknown, survivors);
-        (placed || search.tried >= ARRANGEMENTS_MAX, search.prefix_len)
+        let mut search = Search {
+            history,
+            recovered,
+            clock_bounds,
+            acked,
+            seq_max,
+            only_key: None,
+            tries_left: tries_max,
+            order: Vec::new(),
+            prefix_len: None,
+        };
+        if search.place(&unknown, survivors) {
+            return (Some(Thoroughness::Complete), search.prefix_len);
+        }
+        let is_plausible = search.tries_left == 0 && search.explains_each_key(&unknown, survivors);
+        (is_plausible.then_some(Thoroughness::Partial), search.prefix_len)
     };
-    if place(survivors, recovered.seq).0 {
-        return Ok(());
+
+    if let (Some(thoroughness), _) = place(survivors, recovered.seq) {
+        return Ok(thoroughness);
     }
 
     if damages > 0
         && survivors == 0
         && let Some(former) = &history.former
-        && check(former, recovered, stop, damages).is_ok()
+        && let Ok(thoroughness) = check_within(former, recovered, stop, damages, tries_max)
     {
-        return Ok(());
+        return Ok(thoroughness);
     }
 
     // No valid prefix matches. Relax the constraints one at a time to classify the violation.
-    if place(survivors, u64::MAX).0 {
+    if place(survivors, u64::MAX).0.is_some() {
         let seq = recovered.seq;
         return Err(Fault::Behind(format!("reopened at sequence {seq}, but the database contains later commits")));
     }
@@ -100,7 +126,7 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
         Some(commit) => format!("step {} (sequence {:?})", commit.step, commit.seqs()),
         None => "none".into(),
     };
-    if let (true, cut) = place(0, u64::MAX) {
+    if let (Some(_), cut) = place(0, u64::MAX) {
         let last = describe(survivors - 1);
         return Err(Fault::Lost(format!(
             "after {stop:?} the database recovered to the state before {}, but {last} was acknowledged as durable",
@@ -146,17 +172,33 @@ struct Search<'a> {
     acked: &'a [&'a Commit],
     /// Upper bound on the sequence numbers in the recovered database.
     seq_max: u64,
-    tried: usize,
+    /// If set, all other keys are ignored.
+    only_key: Option<KeyId>,
+    tries_left: usize,
     /// The unacknowledged commits placed so far, each with the position in `acked` that it precedes.
     order: Vec<(usize, &'a Commit)>,
     prefix_len: Option<usize>,
 }
 
 impl<'a> Search<'a> {
+    /// Checks a necessary condition that needs far fewer orderings: each key on its own matches some valid prefix.
+    fn explains_each_key(&mut self, unknown: &[&'a Commit], required: usize) -> bool {
+        let written = self.acked.iter().flat_map(|commit| commit.writes.iter().map(|(key, _)| key));
+        let keys: BTreeSet<KeyId> =
+            written.chain(self.recovered.keys()).chain(self.history.base.keys()).copied().collect();
+        keys.into_iter().all(|key| {
+            let mut writers = unknown.to_vec();
+            writers.retain(|commit| commit.writes.iter().any(|(written, _)| *written == key));
+            self.only_key = Some(key);
+            self.tries_left = KEY_ARRANGEMENTS_MAX;
+            self.place(&writers, required) || self.tries_left == 0
+        })
+    }
+
     /// Recursively places the commits in `rest`, and returns whether any placement yields a valid prefix.
     fn place(&mut self, rest: &[&'a Commit], required: usize) -> bool {
         let Some((&commit, rest)) = rest.split_first() else {
-            self.tried += 1;
+            self.tries_left = self.tries_left.saturating_sub(1);
             return self.find_prefix(required);
         };
         let visible =
@@ -170,7 +212,7 @@ impl<'a> Search<'a> {
         let earliest = self.acked.iter().rposition(|other| other.acknowledged().is_some_and(|at| at < commit.called));
         let earliest = earliest.map_or(0, |at| at + 1);
         for position in (earliest..=self.acked.len()).rev() {
-            if self.tried >= ARRANGEMENTS_MAX {
+            if self.tries_left == 0 {
                 return false;
             }
             if self.free_seqs_before(position) < commit.operations {
@@ -207,7 +249,7 @@ impl<'a> Search<'a> {
 
     /// Searches for a prefix of at least `survivors` acknowledged commits that matches the recovered contents.
     fn find_prefix(&mut self, survivors: usize) -> bool {
-        let mut content = Diff::new(self.history, self.recovered, self.clock_bounds);
+        let mut content = Diff::new(self.history, self.recovered, self.clock_bounds, self.only_key);
         let mut extra = self.order.iter().peekable();
         for position in 0..=self.acked.len() {
             loop {
@@ -235,21 +277,23 @@ struct Diff<'a> {
     target: &'a Content,
     history: &'a History,
     clock_bounds: (u64, u64),
+    only_key: Option<KeyId>,
     changed: BTreeMap<KeyId, Option<Stamp>>,
     differing: usize,
 }
 
 impl<'a> Diff<'a> {
-    fn new(history: &'a History, target: &'a Content, clock_bounds: (u64, u64)) -> Diff<'a> {
-        let mut diff = Diff { target, history, clock_bounds, changed: BTreeMap::new(), differing: 0 };
-        let keys: std::collections::BTreeSet<&KeyId> = target.keys().chain(history.base.keys()).collect();
+    fn new(history: &'a History, target: &'a Content, clock_bounds: (u64, u64), only_key: Option<KeyId>) -> Diff<'a> {
+        let mut diff = Diff { target, history, clock_bounds, only_key, changed: BTreeMap::new(), differing: 0 };
+        let keys: BTreeSet<&KeyId> = target.keys().chain(history.base.keys()).collect();
         diff.differing = keys.into_iter().filter(|key| !diff.same(**key, history.base.get(*key).copied())).count();
         diff
     }
 
     /// Returns whether the recovered value of `key` is valid, given that `latest` was written last.
     fn same(&self, key: KeyId, latest: Option<Stamp>) -> bool {
-        self.history.fading.same(key, latest, self.target.get(&key).copied(), self.clock_bounds)
+        self.only_key.is_some_and(|only| only != key)
+            || self.history.fading.same(key, latest, self.target.get(&key).copied(), self.clock_bounds)
     }
 
     fn apply(&mut self, commit: &Commit) {
@@ -275,7 +319,7 @@ fn explain(history: &History, recovered: &Content, acked: &[&Commit], survivors:
     }
 
     let mut differences = Vec::new();
-    let keys: std::collections::BTreeSet<KeyId> = expected.keys().chain(recovered.keys()).copied().collect();
+    let keys: BTreeSet<KeyId> = expected.keys().chain(recovered.keys()).copied().collect();
     for key in keys {
         let want = expected.get(&key);
         let have = recovered.get(&key);
@@ -371,6 +415,18 @@ mod tests {
         // Step 3 needs two sequence numbers but only one is free before step 4, so it cannot precede step 4.
         let wrong = content(&[(1, 1), (2, 4), (3, 3)]);
         assert!(matches!(check(&history, &wrong, Stop::Power, 0), Err(Fault::NotAPrefix(_))));
+    }
+
+    #[test]
+    fn a_lost_write_is_found_beyond_the_search_limit() {
+        let mut history = three_writes();
+        put(&mut history, 4, &[4], Promise::Power, None);
+        let check = |entries: &[(KeyId, u32)]| {
+            check_within(&history, Recovered { content: &content(entries), seq: u64::MAX }, Stop::Power, 0, 0)
+        };
+
+        assert_eq!(check(&[(1, 2), (2, 2), (3, 3), (4, 4)]), Ok(Thoroughness::Partial));
+        assert!(matches!(check(&[(2, 2), (3, 3), (4, 4)]), Err(Fault::Lost(_))));
     }
 
     #[test]

@@ -99,6 +99,24 @@ pub struct Counts {
     pub recoveries: u64,
 }
 
+/// How much of a history a checker verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Thoroughness {
+    Complete,
+    /// The search reached its limit, and only a weaker condition was checked.
+    Partial,
+}
+
+impl Counts {
+    /// Counts the `operations` of a partially verified history as unchecked.
+    pub(crate) fn note(&mut self, thoroughness: Thoroughness, operations: usize) {
+        if thoroughness == Thoroughness::Partial {
+            crate::runtime::env::tell(|| format!("a checker reached its search limit on {operations} operations"));
+            self.unjudged += operations as u64;
+        }
+    }
+}
+
 /// Returns the checker that reports violations of this kind.
 pub fn checker(kind: &str) -> &'static str {
     match kind {

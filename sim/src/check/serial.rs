@@ -12,19 +12,25 @@
 //! **Tripped by** `txn_validation_skipped`, `txn_ranges_unchecked`, `txn_misses_unrecorded`,
 //! `txn_range_end_unrecorded`, `txn_group_unchecked`, `txn_tables_unchecked`.
 
+use super::Thoroughness;
 use super::history::{Ending, History, Sight};
 use super::txn_history::{Commits, Node, Txn, TxnEnd};
 use crate::check::value::{KeyId, Stamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of placements to try for unanswered commits. Beyond that, the checker lets the run pass.
-const ARRANGEMENTS_MAX: u32 = 2_000;
+/// Maximum number of placements to try for unanswered commits. Beyond that, their keys are not checked.
+pub(crate) const ARRANGEMENTS_MAX: u32 = 2_000;
 
 /// Checks `txns`, whose commits are in `history`.
 ///
 /// # Errors
 /// A transaction read a value that the serial order does not explain.
 pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
+    check_within(history, txns, ARRANGEMENTS_MAX).map(drop)
+}
+
+/// Like [`check`], but tries at most `tries_max` placements, and reports whether that was enough.
+pub(crate) fn check_within(history: &History, txns: &[Txn], tries_max: u32) -> Result<Thoroughness, String> {
     let commits = Commits::new(history, txns);
     let mut schedule = Vec::new();
     let mut free = FreeSeqs { next: history.base_seq + 1, gaps: Vec::new() };
@@ -51,13 +57,20 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
     let seen = commits.seen(reads);
     let unknown = commits.ended(|ending| ending == Ending::Unknown);
     let unknown: Vec<(usize, bool)> = unknown.into_iter().map(|at| (at, seen.contains(&at))).collect();
-    let mut search = Search { commits: &commits, schedule, tries: 0, first_mismatch: None };
-    match search.place(&unknown, &free) {
-        true => Ok(()),
-        false => {
-            Err(search.first_mismatch.unwrap_or_else(|| "an observed commit fits nowhere in the commit order".into()))
+    let mut search =
+        Search { commits: &commits, schedule, tries_left: tries_max, ignored: BTreeSet::new(), first_mismatch: None };
+    if search.place(&unknown, &free) {
+        return Ok(Thoroughness::Complete);
+    }
+    if search.tries_left == 0 {
+        // No placement affects the keys that only acknowledged commits wrote.
+        search.ignored = unknown.iter().flat_map(|(at, _)| &history.commits[*at].writes).map(|(key, _)| *key).collect();
+        search.first_mismatch = None;
+        if search.replay_matches() {
+            return Ok(Thoroughness::Partial);
         }
     }
+    Err(search.first_mismatch.unwrap_or_else(|| "an observed commit fits nowhere in the commit order".into()))
 }
 
 /// A transaction, batch or reader with its position in the order.
@@ -106,7 +119,9 @@ impl FreeSeqs {
 struct Search<'a> {
     commits: &'a Commits<'a>,
     schedule: Vec<Item<'a>>,
-    tries: u32,
+    tries_left: u32,
+    /// Keys whose reads are not compared.
+    ignored: BTreeSet<KeyId>,
     /// The first mismatch found, for the error message.
     first_mismatch: Option<String>,
 }
@@ -125,8 +140,8 @@ impl Search<'_> {
             let (at, _) = rest.remove(index);
             let node = self.commits.node(at);
             for (seq, free) in free.placements(self.commits.history.commits[at].operations) {
-                if self.tries >= ARRANGEMENTS_MAX {
-                    return true;
+                if self.tries_left == 0 {
+                    return false;
                 }
                 self.schedule.push(Item { seq, is_read_only: false, node: node.clone() });
                 let found = self.place(&rest, &free);
@@ -140,13 +155,13 @@ impl Search<'_> {
     }
 
     fn replay_matches(&mut self) -> bool {
-        self.tries += 1;
+        self.tries_left = self.tries_left.saturating_sub(1);
         let mut order: Vec<&Item<'_>> = self.schedule.iter().collect();
         order.sort_by_key(|item| (item.seq, item.is_read_only));
         let mut content = self.commits.history.base.clone();
         for item in order {
             for sight in item.node.reads {
-                if let Err(message) = check_read(&content, item, sight) {
+                if let Err(message) = check_read(&content, item, sight, &self.ignored) {
                     self.first_mismatch.get_or_insert(message);
                     return false;
                 }
@@ -162,14 +177,22 @@ impl Search<'_> {
     }
 }
 
-fn check_read(content: &BTreeMap<KeyId, Stamp>, item: &Item<'_>, sight: &Sight) -> Result<(), String> {
+fn check_read(
+    content: &BTreeMap<KeyId, Stamp>,
+    item: &Item<'_>,
+    sight: &Sight,
+    ignored: &BTreeSet<KeyId>,
+) -> Result<(), String> {
     let expected = content.range(sight.start..sight.end.max(sight.start)).map(|(key, stamp)| (*key, *stamp));
-    if expected.clone().eq(sight.found.iter().copied()) {
+    let is_compared = |(key, _): &(KeyId, Stamp)| !ignored.contains(key);
+    let expected = expected.filter(is_compared);
+    let found = sight.found.iter().copied().filter(is_compared);
+    if expected.clone().eq(found.clone()) {
         return Ok(());
     }
 
     let expected: BTreeMap<KeyId, Stamp> = expected.collect();
-    let found: BTreeMap<KeyId, Stamp> = sight.found.iter().copied().collect();
+    let found: BTreeMap<KeyId, Stamp> = found.collect();
     let keys = (sight.start..sight.end).find(|key| expected.get(key) != found.get(key));
     let key = keys.unwrap_or(sight.start);
     let show = |values: &BTreeMap<KeyId, Stamp>| match values.get(&key) {
@@ -232,6 +255,18 @@ mod tests {
         let reader = scenario.begin(3, vec![range(0, 9, &[(2, 2)])]);
         scenario.read_only(reader, 2);
         assert!(check(&scenario).is_err());
+    }
+
+    #[test]
+    fn a_stale_read_is_found_beyond_the_search_limit() {
+        for (seen_step, expected) in [(1, Some(super::Thoroughness::Partial)), (0, None)] {
+            let mut scenario = Scenario::default();
+            scenario.autocommit(1, vec![], &[(1, true)]);
+            let lost = scenario.begin(2, vec![]);
+            scenario.unanswered(lost, &[(2, true)], true);
+            scenario.autocommit(3, vec![saw(1, seen_step), saw(2, 2)], &[(3, true)]);
+            assert_eq!(super::check_within(&scenario.history, &scenario.txns, 0).ok(), expected);
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use super::engine::value::{KeyId, Keys, Stamp, StepId, decode};
 use super::shared::{Shared, State, Subject, is_permanent};
 use crate::check::durability::{self, Content, Recovered};
 use crate::check::history::{Commit, Ending, History, Promise, Sight, Stop, Time, View};
-use crate::check::{model, scrub};
+use crate::check::{Counts, model, scrub};
 use crate::runtime::env::check_expiry_clock;
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::{Disk, Env, read_file};
@@ -186,7 +186,8 @@ impl<S: Database> Shared<S> {
             state.history.tick();
             model::check(&state.history).map_err(model_violation)?;
             extra_check(state, &content)?;
-            let needed = check_recovery(&state.history, Recovered { content: &content, seq: visible }, stop)?;
+            let needed =
+                check_recovery(&state.history, Recovered { content: &content, seq: visible }, stop, &mut state.counts)?;
             let damages = |deferred: &Option<(usize, Violation)>| deferred.as_ref().map(|(damages, _)| *damages);
             let kept = S::kept(&mut state.own);
             if damages(&kept.deferred_violation) < damages(&needed) {
@@ -316,11 +317,15 @@ fn check_recovery(
     history: &History,
     recovered: Recovered<'_>,
     stop: Stop,
+    counts: &mut Counts,
 ) -> Result<Option<(usize, Violation)>, Violation> {
     let mut first_violation = None;
     for damages in [0, 1, 2, 4, 8] {
-        match durability::check(history, recovered, stop, damages) {
-            Ok(()) => return Ok(first_violation.map(|first_violation| (damages, first_violation))),
+        match durability::check_within(history, recovered, stop, damages, durability::ARRANGEMENTS_MAX) {
+            Ok(thoroughness) => {
+                counts.note(thoroughness, history.commits.len());
+                return Ok(first_violation.map(|first_violation| (damages, first_violation)));
+            }
             Err(fault) => first_violation.get_or_insert(durability_violation(fault)),
         };
     }

@@ -217,7 +217,7 @@ impl Command {
                 continue;
             };
             println!(
-                "  {:.1}% of {operations} operations checked",
+                "  {:.1}% of {operations} operations checked, {unjudged} unchecked",
                 100.0 - 100.0 * *unjudged as f64 / (*operations).max(1) as f64
             );
             let missed: Vec<_> = progress.profile.marks().into_iter().filter(|mark| !marks.contains(*mark)).collect();

@@ -109,7 +109,10 @@ fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
         let violation = |kind: &'static str| move |message| Violation { kind: kind.into(), message };
         let history = &state.history;
         let txns = &state.own.txns;
-        let replay = || serial::check(history, txns).map_err(violation("not-serial"));
+        let mut replay = || {
+            let checked = serial::check_within(history, txns, serial::ARRANGEMENTS_MAX);
+            checked.map(|thoroughness| state.counts.note(thoroughness, txns.len())).map_err(violation("not-serial"))
+        };
         let no_cycle = || cycles::check(history, txns).map_err(violation("cycle"));
 
         // Both checkers may find the same violation. Alternate which one runs first, so that either can report it.
