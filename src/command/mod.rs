@@ -190,6 +190,8 @@ pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_result_before_expiry", "a stored result is logged before the expiry of the key that it replaces"),
     ("cmd_sample_stale", "random sampling returns a cached member that was removed from the set"),
     ("cmd_stretch_miscounted", "an element pushed into an unevenly spaced list segment is not counted"),
+    ("cmd_zadd_lacks_replicas", "ZADD fails with NOREPLICAS although no replica is required"),
+    ("cmd_zadd_rejected", "every ZADD fails with a syntax error"),
 ];
 
 /// Whether this build has the [`HANDLER_PLANTED_BUGS`].

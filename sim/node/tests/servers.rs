@@ -422,6 +422,12 @@ fn evictions_from_disk_reach_a_replica_and_survive_a_crash() {
     }
 }
 
+#[test]
+#[cfg(debug_assertions)]
+fn a_rejection_needs_a_cause() {
+    assert_rounds_detect("cmd_zadd_lacks_replicas", "error-without-cause", SINGLE, "zadd scores 1 a");
+}
+
 /// Most variants of a saved case should detect its bug. A case that needs more attempts is too schedule-dependent.
 const VARIANTS_MAX: u64 = 10;
 

@@ -48,7 +48,7 @@ pub(super) struct DataCopy {
     /// The writes in `ever` that were missing when the contents were last matched to the history, and the time of that
     /// match.
     missing: WriteSet,
-    matched_ns: u64,
+    pub(super) matched_ns: u64,
     /// Writes that were dropped under an exemption and have not been received again from their origin.
     excused: WriteSet,
     /// The writes that must survive a process crash.
@@ -103,6 +103,7 @@ impl ServerModel {
     /// Records that a process is starting with the given settings.
     pub(crate) fn start_node(&mut self, node: u8, settings: BTreeMap<String, String>) {
         self.settings.insert(node, settings);
+        self.causes.note_start(node);
 
         let losses = disk(node, |disk| disk.losses);
         let copy = self.copies.entry((node, 0)).or_default();
@@ -146,6 +147,7 @@ impl ServerModel {
         }
 
         self.forget_waiters(node);
+        self.causes.note_stop(node);
         self.paused_until_ns.remove(&node);
     }
 

@@ -6,7 +6,7 @@ use aidb::base::template::Template;
 use aidb::command::{Failure, refusals};
 
 /// Error codes that depend on the server's state rather than its data.
-const STATE_CODES: [&str; 4] = ["READONLY", "MISCONF", "NOREPLICAS", "OOM"];
+const STATE_CODES: [&str; 5] = ["READONLY", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];
 /// State-dependent errors that use the generic code `ERR` or `TRYAGAIN`.
 const STATE_TEXTS: [Template; 7] = [
     refusals::STORE_FAILED,
@@ -50,7 +50,8 @@ pub(crate) fn cause_in(text: &str, template: Template) -> Option<Vec<&str>> {
     [text].into_iter().chain(after_contexts).find_map(|cause| template.values(cause))
 }
 
-/// Returns whether a command was rejected, without effect, because of the server's state.
+/// Returns whether a command was rejected, without effect, because of the server's state. `rejections.rs`
+/// checks the cause when the reply is sent.
 pub(super) fn is_refused_by_state(text: &str, is_cluster: bool) -> bool {
     if STATE_CODES.contains(&code(text)) || STATE_TEXTS.iter().any(|template| is_whole(text, *template)) {
         return true;

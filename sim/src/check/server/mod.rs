@@ -16,6 +16,7 @@
 //! | `resumption.rs` | connections that move to another leader | `lost-reply`, `unproved-reply` |
 //! | `messages.rs` | subscriptions | `messages-apart`, `lost-message` |
 //! | `acl.rs` | ACL permissions | `wrong-rights` |
+//! | `rejections.rs` | the cause of each rejection | `error-without-cause` |
 //! | `errors.rs` | the kind of an error | |
 //!
 //! **Limits:** the only script that may write is [`SCRIPT`]. The names of keyspace events are taken from the server.
@@ -29,6 +30,7 @@ mod history;
 mod laws;
 mod messages;
 mod reference;
+mod rejections;
 mod resumption;
 mod session;
 mod waiters;
@@ -37,6 +39,7 @@ mod watches;
 pub(crate) use content::{Content, read_content};
 pub(crate) use durability::SYNCED_NS;
 pub(crate) use reference::DATABASES;
+pub(crate) use rejections::is_permanent_rejection;
 
 use super::evidence::Time;
 use super::redis::reply::Reply;
@@ -155,6 +158,7 @@ pub(crate) struct ServerModel {
     unpaused: Time,
     publications: Vec<messages::Publication>,
     acl_users: acl::AclUsers,
+    pub(crate) causes: rejections::RejectionCauses,
 }
 
 impl ServerModel {

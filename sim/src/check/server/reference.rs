@@ -52,8 +52,8 @@ const UNORDERED: [&str; 8] = ["hgetall", "hkeys", "hvals", "keys", "sdiff", "sin
 
 /// Inverse probability that a command's keys first round-trip through `DUMP` and `RESTORE`, in the reference only.
 const RESTORED_ONE_IN: u64 = 8;
-/// Planted bugs that also affect the reference, as a real handler bug would. Only the command laws can detect them.
-const SHARED_BUGS: [&str; 1] = ["cmd_json_edit_drops_expiry"];
+/// Planted bugs that also affect the reference, as a real handler bug would. Comparing the two cannot detect them.
+const SHARED_BUGS: &[&str] = &["cmd_json_edit_drops_expiry", "cmd_zadd_rejected"];
 
 /// A command's expected outcome.
 #[derive(Default)]

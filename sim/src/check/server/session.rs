@@ -8,16 +8,15 @@ use super::batch::RanCommand;
 use super::errors::code;
 use super::history::WriteSet;
 use super::messages::Subscriber;
+use super::rejections::ErrorReply;
 use super::{
     CheckResult, Place, ServerModel, Words, ensure, has_bad_disk, keys_of, now_ns, script_calls, selected, show,
     spec_of, views,
 };
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
-use aidb::Error;
 use aidb::command::db::find_command;
-use aidb::command::refusals::{STORE_FAILED, STORE_REPAIRS};
-use aidb::command::registry::{REACHES, READONLY, Spec, WHOLE};
+use aidb::command::registry::{BLOCKING, REACHES, READONLY, Spec, WHOLE};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Only the first half of a pause is enforced, because the node's clock may run fast.
@@ -51,6 +50,9 @@ struct AnsweredCommand<'a> {
     /// Same as in [`Execution`]. If no batch ran, `began` and `unit` are both the request's send time.
     began: Time,
     unit: Time,
+    /// See [`ErrorReply`].
+    caller: Option<&'a Spec>,
+    is_unexecuted: bool,
 }
 
 /// The state of `CLIENT TRACKING`.
@@ -158,6 +160,7 @@ impl ServerModel {
         let now = self.tick();
         self.acl_users.note_request(&args, now);
         self.note_messages(port, &args);
+        self.causes.note_request(&args);
         if args.last().is_some_and(|word| word == b"unpause") {
             self.open_unpauses += 1;
             self.paused_until_ns.clear();
@@ -343,7 +346,8 @@ impl ServerModel {
     /// Checks the reply to a request that ran directly or through `EXEC`.
     fn check_result(&mut self, session: &mut SessionModel, sent: Time, args: &Words, reply: &Reply) -> CheckResult {
         let Some(spec) = spec_of(args) else { return Ok(()) };
-        let mut answered = AnsweredCommand { spec, args, reply, began: sent, unit: sent };
+        let mut answered =
+            AnsweredCommand { spec, args, reply, began: sent, unit: sent, caller: None, is_unexecuted: false };
         let has_succeeded = reply.error().is_none();
         let needs_batch = find_command(&views(args)).is_some() || spec.has(REACHES);
 
@@ -369,6 +373,10 @@ impl ServerModel {
             let why =
                 format!("a reply matches no committed batch; {reply} to {} in database {}", show(args), session.db);
             return Err(("wrong-reply", why));
+        } else {
+            // The model keeps no execution for a failed batch, or for a blocked client that is woken with an error.
+            let may_have_run = spec.has(BLOCKING) || session.is_in_doubt || session.is_resumed;
+            answered.is_unexecuted = needs_batch && !may_have_run;
         }
 
         if let Some(db) = selected(args, reply) {
@@ -379,7 +387,10 @@ impl ServerModel {
         let calls = script_calls(args).unwrap_or_default();
         for (args, reply) in calls.iter().zip(reply.elements()) {
             if let Some(spec) = spec_of(args) {
-                self.apply_to_session(session, AnsweredCommand { spec, args, reply, ..answered })?;
+                self.apply_to_session(
+                    session,
+                    AnsweredCommand { spec, args, reply, caller: Some(answered.spec), ..answered },
+                )?;
             }
         }
         Ok(())
@@ -409,7 +420,7 @@ impl ServerModel {
 
     /// Checks a command's permissions and applies its effect to the session.
     fn apply_to_session(&mut self, session: &mut SessionModel, answered: AnsweredCommand<'_>) -> CheckResult {
-        let AnsweredCommand { spec, args, reply, began, .. } = answered;
+        let AnsweredCommand { spec, args, reply, began, caller, is_unexecuted, .. } = answered;
         let now = self.tick();
         let is_first_reply = session.answering > session.rolled_back;
         if is_first_reply {
@@ -417,7 +428,17 @@ impl ServerModel {
         }
         self.acl_users.check_access(&mut session.user, began, (spec, args), reply)?;
         if let Some(text) = reply.error() {
-            return if session.is_replaying { Ok(()) } else { self.check_error(session.place.node, spec, text) };
+            let error = ErrorReply {
+                node: session.place.node,
+                spec,
+                args,
+                text,
+                asked_ns: session.asked_ns,
+                caller,
+                is_restricted: session.user.is_some() || self.is_restricted(session.place),
+                is_unexecuted,
+            };
+            return if session.is_replaying { Ok(()) } else { self.check_error(error) };
         }
 
         session.is_watching |= spec.name == "watch";
@@ -459,20 +480,6 @@ impl ServerModel {
 
         session.note_cached_keys(answered);
         Ok(())
-    }
-
-    /// Checks that an out-of-memory or storage error has a legitimate cause.
-    fn check_error(&self, node: u8, spec: &Spec, text: &str) -> CheckResult {
-        let has_cause = if code(text) == "OOM" {
-            !self.setting(node, "maxmemory").is_empty()
-        } else if let Some(values) = STORE_FAILED.values(text) {
-            // A group's store becomes unavailable when its leader is deposed or shuts down.
-            let is_gone = [Error::not_leader(), Error::closed()].iter().any(|error| values[0] == error.to_string());
-            has_bad_disk(node) || (self.is_cluster && is_gone)
-        } else {
-            !STORE_REPAIRS.matches(text) || has_bad_disk(node)
-        };
-        ensure(has_cause, "error-without-cause", || format!("{} failed, and no fault explains it; {text}", spec.name))
     }
 
     /// Checks that the server watches each key of a `WATCH` in the selected database, if that is known.

@@ -476,7 +476,7 @@ impl ConversationBuilder<'_> {
 }
 
 /// Expands the shorthand described in [`Round::requests`].
-fn expand(request: &str) -> Command {
+pub(super) fn expand(request: &str) -> Command {
     // The script splits its calls on spaces, so it cannot accept binary arguments.
     let takes_payloads = !request.starts_with("LUA");
     let words_of = |line: &str| -> Command {

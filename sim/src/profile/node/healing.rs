@@ -6,7 +6,7 @@ use super::client::{Client, Connection, Outcome, command, count_field, deadline,
 use super::metadata::version_of;
 use super::operator::POLL_INTERVAL;
 use super::shared::{NodeState, State, now_ns, ns_after, world};
-use super::supervisor::PORT;
+use super::supervisor::{PORT, setting};
 use crate::check::server::errors::code;
 use crate::check::server::{SCRIPT, SYNCED_NS};
 use crate::roll;
@@ -25,6 +25,14 @@ const SUBSCRIBE_TIMEOUT_MS: u32 = 500;
 const PUBLISH_ATTEMPTS: usize = 3;
 /// Words that appear in `aidb_cluster_status` while replicas are moving.
 const TRANSIENT_STATUSES: [&str; 6] = ["first time", "copying", "leaves", "spreading", "finishing", "is new"];
+/// The end of the health cause with which `/healthz` fails.
+const NEEDS_RESTART: &str = "writes are refused until a restart";
+/// `INFO` fields that report a failed job, and the commands that retry it without the usual one-minute delay.
+const RETRIES: [(&str, &str); 3] = [
+    ("aof_last_write_status", "BGREWRITEAOF"),
+    ("aof_last_bgrewrite_status", "BGREWRITEAOF"),
+    ("rdb_last_bgsave_status", "BGSAVE"),
+];
 /// The keys used for the final writes. Workload steps use lower numbers.
 const FINAL_KEYS: [u8; 6] = [250, 251, 252, 253, 254, 255];
 /// Maximum cluster clock error in gentle and in rough runs.
@@ -77,6 +85,7 @@ impl Client {
 
         self.shared.with(|state| {
             state.is_healthy = true;
+            state.model.causes.note_healthy();
             state.is_replacing = false;
             if state.upgraded.is_none()
                 && state.nodes_where(|node_state| node_state.is_old && node_state.is_member()).is_empty()
@@ -153,7 +162,10 @@ impl Client {
             match attempt(self) {
                 Ok(done) => return done,
                 Err((kind, reason)) if now_ns() > give_up_ns => self.env.violation(kind, reason),
-                Err(_) => self.env.sleep(POLL_INTERVAL),
+                Err(_) => {
+                    self.env.sleep(POLL_INTERVAL);
+                    self.apply_remedies();
+                }
             }
         }
     }
@@ -187,6 +199,7 @@ impl Client {
         self.check_subscribers(subscribers);
         self.check_backups();
         self.drill();
+        self.check_commands();
         for node in self.shared.members() {
             self.retry_until_ok_as(|client| client.check_bounds(node));
         }
@@ -226,11 +239,25 @@ impl Client {
                 node_state.down_until_ns = 0;
             }
         });
-        if !self.shared.topology().is_cluster() {
-            for node in self.shared.members() {
-                // After a failed sync, the store rejects writes until it is reopened.
-                if is_exempt(&[Cause::DiskError], Nodes::One(node), since(now_ns())) {
-                    self.kill(Some(node), false);
+        self.apply_remedies();
+    }
+
+    /// Does what the manual tells an operator to do after a disk error on a standalone server, and nothing more.
+    fn apply_remedies(&mut self) {
+        if self.shared.topology().is_cluster() {
+            return;
+        }
+        for node in self.shared.members() {
+            if !is_exempt(&[Cause::DiskError], Nodes::One(node), since(now_ns())) {
+                continue;
+            }
+            let info = self.ask_node(node, "INFO persistence disk").text().unwrap_or_default();
+            let needs_restart = field(&info, "aidb_health_cause").ends_with(NEEDS_RESTART);
+            if !count("a server recovers from a disk error without a restart", !needs_restart) {
+                self.kill(Some(node), false);
+            } else if setting(&self.shared, node, "engine") == "memory" {
+                for (_, request) in RETRIES.iter().filter(|(status, _)| field(&info, status) == "err") {
+                    self.ask_node(node, request);
                 }
             }
         }

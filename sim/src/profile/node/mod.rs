@@ -30,6 +30,7 @@
 //! | `fault_scenarios.rs` | correlated and transient faults |
 //! | `impostors.rs` | impostors on cluster links |
 //! | `healing.rs`, `drills.rs` | checks and operations that must succeed after the last fault |
+//! | `every_command.rs` | each data command must succeed after the last fault |
 //! | `drive.rs` | the run |
 //!
 //! | checker | file | kinds of violation |
@@ -61,6 +62,7 @@ mod data;
 mod disks;
 mod drills;
 mod drive;
+mod every_command;
 mod failover;
 mod fault_scenarios;
 mod fencing;

@@ -62,6 +62,7 @@ impl Client {
     /// Stops a node and keeps it down until `until_ns`.
     pub(super) fn stop(&mut self, node: u8, how: Stop, until_ns: u64) {
         self.note(node, || format!("stops it: {how:?}"));
+        self.shared.with(|state| state.model.causes.note_stop(node));
         self.shared.with(|state| state.note_interruption());
         self.shared.node(node, |node_state| {
             node_state.down_until_ns = until_ns;

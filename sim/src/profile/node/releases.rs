@@ -47,6 +47,7 @@ pub(super) fn install(shared: &Shared, node: u8) {
             Release::CURRENT.protocol()
         }
     });
+    shared.with(|state| state.model.causes.has_had_old_node |= version < Release::CURRENT.protocol());
     world().machines.borrow_mut().get(node).limits.insert(VERSION_LIMIT, version.into());
 }
 

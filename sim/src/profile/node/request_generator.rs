@@ -110,8 +110,14 @@ impl RequestGenerator {
         generator
     }
 
+    /// Creates a generator for short requests, which use two keys per data type.
+    pub(super) fn minimal(databases: u64) -> RequestGenerator {
+        let generator = RequestGenerator::new(0, databases, false);
+        RequestGenerator { keys: 2, elements_max: 2, bytes_max: 10, ..generator }
+    }
+
     /// Returns whether this seed may generate the command.
-    fn is_eligible(&self, spec: &Spec) -> bool {
+    pub(super) fn is_eligible(&self, spec: &Spec) -> bool {
         let is_data = spec.flags & (WRITE | READONLY) != 0 && spec.group.name != "scripting" && spec.name != "lolwut";
         let is_slow = spec.name == "lcs" && self.bytes_max > LCS_BYTES_MAX;
         is_data && !is_slow && !INTERNAL.contains(&spec.name)
@@ -244,7 +250,7 @@ impl RequestGenerator {
     }
 
     /// Generates a request from a command's syntax.
-    fn generate_request(&mut self, spec: &Spec) -> String {
+    pub(super) fn generate_request(&mut self, spec: &Spec) -> String {
         // An uppercase command name tells the model that the request may be malformed.
         self.is_malformed = self.random.one_in(8);
         let name = if self.is_malformed { spec.name.to_uppercase() } else { spec.name.to_owned() };

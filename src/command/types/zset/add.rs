@@ -5,6 +5,7 @@ use super::handle::Zset;
 use crate::command::model::data_errors;
 use crate::command::registry::{DENYOOM, FAST, Keys, SORTED_SET, WRITE};
 use crate::command::{Command, Ctx, Failure, Outcome};
+use crate::planted;
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
@@ -86,6 +87,8 @@ fn zadd(ctx: &mut Ctx<'_>, args: &[&[u8]], increment: bool, out: &mut Encoder) -
         return Err(Failure::SYNTAX);
     }
     options.check(pairs.len())?;
+    planted!(ctx, "cmd_zadd_lacks_replicas" => return Err(Failure::LACKS_REPLICAS));
+    planted!(ctx, "cmd_zadd_rejected" => return Err(Failure::SYNTAX));
     let pairs = pairs.iter().map(|[text, member]| Ok((score(text)?, *member))).collect::<Result<Vec<_>, Failure>>()?;
     add(ctx, args[1], options, &pairs, out)
 }
