@@ -285,4 +285,5 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("value_file_removed_early", "a blob file is deleted while the MANIFEST still lists it"),
     ("memtable_lookup_stops_at_leaf_end", "a wide memtable lookup misses an entry at the start of the next leaf"),
     ("memtable_prefix_too_long", "a wide memtable node skips one byte more than its keys share"),
+    ("scrub_never_starts", "the scrub thread never starts a pass"),
 ];

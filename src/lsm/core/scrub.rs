@@ -25,6 +25,7 @@ use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::parts::corruption::CorruptionFlag;
 use crate::lsm::parts::file_names::{SCRUB, manifest_name};
+use crate::planted;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -339,6 +340,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
 
     fn begin_pass_if_due(&mut self, interval: Duration) {
         let core = self.core;
+        planted!(core.env, "scrub_never_starts" => return);
         let now_ms = core.env.wall().0 / 1000;
         let since_last = Duration::from_millis(now_ms.abs_diff(self.progress.started_ms));
         let is_due = since_last >= interval && core.env.now().since(self.started_at) >= STARTUP_DELAY.min(interval / 2);

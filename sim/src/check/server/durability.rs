@@ -560,6 +560,12 @@ impl ServerModel {
         persistent
     }
 
+    /// Returns whether any node still stores a key in database 0, even an expired one.
+    pub(crate) fn stores(&self, name: &str) -> bool {
+        let key = (0, name.into());
+        self.copies.values().filter_map(|copy| copy.content.as_ref()).any(|content| content.contains_key(&key))
+    }
+
     /// Returns the live data size, counting the largest copy of each group.
     pub(crate) fn live_bytes(&self) -> u64 {
         let mut largest = vec![0; self.groups];

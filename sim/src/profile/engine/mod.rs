@@ -14,9 +14,11 @@
 //! | `backups.rs`, `read_only.rs` | checkpoints and backups; reading alongside the writer |
 //! | `repair.rs` | repair of corrupted checkpoints |
 //! | `trials.rs` | single-client tests of merge expiry, flush rate limits and space reclamation |
+//! | `background_jobs.rs` | deadlines for background jobs in an idle engine |
 //! | `meta.rs` | one log under many options |
 
 mod async_client;
+mod background_jobs;
 mod backups;
 pub mod case;
 mod client;

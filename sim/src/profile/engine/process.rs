@@ -5,7 +5,7 @@
 use super::case::Workload;
 use super::client::Client;
 use super::mirrored_db::{Change, Opened};
-use super::{Own, Shared, State, Subject, async_client, backups, common, meta, trials};
+use super::{Own, Shared, State, Subject, async_client, background_jobs, backups, common, meta, trials};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::secrets;
@@ -78,6 +78,7 @@ impl common::Subject for Subject {
         // failures.
         if shared.with(|state| state.own.answers.is_none()) {
             trials::run(env, shared);
+            background_jobs::check(env, shared);
         }
     }
 

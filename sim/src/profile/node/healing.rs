@@ -200,6 +200,7 @@ impl Client {
         self.check_backups();
         self.drill();
         self.check_commands();
+        self.check_background_job();
         for node in self.shared.members() {
             self.retry_until_ok_as(|client| client.check_bounds(node));
         }

@@ -31,6 +31,7 @@
 //! | `impostors.rs` | impostors on cluster links |
 //! | `healing.rs`, `drills.rs` | checks and operations that must succeed after the last fault |
 //! | `every_command.rs` | each data command must succeed after the last fault |
+//! | `background_jobs.rs` | deadlines for background jobs |
 //! | `drive.rs` | the run |
 //!
 //! | checker | file | kinds of violation |
@@ -51,6 +52,7 @@
 
 mod admin_requests;
 mod aging;
+mod background_jobs;
 mod backups;
 mod bounds;
 pub mod case;

@@ -473,6 +473,7 @@ impl DiskFile for SimFile {
             }
 
             world.disk(self.process).borrow().read(self.inode, offset, &mut bytes[..count]);
+            world.disk(self.process).borrow_mut().file_mut(self.inode).read_bytes += count as u64;
             if op.is_some() && world.inject_read_fault(self.process, self.inode, &mut bytes[..count]) {
                 return Err(io_error());
             }

@@ -46,6 +46,8 @@ pub(super) struct FileNode {
     pub(super) bad: Vec<(u64, u64)>,
     /// Whether the pages lost by a failed sync are evicted from the page cache when the process dies.
     pub(super) evict: bool,
+    /// The total size of all successful reads.
+    pub(super) read_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -98,6 +100,12 @@ impl DiskState {
             Node::File(file) => Some(file.cached.clone()),
             _ => None,
         }
+    }
+
+    /// Returns how many times the file at `path` has been read in full, judging by the bytes read.
+    pub(crate) fn times_read(&self, path: &Path) -> Option<u64> {
+        let Node::File(file) = &self.nodes[self.find(path).ok()? as usize] else { return None };
+        file.read_bytes.checked_div(file.cached.len() as u64)
     }
 
     /// Returns whether any file whose path matches `is_match` has an unsynced change up to `seq`.
