@@ -286,4 +286,5 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("memtable_lookup_stops_at_leaf_end", "a wide memtable lookup misses an entry at the start of the next leaf"),
     ("memtable_prefix_too_long", "a wide memtable node skips one byte more than its keys share"),
     ("scrub_never_starts", "the scrub thread never starts a pass"),
+    ("checkpoint_drops_format_marker", "a checkpoint has no format marker, so an older release opens it"),
 ];

@@ -12,6 +12,7 @@ use std::time::Duration;
 use crate::base::ErrorKind;
 use crate::command::Context;
 use crate::env::Env;
+use crate::planted;
 use crate::server::Server;
 use crate::server::config::{EngineKind, setting};
 use crate::server::host::{Host, Interval, Runtime};
@@ -54,7 +55,13 @@ pub(super) async fn run(server: Arc<Server>) {
             });
         }
 
-        if let Some(garbage) = databases.store().take_garbage() {
+        let take_garbage = || {
+            planted!(server.env, "server_garbage_kept" => if tick > 0 {
+            return None;
+            });
+            databases.store().take_garbage()
+        };
+        if let Some(garbage) = take_garbage() {
             Host::spawn_blocking("free", move || drop(garbage));
         }
         server.disk.enforce();

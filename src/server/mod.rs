@@ -202,6 +202,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_wait_counts_loading", "WAIT counts a replica that has not loaded its snapshot"),
     ("space_waits_for_idle", "deleted values keep their space while small writes go on"),
     ("server_message_after_withdrawal", "a closing session sends messages for an unconfirmed SSUBSCRIBE"),
+    ("server_garbage_kept", "deleted collections are no longer counted, but are never freed"),
 ];
 
 /// Coverage points on the server's recovery paths, which simulated runs must reach.

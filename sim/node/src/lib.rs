@@ -16,9 +16,13 @@ pub mod running;
 #[path = "../../../src/server/mod.rs"]
 pub mod server;
 
+use aidb_sim::host::CountingAllocator;
 use aidb_sim::profile::node::Program;
 use server::flags::{Invocation, parse};
 use server::parameters::{Effect, PARAMETERS, SettingKind};
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator::NEW;
 
 /// Enables the `node` profile and its sub-profiles in this process. Later calls have no effect.
 pub fn install() {

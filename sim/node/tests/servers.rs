@@ -215,6 +215,14 @@ fn assert_detects(bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case)
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
+fn the_allocator_reveals_unreported_memory() {
+    assert_detects("server_garbage_kept", "unbounded", |seed, planted| {
+        case_without_faults(seed, Topology::Single, &["engine memory"], Vec::new(), planted)
+    });
+}
+
+#[test]
 fn failover_waits_for_target_replica() {
     let actions = [Action::Cut(vec![2], 500, true), order("failover TO @replica0 6379")];
     assert_detects("server_failover_to_lagging", "lost-write", |seed, planted| {

@@ -9,6 +9,7 @@
 //! | async ordering | `profile/engine/async_client/write.rs` | `async-order` |
 //! | repairs | `profile/engine/repair.rs` | `repair` |
 //! | structure scrub | `scrub.rs` | `scrub` |
+//! | format markers | `format_markers.rs` | `old-node-misreads` |
 //! | encryption | `secrets.rs`, `profile/engine/client.rs` | `secrets`, `old-key` |
 //! | quiescence | `quiescence.rs` | `deadlock`, `livelock`, `leak`, `drop-blocks` |
 //! | events | `events.rs` | `events` |
@@ -61,6 +62,7 @@ pub mod durability;
 pub mod errors;
 pub mod events;
 pub mod evidence;
+pub(crate) mod format_markers;
 pub mod history;
 
 pub mod linear;

@@ -12,6 +12,7 @@ use crate::runtime::config::Violation;
 use crate::runtime::env::SimEnv;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::runtime::harness::Exit;
+use crate::runtime::host::freed_by;
 use crate::runtime::scheduler::{Reason, State};
 use crate::runtime::world::{Caller, Crash, LINGER_NS, World, caller};
 use std::path::Path;
@@ -44,7 +45,12 @@ impl World {
     /// Kills nodes, and wakes the fibers that wait for them.
     pub(crate) fn crash_nodes(&self, crash: Crash) {
         let is_victim = |node: u8| node > 0 && crash.node.is_none_or(|target| target == node);
-        self.kill_fibers(is_victim);
+        let heap_bytes = freed_by(|| {
+            self.kill_fibers(is_victim);
+        });
+        if let Some(node) = crash.node {
+            self.machines.borrow_mut().get(node).last_heap_bytes = heap_bytes;
+        }
         let nodes: Vec<u8> = self.core.borrow().nodes().filter(|node| is_victim(*node)).collect();
         for node in nodes {
             {

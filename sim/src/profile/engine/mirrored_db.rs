@@ -10,6 +10,7 @@ use super::mode::StepMode;
 use super::prefixes;
 use crate::SimEnv;
 use crate::check::events::Told;
+use crate::check::format_markers;
 use crate::check::value::StepId;
 use crate::host::block_on;
 use crate::profile::database::DIR;
@@ -52,6 +53,7 @@ impl Opened {
         let event_log = options.listener.then(Told::default);
         let listener = event_log.as_ref().map(Told::listener);
         let engine_options = Options { listener, ..options.opened(opening, env.incarnation()) };
+        format_markers::check_dir(0, DIR.as_ref(), engine_options.encryption.as_ref());
 
         let mut builder = DB::builder(DIR).options(engine_options);
         for (keyspace, rotation) in [("", opening), ("twin", opening + 1)] {
@@ -76,6 +78,7 @@ impl Opened {
     /// Opens the checkpoint or restored backup in `dir`.
     pub(super) fn open_copy(env: &SimEnv, options: &EngineOptions, dir: &Path) -> aidb::Result<Opened> {
         let engine_options = options.options(env.incarnation());
+        format_markers::check_dir(0, dir, engine_options.encryption.as_ref());
         Opened::with_twin(
             Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..engine_options })?,
             options,

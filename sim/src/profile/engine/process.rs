@@ -8,8 +8,8 @@ use super::mirrored_db::{Change, Opened};
 use super::{Own, Shared, State, Subject, async_client, background_jobs, backups, common, meta, trials};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
-use crate::check::secrets;
 use crate::check::value::Keys;
+use crate::check::{format_markers, secrets};
 use crate::profile::database::{DIR, Database, DatabaseState, state_hash};
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::Env;
@@ -89,6 +89,7 @@ impl common::Subject for Subject {
     fn check_files(harness: &mut Harness, shared: &Shared) {
         shared.scrub(harness);
         let options = &shared.plan().workload.options;
+        format_markers::check_disk(0, options.keys(harness.incarnations()).as_ref());
         if let Err(message) = secrets::check(&harness.files(), DIR, matches!(options.encryption, 1 | 2)) {
             harness.violation("secrets", message);
         }

@@ -12,6 +12,7 @@
 use super::Shared;
 use super::case::Op;
 use crate::check::durability::Content;
+use crate::check::format_markers;
 use crate::check::text::Text;
 use crate::check::value::StepId;
 use crate::profile::shared::ATTEMPTS;
@@ -208,6 +209,7 @@ fn read(
     options: &Options,
     prepare: impl FnOnce(&Engine<SimEnv>) -> aidb::Result<()>,
 ) -> aidb::Result<Option<Content>> {
+    format_markers::check_dir(0, dir, options.encryption.as_ref());
     let engine = Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..options.clone() })?;
     prepare(&engine)?;
     let content = shared.read_once(engine.iter(), false)?;

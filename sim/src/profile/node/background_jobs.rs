@@ -9,14 +9,15 @@
 use super::backups::{TARGET, TARGET_FLAG};
 use super::case::{MASTER, Topology};
 use super::client::{Client, Connection, deadline};
+use super::disks::SECOND;
 use super::healing::RECOVERY_TIMEOUT_MS;
 use super::operator::saved_file;
 use super::shared::{now_ns, world};
-use super::supervisor::{PORT, setting};
+use super::supervisor::{PORT, engine_dir, setting};
 use crate::base::chooser::Salted;
 use crate::roll;
-use crate::runtime::disk::DATA_DIR;
 use crate::runtime::exemptions::{Cause, DISK, Nodes, count, is_exempt, since};
+use aidb::env::Env;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
@@ -49,6 +50,7 @@ impl Client {
             self.shared.with(|state| state.stepped.is_empty()) && !is_exempt(&[Cause::Clock], Nodes::All, since(0));
         // A failed rewrite is retried only after a minute.
         let may_rewrite = value("appendonly") == "yes" && !is_exempt(DISK, Nodes::One(node), since(now_ns()));
+        let keeps_running = self.shared.workload().last_blow.is_none();
         let has_save_point = value("save").starts_with("1 ");
         let has_backups = self.shared.topology() == Topology::Single && self.shared.workload().has_flag(TARGET_FLAG);
 
@@ -63,6 +65,7 @@ impl Client {
             (is_in_memory && has_room && may_rewrite, "a growing AOF is rewritten", Client::await_rewrite),
             (has_backups && has_true_clock, "a scheduled backup is taken", Client::await_backup),
             (!self.shared.topology().is_cluster(), "an idle client is closed", Client::await_idle_timeout),
+            (is_in_memory && has_room && keeps_running, "deleted collections are freed", Client::leave_garbage),
         ];
         jobs.retain(|(is_enabled, ..)| *is_enabled);
         let (_, rule, check) = random.pick(&jobs);
@@ -78,7 +81,7 @@ impl Client {
     }
 
     fn await_scrub(&mut self, node: u8) {
-        let dir = if self.shared.topology().is_cluster() { "/data/cluster/" } else { DATA_DIR };
+        let dir = engine_dir(&self.shared);
         let is_table =
             |path: &str| path.strip_prefix(dir).is_some_and(|name| name.ends_with(".sst") && !name.contains('/'));
         if paths_on(node, is_table).is_empty() {
@@ -137,6 +140,17 @@ impl Client {
         self.configure(node, "backup-every 2s");
         self.retry_until_ok(|_| overdue_unless(newest() != before, "the scheduled backup"));
         self.configure(node, "backup-every 0");
+    }
+
+    /// Deletes collections that are too large to be freed inline. The final heap check notices if they remain.
+    fn leave_garbage(&mut self, _: u8) {
+        self.error_of(&format!("rpush original{}", " v*3000".repeat(100)));
+        for _ in 0..24 {
+            self.error_of("copy original garbage");
+            self.error_of("del garbage");
+        }
+        self.error_of("del original");
+        self.env.sleep(SECOND);
     }
 
     fn await_idle_timeout(&mut self, node: u8) {

@@ -7,6 +7,8 @@
 //!   allows. The simulated disk gives the sizes. **Tripped by** `space_waits_for_idle`.
 //! - With data in memory, it counts at most twice the live data. With data on disk, it stays within `maxmemory`. These
 //!   figures are the server's own. **Tripped by** `server_budget_ignored`.
+//! - Its heap, as measured by the allocator, is at most twice the memory that it reports, plus a fixed allowance.
+//!   **Tripped by** `server_garbage_kept`.
 //! - Its append-only file has no superseded parts, except those that the manifest still references.
 
 use super::case::{MASTER, Removal};
@@ -18,7 +20,7 @@ use super::supervisor::setting;
 use crate::check::server::CheckResult;
 use crate::profile::steps::StepId;
 use crate::runtime::disk::DATA_DIR;
-use crate::runtime::exemptions::{DISK, Nodes, applies, since};
+use crate::runtime::exemptions::{DISK, Nodes, applies, count, since};
 use aidb::env::Env;
 use std::time::Duration;
 
@@ -34,6 +36,9 @@ const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 const UNFLUSHED_BYTES: u64 = 1 << 20;
 /// Allowance for indexes, filters and empty structures.
 const SLACK_BYTES: u64 = 256 << 10;
+/// Allowances for the heap that a server does not report, such as its log buffers, tasks and statistics.
+const UNREPORTED_BYTES_IN_MEMORY: u64 = 5 << 20;
+const UNREPORTED_BYTES_ON_DISK: u64 = 24 << 20;
 /// The default memtable size.
 const DEFAULT_MEMTABLE_BYTES: u64 = 64 << 20;
 /// Time limits for the caches to shrink to their budget and for disk space to be reclaimed.
@@ -142,6 +147,32 @@ impl Client {
         self.check_table_bytes(node)?;
         self.check_aof_parts(node)?;
         self.check_memory(node)
+    }
+
+    /// Kills all nodes, and compares each one's heap with the memory that it last reported.
+    pub(super) fn check_heaps(&mut self) {
+        let mut reports = Vec::new();
+        for node in self.shared.members() {
+            reports.extend(
+                self.ask_node(node, "INFO memory").text().map(|info| (node, count_field(&info, "used_memory"))),
+            );
+        }
+        for (node, reported_bytes) in reports {
+            self.kill(Some(node), false);
+            let heap_bytes = world().machines.borrow_mut().get(node).last_heap_bytes;
+
+            let is_in_memory = setting(&self.shared, node, "engine") == "memory";
+            let allowance = if is_in_memory { UNREPORTED_BYTES_IN_MEMORY } else { UNREPORTED_BYTES_ON_DISK };
+            if count("a server reports the memory that it holds", heap_bytes > 0)
+                && heap_bytes > 2 * reported_bytes + allowance
+            {
+                // Omit the heap size, which is not deterministic.
+                let reason = format!(
+                    "a server holds far more memory than it reports; node {node} reports {reported_bytes} bytes"
+                );
+                self.env.violation("unbounded", reason);
+            }
+        }
     }
 
     fn check_table_bytes(&self, node: u8) -> CheckResult {

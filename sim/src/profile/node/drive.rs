@@ -139,6 +139,7 @@ fn run_driver(env: &SimEnv, shared: &Shared) {
     });
     // The background writer has a write in flight.
     add_exemption(Cause::Crash, Nodes::All, Lasts::ToTheEnd);
+    operator.check_heaps();
     env.crash_nodes(None, None);
 }
 

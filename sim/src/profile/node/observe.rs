@@ -385,6 +385,7 @@ fn inspect_on_node(shared: &Shared, node: u8, findings: &RefCell<Vec<String>>) {
     }
 
     for store in applied.iter().filter_map(|data| data()) {
+        report(releases::check_formats(shared, node, &|| DatabaseSnapshot::of(store.clone(), 0)));
         let verdict = match read(&|| DatabaseSnapshot::of(store.clone(), 0)) {
             Ok(content) => shared.with(|state| state.model.check_backup(content.unwrap_or_default(), 0)),
             Err(why) => Err(why),

@@ -12,11 +12,12 @@
 
 use super::case::Stop;
 use super::client::Client;
-use super::shared::{Origin, Shared, world};
-use super::supervisor::{add_node, setting};
+use super::shared::{Origin, Shared, now_ns, world};
+use super::supervisor::{add_node, engine_dir, setting};
+use crate::check::format_markers::admitted_release;
 use crate::check::server::CheckResult;
 use crate::roll;
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
+use crate::runtime::exemptions::{Cause, DISK, Lasts, Nodes, add_exemption, count, is_exempt, since};
 use crate::runtime::scheduler::NODES_MAX;
 use aidb::Release;
 use aidb::command::db::DatabaseSnapshot;
@@ -79,23 +80,35 @@ pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
     }
 }
 
-/// Checks a node's record formats under `compatible-with`, because a command that bypasses the gate emits no event.
+/// Checks a node's record formats against `compatible-with` and, after the last fault, against the format marker
+/// on its disk. A command that bypasses the gate emits no event.
 pub(super) fn check_formats(
     shared: &Shared,
     node: u8,
     snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>,
 ) -> CheckResult {
-    let Ok(limit) = setting(shared, node, "compatible-with").parse::<Release>() else { return Ok(()) };
-    if setting(shared, node, "engine") == "memory" {
+    let configured = setting(shared, node, "compatible-with").parse::<Release>().ok();
+    // Releases before 0.2.0 get no marker, and a full disk may delay one.
+    let needs_marker = configured.is_none_or(|limit| limit >= Release::V0_2_0)
+        && shared.with(|state| state.is_healing)
+        && !is_exempt(DISK, Nodes::One(node), since(now_ns()));
+    if setting(shared, node, "engine") == "memory" || (configured.is_none() && !needs_marker) {
         return Ok(());
     }
     // The model handles unreadable contents.
     let Ok(snapshot) = snapshot() else { return Ok(()) };
+    let marked = if needs_marker { admitted_release(node, engine_dir(shared).as_ref()) } else { None };
+    count("the format marker on disk covers every record", marked.is_some());
+    let Some(limit) = configured.into_iter().chain(marked).min() else { return Ok(()) };
 
     let mut result = Ok(());
     for db in 0..snapshot.sizes().count() {
         let _ = snapshot.visit(db, &mut |ctx, key| {
-            if let Some(release) = ctx.header(key)?.map(min_release).filter(|release| *release > limit) {
+            if let Some(release) = ctx
+                .get(key)?
+                .map(|record| min_release(record.header(), record.payload()))
+                .filter(|release| *release > limit)
+            {
                 let reason = format!(
                     "a record requires a newer release; {} requires {release}, but the limit is {limit}",
                     key.escape_ascii()
@@ -108,11 +121,15 @@ pub(super) fn check_formats(
     result
 }
 
-/// Returns the oldest release that can read a record, judging only by its header.
-fn min_release(header: Header) -> Release {
+/// Returns the oldest release that can read a record.
+fn min_release(header: &Header, payload: &[u8]) -> Release {
     match (header.kind, header.split) {
         // This header identifies a collection that uses patches.
         (Kind::List | Kind::Set | Kind::Zset | Kind::Hash, Some((_, 0))) => Release::V0_2_0,
+        // A document that is stored in leaves.
+        (Kind::Json, Some(_)) if payload.starts_with(&[0xff]) => Release::V0_2_0,
+        // A string in wide chunks.
+        (Kind::String, Some(_)) if !payload.is_empty() => Release::V0_1_1,
         (Kind::Json | Kind::Bloom, _) => Release::V0_1_1,
         _ => Release::V0_1_0,
     }
@@ -126,7 +143,7 @@ pub(super) fn check_version(shared: &Shared, version: u32, address: &str) -> Che
     let mut old_nodes = shared.nodes_where(|node_state| node_state.is_old && !node_state.is_replaced).into_iter();
     let Some(node) = old_nodes.find(|node| super::supervisor::host_of(shared, *node) == host) else { return Ok(()) };
 
-    crate::runtime::exemptions::count("a cluster has the version of its oldest node", true);
+    count("a cluster has the version of its oldest node", true);
     let node_version = old_version();
     if version > node_version {
         let reason = format!(

@@ -4,8 +4,10 @@ use super::Program;
 use super::case::{Action, Step, Topology};
 use super::shared::{NodeState, Origin, Shared, now_ns, ns_after, world};
 use super::{corruption, releases};
+use crate::check::format_markers;
 use crate::check::server::errors::cause_in;
 use crate::host::name_of;
+use crate::runtime::disk::DATA_DIR;
 use crate::runtime::exemptions::{Cause, DISK, Nodes, count, is_exempt, since};
 use crate::runtime::scheduler::Process;
 use crate::{Exit, SimEnv, roll};
@@ -157,6 +159,11 @@ fn command_line(settings: &[(String, String)]) -> Vec<String> {
     settings.iter().flat_map(|(name, value)| [format!("--{name}"), value.clone()]).collect()
 }
 
+/// Returns the directory that holds a node's tables, with a trailing slash.
+pub(super) fn engine_dir(shared: &Shared) -> &'static str {
+    if shared.topology().is_cluster() { "/data/cluster/" } else { DATA_DIR }
+}
+
 /// Returns whether any step has this action, including as half of a concurrent pair.
 fn has_action(shared: &Shared, wanted: &Action) -> bool {
     let has = |action: &Action| match action {
@@ -237,6 +244,7 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
         env.crash_nodes(Some(node), None);
     });
 
+    format_markers::check_disk(node, None);
     let status = status.take();
     let is_graceful = status == Some(Ok(())) && !skips_last_save(shared, node);
     shared.with(|state| state.model.end_node(node, is_graceful));

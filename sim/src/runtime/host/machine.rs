@@ -34,6 +34,8 @@ pub(crate) struct Machine {
     pub(crate) fails_next_sync: bool,
     /// Set whenever the disk returns an injected error.
     pub(crate) has_disk_error: bool,
+    /// The heap size of the last process that was killed on this machine alone.
+    pub(crate) last_heap_bytes: u64,
     /// The SIGTERM handler, if the process has installed one.
     pub(crate) terminate: Option<Rc<dyn Fn()>>,
 }

@@ -6,11 +6,13 @@
 //! |---|---|
 //! | `task.rs` | futures on fibers, and their timers |
 //! | `machine.rs` | a node's address, name, power and signals |
+//! | `heap.rs` | a process's heap size |
 //! | `tcp.rs` | connections |
 //! | `fibers.rs` | the async runtime built from these parts |
 
 #[cfg(feature = "replicated")]
 mod fibers;
+mod heap;
 mod machine;
 mod task;
 mod tcp;
@@ -18,6 +20,8 @@ mod tcp;
 pub use crate::runtime::fiber::STACK_BYTES;
 #[cfg(feature = "replicated")]
 pub use fibers::Fibers;
+pub use heap::CountingAllocator;
+pub(crate) use heap::freed_by;
 pub(crate) use machine::Machines;
 #[cfg(feature = "profiles")]
 pub(crate) use machine::{OUTSIDE, name_of};

@@ -17,6 +17,7 @@ use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::env::{Disk, Env};
 use crate::lsm::core::state::Core;
+use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::handles::db::Engine;
 use crate::lsm::parts::file_names::{table_path, value_path};
 use crate::planted;
@@ -131,7 +132,9 @@ impl<'a, E: Env> CheckpointWriter<'a, E> {
             })?;
         }
 
-        builder.finish(live.next_file, &live.as_edit())?;
+        let edit = live.as_edit();
+        planted!(core.env, "checkpoint_drops_format_marker" => let edit = VersionEdit { mark: None, ..edit });
+        builder.finish(live.next_file, &edit)?;
         core.env.reached("lsm.checkpoint");
         Ok(report)
     }

@@ -1,0 +1,87 @@
+//! Checks format markers against the bytes on a simulated disk, without asking the engine.
+//!
+//! **Invariant:** a directory whose live tables need a later release than 0.1.1 has a marker that locks older releases
+//! out. This includes checkpoints, restored backups, repaired databases and recovered cluster nodes. **Tripped by**
+//! `checkpoint_drops_format_marker`.
+
+use crate::host::world;
+use crate::runtime::disk::DiskState;
+use aidb::base::checksum::crc32;
+use aidb::lsm::crypt::{FileKey, FileKind};
+use aidb::lsm::manifest::format::{VersionEdit, decode_current, decode_file, key_header};
+use aidb::{KeyRing, Release};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// The table footer's size, and the offsets of its version and checksum.
+const FOOTER_BYTES: usize = 152;
+const VERSION_AT: usize = 136;
+const CHECKSUM_AT: usize = 140;
+
+/// Reads the current MANIFEST in `dir`. Returns `None` if no release would open the directory.
+fn read_manifest(disk: &DiskState, dir: &Path, keys: Option<&KeyRing>) -> Option<Vec<VersionEdit>> {
+    if disk.content(&dir.join("INCOMPLETE")).is_some() {
+        return None;
+    }
+    let number = decode_current(&disk.content(&dir.join("CURRENT"))?).ok()?;
+    let path = dir.join(format!("MANIFEST-{number:06}"));
+    let bytes = disk.content(&path)?;
+    let header = key_header(&bytes, number).ok()?;
+    let key = header.map(|header| FileKey::open(keys, FileKind::Manifest, number, header, &path)).transpose().ok()?;
+    Some(decode_file(&bytes, number, key.as_ref()).ok()?.0)
+}
+
+fn marked_release(edits: &[VersionEdit]) -> Release {
+    let marker = edits.first().and_then(|edit| edit.mark.as_ref());
+    marker.and_then(|marker| marker.release.parse().ok()).unwrap_or(Release::V0_1_0)
+}
+
+/// Returns the oldest release that can read a table, or `None` if its footer is missing or corrupt.
+fn table_release(disk: &DiskState, dir: &Path, number: u64) -> Option<Release> {
+    let bytes = disk.content(&dir.join(format!("{number:06}.sst")))?;
+    let (body, footer) = bytes.split_last_chunk::<FOOTER_BYTES>()?;
+    let checksum = crc32(&[number, body.len() as u64], &[&footer[..CHECKSUM_AT]]);
+    footer[CHECKSUM_AT..].starts_with(&checksum.to_le_bytes()).then_some(match footer[VERSION_AT] {
+        ..=2 => Release::V0_1_0,
+        3 | 4 => Release::V0_2_0,
+        _ => Release::V0_3_0,
+    })
+}
+
+/// Returns the oldest release that the marker in `dir` admits, or `None` if there is no readable database.
+pub(crate) fn admitted_release(node: u8, dir: &Path) -> Option<Release> {
+    read_manifest(&world().disks[usize::from(node)].borrow(), dir, None).as_deref().map(marked_release)
+}
+
+/// Checks every database directory on a node's disk, and reports a violation to the world.
+pub(crate) fn check_disk(node: u8, keys: Option<&KeyRing>) {
+    let paths = world().disks[usize::from(node)].borrow().file_paths();
+    for dir in paths.iter().filter_map(|path| path.strip_suffix("/CURRENT")) {
+        check_dir(node, dir.as_ref(), keys);
+    }
+}
+
+/// Like [`check_disk`], but for one directory.
+pub(crate) fn check_dir(node: u8, dir: &Path, keys: Option<&KeyRing>) {
+    let world = world();
+    let disk = world.disks[usize::from(node)].borrow();
+    let Some(edits) = read_manifest(&disk, dir, keys) else { return };
+
+    let mut tables = BTreeSet::new();
+    for tree in edits.iter().flat_map(|edit| &edit.trees) {
+        for (_, number) in &tree.removed {
+            tables.remove(number);
+        }
+        tables.extend(tree.added.iter().map(|(_, table)| table.file_no));
+    }
+
+    let admitted = marked_release(&edits);
+    let needed = tables.into_iter().filter_map(|number| table_release(&disk, dir, number)).max();
+    if let Some(needed) = needed.filter(|needed| *needed > admitted) {
+        let message = format!(
+            "a directory lacks its format marker; {} admits {admitted}, but has a table for {needed}",
+            dir.display()
+        );
+        world.violate("old-node-misreads", message);
+    }
+}
