@@ -41,6 +41,7 @@ use crate::env::{Disk, OpenMode, read_file, write_file_atomic};
 use crate::failure;
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Options, WriteBatch};
+use crate::planted;
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Latch;
@@ -360,6 +361,7 @@ impl<P: Platform> Recovery<'_, P> {
             batch.put([FIRST_FORMER, &key].concat(), value);
         }
 
+        planted!(env, "recovery_forgets_metadata" => batch = WriteBatch::new());
         new_meta.write(&mut batch)?;
         drop(new_meta);
 

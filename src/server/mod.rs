@@ -203,6 +203,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("space_waits_for_idle", "deleted values keep their space while small writes go on"),
     ("server_message_after_withdrawal", "a closing session sends messages for an unconfirmed SSUBSCRIBE"),
     ("server_garbage_kept", "deleted collections are no longer counted, but are never freed"),
+    ("recovery_forgets_metadata", "cluster-recover keeps the keys, but loses the users and shared settings"),
 ];
 
 /// Coverage points on the server's recovery paths, which simulated runs must reach.

@@ -16,7 +16,7 @@ use crate::fault::{At, Fault, Loss};
 use crate::host::{Machines, Tcp};
 use crate::runtime::archive::ArchiveState;
 use crate::runtime::config::{Violation, WorldConfig};
-use crate::runtime::disk::DiskState;
+use crate::runtime::disk::{DiskState, Interceptor};
 use crate::runtime::fiber::{self, Fiber, FiberStatus};
 use crate::runtime::harness::Exit;
 use crate::runtime::net::Network;
@@ -54,6 +54,7 @@ pub(crate) struct World {
     pub(crate) violation: RefCell<Option<Violation>>,
     pub(crate) observer: OnceCell<Observer>,
     pub(crate) tasks: Tasks,
+    pub(crate) interceptor: Cell<Option<Interceptor>>,
     killing: Cell<bool>,
     panicking: Cell<bool>,
     /// The fibers inside [`catch_panic`]. Those that have panicked are also in `unwinding`.

@@ -192,6 +192,29 @@ pub enum Action {
     Arrange(Vec<u8>, bool),
     /// Starts the first action and, after a delay in milliseconds, the second on the same node.
     Beside(Box<Action>, u32, Box<Action>),
+    /// Follows a procedure once the faults have stopped, and checks that nothing is lost. A recovery or restore may be
+    /// interrupted by a power loss after the given number of disk writes.
+    Follow(Procedure, Option<u32>),
+}
+
+/// An operator procedure from the manual.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Procedure {
+    /// Restarts all nodes gracefully.
+    Restart,
+    /// Gives a replica or cluster node an empty directory.
+    ReplaceNode,
+    /// Runs `FAILOVER`.
+    Failover,
+    /// Runs `DEBUG RELOAD`.
+    Reload,
+    /// Takes a backup, empties all directories, and starts with `backup-restore-if-empty`.
+    RestoreIfEmpty,
+    /// Takes a backup, empties all directories, and starts one node with `cluster-load`.
+    LoadBackup,
+    /// Empties the other nodes' directories, and starts this one with `cluster-recover`.
+    Recover,
 }
 
 impl Action {

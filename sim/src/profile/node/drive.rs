@@ -214,7 +214,9 @@ fn perform(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::Inspect => {
             let _ = client.inspect(node);
         }
-        Action::Change(what) => client.change(at, *what),
+        Action::Change(what) => {
+            client.change(at, *what);
+        }
         Action::Probe(what) => client.probe(at, *what),
         Action::Tune(count) => client.tune(at, *count),
         Action::Pulse => client.pulse(),
@@ -228,6 +230,9 @@ fn perform(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::Cut(others, ms, is_mutual) => client.cut(node, others, *ms, *is_mutual),
         Action::GoBack(how) => client.downgrade_node(node, *how),
         Action::Mute => client.mute(node),
+        Action::Follow(procedure, interruption) => {
+            client.shared.with(|state| state.procedures.push((at, *procedure, *interruption)))
+        }
         #[cfg(target_os = "linux")]
         Action::Intrude => client.intrude(node),
         #[cfg(not(target_os = "linux"))]

@@ -34,6 +34,8 @@ const VALUE_PREFIX: &str = "THIS-MAY-ROT:";
 pub(super) fn check_discard(shared: &Shared, node: u8, mark: &str) -> CheckResult {
     // Without a complete copy in the same directory, the corruption must be confirmed.
     let has_copy = match mark {
+        // An empty replica fetches its initial data in the same way as a corrupt one.
+        "raft.repaired" if shared.with(|state| state.is_bootstrapping) => return Ok(()),
         "raft.repaired" | "server.replica_repairs" => true,
         "server.engine_set_aside" | "server.lost_directory_replaced" | "raft.damage_discarded" => false,
         _ => return Ok(()),

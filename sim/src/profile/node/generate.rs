@@ -18,7 +18,7 @@ use super::focus::{self, ANY_GROUPS, Focus, Groups};
 use super::kinds::{self, APPLICATIONS, OperationKind, REQUESTS, RequestKind};
 use super::request_generator::RequestGenerator;
 use super::settings::{self, Need};
-use super::{admin_requests, backups, failover, fencing, production};
+use super::{admin_requests, backups, failover, fencing, production, staging};
 use crate::base::chooser::Salted;
 use crate::check::linear::Call;
 use crate::check::server::DATABASES;
@@ -156,7 +156,9 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     if needs_backups || generator.one_in(if is_cluster { 3 } else { 6 }) {
         generator.add_backups(&mut workload);
     }
-    if let Some(turn) = production::turn_of(seed) {
+    if let Some(staging) = staging::of(profile, seed) {
+        (staging.stage)(&mut workload, &mut generator.random);
+    } else if let Some(turn) = production::turn_of(seed) {
         production::stage(&mut workload, turn / IN_PRODUCTION.len() as u64, &mut generator.random);
     } else if let Some(turn) = failover::turn_of(profile, seed) {
         failover::stage(&mut workload, turn, &mut generator.random);
@@ -229,9 +231,11 @@ impl Generator {
         let mut random = Salted::new(seed ^ 0x6e6f_6465);
         let kind = TopologyKind::of(profile, seed);
         let failover_turn = failover::turn_of(profile, seed);
-        let is_production = production::turn_of(seed).is_some() || failover_turn.is_some();
+        let staging = staging::of(profile, seed);
+        let is_production = staging.is_some() || production::turn_of(seed).is_some() || failover_turn.is_some();
         let focus = if is_production { None } else { focus_of(kind, seed, &mut random) };
         let topology = match kind {
+            _ if let Some(staging) = staging => staging.topology,
             TopologyKind::Single => Topology::Single,
             TopologyKind::Replicas => Topology::Replicas(random.pick(&[2, 2, 3])),
             TopologyKind::Cluster if failover_turn.is_some() => Topology::Cluster { nodes: 3, groups: 1 },
@@ -240,6 +244,7 @@ impl Generator {
         };
 
         let is_gentle = match (production::turn_of(seed), focus) {
+            _ if let Some(staging) = staging => staging.is_gentle,
             // Every fourth run of each scenario has additional faults.
             (Some(turn), _) => turn / IN_PRODUCTION.len() as u64 % 4 != 3,
             (None, Some(focus)) => focus.is_gentle,

@@ -198,6 +198,7 @@ impl Client {
         self.check_metadata();
         self.check_subscribers(subscribers);
         self.check_backups();
+        self.follow_procedures();
         self.drill();
         self.check_commands();
         self.check_background_job();
@@ -288,7 +289,7 @@ impl Client {
     }
 
     /// Waits until all nodes are healthy, forgotten nodes have exited, and replicas have caught up.
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         self.retry_until_ok(Client::check_members);
         if self.shared.topology().has_replicas() {
             self.retry_until_ok(Client::check_offsets);
@@ -436,7 +437,7 @@ impl Client {
     }
 
     /// Checks that every group accepts a write and that every node's data matches the model.
-    fn check_data(&mut self) {
+    pub(super) fn check_data(&mut self) {
         let keys = if self.shared.topology().is_cluster() { &FINAL_KEYS[..] } else { &FINAL_KEYS[..1] };
         for key in keys {
             self.await_served("a key", |client, node| match client.ask(node, &[command(format!("INCR key{key}"))]) {
@@ -471,7 +472,7 @@ impl Client {
     }
 
     /// Checks that all nodes have the same library, and in a cluster the same users and settings.
-    fn check_metadata(&mut self) {
+    pub(super) fn check_metadata(&mut self) {
         let members = self.shared.members();
         let called = self.shared.with(|state| state.tick());
         let agreed = self.retry_until_ok(|client| client.agreed_metadata(&members));
@@ -506,7 +507,7 @@ impl Client {
     }
 
     /// Checks that all nodes are ready, and that a backup succeeds.
-    fn check_backups(&mut self) {
+    pub(super) fn check_backups(&mut self) {
         if self.shared.workload().has_flag(HTTP_FLAG) {
             self.retry_until_ok(|client| {
                 for node in client.shared.members() {

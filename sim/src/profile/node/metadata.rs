@@ -49,11 +49,11 @@ impl Client {
         self.shared.with(|state| body(state.registers.entry(key).or_default()))
     }
 
-    /// Sets the metadata to this step's number.
-    pub(super) fn change(&mut self, (step, node): (StepId, u8), kind: Metadata) {
+    /// Sets the metadata to this step's number. Returns whether the change was acknowledged.
+    pub(super) fn change(&mut self, (step, node): (StepId, u8), kind: Metadata) -> bool {
         let is_cluster = self.shared.topology().is_cluster();
         if kind == Metadata::Setting && !is_cluster {
-            return;
+            return false;
         }
 
         let called = self.shared.with(|state| state.tick());
@@ -80,10 +80,12 @@ impl Client {
             }
         };
 
-        if outcomes.iter().all(Outcome::is_done) {
+        let is_acknowledged = outcomes.iter().all(Outcome::is_done);
+        if is_acknowledged {
             let answered = self.shared.with(|state| state.tick());
             self.with_register(kind, node, |register| register.acknowledge(step, answered));
         }
+        is_acknowledged
     }
 
     /// Exercises the metadata on a node and checks which version is in effect.

@@ -12,6 +12,7 @@
 //! | `case.rs` | the workload as plain data |
 //! | `releases.rs` | nodes of earlier releases, and their checker |
 //! | `generate.rs`, `kinds.rs`, `focus.rs` | case generation; step weights for mixed and focused seeds |
+//! | `staging.rs` | seeds with a fixed topology and scenario |
 //! | `production.rs` | seeds that reproduce production conditions |
 //! | `request_generator.rs`, `aging.rs`, `settings.rs` | random requests; aging workloads; random settings |
 //! | `conversation.rs`, `commands.rs` | pipelines of generated requests; requests with unchecked replies |
@@ -21,6 +22,7 @@
 //! | `client.rs` | connections, redirects, and the outcome of a request |
 //! | `data.rs`, `metadata.rs` | application steps on keys; on libraries, users and settings |
 //! | `operator.rs`, `admin_requests.rs` | operator steps; generated admin requests |
+//! | `procedures.rs` | sequences of restores, recoveries and other operator procedures |
 //! | `failover.rs` | exactly-once execution across leader changes and broken links |
 //! | `fencing.rs` | clients that are killed while they write |
 //! | `backups.rs`, `restores.rs` | backups and health checks; restoring a master from backup |
@@ -77,12 +79,14 @@ mod kinds;
 mod metadata;
 mod observe;
 mod operator;
+mod procedures;
 mod production;
 mod releases;
 mod request_generator;
 mod restores;
 mod settings;
 mod shared;
+mod staging;
 mod supervisor;
 
 #[doc(hidden)]

@@ -16,7 +16,7 @@ const NO_TLS: &str = "TLS for clients and masters is not simulated";
 const NO_SOCKET: &str = "Unix sockets are not simulated";
 const NO_LOGIN: &str = "clients and replicas of a run have no password for the default user";
 const ANNOUNCED: &str = "clients and masters connect to the address that is announced";
-const NEW_CLUSTER: &str = "it bootstraps a new cluster, and the model tracks only one";
+const NEW_CLUSTER: &str = "it bootstraps a new cluster, which only an operator procedure may do";
 const CHANGES_REPLIES: &str = "it changes replies, and the reference runs with its default";
 
 /// Settings that are never generated from the table.

@@ -4,7 +4,7 @@
 
 use super::admin_requests::FailoverOrder;
 use super::backups::TargetCopy;
-use super::case::{FOLLOWER, MASTER, Metadata, Topology, Workload};
+use super::case::{FOLLOWER, MASTER, Metadata, Procedure, Topology, Workload};
 use super::corruption::DamagedFile;
 use crate::SimEnv;
 use crate::check::cut::Increment;
@@ -12,6 +12,7 @@ use crate::check::evidence::Time;
 use crate::check::register::Register;
 use crate::check::server::ServerModel;
 pub(super) use crate::host::world;
+use crate::profile::steps::StepId;
 use crate::runtime::disk::DiskState;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use aidb::command::{Databases, Store};
@@ -125,6 +126,8 @@ pub(super) struct State {
     pub(super) roles_changed_ns: u64,
     /// Whether a replaced directory may still lack data.
     pub(super) is_replacing: bool,
+    /// Whether empty nodes are receiving the initial data of a restored or recovered cluster.
+    pub(super) is_bootstrapping: bool,
     /// The number of node removals and disk replacements so far.
     pub(super) removals: u64,
     /// The nodes whose wall clocks have jumped, each with its start count at the time.
@@ -156,6 +159,8 @@ pub(super) struct State {
     /// Number of `BACKUP ANEW` requests that may still arrive.
     pub(super) open_anews: u32,
     pub(super) failovers: Vec<FailoverOrder>,
+    /// The procedures to follow once the faults have stopped, each with its step, node and interruption.
+    pub(super) procedures: Vec<((StepId, u8), Procedure, Option<u32>)>,
     /// How many times a cluster node has become a group's leader.
     pub(super) elections: u64,
     /// Metadata registers, keyed by kind and node. Shared metadata uses node 0.

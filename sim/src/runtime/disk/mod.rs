@@ -22,11 +22,13 @@
 
 mod change;
 mod crash;
+mod intercept;
 mod state;
 mod targeted_faults;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use intercept::Interceptor;
 pub(crate) use state::DiskState;
 pub use state::FileContent;
 pub(crate) use targeted_faults::DATA_DIR;
@@ -201,6 +203,7 @@ fn mutate_in_two_steps<T, B>(
                 return Err(process_dead_error());
             }
             world.switch_point(me);
+            world.yield_to_interceptor(process.node, me);
             let (io, crash) = world.core.borrow_mut().faults.begin_io();
             let prepared = world.trace_result(begin(&world, Some(me)))?;
             world.begin_op(me);
