@@ -192,6 +192,7 @@ pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_stretch_miscounted", "an element pushed into an unevenly spaced list segment is not counted"),
     ("cmd_zadd_lacks_replicas", "ZADD fails with NOREPLICAS although no replica is required"),
     ("cmd_zadd_rejected", "every ZADD fails with a syntax error"),
+    ("cmd_json_split_page_misplaced", "the second half of a split JSON page moves to the end of the document"),
 ];
 
 /// Whether this build has the [`HANDLER_PLANTED_BUGS`].

@@ -59,7 +59,7 @@ const COUNT: Word = Count("");
 const SHORT_TEXT: Word = Filler(60);
 const JSON_TEXT: Word = Joined(&[Text("\""), Filler(400), Text("\"")]);
 
-pub(super) const AGING_WORKLOADS: [AgingWorkload; 12] = [
+pub(super) const AGING_WORKLOADS: [AgingWorkload; 14] = [
     SORTED_SETS,
     SETS,
     LISTS,
@@ -72,6 +72,8 @@ pub(super) const AGING_WORKLOADS: [AgingWorkload; 12] = [
     LARGE_STRINGS,
     JSON_DOCUMENTS,
     BLOOM_FILTERS,
+    LONG_NAMES,
+    HYPERLOGLOGS,
 ];
 
 const SORTED_SETS: AgingWorkload = &[
@@ -218,6 +220,33 @@ const BLOOM_FILTERS: AgingWorkload = &[
     &[Text("bf.mexists"), OneOfManyKeys("bloo"), MEMBER, MEMBER, MEMBER],
     &[Text("copy"), OneOfManyKeys("bloo"), OneOfManyKeys("bloo"), Text("REPLACE")],
     &[Text("del"), OneOfManyKeys("bloo")],
+];
+
+/// A name that falls on either side of the 1,024 bytes from which its store key is shortened.
+const LONG_NAME: Word = Joined(&[Text("n*1020\""), Count("m"), COUNT]);
+
+/// Names around the length limits that are part of the storage format, and that a seed therefore cannot lower.
+const LONG_NAMES: AgingWorkload = &[
+    &[Text("sadd"), Key("set0"), LONG_NAME, LONG_NAME, MEMBER],
+    &[Text("srem"), Key("set0"), LONG_NAME, LONG_NAME],
+    &[Text("hset"), Key("hash0"), LONG_NAME, COUNT, LONG_NAME, COUNT],
+    &[Text("hpexpire"), Key("hash0"), NUMBER, Text("FIELDS 2"), LONG_NAME, LONG_NAME],
+    &[Text("zadd"), Key("sort0"), Text("1"), LONG_NAME, COUNT, LONG_NAME],
+    &[Text("zrank"), Key("sort0"), LONG_NAME],
+    &[Text("zpopmin"), Key("sort0"), Text("1")],
+    &[Text("zunionstore"), Key("sort1"), Text("2"), Key("sort0"), Key("set0")],
+    &[Text("xadd"), OneOfTwoKeys("stre"), Text("9-*"), Filler(1500), COUNT],
+];
+
+const VISITORS: Word = Repeated(&[Joined(&[MEMBER, MEMBER]), Joined(&[NUMBER, MEMBER])]);
+
+/// HyperLogLogs that outgrow the sparse encoding, whose limit is visible to clients.
+const HYPERLOGLOGS: AgingWorkload = &[
+    &[Text("pfadd"), Key("hype0"), VISITORS],
+    &[Text("pfadd"), Key("hype1"), MEMBER],
+    &[Text("pfcount"), OneOfTwoKeys("hype"), OneOfTwoKeys("hype")],
+    &[Text("pfmerge"), OneOfTwoKeys("hype"), OneOfTwoKeys("hype")],
+    &[Text("del"), Key("hype1")],
 ];
 
 /// Generates a request for an aging workload. Its keys start with the hash `tag`.

@@ -33,7 +33,9 @@ const RESTART_DELAY_MS: u32 = 500;
 /// How often nodes renew their start records in runs that copy a live directory.
 pub(super) const RENEWAL_MS: u64 = 500;
 /// With these limits, a hundred elements behave like a large collection.
-const LOW_LIMITS: [(&str, u64); 5] = [
+const LOW_LIMITS: [(&str, u64); 7] = [
+    ("cmd.json_leaf_bytes", 512),
+    ("cmd.json_page_leaves", 3),
     ("cmd.small_bytes", 1),
     ("cmd.page_entries", 24),
     ("cmd.page_worn", 4),

@@ -254,18 +254,18 @@ impl Link {
     }
 }
 
-/// Splits `text` into leaves. It must start at a token boundary.
-pub(super) fn cut(mut text: &[u8]) -> impl Iterator<Item = &[u8]> {
+/// Splits `text` into leaves of about `leaf_bytes`. It must start at a token boundary.
+pub(super) fn cut(mut text: &[u8], leaf_bytes: usize) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         if text.is_empty() {
             return None;
         }
         let mut len = token::end(text, 0);
-        while len < LEAF_BYTES.min(text.len()) {
+        while len < leaf_bytes.min(text.len()) {
             let end = token::end(text, len);
             // Keep the leaf within its allocator size class. This also gives a long string its own leaf, so that nearby
             // edits do not rewrite it.
-            if end > LEAF_BYTES {
+            if end > leaf_bytes {
                 break;
             }
             len = end;

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `text`, `token` | validates and compacts client JSON; tokenizes compact text |
 //! | [`format`](mod@format) | the format of leaves and their index |
+//! | `sizes` | when leaves and pages are split or merged |
 //! | `stored` | reads, writes and checks whole documents in each format |
 //! | `rope`, `document` | the text of an open document, and its changes; the values in that text |
 //! | `shortcuts` | tables for a command that searches the same text many times |
@@ -29,6 +30,7 @@ mod read;
 mod rope;
 mod select;
 mod shortcuts;
+mod sizes;
 mod stored;
 #[cfg(test)]
 mod tests;

@@ -14,19 +14,17 @@
 //! **Work limit.** The rope counts its command's steps and fails at the limit. A step is one visited value or
 //! [`STEP_BYTES`] of text.
 
-use super::format::{LEAF_BYTES, Link, MemberName, PAGE_LEAVES, Summary, cut};
-use super::stored::{self, Parts, RECORD_BYTES_MAX, StoredText, malformed};
+use super::format::{Link, MemberName, PAGE_LEAVES, Summary, cut};
+use super::sizes::PartSizes;
+use super::stored::{self, Parts, StoredText, malformed};
 use super::text;
 use crate::command::db::features::Feature;
 use crate::command::{Ctx, Failure, Outcome};
 use crate::lsm::Value;
+use crate::planted;
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 
-/// A leaf that grows beyond this size is split.
-const LEAF_BYTES_MAX: usize = LEAF_BYTES + LEAF_BYTES / 2;
-/// A leaf that shrinks below this size is merged with a neighbour.
-const LEAF_BYTES_MIN: usize = LEAF_BYTES / 4;
 /// A document is rewritten once it has used this many element numbers, so that they never overflow.
 const ELEMENT_NUMBERS_MAX: u32 = 1 << 30;
 
@@ -127,17 +125,17 @@ impl Leaf {
         text
     }
 
-    fn has_shrunk(&self) -> bool {
-        self.link.is_none() && self.len() < LEAF_BYTES_MIN
+    fn has_shrunk(&self, sizes: PartSizes) -> bool {
+        self.link.is_none() && self.len() < sizes.leaf_bytes_min()
     }
 }
 
 /// Groups leaves into new pages.
-fn paginate(leaves: impl IntoIterator<Item = Leaf>) -> Vec<Page> {
+fn paginate(leaves: impl IntoIterator<Item = Leaf>, sizes: PartSizes) -> Vec<Page> {
     let mut leaves = leaves.into_iter().peekable();
     let mut pages = Vec::new();
     while leaves.peek().is_some() {
-        pages.push(Page::new(leaves.by_ref().take(PAGE_LEAVES).collect()));
+        pages.push(Page::new(leaves.by_ref().take(sizes.page_leaves).collect()));
     }
     pages
 }
@@ -148,6 +146,7 @@ pub(super) struct Rope<'r, 'c> {
     /// `None` if the document is stored as a string.
     parts: Option<Parts>,
     pages: Vec<Page>,
+    sizes: PartSizes,
     bytes: usize,
     /// Element numbers to delete when the changes are stored.
     removed: Vec<u32>,
@@ -156,6 +155,7 @@ pub(super) struct Rope<'r, 'c> {
 
 impl<'r, 'c> Rope<'r, 'c> {
     pub(super) fn new(ctx: &'r Ctx<'c>, stored: StoredText) -> Result<Rope<'r, 'c>, Failure> {
+        let sizes = PartSizes::of(ctx);
         let mut parts = None;
         let mut total = Summary::default();
         let pages = match stored {
@@ -164,24 +164,25 @@ impl<'r, 'c> Rope<'r, 'c> {
                 total = Summary::of_all(&links);
                 links.into_iter().map(Page::stored).collect()
             }
-            StoredText::Whole(text) if text.len() <= RECORD_BYTES_MAX => {
+            StoredText::Whole(text) if text.len() <= sizes.record_bytes_max() => {
                 total.bytes = text.len();
                 vec![Page::new(vec![Leaf::new(LeafText::Owned(text))])]
             }
             StoredText::Whole(text) => {
                 ctx.collected().add(text.len())?;
-                paginate(cut(&text).map(|text| {
+                let leaves = cut(&text, sizes.leaf_bytes).map(|text| {
                     let link = Link::to_leaf(0, text);
                     total = total.then(link.summary);
                     Leaf { link: Some(link), ..Leaf::new(LeafText::Owned(text.to_vec())) }
-                }))
+                });
+                paginate(leaves, sizes)
             }
         };
 
         // Replayed commands have no step limit, because a replica must apply whatever its master executed.
         let steps_per_pass = total.values + total.bytes / STEP_BYTES;
         let steps = if ctx.is_replayed() { usize::MAX } else { STEPS_MAX + PASSES_MAX * steps_per_pass };
-        Ok(Rope { ctx, parts, pages, bytes: total.bytes, removed: Vec::new(), steps_left: steps.into() })
+        Ok(Rope { ctx, parts, pages, sizes, bytes: total.bytes, removed: Vec::new(), steps_left: steps.into() })
     }
 
     /// Charges work to the command's step budget, and fails once that is exhausted.
@@ -376,7 +377,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         if text.is_empty() {
             self.remove_leaves(from.page, from.leaf as usize..from.leaf as usize + 1)?;
             self.remove_empty_pages(from.page..from.page + 1);
-        } else if text.len() > LEAF_BYTES_MAX && self.bytes > RECORD_BYTES_MAX {
+        } else if text.len() > self.sizes.leaf_bytes_max() && self.bytes > self.sizes.record_bytes_max() {
             self.split_leaf(from)?;
         }
         Ok(())
@@ -387,7 +388,7 @@ impl<'r, 'c> Rope<'r, 'c> {
     pub(super) fn replace_scalar(&mut self, at: TextPosition, len: usize, new: &[u8]) -> Outcome {
         let leaf = &mut self.page_mut(at.page)?[at.leaf as usize];
         let previous_link = leaf.previous_link.take().or_else(|| leaf.link.clone().map(Box::new));
-        let fits_in_leaf = leaf.len() + new.len() - len <= LEAF_BYTES_MAX;
+        let fits_in_leaf = leaf.len() + new.len() - len <= self.sizes.leaf_bytes_max();
 
         self.splice(at, at.plus(len), new)?;
         if fits_in_leaf {
@@ -429,25 +430,27 @@ impl<'r, 'c> Rope<'r, 'c> {
 
     /// Splits an oversized leaf, and its page too if necessary. Positions before `at` remain valid.
     fn split_leaf(&mut self, at: TextPosition) -> Outcome {
+        let sizes = self.sizes;
         let text = self.leaf_mut(at)?;
         let tail = text.split_off(at.offset as usize);
-        let mut parts = cut(&tail);
-        if text.len() < LEAF_BYTES_MIN
-            && let Some(first) = cut(&tail).next()
-            && (text.is_empty() || text.len() + first.len() <= LEAF_BYTES_MAX)
+        let mut parts = cut(&tail, sizes.leaf_bytes);
+        if text.len() < sizes.leaf_bytes_min()
+            && let Some(first) = cut(&tail, sizes.leaf_bytes).next()
+            && (text.is_empty() || text.len() + first.len() <= sizes.leaf_bytes_max())
         {
             text.extend_from_slice(first);
             parts.next();
         }
 
-        text.shrink_to(LEAF_BYTES_MAX);
+        text.shrink_to(sizes.leaf_bytes_max());
 
         let leaves = self.page_mut(at.page)?;
         let next = at.leaf as usize + 1;
         leaves.splice(next..next, parts.map(|text| Leaf::new(LeafText::Owned(text.to_vec()))));
-        if leaves.len() > 2 * PAGE_LEAVES {
-            let pages = paginate(leaves.split_off(next.max(PAGE_LEAVES)));
+        if leaves.len() > 2 * sizes.page_leaves {
+            let pages = paginate(leaves.split_off(next.max(sizes.page_leaves)), sizes);
             let next = at.page as usize + 1;
+            planted!(self.ctx, "cmd_json_split_page_misplaced" => let next = self.pages.len());
             self.pages.splice(next..next, pages);
         }
         Ok(())
@@ -457,8 +460,8 @@ impl<'r, 'c> Rope<'r, 'c> {
     fn merge_small_leaves(&mut self, page: u32) -> Outcome {
         let mut at = TextPosition { page, leaf: 0, offset: 0 };
         while let [leaf, next, ..] = &self.leaves(page)?[at.leaf as usize..] {
-            let is_short = leaf.has_shrunk() || next.has_shrunk();
-            if !is_short || leaf.len() + next.len() > LEAF_BYTES_MAX {
+            let is_short = leaf.has_shrunk(self.sizes) || next.has_shrunk(self.sizes);
+            if !is_short || leaf.len() + next.len() > self.sizes.leaf_bytes_max() {
                 at = at.next_leaf();
                 continue;
             }
@@ -472,7 +475,7 @@ impl<'r, 'c> Rope<'r, 'c> {
     /// Returns the writes that store the changed text.
     pub(super) fn finish(mut self) -> Result<Rewrite, Failure> {
         // This threshold is lower than for a new document, so that documents do not flip between formats.
-        let stays_in_leaves = self.bytes > LEAF_BYTES && Feature::JSON_LEAVES.is_usable(self.ctx);
+        let stays_in_leaves = self.bytes > self.sizes.leaf_bytes && Feature::JSON_LEAVES.is_usable(self.ctx);
         let mut parts = match self.parts {
             Some(parts) if stays_in_leaves && parts.numbers < ELEMENT_NUMBERS_MAX => parts,
             _ => {

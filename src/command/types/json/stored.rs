@@ -1,6 +1,7 @@
 //! Reads, writes and checks stored documents in each [format](super::format).
 
-use super::format::{IN_LEAVES, LEAF_BYTES, Link, MemberName, PAGE_LEAVES, Summary, cut, page_may_have};
+use super::format::{IN_LEAVES, Link, MemberName, PAGE_LEAVES, Summary, cut, page_may_have};
+use super::sizes::PartSizes;
 use super::text;
 use crate::base::Result;
 use crate::command::db::features::Feature;
@@ -15,8 +16,6 @@ use crate::planted;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Maximum size of an inline document. Larger ones are stored in leaves.
-pub(super) const RECORD_BYTES_MAX: usize = 2 * LEAF_BYTES;
 /// Up to this many consecutive leaves are read with point lookups. Longer runs use a range scan.
 const SINGLE_READS_MAX: usize = 4;
 /// Up to this many elements are deleted individually. Larger counts use a range delete.
@@ -202,7 +201,8 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     };
     planted!(ctx, "cmd_json_edit_drops_expiry" => let expiry = None);
 
-    if text.len() <= RECORD_BYTES_MAX || !Feature::JSON_LEAVES.is_usable(ctx) {
+    let sizes = PartSizes::of(ctx);
+    if text.len() <= sizes.record_bytes_max() || !Feature::JSON_LEAVES.is_usable(ctx) {
         // Every value takes at least one byte, so shorter text cannot exceed the value limit.
         if text.len() >= text::VALUES_MAX {
             text::check_size(text.len(), 1 + Link::to_leaf(0, text).summary.values)?;
@@ -226,11 +226,11 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     };
     let mut parts = Parts { numbers: 0, ..old_parts };
     let mut pages = Vec::new();
-    let mut texts = cut(text).peekable();
+    let mut texts = cut(text, sizes.leaf_bytes).peekable();
 
     while texts.peek().is_some() {
-        let mut leaves = Vec::with_capacity(PAGE_LEAVES);
-        for leaf in texts.by_ref().take(PAGE_LEAVES) {
+        let mut leaves = Vec::with_capacity(sizes.page_leaves);
+        for leaf in texts.by_ref().take(sizes.page_leaves) {
             let number = parts.new_number();
             leaves.push(Link::to_leaf(number, leaf));
             parts.set(ctx, number, Some(leaf));

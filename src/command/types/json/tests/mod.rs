@@ -255,7 +255,7 @@ proptest! {
     #[test]
     fn leaf_summaries_compose(root in document(), from in 0..6_usize) {
         let text = root.to_string();
-        let leaves: Vec<&[u8]> = cut(text.as_bytes()).skip(from).take(5).collect();
+        let leaves: Vec<&[u8]> = cut(text.as_bytes(), LEAF_BYTES).skip(from).take(5).collect();
         let links: Vec<Link> = leaves.iter().map(|leaf| Link::to_leaf(0, leaf)).collect();
         prop_assert_eq!(Summary::of_all(&links), Link::to_leaf(0, &leaves.concat()).summary);
     }
