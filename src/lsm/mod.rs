@@ -287,4 +287,5 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("memtable_prefix_too_long", "a wide memtable node skips one byte more than its keys share"),
     ("scrub_never_starts", "the scrub thread never starts a pass"),
     ("checkpoint_drops_format_marker", "a checkpoint has no format marker, so an older release opens it"),
+    ("wal_trim_skips_recheck", "trimming an idle WAL drops a write that arrives while its segment is sealed"),
 ];

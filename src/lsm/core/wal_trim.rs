@@ -15,7 +15,7 @@
 //! ([`laggards`]).
 //!
 //! **Invariant:** every truncated record precedes both the durable replay position in the MANIFEST and the first entry
-//! of every memtable. **Tripped by** `log_rested_too_early`.
+//! of every memtable. **Tripped by** `log_rested_too_early` and `wal_trim_skips_recheck`.
 
 use super::state::Core;
 use crate::base::Result;
@@ -98,7 +98,9 @@ impl<E: Env> Core<E> {
         // Do not wait for a leader, which may be waiting for this thread to flush.
         let recorded = self.try_run_as_leader(|leader| {
             let mut manifest = self.manifest.lock();
-            if !self.is_fully_flushed() {
+            let is_still_flushed = self.is_fully_flushed();
+            planted!(self.env, "wal_trim_skips_recheck" => let is_still_flushed = true);
+            if !is_still_flushed {
                 return Ok(());
             }
             let (end, _) = self.log.position();

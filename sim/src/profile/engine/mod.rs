@@ -15,6 +15,7 @@
 //! | `repair.rs` | repair of corrupted checkpoints |
 //! | `trials.rs` | single-client tests of merge expiry, flush rate limits and space reclamation |
 //! | `background_jobs.rs` | deadlines for background jobs in an idle engine |
+//! | `race_windows.rs` | writes and power losses in the middle of background jobs |
 //! | `meta.rs` | one log under many options |
 
 mod async_client;
@@ -28,6 +29,7 @@ mod mirrored_db;
 mod mode;
 mod prefixes;
 mod process;
+mod race_windows;
 mod read_only;
 mod repair;
 mod trials;

@@ -5,7 +5,7 @@
 use super::case::Workload;
 use super::client::Client;
 use super::mirrored_db::{Change, Opened};
-use super::{Own, Shared, State, Subject, async_client, background_jobs, backups, common, meta, trials};
+use super::{Own, Shared, State, Subject, async_client, background_jobs, backups, common, meta, race_windows, trials};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::value::Keys;
@@ -92,6 +92,9 @@ impl common::Subject for Subject {
         format_markers::check_disk(0, options.keys(harness.incarnations()).as_ref());
         if let Err(message) = secrets::check(&harness.files(), DIR, matches!(options.encryption, 1 | 2)) {
             harness.violation("secrets", message);
+        }
+        if shared.with(|state| state.own.answers.is_none()) {
+            race_windows::check(harness, shared);
         }
     }
 
