@@ -193,6 +193,9 @@ pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_zadd_lacks_replicas", "ZADD fails with NOREPLICAS although no replica is required"),
     ("cmd_zadd_rejected", "every ZADD fails with a syntax error"),
     ("cmd_json_split_page_misplaced", "the second half of a split JSON page moves to the end of the document"),
+    ("cmd_bloom_never_grows", "a full Bloom filter keeps adding to its last layer"),
+    ("cmd_json_trim_excludes_stop", "JSON.ARRTRIM also removes the element at its stop index"),
+    ("cmd_xdelex_ignores_unread", "XDELEX ACKED deletes an entry that a group has not read"),
 ];
 
 /// Whether this build has the [`HANDLER_PLANTED_BUGS`].

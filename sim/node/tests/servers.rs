@@ -126,6 +126,18 @@ fn a_transaction_without_keys_publishes_at_any_node() {
 }
 
 #[test]
+#[cfg(debug_assertions)]
+fn the_independent_model_finds_bugs_that_the_reference_shares() {
+    for (bug, rounds) in [
+        ("cmd_bloom_never_grows", "bf.reserve filter# 0.01 2,bf.madd filter# a b c d"),
+        ("cmd_json_trim_excludes_stop", "json.set doc# $ [1],json.arrappend doc# $ 2 3,json.arrtrim doc# $ 0 1"),
+        ("cmd_xdelex_ignores_unread", "xadd log# 1-1 f 1,xgroup create log# g 0,xdelex log# ACKED IDS 1 1-1"),
+    ] {
+        assert_rounds_detect(bug, "wrong-reply", SINGLE, rounds);
+    }
+}
+
+#[test]
 fn scripts_that_list_keys_are_isolated() {
     assert_rounds_detect("cmd_listing_unlocked", "wrong-reply", SINGLE, "LUA seat#;keys *;set seat# 1");
 }

@@ -2,8 +2,11 @@
 
 mod bitfield;
 mod bits;
+pub(crate) mod bloom;
 mod geo;
 pub mod hash;
+pub(crate) mod json;
+pub(crate) mod json_tree;
 mod keys;
 mod list;
 pub mod model;

@@ -357,19 +357,22 @@ const SUPPORTED_COMMANDS: &[(&str, &[&str])] = &[
     ("bitfield", &["GET", "SET", "INCRBY", "OVERFLOW", "WRAP", "SAT", "FAIL"]),
     ("bitfield_ro", &["GET"]),
     // Streams.
-    ("xadd", &["NOMKSTREAM", "MAXLEN", "MINID"]),
+    ("xadd", &["NOMKSTREAM", "MAXLEN", "MINID", "KEEPREF", "DELREF", "ACKED"]),
     ("xlen", &[]),
     ("xrange", &["COUNT"]),
     ("xrevrange", &["COUNT"]),
     ("xdel", &[]),
-    ("xtrim", &["MAXLEN", "MINID"]),
+    ("xtrim", &["MAXLEN", "MINID", "KEEPREF", "DELREF", "ACKED"]),
+    ("xdelex", &["IDS", "KEEPREF", "DELREF", "ACKED"]),
+    ("xackdel", &["IDS", "KEEPREF", "DELREF", "ACKED"]),
+    ("xsetid", &["ENTRIESADDED", "MAXDELETEDID"]),
     ("xread", &["COUNT", "BLOCK", "STREAMS"]),
-    ("xgroup", &["MKSTREAM"]),
+    ("xgroup", &["MKSTREAM", "ENTRIESREAD"]),
     ("xreadgroup", &["GROUP", "COUNT", "BLOCK", "NOACK", "STREAMS"]),
     ("xack", &[]),
-    ("xpending", &[]),
-    ("xclaim", &[]),
-    ("xautoclaim", &["COUNT"]),
+    ("xpending", &["IDLE"]),
+    ("xclaim", &["IDLE", "TIME", "RETRYCOUNT", "FORCE", "JUSTID", "LASTID"]),
+    ("xautoclaim", &["COUNT", "JUSTID"]),
     // Geospatial indexes.
     ("geoadd", &[]),
     ("geopos", &[]),
@@ -437,6 +440,8 @@ fn resolve_alias(args: &[Vec<u8>]) -> Vec<Vec<u8>> {
         [b"setex", key, time, value] => vec![b"set", key, value, b"EX", time],
         [b"psetex", key, time, value] => vec![b"set", key, value, b"PX", time],
         [b"rpoplpush", from, to] | [b"brpoplpush", from, to, _] => vec![b"lmove", from, to, b"RIGHT", b"LEFT"],
+        [b"zpopmin" | b"zpopmax", key] => vec![words[0], key, b"1"],
+        [b"xadd" | b"xtrim", ..] => words.iter().copied().filter(|word| *word != b"=").collect(),
         [b"touch", ..] => [&[&b"exists"[..]], &words[1..]].concat(),
         _ => return args.to_vec(),
     };
@@ -459,12 +464,10 @@ pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> 
 
     let (name, options) = SUPPORTED_COMMANDS.iter().find(|(name, _)| name.as_bytes() == args[0])?;
     let is_supported = match *name {
-        "zpopmin" | "zpopmax" => args.len() == 3,
         "copy" => args.len() > 4,
         "keys" => args[1] == b"*",
         "xreadgroup" => args[args.len() - 3] == b"STREAMS",
-        "xpending" => args.len() <= 6,
-        "xautoclaim" | "geosearch" => args.len() == 8,
+        "geosearch" => args.len() == 8,
         _ => true,
     };
     if !is_supported {

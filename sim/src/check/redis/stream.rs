@@ -161,17 +161,21 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             Err(code) => Err(code),
         },
         "xpending" => pending(db, call),
+        "xdelex" => delete_with_policy(db, None, call),
+        "xackdel" => delete_with_policy(db, Some(&args[2]), call),
+        "xsetid" => set_last_id(db, call),
         "xclaim" => claim(db, call),
         "xautoclaim" => autoclaim(db, call),
         _ => return None,
     })
 }
 
-/// `XADD key [NOMKSTREAM] [MAXLEN|MINID threshold] *|id (field value)+`.
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID threshold] *|id (field value)+`.
 fn add(db: &mut Db, call: Call<'_>) -> Outcome {
     let key = &call.args[1];
     let args = call.args;
     let mut at = 2 + usize::from(call.word(2) == "nomkstream");
+    at += usize::from(["keepref", "delref", "acked"].contains(&call.word(at).as_str()));
     at += if ["maxlen", "minid"].contains(&call.word(at).as_str()) { 2 } else { 0 };
     let min_ms = args[at].strip_suffix(b"-*").and_then(|ms| id(ms, 0)).map_or(call.now_ms, |id| id.0);
     let explicit_id = if args[at].ends_with(b"*") { None } else { Some(id(&args[at], 0).ok_or(ERR)?) };
@@ -203,15 +207,57 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
 /// Applies the command's `MAXLEN` or `MINID` option, if any, and returns the number of entries removed.
 fn trim(stream: &mut Stream, call: Call<'_>) -> Result<usize, Code> {
     let before = stream.entries.len();
-    if let Some(length) = option(call, "maxlen")? {
-        while stream.entries.len() > length {
-            stream.entries.pop_first();
+    let len_max = option(call, "maxlen")?.unwrap_or(usize::MAX);
+    let id_min = call.find("minid", 2).map_or(Ok((0, 0)), |at| bound(&call.args[at + 1], 0))?;
+    for id in Vec::from_iter(stream.entries.keys().copied()) {
+        if (stream.entries.len() > len_max || id < id_min) && release(stream, id, call) {
+            stream.entries.remove(&id);
         }
     }
-    if let Some(at) = (2..call.args.len()).find(|at| call.word(*at) == "minid") {
-        stream.entries = stream.entries.split_off(&id(&call.args[at + 1], 0).ok_or(ERR)?);
-    }
     Ok(before - stream.entries.len())
+}
+
+/// Applies the command's `DELREF` or `ACKED` policy to an entry, and returns whether the entry may be deleted.
+fn release(stream: &mut Stream, id: Id, call: Call<'_>) -> bool {
+    if call.find("delref", 2).is_some() {
+        for group in stream.groups.values_mut() {
+            group.pending.remove(&id);
+        }
+    }
+    let is_acknowledged = |group: &Group| group.last >= id && !group.pending.contains_key(&id);
+    call.find("acked", 2).is_none() || stream.groups.values().all(is_acknowledged)
+}
+
+/// `XDELEX key [policy] IDS count (id)+`, or `XACKDEL` if there is a `group`.
+fn delete_with_policy(db: &mut Db, group: Option<&Vec<u8>>, call: Call<'_>) -> Outcome {
+    let mut missing = Stream::default();
+    let stream = db.stream(&call.args[1])?.unwrap_or(&mut missing);
+    let mut replies = Vec::new();
+    for text in &call.args[call.find("ids", 2).ok_or(ERR)? + 2..] {
+        let id = bound(text, 0)?;
+        let was_pending = group.and_then(|name| stream.groups.get_mut(name)?.pending.remove(&id)).is_some();
+        replies.push(Reply::Integer(if group.is_some() && !was_pending {
+            -1
+        } else if !release(stream, id, call) {
+            2
+        } else if stream.entries.remove(&id).is_some() || was_pending {
+            1
+        } else {
+            -1
+        }));
+    }
+    Ok(Reply::Array(replies))
+}
+
+/// `XSETID key id ..`.
+fn set_last_id(db: &mut Db, call: Call<'_>) -> Outcome {
+    let stream = db.stream(&call.args[1])?.ok_or(ERR)?;
+    let last = bound(&call.args[2], 0)?;
+    if stream.entries.keys().any(|id| *id > last) {
+        return Err(ERR);
+    }
+    stream.last = last;
+    Ok(Reply::ok())
 }
 
 /// `XRANGE key start end [COUNT count]` and `XREVRANGE`.
@@ -328,12 +374,14 @@ fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
     Ok(Reply::Array(vec![Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Array(found)])]))
 }
 
-/// `XPENDING key group [start end count]`.
+/// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`.
 fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
     let (_, group) = db.group(&call.args[1], &call.args[2])?;
     if call.args.len() > 3 {
-        let start = bound(&call.args[3], 0)?;
-        let end = bound(&call.args[4], u64::MAX)?;
+        let idle_ms = option(call, "idle")?;
+        let at = if idle_ms.is_some() { 5 } else { 3 };
+        let start = bound(&call.args[at], 0)?;
+        let end = bound(&call.args[at + 1], u64::MAX)?;
         let to_reply = |(id, delivery): (&Id, &Pending)| {
             let idle = call.now_ms.saturating_sub(delivery.at_ms) as i64;
             let parts = [
@@ -344,8 +392,12 @@ fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
             ];
             Reply::Array(parts.to_vec())
         };
-        let in_range = group.pending.iter().filter(|(id, _)| (start..=end).contains(id));
-        return Ok(Reply::Array(in_range.take(call.number(5)? as usize).map(to_reply).collect()));
+        let in_range = group.pending.iter().filter(|(id, delivery)| {
+            (start..=end).contains(id)
+                && call.now_ms.saturating_sub(delivery.at_ms) >= idle_ms.unwrap_or(0) as u64
+                && call.args.get(at + 3).is_none_or(|consumer| *consumer == delivery.consumer)
+        });
+        return Ok(Reply::Array(in_range.take(call.number(at + 2)? as usize).map(to_reply).collect()));
     }
 
     let (Some(first), Some(last)) = (group.pending.keys().next(), group.pending.keys().last()) else {
@@ -370,27 +422,39 @@ fn take(entries: &Entries, group: &mut Group, id: Id, idle_ms: u64, call: Call<'
         group.pending.remove(&id);
         return None;
     };
-    let old = group.pending.get_mut(&id).filter(|old| call.now_ms.saturating_sub(old.at_ms) >= idle_ms)?;
-    *old = Pending { consumer: call.args[3].clone(), at_ms: call.now_ms, count: old.count + 1 };
-    Some(entry(id, fields))
+    let deliveries = match group.pending.get(&id) {
+        Some(old) if call.now_ms.saturating_sub(old.at_ms) >= idle_ms => old.count,
+        None if call.find("force", 5).is_some() => 1,
+        _ => return None,
+    };
+
+    let number = |name| call.option(name, 5).ok().flatten();
+    let only_id = call.find("justid", 5).is_some();
+    let at_ms = number("time").unwrap_or(call.now_ms as i64 - number("idle").unwrap_or(0)) as u64;
+    let count = number("retrycount").unwrap_or(deliveries + i64::from(!only_id));
+    group.pending.insert(id, Pending { consumer: call.args[3].clone(), at_ms: at_ms.min(call.now_ms), count });
+    Some(if only_id { id_reply(id) } else { entry(id, fields) })
 }
 
-/// `XCLAIM key group consumer min-idle-time (id)+`.
+/// `XCLAIM key group consumer min-idle-time (id)+ [option]..`.
 fn claim(db: &mut Db, call: Call<'_>) -> Outcome {
     let (entries, group) = db.group(&call.args[1], &call.args[2])?;
     let idle_ms = call.number(4)? as u64;
     group.consumers.insert(call.args[3].clone());
-    let ids = call.args[5..].iter().filter_map(|one| id(one, 0));
+    if let Some(at) = call.find("lastid", 5) {
+        group.last = group.last.max(bound(&call.args[at + 1], 0)?);
+    }
+    let ids = call.args[5..].iter().map_while(|one| id(one, 0));
     Ok(Reply::Array(ids.filter_map(|id| take(entries, group, id, idle_ms, call)).collect()))
 }
 
-/// `XAUTOCLAIM key group consumer min-idle-time start COUNT count`: returns the next id, the claimed entries, and the
+/// `XAUTOCLAIM key group consumer min-idle-time start [option]..`: returns the next id, the claimed entries, and the
 /// deleted ones.
 fn autoclaim(db: &mut Db, call: Call<'_>) -> Outcome {
     let (entries, group) = db.group(&call.args[1], &call.args[2])?;
     let idle_ms = call.number(4)? as u64;
     let start = bound(&call.args[5], 0)?;
-    let count = option(call, "count")?.ok_or(ERR)?;
+    let count = option(call, "count")?.unwrap_or(100);
     group.consumers.insert(call.args[3].clone());
     let mut found = Vec::new();
     let mut deleted = Vec::new();

@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | `batch.rs`, `reference.rs` | replies, time, expiry, eviction, pauses | `wrong-reply`, `time-goes-back`, `lost-key`, `broken-pause` |
 //! | `laws.rs` | the effect of any command, by its row in the registry | `wrong-reply` |
+//! | `module_values.rs` | JSON and Bloom filter commands | `wrong-reply` |
 //! | `watches.rs` | `WATCH` | `wrong-watch` |
 //! | `waiters.rs` | blocked clients | `wrong-wait` |
 //! | `history.rs`, `content.rs` | the content of a restart, replica, leader or backup | `copy-apart` |
@@ -29,6 +30,7 @@ pub(crate) mod errors;
 mod history;
 mod laws;
 mod messages;
+mod module_values;
 mod reference;
 mod rejections;
 mod resumption;

@@ -8,6 +8,7 @@
 use super::content::{Content, DbKey, KeyValue, LIBRARY, hash, put};
 use super::errors::code;
 use super::laws::Effect;
+use super::module_values::ModuleCommand;
 use super::{Words, keys_of, views};
 use crate::check::redis::model::{self, Call, Db, Entry, Model, Value};
 use crate::check::redis::reply::Reply;
@@ -53,7 +54,13 @@ const UNORDERED: [&str; 8] = ["hgetall", "hkeys", "hvals", "keys", "sdiff", "sin
 /// Inverse probability that a command's keys first round-trip through `DUMP` and `RESTORE`, in the reference only.
 const RESTORED_ONE_IN: u64 = 8;
 /// Planted bugs that also affect the reference, as a real handler bug would. Comparing the two cannot detect them.
-const SHARED_BUGS: &[&str] = &["cmd_json_edit_drops_expiry", "cmd_zadd_rejected"];
+const SHARED_BUGS: &[&str] = &[
+    "cmd_json_edit_drops_expiry",
+    "cmd_zadd_rejected",
+    "cmd_bloom_never_grows",
+    "cmd_json_trim_excludes_stop",
+    "cmd_xdelex_ignores_unread",
+];
 
 /// A command's expected outcome.
 #[derive(Default)]
@@ -73,19 +80,27 @@ pub(super) struct Reference {
     loaded: Content,
     /// The number of commands run so far.
     runs: u64,
+    bloom_defaults: BloomDefaults,
 }
 
 impl Default for Reference {
     fn default() -> Reference {
         let store = MemoryStore::<StdEnv>::new().with_bugs(|name| SHARED_BUGS.contains(&name) && world().planted(name));
         let databases = Databases::open(Arc::new(store), DATABASES).expect("in-memory storage cannot fail");
-        Reference { databases, plan: Plan::new(), loaded: Content::new(), runs: 0 }
+        Reference {
+            databases,
+            plan: Plan::new(),
+            loaded: Content::new(),
+            runs: 0,
+            bloom_defaults: BloomDefaults::USUAL,
+        }
     }
 }
 
 impl Reference {
     /// Sets the default parameters for Bloom filters created by subsequent commands.
-    pub(super) fn set_bloom_defaults(&self, defaults: BloomDefaults) {
+    pub(super) fn set_bloom_defaults(&mut self, defaults: BloomDefaults) {
+        self.bloom_defaults = defaults;
         self.databases.module_settings().set_bloom_defaults(defaults);
     }
 
@@ -148,6 +163,10 @@ impl Reference {
         } else if is_different || is_invalid_sample {
             let when = if is_restored { " as after DUMP and RESTORE" } else { "" };
             Some(format!("it replied {}, expected {reply}{when}", call.given))
+        } else if ["json", "bf"].contains(&spec.group.name) && call.now_ms > 0 && keys_of(spec, call.args).len() == 1 {
+            let [before, after] = [content, &self.loaded]
+                .map(|content| content.get(&keys[0]).map(Rc::as_ref).filter(|value| !value.is_due(call.now_ms)));
+            ModuleCommand { call, protocol, before, after }.mismatch(self.bloom_defaults)
         } else if is_rejected || call.now_ms == 0 {
             // The model supports only valid requests. It also does not cover replicated commands, which a replica
             // executes at time 0, where some of them behave differently.
@@ -343,11 +362,12 @@ fn build_model(content: &Content, keys: &[DbKey], spec: &Spec, now_ms: u64) -> O
     // The model stores a HyperLogLog as registers, so it does not know the raw bytes.
     let reads_bytes = ["string", "bitmap"].contains(&spec.group.name);
 
+    let ignores_values = spec.group.name == "generic" && spec.name != "type";
     let mut model: Model = vec![Db::default(); DATABASES];
     for key @ (db, name) in keys {
         let Some(value) = content.get(key) else { continue };
         let is_sketch = matches!(value.entry.value, Value::Sketch(_));
-        if !value.is_modelled || (is_sketch && reads_bytes) {
+        if !(value.is_modelled || ignores_values) || (is_sketch && reads_bytes) {
             return None;
         }
         model[*db].keys.insert(name.clone(), value.entry.clone());

@@ -11,6 +11,7 @@ use crate::command::model::format::{Header, Kind};
 use crate::command::types::hyperloglog::murmur64;
 use crate::command::{Ctx, Failure, Outcome};
 use crate::lsm::Value;
+use crate::planted;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
@@ -122,6 +123,7 @@ impl BloomFilter {
         if self.chain.options == FIXED {
             return Err(data_errors::BLOOM_FULL);
         }
+        planted!(ctx, "cmd_bloom_never_grows" => return Ok(()));
         if self.chain.layers.len() >= LAYERS_MAX {
             return Err(TOO_LARGE);
         }

@@ -13,6 +13,7 @@ use crate::command::model::number::at_least;
 use crate::command::model::propagation::words;
 use crate::command::registry::{FAST, Keys, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
+use crate::planted;
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
@@ -179,8 +180,10 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
             continue;
         }
 
+        let is_unread = groups.have_unread(id);
+        planted!(ctx, "cmd_xdelex_ignores_unread" => let is_unread = false);
         match references {
-            References::Respect if groups.have_unread(id) || groups.have_pending(ctx, id)? => {
+            References::Respect if is_unread || groups.have_pending(ctx, id)? => {
                 out.integer(STILL_REFERENCED);
                 continue;
             }

@@ -1,0 +1,85 @@
+//! Compares JSON and Bloom filter commands with their independent models.
+//!
+//! Unlike the model of the core types, these also predict when a well-formed request fails.
+//!
+//! **Tripped by** `cmd_bloom_never_grows` and `cmd_json_trim_excludes_stop`.
+
+use super::content::KeyValue;
+use crate::check::redis::bloom::{self, ScalableFilter};
+use crate::check::redis::json;
+use crate::check::redis::json_tree::JsonTree;
+use crate::check::redis::model::{Call, Outcome};
+use crate::runtime::exemptions::count;
+use aidb::command::module_settings::BloomDefaults;
+use aidb::persistence::rdb::module::Field;
+use aidb::persistence::rdb::read_module_payload;
+use aidb::resp::Protocol;
+
+/// A command with its key's value before and after it.
+pub(super) struct ModuleCommand<'a> {
+    pub(super) call: Call<'a>,
+    pub(super) protocol: Protocol,
+    pub(super) before: Option<&'a KeyValue>,
+    pub(super) after: Option<&'a KeyValue>,
+}
+
+/// Returns the numbers and strings in a module value's `DUMP` payload, or `None` for any other type.
+fn fields(value: &KeyValue) -> Option<(Vec<u64>, Vec<Vec<u8>>)> {
+    let mut numbers = Vec::new();
+    let mut strings: Vec<Vec<u8>> = Vec::new();
+    let read = read_module_payload(&value.payload, &mut |field| {
+        match (field, strings.last_mut()) {
+            (Field::Integer(number), _) => numbers.push(number),
+            (Field::Double(number), _) => numbers.push(number.to_bits()),
+            (Field::Bytes { at: 1.., part, .. }, Some(string)) => string.extend(part),
+            (Field::Bytes { part, .. }, _) => strings.push(part.to_vec()),
+            _ => {}
+        }
+        Ok(())
+    });
+    read.is_ok().then_some((numbers, strings))
+}
+
+impl ModuleCommand<'_> {
+    /// Describes how the command differs from the model, if the model supports it.
+    pub(super) fn mismatch(&self, defaults: BloomDefaults) -> Option<String> {
+        // A name in capitals marks a request that may be malformed.
+        let name = &self.call.args[0];
+        if name.starts_with(b"bf.") {
+            let parse = |value: &KeyValue| {
+                fields(value).and_then(|(numbers, strings)| ScalableFilter::from_fields(&numbers, strings))
+            };
+            self.compare(parse, |filter| bloom::run(filter, self.call, defaults))
+        } else if name.starts_with(b"json.") {
+            let parse = |value: &KeyValue| JsonTree::parse(fields(value)?.1.first()?);
+            self.compare(parse, |document| json::run(document, self.call))
+        } else {
+            None
+        }
+    }
+
+    fn compare<T: Clone + PartialEq>(
+        &self,
+        parse: impl Fn(&KeyValue) -> Option<T>,
+        run: impl FnOnce(&mut Option<T>) -> Option<Outcome>,
+    ) -> Option<String> {
+        let before = match self.before {
+            Some(value) => Some(parse(value)?),
+            None => None,
+        };
+        let mut expected = before.clone();
+        let outcome = run(&mut expected)?;
+        count("a command agrees with the independent model", true);
+
+        let given = self.call.given;
+        let is_allowed = outcome.as_ref().map_or(given.error().is_some(), |reply| reply.allows(given));
+        if self.protocol == Protocol::Resp2 && !is_allowed {
+            return Some(format!(
+                "it replied {given}, but the model expects {:?}",
+                outcome.map(|reply| reply.to_string())
+            ));
+        }
+        let expected = if outcome.is_ok() { expected } else { before };
+        (self.after.and_then(parse) != expected).then(|| "it left a different value than the model".to_owned())
+    }
+}
