@@ -204,6 +204,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_message_after_withdrawal", "a closing session sends messages for an unconfirmed SSUBSCRIBE"),
     ("server_garbage_kept", "deleted collections are no longer counted, but are never freed"),
     ("recovery_forgets_metadata", "cluster-recover keeps the keys, but loses the users and shared settings"),
+    ("server_disk_stays_full", "a flush that failed on a full disk is not retried until a restart"),
 ];
 
 /// Coverage points on the server's recovery paths, which simulated runs must reach.

@@ -10,6 +10,7 @@ use super::wal_trim::laggards;
 use crate::base::Error;
 use crate::env::{Env, EnvCondvar};
 use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
+use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -50,6 +51,9 @@ impl<'a, E: Env> Flusher<'a, E> {
                 }
                 Err(error) => {
                     drop(full);
+                    planted!(core.env, "server_disk_stays_full" => while !core.stopping() {
+                        self.handle_error(error.clone());
+                    });
                     self.handle_error(error);
                 }
             }

@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// Violations that differ only in numbers, names and operations count as one. The first case of each is shrunk. Ctrl-C
 /// and SIGTERM stop a sweep early: it prints its findings and the command that resumes it. Fails if there was a
-/// violation.
+/// violation, or if a long sweep of `node` with --time never applied some rule.
 #[derive(Args)]
 pub(crate) struct Command {
     /// Profiles to run, with equal time each; NAME:A..B sets a profile's seed range [default: all]
@@ -125,10 +125,12 @@ impl Command {
         };
         let names = names(&selections);
         let known: Vec<_> = selections.iter().flat_map(|(profile, _)| profile.planted_bugs()).collect();
+        let mut plan = Plan::new(selections, self.shrink);
+        plan.favors_rare_rules = self.time.is_some();
         let sweep = Arc::new(Sweep {
             planted: planted(&self.planted, &known)?,
             shrink: self.shrink,
-            plan: Mutex::new(Plan::new(selections, self.shrink)),
+            plan: Mutex::new(plan),
             fatal_error: OnceLock::new(),
         });
 
@@ -162,7 +164,7 @@ impl Command {
             return Err(message.clone());
         }
         self.report(&plan, &sweep.planted, start.elapsed());
-        let is_clean = plan.findings.is_empty();
+        let is_clean = plan.findings.is_empty() && !plan.has_missed_rules();
 
         // Never unlock, or the threads would report the killed workers.
         std::mem::forget(plan);
@@ -233,6 +235,9 @@ impl Command {
             }
         }
 
+        for rule in plan.unapplied_rules() {
+            println!("{}never applied: {rule}", if plan.has_missed_rules() { "FAILED: " } else { "" });
+        }
         let seconds = elapsed.as_secs_f64();
         println!("{} distinct violations in {seconds:.0} s", plan.findings.len());
         let remaining_seeds = plan.remaining_seeds();

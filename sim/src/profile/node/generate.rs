@@ -157,7 +157,7 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
         generator.add_backups(&mut workload);
     }
     if let Some(staging) = staging::of(profile, seed) {
-        (staging.stage)(&mut workload, &mut generator.random);
+        staging.apply(&mut workload, &mut generator.random);
     } else if let Some(turn) = production::turn_of(seed) {
         production::stage(&mut workload, turn / IN_PRODUCTION.len() as u64, &mut generator.random);
     } else if let Some(turn) = failover::turn_of(profile, seed) {

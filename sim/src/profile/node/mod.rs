@@ -12,7 +12,7 @@
 //! | `case.rs` | the workload as plain data |
 //! | `releases.rs` | nodes of earlier releases, and their checker |
 //! | `generate.rs`, `kinds.rs`, `focus.rs` | case generation; step weights for mixed and focused seeds |
-//! | `staging.rs` | seeds with a fixed topology and scenario |
+//! | `staging.rs`, `rules.rs` | seeds with a fixed topology and scenario; the rules that a sweep must reach |
 //! | `production.rs` | seeds that reproduce production conditions |
 //! | `request_generator.rs`, `aging.rs`, `settings.rs` | random requests; aging workloads; random settings |
 //! | `conversation.rs`, `commands.rs` | pipelines of generated requests; requests with unchecked replies |
@@ -84,9 +84,12 @@ mod production;
 mod releases;
 mod request_generator;
 mod restores;
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the sweep command reads the rule names"))]
+pub(crate) mod rules;
 mod settings;
 mod shared;
-mod staging;
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the sweep command picks aimed seeds"))]
+pub(crate) mod staging;
 mod supervisor;
 
 #[doc(hidden)]

@@ -24,10 +24,10 @@ const SEEDS_PER_TURN: u64 = 10;
 const REMAINDER: u64 = 4;
 /// Churn sizes in pages, which exceed the garbage allowance and the minimum memory budget respectively.
 const BEYOND_GARBAGE: u8 = 100;
-const BEYOND_BUDGET: u8 = 150;
+pub(super) const BEYOND_BUDGET: u8 = 150;
 const REMOVALS: [Removal; 4] = [Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire];
 /// The settings that configure an in-memory server.
-const IN_MEMORY_SETTINGS: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxmemory-policy"];
+pub(super) const IN_MEMORY_SETTINGS: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxmemory-policy"];
 
 /// The kinds of [`Trouble`].
 #[derive(Clone, Copy)]
@@ -146,6 +146,11 @@ fn generate_for(kind: TroubleKind, random: &mut Salted) -> Trouble {
 pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     let kinds = kinds(workload.topology);
     let trouble = generate_for(kinds[turn as usize % kinds.len()], random);
+    stage_trouble(workload, trouble, random);
+}
+
+/// Replaces the operator steps with one scenario.
+pub(super) fn stage_trouble(workload: &mut Workload, trouble: Trouble, random: &mut Salted) {
     workload.flags.extend(SMALL_ENGINE.map(Flag::for_all));
     workload.flags.push(Flag::for_all(HTTP_FLAG));
     add_flags(workload, trouble, random);

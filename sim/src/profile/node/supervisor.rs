@@ -8,7 +8,7 @@ use crate::check::format_markers;
 use crate::check::server::errors::cause_in;
 use crate::host::name_of;
 use crate::runtime::disk::DATA_DIR;
-use crate::runtime::exemptions::{Cause, DISK, Nodes, count, is_exempt, since};
+use crate::runtime::exemptions::{Cause, DISK, Nodes, is_exempt, since};
 use crate::runtime::scheduler::Process;
 use crate::{Exit, SimEnv, roll};
 use aidb::env::{Disk, Env, write_file_atomic};
@@ -326,7 +326,7 @@ fn on_error_exit(env: &SimEnv, shared: &Shared, node: u8, reason: String) -> u32
     } else if has_failed_sync && let Some((path, offset)) = parse_aof_error(&reason) {
         // A failed sync can leave a hole in the AOF, so the operator truncates the file there.
         world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
-    } else if count("a node ends with a known error", !may_fail(shared, node)) {
+    } else if !may_fail(shared, node) {
         env.violation("error-without-cause", format!("node {node} exited, and no fault explains it: {reason}"));
     }
 
