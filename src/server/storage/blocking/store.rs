@@ -183,6 +183,10 @@ impl Store for YieldingStore {
         self.0.persistent()
     }
 
+    fn limit(&self, name: &'static str, usual: u64) -> u64 {
+        HostEnv.limit(name, usual)
+    }
+
     fn planted(&self, name: &'static str) -> bool {
         self.0.planted(name)
     }
