@@ -163,8 +163,7 @@ impl Saves {
             let total = local_keys.chain(remote.iter().map(|part| part.summary().keys)).sum();
             let on_progress = &mut |written| {
                 self.set_keys(written, total);
-                let should_stop = self.stopping.load(Ordering::Acquire) || self.is_cancelled.load(Ordering::Acquire);
-                if should_stop { Err(Error::closed()) } else { Ok(()) }
+                if self.should_stop() { Err(Error::closed()) } else { Ok(()) }
             };
             let saved = match remote.is_empty() {
                 true => dump::save_parts_as(env, &snapshots, path, self.options(), on_progress),
@@ -187,7 +186,7 @@ impl Saves {
                 tracing::info!(keys = %saved.keys, path = %path.display(), "saved the RDB file");
             }
             // Do not record a cancellation as a failure, which would make the server refuse writes.
-            Err(_) if self.is_cancelled.load(Ordering::Acquire) => tracing::info!("snapshot cancelled"),
+            Err(_) if self.should_stop() => tracing::info!("snapshot cancelled"),
             Err(error) => {
                 progress.failed = Some(now);
                 tracing::error!(path = %path.display(), %error, "cannot save the data");
@@ -198,6 +197,10 @@ impl Saves {
         self.update_write_refusal();
         self.ended.notify_all();
         written.map(|(_, saved)| saved)
+    }
+
+    fn should_stop(&self) -> bool {
+        self.stopping.load(Ordering::Acquire) || self.is_cancelled.load(Ordering::Acquire)
     }
 
     /// Returns the configured RDB file options.
