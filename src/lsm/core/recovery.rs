@@ -425,7 +425,7 @@ impl<'a> Found<'a> {
                 Some(table) => table,
                 None => {
                     let keys = options.encryption.as_ref();
-                    Arc::new(Table::open_named(env, &path, info, keys, cache.clone())?)
+                    Arc::new(Table::recover(env, &path, info, keys, cache)?)
                 }
             };
             if table.info() != info {

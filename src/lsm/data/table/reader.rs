@@ -58,6 +58,13 @@ pub struct Table<E: Env> {
     _memory: Charge,
 }
 
+/// Whether to read an unpartitioned table's filter.
+#[derive(Clone, Copy)]
+enum FilterUse {
+    Load,
+    Skip,
+}
+
 /// The table metadata that stays in memory.
 struct Metadata {
     info: TableInfo,
@@ -94,13 +101,24 @@ impl<E: Env> Table<E> {
     /// The file is unreadable, corrupt or was written under another number, or [`Key`](crate::ErrorKind::Key) if its
     /// key is missing or wrong.
     pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<Table<E>> {
+        Table::open_with(env, path, file_no, keys, cache, FilterUse::Load)
+    }
+
+    fn open_with(
+        env: &E,
+        path: &Path,
+        file_no: u64,
+        keys: Option<&KeyRing>,
+        cache: BlockCache,
+        filter: FilterUse,
+    ) -> Result<Table<E>> {
         let (file, footer_offset, key, meta) = cache.damage().watched(0, || -> Result<_> {
             let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
             let (footer, version, footer_offset) = read_footer(&file, path, file_no)?;
             let header = read_key_header(&file, path, &footer, footer_offset)?;
             let key = header.map(|header| FileKey::open(keys, FileKind::Table, file_no, header, path)).transpose()?;
             let seal = seal_of(env, file_no, key.as_ref());
-            let meta = read_metadata(&file, path, (&footer, version), footer_offset, seal)?;
+            let meta = read_metadata(&file, path, (&footer, version), footer_offset, seal, filter)?;
             Ok((file, footer_offset, key, meta))
         })?;
         let memory = cache.charge_pinned(meta.memory_bytes());
@@ -131,9 +149,36 @@ impl<E: Env> Table<E> {
         keys: Option<&KeyRing>,
         cache: BlockCache,
     ) -> Result<Table<E>> {
-        let mut table = Table::open(env, path, info.file_no, keys, cache)?.with_seq(info.seq_max);
-        table.meta.info.is_cold = info.is_cold;
-        Ok(table)
+        Ok(Table::open(env, path, info.file_no, keys, cache)?.described_by(info))
+    }
+
+    /// Like [`open_named`](Self::open_named), but a corrupt filter only flags the table, since all of its entries can
+    /// be read without one.
+    pub(in crate::lsm) fn recover(
+        env: &E,
+        path: &Path,
+        info: &TableInfo,
+        keys: Option<&KeyRing>,
+        cache: &BlockCache,
+    ) -> Result<Table<E>> {
+        let open = || Table::open_named(env, path, info, keys, cache.clone());
+        match open() {
+            Err(error) if error.is_corruption() => {}
+            result => return result,
+        }
+
+        let unfiltered = Table::open_with(env, path, info.file_no, keys, cache.clone(), FilterUse::Skip)?;
+        let reopened = unfiltered.mark.confirm(open, || evict_around(&unfiltered.file, 0..info.file_bytes));
+        match reopened {
+            Err(error) if error.is_corruption() => Ok(unfiltered.described_by(info)),
+            result => result,
+        }
+    }
+
+    /// Adds the properties that only the MANIFEST records.
+    fn described_by(mut self, info: &TableInfo) -> Table<E> {
+        self.meta.info.is_cold = info.is_cold;
+        self.with_seq(info.seq_max)
     }
 
     /// Assigns `seq` to every entry if this is an ingested table, which was written before its sequence number was
@@ -261,8 +306,9 @@ impl<E: Env> Table<E> {
             ));
         }
 
-        let mut meta =
-            self.mark.watched(0, || read_metadata(file, path, (&footer, version), footer_offset, self.seal()))?;
+        let mut meta = self.mark.watched(0, || {
+            read_metadata(file, path, (&footer, version), footer_offset, self.seal(), FilterUse::Load)
+        })?;
         let mut verifier = Verifier { info: None, last: None, values: Uses::default(), expiring: Sample::default() };
         let unsealed = |handle: BlockHandle| {
             let stored = self.mark.watched(handle.offset, || read(file, path, handle))?;
@@ -484,6 +530,7 @@ fn read_metadata(
     (footer, version): (&Footer, FormatVersion),
     footer_offset: u64,
     seal: Seal<'_>,
+    filter: FilterUse,
 ) -> Result<Metadata> {
     let part = |handle: BlockHandle| {
         let unsealed = seal.unseal_owned(read(file, path, handle)?, handle.offset);
@@ -499,8 +546,8 @@ fn read_metadata(
         if index.len() as u64 != footer.blocks {
             return Err(at(footer.index)("the index does not match the footer"));
         }
-        let filter = match footer.filter.bytes {
-            0 => None,
+        let filter = match (footer.filter.bytes, filter) {
+            (0, _) | (_, FilterUse::Skip) => None,
             _ => Some(Filter::decode(part(footer.filter)?).map_err(at(footer.filter))?),
         };
         Resident::Whole(TablePartition::whole(index, filter))

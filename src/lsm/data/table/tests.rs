@@ -255,6 +255,30 @@ fn every_flipped_byte_is_found_and_never_returned() {
     }
 }
 
+#[test]
+fn recovery_flags_a_corrupt_filter_and_reads_every_entry() {
+    let entries = sample_entries(40);
+    let dir = TempDir::new().unwrap();
+    let path = path(&dir);
+    write(&path, TableOptions::default(), &entries);
+    let info = open(&path, 0).unwrap().info().clone();
+    let mut bytes = std::fs::read(&path).unwrap();
+    let footer = &bytes[bytes.len() - format::FOOTER_BYTES..];
+    let (footer, _) = format::Footer::decode_with_version(footer, info.file_no, info.file_bytes).unwrap();
+    let mut recover_with_flip_at = |offset: u64| {
+        bytes[offset as usize] ^= 1;
+        std::fs::write(&path, &bytes).unwrap();
+        Table::recover(&StdEnv, &path, &info, None, &BlockCache::new(0))
+    };
+
+    let table = recover_with_flip_at(footer.filter.offset).unwrap();
+    assert!(table.mark.get().is_some() && table.verify().unwrap_err().is_corruption());
+    for (key, tag, value) in &entries {
+        assert_eq!(table.get(key, tag.seq()).unwrap(), Some((*tag, Value::from(&value[..]))));
+    }
+    assert!(recover_with_flip_at(footer.index.offset).unwrap_err().is_corruption());
+}
+
 /// Checks that a table with a corrupt byte at `at` reports the corruption and never returns wrong data.
 fn assert_corruption_detected(path: &Path, at: u64, entries: &Entries) {
     let reported_offset = |error: &Error| match error.kind() {
