@@ -6,6 +6,7 @@
 use super::config::{S3Config, S3Keys, check_endpoint};
 use super::profile::{self, Profile, ProfileError};
 use crate::base::{Error, Result};
+use object_store::Certificate;
 use object_store::aws::AmazonS3ConfigKey as Key;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -31,6 +32,8 @@ pub(super) struct Access {
     pub(super) region: Option<String>,
     /// The endpoint URL, if one is configured.
     pub(super) endpoint: Option<String>,
+    /// CA certificates to trust in addition to the system's.
+    pub(super) roots: Vec<Certificate>,
 }
 
 /// Environment variables that configure a web identity or metadata service.
@@ -58,6 +61,7 @@ pub(super) fn find(config: &S3Config, sources: &ConfigSources<'_>) -> Result<Acc
         origin: "the metadata service".into(),
         region: config.region.clone().or_else(|| variable("AWS_REGION")).or_else(|| variable("AWS_DEFAULT_REGION")),
         endpoint: config.endpoint.clone(),
+        roots: variable("AWS_CA_BUNDLE").map(|path| read_ca_bundle(&path, sources)).unwrap_or_default(),
     };
 
     if let Some(keys) = &config.keys {
@@ -95,6 +99,20 @@ pub(super) fn find(config: &S3Config, sources: &ConfigSources<'_>) -> Result<Acc
         access.service = service.collect();
     }
     Ok(access)
+}
+
+/// Reads a PEM file. An unusable one is only a warning, because the system's certificates may be sufficient.
+fn read_ca_bundle(path: &str, sources: &ConfigSources<'_>) -> Vec<Certificate> {
+    let parse = |pem: Vec<u8>| {
+        Certificate::from_pem_bundle(pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem)).map_err(io::Error::other)
+    };
+    let error = match (sources.read)(Path::new(path)).and_then(parse) {
+        Ok(roots) if !roots.is_empty() => return roots,
+        Ok(_) => io::Error::other("the file contains no certificate"),
+        Err(error) => error,
+    };
+    tracing::warn!(path, %error, "ignoring AWS_CA_BUNDLE; set it to a readable PEM file with CA certificates");
+    Vec::new()
 }
 
 const WEB_IDENTITY: &str = "a web identity";
@@ -235,6 +253,15 @@ mod tests {
         let found = search(base().region("r0").endpoint("https://e0"), &variables, &[]).unwrap();
         assert_eq!((found.region.as_deref(), found.endpoint.as_deref()), (Some("r0"), Some("https://e0")));
         assert!(search(base(), &[("AWS_ENDPOINT_URL", "http://plain")], &[]).is_err(), "needs allow_http as well");
+    }
+
+    #[test]
+    fn the_ca_bundle_adds_every_certificate() {
+        let roots = |files| search(base(), &[("AWS_CA_BUNDLE", "/ca")], files).unwrap().roots.len();
+        let pem = "-----BEGIN CERTIFICATE-----\r\nMAA=\r\n-----END CERTIFICATE-----\r\n";
+        let bundle = format!("\u{feff}{pem}# intermediate\n{pem}");
+        let files = [("/ca", bundle.as_str())];
+        assert_eq!([roots(&files[..]), roots(&[("/ca", "not PEM")]), roots(&[])], [2, 0, 0]);
     }
 
     #[test]

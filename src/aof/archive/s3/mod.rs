@@ -464,6 +464,7 @@ fn client(config: &S3Config, access: &Access, checksummed: bool) -> Result<Amazo
         .with_allow_http(config.allow_http)
         .with_timeout(config.request_timeout)
         .with_connect_timeout(config.connect_timeout);
+    let options = access.roots.iter().cloned().fold(options, ClientOptions::with_root_certificate);
     let retry = RetryConfig {
         backoff: BackoffConfig { init_backoff: config.backoff_min, max_backoff: config.backoff_max, base: 2.0 },
         max_retries: config.attempts_max as usize - 1,
