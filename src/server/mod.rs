@@ -96,6 +96,7 @@ use os::daemon;
 use publisher::Publisher;
 use replication::Replication;
 use resume::attachments::Attachments;
+use resume::kills::RecentKills;
 use script::Scripts;
 use storage::backend::Backend;
 use storage::footprint::Footprint;
@@ -301,6 +302,7 @@ pub struct Server {
     tracking: Arc<Tracking>,
     monitors: Monitors,
     attachments: Attachments,
+    recent_kills: RecentKills,
     pause: Arc<Pause>,
     users: Arc<Users>,
     names: Arc<CommandNames>,
@@ -464,6 +466,7 @@ impl Server {
             large_replies: SlowLog::default(),
             monitors: Monitors::default(),
             attachments: Attachments::default(),
+recent_kills: RecentKills::default(),
             idle: OnceLock::new(),
             endpoints: Endpoints::default(), http: Default::default(),
             health: Mutex::default(),

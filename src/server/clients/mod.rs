@@ -38,6 +38,7 @@ use crate::planted;
 use crate::resp::Protocol;
 use crate::server::config::output_limits::OutputLimit;
 use crate::server::host::{HostEnv, Mutex};
+use crate::server::storage::leadership::LeaderTerm;
 
 /// Alias kept for compatibility with the first release.
 #[doc(hidden)]
@@ -582,6 +583,14 @@ impl Clients {
     /// Returns an identifier that this process has not issued before.
     pub(super) fn new_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Returns an identifier that is unique in the cluster, and higher than all earlier ones, for a leader's client.
+    pub(super) fn new_id_in(&self, lead: LeaderTerm) -> u64 {
+        cfg_select! {
+            target_os = "linux" => (lead.0 << 32) + self.new_id(),
+            _ => match lead {},
+        }
     }
 
     /// Like [`register`](Self::register), but uses the given identifier if it is free.

@@ -13,6 +13,7 @@ use crate::server::clients::filter::{ClientFilter, FilterPurpose, FilterScope};
 use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::clients::{Client, call};
 use crate::server::error::ReplyError;
+use crate::server::resume::kills::Kill;
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
@@ -242,7 +243,8 @@ fn capa(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     state.ok()
 }
 
-/// Returns the clients that match the filter options, or an error reply.
+/// Returns the clients that match the filter options, or an error reply. A kill filter is also recorded for the
+/// connections that have yet to resume.
 fn matching_clients(
     server: &Server,
     state: &SessionState,
@@ -252,6 +254,13 @@ fn matching_clients(
     let is_user = &|name: &[u8]| server.users.get(name).is_some();
     let scope = FilterScope { purpose, databases: server.backend.databases().count(), is_user };
     let filter = ClientFilter::parse(&scope, &args[2..])?;
+    if purpose == FilterPurpose::Kill
+        && let Some(lead) = state.resumable.as_ref().map(|resumable| resumable.lead)
+    {
+        let options = args[2..].iter().map(|option| option.to_vec()).collect();
+        let next_client_id = server.clients.new_id_in(lead);
+        server.recent_kills.record(Kill { lead, caller: state.client.id, next_client_id, options });
+    }
 
     let now = server.env.now();
     let mut clients = server.clients.all();

@@ -18,6 +18,7 @@
 //! | `format` | encodes frames, session state and receipts |
 //! | `attachments` | the leader's connection table, which fences off superseded attachments |
 //! | `journal` | decides what each receipt contains |
+//! | `kills` | applies `CLIENT KILL` to connections that were between leaders |
 //! | `commands::saved_state`, `session::resumable` | save and restore a session, and frame its output |
 //! | `net::node` | the two ends of an attachment, receipt deletion and script propagation |
 //!
@@ -29,6 +30,7 @@
 pub(crate) mod attachments;
 pub mod format;
 pub(crate) mod journal;
+pub(crate) mod kills;
 #[cfg(test)]
 mod tests;
 

@@ -93,7 +93,6 @@ where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
     let mut session = Session::new(server, registration.client.clone());
-    // Resumable sessions do not stream, because their replies are framed and stored whole.
     session.state.out.allow_deferring();
     let (mut reader, mut writer) = tokio::io::split(io);
     session.run(&mut reader, &mut writer).await;

@@ -106,6 +106,7 @@ where
     session.ending = !session.state.resume(&session.server, journal, lead, saved);
     session.state.out.allow_deferring();
     session.note_batch();
+    session.ending |= is_resumed && session.server.recent_kills.match_resumed(&client, lead, HostEnv.now());
 
     let (mut reader, mut writer) = tokio::io::split(io);
     if let Some(replay) = replay {

@@ -138,6 +138,32 @@ fn a_subscriber_follows_the_leader() {
 }
 
 #[test]
+fn client_kill_applies_to_a_connection_that_resumes_later() {
+    let nodes = Nodes::start(23_600, "");
+    let leader = nodes.leader();
+    let connect = || {
+        let mut client = Client::of(nodes.other_than(leader).next().unwrap());
+        client.ask("CLIENT SETNAME worker", "OK");
+        client
+    };
+    let workers = || leader.clients.all().into_iter().filter(|client| client.notes(|notes| notes.name == "worker"));
+    let mut earlier = connect();
+
+    // Hide the session from the filter, as if it had not resumed yet. Its entry node still has the name.
+    let session = workers().next().unwrap();
+    session.notes(|notes| notes.name.clear());
+    assert_eq!(Client::of(leader).ask("CLIENT KILL NAME worker", ""), ":0\r\n");
+    session.notes(|notes| notes.name = "worker".into());
+
+    let mut later = connect();
+    for session in workers() {
+        session.drain();
+    }
+    assert_eq!(earlier.ask("PING", "PONG"), "");
+    assert_eq!(later.ask("PING", "PONG"), "+PONG\r\n");
+}
+
+#[test]
 fn a_write_without_a_majority_has_no_event() {
     for bug in ["", "cluster_event_before_commit"] {
         let nodes = Nodes::start(23_200, bug);
