@@ -492,7 +492,7 @@ fn compare_idle_watches(own: &mut Nodes, etcd: &mut Nodes) {
     print_row("a put beside 10,000 watches of other keys, times that", watched / alone, peer_watched / peer_alone);
 }
 
-fn main() {
+pub(crate) fn main() {
     if let [_, dir, number] = &std::env::args().collect::<Vec<_>>()[..]
         && let Ok(number) = number.parse()
     {

@@ -108,7 +108,7 @@ impl Drop for Candidates {
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     if let [dir, own, nodes @ ..] = &std::env::args().skip(1).collect::<Vec<_>>()[..] {
         return candidate(dir, own, nodes);
     }

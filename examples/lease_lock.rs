@@ -26,7 +26,7 @@ pub(crate) fn append<P: Platform>(db: &Replicated<P>, line: &str) -> Result<()> 
     }
 }
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let dir = tempfile::tempdir()?;
     let addresses = ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"];
     let open = |own| Replicated::open(dir.path().join(own), Cluster::new(own, addresses), Options::default());

@@ -62,7 +62,7 @@ impl Process {
     }
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     if let [dir, own, nodes @ ..] = &std::env::args().skip(1).collect::<Vec<_>>()[..] {
         return node(dir, own, nodes);
     }

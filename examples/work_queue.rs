@@ -95,7 +95,7 @@ pub(crate) fn work<P: Platform>(db: &Replicated<P>, count: usize, run: impl Fn(&
     }
 }
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let dir = tempfile::tempdir()?;
     let addresses = ["127.0.0.1:7111", "127.0.0.1:7112", "127.0.0.1:7113"];
     let open =

@@ -36,7 +36,7 @@ pub mod raft;
 pub mod rdb;
 #[cfg(feature = "json")]
 pub mod record;
-#[cfg(feature = "replicated")]
+#[cfg(all(feature = "replicated", target_os = "linux"))]
 pub mod replicated;
 #[cfg(feature = "json")]
 pub mod resp;
@@ -131,7 +131,7 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("damaged_engine", files::damaged),
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     ("node_request", cluster::request),
-    #[cfg(feature = "replicated")]
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
     ("replicated_call", replicated::call),
     #[cfg(feature = "server")]
     ("acl_file", acl::file),

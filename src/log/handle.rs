@@ -514,6 +514,7 @@ impl<E: Env> Log<E> {
 
     /// Fails until there is space to replenish the reserve that recovery used.
     #[cfg(feature = "cluster")]
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
     pub(crate) fn check_reserve(&self) -> Result<()> {
         self.0.check_reserve()
     }

@@ -219,6 +219,7 @@ fn a_target_missing_the_last_backup_is_refused_until_accepted() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "clusters require Linux")]
 fn every_node_knows_the_last_backup_of_its_cluster() {
     let target = tempfile::tempdir().unwrap();
     let cluster = Cluster::start_with(&["--backup-target", target.path().to_str().unwrap(), "--cluster-groups", "1"]);

@@ -311,6 +311,7 @@ fn killing_the_leader_loses_no_acknowledged_write() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "clusters require Linux")]
 fn all_nodes_may_be_killed_at_once() {
     let mut cluster = Cluster::start();
     let addresses = cluster.addresses.clone();

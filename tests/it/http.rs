@@ -42,6 +42,7 @@ fn readiness_agrees_with_the_reply_to_a_write() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "clusters require Linux")]
 fn a_node_has_the_metrics_of_the_alerts_and_is_not_ready_without_a_majority() {
     let target = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_with(&["--backup-target", target.path().to_str().unwrap()]);

@@ -1,14 +1,18 @@
 //! End-to-end tests of the binaries: the server over sockets with a real client, the server as a process that gets
 //! killed, and the `aidb` CLI. On-disk formats and released names are tested here too, because every extra test binary
 //! adds build time.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "some helpers serve only the cluster tests"))]
 
 mod acl;
+#[cfg(target_os = "linux")]
 mod any_client;
 mod aof_tool;
 mod backups;
 mod budget;
+#[cfg(target_os = "linux")]
 mod capacity;
 mod cluster;
+#[cfg(target_os = "linux")]
 mod cluster_users;
 mod commands;
 mod corruption;
@@ -20,7 +24,9 @@ mod http;
 mod kill9;
 mod large_keys;
 mod live_migration;
+#[cfg(target_os = "linux")]
 mod machines;
+#[cfg(target_os = "linux")]
 mod manual;
 mod master;
 mod maxdisk;

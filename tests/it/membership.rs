@@ -171,6 +171,7 @@ fn nodes_return_under_other_addresses() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "clusters require Linux")]
 fn a_first_node_that_has_lost_its_disk_serves_no_second_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
     let addresses = free_addresses();
@@ -220,6 +221,7 @@ fn a_node_leaves_by_itself_and_returns_on_its_old_directory() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "clusters require Linux")]
 fn a_node_may_stop_only_if_quorum_remains() {
     let mut cluster = Cluster::start_with(&["--cluster-groups", "1"]);
     let http = free_port();

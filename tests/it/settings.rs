@@ -140,8 +140,10 @@ fn rebinding_keeps_existing_connections() {
     crate::support::Raw::connect(address).ask("PING", "+PONG\r\n");
     assert!(std::net::TcpStream::connect(old).is_err(), "the old port is free");
     client.ask(&set, "+OK\r\n");
-    client.ask("CONFIG SET bind \"127.0.0.1 127.0.0.2\"", "+OK\r\n");
-    for host in ["127.0.0.1", "127.0.0.2"] {
+    // Only Linux routes all of 127.0.0.0/8 to the loopback interface.
+    let second = if cfg!(target_os = "linux") { "127.0.0.2" } else { "::1" };
+    client.ask(&format!("CONFIG SET bind \"127.0.0.1 {second}\""), "+OK\r\n");
+    for host in ["127.0.0.1", second] {
         address.set_ip(host.parse().expect("an address"));
         crate::support::Raw::connect(address).ask("PING", "+PONG\r\n");
     }

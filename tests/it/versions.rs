@@ -3,8 +3,12 @@
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
 use crate::backups::tool;
-use crate::cluster::{Client, Cluster, refusal, until};
-use crate::support::{Process, free_port};
+use crate::cluster::refusal;
+#[cfg(target_os = "linux")]
+use crate::cluster::{Client, Cluster, until};
+use crate::support::Process;
+#[cfg(target_os = "linux")]
+use crate::support::free_port;
 use aidb::Options;
 use aidb::command::{Databases, EngineStore};
 use aidb::env::StdEnv;

@@ -79,6 +79,7 @@ pub mod aof_record;
 pub mod quiescence;
 pub mod redis;
 pub(crate) mod register;
+#[cfg(target_os = "linux")]
 pub mod replicas;
 #[cfg(target_os = "linux")]
 pub(crate) mod replicated;

@@ -222,6 +222,7 @@ impl Faults {
     }
 
     /// Reconnects all nodes.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
     pub(crate) fn reconnect_all(&mut self) {
         self.links.isolated_nodes = 0;
     }

@@ -131,6 +131,7 @@ impl SimEnv {
     }
 
     /// Calls `read` with the log segments in `dir` on `node`, limited to the data guaranteed to survive a power loss.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
     pub(crate) fn durable_log_of<R>(&self, node: u8, dir: &Path, read: impl FnOnce(&[&[u8]]) -> R) -> R {
         match crate::runtime::world::current() {
             Some(world) => read(&world.disks[usize::from(node)].borrow().durable(dir, "log")),
@@ -152,6 +153,7 @@ impl SimEnv {
     }
 
     /// Reconnects the nodes that stayed unavailable when the faults ended.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
     pub(crate) fn end_left(&self) {
         if let Caller::Fiber(world, _) = caller() {
             world.core.borrow_mut().faults.reconnect_all();

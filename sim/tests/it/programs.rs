@@ -11,6 +11,7 @@ use aidb_sim::SimEnv;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+#[cfg(target_os = "linux")]
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -127,6 +128,7 @@ fn an_os_thread_is_reported() {
 }
 
 /// Hangs the simulator by having two threads write while holding a `std` mutex.
+#[cfg(target_os = "linux")]
 fn block_on_std_mutex() {
     aidb_sim::test(0..3).run(
         |env, _: &()| {

@@ -79,6 +79,7 @@ impl<E: Env> Engine<E> {
 
     /// Returns true if a write ran out of disk space and no flush has succeeded since.
     #[cfg(feature = "replicated")]
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
     pub(crate) fn lacks_space(&self) -> bool {
         self.core().space.is_full()
     }

@@ -66,7 +66,8 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
 
     let FileMode(mode) = config.value(setting::UNIXSOCKETPERM);
     if mode != 0 {
-        rustix::fs::chmod(&local.path, Mode::from_raw_mode(mode)).map_err(|error| failed(error.into()))?;
+        rustix::fs::chmod(&local.path, Mode::from_raw_mode(mode as rustix::fs::RawMode))
+            .map_err(|error| failed(error.into()))?;
     } else {
         umask::exempt(&local.path, 0o777);
     }

@@ -85,6 +85,7 @@ impl User {
     }
 
     /// Copies the enabled flag and credentials from `other`.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
     pub(super) fn log_in_as(&mut self, other: &User) {
         self.is_on = other.is_on;
         self.needs_no_password = other.needs_no_password;

@@ -225,6 +225,7 @@ impl ServerModel {
     }
 
     /// Records that `node` received a message for `group` from a peer.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
     pub(crate) fn note_answer(&mut self, node: u8, group: usize) {
         let now = self.tick();
         self.answered.insert((node, group), now);

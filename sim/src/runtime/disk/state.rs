@@ -621,6 +621,7 @@ impl DiskState {
     }
 
     /// Returns the durable contents of each file with this extension that has a durable entry in `dir`.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only clusters need it"))]
     pub(crate) fn durable(&self, dir: &Path, extension: &str) -> Vec<&[u8]> {
         let Some(Node::Dir(dir)) = self.find(dir).ok().map(|inode| &self.nodes[inode as usize]) else {
             return Vec::new();
