@@ -36,6 +36,8 @@ use crate::runtime::tasks::{sleep, timeout};
 
 /// How often to check whether the local replica is ready.
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a snapshot waits for a new node to learn the cluster ID.
+const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
 /// The keyspace used by writes that do not specify one.
 const DEFAULT_KEYSPACE: u32 = 0;
 /// Estimated memory usage of a task waiting for a view.
@@ -461,6 +463,16 @@ impl<P: Platform> MapNode<P> {
     async fn view_at(&self, index: u64, time: Duration) -> Result<View> {
         let wait = async {
             self.feed.reach(index).await;
+
+            // A new node can receive the data before the cluster ID, which it needs to interpret key revisions. The
+            // wait is bounded because a cluster has no ID until all of its initial members have been connected.
+            let is_identified = async {
+                while self.membership.links.cluster() == 0 {
+                    sleep::<P>(REPLICA_POLL_INTERVAL).await;
+                }
+            };
+            within::<P, _>(Some(CLUSTER_ID_TIMEOUT.min(time / 2)), is_identified).await;
+
             loop {
                 match self.view() {
                     Ok(view) if view.revision.index > index => return Ok(view),

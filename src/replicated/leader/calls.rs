@@ -491,7 +491,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         mut owner: Option<LockOwner>,
         batch: &mut WriteBatch,
     ) -> Result<CallEffect> {
-        if owner.is_some() && self.node.check_all_have(LOCK_OWNERS).is_err() {
+        // Omit the owner only if a node is known to be older. Just after a restart, the release of a disconnected node
+        // may be unknown, which is harmless because 0.2.0 ignores the field.
+        if owner.is_some() && self.node.membership.links.members().all().any(|node| !self.node.has(node, LOCK_OWNERS)) {
             owner = None;
         }
 

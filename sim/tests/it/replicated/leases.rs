@@ -433,6 +433,21 @@ fn a_restart_releases_locks_once_all_nodes_record_owners() {
 }
 
 #[test]
+fn a_lock_taken_right_after_a_full_restart_has_an_owner() {
+    with_cluster(|fixture| {
+        let nodes = fixture.open_three();
+        nodes[0].lock("lock", SECOND)?.unlock()?;
+        drop(nodes);
+        for _ in 0..4 {
+            let [db, _other] = [0, 1].map(|node| fixture.open(node));
+            let _held = db.try_lock("lock", 600 * SECOND)?.expect("the restart has released it");
+            db.close()?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_lock_outlasts_a_restart_while_its_holder_may_be_alive() {
     scenario(1, |node, _: &()| {
         let db = open_alone(node, |cluster| cluster)?;
