@@ -38,7 +38,6 @@ use crate::planted;
 use crate::resp::Protocol;
 use crate::server::config::output_limits::OutputLimit;
 use crate::server::host::{HostEnv, Mutex};
-use crate::server::storage::leadership::LeaderTerm;
 
 /// Alias kept for compatibility with the first release.
 #[doc(hidden)]
@@ -586,11 +585,8 @@ impl Clients {
     }
 
     /// Returns an identifier that is unique in the cluster, and higher than all earlier ones, for a leader's client.
-    pub(super) fn new_id_in(&self, lead: LeaderTerm) -> u64 {
-        cfg_select! {
-            target_os = "linux" => (lead.0 << 32) + self.new_id(),
-            _ => match lead {},
-        }
+    pub(super) fn new_id_in(&self, term: u64) -> u64 {
+        (term << 32) + self.new_id()
     }
 
     /// Like [`register`](Self::register), but uses the given identifier if it is free.

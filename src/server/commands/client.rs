@@ -14,6 +14,7 @@ use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::clients::{Client, call};
 use crate::server::error::ReplyError;
 use crate::server::resume::kills::Kill;
+use crate::server::storage::leadership::term_number;
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
@@ -255,11 +256,11 @@ fn matching_clients(
     let scope = FilterScope { purpose, databases: server.backend.databases().count(), is_user };
     let filter = ClientFilter::parse(&scope, &args[2..])?;
     if purpose == FilterPurpose::Kill
-        && let Some(lead) = state.resumable.as_ref().map(|resumable| resumable.lead)
+        && let Some(term) = state.resumable.as_ref().map(|resumable| term_number(resumable.lead))
     {
         let options = args[2..].iter().map(|option| option.to_vec()).collect();
-        let next_client_id = server.clients.new_id_in(lead);
-        server.recent_kills.record(Kill { lead, caller: state.client.id, next_client_id, options });
+        let next_client_id = server.clients.new_id_in(term);
+        server.recent_kills.record(Kill { term, caller: state.client.id, next_client_id, options });
     }
 
     let now = server.env.now();

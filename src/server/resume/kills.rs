@@ -10,14 +10,13 @@ use crate::env::Mono;
 use crate::server::clients::Client;
 use crate::server::clients::filter::{ClientFilter, FilterPurpose, FilterScope};
 use crate::server::host::Mutex;
-use crate::server::storage::leadership::LeaderTerm;
 
 /// Maximum size of the remembered filters. The oldest are dropped first.
 const BYTES_MAX: usize = 256 << 10;
 
 /// One `CLIENT KILL` command.
 pub(crate) struct Kill {
-    pub(crate) lead: LeaderTerm,
+    pub(crate) term: u64,
     pub(crate) caller: u64,
     /// Clients with this ID or a higher one connected after the command.
     pub(crate) next_client_id: u64,
@@ -60,8 +59,8 @@ impl RecentKills {
         }
     }
 
-    /// Returns whether a command in the term `lead` would have killed the resumed `client`.
-    pub(crate) fn match_resumed(&self, client: &Client, lead: LeaderTerm, now: Mono) -> bool {
-        self.0.lock().kills.iter().any(|kill| kill.lead == lead && kill.matches(client, now))
+    /// Returns whether a command in `term` would have killed the resumed `client`.
+    pub(crate) fn match_resumed(&self, client: &Client, term: u64, now: Mono) -> bool {
+        self.0.lock().kills.iter().any(|kill| kill.term == term && kill.matches(client, now))
     }
 }

@@ -27,7 +27,7 @@ use crate::server::host::{HostEnv, Instant, sleep_until, timeout};
 use crate::server::resume::KEPT_INPUT_BYTES_MAX;
 use crate::server::resume::format::{Blocked, OutputHead, SavedState};
 use crate::server::resume::journal::{Journal, unsent_bytes};
-use crate::server::storage::leadership::LeaderTerm;
+use crate::server::storage::leadership::{LeaderTerm, term_number};
 use crate::server::storage::run::BlockedRequest;
 use crate::server::table::request::{Request, Requests};
 use crate::server::table::{Dispatch, Registered};
@@ -106,7 +106,8 @@ where
     session.ending = !session.state.resume(&session.server, journal, lead, saved);
     session.state.out.allow_deferring();
     session.note_batch();
-    session.ending |= is_resumed && session.server.recent_kills.match_resumed(&client, lead, HostEnv.now());
+    session.ending |=
+        is_resumed && session.server.recent_kills.match_resumed(&client, term_number(lead), HostEnv.now());
 
     let (mut reader, mut writer) = tokio::io::split(io);
     if let Some(replay) = replay {

@@ -20,3 +20,11 @@ pub(crate) struct LeaderBinding {
     pub(crate) lead: LeaderTerm,
     pub(crate) slot: u16,
 }
+
+/// Returns the Raft term as an integer.
+pub(crate) fn term_number(lead: LeaderTerm) -> u64 {
+    #[cfg(target_os = "linux")]
+    return lead.0;
+    #[cfg(not(target_os = "linux"))]
+    match lead {}
+}

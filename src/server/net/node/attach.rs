@@ -74,7 +74,7 @@ pub(super) async fn serve(server: Arc<Server>, cluster: Arc<Cluster>, arrival: A
     };
 
     let saved_id = takeover.saved.properties.as_ref().map(|properties| properties.client_id);
-    let client_id = saved_id.unwrap_or_else(|| server.clients.new_id_in(lead));
+    let client_id = saved_id.unwrap_or_else(|| server.clients.new_id_in(lead.0));
     let Some(registration) = register(&server, &arrival.passed, from.is_some(), Some(client_id)) else {
         // On a resumed connection the error would be taken for the reply to a request that may have been executed.
         let reply = if takeover.replay.is_none() { TOO_MANY } else { &[] };
