@@ -1,7 +1,7 @@
 //! Commands on several sets: `ZUNION`, `ZINTER`, `ZDIFF`, whose results are returned, stored or counted. Plain sets are
 //! allowed, with a score of 1 for each member.
 //!
-//! The inputs are processed in sequence. A union sorts all entries by member. The other two read the entries of one
+//! The inputs are processed in sequence. A union groups its entries by member. The other two read the entries of one
 //! set, the smallest or the first, in bounded chunks (*steps*), and look them up in the others.
 //!
 //! Source: `zunionInterDiffGenericCommand` of Redis 7, for options, error texts and the handling of infinities.
@@ -13,7 +13,7 @@ use super::span::Span;
 use super::store::{NewZset, sort_entries};
 use crate::command::db::{SortRow, Sorter};
 use crate::command::model::arguments::Arguments;
-use crate::command::model::format::Kind;
+use crate::command::model::format::{Kind, key_hash};
 use crate::command::model::number::{at_least, integer};
 use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
@@ -268,6 +268,16 @@ fn combine(
     }
 }
 
+/// Adds an entry that sorts by its member's hash, which groups equal members while rarely comparing their bytes.
+fn push_hashed(sorter: &mut Sorter<'_>, score: f64, name: &[u8]) {
+    sorter.push(SortRow { number: f64::from(key_hash(name) as u32), name, extra: &score.to_le_bytes() });
+}
+
+/// Decodes the score that [`push_hashed`] stored.
+fn score_of(extra: &[u8]) -> f64 {
+    f64::from_le_bytes(extra.try_into().expect("a score has eight bytes"))
+}
+
 fn union(
     ctx: &mut Ctx<'_>,
     inputs: &[Input<'_>],
@@ -275,7 +285,7 @@ fn union(
     emit: OnEntries<'_>,
 ) -> Result<Vec<ScoredMember>, Failure> {
     // Both sorts are stable, so the scores of a member stay in the order of their sets.
-    let mut by_name = Sorter::new(ctx, inputs[0].key, |a, b| a.name.cmp(b.name));
+    let mut by_hash = Sorter::new(ctx, inputs[0].key, SortRow::by_number_and_name);
     let mut found: Vec<ScoredMember> = Vec::new();
     let mut budget = ctx.step_budget();
     let mut add = |score, name: &[u8]| {
@@ -283,9 +293,9 @@ fn union(
             return found.push((score, name.to_vec()));
         }
         for (score, name) in found.drain(..) {
-            by_name.push(SortRow::new(score, &name));
+            push_hashed(&mut by_hash, score, &name);
         }
-        by_name.push(SortRow::new(score, name));
+        push_hashed(&mut by_hash, score, name);
     };
     for input in inputs {
         let mut next = Some(0);
@@ -294,7 +304,7 @@ fn union(
         }
     }
 
-    if by_name.len() == 0 {
+    if by_hash.len() == 0 {
         found.sort_by(|a, b| a.1.cmp(&b.1));
         found.dedup_by(|next, kept| {
             let is_same = next.1 == kept.1;
@@ -306,11 +316,11 @@ fn union(
         return Ok(found);
     }
 
-    let mut rows = by_name.finish()?;
+    let mut rows = by_hash.finish()?;
     loop {
         let is_complete = rows.visit(ctx.step_budget(), |row| match found.last_mut() {
-            Some((score, name)) if name == row.name => *score = aggregate.join(*score, row.number),
-            _ => found.push((row.number, row.name.to_vec())),
+            Some((score, name)) if name == row.name => *score = aggregate.join(*score, score_of(row.extra)),
+            _ => found.push((score_of(row.extra), row.name.to_vec())),
         })?;
         if is_complete {
             return Ok(found);
