@@ -1,4 +1,4 @@
-//! Tests patched strings and mixed chunk sizes: their contents, the bytes that edits write, and the format gate.
+//! Tests patched strings and long ones: their contents, the bytes that edits write, and the format gate.
 
 use super::*;
 use crate::base::hash::scatter;
@@ -100,25 +100,26 @@ fn small_edits_write_patches_unless_an_older_node_exists() {
 }
 
 #[test]
-fn bulk_writes_use_wide_chunks_at_any_length() {
-    let mut client = Counted::new();
-    let value = vec![1; 600_000];
-    let requests: [&[&[u8]]; 4] = [
-        &[b"SET", b"k", &value],
-        &[b"APPEND", b"k", &value],
-        &[b"SETRANGE", b"new", b"7", &value],
-        &[b"BITOP", b"NOT", b"new", b"new"],
-    ];
-    for request in requests {
-        let puts = client.run(request).1.puts;
-        assert!(puts < 25, "{}: {puts} puts", request[0].escape_ascii());
-    }
-    assert!(client.run(&split("GET new")).0 == bulk(&[vec![!0; 7], vec![!1; 600_000]].concat()));
+fn only_chunks_written_in_bulk_go_to_blob_files() {
+    let options = Options { separated_value_bytes_min: Some(20_000), ..Options::default() };
+    let engine = crate::DB::open_in_memory(options).unwrap();
+    let mut client = Client::new(Arc::new(EngineStore::new(engine.clone())));
+    let mut blob_bytes_added = |request: &[&[u8]]| {
+        let before = engine.statistics().value_bytes;
+        client.batch(&[request.to_vec()]);
+        engine.flush().unwrap();
+        engine.statistics().value_bytes.saturating_sub(before)
+    };
 
-    // A smaller write splits only the chunk that it touches.
-    assert!(client.run(&[b"SETRANGE", b"k", b"50000", &[2; 1000]]).1.bytes < 34_000);
-    assert!(client.run(&[b"SETRANGE", b"k", b"50000", &[3; 1000]]).1.bytes < 4400);
-    client.check();
+    let value: Vec<u8> = (0..150_000).flat_map(|at| scatter(at).to_le_bytes()).collect();
+    let requests: [&[&[u8]]; 3] =
+        [&[b"SET", b"k", &value], &[b"BITOP", b"OR", b"new", b"k"], &[b"APPEND", b"k", &value]];
+    for request in requests {
+        let bytes = blob_bytes_added(request);
+        assert!(bytes > 1_100_000, "{}: {bytes} bytes", request[0].escape_ascii());
+    }
+    assert_eq!(blob_bytes_added(&[b"SETRANGE", b"k", b"50000", &value[..5000]]), 0);
+    assert!(client.batch(&[split("GET new")])[0] == bulk(&value));
 }
 
 #[test]

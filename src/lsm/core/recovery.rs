@@ -805,6 +805,7 @@ impl<E: Env> Parts<'_, E> {
             stall: WriteStall::default(),
             overdraft: Overdraft::default(),
             scrub: Default::default(),
+            chunk_bytes: Default::default(),
             limiter,
             closing: AtomicBool::new(false),
             halted: AtomicBool::new(false),

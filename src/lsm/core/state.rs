@@ -86,6 +86,8 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) memory: MemoryAccount,
     pub(in crate::lsm) limiter: RateLimiter<E>,
     pub(in crate::lsm) scrub: Scrub<E>,
+    /// See [`Engine::separate_chunks`](crate::Engine::separate_chunks).
+    pub(in crate::lsm) chunk_bytes: std::sync::OnceLock<usize>,
     /// Set as the first step of closing.
     pub(in crate::lsm) closing: AtomicBool,
     /// Mirrors `State::poisoned`, for checks without the lock.

@@ -6,7 +6,7 @@
 
 use super::compaction::Read;
 use super::state::Core;
-use crate::base::key::{Tag, ValueKind};
+use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::data::ttl::format::EXPIRY_BYTES;
@@ -21,6 +21,8 @@ use std::sync::Arc;
 
 /// Maximum blob file size as a multiple of the table size. References are small, so one table covers many values.
 const FILE_SIZE_FACTOR: u64 = 4;
+/// Chunks stay in the table until this many adjacent ones have consecutive sequence numbers.
+const CHUNK_RUN_MIN: usize = 4;
 
 /// Writes the blob files for a job's output tables.
 pub(in crate::lsm) struct Separator<'a, E: Env> {
@@ -38,6 +40,11 @@ pub(in crate::lsm) struct Separator<'a, E: Env> {
     /// Scratch buffer for the value or reference to store in the table.
     stored: Vec<u8>,
     last: Option<Reference>,
+    /// The size of values that are separated when they were written in bulk.
+    chunk_bytes: Option<usize>,
+    /// The last chunk's sequence number, and the length of the run that it ends.
+    chunk_seq: SeqNum,
+    chunk_run: usize,
 }
 
 impl<'a, E: Env> Separator<'a, E> {
@@ -55,6 +62,9 @@ impl<'a, E: Env> Separator<'a, E> {
         let last = None;
         let file_bytes_max = options.table_bytes.saturating_mul(FILE_SIZE_FACTOR).min(core.room().file_bytes_max);
         Separator {
+            chunk_bytes: options.separated_value_bytes_min.and(core.chunk_bytes.get().copied()),
+            chunk_seq: SeqNum(0),
+            chunk_run: 0,
             core,
             options,
             sources,
@@ -78,7 +88,9 @@ impl<'a, E: Env> Separator<'a, E> {
         let (key, tag, value) = entry;
         let bytes_min = self.options.separated_value_bytes_min.unwrap_or(usize::MAX);
         match tag.kind() {
-            ValueKind::Put if value.len() >= bytes_min => self.separate(key, tag, &[], value),
+            ValueKind::Put if value.len() >= bytes_min || self.is_bulk_chunk(tag.seq(), value) => {
+                self.separate(key, tag, &[], value)
+            }
             ValueKind::PutTtl if value.len() - EXPIRY_BYTES >= bytes_min => {
                 let (expiry, value) = value.split_at(EXPIRY_BYTES);
                 self.separate(key, tag, expiry, value)
@@ -86,6 +98,17 @@ impl<'a, E: Env> Separator<'a, E> {
             kind if kind.is_ref() && !self.collected.is_empty() => self.collect(entry),
             _ => Ok(entry),
         }
+    }
+
+    /// Returns whether `value` continues a run of chunks that were written together.
+    #[inline]
+    fn is_bulk_chunk(&mut self, seq: SeqNum, value: &[u8]) -> bool {
+        if self.chunk_bytes != Some(value.len()) {
+            return false;
+        }
+        self.chunk_run = if seq.0 == self.chunk_seq.0 + 1 { self.chunk_run + 1 } else { 1 };
+        self.chunk_seq = seq;
+        self.chunk_run >= CHUNK_RUN_MIN
     }
 
     /// Relocates the value if its blob file is being garbage collected.
@@ -100,7 +123,8 @@ impl<'a, E: Env> Separator<'a, E> {
         self.core.env.reached("lsm.value_collected");
         let value = self.sources.get(key, reference, false)?;
         let tag = Tag::new(tag.seq(), if expiry.is_empty() { ValueKind::Put } else { ValueKind::PutTtl });
-        if self.options.separated_value_bytes_min.is_some_and(|bytes_min| value.len() >= bytes_min) {
+        let is_large = self.options.separated_value_bytes_min.is_some_and(|bytes_min| value.len() >= bytes_min);
+        if is_large || self.chunk_bytes == Some(value.len()) {
             return self.separate(key, tag, expiry, &value);
         }
 

@@ -46,6 +46,14 @@ impl<E: Env> Engine<E> {
         self.core().limiter.set_rate(bytes_per_second);
     }
 
+    /// Also moves values of exactly `bytes` to blob files, if value separation is enabled and they were written in bulk
+    /// under adjacent keys. Compactions then skip a large object's chunks, while a point read still fetches only one.
+    /// Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn separate_chunks(&self, bytes: usize) {
+        self.core().chunk_bytes.get_or_init(|| bytes);
+    }
+
     /// Changes [`Options::memory_bytes`].
     ///
     /// The cache shrinks at once. In the background, the largest memtables are flushed until the rest fit, and tables

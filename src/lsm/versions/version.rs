@@ -28,7 +28,7 @@ use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::data::ranges::{CoverSource, Edge, Layer, Limits, RangeTombstones, uncovered};
 use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::ttl;
-use crate::lsm::data::values::{ValueFile, ValueFileInfo, ValueFiles, ValueLoader};
+use crate::lsm::data::values::{Readahead, ValueFile, ValueFileInfo, ValueFiles, ValueLoader};
 use crate::lsm::parts::counters::Counters;
 use crate::lsm::parts::counters::LevelStatistics;
 use crate::lsm::parts::prefix_filter::PrefixFilter;
@@ -565,10 +565,14 @@ impl<E: Env> SuperVersion<E> {
         match tag.kind() {
             ValueKind::Put => return Ok(Some(value)),
             ValueKind::PutTtl => return Ok(ttl::alive(&value, view.time)),
-            ValueKind::PutRef => return self.version.values.load(key, &value, true).map(Some),
+            ValueKind::PutRef => {
+                return self.version.values.load(key, &value, true, &mut Readahead::default()).map(Some);
+            }
             ValueKind::PutTtlRef => {
                 let reference = ttl::alive(&value, view.time);
-                return reference.map(|reference| self.version.values.load(key, &reference, true)).transpose();
+                return reference
+                    .map(|reference| self.version.values.load(key, &reference, true, &mut Readahead::default()))
+                    .transpose();
             }
             ValueKind::Merge | ValueKind::TimedMerge => {}
             ValueKind::Delete | ValueKind::RangeDelete | ValueKind::Expired => return Ok(None),

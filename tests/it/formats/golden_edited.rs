@@ -110,9 +110,6 @@ fn patched_strings_are_written_as_before_and_can_be_read() {
         "APPEND detached 2",
         "SETRANGE detached 2797 EX",
         "SETRANGE regular 20000 patch",
-        &format!("SETRANGE mixed 655360 {}", "wide".repeat(8192)),
-        &format!("SETRANGE mixed 4096 {}", &text[..600]),
-        "SETRANGE mixed 660001 ID",
         &format!("JSON.SET first $ \"{text}\""),
         "RENAME first document",
     ] {
@@ -123,8 +120,6 @@ fn patched_strings_are_written_as_before_and_can_be_read() {
     for (read, expected) in [
         ("GETRANGE detached -6 -1", "tEXt12"),
         ("GETRANGE regular -6 -1", "\0patch"),
-        ("GETRANGE mixed 4095 4099", "\0text"),
-        ("GETRANGE mixed 660000 660003", "wIDe"),
         ("JSON.GET document", &format!("\"{text}\"")),
     ] {
         assert_eq!(run(&restored, read).lines().nth(1), Some(expected), "{read}");

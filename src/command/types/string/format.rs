@@ -11,20 +11,20 @@
 //! string stores only the bytes written. **Validity:** no chunk is empty or extends past the end of the string.
 //!
 //! **Wide chunks.** A string of up to 512 KiB that is written whole uses 32 KiB chunks, numbered in steps of eight. Its
-//! record payload is `08`, and it requires the `wide-pieces` feature. The first partial chunk update splits them all,
-//! so that later updates write 4 KiB.
+//! record payload is `08`, and it requires the `wide-pieces` feature. The first partial update splits them all,
+//! so that later updates write 4 KiB. A longer string uses regular chunks, which the engine moves to blob files
+//! if they were written in bulk.
 //!
 //! With the `edited-collections` feature, a string larger than 1 KiB also moves into one wide chunk when it is renamed
 //! or its expiry changes again. Subsequent changes of that kind write only the record.
 //!
-//! **The `patched-strings` feature** allows wide chunks for strings of any length, for edited strings and for short
+//! **The `patched-strings` feature** allows a single wide chunk for short edited strings and for short
 //! JSON documents. It also extends the record payload to a layout byte followed by patches:
 //!
 //! | layout | chunks |
 //! |---|---|
 //! | `01`, omitted if there are no patches | regular |
 //! | `08` | wide |
-//! | `09` | mixed: each group of eight numbers has either one wide chunk or only regular ones |
 //!
 //! | size | field of a patch |
 //! |---|---|
@@ -40,7 +40,7 @@
 //! Release 0.1.0 stored strings of any length inline. They remain readable, and are split on the next write.
 //!
 //! Example: a `SET` of 40,000 bytes creates wide chunks 0 and 8. After `SETRANGE key 258 a`, the payload is
-//! `08 | 02 01 00 00 01 61`. Once the patches are folded there are chunks 0 to 9, the last holding 3,136 bytes.
+//! `01 | 02 01 00 00 01 61` and there are chunks 0 to 9, the last holding 3,136 bytes.
 
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 #[cfg(doc)]
@@ -53,10 +53,10 @@ pub const WHOLE_BYTES_MAX: usize = 16 << 10;
 /// Maximum size of a regular (not wide) chunk.
 pub const PIECE_BYTES: usize = 4 << 10;
 /// How many chunk numbers a wide chunk spans.
-pub(super) const WIDE: u32 = 8;
+const WIDE: u32 = 8;
 /// Maximum size of a wide chunk, which is large enough to go to a blob file.
 pub(in crate::command) const WIDE_BYTES: usize = WIDE as usize * PIECE_BYTES;
-/// The longest string that may use wide chunks without the `patched-strings` feature.
+/// The longest string that may use wide chunks.
 pub(super) const WIDE_STRING_BYTES_MAX: u64 = 512 << 10;
 /// Size of a patch's offset and length.
 pub(super) const PATCH_HEADER_BYTES: usize = 5;
@@ -66,14 +66,13 @@ pub(super) const PATCH_HEADER_BYTES: usize = 5;
 pub(super) enum ChunkLayout {
     Regular = 1,
     Wide = 8,
-    Mixed = 9,
 }
 
 impl ChunkLayout {
     /// Splits a record payload into its layout and its encoded patches.
     pub(super) fn parse(payload: &[u8]) -> Option<(ChunkLayout, &[u8])> {
         let Some((tag, patches)) = payload.split_first() else { return Some((ChunkLayout::Regular, payload)) };
-        let layouts = [ChunkLayout::Regular, ChunkLayout::Wide, ChunkLayout::Mixed];
+        let layouts = [ChunkLayout::Regular, ChunkLayout::Wide];
         Some((layouts.into_iter().find(|layout| *layout as u8 == *tag)?, patches))
     }
 

@@ -3,14 +3,11 @@
 //! | write | goes to |
 //! |---|---|
 //! | up to 512 bytes, on disk | a [patch](super::patches) in the record |
-//! | at least 32 KiB | wide chunks, which the engine keeps in blob files and does not rewrite in compactions |
 //! | anything else, and folded patches | regular chunks, or the only chunk of a string of up to 16 KiB |
 //!
 //! **Invariant:** a write to the chunks removes the patches in its range. **Tripped by** `cmd_string_patch_stale`.
 
-use super::format::{
-    ChunkLayout, PIECE_BYTES, WHOLE_BYTES_MAX, WIDE, WIDE_BYTES, WIDE_STRING_BYTES_MAX, parse_number, put_number,
-};
+use super::format::{ChunkLayout, PIECE_BYTES, WHOLE_BYTES_MAX, WIDE_BYTES, parse_number, put_number};
 use super::patches::{PATCH_BYTES_MAX, StringPatches, budget_bytes};
 use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, Object, StepBudget, damaged};
@@ -95,12 +92,6 @@ fn malformed() -> Failure {
 fn locate(at: u64, chunk_bytes: usize) -> (u32, usize) {
     let offset = at % chunk_bytes as u64;
     (u32::try_from((at - offset) / PIECE_BYTES as u64).expect("bounded by the maximum string length"), offset as usize)
-}
-
-/// Returns the length above which a string may mix chunk sizes. Shorter strings are split all at once, so that their
-/// point reads take one lookup.
-fn mixed_bytes_min(ctx: &Ctx<'_>) -> u64 {
-    ctx.internal_limit("cmd.split_string_bytes", WIDE_STRING_BYTES_MAX)
 }
 
 impl Pieces {
@@ -233,8 +224,8 @@ impl Pieces {
         if self.patches.is_empty() {
             return self.visit_chunks(ctx, from, to, each);
         }
-        // A hot counter stays in its patch, which saves reading a wide chunk.
-        if self.layout != ChunkLayout::Regular
+        // A hot counter stays in its patch, which saves reading its chunk.
+        if self.is_detached()
             && self.loaded.is_none()
             && let Some(bytes) = self.patches.get(from, to)
         {
@@ -248,8 +239,6 @@ impl Pieces {
     fn visit_chunks(&self, ctx: &Ctx<'_>, from: u64, to: u64, each: OnPart<'_>) -> Outcome {
         let first = locate(from, self.layout.stride()).0;
         let last = locate(to - 1, self.layout.stride()).0;
-        // The range may begin inside a wide chunk.
-        let lowest = if self.layout == ChunkLayout::Mixed { first - first % WIDE } else { first };
         let mut at = from;
         let mut visit_piece = |number: u32, piece: &[u8]| {
             let start = u64::from(number) * PIECE_BYTES as u64;
@@ -264,15 +253,11 @@ impl Pieces {
         };
 
         if first == last {
-            let (number, chunk) = match self.chunk(ctx, first)? {
-                None if lowest < first => (lowest, self.chunk(ctx, lowest)?),
-                chunk => (first, chunk),
-            };
-            if visit_piece(number, &chunk.unwrap_or_default()).is_break() {
+            if visit_piece(first, &self.chunk(ctx, first)?.unwrap_or_default()).is_break() {
                 return Ok(());
             }
         } else {
-            let mut walk = ctx.elements(&self.key(ctx, lowest), &self.key(ctx, last + 1), false)?;
+            let mut walk = ctx.elements(&self.key(ctx, first), &self.key(ctx, last + 1), false)?;
             while let Some((raw, piece)) = walk.next()? {
                 let number = parse_number(raw).ok_or_else(|| damaged("malformed string chunk"))?;
                 if visit_piece(number, piece).is_break() {
@@ -295,9 +280,12 @@ impl Pieces {
 
         let end = at + bytes.len() as u64;
         let is_append = at == self.len;
-        self.reach(ctx, end)?;
+        self.prepare_edit(ctx, end)?;
+        self.len = self.len.max(end);
         let spread = if is_append && !self.is_detached() { PIECE_BYTES as u64 } else { self.len };
-        self.mark(ctx)?;
+        if !self.is_detached() {
+            self.mark(ctx)?;
+        }
         self.patches.replace(at..end, bytes);
 
         let budget =
@@ -310,11 +298,7 @@ impl Pieces {
 
     /// Records the `patched-strings` feature, unless this string already uses it.
     fn mark(&self, ctx: &mut Ctx<'_>) -> Outcome {
-        if self.patches.is_empty() && self.layout != ChunkLayout::Mixed {
-            Feature::PATCHED_STRINGS.mark(ctx)
-        } else {
-            Ok(())
-        }
+        if self.patches.is_empty() { Feature::PATCHED_STRINGS.mark(ctx) } else { Ok(()) }
     }
 
     /// Folds patches into the chunk that has the most.
@@ -328,73 +312,22 @@ impl Pieces {
         self.load(ctx)
     }
 
-    /// Writes bytes to the chunks, and changes their layout to suit writes of that size.
+    /// Writes bytes to the chunks.
     fn write_through(&mut self, ctx: &mut Ctx<'_>, at: u64, bytes: &[u8]) -> Outcome {
-        let end = at + bytes.len() as u64;
-        let is_bulk = bytes.len() >= WIDE_BYTES;
-        let layout = self.layout_for(ctx, at, end);
-        if layout == ChunkLayout::Regular {
-            self.split_wide_chunks(ctx)?;
-        } else {
-            self.mark(ctx)?;
-            self.layout = layout;
-        }
-
-        let replaced = at..end;
-        planted!(ctx, "cmd_string_patch_stale" => let replaced = if is_bulk { 0..0 } else { replaced });
+        let replaced = at..at + bytes.len() as u64;
+        self.prepare_edit(ctx, replaced.end)?;
+        planted!(ctx, "cmd_string_patch_stale" => let replaced = if bytes.len() >= WIDE_BYTES { 0..0 } else { replaced });
         self.patches.replace(replaced, &[]);
-        if layout != ChunkLayout::Mixed {
-            return self.write_chunks(ctx, at, bytes, layout.stride());
-        }
-
-        let (first, rest) = bytes.split_at(bytes.len().min(WIDE_BYTES - locate(at, WIDE_BYTES).1));
-        let mut at = at;
-        for part in std::iter::once(first).chain(rest.chunks(WIDE_BYTES)) {
-            self.write_group(ctx, at, part, is_bulk)?;
-            at += part.len() as u64;
-        }
-        Ok(())
+        self.write_chunks(ctx, at, bytes)
     }
 
-    /// Chooses the layout for a write to `at..end`.
-    fn layout_for(&self, ctx: &Ctx<'_>, at: u64, end: u64) -> ChunkLayout {
-        let is_bulk = end - at >= WIDE_BYTES as u64;
-        let starts_chunk = at == self.len && at.is_multiple_of(WIDE_BYTES as u64);
-        let len = self.len.max(end);
-        let preferred = match self.layout {
-            ChunkLayout::Mixed => return ChunkLayout::Mixed,
-            ChunkLayout::Wide if is_bulk || starts_chunk || len <= WHOLE_BYTES_MAX as u64 => ChunkLayout::Wide,
-            ChunkLayout::Wide if self.len > mixed_bytes_min(ctx) => ChunkLayout::Mixed,
-            ChunkLayout::Regular if is_bulk && self.len == 0 => ChunkLayout::Wide,
-            ChunkLayout::Regular if is_bulk && len > mixed_bytes_min(ctx) => ChunkLayout::Mixed,
-            _ => return ChunkLayout::Regular,
-        };
-        if Feature::PATCHED_STRINGS.is_usable(ctx) { preferred } else { ChunkLayout::Regular }
-    }
-
-    /// Writes within one group of a mixed string, converting it between one wide chunk and regular ones as needed.
-    fn write_group(&mut self, ctx: &mut Ctx<'_>, at: u64, part: &[u8], is_bulk: bool) -> Outcome {
-        let (number, offset) = locate(at, WIDE_BYTES);
-        let start = at - offset as u64;
-        let first = if start < self.len { self.chunk(ctx, number)? } else { None };
-        let is_covered = offset == 0 && (part.len() == WIDE_BYTES || at + part.len() as u64 >= self.len);
-
-        let chunk_bytes = match first.filter(|chunk| chunk.len() > PIECE_BYTES) {
-            Some(_) if is_bulk => WIDE_BYTES,
-            Some(wide) => {
-                self.loaded = None;
-                for (number, chunk) in (number..).zip(wide.chunks(PIECE_BYTES)) {
-                    ctx.set_element(&self.key(ctx, number), Some(chunk));
-                }
-                PIECE_BYTES
-            }
-            None if is_bulk && is_covered => {
-                self.delete(ctx, number + 1, self.end(self.len).min(number + WIDE));
-                WIDE_BYTES
-            }
-            None => PIECE_BYTES,
-        };
-        self.write_chunks(ctx, at, part, chunk_bytes)
+    /// Splits any wide chunks before an edit that ends at `end`, unless the string can stay detached.
+    fn prepare_edit(&mut self, ctx: &mut Ctx<'_>, end: u64) -> Outcome {
+        if self.is_detached() && end <= WHOLE_BYTES_MAX as u64 && Feature::PATCHED_STRINGS.is_usable(ctx) {
+            self.mark(ctx)
+        } else {
+            self.split_wide_chunks(ctx)
+        }
     }
 
     /// Splits all wide chunks into regular ones.
@@ -409,10 +342,11 @@ impl Pieces {
 
     /// Appends to a string that is being written whole, overwriting any chunks of the previous value.
     pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, bytes: &[u8]) -> Outcome {
-        self.write_chunks(ctx, self.len, bytes, self.layout.stride())
+        self.write_chunks(ctx, self.len, bytes)
     }
 
-    fn write_chunks(&mut self, ctx: &mut Ctx<'_>, mut at: u64, mut bytes: &[u8], chunk_bytes: usize) -> Outcome {
+    fn write_chunks(&mut self, ctx: &mut Ctx<'_>, mut at: u64, mut bytes: &[u8]) -> Outcome {
+        let chunk_bytes = self.layout.stride();
         while !bytes.is_empty() {
             let (number, offset) = locate(at, chunk_bytes);
             let (part, rest) = bytes.split_at(bytes.len().min(chunk_bytes - offset));
@@ -444,11 +378,7 @@ impl Pieces {
             return Ok(());
         }
         // Split now if the next small write would, because splitting later would store the zeros.
-        if self.layout_for(ctx, len - 1, len) == ChunkLayout::Regular {
-            self.split_wide_chunks(ctx)?;
-        } else {
-            self.mark(ctx)?;
-        }
+        self.prepare_edit(ctx, len)?;
         self.len = len;
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! [`put`] chooses between the record and chunks. [`Ctx::put`] calls it for all commands.
 
-use super::format::{ChunkLayout, PIECE_BYTES, WHOLE_BYTES_MAX, WIDE_BYTES, WIDE_STRING_BYTES_MAX, parse_number};
+use super::format::{ChunkLayout, PIECE_BYTES, WHOLE_BYTES_MAX, WIDE_STRING_BYTES_MAX, parse_number};
 use super::patches::StringPatches;
 use super::pieces::Pieces;
 use crate::base::Result;
@@ -49,9 +49,8 @@ impl<'k> ChunkWriter<'k> {
         header: Header,
         len: usize,
     ) -> Result<ChunkWriter<'k>, Failure> {
-        let feature = if len as u64 <= WIDE_STRING_BYTES_MAX { Feature::WIDE_PIECES } else { Feature::PATCHED_STRINGS };
-        let layout = if feature.is_usable(ctx) {
-            feature.mark(ctx)?;
+        let layout = if len as u64 <= WIDE_STRING_BYTES_MAX && Feature::WIDE_PIECES.is_usable(ctx) {
+            Feature::WIDE_PIECES.mark(ctx)?;
             ChunkLayout::Wide
         } else {
             ChunkLayout::Regular
@@ -139,8 +138,7 @@ fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
 
     let mut free_from = 0;
     value.visit_elements(|raw, chunk| {
-        let is_wide = layout == ChunkLayout::Mixed && chunk.len() > PIECE_BYTES;
-        let capacity = if is_wide { WIDE_BYTES } else { layout.stride() } as u64;
+        let capacity = layout.stride() as u64;
         let start = parse_number(raw).map_or(len, |number| u64::from(number) * PIECE_BYTES as u64);
         let fits = (1..=capacity.min(len.saturating_sub(start))).contains(&(chunk.len() as u64));
         if !fits || start < free_from || !start.is_multiple_of(capacity) {

@@ -22,7 +22,7 @@ use super::InternalIterator;
 use crate::base::key::{Tag, same};
 use crate::base::{Error, Result};
 use crate::lsm::data::table::format::{common_len, head_behind};
-use crate::lsm::data::values::ValueLoader;
+use crate::lsm::data::values::{Readahead, ValueLoader};
 use crate::lsm::parts::value::Value;
 use std::cell::Cell;
 use std::cmp::Ordering;
@@ -51,6 +51,8 @@ pub struct MergingIterator {
     pivot: Vec<u8>,
     /// Resolves references to values in blob files.
     values: Option<Arc<dyn ValueLoader>>,
+    /// Allocated when the first value is loaded.
+    readahead: Cell<Option<Box<Readahead>>>,
     /// Counts the entries that children skip because range tombstones cover them; `None` without range tombstones.
     covered_skips: Option<Arc<AtomicUsize>>,
 }
@@ -83,7 +85,18 @@ impl MergingIterator {
         let backward = false;
         let error = None;
         let values = None;
-        MergingIterator { children, heap, prefix, ties, backward, error, pivot, values, covered_skips }
+        MergingIterator {
+            children,
+            heap,
+            prefix,
+            ties,
+            backward,
+            error,
+            pivot,
+            values,
+            readahead: Cell::default(),
+            covered_skips,
+        }
     }
 
     /// Sets the source from which [`load`](Self::load) reads separated values.
@@ -94,7 +107,11 @@ impl MergingIterator {
 
     /// Loads the separated value that `reference` points to. The reference must come from an entry for `key`.
     pub(in crate::lsm) fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value> {
-        self.values.as_ref().expect("an iterator over tables has a blob source").load(key, reference, fill_cache)
+        let values = self.values.as_ref().expect("an iterator over tables has a blob source");
+        let mut ahead = self.readahead.take().unwrap_or_default();
+        let value = values.load(key, reference, fill_cache, &mut ahead);
+        self.readahead.set(Some(ahead));
+        value
     }
 
     /// Returns false if there is nothing to merge.

@@ -2,13 +2,14 @@
 //!
 //! - Header and footer are checked on open. A record is checked whenever it is read from the file: its checksum or
 //!   authentication tag, position and key.
-//! - A record needs one read, and is offered to the block cache like a block.
+//! - A record needs at most one read, and is offered to the block cache like a block.
 //! - The file stays open, so that it can be removed from its directory while readers continue.
 
 use super::format::{
     FOOTER_BYTES, Footer, HEADER_BYTES, LENGTH_BYTES, Reference, decode_header, decode_payload, put_header, put_record,
     stretch_bytes,
 };
+use super::readahead::Readahead;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, insist};
 use crate::lsm::data::table::format::{Damage, Seal};
@@ -156,6 +157,17 @@ impl<E: Env> ValueFile<E> {
     /// # Errors
     /// The record is unreadable, corrupt or belongs to another key.
     pub fn get(&self, reference: Reference, key: &[u8], fill_cache: bool) -> Result<Value> {
+        self.get_with(reference, key, fill_cache, None)
+    }
+
+    /// Like [`get`](Self::get), with a cursor's readahead buffer.
+    pub(super) fn get_with(
+        &self,
+        reference: Reference,
+        key: &[u8],
+        fill_cache: bool,
+        ahead: Option<&mut Readahead>,
+    ) -> Result<Value> {
         let Reference { file_no, offset, .. } = reference;
         assert_eq!(file_no, self.info.file_no, "a reference to another file");
         let cached = if fill_cache {
@@ -168,7 +180,10 @@ impl<E: Env> ValueFile<E> {
             None => {
                 let range =
                     offset.min(self.info.file_bytes)..offset.saturating_add(reference.bytes).min(self.info.file_bytes);
-                let payload = self.mark.read(&self.file, range, || self.payload(reference))?;
+                let payload = match ahead.and_then(|ahead| self.buffered_payload(reference, ahead)) {
+                    Some(payload) => payload,
+                    None => self.mark.read(&self.file, range, || self.payload(reference))?,
+                };
                 if fill_cache {
                     self.cache.insert(file_no, offset, payload.clone());
                 }
@@ -215,6 +230,13 @@ impl<E: Env> ValueFile<E> {
         let at = offset + LENGTH_BYTES as u64;
         let stored = self.read(at, bytes as usize - LENGTH_BYTES)?;
         self.unseal(stored, at)
+    }
+
+    /// Unseals a record from the readahead buffer. Errors are left to the single read that follows.
+    fn buffered_payload(&self, reference: Reference, ahead: &mut Readahead) -> Option<Bytes> {
+        let read = |at, len: u64| self.read(at, len.min(self.info.file_bytes.checked_sub(at)?) as usize).ok();
+        let stored = ahead.record(reference, read)?.get(LENGTH_BYTES..)?;
+        self.unseal(stored.to_vec(), reference.offset + LENGTH_BYTES as u64).ok()
     }
 
     fn unseal(&self, stored: Vec<u8>, at: u64) -> Result<Bytes> {

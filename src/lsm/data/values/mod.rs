@@ -31,10 +31,12 @@
 mod collect;
 mod file;
 pub mod format;
+mod readahead;
 
 pub use file::{SeeRecord, ValueFile, ValueFileInfo, ValueFileWriter};
 
 pub(in crate::lsm) use collect::GcThreshold;
+pub(in crate::lsm) use readahead::Readahead;
 
 use self::format::Reference;
 use super::internal_iterator::InternalIterator;
@@ -102,7 +104,7 @@ pub(in crate::lsm) fn split_stored(tag: Tag, stored: &[u8]) -> Result<(&[u8], Re
 /// Lets a cursor load values from blob files.
 pub(in crate::lsm) trait ValueLoader: Send + Sync {
     /// Loads the value of `key` that the encoded `reference` points to.
-    fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value>;
+    fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool, ahead: &mut Readahead) -> Result<Value>;
 }
 
 /// A blob file, along with how much of it is still referenced.
@@ -290,8 +292,8 @@ impl<E: Env> ValueFiles<E> {
 }
 
 impl<E: Env> ValueLoader for ValueFiles<E> {
-    fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value> {
+    fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool, ahead: &mut Readahead) -> Result<Value> {
         let reference = Reference::decode(reference).map_err(|damage| self.corruption(0, damage))?;
-        self.get(key, reference, fill_cache)
+        self.source(reference)?.get_with(reference, key, fill_cache, Some(ahead))
     }
 }
