@@ -51,7 +51,7 @@ impl Feature {
     pub(in crate::command) const EDITED_COLLECTIONS: Feature = Feature::new("edited-collections", 8);
     /// Large JSON documents split into indexed leaves.
     pub(in crate::command) const JSON_LEAVES: Feature = Feature::new("json-leaves", 8);
-    /// Strings with patches or mixed chunk sizes, and wide chunks for very long strings and short JSON documents.
+    /// Strings with patches, and a wide chunk for short edited strings and JSON documents.
     pub(in crate::command) const PATCHED_STRINGS: Feature = Feature::new("patched-strings", 9);
     /// All features except those that introduce a [data type](super::Upkeep::feature).
     const KNOWN: &[Feature] = &[

@@ -120,6 +120,12 @@ fn only_chunks_written_in_bulk_go_to_blob_files() {
     }
     assert_eq!(blob_bytes_added(&[b"SETRANGE", b"k", b"50000", &value[..5000]]), 0);
     assert!(client.batch(&[split("GET new")])[0] == bulk(&value));
+
+    // Garbage collection relocates the chunks that remain.
+    client.batch(&[vec![&b"SETRANGE"[..], b"new", b"0", &value[..800_000]]]);
+    engine.compact_range::<&[u8]>(..).unwrap();
+    engine.validate_integrity().unwrap();
+    assert!(client.batch(&[split("GET new")])[0] == bulk(&value));
 }
 
 #[test]

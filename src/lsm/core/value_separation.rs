@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 /// Maximum blob file size as a multiple of the table size. References are small, so one table covers many values.
 const FILE_SIZE_FACTOR: u64 = 4;
-/// Chunks stay in the table until this many adjacent ones have consecutive sequence numbers.
+/// Chunks stay in the table until this many, in key order, have consecutive sequence numbers.
 const CHUNK_RUN_MIN: usize = 4;
 
 /// Writes the blob files for a job's output tables.

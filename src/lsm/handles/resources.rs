@@ -47,7 +47,7 @@ impl<E: Env> Engine<E> {
     }
 
     /// Also moves values of exactly `bytes` to blob files, if value separation is enabled and they were written in bulk
-    /// under adjacent keys. Compactions then skip a large object's chunks, while a point read still fetches only one.
+    /// and in key order. Compactions then skip a large object's chunks, while a point read still fetches only one.
     /// Only the first call has an effect.
     #[doc(hidden)]
     pub fn separate_chunks(&self, bytes: usize) {

@@ -241,7 +241,6 @@ impl Cluster {
             ErrorKind::Locked => failure!("{dir} is in use by another process: each node needs a --dir of its own"),
             _ => failure!("cannot open this node's data in {dir}: {error}"),
         })?;
-        membership.node.engine().separate_chunks(crate::command::string::format::PIECE_BYTES);
         let node_port = node_listener.as_ref().and_then(|bound| bound.local_addr().ok()).map_or(0, |at| at.port());
         Ok(Some(Arc::new(Cluster {
             membership,

@@ -37,7 +37,7 @@ pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, 
     let allowed = system_memory::allowed_bytes(env);
     budget::check_allowed(allowed)?;
     let encryption = keys(env, &config.key_file)?;
-    // Large string chunks go to blob files. Records stay in the tables, since scans read all of them.
+    // Large string chunks go to blob files. Records are below this threshold, since scans read all of them.
     let separated_value_bytes_min = Some(command::string::format::WHOLE_BYTES_MAX + 64);
     let compatible_with = config.value(setting::COMPATIBLE_WITH);
     let memory_bytes = budget::budget_bytes(config, allowed);

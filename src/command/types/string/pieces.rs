@@ -377,7 +377,7 @@ impl Pieces {
         if len <= self.len {
             return Ok(());
         }
-        // Split now if the next small write would, because splitting later would store the zeros.
+        // Split now, because splitting later would store the zeros.
         self.prepare_edit(ctx, len)?;
         self.len = len;
         Ok(())

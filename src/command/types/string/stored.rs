@@ -136,15 +136,13 @@ fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
         return Ok(());
     };
 
-    let mut free_from = 0;
     value.visit_elements(|raw, chunk| {
         let capacity = layout.stride() as u64;
         let start = parse_number(raw).map_or(len, |number| u64::from(number) * PIECE_BYTES as u64);
         let fits = (1..=capacity.min(len.saturating_sub(start))).contains(&(chunk.len() as u64));
-        if !fits || start < free_from || !start.is_multiple_of(capacity) {
+        if !fits || !start.is_multiple_of(capacity) {
             report(format!("invalid chunk for a string of {len} bytes: {raw:?}"));
         }
-        free_from = start + capacity;
     })
 }
 
