@@ -129,6 +129,7 @@ impl Runtime for Tokio {
         tokio::task::yield_now()
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the simulator has its own implementation of this method")]
     async fn yield_or_pause(pause: Duration) {
         let before = std::time::Instant::now();
         tokio::task::yield_now().await;
