@@ -45,7 +45,7 @@ OPTIONAL = [
     Workload(serial, "Commands", 60),
 ]
 WORKLOADS = {workload.name: workload for workload in DEFAULT + OPTIONAL}
-DEFAULT_MINUTES = 7.75
+DEFAULT_MINUTES = 15.0
 
 
 def parse_arguments() -> argparse.Namespace:
