@@ -12,7 +12,6 @@ use super::{EngineSlice, FixedStore, Position, Store, Walk};
 use crate::base::Result;
 use crate::base::release::Need;
 use crate::command::store::{Peers, Readers};
-use crate::command::types::string::format::PIECE_BYTES;
 use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Cursor, Durability, Engine, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
 use crate::planted;
@@ -36,7 +35,6 @@ impl<E: Env> EngineStore<E> {
     /// Creates a store over `engine`, which must hold no other data: any other keys would be misread as database
     /// entries.
     pub fn new(engine: Engine<E>) -> EngineStore<E> {
-        engine.separate_chunks(PIECE_BYTES);
         EngineStore { engine, cache: None, lent: AtomicUsize::new(0) }
     }
 

@@ -103,6 +103,7 @@ fn small_edits_write_patches_unless_an_older_node_exists() {
 fn only_chunks_written_in_bulk_go_to_blob_files() {
     let options = Options { separated_value_bytes_min: Some(20_000), ..Options::default() };
     let engine = crate::DB::open_in_memory(options).unwrap();
+    engine.separate_chunks(crate::command::types::string::format::PIECE_BYTES);
     let mut client = Client::new(Arc::new(EngineStore::new(engine.clone())));
     let mut blob_bytes_added = |request: &[&[u8]]| {
         let before = engine.statistics().value_bytes;
@@ -111,7 +112,7 @@ fn only_chunks_written_in_bulk_go_to_blob_files() {
         engine.statistics().value_bytes.saturating_sub(before)
     };
 
-    let value: Vec<u8> = (0..150_000).flat_map(|at| scatter(at).to_le_bytes()).collect();
+    let value: Vec<u8> = (0..1_200_000).map(|at| scatter(at) as u8).collect();
     let requests: [&[&[u8]]; 3] =
         [&[b"SET", b"k", &value], &[b"BITOP", b"OR", b"new", b"k"], &[b"APPEND", b"k", &value]];
     for request in requests {

@@ -22,6 +22,7 @@ use crate::command::db::{CommitFailure, Common, KeyLocks};
 use crate::command::eviction::MaxMemory;
 use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
+use crate::command::string::format::PIECE_BYTES;
 use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
 use crate::env::{Disk, Env, OpenMode, take_device_reads};
 use crate::lsm::set_aside::SetAside;
@@ -80,6 +81,9 @@ impl Backend {
             EngineKind::Memory => None,
             EngineKind::Aidb => Some(Arc::new(EngineStore::with_cache(open_engine(HostEnv, config)?))),
         };
+        if let Some(store) = &engine {
+            store.engine().separate_chunks(PIECE_BYTES);
+        }
         let stores: Vec<Arc<dyn Store>> = match (cluster, &engine) {
             (Some(cluster), _) => cluster.stores(),
             (None, Some(store)) => vec![store.clone()],

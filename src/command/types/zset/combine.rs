@@ -7,6 +7,7 @@
 //! Source: `zunionInterDiffGenericCommand` of Redis 7, for options, error texts and the handling of infinities.
 
 use super::bounds::parse_score;
+use super::format::{exact_score, member_score};
 use super::handle::{ScoredMember, Zset};
 use super::range::{entries_len, reply_entry};
 use super::span::Span;
@@ -270,12 +271,12 @@ fn combine(
 
 /// Adds an entry that sorts by its member's hash, which groups equal members while rarely comparing their bytes.
 fn push_hashed(sorter: &mut Sorter<'_>, score: f64, name: &[u8]) {
-    sorter.push(SortRow { number: f64::from(key_hash(name) as u32), name, extra: &score.to_le_bytes() });
+    sorter.push(SortRow { number: f64::from(key_hash(name) as u32), name, extra: &exact_score(score) });
 }
 
 /// Decodes the score that [`push_hashed`] stored.
 fn score_of(extra: &[u8]) -> f64 {
-    f64::from_le_bytes(extra.try_into().expect("a score has eight bytes"))
+    member_score(extra).expect("a score has eight bytes")
 }
 
 fn union(

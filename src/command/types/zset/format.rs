@@ -186,6 +186,11 @@ pub(super) fn packed_score(score: f64) -> [u8; 8] {
     (score + 0.0).to_bits().to_le_bytes()
 }
 
+/// Like [`packed_score`], but keeps the sign of zero, which an intermediate result may have.
+pub(super) fn exact_score(score: f64) -> [u8; 8] {
+    score.to_bits().to_le_bytes()
+}
+
 /// Returns an entry's stored value: the full member if its key abbreviates it, and otherwise nothing.
 pub(super) fn long(name: &[u8]) -> &[u8] {
     if member::is_long(name) { name } else { &[] }
