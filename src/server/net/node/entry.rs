@@ -241,7 +241,19 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         // A receipt can hold a later login than the saved state.
         let is_in_doubt = self.point.in_doubt_until > self.point.answered;
         let saved = || SavedState::decode(&self.point.state).and_then(|state| state.properties);
-        !names.is_empty() && (is_in_doubt || saved().is_some_and(|saved| names.contains(&&saved.user[..])))
+        is_in_doubt && names.iter().any(|name| self.may_have_requested_login(name))
+            || !names.is_empty() && saved().is_some_and(|saved| names.contains(&&saved.user[..]))
+    }
+
+    /// Returns false only if neither the unanswered input nor a queued transaction can log in as `name`.
+    fn may_have_requested_login(&self, name: &[u8]) -> bool {
+        let needs_no_name = name.is_empty() || name == b"default" || self.client.certified_user().is_some();
+        let contains = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
+        needs_no_name
+            || self.kept_from > self.point.answered
+            || contains(&self.point.state, name)
+            // An inline command can spell a name differently by using quotes.
+            || [name, b"\"", b"'"].iter().any(|part| contains(self.input.bytes(), part))
     }
 
     /// Waits for a leader that can resume the connection. Returns `None` if the connection has to be closed instead.
