@@ -4,6 +4,7 @@ use super::*;
 use crate::command::Replayer;
 use crate::command::db::Eviction;
 use crate::command::model::eviction::{MaxMemory, Policy};
+use crate::command::transfer::append_only::BASE_MS;
 use crate::command::transfer::dump;
 use crate::persistence::append_only::{CommandLog, Files, LogPaths, load_aof};
 
@@ -91,10 +92,9 @@ pub(super) fn assert_reloads(mut before: Client, dir: &tempfile::TempDir) {
 /// Rewrites the log with the current data: as an RDB file, or as commands.
 pub(super) fn rewrite_log(client: &Client, has_snapshot: bool) {
     let databases = &client.databases;
-    let now_ms = client.context.now_ms;
     let log = databases.command_log().expect("logging is enabled");
     let prepared = log.prepare().expect("the disk is writable");
-    let frozen = databases.freeze_with_log(now_ms, |_| log.switch(prepared));
+    let frozen = databases.freeze_with_log(BASE_MS, |_| log.switch(prepared));
     let (switched, snapshot) = frozen.expect("the test store does not fail");
     if has_snapshot {
         dump::save_front(&StdEnv, &snapshot, &switched.base).expect("the disk is writable");
@@ -133,6 +133,19 @@ fn a_result_stored_over_an_expired_key_survives_replay() {
         client.context.now_ms += 5;
         client.reply(request);
         assert_eq!(client.content().len(), 3, "{request}");
+        assert_reloads(client, &dir);
+    }
+}
+
+#[test]
+fn a_rewrite_keeps_a_hash_whose_fields_have_expired() {
+    for has_snapshot in [true, false] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut client = logged(&dir, START_MS);
+        client.run_all("SET to old;HSET h f v;HPEXPIRE h 1 FIELDS 1 f");
+        client.context.now_ms += 5;
+        rewrite_log(&client, has_snapshot);
+        assert_eq!(client.run_all("RENAME h to"), "+OK\n");
         assert_reloads(client, &dir);
     }
 }

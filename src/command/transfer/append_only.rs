@@ -13,8 +13,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// A time before every expiry. The AOF base keeps expired keys, because a replica that syncs later expects the stream
-/// to delete them.
-const BASE_MS: u64 = 0;
+/// to delete them, and because a hash can still be renamed after its last field has expired.
+pub(in crate::command) const BASE_MS: u64 = 0;
 
 /// The result of a [`load`].
 #[derive(Debug)]
