@@ -23,7 +23,6 @@ mod union;
 
 pub(super) use estimate::murmur64;
 
-use self::format::REGISTERS;
 use self::sketch::Sketch;
 use self::union::RegisterUnion;
 use super::string::Body;
@@ -134,7 +133,7 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     } else {
         // Raising a sparse register scans the runs, so skip those that would not change.
         let old = sketch.registers()?;
-        for register in (0..REGISTERS).filter(|register| union.get(*register) > old.get(*register)) {
+        for register in union.higher_than(&old) {
             sketch.raise(register, union.get(register))?;
         }
     }

@@ -57,6 +57,18 @@ impl RegisterUnion {
         self.0[at] >> shift
     }
 
+    /// Returns the registers whose values exceed those in `other`, in ascending order.
+    pub(super) fn higher_than(&self, other: &RegisterUnion) -> impl Iterator<Item = usize> {
+        const BLOCK_REGISTERS: usize = 64;
+        const BLOCK_BYTES: usize = BLOCK_REGISTERS * 6 / 8;
+
+        let differs = move |at: usize| self.0[at..][..BLOCK_BYTES] != other.0[at..][..BLOCK_BYTES];
+        (0..REGISTERS / BLOCK_REGISTERS)
+            .filter(move |block| differs(block * BLOCK_BYTES) || differs(BYTES + block * BLOCK_BYTES))
+            .flat_map(|block| block * BLOCK_REGISTERS..(block + 1) * BLOCK_REGISTERS)
+            .filter(move |index| self.get(*index) > other.get(*index))
+    }
+
     /// Appends the registers in the dense encoding.
     pub(super) fn put_dense(&self, out: &mut Vec<u8>) {
         let (outer, inner) = self.0.split_at(BYTES);
@@ -86,6 +98,17 @@ mod tests {
     use super::super::format::register;
     use super::*;
     use crate::base::hash::scatter;
+
+    #[test]
+    fn higher_registers_are_found_in_every_position() {
+        let higher = [0, 65, 130, 255, REGISTERS - 1];
+        let [mut union, mut other] = [RegisterUnion::new(), RegisterUnion::new()];
+        other.raise(1, 9);
+        for index in higher {
+            union.raise(index, 1);
+        }
+        assert_eq!(union.higher_than(&other).collect::<Vec<_>>(), higher);
+    }
 
     #[test]
     fn union_matches_a_register_by_register_maximum() {
