@@ -162,7 +162,7 @@ impl Store for TestStore {
 
     fn limit(&self, name: &'static str, usual: u64) -> u64 {
         match (name, self.step_bytes.load(Ordering::Relaxed)) {
-            ("cmd.step_bytes" | "cmd.sort_run_bytes", bytes @ 1..) => bytes,
+            ("cmd.step_bytes" | "cmd.sort_run_bytes" | "cmd.batched_result_bytes", bytes @ 1..) => bytes,
             ("cmd.step_operations", 1..) => 16,
             _ => usual,
         }

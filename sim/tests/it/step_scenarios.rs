@@ -71,7 +71,7 @@ impl Store for SmallSteps {
 
     fn limit(&self, name: &'static str, usual: u64) -> u64 {
         match name {
-            "cmd.step_bytes" | "cmd.sort_run_bytes" => 3000,
+            "cmd.step_bytes" | "cmd.sort_run_bytes" | "cmd.batched_result_bytes" => 3000,
             "cmd.step_operations" => 20,
             _ => usual,
         }

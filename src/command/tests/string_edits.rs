@@ -139,3 +139,18 @@ fn a_long_number_stays_a_number_outside_its_record() {
         client.check();
     }
 }
+
+#[test]
+fn a_temporary_bitmap_stays_in_its_batch_unless_memory_is_short() {
+    for (pool_bytes, is_stepwise) in [(64 << 20, false), (1 << 20, true)] {
+        let store = TestStore::as_on_disk("");
+        let mut client = Client::new(store.clone());
+        client.databases.memory_pool().set_limits(pool_bytes, pool_bytes);
+        client.run_all("SETRANGE k 1200000 x");
+        store.take_cost();
+
+        client.batch(&["BITOP OR temporary k", "DEL temporary"].map(split));
+        let cost = store.take_cost();
+        assert_eq!(cost.puts > 100, is_stepwise, "{cost:?}");
+    }
+}

@@ -26,6 +26,8 @@ use std::ops::ControlFlow;
 
 /// The size of a step, and of a reply chunk.
 const STEP_BYTES: u64 = 256 << 10;
+/// The largest [string result](Ctx::fits_in_batch) that stays in a pipeline's batch, whose commit delays other writers.
+const BATCHED_RESULT_BYTES_MAX: usize = 16 << 20;
 /// What an element counts in addition to its length. This also bounds the time that a step of tiny elements takes.
 pub(super) const ELEMENT_WEIGHT: usize = 64;
 
@@ -123,6 +125,18 @@ impl<'c> Ctx<'c> {
         } else {
             usize::MAX
         })
+    }
+
+    /// Returns whether a string result of `bytes` can stay in the batch. Steps reach the WAL even if the batch goes on
+    /// to replace or delete the result, which is how temporary bitmaps are used.
+    pub(in crate::command) fn fits_in_batch(&self, bytes: usize) -> bool {
+        if bytes / 4 <= self.step_budget().bytes() {
+            return true;
+        }
+        // Leave room for the copies that the commit makes, and for later commands.
+        let room = self.spare_bytes() / 16;
+        let bytes_max = if self.is_atomic() { room } else { room.min(BATCHED_RESULT_BYTES_MAX) };
+        bytes as u64 <= self.internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64)
     }
 
     /// Lets other sessions run on another thread, because this command will take long.

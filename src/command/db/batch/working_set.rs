@@ -135,6 +135,11 @@ impl Ctx<'_> {
         (CHANGE_BYTES + KEY_PREFIX_BYTES + name_bytes) * self.work.collected.working_set.copies.max(2)
     }
 
+    /// Returns whether the running command is part of a transaction or script.
+    pub(super) fn is_atomic(&self) -> bool {
+        self.is_called || self.work.logged.is_transaction
+    }
+
     /// Returns how much more memory the running command can count on, though it may have to wait for it.
     pub(super) fn spare_bytes(&self) -> usize {
         // With full caches, the hard limit is twice the shared limit.
@@ -145,8 +150,7 @@ impl Ctx<'_> {
             bytes_max => of_pool.min(bytes_max / 8 * 7),
         };
         // A pipeline can commit its earlier commands first, but a transaction or script cannot.
-        let is_atomic = self.is_called || self.work.logged.is_transaction;
-        let earlier = if is_atomic { self.work.collected.working_set.settled_bytes } else { 0 };
+        let earlier = if self.is_atomic() { self.work.collected.working_set.settled_bytes } else { 0 };
         of_pool.saturating_sub(earlier + self.unsettled_bytes()).min(self.work.collected.bytes_left().saturating_mul(2))
     }
 

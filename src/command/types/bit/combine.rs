@@ -153,8 +153,7 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
 
     let logs_result = operation.logs_result() && ctx.is_logged();
     let mut result = Vec::new();
-    // Steps reach the WAL even if the same batch replaces the result, so a bitmap of up to 1 MiB stays in the batch.
-    if len / 4 > ctx.step_budget().bytes() {
+    if !ctx.fits_in_batch(len) {
         store_in_steps(ctx, key, operation, &sources, len)?;
     } else if len <= WHOLE_BYTES_MAX || logs_result {
         operation.run(ctx, 0, len, &mut result, &sources)?;
