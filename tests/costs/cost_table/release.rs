@@ -25,6 +25,9 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// The cost of these commands depends on the server's random seed.
 const RANDOMIZED: &[&str] = &["HRANDFIELD", "RANDOMKEY", "SPOP", "SRANDMEMBER", "ZRANDMEMBER"];
 
+/// Commands that monitoring agents poll.
+const SERVER_COMMANDS: &[&str] = &["INFO", "INFO memory", "INFO keyspace"];
+
 /// Types with two encodings have a size for each.
 const MEASURED: &[(&str, &Workload, &[usize])] = &[
     ("counter", &workloads::COUNTER, &[1]),
@@ -179,6 +182,11 @@ fn measure(on_disk: bool) -> Sheet {
                 }
             }
         }
+    }
+
+    let mut bench = Bench::load(Profiled::start(on_disk), &workloads::KEYSPACE, 300, 0);
+    for line in SERVER_COMMANDS {
+        sheet.add(format!("server: {line}"), &[count(&mut bench, line, false) as f64]);
     }
     sheet
 }
