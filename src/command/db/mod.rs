@@ -92,7 +92,8 @@ pub(in crate::command) use batch::payload::RecordPayload;
 pub use batch::receipts::WaiterReceipt;
 pub use batch::record_access::Object;
 pub use batch::rights::Rights;
-pub(in crate::command) use batch::sorter::{RowOrder, SortRow, SortedRows, Sorter};
+pub(in crate::command) use batch::sort_order::RowOrder;
+pub(in crate::command) use batch::sorter::{SortRow, SortedRows, Sorter};
 pub(in crate::command) use batch::steps::StepBudget;
 
 pub use batch::{Batch, Executed};

@@ -254,14 +254,8 @@ fn sort_elements(
     needs_order: bool,
 ) -> Result<SortedRows, Failure> {
     let by_text = options.alphabetic && options.by.is_some();
-    let order: RowOrder = match (by_text, options.descending) {
-        (false, false) => SortRow::by_number_and_name,
-        (false, true) => |a, b| SortRow::by_number_and_name(b, a),
-        (true, false) => |a, b| a.number.total_cmp(&b.number).then_with(|| a.extra.cmp(b.extra)),
-        (true, true) => |a, b| b.number.total_cmp(&a.number).then_with(|| b.extra.cmp(a.extra)),
-    };
-
-    let mut sorter = Sorter::new(ctx, key, order);
+    let order = if by_text { RowOrder::NUMBER_AND_EXTRA } else { RowOrder::NUMBER_AND_NAME };
+    let mut sorter = Sorter::new(ctx, key, order.descending(options.descending));
     let mut parsed = Ok(());
     let mut push = |name: &[u8], text: Option<&[u8]>| match text {
         None if by_text => sorter.push(SortRow::new(MISSING, name)),
@@ -274,7 +268,7 @@ fn sort_elements(
     };
     if let Some(by) = &options.by {
         // The sort is stable, so this order breaks ties.
-        let order: RowOrder = if needs_order && by_text { SortRow::by_number_and_name } else { SortRow::unsorted };
+        let order = if needs_order && by_text { RowOrder::NUMBER_AND_NAME } else { RowOrder::UNSORTED };
         let mut elements = collect(ctx, key, false, options, order)?;
         while let Some(row) = elements.next()? {
             push(row.name, by.read(ctx, row.name)?.as_deref());
@@ -313,7 +307,7 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], allows_store: bool, out: &mut Encoder
 
     ctx.reads(true);
     let mut rows = if keeps_order {
-        collect(ctx, key, true, &options, SortRow::unsorted)?
+        collect(ctx, key, true, &options, RowOrder::UNSORTED)?
     } else {
         sort_elements(ctx, key, &options, needs_order)?
     };
@@ -341,7 +335,7 @@ fn look_up(
     mut rows: SortedRows,
     patterns: &[Pattern<'_>],
 ) -> Result<SortedRows, Failure> {
-    let mut values = Sorter::new(ctx, key, SortRow::unsorted);
+    let mut values = Sorter::new(ctx, key, RowOrder::UNSORTED);
     while let Some(row) = rows.next()? {
         for pattern in patterns {
             let value = pattern.read(ctx, row.name)?;

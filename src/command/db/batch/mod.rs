@@ -27,6 +27,7 @@ pub(super) mod receipts;
 pub(super) mod record_access;
 pub(super) mod rights;
 pub(super) mod services;
+pub(super) mod sort_order;
 pub(super) mod sorter;
 pub(super) mod steps;
 pub(super) mod working_set;

@@ -10,6 +10,7 @@
 //! **Limits:** the merge holds one block per run. To limit the number of runs, later runs are made larger. The memory
 //! needed is therefore proportional to the square root of the input: about 8 MiB for 1 GiB of small rows.
 
+use super::sort_order::RowOrder;
 use super::steps::{StepBudget, StepWriter};
 use crate::base::Error;
 use crate::base::coding::{Decoder, put_slice, put_u64};
@@ -21,7 +22,6 @@ use crate::command::store::Store;
 use crate::command::{Failure, Outcome};
 use crate::lsm::{Value, WriteBatch};
 use crate::resp::Encoder;
-use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,6 +29,8 @@ use std::sync::Arc;
 const BLOCKS_PER_STEP: usize = 16;
 /// An encoded row's number and its two varint lengths.
 const ROW_HEADER_BYTES_MAX: usize = 18;
+/// The memory that sorting needs per row: its key and offset, and the scratch space for breaking ties.
+const SORT_BYTES_PER_ROW: usize = 40;
 /// The largest run, however much memory there is.
 const RUN_BYTES_MAX: usize = 256 << 20;
 /// A run may use the command's spare memory divided by this number, since a command can have several sorters.
@@ -42,21 +44,15 @@ pub(in crate::command) struct SortRow<'r> {
     pub(in crate::command) extra: &'r [u8],
 }
 
-pub(in crate::command) type RowOrder = fn(&SortRow<'_>, &SortRow<'_>) -> Ordering;
-
 impl<'r> SortRow<'r> {
     pub(in crate::command) fn new(number: f64, name: &'r [u8]) -> SortRow<'r> {
         SortRow { number, name, extra: &[] }
     }
 
-    /// Orders rows by number, treating -0 as 0, and then by name.
-    pub(in crate::command) fn by_number_and_name(a: &SortRow<'_>, b: &SortRow<'_>) -> Ordering {
-        a.number.partial_cmp(&b.number).unwrap_or(Ordering::Equal).then_with(|| a.name.cmp(b.name))
-    }
-
-    /// Keeps rows in the order in which they were added.
-    pub(in crate::command) fn unsorted(_: &SortRow<'_>, _: &SortRow<'_>) -> Ordering {
-        Ordering::Equal
+    /// Decodes the row at an offset in a sorter's own buffer.
+    #[inline]
+    fn at(bytes: &'r [u8], at: usize) -> SortRow<'r> {
+        RowSlot::decode(bytes, at).expect("the sorter encoded this row").row(bytes)
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -77,6 +73,7 @@ struct RowSlot {
 }
 
 impl RowSlot {
+    #[inline]
     fn decode(block: &[u8], at: usize) -> Option<RowSlot> {
         let mut decoder = Decoder::new(&block[at..]);
         let number = f64::from_bits(decoder.u64()?);
@@ -180,8 +177,7 @@ impl<'c> Sorter<'c> {
         row.encode(&mut self.bytes);
         self.buffered_rows += 1;
 
-        // Sorting needs a second copy of the slots.
-        let used = self.bytes.len() + 2 * self.buffered_rows * size_of::<RowSlot>();
+        let used = self.bytes.len() + self.buffered_rows * SORT_BYTES_PER_ROW;
         if used > self.granted_bytes && !self.grow(used) {
             self.outcome = if self.lacks_disk() { self.grow_with_priority(used) } else { self.spill() };
         }
@@ -238,26 +234,22 @@ impl<'c> Sorter<'c> {
         Ok(())
     }
 
-    /// Returns the locations of the buffered rows in order.
-    fn sorted_slots(&self) -> Vec<RowSlot> {
-        let mut slots = Vec::with_capacity(self.buffered_rows);
+    /// Returns the offsets of the buffered rows in order.
+    fn sorted_offsets(&self) -> Vec<usize> {
+        let mut keyed = Vec::with_capacity(self.buffered_rows);
         let mut at = 0;
         while let Some(slot) = RowSlot::decode(&self.bytes, at) {
+            keyed.push((self.order.key(slot.number), at));
             at = slot.end();
-            slots.push(slot);
         }
 
-        let compare = |a: &RowSlot, b: &RowSlot| (self.order)(&a.row(&self.bytes), &b.row(&self.bytes));
-        // A stable sort allocates its scratch space even if the rows are already in order.
-        if !slots.is_sorted_by(|a, b| compare(a, b).is_le()) {
-            slots.sort_by(compare);
-        }
-        slots
+        self.order.sort(&mut keyed, |at| SortRow::at(&self.bytes, at));
+        keyed.into_iter().map(|(_, at)| at).collect()
     }
 
     /// Writes the rows in memory as a run.
     fn spill(&mut self) -> Outcome {
-        let slots = self.sorted_slots();
+        let offsets = self.sorted_offsets();
         let mut writes = WriteBatch::new();
         let id = match self.id {
             Some(id) => id,
@@ -273,9 +265,9 @@ impl<'c> Sorter<'c> {
         let mut run = first..first;
         let mut block = Vec::new();
         let mut block_bytes_max = 0;
-        for (at, slot) in slots.iter().enumerate() {
-            let is_last = at + 1 == slots.len();
-            slot.row(&self.bytes).encode(&mut block);
+        for (index, &at) in offsets.iter().enumerate() {
+            let is_last = index + 1 == offsets.len();
+            SortRow::at(&self.bytes, at).encode(&mut block);
             if is_last || block.len() >= self.step_bytes / BLOCKS_PER_STEP {
                 writes.put(sort_block_key(&prefix, run.end), &block);
                 run.end += 1;
@@ -299,8 +291,8 @@ impl<'c> Sorter<'c> {
         self.outcome.clone()?;
         let source = match self.id {
             None => {
-                let slots = self.sorted_slots();
-                RowSource::Memory(std::mem::take(&mut self.bytes), slots.into_iter())
+                let offsets = self.sorted_offsets();
+                RowSource::Memory(std::mem::take(&mut self.bytes), offsets.into_iter())
             }
             Some(id) => {
                 self.spill()?;
@@ -374,7 +366,7 @@ impl RunMerge {
 
         // Earlier runs win ties, which keeps the sort stable.
         let place = self.waiting.partition_point(|other| {
-            (self.order)(&other.row(), &run.row()).then(other.blocks.end.cmp(&run.blocks.end)).is_lt()
+            self.order.compare(other.row(), run.row()).then(other.blocks.end.cmp(&run.blocks.end)).is_lt()
         });
         self.waiting.insert(place, run);
         Ok(())
@@ -390,7 +382,7 @@ impl RunMerge {
 }
 
 enum RowSource {
-    Memory(Vec<u8>, std::vec::IntoIter<RowSlot>),
+    Memory(Vec<u8>, std::vec::IntoIter<usize>),
     Runs(RunMerge),
 }
 
@@ -420,9 +412,10 @@ impl SortedRows {
 
     /// Lists the remaining rows if they are in memory and fit into one step.
     pub(in crate::command) fn within(&self, budget: StepBudget) -> Option<impl Iterator<Item = SortRow<'_>>> {
-        let RowSource::Memory(bytes, slots) = &self.source else { return None };
-        let slots = &slots.as_slice()[..self.left as usize];
-        (bytes.len() + size_of_val(slots) <= budget.bytes()).then(|| slots.iter().map(|slot| slot.row(bytes)))
+        let RowSource::Memory(bytes, offsets) = &self.source else { return None };
+        let offsets = &offsets.as_slice()[..self.left as usize];
+        let fits = bytes.len() + offsets.len() * SORT_BYTES_PER_ROW <= budget.bytes();
+        fits.then(|| offsets.iter().map(|&at| SortRow::at(bytes, at)))
     }
 
     pub(in crate::command) fn next(&mut self) -> Result<Option<SortRow<'_>>, Failure> {
@@ -431,7 +424,7 @@ impl SortedRows {
         }
         self.left -= 1;
         match &mut self.source {
-            RowSource::Memory(bytes, slots) => Ok(slots.next().map(|slot| slot.row(bytes))),
+            RowSource::Memory(bytes, offsets) => Ok(offsets.next().map(|at| SortRow::at(bytes, at))),
             RowSource::Runs(merge) => merge.next(),
         }
     }

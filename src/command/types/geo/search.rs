@@ -6,7 +6,7 @@ use super::area::{Area, Shape};
 use super::grid::{self, GeoPoint};
 use super::{parse_point, reply_distance, reply_point, unit};
 use crate::base::coding::{get_u64, put_u64};
-use crate::command::db::{SortRow, SortedRows};
+use crate::command::db::{RowOrder, SortRow, SortedRows};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::data_errors;
 use crate::command::model::number::integer;
@@ -193,9 +193,8 @@ impl<'a> Query<'a> {
     fn run(&self, zset: &mut Zset<'_, '_>, area: Area) -> Result<SortedRows, Failure> {
         // `COUNT` without `ANY` implies `ASC`, so that the nearest members are returned.
         let mut found = zset.sorter(match self.descending.or((self.count.is_some() && !self.any).then_some(false)) {
-            Some(false) => |a, b| a.number.total_cmp(&b.number),
-            Some(true) => |a, b| b.number.total_cmp(&a.number),
-            None => SortRow::unsorted,
+            Some(is_descending) => RowOrder::NUMBER.descending(is_descending),
+            None => RowOrder::UNSORTED,
         });
         let limit = if self.any { self.count.unwrap_or(u64::MAX) } else { u64::MAX };
         let mut extra = Vec::new();

@@ -4,7 +4,7 @@
 
 use super::data::Hash;
 use crate::command::Outcome;
-use crate::command::db::{Ctx, SortRow, Sorter};
+use crate::command::db::{Ctx, RowOrder, SortRow, Sorter};
 use crate::command::model::arguments::draw_count;
 use crate::command::types::member_table::{PickRng, check_reply};
 use crate::resp::{Encoder, Protocol};
@@ -55,7 +55,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     if reply_count == len {
         return hash.reply_all(ctx, out, encode_field);
     }
-    let mut picked = Sorter::new(ctx, args[1], SortRow::unsorted);
+    let mut picked = Sorter::new(ctx, args[1], RowOrder::UNSORTED);
     hash.pick_distinct(ctx, &mut rng, reply_count, &mut |name, cell| {
         picked.push(SortRow { number: 0.0, name, extra: if with_values { cell.value } else { &[] } });
     })?;

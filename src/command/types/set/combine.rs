@@ -7,7 +7,7 @@
 
 use super::data::Set;
 use crate::base::hash;
-use crate::command::db::{Class, Ctx, SortRow, SortedRows, Sorter};
+use crate::command::db::{Class, Ctx, RowOrder, SortRow, SortedRows, Sorter};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{at_least, parse_integer};
 use crate::command::types::member_table::Ordered;
@@ -159,7 +159,7 @@ fn difference(mut first: Vec<Ordered<'_>>, mut others: Vec<Ordered<'_>>, visit: 
 
 /// Collects the result, on disk if it is large.
 fn collect(ctx: &mut Ctx<'_>, operation: SetOperation, keys: &[&[u8]]) -> Result<SortedRows, Failure> {
-    let mut found = Sorter::new(ctx, keys[0], SortRow::unsorted);
+    let mut found = Sorter::new(ctx, keys[0], RowOrder::UNSORTED);
     combine(ctx, operation, keys, &mut |member| {
         found.push(SortRow::new(0.0, member));
         true

@@ -4,7 +4,7 @@
 
 use super::data::Set;
 use super::members::smembers;
-use crate::command::db::{Class, Ctx, SortRow, Sorter};
+use crate::command::db::{Class, Ctx, RowOrder, SortRow, Sorter};
 use crate::command::model::arguments::pop_count;
 use crate::command::model::number::negatable;
 use crate::command::model::propagation::words;
@@ -43,7 +43,7 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             return ctx.delete(key).map(drop);
         }
         Some(count) => {
-            let mut popped = Sorter::new(ctx, key, SortRow::unsorted);
+            let mut popped = Sorter::new(ctx, key, RowOrder::UNSORTED);
             set.pop_several(ctx, &mut rng, count, &mut |ctx, members| {
                 for member in members.iter() {
                     popped.push(SortRow::new(0.0, member));
@@ -105,7 +105,7 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
     if requested >= len {
         return set.reply_all(ctx, out, |member, _, out| out.bulk(member));
     }
-    let mut picked = Sorter::new(ctx, args[1], SortRow::unsorted);
+    let mut picked = Sorter::new(ctx, args[1], RowOrder::UNSORTED);
     set.pick_several(ctx, &mut rng, requested, &mut |member| picked.push(SortRow::new(0.0, member)))?;
     picked.finish()?.reply(ctx, out, |row, out| out.bulk(row.name))
 }

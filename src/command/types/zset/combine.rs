@@ -12,7 +12,7 @@ use super::handle::{ScoredMember, Zset};
 use super::range::{entries_len, reply_entry};
 use super::span::Span;
 use super::store::{NewZset, sort_entries};
-use crate::command::db::{SortRow, Sorter};
+use crate::command::db::{RowOrder, SortRow, Sorter};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::format::{Kind, key_hash};
 use crate::command::model::number::{at_least, integer};
@@ -286,7 +286,7 @@ fn union(
     emit: OnEntries<'_>,
 ) -> Result<Vec<ScoredMember>, Failure> {
     // Both sorts are stable, so the scores of a member stay in the order of their sets.
-    let mut by_hash = Sorter::new(ctx, inputs[0].key, SortRow::by_number_and_name);
+    let mut by_hash = Sorter::new(ctx, inputs[0].key, RowOrder::NUMBER_AND_NAME);
     let mut found: Vec<ScoredMember> = Vec::new();
     let mut budget = ctx.step_budget();
     let mut add = |score, name: &[u8]| {
@@ -342,7 +342,7 @@ fn reply_result(ctx: &mut Ctx<'_>, operation: SetOperation, args: &[&[u8]], out:
         AllowedOptions { weights: operation != SetOperation::Difference, scores: true, limit: false },
     )?;
     let with_scores = request.with_scores;
-    let mut result = Sorter::new(ctx, request.inputs[0].key, SortRow::by_number_and_name);
+    let mut result = Sorter::new(ctx, request.inputs[0].key, RowOrder::NUMBER_AND_NAME);
     let mut last = combine(ctx, operation, request, &mut |_, found| {
         for (score, name) in found {
             result.push(SortRow::new(*score, name));

@@ -9,7 +9,7 @@
 use super::handle::Zset;
 use super::range::{entries_len, reply_entry, reply_span};
 use super::span::Span;
-use crate::command::db::{SortRow, Sorter};
+use crate::command::db::{RowOrder, SortRow, Sorter};
 use crate::command::model::arguments::draw_count;
 use crate::command::model::format::Kind;
 use crate::command::model::glob;
@@ -71,7 +71,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
         return reply_span(&mut zset, Span::ALL, with_scores, out);
     }
 
-    let mut picked = Sorter::new(zset.ctx, args[1], SortRow::unsorted);
+    let mut picked = Sorter::new(zset.ctx, args[1], RowOrder::UNSORTED);
     if requested > len / RANK_LOOKUP_COST {
         // Selection sampling: take each member with the probability `still wanted / still unseen`.
         let mut unseen = len;

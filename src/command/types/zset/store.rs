@@ -2,10 +2,11 @@
 
 use super::handle::{Body, ScoredMember, Zset};
 use super::pages::PageWriter;
-use crate::command::db::{SortRow, SortedRows, Sorter};
+use crate::command::db::{RowOrder, SortRow, SortedRows, Sorter};
 use crate::command::types::member;
 use crate::command::{Ctx, Outcome};
 use crate::resp::Encoder;
+use std::cmp::Ordering;
 
 /// Collects distinct members in any order, and replaces a key with them.
 pub(in crate::command) struct NewZset<'k, 'c> {
@@ -16,7 +17,7 @@ pub(in crate::command) struct NewZset<'k, 'c> {
 
 /// Sorts entries by score, and then by name.
 pub(super) fn sort_entries(entries: &mut [ScoredMember]) {
-    entries.sort_by(|a, b| SortRow::by_number_and_name(&SortRow::new(a.0, &a.1), &SortRow::new(b.0, &b.1)));
+    entries.sort_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
 }
 
 fn member_of(row: SortRow<'_>) -> &[u8] {
@@ -25,7 +26,7 @@ fn member_of(row: SortRow<'_>) -> &[u8] {
 
 impl<'k, 'c> NewZset<'k, 'c> {
     pub(in crate::command) fn new(ctx: &Ctx<'c>, key: &'k [u8]) -> NewZset<'k, 'c> {
-        NewZset { key, sorter: Sorter::new(ctx, key, SortRow::by_number_and_name) }
+        NewZset { key, sorter: Sorter::new(ctx, key, RowOrder::NUMBER_AND_NAME) }
     }
 
     pub(in crate::command) fn push(&mut self, score: f64, name: &[u8]) {
