@@ -11,7 +11,9 @@
 //! | `expected-or.txt` | if the writer was killed: what is there if the write that nobody answered had arrived |
 //! | `kept.txt` | pins and fence of a log |
 //! | `without-log` | there if a database has no write-ahead log |
-//! | `compatible-with` | the release with which a database stays compatible |
+//! | `compatible-with` | the release with which a database or a replicated map stays compatible |
+//! | `declared` | present if a database has the keyspaces, prefix filters and typed maps in [`declared`] |
+//! | `leftovers.txt` | [internal keys](leftovers) that the server must delete after it starts |
 //! | `mark.txt` | the release and the feature that each engine is [marked](marks) for |
 //! | `flags` | further arguments of the server, one a line |
 //! | `asked.txt` | commands for the server, each with its reply, and `expected-then.txt` what they leave |
@@ -28,17 +30,20 @@
 //! | `watch.txt` | a revision of a replicated map, and the changes of the keys `watched/` after it |
 //! | `revisions.txt` | keys of a replicated map, each with the revisions of its creation and its last put, and its lease |
 //! | `locks.txt` | names of locks. One that is held has the value of its holder, and the least and the highest token that this may have |
+//! | `high-water.txt` | a revision and a lease ID that all new ones must exceed |
 //! | `damaged.txt` | the files in `data/` that were damaged on purpose |
 //! | `expected-1.txt`, .. | what each backup in `data/` has |
 //! | `server/` | the directory of the server that has made these backups |
 
+pub mod declared;
+pub mod leftovers;
 pub mod map;
 pub mod marks;
 pub mod nodes;
 pub mod server;
 
 use aidb::lsm::merge::{AddI64, Append, Max, Min};
-use aidb::{ColdStorage, Durability, KeyRing, KeyspaceOptions, MergeOperator, Options};
+use aidb::{ColdStorage, Durability, KeyRing, KeyspaceOptions, MergeOperator, Options, Release};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
@@ -108,13 +113,18 @@ pub fn keys(case: &Path) -> Result<Option<KeyRing>, Failure> {
     Ok(if file.exists() { Some(KeyRing::parse(&std::fs::read_to_string(file)?)?) } else { None })
 }
 
+/// Returns the release that the fixture in `case` stays compatible with.
+pub fn compatible_with(case: &Path) -> Result<Option<Release>, Failure> {
+    let release = std::fs::read_to_string(case.join("compatible-with")).ok();
+    Ok(release.map(|release| release.parse()).transpose()?)
+}
+
 /// Returns how the database in `case` is opened: as its writer did, as far as that matters for reading.
 pub fn options(case: &Path) -> Result<Options, Failure> {
     let cold = std::path::absolute(case.join("cold"))?;
     let has_log = !case.join("without-log").exists();
-    let compatible_with = std::fs::read_to_string(case.join("compatible-with")).ok();
     Ok(Options {
-        compatible_with: compatible_with.map(|release| release.parse()).transpose()?,
+        compatible_with: compatible_with(case)?,
         create_if_missing: false,
         wal: has_log,
         durability: if has_log { Durability::Sync } else { Durability::Buffered },

@@ -99,7 +99,7 @@ impl Model {
         }
     }
 
-    fn put(&mut self, place: &str, key: &[u8], value: &[u8], expires_ms: u64) {
+    pub fn put(&mut self, place: &str, key: &[u8], value: &[u8], expires_ms: u64) {
         self.0.insert((place.to_owned(), key.to_vec()), (value.to_vec(), expires_ms));
     }
 
@@ -117,7 +117,10 @@ pub struct Writer {
 
 impl Writer {
     pub fn open(dir: &Path, options: Options, model: Model) -> Result<Writer, Failure> {
-        let db = DB::open(dir, options)?;
+        Writer::new(DB::open(dir, options)?, model)
+    }
+
+    pub fn new(db: DB, model: Model) -> Result<Writer, Failure> {
         let open = |name: &'static str| {
             let compression = (name == "Größe ☃").then_some(Compression::Snappy);
             db.keyspace(name, KeyspaceOptions { compression, ..keyspace_options(name) })

@@ -215,7 +215,7 @@ impl Scene<'_> {
     }
 
     /// Notes what a single server holds, and ends it in order.
-    fn end(&mut self, mut server: Vec<Server>) -> Result<(), Failure> {
+    pub fn end(&mut self, mut server: Vec<Server>) -> Result<(), Failure> {
         self.expect("expected.txt", || contents(&mut server[0].client()?))?;
         server.remove(0).stop()
     }

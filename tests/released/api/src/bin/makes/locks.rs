@@ -1,4 +1,5 @@
-//! Replicated maps with leases, locks and revisions: one that was killed, its backup, and one that was recovered from a single node.
+//! Replicated maps with leases, locks and revisions: two that were killed, their backups, and one that was recovered
+//! from a single node.
 
 use crate::maps::{after, founders, note_members, write_all};
 use crate::{expect, killed};
@@ -7,11 +8,12 @@ use aidb::replicated::{Condition, LeaseId, Replicated, Revision, Txn};
 use aidb_released::map::{cluster, open, open_all, version_line};
 use aidb_released::nodes::take_ports;
 use aidb_released::server::soon;
-use aidb_released::{Entries, Entry, Failure, marks};
+use aidb_released::{Entries, Entry, Failure, compatible_with, marks};
 use std::mem::forget;
 use std::path::Path;
 use std::time::Duration;
 
+const HIGH_WATER: &str = "high-water.txt";
 const FEATURE: &str = "leases-and-revisions";
 /// Each new leader gives a lease its full time again. So the first kind outlasts every check, and the second one ends in it.
 const LASTING: Duration = Duration::from_secs(365 * 86_400);
@@ -68,7 +70,7 @@ fn versions(case: &Path, db: &Replicated) -> Result<(), Failure> {
     Ok(std::fs::write(case.join("revisions.txt"), lines)?)
 }
 
-/// Takes a lock, and lets `other` wait behind a leader whose lease is brief. Notes who holds both after a new start.
+/// Takes a lock, and lets `other` wait behind a leader whose lease is brief. Records who holds both after a restart.
 fn locks(case: &Path, db: &Replicated, other: &Replicated) -> Result<(), Failure> {
     db.lock("released", LASTING)?.unlock()?;
     let held = db.election("held").campaign("holder", LASTING).wait()?;
@@ -82,29 +84,50 @@ fn locks(case: &Path, db: &Replicated, other: &Replicated) -> Result<(), Failure
     let later = db.grant(LASTING)?.id().0;
 
     let token = held.token();
-    let lines =
-        format!("released\nheld\tholder\t{token}\t{token}\npassed\twaiter\t{}\t{}\n", leaving.token() + 1, later - 1);
+    let lines = if compatible_with(case)?.is_some() {
+        // These locks have no owner, so they last until their leases expire.
+        format!("released\nheld\tholder\t{token}\t{token}\npassed\twaiter\t{}\t{}\n", leaving.token() + 1, later - 1)
+    } else {
+        // A restarted node gives up both its locks and its queue positions.
+        "released\nheld\npassed\n".to_owned()
+    };
     forget([held, leaving]);
     Ok(std::fs::write(case.join("locks.txt"), lines)?)
 }
 
-/// Makes all three in `dir`.
+/// Records the current revision and the newest lease ID.
+fn note_high_water(case: &Path, db: &Replicated) -> Result<(), Failure> {
+    let lease = db.grant(BRIEF)?.id().0;
+    Ok(std::fs::write(case.join(HIGH_WATER), format!("{}\t{lease}\n", db.snapshot()?.revision()))?)
+}
+
+/// Makes all of them in `dir`.
 pub fn make(dir: &Path) -> Result<(), Failure> {
     let _ports = take_ports()?;
     let case = |name: &str| std::fs::create_dir_all(dir.join(name)).map(|()| dir.join(name));
     let map = case("map/locks-killed")?;
-    let steps = killed("write-locks", &map, 170)?;
-    expect(&map, "expected.txt", &with(after(steps, 0).0, &VERSIONED))?;
-    expect(&map, "expected-or.txt", &with(after(steps + 1, 0).0, &VERSIONED))?;
-    std::fs::write(map.join("once.txt"), after(steps, 0).1)?;
-    marks::note(&map, Release::V0_2_0, FEATURE)?;
-
-    // The key of the brief lease has its time to live there. A lasting one would end that of the fixture within a year.
     let backup = case("map-backup/locks")?;
-    std::fs::rename(map.join("backup"), backup.join("data"))?;
-    expect(&backup, "expected.txt", &after(SAVED, 0).0)?;
+    killed_with_backup(&map, &backup)?;
+    // Only this backup has a `REVISION` file.
+    std::fs::copy(map.join(HIGH_WATER), backup.join(HIGH_WATER))?;
+
+    let map = case("map/locks-compatible")?;
+    std::fs::write(map.join("compatible-with"), Release::V0_2_0.to_string())?;
+    killed_with_backup(&map, &case("map-backup/locks-compatible")?)?;
 
     recovered(&case("map/recovered")?)
+}
+
+fn killed_with_backup(map: &Path, backup: &Path) -> Result<(), Failure> {
+    let steps = killed("write-locks", map, 170)?;
+    expect(map, "expected.txt", &with(after(steps, 0).0, &VERSIONED))?;
+    expect(map, "expected-or.txt", &with(after(steps + 1, 0).0, &VERSIONED))?;
+    std::fs::write(map.join("once.txt"), after(steps, 0).1)?;
+    marks::note(map, Release::V0_2_0, FEATURE)?;
+
+    // The key of the brief lease has its time to live there. A lasting one would end that of the fixture within a year.
+    std::fs::rename(map.join("backup"), backup.join("data"))?;
+    expect(backup, "expected.txt", &after(SAVED, 0).0)
 }
 
 /// Writes step after step, and answers each with how many there are.
@@ -124,6 +147,7 @@ pub fn write_until_killed(case: &Path) -> Result<(), Failure> {
 
     locks(case, &dbs[0], &dbs[1])?;
     write_all(&dbs, EARLY..SAVED)?;
+    note_high_water(case, &dbs[0])?;
     dbs[0].backup(case.join("backup"))?;
     versions(case, &dbs[2])?;
 
@@ -142,7 +166,9 @@ fn recovered(case: &Path) -> Result<(), Failure> {
     dbs[0].put_versioned("former", "of the former cluster")?;
     let held = dbs[0].election("held").campaign("holder", LASTING).wait()?;
     std::fs::write(case.join("locks.txt"), format!("held\tholder\t{0}\t{0}\n", held.token()))?;
+    // The recovery gives the node a new identity, so no restart releases this lock.
     forget(held);
+    note_high_water(case, &dbs[0])?;
     // The survivor has applied every write after this read.
     dbs[0].snapshot()?;
     for db in dbs {

@@ -16,7 +16,7 @@ const FEATURE: &str = "partitioned-indexes";
 const COMPACTED: u64 = 600;
 
 /// The least budget and many short blocks, so that little data has an index that is too large to stay whole.
-fn tight() -> Options {
+pub fn tight() -> Options {
     Options { memory_bytes: Some(4 << 20), background_threads: 3, block_bytes: 256, table_bytes: 256 << 10, ..small() }
 }
 
@@ -35,7 +35,7 @@ fn has_partitions(dir: &Path) -> Result<bool, Failure> {
 }
 
 /// Notes the mark of a fixture, once it is sure that its `folder` has the form for which it is made.
-fn note_partitions(case: &Path, folder: &str) -> Result<(), Failure> {
+pub fn note_partitions(case: &Path, folder: &str) -> Result<(), Failure> {
     if !has_partitions(&case.join(folder))? {
         return Err(format!("{} has no table with partitions", case.display()).into());
     }

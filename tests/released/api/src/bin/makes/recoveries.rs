@@ -20,7 +20,7 @@ fn with_flags(node: &Node, flags: &[&str]) -> Node {
 
 impl Scene<'_> {
     /// Notes the keys and members of a cluster, and its `nodes`.
-    fn note_cluster(&mut self, servers: &[Server], nodes: &[Node]) -> Result<(), Failure> {
+    pub fn note_cluster(&mut self, servers: &[Server], nodes: &[Node]) -> Result<(), Failure> {
         self.expect("expected.txt", || together(servers, false))?;
         std::fs::write(self.case.join("members.txt"), members(&servers[0])?)?;
         self.write_nodes(nodes)

@@ -22,12 +22,22 @@ fn attach(data: &mut Data, number: &[u8]) -> Result<Vec<u8>> {
     Ok(vec![lasts.into()])
 }
 
-fn shared<T: Send + Sync + Debug + 'static>(item: T) -> T {
+pub fn shared<T: Send + Sync + Debug + 'static>(item: T) -> T {
     item
 }
 
 fn sent<T: Send + Debug + Unpin>(item: T) -> T {
     item
+}
+
+/// Ends leases by ID, which 0.3.0 added.
+fn revocations(db: &Replicated) -> Result<()> {
+    let leases = [db.grant(DAY)?, db.grant(DAY)?];
+    db.revoke(leases[0].id())?;
+    let call: Call<()> = db.to_async().revoke(leases[1].id());
+    call.wait()?;
+    assert!(leases.iter().all(|lease| db.put_with_lease("revoked", "", lease.id()).is_err()));
+    Ok(())
 }
 
 pub fn all(dir: &Path) -> Done {
@@ -38,6 +48,7 @@ pub fn all(dir: &Path) -> Done {
     leases(&db)?;
     locks(&db)?;
     caches(&db)?;
+    revocations(&db)?;
 
     let runtime = tokio::runtime::Builder::new_multi_thread().build()?;
     runtime.block_on(runtime.spawn(awaited(db.to_async().with_timeout(PATIENCE))))??;
