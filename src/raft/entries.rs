@@ -16,7 +16,7 @@ use crate::log::format::FRAME_BYTES;
 use ::bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Maximum size of the entry cache. The last entry is always cached, whatever its size.
+/// Maximum size of the entry cache. The last entry is cached until it is applied, whatever its size.
 pub(super) const RECENT_BYTES_MAX: usize = if cfg!(test) { 256 } else { 64 << 20 };
 /// Cache limit until the state machine sets one, needed because opening reads the whole log.
 const INITIAL_CACHE_BYTES_MAX: usize = 1 << 20;
@@ -78,6 +78,13 @@ impl EntryIndex {
     pub(super) fn limit_recent(&mut self, bytes_max: usize) {
         self.cache_bytes_max = bytes_max.min(RECENT_BYTES_MAX);
         self.trim_cache();
+    }
+
+    /// Evicts the last entry too, if it exceeds the cache limit by itself.
+    pub(super) fn evict_oversized(&mut self) {
+        if self.cache_bytes > self.cache_bytes_max {
+            self.evict_oldest();
+        }
     }
 
     /// Returns the entry immediately before the first retained entry.
@@ -242,6 +249,11 @@ mod tests {
         assert_eq!([9, 10, 11].map(|index| entries.recent(index).is_some()), [false, true, true]);
         entries.push(&entry(12, 1, 1000), Lsn(0), 0);
         assert!(entries.recent(12).is_some() && entries.recent(11).is_none());
+        entries.evict_oversized();
+        assert!(entries.recent(12).is_none());
+        entries.push(&entry(13, 1, 100), Lsn(0), 0);
+        entries.evict_oversized();
+        assert!(entries.recent(13).is_some());
         entries.truncate_from(5);
         assert!(entries.recent(4).is_none() && entries.recent.is_empty() && entries.cache_bytes == 0);
         assert_eq!(entries.last().index, 4);

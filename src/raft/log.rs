@@ -496,7 +496,10 @@ impl<E: Env> GroupLog<E> {
     }
 
     /// Reports the log's memory usage to `share`, which returns the new entry cache limit.
-    pub(super) fn fit_memory(&mut self, share: impl FnOnce(usize) -> usize) {
+    pub(super) fn fit_memory(&mut self, applied: u64, share: impl FnOnce(usize) -> usize) {
+        if applied >= self.entries.last().index {
+            self.entries.evict_oversized();
+        }
         self.entries.limit_recent(share(self.entries.memory_bytes()));
     }
 

@@ -74,6 +74,8 @@ impl<'a, E: Env> Replays<'a, E> {
                             log.push(&entry, lsn, range.start);
                         }
                     }
+                    // Every group may end with a large entry, and together they need not fit in memory.
+                    log.evict_oversized();
                 }
             }
         }

@@ -40,7 +40,8 @@ impl<E: Env> GroupDriver<E> {
     /// Applies the entry cache limit and decides how far to truncate. `log_bytes` is the size of the shared log.
     pub(in crate::raft) fn plan_truncation(&mut self, log_bytes: u64, log_bytes_max: u64) -> Truncation {
         let machine = &self.group.machine;
-        self.core.log().fit_memory(|held_bytes| machine.share_memory(held_bytes));
+        let applied = self.core.applied_to();
+        self.core.log().fit_memory(applied, |held_bytes| machine.share_memory(held_bytes));
 
         let durable = machine.durable();
         planted!(self.group.env, "raft_cut_to_applied" => let durable = self.core.applied_to());
