@@ -182,8 +182,14 @@ pub(super) struct TailWriter<'s, E: Env> {
 impl<E: Env> TailWriter<'_, E> {
     /// Appends `bytes` to the tail.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<()> {
-        self.buffer.extend_from_slice(bytes);
-        if self.buffer.len() >= COPY_BYTES { self.flush() } else { Ok(()) }
+        // A frame may be so large that another copy of it does not fit in memory.
+        for chunk in bytes.chunks(COPY_BYTES) {
+            self.buffer.extend_from_slice(chunk);
+            if self.buffer.len() >= COPY_BYTES {
+                self.flush()?;
+            }
+        }
+        Ok(())
     }
 
     /// Pads the current frame to the alignment boundary.

@@ -32,7 +32,7 @@ use super::state::{Core, State, whole};
 use super::tree_index::TreeIndex;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Condvar, Disk, Env, Mutex};
+use crate::env::{Condvar, Disk, Env, Mutex, memory_limit};
 use crate::log::types::JOINED_BYTES;
 use crate::log::{Frame, Log, LogOptions, Lsn, RecoveryReport};
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
@@ -61,8 +61,8 @@ use crate::planted;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 /// Opens `dir` without starting threads.
 pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<E>> {
@@ -494,6 +494,10 @@ pub(in crate::lsm) struct Replayed {
     pub(in crate::lsm) is_ingest_missing: bool,
     /// Number of memtable switches during replay.
     pub(in crate::lsm) switches: usize,
+    /// The bytes replayed since the last memory check.
+    unchecked_bytes: usize,
+    /// The container's memory limit, which is read only for a long log.
+    container_bytes: OnceLock<Option<u64>>,
 }
 
 /// One keyspace's memtables, as rebuilt by WAL replay.
@@ -513,6 +517,10 @@ struct ReplayedMemtables {
 
 /// Maximum number of dropped log segments that are kept for reuse.
 const SPARE_SEGMENTS_MAX: u64 = 16;
+/// Replay checks its memory usage after this many bytes of the log.
+const MEMORY_CHECK_BYTES: usize = 256 << 10;
+/// The memory that a process needs besides the replayed data.
+const PROCESS_BYTES_MIN: usize = 10 << 20;
 
 fn replay_log<E: Env>(
     env: &E,
@@ -584,6 +592,8 @@ impl Replayed {
             settled: durable.settled,
             is_ingest_missing: false,
             switches: 0,
+            unchecked_bytes: 0,
+            container_bytes: OnceLock::new(),
         }
     }
 
@@ -599,6 +609,12 @@ impl Replayed {
         if frame.end <= self.from {
             return Ok(());
         }
+        self.unchecked_bytes += frame.payload.len();
+        if self.unchecked_bytes >= MEMORY_CHECK_BYTES && options.memory_bytes.is_some() {
+            self.unchecked_bytes = 0;
+            self.check_memory(env, frame.payload.len(), wal_dir)?;
+        }
+
         for record in records_of(frame) {
             let (frame, record) = record.map_err(|reason| Error::corruption(wal_dir, frame.lsn.0, reason))?;
             if frame.lsn >= self.from {
@@ -606,6 +622,26 @@ impl Replayed {
             }
         }
         Ok(())
+    }
+
+    /// Fails if replaying another frame would get the process killed, which happens after its limit has been lowered.
+    fn check_memory<E: Env>(&self, env: &E, frame_bytes: usize, wal_dir: &Path) -> Result<()> {
+        let Some(limit) = *self.container_bytes.get_or_init(|| memory_limit::container_bytes(env)) else {
+            return Ok(());
+        };
+        let full = self.trees.values().flat_map(|tree| &tree.full).map(|full| full.memtable.bytes());
+        let active = self.trees.values().flat_map(|tree| &tree.active).map(|active| active.entries.bytes());
+        // The frame is held both in the read buffer and in a memtable.
+        let needed = full.chain(active).sum::<usize>() + 2 * frame_bytes + PROCESS_BYTES_MIN;
+        if needed as u64 <= limit {
+            return Ok(());
+        }
+        Err(Error::invalid_argument(format_args!(
+            "replaying the write-ahead log in {} needs more than this process's memory limit of {} MiB: open the \
+             database with the limit that it was written under, and shut down cleanly before lowering it",
+            wal_dir.display(),
+            limit >> 20
+        )))
     }
 
     fn apply_record<E: Env>(
