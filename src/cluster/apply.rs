@@ -6,8 +6,10 @@
 
 use super::format::{self, Applied, Write};
 use super::generations::buffered;
+use super::incoming::IncomingMemory;
 use super::replica::ReplicaStore;
 use crate::base::key::SeqNum;
+use crate::base::memory_pool::Reservation;
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
@@ -18,13 +20,17 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Tracks which applied entries have been flushed to tables.
+/// Spare capacity in a batch, for the applied index and the key prefixes.
+const BATCH_SLACK_BYTES: usize = 512;
+
+/// Tracks which entries have been applied, and which of those have been flushed to tables.
 #[derive(Default)]
 pub(super) struct FlushedIndex {
     /// Index of the last entry that would survive a crash.
     index: u64,
     /// The sequence number and last entry index of each batch that may exist only in the memtable.
     unflushed: VecDeque<(SeqNum, u64)>,
+    incoming: Option<IncomingMemory>,
 }
 
 impl FlushedIndex {
@@ -32,16 +38,44 @@ impl FlushedIndex {
     fn applied(&self) -> u64 {
         self.unflushed.back().map_or(self.index, |(_, index)| *index)
     }
+
+    /// Records a batch that ends with the entry at `index`.
+    fn push(&mut self, seq: SeqNum, index: u64, has_empty_entry: bool) {
+        self.unflushed.push_back((seq, index));
+        // A new leader begins with an empty entry, and may have overwritten the charged one.
+        self.release_through(if has_empty_entry { u64::MAX } else { index });
+    }
+
+    /// Starts over with everything up to `index` in tables.
+    fn reset(&mut self, index: u64) {
+        self.index = index;
+        self.unflushed.clear();
+        self.release_through(u64::MAX);
+    }
+
+    fn release_through(&mut self, index: u64) {
+        if let Some(incoming) = &mut self.incoming {
+            incoming.release_through(index);
+        }
+    }
 }
 
 impl<E: Env> ReplicaStore<E> {
+    /// Charges large entries from the leader to `reservation`. `on_charge` runs on the Raft worker and must not block.
+    #[doc(hidden)]
+    pub fn charge_entries_to(&self, reservation: Reservation, on_charge: Arc<dyn Fn() + Send + Sync>) {
+        self.flushed.lock().incoming = Some(IncomingMemory::new(reservation, on_charge));
+    }
+
     pub(super) fn damaged(&self, what: &str) -> Error {
         Error::corruption(self.engine.path(), 0, what)
     }
 
     /// Applies entries as one batch. `members` is the membership as of the last entry.
     fn apply_batch(&self, entries: &[Entry], members: &Members) -> Result<()> {
-        let mut batch = WriteBatch::new();
+        // Allocate once, because growing a large batch would copy it and double its capacity.
+        let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+        let mut batch = WriteBatch::with_capacity(bytes + BATCH_SLACK_BYTES);
         for entry in entries {
             self.add(&mut batch, entry)?;
         }
@@ -59,7 +93,7 @@ impl<E: Env> ReplicaStore<E> {
         let members = if members.changed_at() > last.index { stored_members()? } else { members.clone() };
         batch.put(format::applied_key(self.generation()), Applied { last, members }.encode());
         let commit = self.engine.write_opt(batch, buffered())?;
-        self.flushed.lock().unflushed.push_back((commit.seq, last.index));
+        self.flushed.lock().push(commit.seq, last.index, entries.iter().any(|entry| entry.data.is_empty()));
         for entry in entries {
             self.record_applied(entry);
         }
@@ -96,7 +130,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         if index > 0 {
             self.mark_filled(generation);
         }
-        *self.flushed.lock() = FlushedIndex { index, unflushed: VecDeque::new() };
+        self.flushed.lock().reset(index);
         if let Some(on_applied) = self.on_applied.get() {
             on_applied(index, &[]);
         }
@@ -137,6 +171,14 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     }
 
     fn admit(&self, entry: &Entry) -> Result<()> {
+        if IncomingMemory::covers(entry.data.len()) {
+            let mut flushed = self.flushed.lock();
+            if entry.mark.index > flushed.applied()
+                && let Some(incoming) = &mut flushed.incoming
+            {
+                incoming.charge(entry.mark.index, entry.data.len());
+            }
+        }
         self.mark_for(&entry.data)
     }
 

@@ -83,6 +83,9 @@ pub fn put_write(out: &mut Vec<u8>, write: Write<'_>) {
     out.extend_from_slice(value);
 }
 
+/// The size of a write's kind and lengths.
+pub(super) const WRITE_HEAD_BYTES: usize = 9;
+
 /// Iterates over an entry's writes. A malformed write yields `None` and ends the iteration.
 pub fn writes(data: &[u8]) -> impl Iterator<Item = Option<Write<'_>>> {
     let mut from = Decoder::new(data);

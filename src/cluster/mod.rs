@@ -40,6 +40,7 @@ mod features;
 pub mod format;
 mod frozen;
 mod generations;
+mod incoming;
 pub(crate) mod lossy_marker;
 mod merged_walk;
 pub mod metadata;

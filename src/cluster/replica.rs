@@ -482,6 +482,10 @@ impl<E: Env> ReplicaStore<E> {
             (positioned.add)(index, staged.writes, writes);
         }
 
+        // Allocate once, because growing a large entry would copy it and double its capacity.
+        let staged = pending.staged.back_mut().expect("an entry is staged");
+        staged.data.reserve(bytes + writes.len() * format::WRITE_HEAD_BYTES);
+
         for write in writes.iter() {
             let write = match write.kind {
                 ValueKind::Put => Write::Put(write.key, write.value),

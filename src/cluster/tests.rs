@@ -471,3 +471,20 @@ fn rejects_another_nodes_directory() {
     assert!(open(2).unwrap_err().to_string().contains("the data of node 1"));
     assert_eq!(format::GENERATION_BYTES, 4);
 }
+
+#[test]
+fn a_large_entry_is_charged_until_it_is_applied() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store(dir.path());
+    let pool = Arc::new(crate::base::memory_pool::MemoryPool::default());
+    store.charge_entries_to(pool.reservation(), Arc::new(|| ()));
+    let mut data = format::begin_entry();
+    format::put_write(&mut data, format::Write::Put(b"key", &vec![0; 1 << 20]));
+    let entry = Entry { mark: EntryId { index: 2, term: 1 }, data: data.into() };
+
+    store.admit(&entry).unwrap();
+    assert!(pool.used() > 1 << 20);
+    store.apply(std::slice::from_ref(&entry)).unwrap();
+    store.admit(&entry).unwrap();
+    assert_eq!(pool.used(), 0, "a retransmitted entry is not charged again");
+}

@@ -401,6 +401,7 @@ impl Server {
         stopping: Arc<Latch>,
     ) -> Result<Arc<Server>, ServerError> {
         let names = Arc::new(CommandNames::new(&COMMANDS, &config.sources.renamed)?);
+        storage::budget::prepare_recovery(&config);
         cluster::data_dir_check::check(&config)?;
         let users = Arc::new(Users::new(&COMMANDS, first_users(&mut config)?));
         let settings = Arc::new(Settings::new(config));
@@ -531,6 +532,9 @@ recent_kills: RecentKills::default(),
         Host::spawn("housekeeping", cron::run(self.clone()));
         if self.pressure.is_limited() {
             Host::spawn("memory", self.pressure.clone().relieve(self.stopping.clone()));
+            if let Some(cluster) = self.cluster.clone().map(net::node::replicated) {
+                self.pressure.charge_followers(&*cluster);
+            }
         }
         Host::spawn("replica", replication::replica::link::run(self.replication.clone()));
         Host::spawn("shutdown", shut_down_gracefully(self.clone()));

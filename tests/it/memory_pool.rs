@@ -2,7 +2,7 @@
 //! need permission to create memory cgroups. Set `AIDB_TEST_AIKV` to test an optimized binary.
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, thread};
@@ -16,7 +16,7 @@ const LIMIT_BYTES: usize = 256 << 20;
 struct Cgroup(PathBuf);
 
 impl Cgroup {
-    fn create() -> Option<Cgroup> {
+    fn create(limit_bytes: usize) -> Option<Cgroup> {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
         let (parent, file) = match groups.lines().find_map(|line| line.split_once(":memory:")) {
@@ -27,8 +27,18 @@ impl Cgroup {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let group = Cgroup(format!("/sys/fs/cgroup/{parent}/aikv-pool-{}-{number}", std::process::id()).into());
         fs::create_dir(&group.0).ok()?;
-        fs::write(group.0.join(file), LIMIT_BYTES.to_string()).ok()?;
+        fs::write(group.0.join(file), limit_bytes.to_string()).ok()?;
         Some(group)
+    }
+
+    /// Returns the command that runs a server in this group.
+    fn server(&self, dir: &Path, flags: &[&str]) -> Command {
+        let server = command(dir, flags);
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(&self.0);
+        let program = std::env::var_os("AIDB_TEST_AIKV").unwrap_or_else(|| server.get_program().to_owned());
+        shell.arg(program).args(server.get_args()).args(["--bind", "127.0.0.1", "--threads", "2"]);
+        shell
     }
 }
 
@@ -42,21 +52,19 @@ impl Drop for Cgroup {
 struct Container {
     process: Process,
     _group: Cgroup,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Container {
     fn start(flags: &[&str]) -> Option<Container> {
-        let group = Cgroup::create()?;
-        let dir = tempfile::tempdir().unwrap();
-        let server = command(dir.path(), flags);
-        let mut shell = Command::new("sh");
-        shell.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(&group.0);
-        let program = std::env::var_os("AIDB_TEST_AIKV").unwrap_or_else(|| server.get_program().to_owned());
-        shell.arg(program).args(server.get_args()).args(["--bind", "127.0.0.1", "--threads", "2"]);
-        let (process, mut output) = Process::run(&mut shell);
+        Container::start_in(tempfile::tempdir().unwrap(), flags)
+    }
+
+    fn start_in(dir: tempfile::TempDir, flags: &[&str]) -> Option<Container> {
+        let group = Cgroup::create(LIMIT_BYTES)?;
+        let (process, mut output) = Process::run(&mut group.server(dir.path(), flags));
         thread::spawn(move || std::io::copy(&mut output, &mut std::io::stderr()));
-        Some(Container { process, _group: group, _dir: dir })
+        Some(Container { process, _group: group, dir })
     }
 }
 
@@ -168,4 +176,27 @@ fn a_cluster_survives_loads_larger_than_its_containers() {
     let list = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let start = |port: u16| Container::start(&["--port", &port.to_string(), "--cluster-nodes", &list]);
     survives_all_loads(addresses.iter().map(|address| start(address.port())).collect());
+}
+
+#[test]
+#[ignore = "long: fills a container with unflushed writes"]
+fn accepted_writes_are_recovered_under_the_same_limit() {
+    // The rate limit holds up flushes, so that the crash leaves the writes in the WAL.
+    let Some(server) = Container::start(&["--compaction-rate-limit", "1mb"]) else {
+        return skip("a memory cgroup cannot be created");
+    };
+    let mut client = server.process.connect();
+    let script = "for at = 1, ARGV[1] do redis.call('SET', ARGV[1] .. ':' .. at, ARGV[2]) end return 1";
+    for keys in ["1500", "8500"] {
+        client.send(request(&["EVAL", script, "0", keys, &noise(10_000)]));
+        client.expect(":1\r\n");
+    }
+    server.process.kill();
+
+    let smaller = Cgroup::create(LIMIT_BYTES / 2).unwrap();
+    let refused = smaller.server(server.dir.path(), &[]).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("memory limit of 128 MiB"), "{refused:?}");
+
+    let server = Container::start_in(server.dir, &[]).unwrap();
+    server.process.connect().ask("DBSIZE", ":10000\r\n");
 }

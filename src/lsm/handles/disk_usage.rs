@@ -49,6 +49,12 @@ impl<E: Env> Engine<E> {
         self.core().is_flush_overdue() && self.core().state.lock().flush_error.is_none()
     }
 
+    /// Starts flushing the default keyspace's memtable, without waiting for it.
+    #[doc(hidden)]
+    pub fn start_flush(&self) {
+        self.default_keyspace().start_flush();
+    }
+
     /// Flushes the memtables and drops their WAL, unless a running compaction is about to free space anyway. Call this
     /// while writers wait for space, because otherwise only a write triggers a flush.
     ///

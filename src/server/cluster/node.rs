@@ -20,6 +20,7 @@ use super::membership::settings::{guard_of, many_groups, passwords_at_start};
 use super::metadata::lease::Lease;
 use super::view::{Parts, SENTINEL_MASTER};
 use super::{ClusterEvents, NodeDir, Sockets};
+use crate::base::memory_pool::MemoryPool;
 use crate::base::{Error, ErrorKind};
 use crate::command::Databases;
 use crate::command::db::Common;
@@ -527,6 +528,12 @@ impl Replicated for Cluster {
     fn log_memory_bytes(&self) -> u64 {
         let stores = (0..self.node.groups()).map(|group| self.node.store(group));
         stores.map(|store| (store.log_memory_bytes() + store.undecided_bytes()) as u64).sum()
+    }
+
+    fn charge_entries_to(&self, pool: &Arc<MemoryPool>, on_charge: Arc<dyn Fn() + Send + Sync>) {
+        for group in 0..self.groups() {
+            self.node.store(group).charge_entries_to(pool.reservation(), on_charge.clone());
+        }
     }
 
     fn peers_have_free(&self, free_bytes: u64) -> bool {

@@ -10,10 +10,10 @@
 use crate::env::Env;
 use crate::lsm::{MEMORY_BYTES_MIN, Statistics};
 use crate::planted;
-use crate::server::config::Config;
+use crate::server::config::{Config, EngineKind};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
-use crate::server::os::allocator;
+use crate::server::os::{allocator, system_memory};
 
 /// The smallest process memory limit that the disk engine supports.
 const ALLOWED_BYTES_MIN: u64 = 32 << 20;
@@ -48,6 +48,18 @@ pub(super) fn check_allowed(allowed: Option<u64>) -> Result<(), ServerError> {
             ALLOWED_BYTES_MIN >> 20
         )),
         _ => Ok(()),
+    }
+}
+
+/// Makes the allocator return free pages at once until the budget is [announced](announce). Recovery reads large log
+/// frames several times, and the memtables are mapped, so they cannot reuse the freed buffers.
+pub(crate) fn prepare_recovery(config: &Config) {
+    let budget = || budget_bytes(config, system_memory::allowed_bytes(&HostEnv));
+    if config.engine == EngineKind::Aidb
+        && allocator::figures().is_some()
+        && budget().is_some_and(|bytes| bytes < THRIFTY_BYTES_MAX)
+    {
+        allocator::set_purging(true);
     }
 }
 

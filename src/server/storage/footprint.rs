@@ -5,16 +5,18 @@
 
 use super::backend::Backend;
 use crate::command::db::bytes_of;
-use crate::command::registry::{DENYOOM, HASH, Spec};
+use crate::command::registry::{DENYOOM, HASH, LIST, SET, STRING, Spec};
 
 /// The overhead of an argument that may become a key or an element, and of any other argument.
 const STORED_ARG_BYTES: usize = 256;
 const OTHER_ARG_BYTES: usize = 48;
+/// The overhead of a list or set element in the memory engine, where it bypasses the overlay and the write batch.
+const IN_PLACE_ARG_BYTES: usize = 176;
 /// A change exists in the batch's overlay and in the write batch.
 const LOCAL_COPIES: usize = 2;
 /// A cluster leader also keeps it among the uncommitted writes, in the Raft log and in messages to its followers.
 const CLUSTER_COPIES: usize = 5;
-/// A hash encodes a value twice more before it reaches the overlay.
+/// A hash encodes a value twice more before it reaches the overlay, one value at a time.
 const HASH_COPIES: usize = 2;
 
 /// The memory that requests take on one server.
@@ -22,25 +24,41 @@ const HASH_COPIES: usize = 2;
 pub(crate) struct Footprint {
     /// How many copies of written data exist until the write is acknowledged.
     pub(crate) copies: usize,
+    is_in_memory: bool,
 }
 
 impl Footprint {
     /// An upper bound for any server.
-    pub(crate) const MAX: Footprint = Footprint { copies: CLUSTER_COPIES + 1 };
+    pub(crate) const MAX: Footprint = Footprint { copies: CLUSTER_COPIES + 1, is_in_memory: false };
 
     pub(crate) fn on(backend: &Backend, is_cluster: bool) -> Footprint {
         let copies = if is_cluster { CLUSTER_COPIES } else { LOCAL_COPIES };
-        Footprint { copies: copies + usize::from(backend.databases().logs_commands()) }
+        Footprint {
+            copies: copies + usize::from(backend.databases().logs_commands()),
+            is_in_memory: backend.engine().is_none(),
+        }
     }
 
     /// Returns the estimate for one request.
     pub(crate) fn of(self, spec: &Spec, args: &[&[u8]]) -> usize {
         let bytes = bytes_of(args) as usize;
-        match spec.has(DENYOOM) {
-            true if spec.group == HASH => self.of_any(bytes, args.len()),
-            true => bytes * self.copies + (args.len() - 1) * STORED_ARG_BYTES,
-            false if spec.name.ends_with("publish") => bytes * self.copies,
-            false => bytes + args.len() * OTHER_ARG_BYTES,
+        if !spec.has(DENYOOM) {
+            // A message is copied like a write, except into the store.
+            let copies = if spec.name.ends_with("publish") { self.copies - 1 } else { 1 };
+            return bytes * copies + args.len() * OTHER_ARG_BYTES;
+        }
+
+        let longest = args.iter().map(|arg| arg.len()).max().unwrap_or(0);
+        let is_in_place = self.is_in_memory && [LIST, SET].contains(&spec.group);
+        let arg_bytes = if is_in_place { IN_PLACE_ARG_BYTES } else { STORED_ARG_BYTES };
+        let estimate = bytes * self.copies + (args.len() - 1) * arg_bytes;
+        if spec.group == HASH {
+            estimate + longest * HASH_COPIES
+        } else if self.is_in_memory && [LIST, STRING].contains(&spec.group) {
+            // A long value is copied only once, into the store. The remaining half covers the store's overhead.
+            estimate - longest / 2
+        } else {
+            estimate
         }
     }
 

@@ -13,6 +13,7 @@
 use std::sync::Arc;
 
 use crate::base::Result;
+use crate::base::memory_pool::MemoryPool;
 use crate::command::db::Common;
 use crate::command::store::Store;
 use crate::lsm::Engine;
@@ -24,7 +25,7 @@ use save::View;
 mod append_only;
 pub(crate) mod backend;
 pub(crate) mod blocking;
-mod budget;
+pub(super) mod budget;
 mod compact;
 pub(crate) mod footprint;
 pub(crate) mod leadership;
@@ -56,6 +57,9 @@ pub(crate) trait Replicated: Send + Sync {
 
     /// Returns the bytes of memory used by all Raft logs and uncommitted writes.
     fn log_memory_bytes(&self) -> u64;
+
+    /// Charges large entries from other leaders to the memory pool, and calls `on_charge` after each one.
+    fn charge_entries_to(&self, pool: &Arc<MemoryPool>, on_charge: Arc<dyn Fn() + Send + Sync>);
 
     /// Returns whether the peers that report more than `free_bytes` of free disk space form a majority without this
     /// node.

@@ -4,7 +4,7 @@
 //! which lets it reserve up to the hard limit. If that is not enough either, the server escalates:
 //!
 //! 1. It shrinks its caches and returns free pages to the OS, which raises the hard limit.
-//! 2. The request waits for other clients to release memory.
+//! 2. The request waits for other clients to release memory, and for the memtables to be flushed.
 //! 3. Stalled clients are disconnected, largest first.
 //! 4. The request is rejected, at once if it could only fit by taking memory from clients that queue behind it.
 //!
@@ -18,10 +18,12 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::Replicated;
 use super::backend::Backend;
 use super::budget::{self, PoolLimits};
 use crate::base::memory_pool::MemoryPool;
 use crate::command::request_memory::RequestMemory;
+use crate::lsm::Engine;
 use crate::server::clients::{Client, Clients};
 use crate::server::host::{Instant, Latch, Mutex, sleep, unblock};
 use crate::server::metrics::stats::Stats;
@@ -33,6 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const WANTED_WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2000 });
 /// How long the request with priority waits before it is rejected.
 const WAIT_MAX: Duration = Duration::from_secs(15);
+/// How often a waiting request may start a memtable flush.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// The caches grow again after this many seconds without pressure.
 const CALM_SECONDS: u32 = 2;
 /// From this size on, a request with priority is checked against freshly measured limits.
@@ -112,6 +116,17 @@ impl MemoryPressure {
         })
     }
 
+    /// Makes room for the large entries that this node receives as a follower.
+    pub(crate) fn charge_followers(&self, cluster: &dyn Replicated) {
+        let clients = Arc::downgrade(&self.clients);
+        let on_charge = move || {
+            if let Some(clients) = clients.upgrade() {
+                clients.report_overdraft();
+            }
+        };
+        cluster.charge_entries_to(&self.pool, Arc::new(on_charge));
+    }
+
     /// Returns whether the pool has limits, which requires the process's own limit to be known.
     pub(crate) fn is_limited(&self) -> bool {
         self.backend.process_limit().is_some()
@@ -158,6 +173,7 @@ impl MemoryPressure {
         }
 
         let began = Instant::now();
+        let mut flush_at = began;
         loop {
             self.shrink_caches().await;
             let attainable = self.potential_bytes.load(Relaxed).saturating_sub(self.parked_bytes.load(Relaxed));
@@ -167,6 +183,12 @@ impl MemoryPressure {
             }
             if demand.needed > attainable || Instant::now() >= began + WAIT_MAX {
                 return None;
+            }
+            // Without further writes, the active memtable would keep its memory indefinitely.
+            if parked_bytes + demand.needed > self.pool.hard_limit() && Instant::now() >= flush_at {
+                flush_at = Instant::now() + FLUSH_INTERVAL;
+                let backend = self.backend.clone();
+                drop(unblock("flush", move || backend.engine().map(Engine::start_flush)));
             }
             if is_urgent {
                 self.evict_largest(|client| client.is_stalled() && !Arc::ptr_eq(client.memory(), &memory));
@@ -234,13 +256,16 @@ impl MemoryPressure {
     }
 
     fn measure(&self, allowed: u64, is_shrunk: bool) -> PoolLimits {
+        let figures = allocator::figures();
         let (counted, memtables, budget) = match self.backend.memory_parts() {
+            // The Raft log's figure may be a second old, and include large entries that have since been freed.
+            Some(parts) if figures.is_some() => (parts.total() - parts.raft_log, parts.memtables, parts.budget),
             Some(parts) => (parts.total(), parts.memtables, parts.budget),
             None => (self.backend.held_bytes(), 0, 0),
         };
 
         // The allocator also sees memory that nobody counts, but not the memtables, which are mapped.
-        let active = allocator::figures().map_or(0, |figures| figures.active);
+        let active = figures.map_or(0, |figures| figures.active);
         let held = counted.max(active.saturating_sub(self.pool.used() as u64) + memtables);
         budget::pool_limits(allowed, budget, held, held - counted + memtables, is_shrunk)
     }

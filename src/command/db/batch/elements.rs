@@ -11,13 +11,15 @@
 use super::collected::Collected;
 use super::inline_key::InlineKey;
 use super::steps::ELEMENT_WEIGHT;
-use super::working_set::CHANGE_BYTES;
 use crate::base::Result;
 use crate::command::store::{Store, Walk};
 use crate::lsm::WriteBatch;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::Bound;
+
+/// The memory that an entry takes besides its bytes, averaged over its copies here and in the write batch.
+const ENTRY_BYTES: usize = 100;
 
 /// An element's new value, or `None` if it was deleted.
 type PendingValue = Option<Vec<u8>>;
@@ -157,7 +159,7 @@ impl Elements {
     /// Returns the approximate memory of the entries.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
-        self.data_bytes + self.entries.len() * CHANGE_BYTES
+        self.data_bytes + self.entries.len() * ENTRY_BYTES
     }
 
     /// Returns the size of the changes as a [`StepBudget`](super::steps::StepBudget) counts it.
