@@ -83,7 +83,7 @@ impl<E: Env> OpenBackup<E> {
         scratch: &Path,
         progress: Progress<'_>,
     ) -> Result<Loaded> {
-        load_from(groups, context, |content| self.read(content, scratch, progress))
+        load_from(&self.repository.env, groups, context, |content| self.read(content, scratch, progress))
     }
 
     /// Reads every key like [`load`](Self::load) and returns the key count. Corrupt pieces are marked so that later

@@ -11,8 +11,10 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::{Field, ModuleId};
 use crate::persistence::value::{Kind, Piece, Shape};
 
-/// An import flushes its buffer when it reaches either of these limits.
+/// An import flushes its buffer when it reaches one of these limits.
 const PARTS_MAX: usize = if cfg!(test) { 100 } else { 4096 };
+/// Writing a sorted set member takes about ten times its size, so collections are flushed earlier than other values.
+const PARTS_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
 pub(super) const GATHERED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 1 << 20 };
 
 /// How a type is serialized in RDB files and `DUMP` payloads.
@@ -71,6 +73,9 @@ pub(in crate::command) trait Importer: Send + Sync {
         unreachable!("a non-module importer received {field:?}")
     }
 
+    /// Makes the import fail rather than buffer more than `bytes_max` of a value that cannot be written in pieces.
+    fn limit_memory(&mut self, _bytes_max: Option<usize>) {}
+
     /// Returns the number of buffered bytes.
     fn gathered(&self) -> usize;
 
@@ -116,6 +121,10 @@ impl ValueBuilder {
             if module.id == id { Some(candidate.importer) } else { other }
         })?;
         Some(ValueBuilder { importer: importer(), expiry, has_started: false })
+    }
+
+    pub(in crate::command) fn limit_memory(&mut self, bytes_max: Option<usize>) {
+        self.importer.limit_memory(bytes_max);
     }
 
     pub(in crate::command) fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
@@ -212,7 +221,7 @@ impl Importer for Parts {
             Piece::Field { name, value, expiry } => self.push(name, value, 0.0, expiry),
             other => unreachable!("{other:?} is not part of a collection"),
         }
-        self.parts.len() >= PARTS_MAX || self.bytes.len() >= GATHERED_BYTES_MAX
+        self.parts.len() >= PARTS_MAX || self.bytes.len() >= PARTS_BYTES_MAX
     }
 
     fn gathered(&self) -> usize {

@@ -10,7 +10,7 @@ use crate::command::model::format::key_hash;
 use crate::command::model::module_settings::{ForeignType, ModuleSettings};
 use crate::command::model::number::parse_integer;
 use crate::command::model::slot::{part_of, slot};
-use crate::env::{Disk, DiskFile, Env, OpenMode};
+use crate::env::{Disk, DiskFile, Env, OpenMode, memory_limit};
 use crate::persistence::rdb::module::{Field, ModuleHead};
 use crate::persistence::rdb::{Input, open, read_beside, read_front, read_opened};
 use crate::persistence::value::{Content, Head, KeyUse, Piece, PieceError, PieceResult};
@@ -67,6 +67,8 @@ struct Loader<'d, E: Env> {
     /// Bytes buffered since the last write. They are flushed on reaching `batch_bytes`.
     gathered: usize,
     batch_bytes: usize,
+    /// The most of one module value that may be held in memory.
+    value_bytes_max: Option<usize>,
     loaded: Loaded,
     /// The replication position recorded in the file. `stream` is the matching replication id.
     position: StreamPosition,
@@ -105,7 +107,7 @@ pub fn load<E: Env>(
     context: Context,
     progress: Progress<'_>,
 ) -> Result<Loaded> {
-    let mut loader = Loader { origin: Origin::File, ..Loader::begin([Some(databases)], context)? };
+    let mut loader = Loader { origin: Origin::File, ..Loader::begin([Some(databases)], context)?.within(env) };
     read_file(env, &mut loader, path, progress)?;
     if let Some(id) = loader.stream {
         let master = databases.stream_history()?.and_then(|history| history.master);
@@ -138,7 +140,7 @@ pub fn load_parts<'d, E: Env>(
     context: Context,
     progress: Progress<'_>,
 ) -> Result<Loaded> {
-    load_from(groups, context, |loader| match source {
+    load_from(env, groups, context, |loader| match source {
         Source::File(path) => read_file(env, loader, path, progress),
         Source::Databases(snapshot) => export_all(std::slice::from_ref(snapshot), loader, progress),
     })
@@ -146,11 +148,12 @@ pub fn load_parts<'d, E: Env>(
 
 /// Like [`load_parts`], but loads the keys that `read` produces.
 pub(crate) fn load_from<'d, E: Env>(
+    env: &impl Env,
     groups: impl IntoIterator<Item = &'d Databases<E>>,
     context: Context,
     read: impl FnOnce(&mut dyn Content) -> Result<()>,
 ) -> Result<Loaded> {
-    let mut loader = Loader::begin(groups.into_iter().map(Some), context)?;
+    let mut loader = Loader::begin(groups.into_iter().map(Some), context)?.within(env);
     read(&mut loader)?;
     let loaded = loader.loaded;
     assert!(loader.finish_if(&|| true)?, "the databases have no other users");
@@ -188,7 +191,7 @@ pub fn reload_if<E: Env>(
     progress: Progress<'_>,
     should_commit: &dyn Fn() -> bool,
 ) -> Result<Option<Loaded>> {
-    let mut loader = Loader::begin([Some(databases)], context)?;
+    let mut loader = Loader::begin([Some(databases)], context)?.within(env);
     if may_differ {
         for part in loader.parts.iter_mut().flatten() {
             part.expect_other_data();
@@ -245,7 +248,7 @@ pub(in crate::command) fn load_base<E: Env>(
     let (end, file) = opened.map_err(|error| Error::read(path, error))?;
     let read_at = |bytes: &mut [u8], at: u64| file.read_at(bytes, at);
     let mut input = Input::new(path, 0, end, &read_at);
-    let mut loader = Loader::begin([Some(databases)], context)?;
+    let mut loader = Loader::begin([Some(databases)], context)?.within(env);
     read_front(&mut input, &mut loader)?;
     let base = LoadedBase { end: input.offset(), is_from_redis_8: loader.is_from_redis_8 };
     loader.finish_if(&|| true)?;
@@ -270,7 +273,8 @@ pub fn receive<'d, E: Env, R: Send + 'static>(
     read: impl FnOnce(&mut dyn Content) -> Result<R> + Send + 'static,
     tick: &mut dyn FnMut(),
 ) -> Result<(Received<'d, E>, R)> {
-    let mut loader = Loader { origin: Origin::Master, ..Loader::begin(groups, Context { now_ms: 0, seed: 0 })? };
+    let mut loader =
+        Loader { origin: Origin::Master, ..Loader::begin(groups, Context { now_ms: 0, seed: 0 })?.within(env) };
     let read = read_beside(env, name, read, &mut loader, tick)?;
     loader.report_left_out();
     Ok((Received(loader), read))
@@ -325,6 +329,7 @@ impl<'d, E: Env> Loader<'d, E> {
             key: None,
             used: KeyUse::default(),
             gathered: 0,
+            value_bytes_max: None,
             loaded: Loaded::default(),
             position: StreamPosition::default(),
             stream: None,
@@ -338,6 +343,12 @@ impl<'d, E: Env> Loader<'d, E> {
             is_from_redis_8: false,
             shared_libraries: Vec::new(),
         })
+    }
+
+    /// Applies the container's memory limit. Converting and writing a value takes about three times its size.
+    fn within(self, env: &impl Env) -> Self {
+        let value_bytes_max = memory_limit::container_bytes(env).and_then(|bytes| usize::try_from(bytes / 4).ok());
+        Loader { value_bytes_max, ..self }
     }
 
     /// Replaces the databases, if `should_commit` returns true. Returns whether it did.
@@ -537,7 +548,10 @@ impl<E: Env> Content for Loader<'_, E> {
 
     fn module_key(&mut self, head: ModuleHead<'_>) -> PieceResult {
         match ValueBuilder::of_module(head.id, head.expiry) {
-            Some(builder) => self.begin_key(head.db, head.key, head.expiry, builder),
+            Some(mut builder) => {
+                builder.limit_memory(self.value_bytes_max);
+                self.begin_key(head.db, head.key, head.expiry, builder)
+            }
             None => self.leave_out(head),
         }
     }

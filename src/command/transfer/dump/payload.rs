@@ -262,9 +262,9 @@ fn restore_module_value(
 ) -> Result<bool, Failure> {
     let mut outcome = Ok(());
     let read = rdb::read_module_payload(payload, &mut |field| {
-        outcome = builder
-            .gather_field(field)
-            .and_then(|should_flush| if should_flush { builder.put(ctx, key) } else { Ok(()) });
+        outcome = builder.gather_field(field).and_then(|should_flush| {
+            if should_flush { builder.put(ctx, key).and_then(|()| step(ctx, key)) } else { Ok(()) }
+        });
         outcome.clone().map_err(refusal)
     });
     outcome?;

@@ -22,9 +22,9 @@ fn malformed(problem: &str) -> Failure {
     Failure::Message(format!("ERR a JSON document in CBOR has {problem}"))
 }
 
-/// Converts a CBOR document to JSON text.
-pub(super) fn to_json(cbor: &[u8]) -> Result<Vec<u8>, Failure> {
-    let mut converter = Converter { rest: cbor, out: Vec::new() };
+/// Converts a CBOR document to JSON text of at most `bytes_max`.
+pub(super) fn to_json(cbor: &[u8], bytes_max: Option<usize>) -> Result<Vec<u8>, Failure> {
+    let mut converter = Converter { rest: cbor, out: Vec::new(), bytes_max };
     let header = converter.header()?;
     converter.value(header, 0)?;
     if !converter.rest.is_empty() {
@@ -45,6 +45,7 @@ enum ElementType {
 struct Converter<'c> {
     rest: &'c [u8],
     out: Vec<u8>,
+    bytes_max: Option<usize>,
 }
 
 impl<'c> Converter<'c> {
@@ -96,6 +97,7 @@ impl<'c> Converter<'c> {
                 return Err(malformed("an item with no JSON equivalent"));
             }
         }
+        text::check_held(self.out.len(), self.bytes_max)?;
         text::check_size(self.out.len(), 0)
     }
 
@@ -149,6 +151,7 @@ impl<'c> Converter<'c> {
         self.out.push(b'[');
         let count = bytes.len() / size;
         for (position, number) in bytes.chunks_exact_mut(size).enumerate() {
+            text::check_held(self.out.len(), self.bytes_max)?;
             text::check_size(self.out.len(), count)?;
             if position > 0 {
                 self.out.push(b',');

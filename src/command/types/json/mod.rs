@@ -24,6 +24,7 @@ mod cbor;
 mod document;
 mod edit;
 pub mod format;
+mod incremental;
 mod path;
 mod pattern;
 mod read;

@@ -45,6 +45,12 @@ pub(super) struct Parts {
 }
 
 impl Parts {
+    /// Allocates the id for a new document at `key`.
+    pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Parts, Failure> {
+        Feature::JSON_LEAVES.mark(ctx)?;
+        Ok(Parts { id: ctx.new_id(key)?, numbers: 0 })
+    }
+
     /// Returns `None` for a document that is stored as a string.
     fn of(header: &Header, payload: &[u8]) -> Option<Parts> {
         let (id, size) = header.split?;
@@ -113,6 +119,26 @@ impl Parts {
     pub(super) fn set(self, ctx: &mut Ctx<'_>, number: u32, content: Option<impl AsRef<[u8]> + Into<Vec<u8>>>) {
         let raw = self.key(ctx, number);
         ctx.set_element(&raw, content);
+    }
+
+    /// Writes the whole tokens in `text` as new pages, and adds their links to `pages`.
+    pub(super) fn append(&mut self, ctx: &mut Ctx<'_>, text: &[u8], pages: &mut Vec<Link>) -> Outcome {
+        let sizes = PartSizes::of(ctx);
+        let mut texts = cut(text, sizes.leaf_bytes).peekable();
+        while texts.peek().is_some() {
+            let mut leaves = Vec::with_capacity(sizes.page_leaves);
+            for leaf in texts.by_ref().take(sizes.page_leaves) {
+                let number = self.new_number();
+                leaves.push(Link::to_leaf(number, leaf));
+                self.set(ctx, number, Some(leaf));
+            }
+            let number = self.new_number();
+            pages.push(Link::to_page(number, &leaves));
+            self.set(ctx, number, Some(Link::encode_all(&leaves)));
+        }
+
+        let total = Summary::of_all(pages);
+        text::check_size(total.bytes, 1 + total.values)
     }
 
     /// Writes the record that lists these `pages`.
@@ -219,28 +245,11 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     // Reuse the old id and element numbers, so that old elements are overwritten without tombstones.
     let old_parts = match old_parts {
         Some(parts) => parts,
-        None => {
-            Feature::JSON_LEAVES.mark(ctx)?;
-            Parts { id: ctx.new_id(key)?, numbers: 0 }
-        }
+        None => Parts::new(ctx, key)?,
     };
     let mut parts = Parts { numbers: 0, ..old_parts };
     let mut pages = Vec::new();
-    let mut texts = cut(text, sizes.leaf_bytes).peekable();
-
-    while texts.peek().is_some() {
-        let mut leaves = Vec::with_capacity(sizes.page_leaves);
-        for leaf in texts.by_ref().take(sizes.page_leaves) {
-            let number = parts.new_number();
-            leaves.push(Link::to_leaf(number, leaf));
-            parts.set(ctx, number, Some(leaf));
-        }
-        let number = parts.new_number();
-        pages.push(Link::to_page(number, &leaves));
-        parts.set(ctx, number, Some(Link::encode_all(&leaves)));
-    }
-
-    text::check_size(text.len(), 1 + Summary::of_all(&pages).values)?;
+    parts.append(ctx, text, &mut pages)?;
 
     if old_parts.numbers > parts.numbers + SINGLE_DELETES_MAX {
         let low = parts.key(ctx, parts.numbers);

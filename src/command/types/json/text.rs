@@ -32,7 +32,8 @@ impl Compact {
     pub(super) fn reserve(&self, ctx: &Ctx<'_>, copies: usize) -> Outcome {
         let bytes = self.text.len().saturating_mul(copies);
         check_size(bytes, self.values.saturating_mul(copies))?;
-        Ok(ctx.collected().add(bytes)?)
+        // The memory engine needs no write batch, and has no per-command limit.
+        Ok(if ctx.is_in_place() { ctx.collected().hold(3 * bytes) } else { ctx.collected().add(bytes) }?)
     }
 }
 
@@ -47,6 +48,17 @@ pub(super) fn check_size(bytes: usize, values: usize) -> Outcome {
     )))
 }
 
+/// Fails if an import holds more than `bytes_max` of a document in memory.
+pub(super) fn check_held(bytes: usize, bytes_max: Option<usize>) -> Outcome {
+    match bytes_max {
+        Some(bytes_max) if bytes > bytes_max => Err(Failure::Message(format!(
+            "OOM loading a JSON document would hold more than {bytes_max} bytes of it in memory: raise the memory \
+             limit to four times the document's size"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Fails if `depth` exceeds the nesting limit.
 pub(super) fn check_depth(depth: usize) -> Outcome {
     if depth <= DEPTH_MAX {
@@ -58,11 +70,17 @@ pub(super) fn check_depth(depth: usize) -> Outcome {
 /// Validates and compacts JSON text. A duplicate member name keeps its first position and its last value.
 pub(super) fn compact(json: &[u8]) -> Result<Compact, Failure> {
     check_size(json.len(), 0)?;
+    // Floats may grow. The spare quarter also lets the write batch of a long document reuse this memory.
+    compact_onto(Vec::with_capacity(json.len() + json.len() / 4), json)
+}
+
+/// Like [`compact`], but appends to `text`.
+#[inline]
+pub(super) fn compact_onto(text: Vec<u8>, json: &[u8]) -> Result<Compact, Failure> {
     let json = std::str::from_utf8(json)
         .map_err(|error| Failure::Message(format!("ERR invalid JSON: no UTF-8 at byte {}", error.valid_up_to())))?;
 
-    // Floats may grow. The spare quarter also lets the write batch of a long document reuse this memory.
-    let out = Compact { text: Vec::with_capacity(json.len() + json.len() / 4), values: 1, depth: 0 };
+    let out = Compact { text, values: 1, depth: 0 };
     let mut parser = Parser { json, at: 0, out, members: Vec::new() };
     parser.value(0)?;
     if parser.peek().is_some() {

@@ -6,10 +6,15 @@
 //! | 2 | previews of RedisJSON 2 | the text, then a flag and the names of a search index, which are left out |
 //! | 3 | Redis Stack, Redis up to 8.6 | the text |
 //! | 4 | Redis 8.8 | [CBOR](super::cbor) |
+//!
+//! Long text is imported in chunks. The other encodings are converted in memory.
 
-use super::stored::StoredText;
+use super::format::Link;
+use super::incremental::IncrementalParser;
+use super::stored::{Parts, StoredText};
 use super::{cbor, stored, text, token};
-use crate::command::types::transfer::{Emit, Importer, NewImporter, Receiver};
+use crate::command::db::features::Feature;
+use crate::command::types::transfer::{Emit, GATHERED_BYTES_MAX, Importer, NewImporter, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::{Field, ModuleId};
 
@@ -73,38 +78,70 @@ fn append_chunk(bytes: &mut Vec<u8>, len: u64, part: &[u8]) -> Result<bool, Fail
     Ok(bytes.len() as u64 >= len)
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Default, PartialEq)]
 enum Content {
+    #[default]
     Text,
     TextAndIndex,
     Cbor,
 }
 
 /// Imports a document that is serialized as one string.
+#[derive(Default)]
 struct StringImporter {
     content: Content,
+    /// The bytes that are not stored yet.
     bytes: Vec<u8>,
+    held_bytes_max: Option<usize>,
+    /// How many bytes the last chunk left over, as the start of a token.
+    leftover_bytes: usize,
     is_complete: bool,
+    parser: IncrementalParser,
+    /// Set once a chunk has been stored.
+    parts: Option<Parts>,
+    pages: Vec<Link>,
 }
 
 impl StringImporter {
     fn boxed(content: Content) -> Box<dyn Importer> {
-        Box::new(StringImporter { content, bytes: Vec::new(), is_complete: false })
+        Box::new(StringImporter { content, ..StringImporter::default() })
+    }
+
+    /// Stores the complete tokens that have arrived.
+    fn put_chunk(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        let parts = match &mut self.parts {
+            Some(parts) => parts,
+            None => {
+                super::FEATURE.mark(ctx)?;
+                self.parts.insert(Parts::new(ctx, key)?)
+            }
+        };
+        let text = self.parser.parse(&mut self.bytes, self.is_complete)?;
+        parts.append(ctx, &text, &mut self.pages)?;
+        parts.put_record(ctx, key, None, &self.pages)
     }
 }
 
 impl Importer for StringImporter {
+    fn limit_memory(&mut self, bytes_max: Option<usize>) {
+        self.held_bytes_max = bytes_max;
+    }
+
     fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
         match field {
             Field::Begin(_) => {}
-            Field::Bytes { len: len @ 1.., part, .. } if !self.is_complete => {
-                self.is_complete = append_chunk(&mut self.bytes, len, part)?;
+            Field::Bytes { len: len @ 1.., at, part } if !self.is_complete => {
+                text::check_size(usize::try_from(len).unwrap_or(usize::MAX), 0)?;
+                text::check_held(self.bytes.len() + part.len(), self.held_bytes_max)?;
+                self.bytes.extend_from_slice(part);
+                self.is_complete = at + part.len() as u64 >= len;
             }
             Field::End if self.is_complete => {}
             _ if self.is_complete && self.content == Content::TextAndIndex => {}
             _ => return Err(MALFORMED),
         }
-        Ok(false)
+        // Chunks grow with a long token, because each one scans it from its start.
+        Ok(!self.is_complete && self.bytes.len() > GATHERED_BYTES_MAX + self.leftover_bytes + self.leftover_bytes / 2)
     }
 
     fn gathered(&self) -> usize {
@@ -112,11 +149,20 @@ impl Importer for StringImporter {
     }
 
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-        let mut bytes = std::mem::take(&mut self.bytes);
-        if self.content == Content::Cbor {
-            bytes = cbor::to_json(&bytes)?;
+        if self.is_complete && self.parts.is_none() {
+            let mut bytes = std::mem::take(&mut self.bytes);
+            if self.content == Content::Cbor {
+                bytes = cbor::to_json(&bytes, self.held_bytes_max)?;
+            }
+            return put_json(ctx, key, bytes);
         }
-        put_json(ctx, key, bytes)
+
+        ctx.collected().hold_briefly(3 * self.bytes.len())?;
+        if self.parts.is_some() || self.content != Content::Cbor && Feature::JSON_LEAVES.is_usable(ctx) {
+            self.put_chunk(ctx, key)?;
+        }
+        self.leftover_bytes = self.bytes.len();
+        Ok(())
     }
 }
 
@@ -144,6 +190,7 @@ struct TreeImporter {
     node: Option<u64>,
     /// The bytes received so far for the current string.
     string: Vec<u8>,
+    held_bytes_max: Option<usize>,
     is_complete: bool,
 }
 
@@ -196,6 +243,10 @@ impl TreeImporter {
 }
 
 impl Importer for TreeImporter {
+    fn limit_memory(&mut self, bytes_max: Option<usize>) {
+        self.held_bytes_max = bytes_max;
+    }
+
     fn gather_field(&mut self, field: Field<'_>) -> Result<bool, Failure> {
         match (self.node.take(), field) {
             (_, Field::Begin(_)) => {}
@@ -210,6 +261,7 @@ impl Importer for TreeImporter {
             (None, _) => return Err(MALFORMED),
         }
         text::check_size(self.json.len(), 0)?;
+        text::check_held(self.json.len() + self.string.len(), self.held_bytes_max)?;
         Ok(false)
     }
 

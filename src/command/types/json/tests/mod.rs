@@ -444,7 +444,7 @@ fn cbor_conversion_matches_redis() {
         ("83 d854 44 cd340040 d855 44 9a99993e d856 48 9a9999999999b93f", "[[0.3,2.0],[0.3],[0.1]]"),
         ("82 da00010000 42 9a3e d855 40", "[[0.3],[]]"),
     ] {
-        assert_eq!(String::from_utf8(cbor::to_json(&unhex(cbor)).unwrap()).unwrap(), expected);
+        assert_eq!(String::from_utf8(cbor::to_json(&unhex(cbor), None).unwrap()).unwrap(), expected);
     }
 
     let deep = "81".repeat(129) + "00";
@@ -461,7 +461,7 @@ fn cbor_conversion_matches_redis() {
         "9b ffffffffffffffff",
         &deep,
     ] {
-        assert!(cbor::to_json(&unhex(wrong)).is_err(), "{wrong}");
+        assert!(cbor::to_json(&unhex(wrong), None).is_err(), "{wrong}");
     }
 }
 
