@@ -85,3 +85,17 @@ fn commands_read_few_members_of_a_large_run() {
     }
     client.check();
 }
+
+#[test]
+fn a_run_that_exceeds_the_memory_limit_is_indexed_after_a_restart() {
+    let (mut client, store) = super::steps::stepwise();
+    let prefix = "p".repeat(1100);
+    client.reply(&format!("ZADD z{}", (100..250).map(|at| format!(" 1 {prefix}{at}")).collect::<String>()));
+    for (request, expected) in [("ZRANK z ~177", ":77"), ("ZRANGE z 40 40", "p140"), ("ZPOPMAX z", "p249")] {
+        client = Client::new(store.clone());
+        client.databases.set_collected_bytes_max(50_000);
+        let reply = client.run_all(&request.replace('~', &prefix));
+        assert!(reply.contains(expected), "{request}: {reply}");
+        client.check();
+    }
+}

@@ -1,12 +1,12 @@
 //! Runs commands in tiny steps, and compares them with the in-memory store, which takes none.
 
 use super::*;
-use crate::command::db::{Follower, Request};
+use crate::command::db::{Follower, Request, WaiterReceipt};
 use crate::command::find_command;
 use crate::command::request_memory::RequestMemory;
 use crate::replication::ReplicationId;
 
-fn stepwise() -> (Client, Arc<TestStore>) {
+pub(super) fn stepwise() -> (Client, Arc<TestStore>) {
     let store = TestStore::as_on_disk("");
     store.step_bytes.store(700, Ordering::Relaxed);
     (Client::new(store.clone()), store)
@@ -228,6 +228,20 @@ fn a_long_string_is_dumped_and_restored_in_pieces() {
     }
 }
 
+/// The receipt of a resumable connection whose reply must be streamed.
+struct StreamedReceipt;
+
+impl WaiterReceipt for StreamedReceipt {
+    fn opening(&self) -> u64 {
+        0
+    }
+
+    fn complete(&self, reply: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
+        assert_eq!(reply, None);
+        (b"\0receipt".to_vec(), Vec::new())
+    }
+}
+
 #[test]
 fn a_blocked_pop_that_exceeds_the_memory_limit_is_streamed_or_fails() {
     for may_stream in [true, false] {
@@ -245,6 +259,7 @@ fn a_blocked_pop_that_exceeds_the_memory_limit_is_streamed_or_fails() {
         let waiter = batch.wait(Request { db: 0, run, spec, args, protocol: out.protocol, deliver }, empty);
         if may_stream {
             waiter.allow_streaming();
+            waiter.set_receipt(Box::new(StreamedReceipt));
         }
         drop(batch);
 
@@ -301,4 +316,70 @@ fn json_replies_are_reserved_before_they_are_built() {
         let memory = Arc::new(RequestMemory::new(client.databases.memory_pool()));
         assert_eq!(run_charged(&client, &memory, request), Executed::Unlocked, "{request}");
     }
+}
+
+#[test]
+fn a_removal_that_is_too_large_to_replicate_forces_a_full_resync() {
+    const ID: ReplicationId = ReplicationId([1; 20]);
+    let entries: String = (1..=60).map(|id| format!("XADD k {id} f v;")).collect();
+    let pending = |count| format!("{entries}XGROUP CREATE k g 0;XREADGROUP GROUP g c COUNT {count} STREAMS k >");
+    for (fill, small, large, size) in [
+        (numbered("SADD k", 200, "m#"), "SPOP k 3", "SPOP k 195", "SCARD k"),
+        (pending(60), "XTRIM k MAXLEN 57 DELREF", "XTRIM k MAXLEN 2 DELREF", "XLEN k"),
+        (pending(2) + ";XGROUP SETID k g $", "XTRIM k MAXLEN 57 ACKED", "XTRIM k MAXLEN 0 ACKED", "XLEN k"),
+    ] {
+        let (mut client, _) = stepwise();
+        begin_replies(&mut client, &fill);
+        client.databases.memory_pool().set_limits(300, 300);
+        client.databases.set_changed_bytes_max(1 << 20);
+        client.databases.lead(ID).unwrap();
+        let stream = client.databases.stream().clone();
+        let (_, reader) = stream.resume(ID, stream.written()).unwrap();
+
+        client.reply(small);
+        assert!(!reader.is_cut_off(), "{small}");
+        let offset = stream.written();
+        client.reply(large);
+        assert_eq!(client.run_all(size), ":2\n");
+        assert!(reader.is_cut_off() && stream.written() > offset, "{large}");
+
+        let (position, history) = client.databases.stream_state().unwrap().unwrap();
+        assert!(!history.includes(ID, offset), "a restart must not let replicas resume either");
+        let (_, mut reader) = stream.resume(history.id, position.offset).unwrap();
+        client.reply("SET later 1");
+        assert_eq!(reader.read(&mut Vec::new(), 99), Ok(true));
+        client.check();
+    }
+}
+
+#[test]
+#[cfg(feature = "json")]
+fn a_long_document_is_restored_in_steps() {
+    let (mut client, store) = stepwise();
+    let members: String = (0..100).map(|at| format!("\"{at}\":[\"{}\"],", "v".repeat(2000 + at))).collect();
+    client.reply(&format!("JSON.SET j $ {{{members}\"last\":1}}"));
+    let payload = client.reply("DUMP j").into_bulk();
+
+    client.databases.set_collected_bytes_max(1000);
+    let args: [&[u8]; 4] = [b"RESTORE", b"copy", b"9000", &payload];
+    store.take_cost();
+    let mut batch = client.databases.begin(client.plan.only(&[args]), client.context);
+    let _ = execute(&mut batch, 0, &args, &mut Encoder::new(Protocol::Resp2));
+    assert!(store.take_cost().bytes > 100_000, "most of the document is written before the commit");
+    batch.commit().unwrap();
+
+    client.databases.set_collected_bytes_max(0);
+    assert!(client.reply("JSON.GET copy") == client.reply("JSON.GET j"));
+    assert_eq!(client.run_all("TTL copy"), ":9\n");
+    client.check();
+}
+
+#[test]
+fn a_scan_page_fits_into_the_pool() {
+    let (mut client, _) = stepwise();
+    client.reply(&numbered("HSET h", 100, &format!("# {}", "v".repeat(3000))));
+    client.databases.set_collected_bytes_max(32 << 20);
+    client.databases.memory_pool().set_limits(200_000, 200_000);
+    let memory = Arc::new(RequestMemory::new(client.databases.memory_pool()));
+    assert_eq!(run_charged(&client, &memory, "HSCAN h 0 COUNT 100"), Executed::Done);
 }

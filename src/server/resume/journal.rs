@@ -286,10 +286,10 @@ impl WaiterReceipt for PreparedReceipt {
         self.attachment.opening
     }
 
-    fn complete(&self, reply: &[u8]) -> (Vec<u8>, Vec<u8>) {
-        let reply = if self.is_silent { &[] } else { reply };
-        let value = match self.start.clone() {
-            Some(mut value) if value.len() + reply.len() <= RECEIPT_BYTES_MAX => {
+    fn complete(&self, reply: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
+        let reply = if self.is_silent { Some(&[][..]) } else { reply };
+        let value = match self.start.clone().zip(reply) {
+            Some((mut value, reply)) if value.len() + reply.len() <= RECEIPT_BYTES_MAX => {
                 put_segment(&mut value, self.part.answered, reply);
                 value
             }

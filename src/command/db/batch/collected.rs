@@ -159,7 +159,7 @@ impl Collected {
     pub(in crate::command) fn scan_bytes_max(&self) -> usize {
         match self.bytes_max / SCAN_SHARE {
             0 => usize::MAX,
-            bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
+            bytes => usize::try_from(bytes).unwrap_or(usize::MAX).min(self.working_set.unreserved_bytes_max()),
         }
     }
 
@@ -182,7 +182,7 @@ impl Ctx<'_> {
 
     /// Returns whether the running command holds all elements that it iterates over.
     pub(in crate::command::db) fn collects(&self) -> bool {
-        const ALL: [&str; 6] = ["dump", "xautoclaim", "xclaim", "xinfo|stream", "xpending", "xreadgroup"];
+        const ALL: [&str; 5] = ["dump", "xautoclaim", "xclaim", "xpending", "xreadgroup"];
 
         self.work.collected.bytes_max != 0 && ALL.contains(&self.command)
     }

@@ -7,7 +7,7 @@
 //! **Invariant:** later chunks see a collection exactly as the command did, including the uncommitted changes of its
 //! batch. **Checked by** `stepwise_commands_match_the_memory_store`.
 //!
-//! **Limits:** scripts and failover receipts need the whole reply at once, so it counts toward their memory limit.
+//! **Limits:** scripts need the whole reply at once, so it counts toward their memory limit.
 
 use super::elements::Elements;
 use super::overlay::BatchOverlay;

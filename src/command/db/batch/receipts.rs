@@ -13,8 +13,8 @@ pub trait WaiterReceipt: Send + Sync {
     /// blocked. The client is skipped if the count has changed, because another leader may have served it since.
     fn opening(&self) -> u64;
 
-    /// Returns the receipt's key and value.
-    fn complete(&self, reply: &[u8]) -> (Vec<u8>, Vec<u8>);
+    /// Returns the receipt's key and value. `reply` is `None` if it is streamed.
+    fn complete(&self, reply: Option<&[u8]>) -> (Vec<u8>, Vec<u8>);
 }
 
 impl<E: Env> Batch<'_, E> {

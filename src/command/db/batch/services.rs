@@ -59,6 +59,11 @@ pub(in crate::command::db) trait BatchServices: Sync {
         false
     }
 
+    /// Returns the size beyond which a removal's effect reaches replicas through a full resync.
+    fn logged_bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
     /// Returns whether the simulator checks each reply when its command ends.
     fn is_observed(&self) -> bool {
         false
@@ -127,6 +132,24 @@ impl<E: Env> BatchServices for Databases<E> {
 
     fn is_disk_nearly_full(&self) -> bool {
         self.common.lacks_space()
+    }
+
+    fn logged_bytes_max(&self) -> usize {
+        // A command log must be complete, and only a standalone master can start a new history.
+        let is_standalone_master = !self.following.has_master() && self.following.openings() == 0;
+        if !self.writes_in_steps() || self.propagator.log().is_on() || !is_standalone_master {
+            return usize::MAX;
+        }
+        let process_limit = (self.common.changed_bytes_max.load(Ordering::Relaxed) as usize).saturating_mul(3);
+        if process_limit == 0 {
+            return usize::MAX;
+        }
+
+        // The commit holds three copies, which may take half of what an idle server leaves.
+        const IDLE_BYTES: usize = 29 << 20;
+        const LOGGED_BYTES_MIN: usize = 512 << 10;
+        let bytes = (process_limit.saturating_sub(IDLE_BYTES) / 6).max(LOGGED_BYTES_MIN);
+        bytes.min(self.memory_pool().shared_limit())
     }
 
     fn is_observed(&self) -> bool {

@@ -73,6 +73,11 @@ impl WorkingSet {
         if self.is_forced || self.replica_bytes_max > 0 { None } else { self.memory.as_ref() }
     }
 
+    /// Returns the size of a reply that can be built and copied before it is reserved.
+    pub(super) fn unreserved_bytes_max(&self) -> usize {
+        self.memory.as_ref().map_or(usize::MAX, |memory| (memory.headroom() / 3).max(SMALL_BYTES_MAX / 2))
+    }
+
     fn is_denied(&self) -> bool {
         !self.is_forced && self.memory.as_ref().is_some_and(|memory| memory.shortage() > 0)
     }

@@ -113,8 +113,8 @@ impl<E: Env> BlockedClient<E> {
         assert!(self.receipt.set(receipt).is_ok(), "a blocked client has one receipt");
     }
 
-    /// Lets a large reply be streamed, unless it is needed for a receipt. The callback may then receive only its start,
-    /// and must pass that to [`write_reply`](Self::write_reply). Must be called before the blocking batch ends.
+    /// Lets a large reply be streamed. The callback may then receive only its start, and must pass that to
+    /// [`write_reply`](Self::write_reply). Must be called before the blocking batch ends.
     #[doc(hidden)]
     pub fn allow_streaming(&self) {
         self.may_stream.store(true, Ordering::Relaxed);
@@ -386,7 +386,7 @@ impl<E: Env> Batch<'_, E> {
         }
 
         let mut out = Encoder::new(waiter.protocol);
-        if receipt.is_none() && waiter.may_stream.load(Ordering::Relaxed) {
+        if waiter.may_stream.load(Ordering::Relaxed) {
             out.allow_deferring();
         }
         self.begin_command();
@@ -422,7 +422,7 @@ impl<E: Env> Batch<'_, E> {
         drop(is_waiting);
 
         if let Some(receipt) = receipt {
-            let (key, value) = receipt.complete(out.bytes());
+            let (key, value) = receipt.complete(out.complete_replies(out.len()));
             self.put_receipt(&key, &value);
         }
         self.databases.reached("cmd.waiter_served");

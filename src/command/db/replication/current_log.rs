@@ -26,7 +26,7 @@ impl<E: Env> CurrentLog<E> {
     }
 
     #[inline]
-    pub(super) fn is_on(&self) -> bool {
+    pub(in crate::command::db) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 

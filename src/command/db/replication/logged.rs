@@ -12,6 +12,9 @@
 //! A script, or another command that calls commands, is not logged itself. Each command that it calls is logged
 //! ([`Ctx::run`]).
 //!
+//! A removal whose effect does not fit in memory leaves a *gap* instead ([`Ctx::limit_logged`]). Its batch then starts a
+//! new replication history, so that every replica needs a full resync.
+//!
 //! Without a log and a stream, nothing is recorded here, and each command only checks a flag.
 
 use crate::command::db::batch::change_count::changes;
@@ -22,7 +25,7 @@ use crate::command::{CommandFn, Failure, Outcome};
 use crate::env::Env;
 use crate::persistence::append_only::LoggedCommand;
 use crate::persistence::append_only::format::put_command;
-use crate::replication::{StreamCommand, StreamPosition};
+use crate::replication::{ReplicationId, StreamCommand, StreamPosition};
 use crate::resp::Encoder;
 use std::ops::Range;
 
@@ -48,6 +51,8 @@ pub(in crate::command::db) struct Logged {
     pub(in crate::command::db) is_transaction: bool,
     /// For a batch from a master, the position at which it ends. Its bytes are already in the stream.
     pub(in crate::command::db) relayed: Option<StreamPosition>,
+    /// The index of the placeholder for the first dropped entries, and the ID of the history that follows the batch.
+    pub(super) gap: Option<(usize, ReplicationId)>,
 }
 
 impl Logged {
@@ -71,6 +76,7 @@ impl Logged {
         self.group = 0;
         self.is_transaction = false;
         self.relayed = None;
+        self.gap = None;
     }
 
     pub(in crate::command::db) fn begin_command(&mut self) {
@@ -87,6 +93,7 @@ impl Logged {
     /// Drops all but the first `kept` entries.
     pub(in crate::command::db) fn undo_to(&mut self, kept: usize) {
         self.commands.truncate(kept);
+        self.gap.take_if(|(at, _)| *at >= kept);
         let end = self.commands.last().map_or(0, |command| command.bytes.end);
         self.bytes.truncate(end);
     }
@@ -141,6 +148,32 @@ impl Ctx<'_> {
     /// Logs nothing for the running command, except the commands passed to [`propagate_as`](Self::propagate_as).
     pub fn propagate_nothing(&mut self) {
         self.work.logged.replaced = true;
+    }
+
+    /// Returns the current position in the batch's log, for [`limit_logged`](Self::limit_logged).
+    pub(in crate::command) fn logged_mark(&self) -> usize {
+        self.work.logged.mark()
+    }
+
+    /// Drops what the running command has logged since `mark` if that has outgrown memory, at the price of a full
+    /// resync. Removals call this after each step, so that they succeed at any size.
+    pub(in crate::command) fn limit_logged(&mut self, mark: usize) {
+        let logged = &mut self.work.logged;
+        if let Some((at, _)) = logged.gap {
+            return logged.undo_to(mark.max(at + 1));
+        }
+        let Some(first) = logged.commands.get(mark) else { return };
+        if logged.bytes.len() - first.bytes.start <= self.shared.logged_bytes_max() {
+            return;
+        }
+
+        let id = ReplicationId::random(|| self.random());
+        let logged = &mut self.work.logged;
+        logged.undo_to(mark);
+        logged.bytes.shrink_to_fit();
+        // The placeholder is never sent. It separates the savepoints before the gap from those after it.
+        logged.push(self.db, &[b"PING"]);
+        logged.gap = Some((mark, id));
     }
 
     /// Logs another command before the running one, which is logged too.

@@ -133,6 +133,10 @@ impl<E: Env> Propagator<E> {
             return in_place.commit(&*self.store, writes);
         }
 
+        if let Some((_, id)) = logged.gap {
+            return self.write_with_new_history(writes, id);
+        }
+
         let mut turn = self.stream.turn();
         let position = turn.append(logged.stream_commands());
         self.log.append(logged, Some(position))?;
@@ -152,6 +156,24 @@ impl<E: Env> Propagator<E> {
         };
         on_stored();
         end_turn();
+        Ok(written)
+    }
+
+    /// Writes a batch that the stream cannot carry, atomically with a history that no replica can resume.
+    #[cold]
+    fn write_with_new_history(&self, writes: &mut WriteBatch, id: ReplicationId) -> Result<Position> {
+        let turn = self.stream.turn();
+        // Advance the offset, so that no earlier acknowledgment satisfies a `WAIT` for this batch.
+        let position = StreamPosition { offset: turn.state().1.offset + 1, database: 0 };
+        let history = History::new(id);
+        put_records(writes, Some(&history), Some(position));
+        let written = self.store.write(writes)?;
+
+        self.begin_stream(position, history);
+        tracing::warn!(
+            "a removal was too large for the replication stream, so all replicas need a full resync; use smaller \
+             counts to avoid this"
+        );
         Ok(written)
     }
 

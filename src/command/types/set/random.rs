@@ -44,11 +44,13 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
         }
         Some(count) => {
             let mut popped = Sorter::new(ctx, key, RowOrder::UNSORTED);
+            let logged_mark = ctx.logged_mark();
             set.pop_several(ctx, &mut rng, count, &mut |ctx, members| {
                 for member in members.iter() {
                     popped.push(SortRow::new(0.0, member));
                 }
                 log_removed(ctx, key, members);
+                ctx.limit_logged(logged_mark);
                 ctx.reserve_changes()
             })?;
             out.set(popped.len() as usize);

@@ -137,6 +137,9 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
+/// The approximate size of a pending entry in a reply. Unlike the stream's entries, these are not streamed.
+const PENDING_BYTES: usize = 48;
+
 /// Writes the `FULL` sections. `count` limits the entries, and each group's and consumer's pending list.
 fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut Encoder) -> Outcome {
     out.bulk(b"entries");
@@ -144,6 +147,7 @@ fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
     out.bulk(b"groups");
     out.array(stream.head.groups as usize);
     walk_groups(ctx, stream, &mut |group| {
+        ctx.collected().add(group.name.len() + PENDING_BYTES)?;
         out.map(7);
         out.bulk(b"name");
         out.bulk(group.name);
@@ -153,14 +157,17 @@ fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
         out.bulk(b"pending");
         let start = out.len();
         let mut emitted = 0;
+        let mut reserved = Ok(());
         group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
             out.array(4);
             id.reply(out);
             out.bulk(&pending.consumer);
             reply_delivery(out, &pending);
             emitted += 1;
-            if count == Some(emitted) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            reserved = ctx.collected().add(PENDING_BYTES + pending.consumer.len());
+            if reserved.is_err() || count == Some(emitted) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
+        reserved?;
 
         out.before(start, |out| out.array(emitted as usize));
         out.bulk(b"consumers");
@@ -183,6 +190,8 @@ fn reply_consumer(
     count: Option<u64>,
     out: &mut Encoder,
 ) -> Outcome {
+    let listed = consumer.pending.min(count.unwrap_or(u64::MAX)) as usize;
+    ctx.collected().add(name.len() + (1 + listed) * PENDING_BYTES)?;
     out.map(5);
     out.bulk(b"name");
     out.bulk(name);

@@ -38,7 +38,7 @@ impl Keep {
     }
 }
 
-/// The entries that a trim with `DELREF` or `ACKED` removes.
+/// The entries that one round of a trim with `DELREF` or `ACKED` removes.
 #[derive(Default)]
 struct Removals {
     /// How many consecutive entries to remove from the start of the stream.
@@ -47,6 +47,8 @@ struct Removals {
     later: Vec<Id>,
     /// Removed entries that must also be acknowledged.
     pending: Vec<Id>,
+    /// Where the next round begins, if this one is full.
+    next: Option<Id>,
 }
 
 /// The parsed options.
@@ -138,47 +140,67 @@ impl Trim {
         logs_effect: bool,
     ) -> Result<u64, Failure> {
         let Some(keep) = self.keep else { return Ok(0) };
+        if self.references.is_some_and(|references| references != References::Keep) {
+            return self.run_with_references(ctx, stream, keep, logs_effect);
+        }
+
+        let boundary = if self.approximate {
+            TrimBoundary::after(self.whole_nodes(ctx, stream, keep, added)?)
+        } else {
+            keep.boundary(stream.len)
+        };
+        trim_front(ctx, stream, boundary, logs_effect)
+    }
+
+    /// Trims with `DELREF` or `ACKED`, in rounds that each hold a bounded number of ids.
+    fn run_with_references(
+        &self,
+        ctx: &mut Ctx<'_>,
+        stream: &mut Stream<'_>,
+        keep: Keep,
+        logs_effect: bool,
+    ) -> Result<u64, Failure> {
         let len = stream.len;
-        let mut later = Vec::new();
+        let names = Groups::names(ctx, stream)?;
+        let logged_mark = ctx.logged_mark();
+        let held = ctx.collected().held();
         let mut relocated = None;
-        let front = if self.references.is_some_and(|references| references != References::Keep) {
-            let names = Groups::names(ctx, stream)?;
+        let mut next = Some(Id::MIN);
+        while let Some(from) = next {
             let mut groups = Groups::open(ctx, stream, &names)?;
-            let removals = self.find_removals(ctx, stream, keep, &groups)?;
+            let limit = self.removed_max(ctx) - (len - stream.len);
+            let removals = self.find_removals(ctx, stream, keep, &groups, from, limit)?;
             ctx.collected().hold(size_of_val(&removals.pending[..]) + size_of_val(&removals.later[..]))?;
-            // A pending entry has two elements in each of its groups.
-            relocated =
-                stream.relocate_for(ctx, (2 * names.len() * removals.pending.len() + removals.later.len()) as u64)?;
-            if relocated.is_some() {
-                groups = Groups::open(ctx, stream, &names)?;
+            if relocated.is_none() {
+                // A pending entry has two elements in each of its groups.
+                let deletions = 2 * names.len() * removals.pending.len() + removals.later.len();
+                relocated = stream.relocate_for(ctx, deletions as u64)?;
+                if relocated.is_some() {
+                    groups = Groups::open(ctx, stream, &names)?;
+                }
             }
+
+            let key = stream.key;
+            let step = |ctx: &mut Ctx<'_>| relocated.map_or(Ok(()), |collection| ctx.step(key, collection));
             for ids in removals.pending.chunks(LOGGED_IDS_MAX) {
                 for id in ids {
                     groups.acknowledge(ctx, None, *id)?;
-                    if let Some(collection) = relocated {
-                        ctx.step(stream.key, collection)?;
-                    }
+                    step(ctx)?;
                 }
-                groups.log(ctx, stream.key);
+                groups.log(ctx, key);
+                ctx.limit_logged(logged_mark);
             }
-            groups.store(ctx, stream.key)?;
-            later = removals.later;
-            stream.trim(ctx, TrimBoundary::after(removals.front))?
-        } else if self.approximate {
-            let removals = self.whole_nodes(ctx, stream, keep, added)?;
-            stream.trim(ctx, TrimBoundary::after(removals))?
-        } else {
-            stream.trim(ctx, keep.boundary(len))?
-        };
-        if front > 0 && logs_effect {
-            ctx.propagate_as(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
-        }
-        for ids in later.chunks(LOGGED_IDS_MAX) {
-            log_removed(ctx, stream.key, ids);
-            stream.delete(ctx, ids)?;
-            if let Some(collection) = relocated {
-                ctx.step(stream.key, collection)?;
+            groups.store(ctx, key)?;
+
+            trim_front(ctx, stream, TrimBoundary::after(removals.front), logs_effect)?;
+            for ids in removals.later.chunks(LOGGED_IDS_MAX) {
+                log_removed(ctx, key, ids);
+                ctx.limit_logged(logged_mark);
+                stream.delete(ctx, ids)?;
+                step(ctx)?;
             }
+            ctx.collected().release_to(held);
+            next = removals.next;
         }
         Ok(len - stream.len)
     }
@@ -230,13 +252,17 @@ impl Trim {
         stream: &Stream<'_>,
         keep: Keep,
         groups: &Groups<'_>,
+        from: Id,
+        limit: u64,
     ) -> Result<Removals, Failure> {
         let acked_only = self.references == Some(References::Respect);
-        let limit = self.removed_max(ctx);
+        // A full round has too many deletions for the batch, so the stream is relocated before any is made.
+        let ids_max = ctx.deletions_max(0);
         let mut removals = Removals::default();
-        let mut has_skipped = false;
+        // With `ACKED`, only entries behind a kept one fill a round.
+        let mut has_skipped = acked_only && from != Id::MIN;
         let mut failure = None;
-        stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, _| {
+        stream.walk(ctx, (from, Id::MAX), false, &mut |id, _| {
             let removed = removals.front + removals.later.len() as u64;
             if keep.boundary(stream.len).includes(removed, id)
                 || removed == limit
@@ -245,7 +271,13 @@ impl Trim {
                 return ControlFlow::Break(());
             }
 
-            let held = ctx.collected().hold_briefly((removals.later.len() + removals.pending.len()) * size_of::<Id>());
+            let ids = removals.later.len() + removals.pending.len();
+            if ids as u64 > ids_max {
+                removals.next = Some(id);
+                return ControlFlow::Break(());
+            }
+
+            let held = ctx.collected().hold_briefly(ids * size_of::<Id>());
             match held.map_err(Failure::from).and_then(|()| groups.have_pending(ctx, id)) {
                 Ok(true) if acked_only => has_skipped = true,
                 Ok(_) if has_skipped => removals.later.push(id),
@@ -262,4 +294,19 @@ impl Trim {
         })?;
         failure.map_or(Ok(removals), Err)
     }
+}
+
+/// Removes the entries before `boundary`, and returns their number.
+#[inline]
+fn trim_front(
+    ctx: &mut Ctx<'_>,
+    stream: &mut Stream<'_>,
+    boundary: TrimBoundary,
+    logs_effect: bool,
+) -> Result<u64, Failure> {
+    let removed = stream.trim(ctx, boundary)?;
+    if removed > 0 && logs_effect {
+        ctx.propagate_as(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
+    }
+    Ok(removed)
 }

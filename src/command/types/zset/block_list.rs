@@ -48,6 +48,15 @@ impl<T> BlockList<T> {
         &self.blocks[block][at]
     }
 
+    /// Appends an item.
+    pub(super) fn push(&mut self, item: T) {
+        match self.blocks.last_mut() {
+            Some(block) if block.len() < BLOCK_LEN_MAX / 2 => block.push_back(item),
+            _ => self.blocks.push(VecDeque::from([item])),
+        }
+        self.len += 1;
+    }
+
     /// Inserts an item into a list that is not empty.
     pub(super) fn insert(&mut self, rank: usize, item: T) {
         let (block, at) = self.locate(rank);

@@ -9,8 +9,9 @@
 
 use super::format::{from_score, sort_key};
 use super::handle::{Body, ScoredMember, Visit, Zset};
-use super::run_index::{RunIndexes, RunReader};
+use super::run_index::{RunIndex, RunIndexes, RunReader, SortedChunks};
 use super::span::Span;
+use crate::command::db::damaged;
 use crate::command::types::member::{self, KEPT_BYTES};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::planted;
@@ -24,6 +25,8 @@ const MEMBERS_PER_LOOKUP: usize = 2;
 const PROBED_ONE_IN: u32 = 8;
 const PROBED_MEMBERS_MAX: usize = 128;
 const PROBED_BYTES_MAX: usize = 1 << 20;
+/// A run is indexed in chunks of at most this many steps.
+const CHUNK_STEPS: usize = 16;
 
 /// Returns whether a member may be part of a run.
 pub(super) fn is_in_run(name: &[u8]) -> bool {
@@ -147,8 +150,7 @@ impl Zset<'_, '_> {
         if !matches!(self.body, Body::Ranked(..)) {
             return Ok(false);
         }
-        let len = self.count_before(&run_end(run))? - self.count_before(run)?;
-        Ok(len <= self.unindexed_members_max() as u64)
+        Ok(self.run_len(run)? <= self.unindexed_members_max())
     }
 
     fn unindexed_members_max(&self) -> usize {
@@ -207,7 +209,19 @@ impl Zset<'_, '_> {
             return Ok(());
         }
 
-        let mut entries = self.read_run(run)?;
+        let (mut entries, is_complete) = self.read_run(run, self.chunk_bytes())?;
+        if !is_complete {
+            let len = self.run_len(run)?;
+            let average_bytes = entries.iter().map(|(_, name)| name.len()).sum::<usize>() / entries.len();
+            entries.clear();
+            if visitor.needs_few_of(len) {
+                self.index_in_chunks(run, len)?;
+                return self.visit_large_run(run, visitor);
+            }
+            // Reserve before reading, because the run may be larger than memory.
+            reserve_run(self.ctx, len * average_bytes)?;
+            entries = self.read_run(run, self.ctx.collected().bytes_left())?.0;
+        }
         if visitor.needs_few_of(entries.len()) {
             self.index_run(run, &entries)?;
         }
@@ -215,11 +229,53 @@ impl Zset<'_, '_> {
         Ok(())
     }
 
-    /// Returns the entries of a run, sorted.
-    fn read_run(&mut self, run: &[u8]) -> Result<Vec<ScoredMember>, Failure> {
+    fn run_len(&mut self, run: &[u8]) -> Result<usize, Failure> {
+        Ok((self.count_before(&run_end(run))? - self.count_before(run)?) as usize)
+    }
+
+    /// Returns how many bytes of a run are sorted at once to index it.
+    fn chunk_bytes(&self) -> usize {
+        let bytes_left = self.ctx.collected().bytes_left();
+        match self.body {
+            Body::Pages(..) => self.ctx.step_budget().bytes().saturating_mul(CHUNK_STEPS).min(bytes_left / 4),
+            _ => bytes_left,
+        }
+    }
+
+    /// Caches the order of a run of `len` members that may not fit in memory.
+    fn index_in_chunks(&mut self, run: &[u8], len: usize) -> Outcome {
+        let chunk_bytes = self.chunk_bytes();
+        self.ctx.collected().hold_briefly(chunk_bytes + len * SortedChunks::MEMBER_BYTES)?;
+        self.ctx.yield_thread();
+
+        let mut chunks = SortedChunks::default();
+        let mut names = Vec::new();
+        let mut bytes = 0;
+        self.visit_stored(Span { low: run, high: &run_end(run), ..Span::ALL }, &mut |_, name| {
+            names.push(name.to_vec());
+            bytes += name.len();
+            if bytes > chunk_bytes {
+                chunks.add(&mut names);
+                bytes = 0;
+            }
+            ControlFlow::Continue(())
+        })?;
+        chunks.add(&mut names);
+
+        self.with_run_indexes(|ctx, id, indexes| {
+            let index = chunks.merge(&RunReader { ctx, id, run })?;
+            if index.len() != len {
+                return Err(damaged("a sorted set's entries do not match its page counts").into());
+            }
+            indexes.add(run, index);
+            Ok(())
+        })
+    }
+
+    /// Reads and sorts the entries of a run until they exceed `bytes_max`. Also returns whether they stayed within it.
+    fn read_run(&mut self, run: &[u8], bytes_max: usize) -> Result<(Vec<ScoredMember>, bool), Failure> {
         let mut found: Vec<ScoredMember> = Vec::new();
         let mut bytes = 0;
-        let bytes_max = self.ctx.collected().bytes_left();
         self.visit_stored(Span { low: run, high: &run_end(run), ..Span::ALL }, &mut |score, name| {
             found.push((score, name.to_vec()));
             bytes += name.len();
@@ -227,7 +283,7 @@ impl Zset<'_, '_> {
         })?;
         reserve_run(self.ctx, bytes)?;
         sort_run(&mut found);
-        Ok(found)
+        Ok((found, bytes <= bytes_max))
     }
 
     /// Caches the order of a run if it is large.
@@ -236,7 +292,7 @@ impl Zset<'_, '_> {
             return Ok(());
         }
         self.with_run_indexes(|_, _, indexes| {
-            indexes.build(run, entries);
+            indexes.add(run, RunIndex::new(entries));
             Ok(())
         })
     }
@@ -286,7 +342,11 @@ impl Zset<'_, '_> {
         let before = match indexed {
             Some(before) => before,
             None => {
-                let entries = self.read_run(&run)?;
+                let (entries, true) = self.read_run(&run, self.chunk_bytes())? else {
+                    let len = self.run_len(&run)?;
+                    self.index_in_chunks(&run, len)?;
+                    return self.rank(score, name);
+                };
                 self.index_run(&run, &entries)?;
                 entries.partition_point(|entry| entry.1[..] < *name)
             }

@@ -3,7 +3,8 @@
 //!
 //! An index holds 64 bytes per member: a reference to its element in the store, and a *hint* with the bytes at which
 //! the run's members start to differ. A search reads a member only if the hints are equal. `ZADD` starts an index
-//! while its run is still short, and a missing one is rebuilt by reading the run once.
+//! while its run is still short, and a missing one is rebuilt by reading the run once. A run that is too large
+//! for that is sorted in chunks, which are then merged by reading each member again.
 //!
 //! **Invariant:** an index lists exactly the members of its run. **Tripped by** `cmd_run_index_stale`.
 
@@ -14,7 +15,8 @@ use super::long::{is_in_run, is_same_run, run_of};
 use crate::command::db::{Companion, damaged};
 use crate::command::types::member::{self, KEPT_BYTES, LONG_BYTES_MIN};
 use crate::command::{Ctx, Failure, Outcome};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 /// Maximum number of indexed runs per set.
 const RUNS_MAX: usize = 256;
@@ -28,7 +30,7 @@ const HINT_LEAD_BYTES: usize = 8;
 type Hint = [u8; 24];
 
 /// The parts of a member's store key that differ within its run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct MemberRef {
     hash: u32,
     suffix_len: u8,
@@ -65,6 +67,51 @@ impl RunReader<'_, '_> {
     }
 }
 
+/// References to a run's members, in chunks that are each sorted.
+#[derive(Default)]
+pub(super) struct SortedChunks {
+    chunks: Vec<std::vec::IntoIter<MemberRef>>,
+    greatest: Vec<u8>,
+}
+
+impl SortedChunks {
+    /// The memory that each member takes during the merge.
+    pub(super) const MEMBER_BYTES: usize = 2 * size_of::<MemberRef>() + size_of::<Hint>();
+
+    /// Adds `names` as a chunk, and clears them.
+    pub(super) fn add(&mut self, names: &mut Vec<Vec<u8>>) {
+        names.sort_unstable_by(|a, b| a[KEPT_BYTES..].cmp(&b[KEPT_BYTES..]));
+        self.chunks.push(names.iter().map(|name| MemberRef::of(name)).collect::<Vec<_>>().into_iter());
+        if let Some(last) = names.pop_if(|last| *last > self.greatest) {
+            self.greatest = last;
+        }
+        names.clear();
+    }
+
+    /// Merges the chunks into an index, holding one member of each in memory.
+    pub(super) fn merge(mut self, reader: &RunReader<'_, '_>) -> Result<RunIndex, Failure> {
+        let count = self.chunks.len();
+        let mut next_of = |chunk: usize| -> Result<_, Failure> {
+            let Some(member) = self.chunks[chunk].next() else { return Ok(None) };
+            Ok(Some(Reverse((reader.read(&member)?.1, chunk, member))))
+        };
+        let mut heads = BinaryHeap::new();
+        let mut head_bytes = 0;
+        for chunk in 0..count {
+            heads.extend(next_of(chunk)?.inspect(|Reverse((name, ..))| head_bytes += name.len()));
+            reader.ctx.collected().hold_briefly(head_bytes)?;
+        }
+
+        let Reverse((least, ..)) = heads.peek().ok_or_else(|| damaged("a sorted set run has no members"))?;
+        let mut index = RunIndex::spanning(least, &self.greatest);
+        while let Some(Reverse((name, chunk, member))) = heads.pop() {
+            index.sorted.push((index.hint(&name), member));
+            heads.extend(next_of(chunk)?);
+        }
+        Ok(index)
+    }
+}
+
 /// The order of one run's members.
 #[derive(Debug)]
 pub(super) struct RunIndex {
@@ -75,12 +122,16 @@ pub(super) struct RunIndex {
 
 impl RunIndex {
     /// Indexes a run, given all its entries in order.
-    fn new(entries: &[ScoredMember]) -> RunIndex {
-        let (first, last) = (&entries[0].1, &entries[entries.len() - 1].1);
-        let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-        let mut index = RunIndex { prefix: first[..common - HINT_LEAD_BYTES].to_vec(), sorted: BlockList::new([]) };
+    pub(super) fn new(entries: &[ScoredMember]) -> RunIndex {
+        let mut index = RunIndex::spanning(&entries[0].1, &entries[entries.len() - 1].1);
         index.sorted = BlockList::new(entries.iter().map(|(_, name)| index.slot(name)));
         index
+    }
+
+    /// Creates an empty index for members from `first` to `last`.
+    fn spanning(first: &[u8], last: &[u8]) -> RunIndex {
+        let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+        RunIndex { prefix: first[..common - HINT_LEAD_BYTES].to_vec(), sorted: BlockList::new([]) }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -158,14 +209,14 @@ impl RunIndexes {
         self.indexes.get_mut(run)
     }
 
-    /// Indexes a run, given all its entries in order. Evicts the index that is cheapest to rebuild if necessary.
-    pub(super) fn build(&mut self, run: &[u8], entries: &[ScoredMember]) {
+    /// Adds the index for a run. Evicts the index that is cheapest to rebuild if necessary.
+    pub(super) fn add(&mut self, run: &[u8], index: RunIndex) {
         if self.indexes.len() >= RUNS_MAX
             && let Some(shortest) = self.indexes.iter().min_by_key(|(_, index)| index.len()).map(|(run, _)| run.clone())
         {
             self.indexes.remove(&shortest);
         }
-        self.indexes.insert(run.to_vec(), RunIndex::new(entries));
+        self.indexes.insert(run.to_vec(), index);
         self.oversized.take_if(|oversized| *oversized == run);
     }
 
