@@ -1,8 +1,8 @@
 //! Runs every data command against a key that is larger than the memory limit, with a replica attached.
 //!
 //! The full size needs an optimized binary in `AIDB_TEST_AIKV`, and permission to create memory cgroups. Each server
-//! then gets `AIDB_TEST_MEMORY_MIB` (128 by default), and each key is a quarter larger. Without that binary, the same
-//! requests run without a limit against keys of a few steps.
+//! then gets `AIDB_TEST_MEMORY_MIB` (by default 32, the smallest supported limit), and each key is a quarter larger.
+//! Without that binary, the same requests run without a limit against keys of a few steps.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use crate::support::{Process, eventually, request, skip};
@@ -19,7 +19,7 @@ const ELEMENT_BYTES: usize = 900;
 
 /// The commands that hold their whole reply, or what they send to replicas, in memory. No other may get `OOM`.
 const MAY_BE_REJECTED: &[&str] =
-    &["dump", "lcs", "eval", "spop", "bitop ONE", "xreadgroup", "xautoclaim", "json.", "srandmember big -"];
+    &["dump", "lcs", "eval", "bitop ONE", "xreadgroup", "xautoclaim", "json.", "srandmember big -"];
 
 /// A large key. In its requests, `#` is a number and `@` is a long value that ends with the number.
 struct Fixture {
@@ -249,6 +249,10 @@ impl LimitedServer {
         self.ask(&format!("{} {key}", fixture.size))[1..].parse().unwrap_or(0)
     }
 
+    fn full_resyncs(&mut self) -> usize {
+        self.ask("INFO stats").lines().find_map(|line| line.strip_prefix("sync_full:")).unwrap().parse().unwrap()
+    }
+
     fn fill(&mut self, fixture: &Fixture, elements: usize) {
         self.ask("FLUSHALL");
         self.ask(&fixture.create.replace('#', &elements.to_string()));
@@ -275,11 +279,21 @@ fn await_replica(master: &mut LimitedServer, replica: &mut LimitedServer) {
     panic!("the replica does not follow: {}", replica.ask("INFO replication"));
 }
 
+/// Makes the replica load a snapshot of the master.
+fn resync(master: &mut LimitedServer, replica: &mut LimitedServer) {
+    let resyncs = master.full_resyncs();
+    replica.ask("REPLICAOF NO ONE");
+    replica.ask("FLUSHALL");
+    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", master.process.address.port()));
+    eventually("the replica connects", || master.full_resyncs() > resyncs);
+    await_replica(master, replica);
+}
+
 #[test]
 #[ignore = "long: run with --ignored"]
 fn every_command_runs_against_a_key_larger_than_memory() {
     let optimized = std::env::var("AIDB_TEST_AIKV").ok();
-    let mib: usize = std::env::var("AIDB_TEST_MEMORY_MIB").map_or(128, |mib| mib.parse().expect("a number"));
+    let mib: usize = std::env::var("AIDB_TEST_MEMORY_MIB").map_or(32, |mib| mib.parse().expect("a number"));
     let limit = optimized.is_some().then_some(mib << 20);
     let elements = limit.map_or(700, |bytes| bytes / 4 * 5 / ELEMENT_BYTES);
     let program = optimized.as_deref().unwrap_or(env!("CARGO_BIN_EXE_aikv"));
@@ -288,14 +302,14 @@ fn every_command_runs_against_a_key_larger_than_memory() {
     else {
         return skip("memory cgroups cannot be created");
     };
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", master.process.address.port()));
-    eventually("the replica connects", || replica.ask("INFO replication").contains("master_link_status:up"));
+    resync(&mut master, &mut replica);
 
     let registered = registered_requests();
     let is_generic = |group| FIXTURES.iter().all(|fixture| !fixture.groups.contains(&group));
     let only = std::env::var("AIDB_TEST_GROUP").ok();
     let mut wrong = Vec::new();
     for fixture in FIXTURES.iter().filter(|fixture| only.as_deref().is_none_or(|only| fixture.groups.contains(&only))) {
+        let mut resyncs = master.full_resyncs();
         master.fill(fixture, elements);
         let full_size = master.size(fixture, "original");
         let requests = registered.iter().filter(|(group, _)| is_generic(*group) || fixture.groups.contains(group));
@@ -319,10 +333,25 @@ fn every_command_runs_against_a_key_larger_than_memory() {
             for key in ["big", "result"] {
                 assert_eq!(replica.size(fixture, key), master.size(fixture, key), "{key} after {line}");
             }
-            // The size of a stream does not show that its consumer group has changed.
-            master.ask(if line.starts_with("xgroup") { "DEL big" } else { "DEL result" });
+            // Only `SPOP` has an effect that is too large for the replication stream.
+            let resyncs_before = std::mem::replace(&mut resyncs, master.full_resyncs());
+            if resyncs > resyncs_before + usize::from(line.starts_with("spop")) {
+                wrong.push(format!("{line}: the replica needed a full resync"));
+            }
+
+            match line.split(' ').next().unwrap() {
+                "rename" | "renamenx" => master.ask("RENAME result big"),
+                "move" => master.pipeline(&["SELECT 1", "FLUSHDB", "SELECT 0"].map(str::to_owned)).concat(),
+                // The size of a stream does not show that its consumer group has changed.
+                "xgroup" => master.ask("DEL big"),
+                _ => master.ask("DEL result"),
+            };
         }
+
+        println!("{}: full resync", fixture.groups[0]);
+        master.ask("DEL big");
+        resync(&mut master, &mut replica);
+        assert_eq!(replica.size(fixture, "original"), full_size);
     }
     assert_eq!(wrong, Vec::<String>::new());
-    assert!(master.ask("INFO stats").contains("sync_full:1\r\n"), "the replica needed another full resync");
 }
