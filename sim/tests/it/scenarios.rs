@@ -18,6 +18,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::Duration;
 
 /// A key's last durably acknowledged value, and the values of any writes attempted since.
 type KeyHistory = (Option<Vec<u8>>, Vec<Vec<u8>>);
@@ -602,6 +603,28 @@ fn a_keyspace_created_after_lost_writes_keeps_its_data() {
                 Ok(keys)
             });
             assert!(kept.iter().all(|key| keys.contains(key)), "kept {kept:?}, found {keys:?}");
+        });
+    }
+}
+
+/// An idle engine truncates the log up to its end. The MANIFEST must record this first, and no concurrent write may be
+/// lost with it.
+#[test]
+fn power_loss_during_log_reclamation_loses_nothing() {
+    for mode in [LossMode::All, LossMode::Sectors] {
+        let fault = |io| FaultEvent::power_loss(io, true, Loss { mode, salt: io });
+        at_each(fault, |harness| {
+            let oracle = run_with_state(harness, |env, oracle: &Oracle| {
+                let db = open(env)?;
+                for number in 0..6 {
+                    oracle.put(&db, &format!("key {number}"), &"x".repeat(400))?;
+                }
+                db.flush()?;
+                env.sleep(Duration::from_secs(3));
+                oracle.put(&db, "key 0", "written behind what was given back")?;
+                db.close()
+            });
+            assert_recovered(&reopened(harness), &oracle);
         });
     }
 }
