@@ -136,6 +136,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_refusal_drops_batch", "buffered frames are lost when a full disk rejects an append"),
     ("aof_roll_without_sync", "a segment is not synced before the next begins (R4)"),
     ("aof_sync_beside_roll", "a sync does not wait until the name of the next segment is durable (R5)"),
+    ("aof_sync_range_short", "a ranged sync ends before the last byte of its group"),
     ("aof_truncate_too_far", "a segment is dropped although its end is still needed"),
 ];
 

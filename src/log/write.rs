@@ -494,7 +494,9 @@ impl<E: Env> LogInner<E> {
             planted!(self.env, "aof_ack_before_sync" => if cause != FlushCause::Roll { return Ok(()) });
             planted!(self.env, "aof_roll_without_sync" => if cause == FlushCause::Roll { return Ok(()) });
             count(&self.stats.syncs, 1);
-            file.file.sync_before(file.offset(target.lsn))
+            let end = file.offset(target.lsn);
+            planted!(self.env, "aof_sync_range_short" => let end = end - 1);
+            file.file.sync_before(end)
         };
 
         let start = self.env.now();

@@ -279,6 +279,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("prefix_filter_omits_tombstones", "a prefix whose first key in a table is a tombstone is missing from its filter"),
     ("prefix_filter_skips_range_tombstones", "a scan ignores the range tombstones of tables that lack its prefix"),
     ("prefix_filter_uses_newest_rule", "old tables are probed with the prefix rule of the newest table"),
+    ("value_chunk_truncated", "blob garbage collection loses a byte of each chunk that it relocates"),
     ("value_file_not_synced", "the MANIFEST names a blob file before its bytes are durable"),
     ("value_garbage_counted_twice", "a blob file is deleted while tables still reference it"),
     ("value_of_another_key", "a blob reference points to another key's value, and the key is not checked"),

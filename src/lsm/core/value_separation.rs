@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// Maximum blob file size as a multiple of the table size. References are small, so one table covers many values.
 const FILE_SIZE_FACTOR: u64 = 4;
 /// Chunks stay in the table until this many, in key order, have consecutive sequence numbers.
-const CHUNK_RUN_MIN: usize = 4;
+const CHUNK_RUN_MIN: u64 = 4;
 
 /// Writes the blob files for a job's output tables.
 pub(in crate::lsm) struct Separator<'a, E: Env> {
@@ -108,7 +108,7 @@ impl<'a, E: Env> Separator<'a, E> {
         }
         self.chunk_run = if seq.0 == self.chunk_seq.0 + 1 { self.chunk_run + 1 } else { 1 };
         self.chunk_seq = seq;
-        self.chunk_run >= CHUNK_RUN_MIN
+        self.chunk_run as u64 >= self.core.env.limit("lsm.chunk_run", CHUNK_RUN_MIN)
     }
 
     /// Relocates the value if its blob file is being garbage collected.
@@ -125,6 +125,7 @@ impl<'a, E: Env> Separator<'a, E> {
         let tag = Tag::new(tag.seq(), if expiry.is_empty() { ValueKind::Put } else { ValueKind::PutTtl });
         let is_large = self.options.separated_value_bytes_min.is_some_and(|bytes_min| value.len() >= bytes_min);
         if is_large || self.chunk_bytes == Some(value.len()) {
+            planted!(self.core.env, "value_chunk_truncated" => if !is_large { return self.separate(key, tag, expiry, &value[1..]) });
             return self.separate(key, tag, expiry, &value);
         }
 

@@ -4,6 +4,7 @@
 //! flushes goes deeper than an even mix of everything.
 
 use super::case::{End, EngineOptions, Level, Op, Scan, Step, Walk, Workload, Write};
+use super::mirrored_db::CHUNK_BYTES;
 use super::mode::StepMode;
 use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
@@ -118,10 +119,30 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let op = |random: &mut Salted, client| op(random, &mix, client < readers);
     let steps = steps::generate(&mut random, 0..count as u32, clients, reopen_one_in, End::generate, op);
     let mut workload = Workload { options, key_shape, keys: keys as KeyId, steps };
+    make_chunks(&mut workload, seed);
     make_merges(&mut workload, seed);
     delete_ranges(&mut workload.steps, &mix, seed);
     make_multi_gets(&mut workload.steps, &mix, seed);
     workload
+}
+
+/// In a quarter of the workloads with blob files, turns some writes into runs of chunks with adjacent keys.
+fn make_chunks(workload: &mut Workload, seed: u64) {
+    let mut random = Salted::new(seed ^ 0x63_6875_6e6b);
+    if workload.options.separated == 0 || !random.one_in(4) {
+        return;
+    }
+
+    // Writes to a second keyspace would take every other sequence number.
+    workload.options.twin_memtable_bytes = 0;
+    for op in steps::ops_mut(&mut workload.steps) {
+        if let Op::Write { writes, .. } = op
+            && random.one_in(3)
+        {
+            let keys = (random.below(workload.keys.into()) as KeyId..workload.keys).take(random.pick(&[4, 6, 12]));
+            *writes = keys.map(|key| Write::plain(key, Some(CHUNK_BYTES))).collect();
+        }
+    }
 }
 
 /// Returns the writes of all batches, in order.

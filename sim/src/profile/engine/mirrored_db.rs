@@ -20,6 +20,9 @@ use std::ops::Bound;
 use std::path::Path;
 use std::time::Duration;
 
+/// The size of the values that the engine treats as chunks. It is below every threshold for value separation.
+pub(super) const CHUNK_BYTES: u32 = 31;
+
 /// Handles to the open database.
 #[derive(Clone)]
 pub(super) struct Opened {

@@ -4,7 +4,7 @@
 
 use super::case::Workload;
 use super::client::Client;
-use super::mirrored_db::{Change, Opened};
+use super::mirrored_db::{CHUNK_BYTES, Change, Opened};
 use super::{Own, Shared, State, Subject, async_client, background_jobs, backups, common, meta, race_windows, trials};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
@@ -140,7 +140,12 @@ fn shut_down(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
 /// Opens the database. Errors are recorded, and transient ones retried.
 fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
     let opening = shared.with(|state| state.counts.recoveries);
-    shared.open(env, || Opened::open(env, &shared.plan().workload, opening))
+    let opened = shared.open(env, || Opened::open(env, &shared.plan().workload, opening))?;
+    // Separated chunks must also survive an open without the setting, as by the `aidb` CLI.
+    if opening % 4 != 3 {
+        opened.engine.separate_chunks(CHUNK_BYTES as usize);
+    }
+    Some(opened)
 }
 
 /// Reads everything, checks it against the oracle, and makes it the baseline for a new history. Returns false if

@@ -51,7 +51,31 @@ pub(super) enum DirChange {
     },
 }
 
+impl Pending {
+    /// Returns the part that lies before offset `end`, if any.
+    pub(super) fn before(self, end: u64) -> Option<Pending> {
+        Some(Pending { seq: self.seq, change: self.change.split_at(end).0? })
+    }
+}
+
 impl Change {
+    /// Splits a write at offset `end`. A truncation counts as lying before it.
+    pub(super) fn split_at(self, end: u64) -> (Option<Change>, Option<Change>) {
+        match self {
+            Change::Write { offset, .. } if offset >= end => (None, Some(self)),
+            Change::Write { offset, mut bytes } if offset + bytes.len() as u64 > end => {
+                let rest = bytes.split_off((end - offset) as usize);
+                (Some(Change::Write { offset, bytes }), Some(Change::Write { offset: end, bytes: rest }))
+            }
+            change => (Some(change), None),
+        }
+    }
+
+    pub(super) fn is_zero_fill(&self) -> bool {
+        const PAGE: [u8; 4096] = [0; 4096];
+        matches!(self, Change::Write { bytes, .. } if bytes.chunks(PAGE.len()).all(|chunk| PAGE.starts_with(chunk)))
+    }
+
     /// Applies the change to `image`.
     pub(super) fn apply(&self, image: &mut Vec<u8>) {
         match self {

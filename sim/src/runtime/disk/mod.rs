@@ -3,6 +3,7 @@
 //! Fibers access it through [`Disk`] and [`DiskFile`]. The harness can access it too, in which case operations neither
 //! fail nor count. It provides exactly the POSIX guarantees:
 //! - a file's bytes and length survive a power loss after a successful sync of the file that began after the write;
+//! - a ranged sync ([`DiskFile::sync_before`]) covers only the bytes before its end;
 //! - a directory entry survives after a successful sync of its directory that began after the change;
 //! - everything else may be lost, kept, torn or reordered, in 512-byte sectors, depending on the [`Loss`](crate::Loss).
 //!   A write never corrupts adjacent durable bytes (powersafe overwrite);
@@ -353,7 +354,7 @@ impl Disk for SimDisk {
                 yield_during_sync(world, me);
                 Ok(prepared)
             },
-            |world, (inode, until), mutation| sync_effect(world, (inode, until), mutation, Event::SyncDir),
+            |world, (inode, until), mutation| sync_effect(world, (inode, until), u64::MAX, mutation, Event::SyncDir),
         )
     }
 
@@ -372,8 +373,15 @@ impl Disk for SimDisk {
     }
 }
 
-/// Completes a file or directory sync that covers changes up to `until`, unless a fault makes it fail.
-fn sync_effect(world: &World, (inode, until): (u32, u64), mutation: &Mutation, event: Event) -> io::Result<()> {
+/// Completes a file or directory sync that covers changes up to `until` and bytes before `end`, unless a fault makes
+/// it fail.
+fn sync_effect(
+    world: &World,
+    (inode, until): (u32, u64),
+    end: u64,
+    mutation: &Mutation,
+    event: Event,
+) -> io::Result<()> {
     if let Some(io) = mutation.io {
         let fault = world.core.borrow_mut().faults.sync_fail(io);
         let is_requested = std::mem::take(&mut world.machines.borrow_mut().get(mutation.process.node).fails_next_sync);
@@ -389,7 +397,7 @@ fn sync_effect(world: &World, (inode, until): (u32, u64), mutation: &Mutation, e
         }
     }
 
-    let count = mutation.disk(world).borrow_mut().sync(inode, until);
+    let count = mutation.disk(world).borrow_mut().sync_before(inode, until, end);
     let mut core = world.core.borrow_mut();
     core.event_named(event, u64::from(inode), count, || mutation.disk(world).borrow().path_of(inode));
     Ok(())
@@ -491,6 +499,10 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self, _kind: SyncKind) -> io::Result<()> {
+        self.sync_before(u64::MAX)
+    }
+
+    fn sync_before(&self, end: u64) -> io::Result<()> {
         mutate_in_two_steps(
             self.process,
             |world, me| {
@@ -499,7 +511,7 @@ impl DiskFile for SimFile {
                 yield_during_sync(world, me);
                 Ok((self.inode, prepared))
             },
-            |world, prepared, mutation| sync_effect(world, prepared, mutation, Event::Sync),
+            |world, prepared, mutation| sync_effect(world, prepared, end, mutation, Event::Sync),
         )
     }
 

@@ -108,9 +108,12 @@ impl DiskState {
         file.read_bytes.checked_div(file.cached.len() as u64)
     }
 
-    /// Returns whether any file whose path matches `is_match` has an unsynced change up to `seq`.
+    /// Returns whether any file whose path matches `is_match` has an unsynced change up to `seq`. Zeros do not count,
+    /// because a ranged sync leaves preallocated space unsynced.
     pub(crate) fn has_unsynced(&self, seq: u64, is_match: impl Fn(&str) -> bool) -> bool {
-        let is_dirty = |node: &Node| matches!(node, Node::File(file) if file.links > 0 && file.pending.first().is_some_and(|first| first.seq <= seq));
+        let is_unsynced = |pending: &Pending| pending.seq <= seq && !pending.change.is_zero_fill();
+        let is_dirty =
+            |node: &Node| matches!(node, Node::File(file) if file.links > 0 && file.pending.iter().any(is_unsynced));
         (0..).zip(&self.nodes).any(|(inode, node)| is_dirty(node) && is_match(&self.path_of(inode)))
     }
 
@@ -458,14 +461,28 @@ impl DiskState {
 
     /// Makes the changes to `inode` durable up to sequence number `until`, and returns how many there were.
     pub(super) fn sync(&mut self, inode: u32, until: u64) -> u64 {
+        self.sync_before(inode, until, u64::MAX)
+    }
+
+    /// Like [`sync`](Self::sync), but bytes that were written at or after offset `end` stay pending.
+    pub(super) fn sync_before(&mut self, inode: u32, until: u64, end: u64) -> u64 {
         let mut adds = Vec::new();
         let count = match &mut self.nodes[inode as usize] {
             Node::File(file) => {
                 let count = file.pending.partition_point(|pending| pending.seq <= until);
-                for pending in file.pending.drain(..count) {
-                    record_history(&mut self.history, inode, &file.durable, &pending.change);
-                    pending.change.apply(&mut file.durable);
+                let mut unsynced: Vec<Pending> = Vec::new();
+                for Pending { seq, change } in file.pending.drain(..count) {
+                    if let Change::Truncate { bytes } = change {
+                        unsynced = unsynced.into_iter().filter_map(|pending| pending.before(bytes)).collect();
+                    }
+                    let (inside, outside) = change.split_at(end);
+                    unsynced.extend(outside.map(|change| Pending { seq, change }));
+                    if let Some(change) = inside {
+                        record_history(&mut self.history, inode, &file.durable, &change);
+                        change.apply(&mut file.durable);
+                    }
                 }
+                file.pending.splice(..0, unsynced);
                 count
             }
             Node::Dir(dir) => {

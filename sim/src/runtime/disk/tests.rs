@@ -65,6 +65,18 @@ fn survivors(mode: LossMode, main: impl Fn(&SimEnv) + Copy + 'static) -> BTreeSe
 }
 
 #[test]
+fn a_ranged_sync_leaves_later_bytes_unsynced() {
+    let main = |env: &SimEnv| {
+        let file = create_durable(env, "/f", b"......");
+        file.write_at(b"abcdefgh", 0).unwrap();
+        file.truncate(5).unwrap();
+        file.sync_before(3).unwrap();
+    };
+    assert_eq!(survivors(LossMode::All, main), BTreeSet::from([Some(b"abc..".to_vec())]));
+    assert_eq!(survivors(LossMode::Nothing, main), BTreeSet::from([Some(b"abcde".to_vec())]));
+}
+
+#[test]
 fn unsynced_bytes_are_lost_on_power_loss_and_kept_on_process_crash() {
     for power in [true, false] {
         let crash = Fault::Crash { power, after: false, loss: Loss::ALL };
