@@ -98,6 +98,7 @@ impl<'a, P: Platform> Term<'a, P> {
         if dispute_ms.is_some() && self.node.is_alone() {
             dispute_ms = None;
         }
+        planted!(P::current(), "replicated_clock_dispute_ignored" => let dispute_ms = None);
         ClockReading { median_ms, dispute_ms, at: P::current().now() }
     }
 

@@ -2,8 +2,8 @@
 
 use super::Action;
 use super::client::{MapClient, NodeHandles, PREFIXES, copy_key, remove_keys};
-use super::lock_liveness;
 use super::waits::close_during_waits;
+use super::{lock_liveness, wrong_clock};
 use crate::api::test::run_until_done;
 use crate::check::replicated::{Finding, MapHistory};
 use crate::host::world;
@@ -42,6 +42,8 @@ pub(super) struct MapRun {
     finding: RefCell<Option<Finding>>,
     pending_steps: RefCell<BTreeMap<u8, VecDeque<PendingStep>>>,
     steps_started: Cell<u64>,
+    /// Whether further log entries belong to another cluster.
+    is_over: Cell<bool>,
     /// The revision up to which the watch of each node has yielded all changes.
     pub(super) watched: RefCell<BTreeMap<u8, Revision>>,
 }
@@ -64,6 +66,7 @@ impl MapRun {
             finding: RefCell::default(),
             pending_steps: RefCell::new(pending_steps),
             steps_started: Cell::new(0),
+            is_over: Cell::new(false),
             watched: RefCell::default(),
         }
     }
@@ -99,6 +102,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
     let observed = run.clone();
     let observer = move |event: &dyn Any| {
         if let Some(entry) = event.downcast_ref::<Entry>()
+            && !observed.is_over.get()
             && let Err(finding) = observed.history.borrow_mut().apply(entry, world().core.borrow().now_ns)
         {
             observed.finding.borrow_mut().get_or_insert(finding);
@@ -111,10 +115,15 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
         let node_run = driver_run.clone();
         let program = move |node: &SimNode| process(node, &node_run).map_err(|error| error.to_string());
         run_until_done(&env, driver_run.seed, driver_run.workload.nodes, program);
-        if roll(driver_run.seed, "lock liveness", 0).is_multiple_of(4) {
+        let ending = roll(driver_run.seed, "lock liveness", 0) % 8;
+        if ending.is_multiple_of(4) {
             lock_liveness::check(&env, &driver_run);
         }
         driver_run.enforce(&env, Ok(()));
+        if ending == 1 {
+            driver_run.is_over.set(true);
+            wrong_clock::check(&env);
+        }
     };
     let outcome = crate::run(config, |harness| {
         harness.run_process(driver);

@@ -7,7 +7,7 @@
 //!
 //! In some runs the map keeps its call deduplication records for only seconds, and must have dropped them all by the
 //! end. In some the nodes close while they wait for a lock. A quarter of the runs end with the check in
-//! `lock_liveness`.
+//! `lock_liveness`, and an eighth with the one in `wrong_clock`.
 //!
 //! Applications match [`Profile`](super::Profile) and [`Workload`](super::Workload) exhaustively, so neither can gain a
 //! variant. These cases therefore use the [`cluster`](super::cluster) profile's seeds starting at [`FIRST_SEED`], which
@@ -23,6 +23,8 @@ mod drive;
 mod lock_liveness;
 #[cfg(target_os = "linux")]
 mod waits;
+#[cfg(target_os = "linux")]
+mod wrong_clock;
 
 #[cfg(target_os = "linux")]
 pub(super) use drive::run;
@@ -47,6 +49,7 @@ pub const PLANTED: &[&str] = &[
     "replicated_expiry_early",
     "replicated_equal_value_keeps_deadline",
     "replicated_schedule_not_loaded",
+    "replicated_clock_dispute_ignored",
     "replicated_time_not_stored",
     "replicated_overdue_key_seen",
     "replicated_revision_kept",
