@@ -1,8 +1,9 @@
-//! The single-key JSON commands in the model, which edit a [tree](JsonTree) where the server splices text.
+//! The JSON commands in the model, which edit a [tree](JsonTree) where the server splices text.
 
 use super::json_tree::{JsonTree, PathStep, TreePath, TreePosition};
 use super::model::{Call, Code, ERR, Outcome, number};
 use super::reply::Reply;
+use std::collections::BTreeMap;
 
 /// The reply for one match, or `None` if its value has the wrong type for the command.
 type MatchOutcome = Result<Option<Reply>, Code>;
@@ -11,9 +12,31 @@ fn text(value: &JsonTree) -> Reply {
     Reply::Bulk(value.to_string().into())
 }
 
-/// Runs a command on a key's document, which the caller must restore after an error. Returns `None` if the model does
-/// not support the request.
-pub(crate) fn run(document: &mut Option<JsonTree>, call: Call<'_>) -> Option<Outcome> {
+/// Runs a command on its keys' documents, which the caller must restore after an error. Returns `None` if the model
+/// does not support the request.
+pub(crate) fn run(documents: &mut BTreeMap<Vec<u8>, Option<JsonTree>>, call: Call<'_>) -> Option<Outcome> {
+    match call.word(0).as_str() {
+        "json.mget" => {
+            let (keys, path) = call.args[1..].split_at(call.args.len() - 2);
+            let value_of = |key| Some(get(documents.get_mut(key)?.as_mut(), path)?.unwrap_or(Reply::Null));
+            Some(Ok(Reply::Array(keys.iter().map(value_of).collect::<Option<_>>()?)))
+        }
+        "json.mset" => {
+            let mut reply = Reply::ok();
+            for [key, path, value] in call.args[1..].as_chunks().0 {
+                match set(documents.get_mut(key)?, &TreePath::parse(path)?, JsonTree::parse(value)?, call) {
+                    Ok(Reply::Null) => reply = Reply::Null,
+                    Ok(_) => {}
+                    error => return Some(error),
+                }
+            }
+            Some(Ok(reply))
+        }
+        _ => run_on(documents.get_mut(&call.args[1])?, call),
+    }
+}
+
+fn run_on(document: &mut Option<JsonTree>, call: Call<'_>) -> Option<Outcome> {
     let command = call.word(0);
     let name = command.strip_prefix("json.")?;
     if name == "get" {
@@ -24,10 +47,18 @@ pub(crate) fn run(document: &mut Option<JsonTree>, call: Call<'_>) -> Option<Out
     let path = TreePath::parse(if has_path { &call.args[2] } else { b"." })?;
     let args = &call.args[2 + usize::from(has_path)..];
     match name {
-        "set" | "merge" | "mset" => Some(set(document, &path, JsonTree::parse(&args[0])?, call)),
+        "set" | "merge" => Some(set(document, &path, JsonTree::parse(&args[0])?, call)),
         "del" | "forget" => Some(Ok(Reply::count(delete(document, &path)))),
         "clear" => Some(document.as_mut().map(|root| Reply::count(clear(root, &path))).ok_or(ERR)),
-        "type" | "strlen" | "arrlen" | "objlen" | "objkeys" => inspect(document.as_mut()?, &path, name),
+        "type" | "strlen" | "arrlen" | "objlen" | "objkeys" | "resp" => {
+            inspect(document.as_mut()?, &path, |value| describe(value, name))
+        }
+        "arrindex" => {
+            let wanted = JsonTree::parse(&args[0])?;
+            let bound = |at: usize| args.get(at).map_or(Some(0), |arg| number(arg).ok());
+            let range = (bound(1)?, bound(2)?);
+            inspect(document.as_mut()?, &path, |value| index_of(value, &wanted, range))
+        }
         "toggle" | "strappend" | "numincrby" | "nummultby" | "numpowby" | "arrappend" | "arrinsert" | "arrpop"
         | "arrtrim" => {
             let operands: Vec<JsonTree> = args.iter().map(|arg| JsonTree::parse(arg)).collect::<Option<_>>()?;
@@ -152,15 +183,49 @@ fn type_name(value: &JsonTree) -> &'static str {
     }
 }
 
-fn inspect(root: &mut JsonTree, path: &TreePath, name: &str) -> Option<Outcome> {
-    let mut replies = root.find(&path.steps).into_iter().map(|position| match (name, &*root.at(&position)) {
+/// Returns a value as `JSON.RESP` does.
+fn nested(value: &JsonTree) -> Reply {
+    let container =
+        |bracket: &str, parts: Vec<Reply>| Reply::Array([vec![Reply::Simple(bracket.into())], parts].concat());
+    match value {
+        JsonTree::Null => Reply::Null,
+        JsonTree::Boolean(boolean) => Reply::Simple(boolean.to_string()),
+        JsonTree::Integer(integer) => Reply::Integer(*integer),
+        JsonTree::Float(float) => Reply::Bulk(float.to_string().into()),
+        JsonTree::String(text) => Reply::Bulk(text.clone().into()),
+        JsonTree::Array(items) => container("[", items.iter().map(nested).collect()),
+        JsonTree::Object(members) => container(
+            "{",
+            members.iter().flat_map(|(name, value)| [Reply::Bulk(name.clone().into()), nested(value)]).collect(),
+        ),
+    }
+}
+
+/// Searches an array. `start` is rounded to the nearest item, and a `stop` of 0 means the end.
+fn index_of(array: &JsonTree, wanted: &JsonTree, (start, stop): (i64, i64)) -> Option<Reply> {
+    let JsonTree::Array(items) = array else { return None };
+    let len = items.len() as i64;
+    let start = if start < 0 { start + len } else { start.min(len - 1) };
+    let stop = if stop <= 0 { stop + len } else { stop };
+    let found = (0..).zip(items).find(|(index, item)| (start..stop).contains(index) && *item == wanted);
+    Some(Reply::Integer(found.map_or(-1, |(index, _)| index)))
+}
+
+/// Returns a read command's reply for one value, or `None` if it has the wrong type.
+fn describe(value: &JsonTree, name: &str) -> Option<Reply> {
+    match (name, value) {
+        ("resp", value) => Some(nested(value)),
         ("type", value) => Some(Reply::Bulk(type_name(value).into())),
         ("strlen", JsonTree::String(text)) => Some(Reply::count(text.len())),
         ("arrlen", JsonTree::Array(items)) => Some(Reply::count(items.len())),
         ("objlen", JsonTree::Object(members)) => Some(Reply::count(members.len())),
         ("objkeys", JsonTree::Object(members)) => Some(Reply::bulks(members.iter().map(|(name, _)| name))),
         _ => None,
-    });
+    }
+}
+
+fn inspect(root: &mut JsonTree, path: &TreePath, reply: impl Fn(&JsonTree) -> Option<Reply>) -> Option<Outcome> {
+    let mut replies = root.find(&path.steps).into_iter().map(|position| reply(root.at(&position)));
     if path.is_legacy {
         return Some(replies.next()?.ok_or(ERR));
     }

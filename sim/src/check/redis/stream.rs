@@ -14,6 +14,9 @@ pub type Id = (u64, u64);
 type Entries = BTreeMap<Id, Vec<Vec<u8>>>;
 
 const MAX: Id = (u64::MAX, u64::MAX);
+/// The defaults for `stream-node-max-entries` and `stream-node-max-bytes`.
+const NODE_ENTRIES: usize = 100;
+const NODE_BYTES: usize = 4096;
 /// The group does not exist.
 const NO_GROUP: Code = "NOGROUP";
 
@@ -65,7 +68,7 @@ impl fmt::Debug for Group {
 /// An entry that was delivered and not acknowledged.
 #[derive(Clone, PartialEq)]
 pub struct Pending {
-    /// The consumer that received it.
+    /// The consumer that received it, or an empty name after `XNACK`.
     pub consumer: Vec<u8>,
     /// When the entry was last delivered.
     pub at_ms: u64,
@@ -160,6 +163,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             Err(NO_GROUP) => Ok(Reply::Integer(0)),
             Err(code) => Err(code),
         },
+        "xnack" => give_back(db, call),
         "xpending" => pending(db, call),
         "xdelex" => delete_with_policy(db, None, call),
         "xackdel" => delete_with_policy(db, Some(&args[2]), call),
@@ -170,13 +174,15 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     })
 }
 
-/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID threshold] *|id (field value)+`.
+/// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [~] threshold [LIMIT count]] *|id (field value)+`.
 fn add(db: &mut Db, call: Call<'_>) -> Outcome {
     let key = &call.args[1];
     let args = call.args;
     let mut at = 2 + usize::from(call.word(2) == "nomkstream");
     at += usize::from(["keepref", "delref", "acked"].contains(&call.word(at).as_str()));
     at += if ["maxlen", "minid"].contains(&call.word(at).as_str()) { 2 } else { 0 };
+    at += usize::from(call.word(at - 1) == "~");
+    at += if call.word(at) == "limit" { 2 } else { 0 };
     let min_ms = args[at].strip_suffix(b"-*").and_then(|ms| id(ms, 0)).map_or(call.now_ms, |id| id.0);
     let explicit_id = if args[at].ends_with(b"*") { None } else { Some(id(&args[at], 0).ok_or(ERR)?) };
     if explicit_id == Some((0, 0)) {
@@ -207,14 +213,61 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
 /// Applies the command's `MAXLEN` or `MINID` option, if any, and returns the number of entries removed.
 fn trim(stream: &mut Stream, call: Call<'_>) -> Result<usize, Code> {
     let before = stream.entries.len();
-    let len_max = option(call, "maxlen")?.unwrap_or(usize::MAX);
-    let id_min = call.find("minid", 2).map_or(Ok((0, 0)), |at| bound(&call.args[at + 1], 0))?;
+    let is_approximate = call.find("~", 2).is_some();
+    let threshold = |name| call.find(name, 2).map(|at| at + 1 + usize::from(is_approximate));
+    let len_max = threshold("maxlen").map_or(Ok(i64::MAX), |at| call.number(at))? as usize;
+    let id_min = threshold("minid").map_or(Ok((0, 0)), |at| bound(&call.args[at], 0))?;
+
+    let mut limit = option(call, "limit")?.unwrap_or(usize::MAX);
+    if is_approximate && call.find("delref", 2).or(call.find("acked", 2)).is_none() {
+        limit = limit.min(before.saturating_sub(len_max).max(stream.entries.range(..id_min).count()));
+        // Only whole nodes are removed, and the last one may be short.
+        if limit < before {
+            limit -= limit % NODE_ENTRIES;
+        }
+    }
+
     for id in Vec::from_iter(stream.entries.keys().copied()) {
-        if (stream.entries.len() > len_max || id < id_min) && release(stream, id, call) {
+        let is_due = stream.entries.len() > len_max || id < id_min;
+        if is_due && before - stream.entries.len() < limit && release(stream, id, call) {
             stream.entries.remove(&id);
         }
     }
     Ok(before - stream.entries.len())
+}
+
+/// Returns whether the result of a trim with `~` may depend on the encoded size of the stream's nodes, which the model
+/// does not know.
+pub(crate) fn depends_on_node_bytes(db: &Db, args: &[Vec<u8>]) -> bool {
+    let Some(Value::Stream(stream)) = args.get(1).and_then(|key| db.keys.get(key)).map(|entry| &entry.value) else {
+        return false;
+    };
+    let bytes_max = |fields: &[Vec<u8>]| 24 + fields.iter().map(|field| field.len() + 4).sum::<usize>();
+    let first_node = stream.entries.values().take(NODE_ENTRIES).map(|fields| bytes_max(fields));
+    args.iter().any(|arg| arg == b"~") && first_node.sum::<usize>() + bytes_max(args) >= NODE_BYTES
+}
+
+/// `XNACK key group SILENT|FAIL|FATAL IDS count (id)+ [RETRYCOUNT count] [FORCE]`.
+fn give_back(db: &mut Db, call: Call<'_>) -> Outcome {
+    let (entries, group) = db.group(&call.args[1], &call.args[2])?;
+    let (ids, options_at) = call.counted_keys(5)?;
+    let mut released = 0;
+    for text in ids {
+        let id = bound(text, 0)?;
+        let deliveries = match group.pending.get(&id) {
+            Some(pending) => pending.count,
+            None if call.find("force", options_at).is_some() && entries.contains_key(&id) => 0,
+            None => continue,
+        };
+        let count = call.option("retrycount", options_at)?.unwrap_or(match call.word(3).as_str() {
+            "silent" => (deliveries - 1).max(0),
+            "fail" => deliveries,
+            _ => i64::MAX,
+        });
+        group.pending.insert(id, Pending { consumer: Vec::new(), at_ms: 0, count });
+        released += 1;
+    }
+    Ok(Reply::count(released))
 }
 
 /// Applies the command's `DELREF` or `ACKED` policy to an entry, and returns whether the entry may be deleted.
@@ -336,42 +389,75 @@ fn groups(db: &mut Db, call: Call<'_>) -> Outcome {
     }
 }
 
-/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key >|id`.
+/// `XREADGROUP GROUP group consumer [option].. STREAMS (key)+ (>|id)+`.
 fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
-    let name = &call.args[2];
-    let consumer = &call.args[3];
+    for (key, _) in streams(call.args) {
+        db.group(key, &call.args[2])?;
+    }
+
     let count = option(call, "count")?.unwrap_or(usize::MAX);
-    let needs_ack = !call.args.iter().any(|arg| arg == b"noack");
-    let (key, after) = streams(call.args).next().ok_or(ERR)?;
-    let (entries, group) = db.group(key, name)?;
-    let is_new = after == b">";
-    let ids: Vec<Id> = if is_new {
-        entries.range(next(group.last)..).map(|(id, _)| *id).take(count).collect()
-    } else {
-        let after = id(after, 0).ok_or(ERR)?;
-        let owned = group.pending.range(next(after)..).filter(|(_, pending)| pending.consumer == *consumer);
-        owned.map(|(id, _)| *id).take(count).collect()
+    let mut replies = Vec::new();
+    for (key, after) in streams(call.args) {
+        let (entries, group) = db.group(key, &call.args[2])?;
+        group.consumers.insert(call.args[3].clone());
+        let found = match id(after, 0) {
+            Some(after) => read_own(entries, group, after, count, call),
+            None => read_new(entries, group, count, call)?,
+        };
+        if after != b">" || !found.is_empty() {
+            replies.push(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Array(found)]));
+        }
+    }
+    Ok(if replies.is_empty() { Reply::Null } else { Reply::Array(replies) })
+}
+
+/// Returns the PEL entry for a delivery to the calling consumer.
+fn delivery_after(deliveries: i64, call: Call<'_>) -> Pending {
+    Pending { consumer: call.args[3].clone(), at_ms: call.now_ms, count: deliveries.saturating_add(1) }
+}
+
+/// Delivers the consumer's own pending entries again.
+fn read_own(entries: &Entries, group: &mut Group, after: Id, count: usize, call: Call<'_>) -> Vec<Reply> {
+    let owned = group.pending.range_mut(next(after)..).filter(|(_, pending)| pending.consumer == call.args[3]);
+    let mut found = Vec::new();
+    for (id, pending) in owned.take(count) {
+        if entries.contains_key(id) {
+            *pending = delivery_after(pending.count, call);
+        }
+        found.push(Reply::Array(vec![id_reply(*id), entries.get(id).map_or(Reply::Null, Reply::bulks)]));
+    }
+    found
+}
+
+/// Delivers new entries. With `CLAIM`, idle entries come first, and each has its idle time and delivery count.
+fn read_new(entries: &Entries, group: &mut Group, count: usize, call: Call<'_>) -> Result<Vec<Reply>, Code> {
+    let idle_ms_min = option(call, "claim")?;
+    let reply = |id: Id, idle_ms: u64, deliveries: i64| {
+        let history = idle_ms_min.map(|_| [idle_ms as i64, deliveries].map(Reply::Integer));
+        Reply::Array(
+            [id_reply(id), Reply::bulks(&entries[&id])].into_iter().chain(history.into_iter().flatten()).collect(),
+        )
     };
 
-    group.consumers.insert(consumer.clone());
     let mut found = Vec::new();
-    for id in ids {
-        let Some(fields) = entries.get(&id) else {
-            found.push(Reply::Array(vec![id_reply(id), Reply::Null]));
-            continue;
-        };
-        found.push(entry(id, fields));
-        let count = if is_new { 1 } else { group.pending.get(&id).map_or(0, |pending| pending.count) + 1 };
-        if needs_ack || !is_new {
-            group.pending.insert(id, Pending { consumer: consumer.clone(), at_ms: call.now_ms, count });
+    let mut oldest_first = Vec::from_iter(group.pending.iter_mut().filter(|(id, _)| entries.contains_key(id)));
+    oldest_first.sort_by_key(|(_, pending)| pending.at_ms);
+    for (id, pending) in oldest_first.into_iter().take(count) {
+        let idle_ms = call.now_ms.saturating_sub(pending.at_ms);
+        if idle_ms_min.is_some_and(|min| idle_ms >= min as u64) {
+            found.push(reply(*id, idle_ms, pending.count));
+            *pending = delivery_after(pending.count, call);
         }
-        group.last = if is_new { id } else { group.last };
     }
 
-    if is_new && found.is_empty() {
-        return Ok(Reply::Null);
+    for (id, _) in entries.range(next(group.last)..).take(count - found.len()) {
+        found.push(reply(*id, 0, 0));
+        group.last = *id;
+        if call.find("noack", 4).is_none() {
+            group.pending.insert(*id, delivery_after(0, call));
+        }
     }
-    Ok(Reply::Array(vec![Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Array(found)])]))
+    Ok(found)
 }
 
 /// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`.
@@ -383,7 +469,8 @@ fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
         let start = bound(&call.args[at], 0)?;
         let end = bound(&call.args[at + 1], u64::MAX)?;
         let to_reply = |(id, delivery): (&Id, &Pending)| {
-            let idle = call.now_ms.saturating_sub(delivery.at_ms) as i64;
+            let idle =
+                if delivery.consumer.is_empty() { -1 } else { call.now_ms.saturating_sub(delivery.at_ms) as i64 };
             let parts = [
                 id_reply(*id),
                 Reply::Bulk(delivery.consumer.clone()),
@@ -431,7 +518,7 @@ fn take(entries: &Entries, group: &mut Group, id: Id, idle_ms: u64, call: Call<'
     let number = |name| call.option(name, 5).ok().flatten();
     let only_id = call.find("justid", 5).is_some();
     let at_ms = number("time").unwrap_or(call.now_ms as i64 - number("idle").unwrap_or(0)) as u64;
-    let count = number("retrycount").unwrap_or(deliveries + i64::from(!only_id));
+    let count = number("retrycount").unwrap_or(deliveries.saturating_add(i64::from(!only_id)));
     group.pending.insert(id, Pending { consumer: call.args[3].clone(), at_ms: at_ms.min(call.now_ms), count });
     Some(if only_id { id_reply(id) } else { entry(id, fields) })
 }

@@ -257,8 +257,6 @@ impl ValueBuilder {
                 group.consumers.insert(name.to_vec());
             }
             (Value::Stream(stream), Piece::Pending { id, delivered_ms, count }) => {
-                // The model cannot represent unowned PEL entries, or delivery counts that overflow an `i64`.
-                self.is_modelled &= !self.consumer.is_empty() && count < i64::MAX as u64;
                 let pending = Pending { consumer: self.consumer.clone(), at_ms: delivered_ms, count: count as i64 };
                 let group = stream.groups.entry(self.group.clone()).or_default();
                 group.pending.insert((id.ms, id.seq), pending);

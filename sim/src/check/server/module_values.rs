@@ -4,7 +4,7 @@
 //!
 //! **Tripped by** `cmd_bloom_never_grows` and `cmd_json_trim_excludes_stop`.
 
-use super::content::KeyValue;
+use super::content::{Content, DbKey, KeyValue};
 use crate::check::redis::bloom::{self, ScalableFilter};
 use crate::check::redis::json;
 use crate::check::redis::json_tree::JsonTree;
@@ -14,13 +14,15 @@ use aidb::command::module_settings::BloomDefaults;
 use aidb::persistence::rdb::module::Field;
 use aidb::persistence::rdb::read_module_payload;
 use aidb::resp::Protocol;
+use std::collections::BTreeMap;
 
-/// A command with its key's value before and after it.
+/// A command with the data before and after it.
 pub(super) struct ModuleCommand<'a> {
     pub(super) call: Call<'a>,
     pub(super) protocol: Protocol,
-    pub(super) before: Option<&'a KeyValue>,
-    pub(super) after: Option<&'a KeyValue>,
+    pub(super) keys: &'a [DbKey],
+    pub(super) before: &'a Content,
+    pub(super) after: &'a Content,
 }
 
 /// Returns the numbers and strings in a module value's `DUMP` payload, or `None` for any other type.
@@ -49,10 +51,10 @@ impl ModuleCommand<'_> {
             let parse = |value: &KeyValue| {
                 fields(value).and_then(|(numbers, strings)| ScalableFilter::from_fields(&numbers, strings))
             };
-            self.compare(parse, |filter| bloom::run(filter, self.call, defaults))
+            self.compare(parse, |filters| bloom::run(filters.get_mut(&self.call.args[1])?, self.call, defaults))
         } else if name.starts_with(b"json.") {
             let parse = |value: &KeyValue| JsonTree::parse(fields(value)?.1.first()?);
-            self.compare(parse, |document| json::run(document, self.call))
+            self.compare(parse, |documents| json::run(documents, self.call))
         } else {
             None
         }
@@ -61,12 +63,21 @@ impl ModuleCommand<'_> {
     fn compare<T: Clone + PartialEq>(
         &self,
         parse: impl Fn(&KeyValue) -> Option<T>,
-        run: impl FnOnce(&mut Option<T>) -> Option<Outcome>,
+        run: impl FnOnce(&mut BTreeMap<Vec<u8>, Option<T>>) -> Option<Outcome>,
     ) -> Option<String> {
-        let before = match self.before {
-            Some(value) => Some(parse(value)?),
-            None => None,
+        let read = |content: &Content| {
+            let mut values = BTreeMap::new();
+            for key in self.keys {
+                let value = match content.get(key).filter(|value| !value.is_due(self.call.now_ms)) {
+                    Some(value) => Some(parse(value)?),
+                    None => None,
+                };
+                values.insert(key.1.clone(), value);
+            }
+            Some(values)
         };
+
+        let before = read(self.before)?;
         let mut expected = before.clone();
         let outcome = run(&mut expected)?;
         count("a command agrees with the independent model", true);
@@ -80,6 +91,6 @@ impl ModuleCommand<'_> {
             ));
         }
         let expected = if outcome.is_ok() { expected } else { before };
-        (self.after.and_then(parse) != expected).then(|| "it left a different value than the model".to_owned())
+        (read(self.after) != Some(expected)).then(|| "it left a different value than the model".to_owned())
     }
 }

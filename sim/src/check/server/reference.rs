@@ -12,6 +12,7 @@ use super::module_values::ModuleCommand;
 use super::{Words, keys_of, views};
 use crate::check::redis::model::{self, Call, Db, Entry, Model, Value};
 use crate::check::redis::reply::Reply;
+use crate::check::redis::stream;
 use crate::host::world;
 use crate::runtime::exemptions::count;
 use aidb::command::db::{Class, find_command};
@@ -163,10 +164,9 @@ impl Reference {
         } else if is_different || is_invalid_sample {
             let when = if is_restored { " as after DUMP and RESTORE" } else { "" };
             Some(format!("it replied {}, expected {reply}{when}", call.given))
-        } else if ["json", "bf"].contains(&spec.group.name) && call.now_ms > 0 && keys_of(spec, call.args).len() == 1 {
-            let [before, after] = [content, &self.loaded]
-                .map(|content| content.get(&keys[0]).map(Rc::as_ref).filter(|value| !value.is_due(call.now_ms)));
-            ModuleCommand { call, protocol, before, after }.mismatch(self.bloom_defaults)
+        } else if ["json", "bf"].contains(&spec.group.name) && call.now_ms > 0 && !keys.is_empty() {
+            ModuleCommand { call, protocol, keys: &keys, before: content, after: &self.loaded }
+                .mismatch(self.bloom_defaults)
         } else if is_rejected || call.now_ms == 0 {
             // The model supports only valid requests. It also does not cover replicated commands, which a replica
             // executes at time 0, where some of them behave differently.
@@ -330,6 +330,9 @@ impl Reference {
     ) -> Option<String> {
         let args = model::known_form(call.args, call.now_ms)?;
         let mut expected = build_model(before, keys, spec, call.now_ms)?;
+        if stream::depends_on_node_bytes(&expected[db], &args) {
+            return None;
+        }
         let Some(found) = build_model(&self.loaded, keys, spec, call.now_ms) else {
             return (spec.group.name == "hyperloglog").then(|| "it leaves a sketch that cannot be read".to_owned());
         };
