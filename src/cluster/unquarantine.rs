@@ -20,7 +20,7 @@ use crate::raft::{BASE, Generation, GroupId, StoppedLog};
 use std::path::Path;
 
 /// Write batch size for copying a group.
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES: u64 = 1 << 20;
 
 /// Whether [lossy](super::lossy_marker) tables may be restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -136,7 +136,7 @@ fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generat
         if *entry.key != *applied_key {
             batch.put(&entry.key, &entry.value);
         }
-        if batch.bytes() >= BATCH_BYTES {
+        if batch.bytes() as u64 >= to.env().limit("cluster.copy_bytes", BATCH_BYTES) {
             to.write_opt(std::mem::take(&mut batch), buffered())?;
         }
     }

@@ -17,6 +17,11 @@ const PARTS_MAX: usize = if cfg!(test) { 100 } else { 4096 };
 const PARTS_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
 pub(super) const GATHERED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 1 << 20 };
 
+/// Returns the size of an import's buffer, given a function that looks up internal limits.
+pub(in crate::command) fn import_bytes_max(limit: impl FnOnce(&'static str, u64) -> u64) -> usize {
+    limit("cmd.import_bytes", GATHERED_BYTES_MAX as u64) as usize
+}
+
 /// How a type is serialized in RDB files and `DUMP` payloads.
 pub(in crate::command) enum FileFormat {
     Pieces(Kind),
@@ -102,6 +107,8 @@ pub(in crate::command) struct ValueBuilder {
     expiry: Option<u64>,
     /// Whether any of the value has been written yet.
     has_started: bool,
+    /// A buffer size at which to flush even if the importer has room.
+    gathered_max: usize,
 }
 
 impl ValueBuilder {
@@ -110,7 +117,12 @@ impl ValueBuilder {
             .iter()
             .find(|candidate| matches!(candidate.file_form, FileFormat::Pieces(piece_kind) if piece_kind == kind))
             .expect("every kind has a type");
-        ValueBuilder { importer: (value_type.importer)(), expiry, has_started: false }
+        ValueBuilder { importer: (value_type.importer)(), expiry, has_started: false, gathered_max: usize::MAX }
+    }
+
+    /// Applies the buffer size from [`import_bytes_max`].
+    pub(in crate::command) fn flushing_after(self, gathered_max: usize) -> ValueBuilder {
+        ValueBuilder { gathered_max, ..self }
     }
 
     /// Creates a builder for a module value. Returns `None` if no type supports this module id and version.
@@ -120,7 +132,7 @@ impl ValueBuilder {
             let other = module.other_versions.iter().find(|(other, _)| *other == id).map(|(_, importer)| *importer);
             if module.id == id { Some(candidate.importer) } else { other }
         })?;
-        Some(ValueBuilder { importer: importer(), expiry, has_started: false })
+        Some(ValueBuilder { importer: importer(), expiry, has_started: false, gathered_max: usize::MAX })
     }
 
     pub(in crate::command) fn limit_memory(&mut self, bytes_max: Option<usize>) {
@@ -132,7 +144,7 @@ impl ValueBuilder {
     }
 
     pub(in crate::command) fn gather(&mut self, piece: Piece<'_>) -> bool {
-        self.importer.gather(piece)
+        self.importer.gather(piece) || self.gathered() > self.gathered_max
     }
 
     pub(in crate::command) fn gathered(&self) -> usize {

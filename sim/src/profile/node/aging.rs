@@ -2,8 +2,8 @@
 
 use crate::base::chooser::Salted;
 use Word::{
-    Consumer, Count, Element, Field, Filler, Joined, Key, LargeValue, Offset, OneOfManyKeys, OneOfTwoKeys, RepeatCount,
-    Repeated, Text,
+    Between, Consumer, Count, Element, Field, Filler, Joined, Key, LargeValue, Offset, OneOfManyKeys, OneOfTwoKeys,
+    RepeatCount, Repeated, Text,
 };
 
 /// Number of times a [`Repeated`] list is generated.
@@ -34,6 +34,8 @@ pub(super) enum Word {
     Element(&'static str),
     /// This prefix followed by a number from 1 to [`COUNT_MAX`].
     Count(&'static str),
+    /// A number in this inclusive range.
+    Between(u64, u64),
     /// One of [`FIELDS`] field names.
     Field,
     /// An offset into a large string.
@@ -59,7 +61,7 @@ const COUNT: Word = Count("");
 const SHORT_TEXT: Word = Filler(60);
 const JSON_TEXT: Word = Joined(&[Text("\""), Filler(400), Text("\"")]);
 
-pub(super) const AGING_WORKLOADS: [AgingWorkload; 14] = [
+pub(super) const AGING_WORKLOADS: [AgingWorkload; 17] = [
     SORTED_SETS,
     SETS,
     LISTS,
@@ -74,6 +76,9 @@ pub(super) const AGING_WORKLOADS: [AgingWorkload; 14] = [
     BLOOM_FILTERS,
     LONG_NAMES,
     HYPERLOGLOGS,
+    INLINE_LIMIT_STRINGS,
+    LONG_LISTS,
+    BULK_COMMANDS,
 ];
 
 const SORTED_SETS: AgingWorkload = &[
@@ -129,6 +134,18 @@ const STREAMS: AgingWorkload = &[
     &[Text("xpending"), OneOfTwoKeys("stre"), Text("g - +"), COUNT],
     &[Text("xdel"), OneOfTwoKeys("stre"), Count("9-"), Count("9-")],
     &[Text("xclaim"), OneOfTwoKeys("stre"), Text("g"), Consumer, Text("0"), Count("9-"), Count("9-")],
+    &[Text("xnack"), OneOfTwoKeys("stre"), Text("g SILENT IDS 2"), Count("9-"), Count("9-")],
+    &[
+        Text("xreadgroup GROUP g"),
+        Consumer,
+        Text("CLAIM"),
+        COUNT,
+        Text("STREAMS"),
+        Key("stre0"),
+        Key("stre1"),
+        Text("> >"),
+    ],
+    &[Text("xtrim"), OneOfTwoKeys("stre"), Text("MAXLEN ~"), COUNT],
     &[Text("xautoclaim"), OneOfTwoKeys("stre"), Text("g"), Consumer, Text("0 0")],
 ];
 
@@ -249,6 +266,52 @@ const HYPERLOGLOGS: AgingWorkload = &[
     &[Text("del"), Key("hype1")],
 ];
 
+/// A length or offset within a few bytes of 16 KiB.
+const NEAR_INLINE_LIMIT: Word = Between(16_380, 16_388);
+
+/// Strings that cross the inline size limit, which is part of the storage format.
+const INLINE_LIMIT_STRINGS: AgingWorkload = &[
+    &[Text("set"), OneOfTwoKeys("stri"), Joined(&[Text("v*"), NEAR_INLINE_LIMIT])],
+    &[Text("set"), OneOfTwoKeys("stri"), Text("w*16381")],
+    &[Text("append"), OneOfTwoKeys("stri"), COUNT],
+    &[Text("append"), OneOfTwoKeys("stri"), COUNT],
+    &[Text("setrange"), OneOfTwoKeys("stri"), NEAR_INLINE_LIMIT, COUNT],
+    &[Text("setbit"), OneOfTwoKeys("stri"), Between(131_060, 131_084), Text("1")],
+    &[Text("getrange"), OneOfTwoKeys("stri"), Text("16370"), NEAR_INLINE_LIMIT],
+    &[Text("bitop OR"), OneOfTwoKeys("stri"), Key("stri0"), Key("stri1")],
+    &[Text("pexpire"), OneOfTwoKeys("stri"), Text("900000")],
+    &[Text("rename"), OneOfTwoKeys("stri"), OneOfTwoKeys("stri")],
+];
+
+const LIST_INDEX: Word = Between(0, 600);
+
+/// A list that spans several stretches, whose length of 256 positions is part of the storage format.
+const LONG_LISTS: AgingWorkload = &[
+    &[Text("rpush"), Key("list0"), Repeated(&[MEMBER, MEMBER, MEMBER])],
+    &[Text("lpush"), Key("list0"), Repeated(&[MEMBER])],
+    &[Text("linsert"), Key("list0"), Text("AFTER"), MEMBER, Text("x")],
+    &[Text("linsert"), Key("list0"), Text("BEFORE x y")],
+    &[Text("linsert"), Key("list0"), Text("AFTER y x")],
+    &[Text("lrem"), Key("list0"), Count("-"), MEMBER],
+    &[Text("lindex"), Key("list0"), LIST_INDEX],
+    &[Text("lset"), Key("list0"), Joined(&[Text("-"), Between(1, 600)]), Text("x")],
+    &[Text("rpop"), Key("list0"), NUMBER],
+    &[Text("ltrim"), Key("list0"), NUMBER, Text("700")],
+];
+
+/// Commands that build or remove many elements, which on disk they do in steps.
+const BULK_COMMANDS: AgingWorkload = &[
+    &[Text("restore"), Key("list0"), Text("0 LIST_PAYLOAD REPLACE")],
+    &[Text("restore"), Key("set0"), Text("0 SET_PAYLOAD REPLACE")],
+    &[Text("zadd"), Key("sort0"), Repeated(&[NUMBER, MEMBER])],
+    &[Text("zunionstore"), OneOfTwoKeys("sort"), Text("2"), Key("sort0"), Key("set0")],
+    &[Text("sunionstore"), Key("set1"), Key("set0"), Key("set1")],
+    &[Text("sort"), Key("set1"), Text("ALPHA STORE"), Key("list1")],
+    &[Text("zremrangebyrank"), OneOfTwoKeys("sort"), COUNT, NUMBER],
+    &[Text("zpopmax"), OneOfTwoKeys("sort"), NUMBER],
+    &[Text("spop"), Key("set1"), NUMBER],
+];
+
 /// Generates a request for an aging workload. Its keys start with the hash `tag`.
 pub(super) fn generate(aging_workload: AgingWorkload, tag: &str, random: &mut Salted) -> String {
     let template = random.pick(aging_workload);
@@ -268,6 +331,7 @@ fn generate_word(word: Word, tag: &str, random: &mut Salted) -> String {
         OneOfManyKeys(name) => format!("{tag}{name}{}", generate_count(random)),
         Element(prefix) => format!("{prefix}{}", random.below(ELEMENTS)),
         Count(prefix) => format!("{prefix}{}", generate_count(random)),
+        Between(low, high) => (low + random.below(high - low + 1)).to_string(),
         Field => format!("f{}", random.below(FIELDS)),
         Offset => random.below(OFFSET_MAX).to_string(),
         Filler(bytes_max) => format!("v{}*{}", random.below(ELEMENTS), 1 + random.below(bytes_max)),

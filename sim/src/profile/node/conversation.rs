@@ -493,6 +493,24 @@ pub(super) fn expand(request: &str) -> Command {
     words
 }
 
+/// Returns the RDB encoding of the value that a placeholder stands for.
+fn serialized_value(placeholder: &str) -> Option<Vec<u8>> {
+    const ELEMENTS: u8 = 150;
+    let rdb_type = match placeholder {
+        // The string "7".
+        "PAYLOAD" => return Some(b"\0\x017".to_vec()),
+        "LIST_PAYLOAD" => 1,
+        "SET_PAYLOAD" => 2,
+        _ => return None,
+    };
+    let mut value = vec![rdb_type, 0x40, ELEMENTS];
+    for element in (0..ELEMENTS).map(|number| format!("m{number}")) {
+        value.push(element.len() as u8);
+        value.extend(element.bytes());
+    }
+    Some(value)
+}
+
 fn expand_word(word: &str, takes_payloads: bool) -> String {
     if word.contains('"') {
         let parts: Vec<String> = word.split('"').map(|part| expand_word(part, false)).collect();
@@ -506,9 +524,7 @@ fn expand_word(word: &str, takes_payloads: bool) -> String {
         return unit.repeat(length.div_ceil(unit.len()));
     }
 
-    if word == "PAYLOAD" && takes_payloads {
-        // The string "7".
-        let mut payload = b"\0\x017".to_vec();
+    if takes_payloads && let Some(mut payload) = serialized_value(word) {
         aidb::persistence::rdb::end_payload(&mut payload);
         return payload.into_iter().map(char::from).collect();
     }

@@ -10,6 +10,7 @@ use crate::command::model::format::key_hash;
 use crate::command::model::module_settings::{ForeignType, ModuleSettings};
 use crate::command::model::number::parse_integer;
 use crate::command::model::slot::{part_of, slot};
+use crate::command::types::transfer::import_bytes_max;
 use crate::env::{Disk, DiskFile, Env, OpenMode, memory_limit};
 use crate::persistence::rdb::module::{Field, ModuleHead};
 use crate::persistence::rdb::{Input, open, read_beside, read_front, read_opened};
@@ -69,6 +70,8 @@ struct Loader<'d, E: Env> {
     batch_bytes: usize,
     /// The most of one module value that may be held in memory.
     value_bytes_max: Option<usize>,
+    /// The buffer size for the pieces of any other value.
+    import_bytes_max: usize,
     loaded: Loaded,
     /// The replication position recorded in the file. `stream` is the matching replication id.
     position: StreamPosition,
@@ -314,14 +317,17 @@ impl<'d, E: Env> Loader<'d, E> {
         let settings = groups.iter().flatten().next().map(|databases| databases.module_settings());
         let budget = groups.iter().flatten().find_map(|databases| databases.store().memory_budget());
         let budget = budget.unwrap_or(u64::MAX);
+        let first = groups.iter().flatten().next().copied();
+        let limit = |name, usual| first.map_or(usual, |databases| databases.store().limit(name, usual));
         let parts: Vec<_> = groups.into_iter().map(begin).collect::<Result<_>>()?;
         let is_replicated = parts.iter().flatten().any(Loading::is_replicated);
         Ok(Loader {
             batch_bytes: if is_replicated {
-                REPLICATED_BATCH_BYTES
+                limit("cmd.load_bytes", REPLICATED_BATCH_BYTES as u64) as usize
             } else {
-                (budget / 32).min(BATCH_BYTES as u64) as usize
+                (budget / 32).min(limit("cmd.load_bytes", BATCH_BYTES as u64)) as usize
             },
+            import_bytes_max: import_bytes_max(limit),
             count: parts.iter().flatten().next().map_or(0, Loading::count),
             parts,
             origin: Origin::Detached,
@@ -543,7 +549,8 @@ impl<E: Env> Content for Loader<'_, E> {
     }
 
     fn key(&mut self, head: Head<'_>) -> PieceResult {
-        self.begin_key(head.db, head.key, head.expiry, ValueBuilder::new(head.kind, head.expiry))
+        let builder = ValueBuilder::new(head.kind, head.expiry).flushing_after(self.import_bytes_max);
+        self.begin_key(head.db, head.key, head.expiry, builder)
     }
 
     fn module_key(&mut self, head: ModuleHead<'_>) -> PieceResult {

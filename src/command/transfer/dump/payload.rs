@@ -11,6 +11,7 @@ use crate::command::model::number::{integer, unsigned};
 use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, SETS_EXPIRY, WRITE, acl};
 use crate::command::types::hash;
+use crate::command::types::transfer::import_bytes_max;
 use crate::command::{Command, Failure, Outcome};
 use crate::persistence::rdb::module::Field;
 use crate::persistence::rdb::{self, format::VERSION_CHECKED};
@@ -225,7 +226,8 @@ fn restore_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u
         return restore_module_value(ctx, key, payload, ValueBuilder::of_module(id, expiry).ok_or_else(unknown)?);
     }
 
-    let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
+    let bytes_max = import_bytes_max(|name, usual| ctx.internal_limit(name, usual));
+    let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry).flushing_after(bytes_max);
     let mut stepped = Ok(());
     let read = rdb::read_payload_as(payload, true, &mut |piece| {
         if builder.gather(piece) {

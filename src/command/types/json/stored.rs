@@ -251,7 +251,9 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     let mut pages = Vec::new();
     parts.append(ctx, text, &mut pages)?;
 
-    if old_parts.numbers > parts.numbers + SINGLE_DELETES_MAX {
+    if old_parts.numbers
+        > parts.numbers + ctx.internal_limit("cmd.json_parts_deleted", SINGLE_DELETES_MAX.into()) as u32
+    {
         let low = parts.key(ctx, parts.numbers);
         let high = parts.key(ctx, old_parts.numbers);
         ctx.delete_elements(&low, &high);

@@ -46,6 +46,11 @@ impl ElementPosition {
 }
 
 impl Span {
+    /// Returns the maximum length of a new fraction.
+    fn fraction_bytes(&self, ctx: &Ctx<'_>) -> u32 {
+        ctx.internal_limit("cmd.fraction_bytes", self.limits.fraction.into()) as u32
+    }
+
     fn count_key(&self, ctx: &Ctx<'_>, stretch: u64) -> Vec<u8> {
         let mut raw = ctx.element_key(self.id);
         put_stretch(&mut raw, stretch);
@@ -76,7 +81,7 @@ impl Span {
             return Ok(());
         }
         let (low, high) = (self.count_key(ctx, from), self.count_key(ctx, to));
-        if u64::from(count) > self.limits.singles {
+        if u64::from(count) > ctx.internal_limit("cmd.counts_deleted", self.limits.singles) {
             ctx.delete_elements(&low, &high);
         } else {
             ctx.delete_singly(&low, &high, count as usize)?;
@@ -252,7 +257,7 @@ impl Span {
         let location = loop {
             let low = self.locate(ctx, index - 1)?.location;
             let high = self.locate(ctx, index)?.location;
-            match between(low, high, pivot, self.limits.fraction) {
+            match between(low, high, pivot, self.fraction_bytes(ctx)) {
                 Some(location) => break location,
                 None => self.respace(ctx, low.position / self.limits.stretch)?,
             }
@@ -278,7 +283,7 @@ impl Span {
         })?;
         self.delete_at(ctx, &locations);
         let per_position = (items.len() as u64).div_ceil(high - low + 1);
-        let unused_bits = 128 - 8 * self.limits.fraction;
+        let unused_bits = 128 - 8 * self.fraction_bytes(ctx);
         let gap = (u128::MAX >> unused_bits) / u128::from(per_position);
         let mut position = low;
         for (number, item) in (0..).zip(items) {

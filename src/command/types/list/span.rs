@@ -218,7 +218,7 @@ impl Span {
     /// Deletes the `count` elements in `low..high`. If their positions are consecutive, `even` is the first position,
     /// which avoids a scan.
     fn delete(&self, ctx: &mut Ctx<'_>, low: &[u8], high: &[u8], even: Option<u64>, count: u64) -> Outcome {
-        if count > self.limits.singles {
+        if count > 1 && count > ctx.internal_limit("cmd.items_deleted", self.limits.singles) {
             ctx.delete_elements(low, high);
         } else if let Some(first) = even {
             for position in first..first + count {

@@ -25,7 +25,7 @@ const TOMBSTONE_SLACK: u64 = 1024;
 /// Groups with more pending entries are not rewritten.
 const REWRITTEN_MAX: u64 = 4096;
 /// How many pending entries are listed at a time when their consumer is removed.
-const REMOVAL_BATCH_LEN: usize = if cfg!(test) { 16 } else { 4096 };
+const REMOVAL_BATCH_LEN: u64 = if cfg!(test) { 16 } else { 4096 };
 
 /// Called with each consumer's name and state.
 pub(super) type EachConsumer<'e> = &'e mut dyn FnMut(&[u8], &Consumer) -> Outcome;
@@ -189,14 +189,15 @@ impl<'g> Group<'g> {
             }
             let mut next = Some(Id::MIN);
             while let Some(from) = next {
-                let ids = self.owned(ctx, &consumer, from, Some(REMOVAL_BATCH_LEN as u64))?;
+                let batch_len = ctx.internal_limit("cmd.pending_batch", REMOVAL_BATCH_LEN);
+                let ids = self.owned(ctx, &consumer, from, Some(batch_len))?;
                 for id in &ids {
                     ctx.delete_element(&self.keys.pending(&self.head, *id));
                 }
                 if let Some(collection) = relocated {
                     ctx.step(stream.key, collection)?;
                 }
-                next = ids.get(REMOVAL_BATCH_LEN - 1).and_then(|last| last.next());
+                next = ids.get(batch_len as usize - 1).and_then(|last| last.next());
             }
 
             let low = self.keys.owned(&self.head, consumer.number, Id::MIN);

@@ -49,7 +49,10 @@ impl<'k> ChunkWriter<'k> {
         header: Header,
         len: usize,
     ) -> Result<ChunkWriter<'k>, Failure> {
-        let layout = if len as u64 <= WIDE_STRING_BYTES_MAX && Feature::WIDE_PIECES.is_usable(ctx) {
+        // A detached string is always one wide chunk.
+        let wide_bytes_max =
+            ctx.internal_limit("cmd.wide_string_bytes", WIDE_STRING_BYTES_MAX).max(WHOLE_BYTES_MAX as u64);
+        let layout = if len as u64 <= wide_bytes_max && Feature::WIDE_PIECES.is_usable(ctx) {
             Feature::WIDE_PIECES.mark(ctx)?;
             ChunkLayout::Wide
         } else {

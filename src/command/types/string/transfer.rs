@@ -1,6 +1,7 @@
 //! Exports and imports strings, in pieces if they are long.
 
 use super::body::Body;
+use super::format::WIDE_BYTES;
 use super::pieces::Text;
 use crate::command::model::format::Encoding;
 use crate::command::types::transfer::{Importer, Receiver};
@@ -68,7 +69,11 @@ impl Importer for TextImporter {
 
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         // Whole pieces end at chunk boundaries, so no chunk is written twice.
-        self.write(ctx, key, self.bytes.len() / PIECE_BYTES * PIECE_BYTES)
+        let piece_bytes = WIDE_BYTES.max(ctx.internal_limit("cmd.import_bytes", PIECE_BYTES as u64) as usize);
+        match self.bytes.len() / piece_bytes {
+            0 => Ok(()),
+            pieces => self.write(ctx, key, pieces * piece_bytes),
+        }
     }
 
     fn end(&mut self, ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {

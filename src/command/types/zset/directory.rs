@@ -12,11 +12,11 @@ use super::cached_page::{CachedPage, PageEntry};
 use super::format::{FIRST, LAST, Page};
 use super::long::is_in_run;
 use super::run_index::RunIndexes;
-use crate::command::db::Companion;
+use crate::command::db::{Companion, Ctx};
 use std::ops::Range;
 
 /// Maximum fences per group. Larger groups are split.
-const GROUP_MAX: usize = if cfg!(test) { 4 } else { 256 };
+const GROUP_MAX: u64 = if cfg!(test) { 4 } else { 256 };
 /// Memory overhead per fence, excluding its end key.
 const FENCE_BYTES: usize = 48;
 
@@ -43,6 +43,7 @@ pub(super) struct At {
 #[derive(Debug)]
 pub(in crate::command) struct Directory {
     groups: Vec<Group>,
+    group_max: usize,
     bytes: usize,
     /// Cached pages at the low and the high end, from which commands pop entries.
     open: [Option<CachedPage>; 2],
@@ -58,14 +59,19 @@ impl Companion for Directory {
 impl Directory {
     /// Creates a directory from fences in ascending order. Returns `None` if they are out of order or the last page is
     /// missing.
-    pub(super) fn new(fences: impl IntoIterator<Item = (Vec<u8>, Page)>) -> Option<Directory> {
-        let mut directory = Directory { groups: Vec::new(), bytes: 0, open: [None, None], runs: RunIndexes::default() };
+    pub(super) fn new(ctx: &Ctx<'_>, fences: Vec<(Vec<u8>, Page)>) -> Option<Directory> {
+        Directory::with_groups(ctx.internal_limit("cmd.directory_group", GROUP_MAX).max(2) as usize, fences)
+    }
+
+    fn with_groups(group_max: usize, fences: impl IntoIterator<Item = (Vec<u8>, Page)>) -> Option<Directory> {
+        let mut directory =
+            Directory { groups: Vec::new(), group_max, bytes: 0, open: [None, None], runs: RunIndexes::default() };
         let mut before: Option<Vec<u8>> = None;
         for (end, page) in fences {
             if before.as_ref().is_some_and(|before| *before >= end) {
                 return None;
             }
-            if directory.groups.last().is_none_or(|group| group.fences.len() >= GROUP_MAX * 3 / 4) {
+            if directory.groups.last().is_none_or(|group| group.fences.len() >= group_max * 3 / 4) {
                 directory.groups.push(Group::default());
             }
             let group = directory.groups.last_mut().expect("there is one");
@@ -97,7 +103,7 @@ impl Directory {
             let (end, page) = self.get(at);
             (if at == last { LAST } else { end }.to_vec(), page)
         });
-        (Directory::new(fences).expect("the fences are in order"), self.live_before(first))
+        (Directory::with_groups(self.group_max, fences).expect("the fences are in order"), self.live_before(first))
     }
 
     /// Lists the cached pages.
@@ -220,8 +226,8 @@ impl Directory {
         group.live += u64::from(page.live);
         group.fences.insert(at.fence, Fence { end: end.into(), page });
         self.bytes += end.len() + FENCE_BYTES;
-        if group.fences.len() > GROUP_MAX {
-            let fences = group.fences.split_off(GROUP_MAX / 2);
+        if group.fences.len() > self.group_max {
+            let fences = group.fences.split_off(self.group_max / 2);
             let live = fences.iter().map(|fence| u64::from(fence.page.live)).sum();
             group.live -= live;
             self.groups.insert(at.group + 1, Group { fences, live });

@@ -43,8 +43,10 @@ const SPLIT_MIN: u64 = 4;
 pub(super) const TOMBSTONE_SLACK: u32 = if cfg!(test) { 4 } else { 128 };
 /// A page with at most this many entries is merged with the next one, if both together fill at most half a page.
 const MERGE_THRESHOLD: u32 = LIVE_MAX / 8;
-/// The number of entries in each page when a whole set is written.
-const BULK_LOAD_ENTRIES: usize = LIVE_MAX as usize * 3 / 4;
+
+fn live_max(ctx: &Ctx<'_>) -> u32 {
+    ctx.internal_limit("cmd.page_entries", LIVE_MAX.into()).max(SPLIT_MIN) as u32
+}
 
 const NEEDS_REWRITE: Failure = Failure::Text("ERR the sorted set has changed too often; rewrite it with ZRANGESTORE");
 
@@ -68,15 +70,23 @@ pub(super) struct PageWriter {
     /// The number of entries in the current page, and the store key of the last one.
     live: u32,
     last: Vec<u8>,
+    /// Entries per page, which leaves room for later insertions.
+    fill: u32,
 }
 
 impl PageWriter {
     pub(super) fn new(ctx: &Ctx<'_>, id: u64) -> PageWriter {
-        PageWriter { pages: Pages::new(ctx, id, 0), fences: Vec::new(), live: 0, last: Vec::new() }
+        PageWriter {
+            pages: Pages::new(ctx, id, 0),
+            fences: Vec::new(),
+            live: 0,
+            last: Vec::new(),
+            fill: live_max(ctx) * 3 / 4,
+        }
     }
 
     pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) {
-        if self.live as usize == BULK_LOAD_ENTRIES {
+        if self.live == self.fill {
             self.end_page(ctx, format::end_between(format::sort_key_of(&self.last), &format::sort_key(score, name)));
         }
         members::put(ctx, &self.pages.keys, score, name);
@@ -94,7 +104,7 @@ impl PageWriter {
 
     pub(super) fn finish(mut self, ctx: &mut Ctx<'_>) -> Pages {
         self.end_page(ctx, LAST.to_vec());
-        Pages { directory: Directory::new(self.fences).map(Box::new), changed: true, ..self.pages }
+        Pages { directory: Directory::new(ctx, self.fences).map(Box::new), changed: true, ..self.pages }
     }
 }
 
@@ -167,7 +177,7 @@ impl Pages {
             let (end, page) = format::parse_fence(key, value).ok_or_else(|| damaged("malformed sorted set fence"))?;
             fences.push((end.to_vec(), page));
         }
-        Ok(Directory::new(fences).ok_or_else(|| damaged("a sorted set has no last page"))?)
+        Ok(Directory::new(ctx, fences).ok_or_else(|| damaged("a sorted set has no last page"))?)
     }
 
     // --- reading ---
@@ -305,7 +315,7 @@ impl Pages {
         let sort_key = format::sort_key(score, name);
         let directory = self.load(ctx)?;
         let mut at = directory.find(&sort_key);
-        let live_max = ctx.internal_limit("cmd.page_entries", LIVE_MAX.into()).max(SPLIT_MIN) as u32;
+        let live_max = live_max(ctx);
         if directory.get(at).1.live >= live_max {
             at = self.split(ctx, at, &sort_key)?;
         }
