@@ -205,6 +205,10 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_message_after_withdrawal", "a closing session sends messages for an unconfirmed SSUBSCRIBE"),
     ("server_garbage_kept", "deleted collections are no longer counted, but are never freed"),
     ("recovery_forgets_metadata", "cluster-recover keeps the keys, but loses the users and shared settings"),
+    ("server_denials_uncounted", "INFO does not count the requests that channel permissions deny"),
+    ("server_expiring_keys_unreported", "INFO reports that no key has an expiry time"),
+    ("server_ready_without_replicas", "/readyz succeeds while min-replicas-to-write rejects all writes"),
+    ("server_reset_keeps_name", "a connection keeps its name after RESET"),
     ("server_disk_stays_full", "a flush that failed on a full disk is not retried until a restart"),
 ];
 

@@ -156,6 +156,7 @@ pub fn checker(kind: &str) -> &'static str {
         "stale-metadata" | "lost-setting" => "registers",
         "false-refusal" | "stranger-admitted" => "members",
         "old-node-misreads" => "releases",
+        "wrong-report" => "audits",
         "no-progress" => "liveness",
         "unbounded" => "disk and memory bounds",
         "data-given-up" => "automatic repairs",

@@ -3,6 +3,8 @@
 use super::state::Replies;
 use super::{Command, Flow, SYNTAX, SessionState, client, integer, subscribe, tracking, transaction};
 use crate::command::registry::{ALLOW_BUSY, CONNECTION, FAST, Keys, LOADING, NO_AUTH, NOSCRIPT, STALE};
+use crate::env::Env;
+use crate::planted;
 use crate::resp::Protocol;
 use crate::server::Server;
 use crate::server::auth::Principal;
@@ -61,10 +63,11 @@ fn quit(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
 fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     state.client.notes(|notes| {
-        notes.name.clear();
         notes.no_evict = false;
         notes.no_touch = false;
         notes.monitors = false;
+        planted!(server.env, "server_reset_keeps_name" => return);
+        notes.name.clear();
     });
 
     state.no_touch = false;

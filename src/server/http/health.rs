@@ -2,6 +2,8 @@
 
 use crate::base::health::HealthState;
 use crate::command::refusals::UNREADY_BY_MAXMEMORY;
+use crate::env::Env;
+use crate::planted;
 use crate::server::Server;
 use crate::server::cluster::view::LeaseState;
 
@@ -86,7 +88,9 @@ pub(super) fn serves_all(server: &Server) -> Verdict {
     }
 
     unless(server.saves.refuses_writes(), "writes are refused, since the last snapshot has failed")?;
-    unless(server.backend.databases().lacks_replicas(), "writes are refused by min-replicas-to-write")?;
+    let lacks_replicas = server.backend.databases().lacks_replicas();
+    planted!(server.env, "server_ready_without_replicas" => let lacks_replicas = false);
+    unless(lacks_replicas, "writes are refused by min-replicas-to-write")?;
     unless(server.memory.is_used_up(), UNREADY_BY_MAXMEMORY.0)?;
     unless(server.pause.blocks_writes(&server.env), "writes are paused")
 }

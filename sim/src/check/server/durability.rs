@@ -121,6 +121,7 @@ impl ServerModel {
 
     /// Records a process exit. A slow disk may delay a graceful shutdown, but the final sync is still required.
     pub(crate) fn end_node(&mut self, node: u8, is_graceful: bool) {
+        self.note_last_role(node);
         let now_ns = now_ns();
         let persists = self.has_log(node) || !self.setting(node, "save").is_empty();
         let has_synced_all = is_graceful && persists && count("an orderly end syncs all writes", !has_bad_disk(node));
@@ -565,6 +566,13 @@ impl ServerModel {
     pub(crate) fn stores(&self, name: &str) -> bool {
         let key = (0, name.into());
         self.copies.values().filter_map(|copy| copy.content.as_ref()).any(|content| content.contains_key(&key))
+    }
+
+    /// Counts the keys that a node serves in a database, and those among them that have an expiry time.
+    pub(crate) fn key_counts(&self, node: u8, db: usize) -> [usize; 2] {
+        let all = (0..self.groups).filter_map(|group| self.content(node, group)).flatten();
+        let keys = all.filter(|(key, _)| key.0 == db);
+        [keys.clone().count(), keys.filter(|(_, value)| value.entry.expiry.is_some()).count()]
     }
 
     /// Returns the live data size, counting the largest copy of each group.

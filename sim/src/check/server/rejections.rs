@@ -48,6 +48,8 @@ pub(crate) struct RejectionCauses {
     changed_settings: BTreeSet<Vec<u8>>,
     /// The nodes whose current process was told to stop.
     stopping: BTreeSet<u8>,
+    /// The nodes that may have stopped as replicas. A replica remembers its master, even without `replicaof`.
+    former_replicas: BTreeSet<u8>,
     /// Since when all nodes have been healthy, with no restart or membership change.
     healthy_ns: Option<u64>,
     pub(crate) has_had_old_node: bool,
@@ -176,8 +178,17 @@ impl ServerModel {
         !self.setting(node, name).is_empty() || self.causes.changed_settings.contains(name.as_bytes())
     }
 
+    /// Records the role that a node's next process may inherit.
+    pub(super) fn note_last_role(&mut self, node: u8) {
+        if self.may_be_replica(node) {
+            self.causes.former_replicas.insert(node);
+        }
+    }
+
     fn may_be_replica(&self, node: u8) -> bool {
-        self.is_configured(node, "replicaof") || self.causes.was_requested(node, &["replicaof", "failover"])
+        self.is_configured(node, "replicaof")
+            || self.causes.former_replicas.contains(&node)
+            || self.causes.was_requested(node, &["replicaof", "failover"])
     }
 
     fn may_be_loading(&self, ErrorReply { node, asked_ns, .. }: ErrorReply<'_>) -> bool {

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Maximum number of seeds stored per finding. The rest are only counted.
 const OTHER_SEEDS_MAX: usize = 8;
 /// After this many `node` runs, a rule that was never applied fails the sweep.
-const RUNS_FOR_ALL_RULES: u64 = 3000;
+const RUNS_FOR_ALL_RULES: u64 = 1000;
 
 /// Tracks progress through one profile's seed range.
 #[derive(Debug, Default)]

@@ -4,7 +4,8 @@
 //! shutdown saves. These checks therefore run after the clients have finished. Each creates work for one job, and then
 //! watches the simulated disk, the network or the model without asking the server.
 //!
-//! **Invariant:** every job finishes within the recovery timeout. **Tripped by** `scrub_never_starts`.
+//! **Invariant:** every job finishes within the recovery timeout. **Tripped by** `scrub_never_starts` and
+//! `server_disk_stays_full`.
 
 use super::backups::{TARGET, TARGET_FLAG};
 use super::case::{MASTER, Topology};
@@ -16,6 +17,7 @@ use super::shared::{now_ns, world};
 use super::supervisor::{PORT, engine_dir, setting};
 use crate::base::chooser::Salted;
 use crate::roll;
+use crate::runtime::disk::DATA_DIR;
 use crate::runtime::exemptions::{Cause, DISK, Nodes, count, is_exempt, since};
 use aidb::env::Env;
 use std::collections::BTreeMap;
@@ -46,8 +48,7 @@ impl Client {
         let value = |name| setting(&self.shared, node, name);
         let is_in_memory = value("engine") == "memory";
         let has_room = value("maxmemory").is_empty();
-        let has_true_clock =
-            self.shared.with(|state| state.stepped.is_empty()) && !is_exempt(&[Cause::Clock], Nodes::All, since(0));
+        let has_true_clock = self.has_true_clock();
         // A failed rewrite is retried only after a minute.
         let may_rewrite = value("appendonly") == "yes" && !is_exempt(DISK, Nodes::One(node), since(now_ns()));
         let keeps_running = self.shared.workload().last_blow.is_none();
@@ -56,6 +57,7 @@ impl Client {
 
         let mut jobs: Vec<(bool, &'static str, JobCheck)> = vec![
             (!is_in_memory, "the scrub reads every table", Client::await_scrub),
+            (!is_in_memory && !self.shared.topology().is_cluster(), "a failed flush is retried", Client::await_flush),
             (has_room && has_true_clock, "untouched keys and fields expire", Client::await_expiry),
             (
                 is_in_memory && has_room && has_true_clock && has_save_point,
@@ -65,15 +67,23 @@ impl Client {
             (is_in_memory && has_room && may_rewrite, "a growing AOF is rewritten", Client::await_rewrite),
             (has_backups && has_true_clock, "a scheduled backup is taken", Client::await_backup),
             (!self.shared.topology().is_cluster(), "an idle client is closed", Client::await_idle_timeout),
-            (is_in_memory && has_room && keeps_running, "deleted collections are freed", Client::leave_garbage),
         ];
         jobs.retain(|(is_enabled, ..)| *is_enabled);
         let (_, rule, check) = random.pick(&jobs);
         count(rule, true);
         check(self, node);
+
+        if is_in_memory && has_room && keeps_running {
+            count("deleted collections are freed", true);
+            self.leave_garbage();
+        }
     }
 
-    fn configure(&mut self, node: u8, settings: &str) {
+    pub(super) fn has_true_clock(&self) -> bool {
+        self.shared.with(|state| state.stepped.is_empty()) && !is_exempt(&[Cause::Clock], Nodes::All, since(0))
+    }
+
+    pub(super) fn configure(&mut self, node: u8, settings: &str) {
         self.retry_until_ok(|client| {
             let outcome = client.ask_node(node, format!("CONFIG SET {settings}"));
             if outcome.is_done() { Ok(()) } else { Err(format!("CONFIG SET keeps failing; {settings}: {outcome:?}")) }
@@ -101,6 +111,25 @@ impl Client {
                 is_done &= reads >= *targets.entry(path).or_insert(reads + 2);
             }
             overdue_unless(is_done, "the scrub")
+        });
+    }
+
+    /// Makes a flush fail on a full disk, and then frees the space.
+    fn await_flush(&mut self, node: u8) {
+        let tables = || paths_on(node, |path| path.ends_with(".sst"));
+        let set_quota = |quota| world().disks[usize::from(node)].borrow_mut().quota = quota;
+        self.error_of("incr unflushed");
+        let before = tables();
+        set_quota(Some((DATA_DIR, 0)));
+        self.ask_node(node, "COMPACT");
+        self.env.sleep(SECOND / 4);
+        set_quota(None);
+
+        self.retry_until_ok(|client| {
+            // The first request has no effect if an earlier `COMPACT` is still running.
+            client.ask_node(node, "COMPACT");
+            client.error_of("incr unflushed");
+            overdue_unless(tables().iter().any(|path| !before.contains(path)), "the retry of a flush")
         });
     }
 
@@ -143,7 +172,7 @@ impl Client {
     }
 
     /// Deletes collections that are too large to be freed inline. The final heap check notices if they remain.
-    fn leave_garbage(&mut self, _: u8) {
+    fn leave_garbage(&mut self) {
         self.error_of(&format!("rpush original{}", " v*3000".repeat(100)));
         for _ in 0..24 {
             self.error_of("copy original garbage");

@@ -201,7 +201,7 @@ impl Client {
     }
 
     /// Returns a node's response to a `GET`, reading until the connection closes or times out.
-    fn http_get(&self, node: u8, path: &str) -> String {
+    pub(super) fn http_get(&self, node: u8, path: &str) -> String {
         let deadline_ns = deadline(self.patience_ms);
         let Ok(mut connection) = Connection::open((node, HTTP_PORT), deadline_ns) else { return String::new() };
         let _ = connection.write_bytes(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes(), deadline_ns);

@@ -79,11 +79,13 @@ impl Client {
         client.is_quiet = true;
         client.patience_ms = SHORT_TIMEOUT_MS;
 
+        self.shared.with(|state| state.background_writers += 1);
         self.env.spawn_local("client that never rests", move || {
-            while !client.shared.with(|state| state.is_over) {
+            while !client.shared.with(|state| state.has_stopped_clients) {
                 client.route_one(client.shared.pick(MASTER), command("INCR pulse"));
                 client.env.sleep(PULSE_INTERVAL);
             }
+            client.shared.with(|state| state.background_writers -= 1);
         });
     }
 

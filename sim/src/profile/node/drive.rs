@@ -135,9 +135,13 @@ fn run_driver(env: &SimEnv, shared: &Shared) {
             }
             state.targets.push(TargetCopy::of(node, None));
         }
-        state.is_over = true;
+        state.has_stopped_clients = true;
     });
-    // The background writer has a write in flight.
+    while shared.with(|state| state.background_writers) > 0 {
+        env.sleep(SERVICE_POLL_INTERVAL);
+    }
+    operator.audit();
+    shared.with(|state| state.is_over = true);
     add_exemption(Cause::Crash, Nodes::All, Lasts::ToTheEnd);
     operator.check_heaps();
     env.crash_nodes(None, None);

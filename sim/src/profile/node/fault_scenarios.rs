@@ -152,7 +152,13 @@ impl Client {
             let _ = self.save(*node, false);
             self.ask_node(*node, "BGREWRITEAOF");
         }
-        self.write_for(master, 2000);
+        let is_rejecting = self.write_for(master, 2000).is_none();
+        if is_rejecting && members.len() == 1 && setting(&self.shared, master, "maxmemory").is_empty() {
+            let is_ready = (0..3).all(|_| self.write_for(master, 200).is_none() && self.ask_readiness(master).is_ok());
+            if self.is_calm("a server that rejects writes is not ready") && is_ready {
+                self.env.violation("false-readiness", "a server is ready while its full disk rejects writes");
+            }
+        }
         set_quota(None);
         self.env.tell(|| "all disks have space again".to_owned());
 

@@ -34,6 +34,7 @@
 //! | `healing.rs`, `drills.rs` | checks and operations that must succeed after the last fault |
 //! | `every_command.rs` | each data command must succeed after the last fault |
 //! | `background_jobs.rs` | deadlines for background jobs |
+//! | `audit/` | what the servers report about themselves, and whether settings take effect |
 //! | `drive.rs` | the run |
 //!
 //! | checker | file | kinds of violation |
@@ -54,6 +55,7 @@
 
 mod admin_requests;
 mod aging;
+mod audit;
 mod background_jobs;
 mod backups;
 mod bounds;
@@ -137,8 +139,12 @@ const CLIENT_VISIBLE_RAFT_BUGS: [&str; 2] = ["raft_ack_before_sync", "raft_reply
 pub(super) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)> {
     use aidb::{command, persistence, replication, repository};
 
-    let handlers = if command::HAS_HANDLER_BUGS { command::HANDLER_PLANTED_BUGS } else { &[] };
-    let single = [command::PLANTED_BUGS, handlers, persistence::PLANTED_BUGS].concat();
+    let mut single = [command::PLANTED_BUGS, persistence::PLANTED_BUGS].concat();
+    if command::HAS_HANDLER_BUGS {
+        single.extend(command::HANDLER_PLANTED_BUGS);
+        // The other step bugs need a crash within one command, which `step_scenarios.rs` injects at every operation.
+        single.extend(command::STEP_PLANTED_BUGS.iter().filter(|(bug, _)| *bug == "cmd_step_marker_kept"));
+    }
     let mut replicas = [replication::PLANTED_BUGS, command::FOLLOW_PLANTED_BUGS].concat();
     let server = Program::installed().map_or(&[][..], |program| program.planted_bugs);
 

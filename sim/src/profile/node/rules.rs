@@ -1,5 +1,6 @@
 //! The rules that a long sweep must apply at least once, and the scenarios that it uses to reach the rare ones.
 
+use super::audit::AUDITS;
 use super::case::{Action, DiskFault, Interruption, Removal, Topology, Trouble};
 use super::production::BEYOND_BUDGET;
 
@@ -90,6 +91,12 @@ pub(crate) const RARE_RULES: &[RareRules] = &[
         flags: &[],
         actions: &[Action::Trouble(Trouble::Failovers(Interruption::Crash, Interruption::Transfer))],
     },
+    RareRules {
+        rules: &["a server that rejects writes is not ready"],
+        topologies: &[SINGLE],
+        flags: &[],
+        actions: &[Action::Trouble(Trouble::FullDisks)],
+    },
 ];
 
 /// Rules that ordinary seeds apply often enough.
@@ -102,6 +109,7 @@ const COMMON_RULES: &[&str] = &[
     "a command keeps the laws of its row",
     "a connection ends after its replies",
     "a dropped write stays at the last master",
+    "a failed flush is retried",
     "a growing AOF is rewritten",
     "a node acts on the latest metadata",
     "a node ends after SIGTERM",
@@ -134,7 +142,7 @@ const COMMON_RULES: &[&str] = &[
 ];
 
 pub(crate) fn required_rules() -> impl Iterator<Item = &'static str> {
-    RARE_RULES.iter().flat_map(|rare| rare.rules).chain(COMMON_RULES).copied()
+    RARE_RULES.iter().flat_map(|rare| rare.rules).chain(COMMON_RULES).copied().chain(AUDITS.map(|(rule, ..)| rule))
 }
 
 #[cfg(test)]

@@ -135,6 +135,9 @@ pub(super) struct State {
     /// When all nodes were first seen healthy and upgraded.
     pub(super) upgraded: Option<Time>,
     pub(super) is_over: bool,
+    /// The number of clients that write continuously, and whether they have been told to stop.
+    pub(super) background_writers: u32,
+    pub(super) has_stopped_clients: bool,
     /// Whether the faults have ended.
     pub(super) is_healing: bool,
     /// Hit counts per coverage point.

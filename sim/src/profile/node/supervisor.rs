@@ -33,7 +33,9 @@ const RESTART_DELAY_MS: u32 = 500;
 /// How often nodes renew their start records in runs that copy a live directory.
 pub(super) const RENEWAL_MS: u64 = 500;
 /// With these limits, a hundred elements behave like a large collection.
-const LOW_LIMITS: [(&str, u64); 7] = [
+const LOW_LIMITS: [(&str, u64); 9] = [
+    ("cmd.directory_group", 3),
+    ("cmd.import_bytes", 512),
     ("cmd.json_leaf_bytes", 512),
     ("cmd.json_page_leaves", 3),
     ("cmd.small_bytes", 1),
@@ -45,6 +47,8 @@ const LOW_LIMITS: [(&str, u64); 7] = [
 /// A fixed lower bound for the Lua state's memory usage. The real size depends on addresses and would make eviction
 /// nondeterministic.
 const LUA_BYTES: (&str, u64) = ("server.lua_bytes", 16 << 10);
+/// Replaces the real process ID in reports, which would make runs nondeterministic.
+const PROCESS_ID: (&str, u64) = ("server.process_id", 1);
 /// With these limits, a group's snapshot has many chunks, which are sent one at a time.
 const SMALL_CHUNKS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)];
 
@@ -98,7 +102,7 @@ fn set_limits(shared: &Shared, node: u8) {
     let mut machines = world.machines.borrow_mut();
     let limits = &mut machines.get(node).limits;
 
-    limits.extend([LUA_BYTES]);
+    limits.extend([LUA_BYTES, PROCESS_ID]);
     if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
         limits.insert("cluster_groups", groups.into());
     }
