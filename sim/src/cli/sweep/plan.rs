@@ -208,12 +208,12 @@ impl Plan {
 
     /// Returns whether a rule was never applied, although the sweep was long enough to reach them all.
     pub(super) fn has_missed_rules(&self) -> bool {
-        let is_long =
-            |progress: &ProfileProgress| progress.profile == Profile::Node && progress.done >= RUNS_FOR_ALL_RULES;
+        let node_ranges = self.profiles.iter().filter(|progress| progress.profile == Profile::Node);
+        let runs: u64 = node_ranges.map(|progress| progress.done).sum();
         // Many rules need a cluster, which needs Linux.
         cfg!(target_os = "linux")
             && self.favors_rare_rules
-            && self.profiles.iter().any(is_long)
+            && runs >= RUNS_FOR_ALL_RULES
             && !self.unapplied_rules().is_empty()
     }
 
