@@ -153,10 +153,10 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "reads the sources, not a database")]
     fn the_tables_match_the_rules_that_checkers_count() {
         let mut code = String::new();
-        for dir in ["check/server", "profile/node"] {
+        for dir in ["check/server", "profile/node", "profile/node/audit"] {
             for entry in std::fs::read_dir(format!("{}/src/{dir}", env!("CARGO_MANIFEST_DIR"))).unwrap() {
                 let path = entry.unwrap().path();
-                if !path.ends_with("rules.rs") {
+                if path.extension().is_some() && !path.ends_with("rules.rs") {
                     code.extend(std::fs::read_to_string(path).unwrap().lines().map(str::trim));
                 }
             }
