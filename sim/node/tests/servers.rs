@@ -6,7 +6,7 @@ use aidb_sim::campaign::{self, fingerprint};
 use aidb_sim::case::Case;
 use aidb_sim::profile::Profile;
 use aidb_sim::profile::node::case::{
-    Action, DiskFault, Flag, Obstacle, Op, Round, Step, Stop, Talk, Topology, Trouble, Workload,
+    Action, DiskFault, Flag, Obstacle, Op, Procedure, Round, Step, Stop, Talk, Topology, Trouble, Workload,
 };
 use aidb_sim::test_scale::scaled;
 use std::io::Write;
@@ -95,6 +95,19 @@ fn assert_rounds_detect(bug: &str, kind: &str, (topology, flags): (Topology, &[&
 }
 
 const SINGLE: (Topology, &[&str]) = (Topology::Single, &[]);
+
+/// The first AOF rewrite starts by writing a manifest without parts, which must not pass for restored data.
+#[test]
+fn a_restore_is_repeated_after_a_power_loss_in_its_first_aof_rewrite() {
+    let flags = ["engine memory", "appendonly yes", "save ", "backup-target /backups"];
+    let restore = |(id, disk_writes)| {
+        let action = Action::Follow(Procedure::RestoreIfEmpty, Some(disk_writes));
+        Step::Client { id, client: 0, op: Op { pause_ms: 0, node: 1, action } }
+    };
+    let steps = (0..).zip((24..64).step_by(8)).map(restore).collect();
+    let case = case_without_faults(0, Topology::Single, &flags, steps, &[]);
+    assert_eq!(Profile::Node.run(&case).outcome.violation, None);
+}
 
 #[test]
 fn time_follows_the_order_of_scripts() {

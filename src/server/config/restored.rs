@@ -11,6 +11,7 @@ use std::io::ErrorKind;
 use super::parameters::Parameter;
 use super::{Config, EngineKind, setting};
 use crate::env::{Disk, Env, OpenMode, read_file, write_file_atomic};
+use crate::persistence::append_only::{Files, LogPaths};
 use crate::repository::INCOMPLETE;
 use crate::repository::restore::{RECORDED_SETTINGS, SETTINGS_FILE, UNUSED_LINE};
 use crate::server::error::{ServerError, failure};
@@ -121,14 +122,20 @@ impl Config {
 
     /// Returns whether the data directory contains files that the configured engine would load.
     pub(crate) fn has_data(&self) -> bool {
-        let log_dir = self.value(setting::APPENDDIRNAME);
-        let log = self.value(setting::APPENDFILENAME);
         match self.engine {
             EngineKind::Aidb => self.has_file("CURRENT"),
-            EngineKind::Memory => {
-                [&self.dbfilename, &format!("{log_dir}/{log}.manifest"), &log].iter().any(|name| self.has_file(name))
-            }
+            EngineKind::Memory => self.has_file(&self.dbfilename) || self.has_aof(),
         }
+    }
+
+    /// Returns whether there is an append-only file, even if it is unreadable. An interrupted first rewrite leaves a
+    /// manifest with nothing to load, which does not count.
+    fn has_aof(&self) -> bool {
+        let dir_name = self.value(setting::APPENDDIRNAME);
+        let file_name = self.value(setting::APPENDFILENAME);
+        let exists = self.has_file(&format!("{dir_name}/{file_name}.manifest")) || self.has_file(&file_name);
+        let paths = LogPaths { data_dir: self.data_dir.clone(), dir_name, file_name };
+        exists && !Files::find(&HostEnv, &paths).is_ok_and(|files| files.is_empty())
     }
 
     /// Returns whether a file exists in the data directory, even if it is unreadable.
