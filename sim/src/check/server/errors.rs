@@ -6,7 +6,7 @@ use aidb::base::template::Template;
 use aidb::command::{Failure, refusals};
 
 /// Error codes that depend on the server's state rather than its data.
-const STATE_CODES: [&str; 5] = ["READONLY", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];
+const STATE_CODES: [&str; 6] = ["LOADING", "READONLY", "MASTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];
 /// State-dependent errors that use the generic code `ERR` or `TRYAGAIN`.
 const STATE_TEXTS: [Template; 7] = [
     refusals::STORE_FAILED,
