@@ -69,7 +69,10 @@ pub(super) fn check_settings(audit: &mut Audit<'_>) -> AuditResult {
     }
 
     let after = all_settings(audit)?;
-    before.iter().try_for_each(|(name, value)| expect_equal(name, after.get(name), Some(value)))
+    for (name, value) in &before {
+        expect_equal(name, after.get(name), Some(value))?;
+    }
+    Ok(())
 }
 
 /// Returns which requests a user may send, after checking that `ACL DRYRUN` predicts it.

@@ -300,7 +300,10 @@ fn compare(operator: &mut AuditProbe, peers: &[AuditedPeer]) -> AuditResult {
         ("pubsubshard_channels", subscribed_names(peers, 2).len()),
         ("aidb_key_waiting_clients", 0),
     ];
-    gauges.into_iter().try_for_each(|(name, expected)| expect_field(&info, name, expected))
+    for (name, expected) in gauges {
+        expect_field(&info, name, expected)?;
+    }
+    Ok(())
 }
 
 /// Checks that a message reaches exactly its subscribers, and that `PUBLISH` and `PUBSUB` count them.

@@ -160,7 +160,12 @@ const CREATIONS: [(&str, char); 6] = [
 
 /// Checks that a key's life is announced for exactly the enabled event classes, and to a tracking client's redirect.
 pub(super) fn check_events(audit: &mut Audit<'_>) -> AuditResult {
-    let classes: String = "$lshztgxn".chars().filter(|_| audit.random.one_in(2)).collect();
+    let mut classes = String::new();
+    for class in "$lshztgxn".chars() {
+        if audit.random.one_in(2) {
+            classes.push(class);
+        }
+    }
     audit.set("notify-keyspace-events", &format!("K{classes}"))?;
     audit.set("tracking-table-max-keys", "0")?;
     let mut subscriber = audit.connect()?;

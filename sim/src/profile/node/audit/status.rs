@@ -76,9 +76,10 @@ fn check_health(audit: &Audit<'_>, node: u8, info: &str) -> AuditResult {
     for name in ["loading", "aidb_disk_damaged_files", "aidb_disk_nearly_full", "aidb_pool_waiting_clients"] {
         expect_equal(name, count_field(info, name), 0)?;
     }
-    ["/healthz", "/readyz", "/readyz?reads", "/readyz?clients"]
-        .into_iter()
-        .try_for_each(|path| audit.expect_probe(node, path, true))
+    for path in ["/healthz", "/readyz", "/readyz?reads", "/readyz?clients"] {
+        audit.expect_probe(node, path, true)?;
+    }
+    Ok(())
 }
 
 fn check_role(audit: &Audit<'_>, node: u8, info: &str, probe: &mut AuditProbe) -> AuditResult {
