@@ -383,3 +383,23 @@ fn a_scan_page_fits_into_the_pool() {
     let memory = Arc::new(RequestMemory::new(client.databases.memory_pool()));
     assert_eq!(run_charged(&client, &memory, "HSCAN h 0 COUNT 100"), Executed::Done);
 }
+
+#[test]
+fn the_memory_store_stops_building_a_reply_that_does_not_fit() {
+    let long = format!("#{}", "v".repeat(900));
+    for (fill, reads) in [
+        (numbered("RPUSH k", 600, &long), "LRANGE k 0 -1;SORT k ALPHA"),
+        (numbered("SADD k", 600, &long), "SMEMBERS k;SUNION k k"),
+        (numbered("ZADD k", 600, &format!("# {long}")), "ZRANGE k 0 -1;ZUNION 2 k k"),
+        (format!("XADD k * f {};", long.repeat(30)).repeat(20) + "XLEN k", "XRANGE k - +"),
+    ] {
+        let mut client = memory();
+        begin_replies(&mut client, &fill);
+        client.databases.memory_pool().set_limits(200_000, 200_000);
+        for request in reads.split(';') {
+            let memory = Arc::new(RequestMemory::new(client.databases.memory_pool()));
+            assert_eq!(run_charged(&client, &memory, request), Executed::Unlocked, "{request}");
+            assert!(memory.shortage() < 300_000, "{request} built {} bytes", memory.shortage());
+        }
+    }
+}

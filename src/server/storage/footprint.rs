@@ -12,6 +12,8 @@ const STORED_ARG_BYTES: usize = 256;
 const OTHER_ARG_BYTES: usize = 48;
 /// The overhead of a list or set element in the memory engine, where it bypasses the overlay and the write batch.
 const IN_PLACE_ARG_BYTES: usize = 176;
+/// The longest string that is stored in its key's record.
+const INLINE_BYTES_MAX: usize = 16 << 10;
 /// A change exists in the batch's overlay and in the write batch.
 const LOCAL_COPIES: usize = 2;
 /// A cluster leader also keeps it among the uncommitted writes, in the Raft log and in messages to its followers.
@@ -54,6 +56,9 @@ impl Footprint {
         let estimate = bytes * self.copies + (args.len() - 1) * arg_bytes;
         if spec.group == HASH {
             estimate + longest * HASH_COPIES
+        } else if self.is_in_memory && spec.group == STRING && longest <= INLINE_BYTES_MAX {
+            // The store copies inline strings again, and the write batch doubles as it grows beyond the first one.
+            estimate + 2 * bytes - longest
         } else if self.is_in_memory && [LIST, STRING].contains(&spec.group) {
             // A long value is copied only once, into the store. The remaining half covers the store's overhead.
             estimate - longest / 2

@@ -42,9 +42,12 @@ impl ElementCursor {
     ) -> Result<bool, Failure> {
         let is_counted = self.left != u64::MAX;
         let mut walk = ctx.work.elements.walk(ctx.store, &self.low, &self.high, self.backward)?;
+        let mut visited_bytes = 0;
         while self.left > 0
             && let Some((raw, value)) = walk.next()?
         {
+            visited_bytes += raw.len() - records::ELEMENT_PREFIX_BYTES + value.len();
+            ctx.reserve_visited(visited_bytes)?;
             visit(raw, value)?;
             self.left -= u64::from(is_counted);
             if budget.spend(raw.len() + value.len()).is_break() {

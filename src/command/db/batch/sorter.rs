@@ -6,6 +6,7 @@
 //! deletes the id. [`SortedRows`] merges the runs from that snapshot, and can therefore outlive the command.
 //!
 //! If the disk has little room, the rows may instead use the whole pool, for which the command may have to wait.
+//! The memory engine never spills.
 //!
 //! **Limits:** the merge holds one block per run. To limit the number of runs, later runs are made larger. The memory
 //! needed is therefore proportional to the square root of the input: about 8 MiB for 1 GiB of small rows.
@@ -17,7 +18,7 @@ use crate::base::coding::{Decoder, put_slice, put_u64};
 use crate::base::memory_pool::Reservation;
 use crate::command::db::format::{copy_key, sort_block_key};
 use crate::command::db::{Ctx, damaged, records};
-use crate::command::model::request_memory::RequestMemory;
+use crate::command::model::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 use crate::command::store::Store;
 use crate::command::{Failure, Outcome};
 use crate::lsm::{Value, WriteBatch};
@@ -109,6 +110,7 @@ pub(in crate::command) struct Sorter<'c> {
     len: u64,
     /// The memory that the rows may use before the sorter has to reserve more or spill.
     granted_bytes: usize,
+    may_spill: bool,
     run_bytes_max: usize,
     step_bytes: usize,
     reservation: Option<Reservation>,
@@ -144,7 +146,8 @@ impl<'c> Sorter<'c> {
             bytes: Vec::new(),
             buffered_rows: 0,
             len: 0,
-            granted_bytes: step_bytes,
+            granted_bytes: if ctx.takes_steps() { step_bytes } else { SMALL_BYTES_MAX },
+            may_spill: ctx.takes_steps(),
             run_bytes_max: ctx.internal_limit("cmd.sort_run_bytes", run_bytes_max as u64) as usize,
             step_bytes,
             reservation: None,
@@ -178,8 +181,24 @@ impl<'c> Sorter<'c> {
         self.buffered_rows += 1;
 
         let used = self.bytes.len() + self.buffered_rows * SORT_BYTES_PER_ROW;
-        if used > self.granted_bytes && !self.grow(used) {
+        if used <= self.granted_bytes {
+            return;
+        }
+        if !self.may_spill {
+            self.outcome = self.grow_in_memory(used);
+        } else if !self.grow(used) {
             self.outcome = if self.lacks_disk() { self.grow_with_priority(used) } else { self.spill() };
+        }
+    }
+
+    /// Reserves room for more rows and for the result made from them, unless the command is a removal.
+    #[cold]
+    fn grow_in_memory(&mut self, used: usize) -> Outcome {
+        self.granted_bytes = used + SMALL_BYTES_MAX;
+        let total = self.batch_bytes + self.granted_bytes.max(2 * self.bytes.len());
+        match &self.memory {
+            Some(memory) if !self.writer.may_use_reserve && !memory.try_reserve(total) => Err(shortage(memory, total)),
+            _ => Ok(()),
         }
     }
 
@@ -222,8 +241,7 @@ impl<'c> Sorter<'c> {
                 reservation.resize(reservation.bytes() + moved);
             } else if !reservation.try_resize(wanted) {
                 // Asking for more than the shared limit makes the server shrink its caches before the next attempt.
-                memory.set_shortage(pool.shared_limit().saturating_add(self.step_bytes));
-                return Err(Error::invalid_argument("the memory pool is exhausted").into());
+                return Err(shortage(memory, pool.shared_limit().saturating_add(self.step_bytes)));
             }
         }
 
@@ -314,6 +332,12 @@ impl<'c> Sorter<'c> {
         };
         Ok(SortedRows { source, left: self.len, _reservation: self.reservation.take() })
     }
+}
+
+/// Records that the command has to wait for `bytes`, and returns the failure that ends this attempt.
+fn shortage(memory: &RequestMemory, bytes: usize) -> Failure {
+    memory.set_shortage(bytes);
+    Error::invalid_argument("the memory pool is exhausted").into()
 }
 
 impl Drop for Sorter<'_> {

@@ -165,6 +165,16 @@ impl Ctx<'_> {
         Ok(self.work.collected.working_set.reserve(bytes)?)
     }
 
+    /// Reserves memory for the `bytes` of elements that a command has read so far, if it keeps them all because it takes
+    /// no steps. A script gets a second copy. Removals are exempt, because they are the way to free memory.
+    #[inline]
+    pub(in crate::command) fn reserve_visited(&self, bytes: usize) -> Outcome {
+        if bytes <= SMALL_BYTES_MAX || self.takes_steps() || self.work.collected.is_cleanup {
+            return Ok(());
+        }
+        self.reserve_reply(if self.is_called { 2 * bytes } else { bytes })
+    }
+
     /// Changes the memory reserved for the running script from `before` to `now` bytes.
     ///
     /// # Errors

@@ -184,7 +184,7 @@ pub(super) fn reply_range(
         if is_full {
             rest.get_or_insert((id, emitted));
         } else {
-            outcome = reply_entry(out, id, value);
+            outcome = reply_entry(out, id, value).and_then(|()| ctx.reserve_visited(out.len() - start));
             is_full = budget.spend(value.len()).is_break();
         }
         emitted += 1;

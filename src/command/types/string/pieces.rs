@@ -158,7 +158,7 @@ impl Pieces {
     pub(super) fn reply(&self, ctx: &Ctx<'_>, from: u64, to: u64, out: &mut Encoder) -> Outcome {
         let len = (to - from) as usize;
         if len / 2 <= ctx.step_budget().bytes() {
-            ctx.reserve_reply(len)?;
+            ctx.reserve_reply(if ctx.is_called() { 2 * len } else { len })?;
             return out.bulk_in_parts(len, |out| self.read(ctx, from, to, &mut |bytes| out.raw(bytes)));
         }
 

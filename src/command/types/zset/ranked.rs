@@ -46,10 +46,13 @@ impl Ranked {
         }
 
         let mut walk = ctx.elements(&from, &to, span.backward)?;
+        let mut visited_bytes = 0;
         for _ in 0..span.limit {
             let Some((key, value)) = walk.next()? else { break };
             let (_, score, name) =
                 format::parse_entry(key, value).ok_or_else(|| damaged("malformed sorted set entry"))?;
+            visited_bytes += size_of_val(&score) + name.len();
+            ctx.reserve_visited(visited_bytes)?;
             if visit(score, name).is_break() {
                 break;
             }
