@@ -128,6 +128,12 @@ fn other_stepwise_types_match_the_memory_store() {
 }
 
 #[test]
+fn a_union_groups_ordered_and_unordered_members() {
+    let setup = [numbered("ZADD z", 60, "0 m#"), numbered("SADD s", 140, "m#")];
+    compare(&setup, "ZUNIONSTORE z 2 z s,ZUNIONSTORE z 2 s s", "ZRANGE z 0 -1 WITHSCORES");
+}
+
+#[test]
 fn a_large_pop_divides_a_set() {
     for (count, pool_bytes) in [(30, usize::MAX), (30, 100), (220, usize::MAX)] {
         let (mut client, _) = stepwise();

@@ -76,12 +76,18 @@ impl RowOrder {
             return;
         }
 
-        let tiebreaker = |(_, at): &(u64, usize)| self.tiebreaker(row_at(*at));
+        let mut resolved = Vec::new();
         for tied in slots.chunk_by_mut(|a, b| a.0 == b.0).filter(|tied| tied.len() > 1) {
+            resolved.clear();
+            resolved.extend(tied.iter().map(|&(_, at)| (self.tiebreaker(row_at(at)), at)));
+            // Unlike `sort_by_cached_key`, these merge stretches that are already sorted.
             if self.is_descending {
-                tied.sort_by_cached_key(|slot| Reverse(tiebreaker(slot)));
-            } else if !tied.is_sorted_by_key(tiebreaker) {
-                tied.sort_by_cached_key(tiebreaker);
+                resolved.sort_by_key(|&(text, _)| Reverse(text));
+            } else {
+                resolved.sort_by_key(|&(text, _)| text);
+            }
+            for (slot, &(_, at)) in tied.iter_mut().zip(&resolved) {
+                slot.1 = at;
             }
         }
     }

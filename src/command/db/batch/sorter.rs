@@ -31,7 +31,7 @@ const BLOCKS_PER_STEP: usize = 16;
 /// An encoded row's number and its two varint lengths.
 const ROW_HEADER_BYTES_MAX: usize = 18;
 /// The memory that sorting needs per row: its key and offset, and the scratch space for breaking ties.
-const SORT_BYTES_PER_ROW: usize = 40;
+const SORT_BYTES_PER_ROW: usize = 64;
 /// The largest run, however much memory there is.
 const RUN_BYTES_MAX: usize = 256 << 20;
 /// A run may use the command's spare memory divided by this number, since a command can have several sorters.
@@ -438,7 +438,7 @@ impl SortedRows {
     pub(in crate::command) fn within(&self, budget: StepBudget) -> Option<impl Iterator<Item = SortRow<'_>>> {
         let RowSource::Memory(bytes, offsets) = &self.source else { return None };
         let offsets = &offsets.as_slice()[..self.left as usize];
-        let fits = bytes.len() + offsets.len() * SORT_BYTES_PER_ROW <= budget.bytes();
+        let fits = bytes.len() + offsets.len() * size_of::<RowSlot>() <= budget.bytes();
         fits.then(|| offsets.iter().map(|&at| SortRow::at(bytes, at)))
     }
 

@@ -269,12 +269,33 @@ fn combine(
     }
 }
 
-/// Adds an entry that sorts by its member's hash, which groups equal members while rarely comparing their bytes.
-fn push_hashed(sorter: &mut Sorter<'_>, score: f64, name: &[u8]) {
-    sorter.push(SortRow { number: f64::from(key_hash(name) as u32), name, extra: &exact_score(score) });
+/// The order that brings the entries of each member together.
+#[derive(Clone, Copy)]
+enum Grouping {
+    /// Rarely compares the members' bytes.
+    ByHash,
+    /// Only has to merge the inputs if their members are in order, as with equal scores or sequential IDs.
+    ByName,
 }
 
-/// Decodes the score that [`push_hashed`] stored.
+impl Grouping {
+    /// Chooses the cheaper order from the first entries.
+    fn choose(sample: &[ScoredMember]) -> Grouping {
+        let ascents = sample.windows(2).filter(|pair| pair[0].1 < pair[1].1).count();
+        let out_of_order = ascents.min(sample.len() - ascents);
+        if out_of_order <= sample.len() / 8 { Grouping::ByName } else { Grouping::ByHash }
+    }
+
+    fn push(self, sorter: &mut Sorter<'_>, score: f64, name: &[u8]) {
+        let number = match self {
+            Grouping::ByHash => f64::from(key_hash(name) as u32),
+            Grouping::ByName => 0.0,
+        };
+        sorter.push(SortRow { number, name, extra: &exact_score(score) });
+    }
+}
+
+/// Decodes the score that [`Grouping::push`] stored.
 fn score_of(extra: &[u8]) -> f64 {
     member_score(extra).expect("a score has eight bytes")
 }
@@ -286,17 +307,19 @@ fn union(
     emit: OnEntries<'_>,
 ) -> Result<Vec<ScoredMember>, Failure> {
     // Both sorts are stable, so the scores of a member stay in the order of their sets.
-    let mut by_hash = Sorter::new(ctx, inputs[0].key, RowOrder::NUMBER_AND_NAME);
+    let mut by_member = Sorter::new(ctx, inputs[0].key, RowOrder::NUMBER_AND_NAME);
     let mut found: Vec<ScoredMember> = Vec::new();
     let mut budget = ctx.step_budget();
+    let mut grouping = None;
     let mut add = |score, name: &[u8]| {
         if budget.spend(name.len()).is_continue() {
             return found.push((score, name.to_vec()));
         }
+        let grouping = *grouping.get_or_insert_with(|| Grouping::choose(&found));
         for (score, name) in found.drain(..) {
-            push_hashed(&mut by_hash, score, &name);
+            grouping.push(&mut by_member, score, &name);
         }
-        push_hashed(&mut by_hash, score, name);
+        grouping.push(&mut by_member, score, name);
     };
     for input in inputs {
         let mut next = Some(0);
@@ -305,7 +328,7 @@ fn union(
         }
     }
 
-    if by_hash.len() == 0 {
+    if by_member.len() == 0 {
         found.sort_by(|a, b| a.1.cmp(&b.1));
         found.dedup_by(|next, kept| {
             let is_same = next.1 == kept.1;
@@ -317,7 +340,7 @@ fn union(
         return Ok(found);
     }
 
-    let mut rows = by_hash.finish()?;
+    let mut rows = by_member.finish()?;
     loop {
         let is_complete = rows.visit(ctx.step_budget(), |row| match found.last_mut() {
             Some((score, name)) if name == row.name => *score = aggregate.join(*score, score_of(row.extra)),
