@@ -119,14 +119,14 @@ impl Executor {
         (self.executed, self.reply_off, self.needs_sync, self.blocked) = Default::default();
         let mut flow = Flow::Continue;
         while self.executed < requests.len()
-            && flow == Flow::Continue
+            && matches!(flow, Flow::Continue)
             && self.blocked.is_none()
             && !self.is_cut_short
             && state.out.len() < BATCH_BYTES_MAX
         {
             flow = self.step(server, state, Requests { list: &requests[self.executed..], args: &args });
             state.client.end_effects();
-            if flow != Flow::Queue {
+            if !matches!(flow, Flow::Queue) {
                 // Release any locks reserved for a request that was deferred or rejected.
                 state.turn = Turn::None;
                 state.key_wait = Duration::ZERO;
@@ -467,14 +467,17 @@ impl Executor {
         report: &mut RunReport,
         waits: bool,
     ) {
+        let mut called: Vec<Called> = Vec::new();
         for (number, request) in requests[..report.requests].iter().enumerate() {
             if let Some(command) = request.command {
                 let RunCost { time: took, reply_bytes } = self.costs[number];
                 self.count(server, command.name, report.failed.contains(&number), took);
                 let args = &args[request.args.clone()];
                 let waits = waits && number + 1 == report.requests;
-                let called = report.called.extract_if(.., |(by, _)| *by == number).map(|(_, one)| one);
-                let called: Vec<Called> = called.collect();
+                called.clear();
+                if !report.called.is_empty() {
+                    called.extend(report.called.extract_if(.., |(by, _)| *by == number).map(|(_, one)| one));
+                }
                 if command.has(REACHES) {
                     state.quick_scripts.note(args, took);
                 }

@@ -268,7 +268,7 @@ impl Session {
     /// Releases the working set of a finished batch, and starts to wait if the batch ended for lack of memory.
     #[inline]
     pub(super) fn release_requests(&mut self, flow: Flow) {
-        if self.state.client.memory().work() > 0 || self.memory.priority.is_some() || flow == Flow::Memory {
+        if self.state.client.memory().work() > 0 || self.memory.priority.is_some() || matches!(flow, Flow::Memory) {
             self.release_large_requests(flow);
         } else if self.state.out.len() >= GRANULE_BYTES {
             self.charge_buffers();

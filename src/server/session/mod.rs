@@ -376,7 +376,7 @@ impl Session {
         }
 
         let is_put_off =
-            flow == Flow::Paused || executed == 0 && matches!(flow, Flow::Queue | Flow::Stalled | Flow::Memory);
+            matches!(flow, Flow::Paused) || executed == 0 && matches!(flow, Flow::Queue | Flow::Stalled | Flow::Memory);
         let retry = if is_put_off { None } else { self.retry.take() };
         let repeated = if executed == 1 { retry } else { None };
         if let Some(waiting) = blocked {

@@ -184,7 +184,10 @@ impl CommandRun<'_> {
                 break;
             }
 
-            report.called.extend(batch.take_called().into_iter().map(|called| (report.requests, called)));
+            let called = batch.take_called();
+            if !called.is_empty() {
+                report.called.extend(called.into_iter().map(|called| (report.requests, called)));
+            }
             let now = HostEnv.now();
             if now.since(clock_read) >= CLOCK_AGE_MAX {
                 self.read_clock(batch, false);
