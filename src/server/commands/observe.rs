@@ -153,7 +153,6 @@ fn micros(time: Duration) -> u64 {
 }
 
 /// Returns a request's RESP-encoded size.
-#[inline]
 fn request_bytes(args: &[&[u8]]) -> u64 {
     let header_len = |number: usize| 4 + number.checked_ilog10().unwrap_or(0) as usize;
     args.iter().fold(header_len(args.len()), |sum, arg| sum + header_len(arg.len()) + arg.len() + 2) as u64
@@ -178,7 +177,11 @@ pub(crate) fn executed(server: &Server, state: &mut SessionState, execution: &Ex
     server.latency.note(if command.has(FAST) { "fast-command" } else { "command" }, took);
 
     let took = took + std::mem::take(&mut state.key_wait);
-    let is_large = server.large_replies.wants(reply_bytes as u64) || server.large_requests.wants(request_bytes(args));
+    // An upper bound is cheaper than the exact size, which `record` checks.
+    const FRAMING_BYTES_MAX: usize = 32;
+    let request_bytes_max: usize = args.iter().map(|arg| arg.len() + FRAMING_BYTES_MAX).sum();
+    let is_large =
+        server.large_replies.wants(reply_bytes as u64) || server.large_requests.wants(request_bytes_max as u64);
     if is_large || !called.is_empty() || is_seen(server, command, took) {
         record(server, state, &Execution { took, ..*execution });
     }
