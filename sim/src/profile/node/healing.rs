@@ -17,6 +17,8 @@ use std::time::Duration;
 
 /// Time limit after the last fault, in milliseconds, for the nodes to be available, fully replicated and in agreement.
 pub(super) const RECOVERY_TIMEOUT_MS: u32 = 30_000;
+/// A server that is still healthy this long after a termination signal has given up its shutdown.
+const SHUTDOWN_NS_MAX: u64 = 15_000_000_000;
 /// The reply timeout for the final checks.
 const TIMEOUT_MS: u32 = 3_000;
 /// How long a subscriber waits for its confirmation.
@@ -72,6 +74,7 @@ impl Client {
 
         for node in &members {
             self.check_tables(*node)?;
+            self.note_failed_shutdown(*node);
         }
 
         let is_up = |node: &u8| {
@@ -80,7 +83,7 @@ impl Client {
             })
         };
         if self.shared.with(changes) != changes_before || !members.iter().all(is_up) {
-            return Err("a node restarted during the check".to_owned());
+            return Err("a node restarted during the check, or has not finished shutting down".to_owned());
         }
 
         self.shared.with(|state| {
@@ -96,6 +99,25 @@ impl Client {
         self.healthy_at_ns = now_ns();
         world().core.borrow_mut().exemptions.note_healthy(started_ns, self.healthy_at_ns);
         Ok(())
+    }
+
+    /// Stops expecting an exit if a disk fault can have failed the final save, which aborts a shutdown.
+    fn note_failed_shutdown(&self, node: u8) {
+        let (is_stopping, started_ns, requested_ns) = self
+            .shared
+            .node(node, |node_state| (node_state.is_stopping, node_state.started_ns, node_state.stop_requested_ns));
+        let may_save = setting(&self.shared, node, "engine") == "memory"
+            || setting(&self.shared, node, "shutdown-on-sigterm") == "save";
+        if is_stopping
+            && now_ns() > requested_ns + SHUTDOWN_NS_MAX
+            && may_save
+            && is_exempt(DISK, Nodes::One(node), since(started_ns))
+        {
+            self.shared.node(node, |node_state| {
+                node_state.is_stopping = false;
+                node_state.shutdowns += 1;
+            });
+        }
     }
 
     /// Checks a node's health, records its role, and introduces it to the cluster if it is still waiting to join.

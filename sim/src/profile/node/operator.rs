@@ -70,6 +70,7 @@ impl Client {
             node_state.is_old = false;
             node_state.is_downgraded = false;
             node_state.is_stopping |= how != Stop::Shutdown;
+            node_state.stop_requested_ns = now_ns();
         });
 
         let handler = world().machines.borrow_mut().get(node).terminate.clone();

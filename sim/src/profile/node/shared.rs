@@ -50,6 +50,8 @@ pub(super) struct NodeState {
     pub(super) is_running: bool,
     /// Whether the process has received a termination signal.
     pub(super) is_stopping: bool,
+    /// The time of the last attempt to stop the process.
+    pub(super) stop_requested_ns: u64,
     /// The earliest simulated time at which the node may restart.
     pub(super) down_until_ns: u64,
     /// The number of `SHUTDOWN` requests not yet matched by an exit.
