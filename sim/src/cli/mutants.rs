@@ -38,7 +38,9 @@ impl Command {
         let other_profiles: &[ProfileBugs] = if self.common.profile == Profile::Engine { OTHER_PROFILES } else { &[] };
         bugs.extend(other_profiles.iter().flat_map(|(_, bugs)| *bugs));
         if let Some(name) = self.names.iter().find(|name| !bugs.iter().any(|(known, _)| known == name)) {
-            return Err(format!("there is no planted bug '{name}'; `sim mutants --list` names them"));
+            return Err(format!(
+                "there is no planted bug '{name}' in this profile; see --list, or choose another --profile"
+            ));
         }
 
         if self.list {

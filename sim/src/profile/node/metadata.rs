@@ -119,9 +119,12 @@ impl Client {
             return;
         }
 
-        let message = format!(
-            "a node used a stale {kind:?}; node {node} has the version from step {value:?}, expected one of {allowed:?}"
-        );
+        let describe = |version: Option<u32>| match version {
+            Some(step) => format!("the version from step {step}"),
+            None => "the initial state".to_owned(),
+        };
+        let expected = allowed.into_iter().map(describe).collect::<Vec<_>>().join(" or ");
+        let message = format!("a node used a stale {kind:?}; node {node} has {}, expected {expected}", describe(value));
         self.env.violation("stale-metadata", message);
     }
 

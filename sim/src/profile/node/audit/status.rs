@@ -61,7 +61,7 @@ fn check_keyspace(audit: &Audit<'_>, node: u8, info: &str) -> AuditResult {
     for db in 0..DATABASES {
         let reported =
             ["keys", "expires"].map(|name| attribute(field(info, &format!("db{db}")), name).parse().unwrap_or(0));
-        expect_equal("INFO keyspace", reported, shared.with(|state| state.model.key_counts(node, db)))?;
+        expect_equal("INFO keyspace [keys, expires]", reported, shared.with(|state| state.model.key_counts(node, db)))?;
     }
     Ok(())
 }
