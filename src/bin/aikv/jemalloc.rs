@@ -4,13 +4,14 @@
 //! libc and with less fragmentation. Its background threads return unused memory to the OS within ten seconds, or
 //! within one second if memory is scarce.
 
+use crate::realloc::ReleasingRealloc;
 use aidb::server::allocator::{self, Allocator, Figures};
 use rustix::thread::disable_transparent_huge_pages;
 use tikv_jemalloc_ctl::{Result, arenas, epoch, raw, stats};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static JEMALLOC: Jemalloc = Jemalloc;
+static JEMALLOC: ReleasingRealloc<Jemalloc> = ReleasingRealloc(Jemalloc);
 
 /// jemalloc's options, as a C string. They allow huge pages for all memory. Redis avoids them because it forks, which
 /// `aikv` never does.

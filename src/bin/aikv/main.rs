@@ -6,6 +6,8 @@ mod commit;
 mod jemalloc;
 #[cfg(target_os = "linux")]
 mod lua_strings;
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
+mod realloc;
 mod title;
 
 use std::ffi::OsString;
