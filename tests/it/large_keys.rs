@@ -293,7 +293,7 @@ fn resync(master: &mut LimitedServer, replica: &mut LimitedServer) {
 #[ignore = "long: run with --ignored"]
 fn every_command_runs_against_a_key_larger_than_memory() {
     let optimized = std::env::var("AIDB_TEST_AIKV").ok();
-    let mib: usize = std::env::var("AIDB_TEST_MEMORY_MIB").map_or(32, |mib| mib.parse().expect("a number"));
+    let mib: usize = std::env::var("AIDB_TEST_MEMORY_MIB").map_or(64, |mib| mib.parse().expect("a number"));
     let limit = optimized.is_some().then_some(mib << 20);
     let elements = limit.map_or(700, |bytes| bytes / 4 * 5 / ELEMENT_BYTES);
     let program = optimized.as_deref().unwrap_or(env!("CARGO_BIN_EXE_aikv"));
