@@ -630,6 +630,7 @@ recent_kills: RecentKills::default(),
         self.users.configure(config.rule_context(&COMMANDS).all_channels, config.value(setting::ACLLOG_MAX_LEN));
         self.scripts.set_threshold(config.busy_threshold());
         self.backend.adopt(config, self.loading.is_over());
+        self.tracking.fit_into(self.backend.process_limit());
         self.disk.adopt(config);
         self.saves.adopt(config);
         self.replication.adopt(config, self.port());

@@ -179,6 +179,27 @@ fn a_cluster_survives_loads_larger_than_its_containers() {
 }
 
 #[test]
+#[ignore = "long: builds replies as large as the container"]
+fn output_that_outgrows_the_container_is_rejected() {
+    let Some(server) = Container::start(&[]) else { return skip("a memory cgroup cannot be created") };
+    let mut client = server.process.connect();
+    let value = noise(100_000);
+    client.send(request(&["SADD", "set", &value]));
+    client.expect(":1\r\n");
+
+    // The buffer for this reply moves several times as it grows.
+    client.ask("SRANDMEMBER set -400", "*400\r\n");
+    assert!((0..400).all(|_| client.bulk().unwrap() == value.as_bytes()));
+    assert!(client.line_after("SRANDMEMBER set -5000").starts_with("-OOM"));
+
+    let mut monitor = server.process.connect();
+    monitor.ask("MONITOR", "+OK\r\n");
+    client.send(request(&["SET", "binary", &"\0".repeat(45 << 20)]));
+    client.expect("+OK\r\n");
+    assert_eq!(monitor.rest(), "");
+}
+
+#[test]
 #[ignore = "long: fills a container with unflushed writes"]
 fn accepted_writes_are_recovered_under_the_same_limit() {
     // The rate limit holds up flushes, so that the crash leaves the writes in the WAL.

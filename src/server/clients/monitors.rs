@@ -12,6 +12,9 @@ use crate::env::Wall;
 use crate::server::host::Mutex;
 use crate::server::words::quote;
 
+/// A line up to this size is charged to the memory pool only after it has been built.
+const UNCHECKED_BYTES_MAX: usize = 4 << 20;
+
 /// The monitoring clients.
 #[derive(Debug, Default)]
 pub(crate) struct Monitors {
@@ -45,9 +48,29 @@ impl Monitors {
         self.count.load(Ordering::Acquire) == 0
     }
 
+    /// Returns whether a line of `bytes` fits into the pool. If not, disconnects the monitors, which would miss it.
+    fn has_room_for(&self, bytes: usize) -> bool {
+        let clients = self.clients.lock().clone();
+        let fits = clients.iter().any(|client| bytes <= client.memory().headroom());
+        if !fits {
+            for client in clients {
+                client.evict();
+            }
+        }
+        fits
+    }
+
     /// Broadcasts a command received from `peer` to all monitors.
     pub(crate) fn show(&self, at: Wall, db: usize, peer: &str, args: &[&[u8]]) {
         let mut line = format!("+{}.{:06} [{db} {peer}]", at.0 / 1_000_000, at.0 % 1_000_000);
+        // Escaping takes up to four characters per byte, and a line cannot wait for memory.
+        if 4 * args.iter().map(|arg| arg.len()).sum::<usize>() > UNCHECKED_BYTES_MAX {
+            let escaped_len = |byte: &u8| if (b' '..=b'~').contains(byte) { 1 } else { 4 };
+            if !self.has_room_for(args.iter().copied().flatten().map(escaped_len).sum()) {
+                return;
+            }
+        }
+
         for arg in args {
             quote(&mut line, arg);
         }

@@ -8,8 +8,8 @@
 //! One table serves all databases, as in Redis: a change in one database also notifies readers of the same key in
 //! another.
 //!
-//! **Limits:** the table holds `tracking-table-max-keys` keys. Beyond that, keys are evicted and their readers notified
-//! as if the keys had changed.
+//! **Limits:** the table holds `tracking-table-max-keys` keys, within a quarter of the process's memory limit. Beyond
+//! that, keys are evicted and their readers notified as if the keys had changed.
 
 use crate::env::Env;
 use crate::planted;
@@ -25,6 +25,9 @@ use super::{Client, Clients};
 use crate::command::Plan;
 use crate::resp::{Encoder, Protocol};
 use crate::server::host::Mutex;
+
+/// The memory that a tracked key takes besides its bytes.
+const KEY_OVERHEAD_BYTES: usize = 136;
 
 /// A client's tracking options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,6 +55,8 @@ struct Table {
     trackers: BTreeMap<u64, Tracker>,
     /// The clients that have read each key since its last change. Disconnected clients may remain in it.
     readers: BTreeMap<Vec<u8>, Vec<u64>>,
+    /// The approximate memory of `readers`.
+    bytes: usize,
     /// The clients that track each prefix.
     prefixes: BTreeMap<Vec<u8>, Vec<u64>>,
     /// The most recently evicted key.
@@ -64,6 +69,7 @@ pub(crate) struct Tracking {
     /// The number of tracking clients. While it is 0, changes skip the table.
     count: AtomicUsize,
     keys_max: AtomicUsize,
+    bytes_max: AtomicUsize,
     table: Mutex<Table>,
     clients: Arc<Clients>,
 }
@@ -81,12 +87,24 @@ pub(crate) struct Sizes {
 impl Tracking {
     pub(crate) fn new(clients: Arc<Clients>) -> Tracking {
         let table = Mutex::new(Table::default());
-        Tracking { count: AtomicUsize::new(0), keys_max: AtomicUsize::new(0), table, clients }
+        Tracking {
+            count: AtomicUsize::new(0),
+            keys_max: AtomicUsize::new(0),
+            bytes_max: AtomicUsize::new(usize::MAX),
+            table,
+            clients,
+        }
     }
 
     /// Returns a client by its identifier.
     pub(crate) fn client(&self, id: u64) -> Option<Arc<Client>> {
         self.clients.get(id)
+    }
+
+    /// Bounds the table by the process's memory limit.
+    pub(crate) fn fit_into(&self, process_limit: Option<u64>) {
+        let bytes_max = process_limit.and_then(|limit| usize::try_from(limit / 4).ok());
+        self.bytes_max.store(bytes_max.unwrap_or(usize::MAX), Ordering::Relaxed);
     }
 
     /// Sets the maximum number of tracked keys. 0 means no limit.
@@ -139,14 +157,17 @@ impl Tracking {
         if keys.is_empty() {
             return;
         }
-        let mut table = self.table.lock();
+        let table = &mut *self.table.lock();
         for key in keys {
-            let readers = table.readers.entry(key).or_default();
+            let readers = table.readers.entry(key).or_insert_with_key(|key| {
+                table.bytes += key.len() + KEY_OVERHEAD_BYTES;
+                Vec::new()
+            });
             if !readers.contains(&id) {
                 readers.push(id);
             }
         }
-        self.evict_excess(&mut table);
+        self.evict_excess(table);
     }
 
     /// Invalidates `key` for client `id` only, provided that the client has read it.
@@ -161,7 +182,7 @@ impl Tracking {
     /// Evicts keys beyond the limit, and notifies their readers.
     fn evict_excess(&self, table: &mut Table) {
         let keys_max = self.keys_max.load(Ordering::Relaxed);
-        while keys_max != 0 && table.readers.len() > keys_max {
+        while keys_max != 0 && table.readers.len() > keys_max || table.bytes > self.bytes_max.load(Ordering::Relaxed) {
             // Evict round-robin in key order.
             let after_evicted = (Bound::Excluded(&table.evicted), Bound::Unbounded);
             let next = table.readers.range::<Vec<u8>, _>(after_evicted).next().or(table.readers.first_key_value());
@@ -223,6 +244,7 @@ impl Tracking {
         }
         let mut table = self.table.lock();
         table.readers.clear();
+        table.bytes = 0;
         let ids: Vec<u64> = table.trackers.keys().copied().collect();
         for id in &ids {
             table.notify(&self.clients, *id, None, None);
@@ -270,7 +292,9 @@ impl Table {
 
     /// Notifies the readers of `key` of its change, and removes them from the table.
     fn notify_readers(&mut self, clients: &Clients, key: &[u8], author: Option<u64>) {
-        for id in self.readers.remove(key).unwrap_or_default() {
+        let Some(readers) = self.readers.remove(key) else { return };
+        self.bytes -= key.len() + KEY_OVERHEAD_BYTES;
+        for id in readers {
             // A client that has switched to broadcast mode since its read is notified only by prefix.
             if self.trackers.get(&id).is_some_and(|tracker| !tracker.options.broadcast) {
                 self.notify(clients, id, Some(&[key]), author);
@@ -346,6 +370,16 @@ mod tests {
     fn received(client: &Client) -> String {
         let frames: Vec<u8> = client.collect().concat();
         String::from_utf8(frames).unwrap().replace("\r\n", " ")
+    }
+
+    #[test]
+    fn the_table_fits_into_the_memory_limit() {
+        let tracking = Tracking::new(Arc::default());
+        tracking.fit_into(Some(20_000));
+        for _ in 0..2 {
+            tracking.read(1, (0..10).map(|byte| vec![byte; 1000]).collect());
+            assert_eq!(tracking.sizes().keys, 4);
+        }
     }
 
     #[test]

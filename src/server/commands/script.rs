@@ -115,6 +115,13 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
         Ok(body) => Arc::new(body),
         Err(text) => return state.refuse(text),
     };
+    if server.backend.process_limit().is_some_and(|limit| !server.scripts.bodies.lock().has_room_for(&body, limit / 2))
+    {
+        return state.refuse(
+            "OOM cached scripts take half of the server's memory: run SCRIPT FLUSH, and pass varying data as arguments",
+        );
+    }
+
     let compiled = server.scripts.vm().map_err(|error| error.to_string()).and_then(|mut vm| {
         let compiled = vm.script(&body.digest, &body.code).map(drop);
         server.scripts.keep(vm);

@@ -94,6 +94,8 @@ pub(crate) struct Bodies {
     by_digest: BTreeMap<String, CacheEntry>,
     /// Evaluated scripts, by their last use.
     evaluated: BTreeMap<u64, String>,
+    /// The total size of the sources.
+    bytes: usize,
     clock: u64,
     /// Counts additions and flushes.
     version: u64,
@@ -132,7 +134,14 @@ impl Bodies {
 
     /// Returns the number of scripts and their total source size in bytes.
     pub(super) fn size(&self) -> (usize, usize) {
-        (self.by_digest.len(), self.by_digest.values().map(|cached| cached.body.code.len()).sum())
+        (self.by_digest.len(), self.bytes)
+    }
+
+    /// Returns whether `body` is cached, or can be added without the cache exceeding `bytes_max`.
+    pub(crate) fn has_room_for(&self, body: &Body, bytes_max: u64) -> bool {
+        const ENTRY_BYTES: usize = 300;
+        let bytes = self.bytes + body.code.len() + self.by_digest.len() * ENTRY_BYTES;
+        bytes as u64 <= bytes_max || self.by_digest.contains_key(&body.digest)
     }
 
     /// Finds a script by its digest, in upper or lower case.
@@ -155,7 +164,7 @@ impl Bodies {
                 self.evaluated.remove(used);
             }
             Some(_) => return,
-            None => {}
+            None => self.bytes += body.code.len(),
         }
 
         let mut used = None;
@@ -168,8 +177,9 @@ impl Bodies {
         self.by_digest.insert(body.digest.clone(), CacheEntry { body: body.clone(), used, added_at: self.version });
         if self.evaluated.len() > EVALUATED_MAX
             && let Some((_, oldest)) = self.evaluated.pop_first()
+            && let Some(evicted) = self.by_digest.remove(&oldest)
         {
-            self.by_digest.remove(&oldest);
+            self.bytes -= evicted.body.code.len();
         }
     }
 }
@@ -177,6 +187,20 @@ impl Bodies {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_cache_has_room_only_for_its_own_scripts() {
+        let body = |number: usize| Arc::new(Body::parse(format!("return {number:04}").as_bytes()).unwrap());
+        let mut bodies = Bodies::default();
+        for number in 0..=EVALUATED_MAX {
+            bodies.keep(&body(number), false);
+        }
+        bodies.keep(&body(1), true);
+        assert_eq!(bodies.size(), (EVALUATED_MAX, EVALUATED_MAX * 11));
+        assert!(bodies.has_room_for(&body(1), 100) && !bodies.has_room_for(&body(0), 100));
+        bodies.flush();
+        assert!(bodies.has_room_for(&body(0), 100));
+    }
 
     #[test]
     fn the_shebang_sets_flags() {

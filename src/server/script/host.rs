@@ -38,6 +38,11 @@ pub(super) trait Host {
     /// Writes a reply saying whether the client's ACL rules permit the request.
     fn check(&mut self, words: Words<'_, '_>, out: &mut Encoder) -> Result<(), CallError>;
 
+    /// Reserves memory for a reply that is about to grow to `bytes`. If that fails, the host discards the reply.
+    fn reserve_reply(&mut self, _bytes: usize) -> bool {
+        true
+    }
+
     /// Called periodically with the current time while the script runs.
     fn note_time(&mut self, _now: Mono) {}
 }
@@ -248,7 +253,8 @@ unsafe extern "C-unwind" fn lists(state: *mut lua_State) -> c_int {
 /// Writes its argument as the script's reply.
 unsafe extern "C-unwind" fn write_reply(state: *mut lua_State) -> c_int {
     let body = |stack: &mut Stack, running: &mut Invocation<'_>| {
-        ReplyWriter { out: running.out, resp3: running.control.resp3.load(Ordering::Relaxed) }.write(stack, 1, 0);
+        let resp3 = running.control.resp3.load(Ordering::Relaxed);
+        ReplyWriter { start: running.out.len(), out: running.out, host: running.host, resp3 }.write(stack, 1, 0);
         Some(0)
     };
     unsafe { enter(state, body) }

@@ -15,8 +15,10 @@
 
 use std::ffi::c_int;
 
+use super::host::Host;
 use super::stack::{Item, Stack, TOP};
 use crate::command::number::parse_integer;
+use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::resp::Encoder;
 
 /// Maximum table nesting depth in a reply.
@@ -95,6 +97,9 @@ fn parse_double(text: &[u8]) -> f64 {
 /// Encodes a script's return value as a reply.
 pub(super) struct ReplyWriter<'o> {
     pub(super) out: &'o mut Encoder,
+    /// Where the reply begins in `out`.
+    pub(super) start: usize,
+    pub(super) host: &'o mut dyn Host,
     /// Whether the script has selected RESP3 with `redis.setresp`.
     pub(super) resp3: bool,
 }
@@ -102,7 +107,14 @@ pub(super) struct ReplyWriter<'o> {
 impl ReplyWriter<'_> {
     /// Writes the value at a positive `index`, nested `depth` tables deep.
     pub(super) fn write(&mut self, stack: &mut Stack, index: c_int, depth: usize) {
-        match stack.get(index) {
+        // Tables can share values, so the reply can be far larger than the Lua state.
+        let item = stack.get(index);
+        let bytes = self.out.len() - self.start + if let Item::Text(text) = &item { text.len() } else { 0 };
+        if bytes > SMALL_BYTES_MAX && !self.host.reserve_reply(bytes) {
+            return;
+        }
+
+        match item {
             Item::Text(text) => self.out.bulk(text),
             Item::Number(number) => self.out.integer(number as i64),
             Item::Boolean(value) if self.resp3 => self.out.boolean(value),

@@ -320,6 +320,15 @@ impl Host for Calls<'_, '_, '_, '_> {
         }
     }
 
+    fn reserve_reply(&mut self, bytes: usize) -> bool {
+        if self.end.is_none() {
+            // The reservation stays, but the count must not, because the finished command counts its reply.
+            let reserved = self.ctx.resize_script_memory(0, bytes);
+            self.end = reserved.and(self.ctx.resize_script_memory(bytes, 0)).err();
+        }
+        self.end.is_none()
+    }
+
     fn note_time(&mut self, now: Mono) {
         let time = now.since(self.control.began());
         if time >= CHARGED_AFTER

@@ -23,8 +23,10 @@ use crate::server::table::request::BATCH_BYTES_MAX;
 
 /// Buffers are charged in multiples of this size, rounded down, so that most batches leave the pool untouched.
 const GRANULE_BYTES: usize = 16 << 10;
-/// The input buffer may always grow to this size.
+/// The input buffer grows to this size without a reservation, unless such buffers have overdrawn the pool.
 const SMALL_INPUT_BYTES: usize = 64 << 10;
+/// The input buffer may always grow to this size.
+const GUARANTEED_INPUT_BYTES: usize = 4 << 10;
 /// The input or output at which a batch ends under pressure.
 const PRESSED_BATCH_BYTES: usize = 16 << 10;
 /// The buffer for a long argument grows by at most this factor in one step.
@@ -178,8 +180,10 @@ impl Session {
             }
         }
 
-        if capacity > SMALL_INPUT_BYTES && !self.reserve_input(capacity, spare, is_long_argument) {
-            capacity = SMALL_INPUT_BYTES;
+        let free_bytes = if self.server.pressure.is_overdrawn() { GUARANTEED_INPUT_BYTES } else { SMALL_INPUT_BYTES };
+        let is_stuck = spare == 0 && received >= free_bytes;
+        if capacity > free_bytes && !self.reserve_input(capacity, is_stuck, is_long_argument) {
+            capacity = free_bytes;
         }
         if capacity <= self.input.capacity() {
             return false;
@@ -189,7 +193,7 @@ impl Session {
     }
 
     /// Reserves an input buffer of `capacity`, or starts to wait for it if nothing else can be read.
-    fn reserve_input(&mut self, capacity: usize, spare: usize, is_long_argument: bool) -> bool {
+    fn reserve_input(&mut self, capacity: usize, is_stuck: bool, is_long_argument: bool) -> bool {
         self.charge_buffers();
         let received = self.input.len();
         let needed = capacity - self.input.capacity() + self.parser.memory();
@@ -213,7 +217,7 @@ impl Session {
         }
 
         // Complete requests free their part of the buffer by running, unless the peer never reads their replies.
-        if spare == 0 && received >= SMALL_INPUT_BYTES && (!self.more || self.memory.is_write_only) {
+        if is_stuck && (!self.more || self.memory.is_write_only) {
             self.wait_for_memory(Purpose::Input, Demand { needed, wanted });
         }
         false

@@ -83,6 +83,21 @@ async fn concurrent_uploads_take_turns() {
 }
 
 #[tokio::test]
+async fn only_tiny_requests_are_received_while_the_pool_is_overdrawn() {
+    let server = server_with_pool(4 * MIB);
+    let mut others = server.pressure.pool.reservation();
+    others.resize(5 * MIB);
+    let upload =
+        |server: Arc<Server>| async move { Peer::send(&server, &with_value("SET", "k", 20_000)).await.line().await };
+    let writer = tokio::spawn(upload(server.clone()));
+
+    until(|| server.pressure.waiting_clients() == 1 || writer.is_finished()).await;
+    assert_eq!(Peer::send(&server, "EXISTS k").await.line().await, ":0");
+    drop(others);
+    assert_eq!(writer.await.unwrap(), "+OK");
+}
+
+#[tokio::test]
 async fn a_request_that_can_never_fit_is_rejected_without_effect() {
     let server = server_with_pool(2 * MIB);
     for request in [
@@ -90,6 +105,7 @@ async fn a_request_that_can_never_fit_is_rejected_without_effect() {
         "MGET large large large",
         "EVAL \"redis.call('set', 'k', 1) redis.pcall('mget', 'large', 'large', 'large')\" 0",
         "EVAL \"redis.call('set', 'k', 1) pcall(string.rep, ('x'):rep(1000), 9000)\" 0",
+        "EVAL \"redis.call('set', 'k', 1) local t = ('x'):rep(9000) for _ = 1, 15 do t = {t, t} end return t\" 0",
     ] {
         let mut peer = Peer::send(&server, &format!("{request}\nEXISTS k")).await;
         assert!(peer.line().await.starts_with("-OOM not enough memory"), "{request:.80}");

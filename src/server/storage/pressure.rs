@@ -35,6 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const WANTED_WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2000 });
 /// How long the request with priority waits before it is rejected.
 const WAIT_MAX: Duration = Duration::from_secs(15);
+/// A pool that holds less than this never counts as overdrawn.
+const OVERDRAWN_BYTES_MIN: usize = 4 << 20;
 /// How often a waiting request may start a memtable flush.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// The caches grow again after this many seconds without pressure.
@@ -135,6 +137,11 @@ impl MemoryPressure {
     /// Returns whether the pool is so full that sessions should keep their buffers small.
     pub(crate) fn is_high(&self) -> bool {
         self.pool.used() > self.pool.shared_limit() / 4 * 3
+    }
+
+    /// Returns whether memory that was taken without waiting has filled the pool, as thousands of small buffers can.
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.pool.used() > self.pool.hard_limit().max(OVERDRAWN_BYTES_MIN)
     }
 
     /// Returns whether the pool stays usable if another client waits while it holds `bytes`.
