@@ -95,6 +95,20 @@ impl<E: Env> Engine<E> {
         Self::open_dir(env, path, options, Declarations::default(), true)
     }
 
+    /// Opens an engine with `limit` already in force. Setting it afterward is too late, because the first compaction
+    /// may by then be merging all the small tables that were written under the limit into one.
+    #[cfg(any(test, feature = "server"))]
+    pub(crate) fn open_with_disk_limit(
+        env: E,
+        path: &Path,
+        options: Options,
+        limit: Option<crate::lsm::DiskLimit>,
+    ) -> Result<Engine<E>> {
+        let mut declarations = Declarations::default();
+        declarations.disk_limit = limit;
+        Self::open_dir(env, path, options, declarations, false)
+    }
+
     #[inline(never)]
     pub(super) fn open_dir(
         env: E,
@@ -113,11 +127,14 @@ impl<E: Env> Engine<E> {
         // From here on, dropping the handle stops any threads that have been started.
         let engine = Engine(Arc::new(EngineHandle::new(Arc::clone(&core), declarations)));
 
-        // Existing keyspaces get their declared options before a flush or compaction can start.
+        // Apply the declared keyspace options and disk limit before a flush or compaction can start.
         let (existing, missing): (Vec<&str>, Vec<&str>) =
             engine.0.declarations.names().partition(|name| engine.find_keyspace(name).is_some());
         for name in existing {
             engine.keyspace(name, KeyspaceOptions::default())?;
+        }
+        if let Some(limit) = engine.0.declarations.disk_limit {
+            engine.set_disk_limit(Some(limit));
         }
         core.start_threads()?;
         for name in missing {

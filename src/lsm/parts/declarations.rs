@@ -1,5 +1,6 @@
-//! [`Declarations`]: the keyspace settings that an application supplies before the database opens.
+//! [`Declarations`]: the settings that an application supplies before the database opens.
 
+use super::disk_limit::DiskLimit;
 use super::options::{KeyspaceOptions, Options};
 use super::prefix_filter::PrefixFilter;
 use crate::base::limits::KEYSPACE_NAME_BYTES_MAX;
@@ -7,12 +8,13 @@ use crate::base::release::Release;
 use crate::base::{Error, Result};
 use std::collections::BTreeMap;
 
-/// The keyspaces declared on a [`Builder`](crate::Builder), by name.
+/// The keyspaces declared on a [`Builder`](crate::Builder), by name, and the initial disk limit.
 #[derive(Clone, Debug, Default)]
 pub(in crate::lsm) struct Declarations {
     keyspaces: BTreeMap<String, KeyspaceOptions>,
     /// Keyed by keyspace name, which is empty for the default keyspace.
     prefix_filters: BTreeMap<String, PrefixFilter>,
+    pub(in crate::lsm) disk_limit: Option<DiskLimit>,
 }
 
 impl Declarations {

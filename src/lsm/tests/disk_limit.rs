@@ -1,7 +1,7 @@
 //! Tests the accounting behind a [`DiskLimit`].
 
 use super::key;
-use crate::env::{Disk, StdDisk};
+use crate::env::{Disk, StdDisk, StdEnv};
 use crate::lsm::{Compression, DB, DiskLimit, Durability, Options};
 use std::path::Path;
 
@@ -47,4 +47,35 @@ fn the_manifest_and_its_ballast_stay_within_their_share() {
         db.flush().unwrap();
         assert!(db.core().metadata_bytes() <= limit.metadata_bytes());
     }
+}
+
+#[test]
+fn a_compaction_that_is_due_at_open_respects_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options { durability: Durability::Os, compression: Compression::None, ..Options::default() };
+    let db = DB::open(dir.path(), options.clone()).unwrap();
+    let _pause = db.pause_compactions().unwrap();
+    // Write two overlapping tables that together exceed the limit's file size.
+    for table in 0..2 {
+        for number in 0..180 {
+            db.put(key(2 * number + table), [7_u8; 1000]).unwrap();
+        }
+        db.flush().unwrap();
+    }
+    db.close().unwrap();
+
+    let limit = DiskLimit::new(DiskLimit::BYTES_MIN).unwrap();
+    let options = Options { l0_compaction_files: 2, ..options };
+    let db = DB::open_with_disk_limit(StdEnv, dir.path(), options, Some(limit)).unwrap();
+    let has_compacted = (0..60_000).any(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(1));
+        db.statistics().levels[0].files == 0
+    });
+    assert!(has_compacted);
+    db.close().unwrap();
+
+    let files = StdDisk.list(dir.path()).unwrap();
+    let tables = files.iter().filter(|file| Path::new(&file.name).extension().is_some_and(|suffix| suffix == "sst"));
+    let largest_bytes = tables.map(|table| table.bytes).max().unwrap();
+    assert!(largest_bytes <= limit.file_bytes(), "a table has {largest_bytes} bytes");
 }

@@ -84,7 +84,7 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
     }
 
     let aside = SetAside::of(HostEnv, dir, &options);
-    let open = || Engine::open_in(HostEnv, dir, options.clone());
+    let open = || Engine::open_with_disk_limit(HostEnv, dir, options.clone(), config.disk_limit());
     let opened = aside.finish_return().and_then(|()| match config.value(setting::REPLICAOF) {
         Some(_) => open_replica(&aside, config.databases, open),
         None => open_patiently(&env, || false, open),
@@ -169,6 +169,15 @@ pub(super) fn open_error(config: &Config, error: &Error) -> ServerError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_engine_opens_with_maxdisk_in_force() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = Config { data_dir: dir.path().to_owned(), ..Config::default() };
+        config.set("maxdisk", "32mb").unwrap();
+        let engine = open_engine(HostEnv, &config).unwrap();
+        assert_eq!(engine.disk_limit(), crate::lsm::DiskLimit::new(32 << 20));
+    }
 
     #[test]
     fn the_cache_grows_with_maxmemory_unless_its_size_is_set() {
