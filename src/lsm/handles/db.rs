@@ -97,8 +97,8 @@ impl<E: Env> Engine<E> {
 
     /// Opens an engine with `limit` already in force. Setting it afterward is too late, because the first compaction
     /// may by then be merging all the small tables that were written under the limit into one.
-    #[cfg(any(test, feature = "server"))]
-    pub(crate) fn open_with_disk_limit(
+    #[doc(hidden)]
+    pub fn open_with_disk_limit(
         env: E,
         path: &Path,
         options: Options,
