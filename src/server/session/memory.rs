@@ -29,6 +29,8 @@ const SMALL_INPUT_BYTES: usize = 64 << 10;
 const GUARANTEED_INPUT_BYTES: usize = 4 << 10;
 /// The input or output at which a batch ends under pressure.
 const PRESSED_BATCH_BYTES: usize = 16 << 10;
+/// What an empty reply buffer keeps under pressure. There are two for each of thousands of connections.
+const PRESSED_IDLE_BYTES: usize = 512;
 /// The buffer for a long argument grows by at most this factor in one step.
 const INPUT_GROWTH: usize = 4;
 /// The most memory of a finished batch that is kept for reuse.
@@ -123,7 +125,7 @@ impl Session {
     pub(super) fn charge_buffers(&mut self) {
         let memory = self.state.client.memory();
         let bytes = self.buffer_bytes();
-        if bytes != memory.buffers() {
+        if bytes != memory.buffers() || self.memory.is_pressed {
             self.set_charge(memory.work().saturating_sub(bytes.saturating_sub(memory.buffers())));
         }
     }
@@ -134,7 +136,7 @@ impl Session {
         if self.memory.is_pressed {
             self.read_bytes = self.read_bytes.min(READ_BYTES_BUSY);
             for buffer in [&mut self.output, self.state.out.buffer()].into_iter().filter(|buffer| buffer.is_empty()) {
-                buffer.shrink_to(PRESSED_BATCH_BYTES);
+                buffer.shrink_to(PRESSED_IDLE_BYTES);
             }
         }
 

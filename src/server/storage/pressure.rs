@@ -174,7 +174,9 @@ impl MemoryPressure {
         memory.set_priority(true);
 
         // Without the caches as a cushion, the limit must reflect what earlier requests have added to the memtables.
-        let is_limit_stale = demand.wanted >= MEASURED_BYTES_MIN && self.backend.are_caches_shrunk();
+        // The memory engine never has that cushion, so the allocator must first return the pages that it retains.
+        let lacks_cushion = self.backend.are_caches_shrunk() || self.backend.engine().is_none();
+        let is_limit_stale = demand.wanted >= MEASURED_BYTES_MIN && lacks_cushion;
         if !is_limit_stale && memory.try_reserve(demand.wanted) {
             return Some(priority);
         }
