@@ -13,6 +13,7 @@ use super::disks::SECOND;
 use super::operator::POLL_INTERVAL;
 use super::production;
 use super::shared::{now_ns, ns_after, world};
+use super::supervisor::{PORT, host_of};
 use crate::base::chooser::Salted;
 use crate::profile::steps::StepId;
 use crate::roll;
@@ -179,9 +180,25 @@ impl Client {
         if let Some(writes) = interruption {
             self.await_disk_writes(node, writes);
             self.kill(Some(node), true);
+            self.confirm_repeated_restore(node);
         }
         self.settle();
         self.shared.node(node, |node_state| node_state.changed_settings.remove(name));
+    }
+
+    /// A master without a log restores again if it crashes before its first snapshot. Replicas that have already synced
+    /// then refuse it until the operator confirms it.
+    fn confirm_repeated_restore(&mut self, master: u8) {
+        if self.shared.topology().is_cluster()
+            || self.shared.with(|state| state.model.has_log(master))
+            || self.await_health()
+        {
+            return;
+        }
+        let request = format!("REPLICAOF {} {PORT}", host_of(&self.shared, master));
+        for replica in self.shared.members().into_iter().filter(|member| *member != master) {
+            self.ask_node(replica, request.clone());
+        }
     }
 
     fn await_disk_writes(&self, node: u8, writes: u32) {
