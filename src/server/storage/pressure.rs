@@ -276,7 +276,12 @@ impl MemoryPressure {
         // The allocator also sees memory that nobody counts, but not the memtables, which are mapped.
         let active = figures.map_or(0, |figures| figures.active);
         let held = counted.max(active.saturating_sub(self.pool.used() as u64) + memtables);
-        budget::pool_limits(allowed, budget, held, held - counted + memtables, is_shrunk)
+        let mut limits = budget::pool_limits(allowed, budget, held, held - counted + memtables, is_shrunk);
+        if self.backend.engine().is_none() {
+            // The dataset can grow a lot between two measurements, and only a request with priority measures again.
+            limits.shared /= 2;
+        }
+        limits
     }
 
     #[cfg(test)]
