@@ -169,8 +169,9 @@ fn a_server_survives_loads_larger_than_its_container() {
     survives_all_loads(Container::start(&[]).map(|server| vec![server]));
 }
 
+/// With a debug build on a busy machine, clients lose their connections during these loads.
 #[test]
-#[ignore = "long: moves a gigabyte through a cluster"]
+#[ignore = "needs an optimized binary in AIDB_TEST_AIKV: run `.ci/run release-memory`"]
 fn a_cluster_survives_loads_larger_than_its_containers() {
     let addresses = free_addresses();
     let list = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
