@@ -1,7 +1,7 @@
 //! Runs every data command against a key that is larger than the memory limit, with a replica attached.
 //!
 //! The full size needs an optimized binary in `AIDB_TEST_AIKV`, and permission to create memory cgroups. Each server
-//! then gets `AIDB_TEST_MEMORY_MIB` (by default 32, the smallest supported limit), and each key is a quarter larger.
+//! then gets `AIDB_TEST_MEMORY_MIB` (64 by default), and each key is a quarter larger.
 //! Without that binary, the same requests run without a limit against keys of a few steps.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
