@@ -149,6 +149,19 @@ fn a_large_pop_divides_a_set() {
 }
 
 #[test]
+fn a_pipeline_writes_only_its_last_bitop_result() {
+    let store = TestStore::as_on_disk("");
+    let mut client = Client::new(store.clone());
+    client.databases.memory_pool().set_limits(4 << 20, 8 << 20);
+    client.reply("SETRANGE source 1100000 x");
+    store.take_cost();
+
+    begin_replies(&mut client, &["BITOP NOT result source"; 3].join(";"));
+    let cost = store.take_cost();
+    assert!((1_100_000..1_200_000).contains(&cost.bytes), "{cost:?}");
+}
+
+#[test]
 fn a_large_removal_writes_the_smaller_part() {
     for range in ["0 49", "10 -11"] {
         let (mut client, store) = stepwise();

@@ -26,7 +26,7 @@ use std::ops::ControlFlow;
 
 /// The size of a step, and of a reply chunk.
 const STEP_BYTES: u64 = 256 << 10;
-/// The largest [string result](Ctx::fits_in_batch) that stays in a pipeline's batch, whose commit delays other writers.
+/// The largest [string result](Ctx::keeps_in_batch) that a lone command commits at once, which delays other writers.
 const BATCHED_RESULT_BYTES_MAX: usize = 16 << 20;
 /// What an element counts in addition to its length. This also bounds the time that a step of tiny elements takes.
 pub(super) const ELEMENT_WEIGHT: usize = 64;
@@ -127,16 +127,26 @@ impl<'c> Ctx<'c> {
         })
     }
 
-    /// Returns whether a string result of `bytes` can stay in the batch. Steps reach the WAL even if the batch goes on
-    /// to replace or delete the result, which is how temporary bitmaps are used.
-    pub(in crate::command) fn fits_in_batch(&self, bytes: usize) -> bool {
+    /// Returns whether a string result of `bytes` stays in the batch, and reserves memory for it if so. The command has
+    /// `keys` keys. Steps reach the WAL even if the batch goes on to replace or delete the result, which is how
+    /// temporary bitmaps are used.
+    pub(in crate::command) fn keeps_in_batch(&self, bytes: usize, keys: usize) -> Result<bool, Failure> {
         if bytes / 4 <= self.step_budget().bytes() {
-            return true;
+            return Ok(true);
         }
-        // Leave room for the copies that the commit makes, and for later commands.
-        let room = self.spare_bytes() / 16;
-        let bytes_max = if self.is_atomic() { room } else { room.min(BATCHED_RESULT_BYTES_MAX) };
-        bytes as u64 <= self.internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64)
+
+        // The commit copies the result, and the undo log holds the one that it replaces.
+        let copies = self.work.collected.working_set.copies.max(2);
+        let room = self.spare_bytes() / (copies + 1);
+        let is_alone = !self.is_atomic() && !self.work.locks.planned.exceeds(keys);
+        let bytes_max = if is_alone { (room / 4).min(BATCHED_RESULT_BYTES_MAX) } else { room };
+        if bytes as u64 > self.internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64) {
+            return Ok(false);
+        }
+        // The first result reserves for its replacements too, because a later shortage would end the batch.
+        let settled_bytes = self.work.collected.working_set.settled_bytes;
+        self.collected().hold_briefly(bytes + (bytes * copies).saturating_sub(settled_bytes))?;
+        Ok(true)
     }
 
     /// Lets other sessions run on another thread, because this command will take long.

@@ -21,7 +21,7 @@ pub(super) const CHANGE_BYTES: usize = 128;
 pub(in crate::command::db) struct WorkingSet {
     memory: Option<Arc<RequestMemory>>,
     /// How many copies of a change exist during the commit.
-    copies: usize,
+    pub(super) copies: usize,
     /// Whether the running command cannot be repeated, and therefore takes its memory regardless of the limits.
     pub(in crate::command::db) is_forced: bool,
     /// How much a replica may take regardless of the limits, because it has no session that could wait.
@@ -99,6 +99,8 @@ impl Ctx<'_> {
     #[inline]
     pub(in crate::command::db) fn settle_memory(&mut self, outcome: Outcome, reply_bytes: usize) -> Outcome {
         let changed_bytes = self.work.changed_bytes();
+        // The memory engine copies records into its store, which no estimate covers if a script wrote them.
+        let stored_bytes = if self.is_called && self.is_in_place() { self.work.records.bytes } else { 0 };
         let set = &mut self.work.collected.working_set;
         if outcome.is_err() {
             return if set.is_denied() { Err(Failure::Unlocked) } else { outcome };
@@ -109,7 +111,7 @@ impl Ctx<'_> {
             set.other_bytes += reply_bytes;
         }
         set.settled_bytes = set.other_bytes + changed_bytes * set.copies;
-        set.reserve(0).map_err(|_| Failure::Unlocked)
+        set.reserve(stored_bytes).map_err(|_| Failure::Unlocked)
     }
 
     /// Returns how much the running command's changes have added to the working set.

@@ -46,6 +46,11 @@ impl PlannedKeys {
         self.bytes.clear();
     }
 
+    /// Returns whether the requests may name more than `count` keys, including repeated ones.
+    pub(in crate::command::db) fn exceeds(&self, count: usize) -> bool {
+        self.keys.len() > count.min(KEYS_MAX - 1)
+    }
+
     /// Resets the lookup cursor for a new batch.
     pub(in crate::command::db) fn rewind(&mut self) {
         self.cursor = 0;
