@@ -18,6 +18,8 @@ use tempfile::TempDir;
 /// The allowance covers the thread hand-off after a command that took over a millisecond, which depends on the machine.
 const COLUMNS: &[Column] = &[Column { name: "instructions", factor: 1.4, allowance: 16_000.0 }];
 const COUNTED_FUNCTION: &str = "aidb::server::session::execute::Executor::execute";
+/// Whether this function runs depends on the time since the previous request.
+const EXCLUDED_FUNCTION: &str = "aidb::server::commands::info::sources::Sampled*resample";
 const STEPS: usize = 2;
 /// Each row is the cheapest of this many rounds, because timers and the allocator add work to some requests.
 const ROUNDS: usize = 3;
@@ -74,6 +76,7 @@ impl Profiled {
         let socket = dir.path().join("socket");
 
         let mut command = callgrind(COUNTED_FUNCTION, &stem);
+        command.arg(format!("--toggle-collect={EXCLUDED_FUNCTION}"));
         command.arg(binary).args(["--engine", if on_disk { "aidb" } else { "memory" }]);
         command.args(["--port", "0", "--threads", "1", "--appendfsync", "no", "--scrub-every", "0"]);
         command.args(["--slowlog-log-slower-than", "-1", "--loglevel", "warning"]);

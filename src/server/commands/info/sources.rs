@@ -33,6 +33,11 @@ impl<T: Clone> Sampled<T> {
         {
             return value.clone();
         }
+        self.resample(now, read)
+    }
+
+    #[inline(never)] // The cost table excludes this symbol, because the clock decides whether it runs.
+    fn resample(&self, now: Mono, read: impl FnOnce() -> T) -> T {
         let value = read();
         *self.0.lock() = Some((now, value.clone()));
         value
