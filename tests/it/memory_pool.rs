@@ -201,6 +201,22 @@ fn output_that_outgrows_the_container_is_rejected() {
 }
 
 #[test]
+#[ignore = "long: sends requests that need nearly the whole container"]
+fn a_quiet_server_accepts_requests_close_to_its_limit() {
+    for (engine, mib) in [("aidb", 76), ("memory", 102)] {
+        let Some(server) = Container::start(&["--engine", engine]) else {
+            return skip("a memory cgroup cannot be created");
+        };
+        let mut client = server.process.connect();
+        let value = noise(1 << 20).repeat(mib);
+        client.send(request(&["EVAL", "return redis.call('SET', 'key', ARGV[1])", "0", &value]));
+        assert!(client.line().starts_with("-OOM"));
+        client.send(request(&["SET", "key", &value]));
+        client.expect("+OK\r\n");
+    }
+}
+
+#[test]
 #[ignore = "long: fills a container with unflushed writes"]
 fn accepted_writes_are_recovered_under_the_same_limit() {
     // The rate limit holds up flushes, so that the crash leaves the writes in the WAL.

@@ -18,12 +18,15 @@ pub(super) struct ScriptHeap {
     /// The size of the state up to which nothing is charged.
     base: usize,
     charged: usize,
+    /// Memory that the script holds outside its state.
+    outside_bytes: usize,
     limit: usize,
 }
 
 impl ScriptHeap {
     pub(super) fn begin(ctx: &Ctx<'_>, vm: &Vm) -> ScriptHeap {
-        let mut heap = ScriptHeap { base: vm.held_bytes() + FREE_BYTES, charged: 0, limit: MEMORY_BYTES_MAX };
+        let base = vm.held_bytes() + FREE_BYTES;
+        let mut heap = ScriptHeap { base, charged: 0, outside_bytes: 0, limit: MEMORY_BYTES_MAX };
         heap.follow_pool(ctx, vm);
         heap
     }
@@ -38,15 +41,21 @@ impl ScriptHeap {
         Ok(())
     }
 
+    /// Like [`charge`](Self::charge), for `bytes` outside the state that are held until the script ends.
+    pub(super) fn hold(&mut self, ctx: &mut Ctx<'_>, bytes: usize) -> Outcome {
+        self.outside_bytes += bytes;
+        ctx.resize_script_memory(0, bytes)
+    }
+
     /// Restores the state's limit. Fails if the script has to run again because it reached the lowered one.
     pub(super) fn end(mut self, ctx: &mut Ctx<'_>, vm: &Vm) -> Outcome {
         let limit = self.limit;
         self.set_limit(vm, MEMORY_BYTES_MAX);
-        ctx.resize_script_memory(self.charged, 0)?;
+        ctx.resize_script_memory(self.charged + self.outside_bytes, 0)?;
 
         match ctx.request_memory() {
             Some(memory) if limit < MEMORY_BYTES_MAX && vm.control.is_starved.load(Ordering::Relaxed) => {
-                memory.set_shortage(limit + limit / 4);
+                memory.set_shortage(limit + limit / 16);
                 Err(Failure::Unlocked)
             }
             _ => Ok(()),

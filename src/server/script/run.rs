@@ -15,10 +15,11 @@ use super::heap::ScriptHeap;
 use super::host::{CallError, Given, Host, Invocation, Words};
 use super::vm::{Control, End, ScriptLine, Vm, text_of};
 use super::{GuestCall, Running, Scripts, has_side_effects, sha1};
-use crate::command::db::{Called, Ctx};
+use crate::command::db::{Called, Ctx, bytes_of};
 use crate::command::registry::{
     self, BLOCKING, Keys, NO_MANDATORY_KEYS, NOSCRIPT, REACHES, READONLY, SCRIPTING, SKIP_MONITOR, STALE, WRITE,
 };
+use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::command::{self, Failure, Outcome, refusals};
 use crate::env::{Env, Mono};
 use crate::planted;
@@ -334,11 +335,10 @@ impl Host for Calls<'_, '_, '_, '_> {
         if time >= CHARGED_AFTER
             && let Err(failure) = self.heap.charge(self.ctx, self.vm)
         {
-            self.end = Some(failure);
-            self.control.end(End::Killed);
+            self.abort(failure);
         }
         if time >= self.yields_after {
-            self.listed.get_or_insert_with(|| RunningGuard::new(self.scripts, self.control, self.task));
+            self.list();
             // Repeat with backoff, because the runtime may not have had a spare thread.
             host::Host::yield_thread();
             self.yields_after = 2 * time;
@@ -362,6 +362,21 @@ impl Host for Calls<'_, '_, '_, '_> {
 }
 
 impl Calls<'_, '_, '_, '_> {
+    fn abort(&mut self, failure: Failure) {
+        self.end = Some(failure);
+        self.control.end(End::Killed);
+    }
+
+    /// Lists the script as long-running, which copies its request.
+    fn list(&mut self) {
+        if self.listed.is_none() {
+            match self.heap.hold(self.ctx, bytes_of(self.task.args) as usize) {
+                Ok(()) => self.listed = Some(RunningGuard::new(self.scripts, self.control, self.task)),
+                Err(failure) => self.abort(failure),
+            }
+        }
+    }
+
     fn execute(&mut self, args: &mut [&[u8]], began: Mono, out: &mut Encoder) -> Result<(), Vec<u8>> {
         let unknown = || b"ERR Unknown Redis command called from script".to_vec();
         let found = self.scripts.names.find(args).ok_or_else(unknown)?;
@@ -385,6 +400,15 @@ impl Calls<'_, '_, '_, '_> {
             && !command.has(STALE)
         {
             return Err(refusal.to_vec());
+        }
+
+        // A write copies its arguments before it settles its memory.
+        let copied_bytes = if command.has(WRITE) { 2 * bytes_of(args) as usize } else { 0 };
+        if copied_bytes > SMALL_BYTES_MAX {
+            self.end = self.heap.charge(self.ctx, self.vm).err();
+            if !self.reserve_reply(copied_bytes) {
+                return Err(Vec::new());
+            }
         }
 
         let db = self.ctx.db();

@@ -19,6 +19,10 @@ use crate::server::os::{allocator, system_memory};
 const ALLOWED_BYTES_MIN: u64 = 32 << 20;
 /// Memory reserved for code and thread stacks.
 const PROGRAM_BYTES: u64 = 16 << 20;
+/// What the program needs while it runs a single request.
+const QUIET_PROGRAM_BYTES: u64 = 6 << 20;
+/// A client's share of socket buffers and thread stacks.
+const CLIENT_BYTES: u64 = 64 << 10;
 /// Below this budget the allocator returns free pages quickly.
 const THRIFTY_BYTES_MAX: usize = 1 << 30;
 /// Below this memory limit, the process gets one spare thread per [`ALLOWED_BYTES_PER_THREAD`]. Each thread uses about
@@ -97,15 +101,34 @@ pub(super) struct PoolLimits {
     pub(super) potential: usize,
 }
 
+/// Returns the memory that the pool leaves for the program, socket buffers and errors in the estimates.
+fn margin_bytes(allowed: u64) -> u64 {
+    allowed / 16 + PROGRAM_BYTES
+}
+
+/// Returns how much of the margin one request may borrow, while there are `clients` and the others hold `other_bytes`.
+/// A quiet server has few threads and socket buffers, and only one estimate can be wrong.
+pub(super) fn spare_margin_bytes(allowed: u64, clients: usize, other_bytes: usize) -> u64 {
+    let kept = allowed / 32 + QUIET_PROGRAM_BYTES + clients as u64 * CLIENT_BYTES + other_bytes as u64;
+    margin_bytes(allowed).saturating_sub(kept)
+}
+
 /// Computes the pool's limits from what is left of `allowed` after the `held` bytes, of which `temporary` may soon be
-/// freed. Unless the caches are shrunk, they may still grow to fill the engine's `budget`.
-pub(super) fn pool_limits(allowed: u64, budget: u64, held: u64, temporary: u64, is_shrunk: bool) -> PoolLimits {
-    // The margin covers socket buffers and errors in the estimates. The floor keeps a server usable whose in-memory
-    // dataset has outgrown RAM.
-    let usable = (allowed - allowed / 16).saturating_sub(PROGRAM_BYTES);
+/// freed. Unless the caches are shrunk, they may still grow to fill the engine's `budget`. The request with priority has
+/// `borrowed` part of the margin.
+pub(super) fn pool_limits(
+    allowed: u64,
+    budget: u64,
+    held: u64,
+    temporary: u64,
+    is_shrunk: bool,
+    borrowed: u64,
+) -> PoolLimits {
+    // The floor keeps a server usable whose in-memory dataset has outgrown RAM.
+    let usable = (allowed + borrowed).saturating_sub(margin_bytes(allowed));
     let remaining_after =
         |taken: u64| usize::try_from(usable.saturating_sub(taken).max(allowed / 8)).unwrap_or(usize::MAX);
-    let beside_caches = remaining_after(held.max(budget));
+    let beside_caches = remaining_after(held.max(budget) + borrowed);
     PoolLimits {
         shared: beside_caches / 2,
         hard: if is_shrunk { remaining_after(held) } else { beside_caches },
@@ -165,12 +188,24 @@ mod tests {
     #[test]
     fn the_pool_gets_what_the_engine_leaves() {
         let limits = |held: u64, is_shrunk| {
-            let limits = pool_limits(256 << 20, 150 << 20, held << 20, 30 << 20, is_shrunk);
+            let limits = pool_limits(256 << 20, 150 << 20, held << 20, 30 << 20, is_shrunk, 0);
             [limits.shared >> 20, limits.hard >> 20, limits.potential >> 20]
         };
         assert_eq!(limits(40, false), [37, 74, 214]);
         assert_eq!(limits(40, true), [37, 184, 214]);
         assert_eq!(limits(300, true), [16, 32, 32]);
+    }
+
+    #[test]
+    fn only_a_quiet_server_lends_its_margin() {
+        let limits = |clients, other_bytes| {
+            let borrowed = spare_margin_bytes(256 << 20, clients, other_bytes);
+            let limits = pool_limits(256 << 20, 150 << 20, 0, 0, true, borrowed);
+            [limits.shared >> 20, limits.hard >> 20]
+        };
+        assert_eq!(limits(1, 0), [37, 241]);
+        assert_eq!(limits(1000, 0), [37, 224]);
+        assert_eq!(limits(2, 20 << 20), [37, 224]);
     }
 
     #[test]

@@ -5,13 +5,12 @@
 
 use super::backend::Backend;
 use crate::command::db::bytes_of;
-use crate::command::registry::{DENYOOM, HASH, LIST, SET, STRING, Spec};
+use crate::command::registry::{DENYOOM, HASH, LIST, SET, SORTED_SET, STRING, Spec};
 
-/// The overhead of an argument that may become a key or an element, and of any other argument.
-const STORED_ARG_BYTES: usize = 256;
+/// The largest [overhead](Footprint::stored_arg_bytes) of an argument that may become a key or an element.
+const STORED_ARG_BYTES_MAX: usize = 288;
+/// The overhead of any other argument.
 const OTHER_ARG_BYTES: usize = 48;
-/// The overhead of a list or set element in the memory engine, where it bypasses the overlay and the write batch.
-const IN_PLACE_ARG_BYTES: usize = 176;
 /// The longest string that is stored in its key's record.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 /// A change exists in the batch's overlay and in the write batch.
@@ -51,17 +50,15 @@ impl Footprint {
         }
 
         let longest = args.iter().map(|arg| arg.len()).max().unwrap_or(0);
-        let is_in_place = self.is_in_memory && [LIST, SET].contains(&spec.group);
-        let arg_bytes = if is_in_place { IN_PLACE_ARG_BYTES } else { STORED_ARG_BYTES };
-        let estimate = bytes * self.copies + (args.len() - 1) * arg_bytes;
+        let estimate = bytes * self.copies + (args.len() - 1) * self.stored_arg_bytes(spec);
         if spec.group == HASH {
-            estimate + longest * HASH_COPIES
+            estimate + longest * HASH_COPIES + if self.is_in_memory { longest / 2 } else { 0 }
         } else if self.is_in_memory && spec.group == STRING && longest <= INLINE_BYTES_MAX {
             // The store copies inline strings again, and the write batch doubles as it grows beyond the first one.
             estimate + 2 * bytes - longest
         } else if self.is_in_memory && [LIST, STRING].contains(&spec.group) {
-            // A long value is copied only once, into the store. The remaining half covers the store's overhead.
-            estimate - longest / 2
+            // A long value is copied only once, into the store. The remaining quarter covers the store's overhead.
+            estimate - longest / 4 * 3
         } else {
             estimate
         }
@@ -70,6 +67,17 @@ impl Footprint {
     /// Returns an upper bound on the estimates for requests with `args` arguments and `bytes` in total.
     #[inline]
     pub(crate) fn of_any(self, bytes: usize, args: usize) -> usize {
-        bytes * (self.copies + HASH_COPIES) + args * STORED_ARG_BYTES
+        bytes * (self.copies + HASH_COPIES + usize::from(self.is_in_memory)) + args * STORED_ARG_BYTES_MAX
+    }
+
+    /// Returns the overhead of an argument that may become a key or an element, as measured with long requests.
+    fn stored_arg_bytes(self, spec: &Spec) -> usize {
+        match (self.is_in_memory, spec.group) {
+            // These bypass the overlay and the write batch.
+            (true, LIST | SET) => 176,
+            (true, SORTED_SET) | (false, SET) => 224,
+            (true, STRING) | (false, SORTED_SET) => STORED_ARG_BYTES_MAX,
+            _ => 256,
+        }
     }
 }

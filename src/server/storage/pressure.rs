@@ -6,14 +6,15 @@
 //! 1. It shrinks its caches and returns free pages to the OS, which raises the hard limit.
 //! 2. The request waits for other clients to release memory, and for the memtables to be flushed.
 //! 3. Stalled clients are disconnected, largest first.
-//! 4. The request is rejected, at once if it could only fit by taking memory from clients that queue behind it.
+//! 4. If the server is otherwise quiet, the request borrows part of the safety margin.
+//! 5. The request is rejected, at once if it could only fit by taking memory from clients that queue behind it.
 //!
 //! **Invariant:** every wait ends. A waiting session holds no key locks and keeps sending its replies. There are also
 //! time limits on how long a client may hold priority, and on how long it may wait while holding it. **Checked by**
 //! `transactions_that_cannot_all_fit_do_not_deadlock` and `a_stalled_reader_is_evicted_for_a_waiting_request`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -56,12 +57,14 @@ pub(crate) struct Demand {
 /// The exclusive right to reserve beyond the pool's shared limit.
 pub(crate) struct Priority {
     memory: Arc<RequestMemory>,
+    pressure: Arc<MemoryPressure>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Drop for Priority {
     fn drop(&mut self) {
         self.memory.set_priority(false);
+        self.pressure.borrowed_bytes.store(0, Relaxed);
     }
 }
 
@@ -75,6 +78,8 @@ pub(crate) struct MemoryPressure {
     sizing: Mutex<Sizing>,
     /// The hard limit that the pool can reach once the memtables are flushed.
     potential_bytes: AtomicUsize,
+    /// The part of the margin that the request with priority may use.
+    borrowed_bytes: AtomicU64,
     waiting_clients: AtomicUsize,
     /// The memory that waiting clients cannot release until their requests have run.
     parked_bytes: AtomicUsize,
@@ -113,6 +118,7 @@ impl MemoryPressure {
             priority: Arc::new(Semaphore::new(1)),
             sizing: Mutex::default(),
             potential_bytes: usize::MAX.into(),
+            borrowed_bytes: 0.into(),
             waiting_clients: 0.into(),
             parked_bytes: 0.into(),
         })
@@ -169,7 +175,11 @@ impl MemoryPressure {
 
         let priority = match priority {
             Some(priority) => priority,
-            None => Priority { _permit: self.priority.clone().acquire_owned().await.ok()?, memory: memory.clone() },
+            None => Priority {
+                _permit: self.priority.clone().acquire_owned().await.ok()?,
+                memory: memory.clone(),
+                pressure: self.clone(),
+            },
         };
         memory.set_priority(true);
 
@@ -191,6 +201,9 @@ impl MemoryPressure {
                 return Some(priority);
             }
             if demand.needed > attainable || Instant::now() >= began + WAIT_MAX {
+                if self.lend_margin(&memory) {
+                    continue;
+                }
                 return None;
             }
             // Without further writes, the active memtable would keep its memory indefinitely.
@@ -204,6 +217,14 @@ impl MemoryPressure {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Lends the spare margin to the request with priority. Returns false if there is none, or if it already has it.
+    fn lend_margin(&self, memory: &RequestMemory) -> bool {
+        let Some(allowed) = self.backend.process_limit() else { return false };
+        let other_bytes = self.pool.used().saturating_sub(memory.bytes());
+        let bytes = budget::spare_margin_bytes(allowed, self.clients.len(), other_bytes);
+        bytes > 0 && self.borrowed_bytes.compare_exchange(0, bytes, Relaxed, Relaxed).is_ok()
     }
 
     /// Makes room for memory that was taken without waiting, such as messages for subscribers, until the server stops.
@@ -276,7 +297,8 @@ impl MemoryPressure {
         // The allocator also sees memory that nobody counts, but not the memtables, which are mapped.
         let active = figures.map_or(0, |figures| figures.active);
         let held = counted.max(active.saturating_sub(self.pool.used() as u64) + memtables);
-        let mut limits = budget::pool_limits(allowed, budget, held, held - counted + memtables, is_shrunk);
+        let borrowed = self.borrowed_bytes.load(Relaxed);
+        let mut limits = budget::pool_limits(allowed, budget, held, held - counted + memtables, is_shrunk, borrowed);
         if self.backend.engine().is_none() {
             // The dataset can grow a lot between two measurements, and only a request with priority measures again.
             limits.shared /= 2;
