@@ -1,4 +1,5 @@
 //! `AsyncDb` on real threads. The simulator's engine profile adds crashes and arbitrary schedules.
+#![cfg(not(loom))]
 
 use super::*;
 use crate::blocking::tests::{abandon, with_writes_stalled};

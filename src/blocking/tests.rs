@@ -1,4 +1,5 @@
 //! Ordering, cancellation and thread limits of the job queues.
+#![cfg(not(loom))]
 #![allow(clippy::disallowed_types, reason = "these tests hold real threads at a barrier")]
 
 use super::*;
