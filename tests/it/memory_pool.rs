@@ -193,6 +193,13 @@ fn output_that_outgrows_the_container_is_rejected() {
     assert!((0..400).all(|_| client.bulk().unwrap() == value.as_bytes()));
     assert!(client.line_after("SRANDMEMBER set -5000").starts_with("-OOM"));
 
+    // The allocator rounds these strings up by as much as a quarter, which Lua does not count.
+    let runaway = "local all = {} for at = 1, 1e9 do all[at] = at .. ARGV[1] end";
+    for bytes in [112, 8200] {
+        client.send(request(&["EVAL", runaway, "0", &noise(bytes)]));
+        assert!(client.line().starts_with("-OOM"));
+    }
+
     let mut monitor = server.process.connect();
     monitor.ask("MONITOR", "+OK\r\n");
     client.send(request(&["SET", "binary", &"\0".repeat(45 << 20)]));

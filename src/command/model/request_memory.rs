@@ -14,6 +14,19 @@ pub const SMALL_BYTES_MAX: usize = 128 << 10;
 /// A working set grows in multiples of this size.
 const STEP_BYTES: usize = 64 << 10;
 
+/// A [`ResidentLimit`] is checked whenever the working set has grown by this much.
+const CHECK_INTERVAL_BYTES: usize = 512 << 10;
+
+/// Stops a growing request when the process is about to exceed its limit. This catches what the estimates miss, such as
+/// the allocator's rounding.
+#[derive(Clone, Copy, Debug)]
+struct ResidentLimit {
+    measure: fn() -> Option<u64>,
+    bytes_max: u64,
+    /// What was left at the last check.
+    room: u64,
+}
+
 /// A client's reservation. Only the task of its session changes it, while others may read its size.
 #[derive(Debug)]
 pub struct RequestMemory {
@@ -24,6 +37,9 @@ pub struct RequestMemory {
     work: AtomicUsize,
     shortage: AtomicUsize,
     has_priority: AtomicBool,
+    resident_limit: Mutex<Option<ResidentLimit>>,
+    /// The working set above which `resident_limit` is checked next, or `usize::MAX` if there is none.
+    next_check: AtomicUsize,
 }
 
 impl RequestMemory {
@@ -36,6 +52,8 @@ impl RequestMemory {
             work: 0.into(),
             shortage: 0.into(),
             has_priority: false.into(),
+            resident_limit: Mutex::new(None),
+            next_check: usize::MAX.into(),
         }
     }
 
@@ -67,6 +85,9 @@ impl RequestMemory {
     /// Grows the working set to at least `work` bytes. Returns false if the pool denies that.
     #[must_use]
     pub fn try_reserve(&self, work: usize) -> bool {
+        if work > self.next_check.load(Relaxed) && !self.check_resident_limit(work) {
+            return false;
+        }
         if work <= self.work() {
             return true;
         }
@@ -81,6 +102,39 @@ impl RequestMemory {
             self.work.store(work, Relaxed);
         }
         is_granted
+    }
+
+    #[cold]
+    fn check_resident_limit(&self, work: usize) -> bool {
+        let Some(limit) = *self.resident_limit.lock() else { return true };
+        let room = limit.bytes_max.saturating_sub((limit.measure)().unwrap_or(0));
+        *self.resident_limit.lock() = Some(ResidentLimit { room, ..limit });
+        if room == 0 {
+            return false;
+        }
+        self.next_check.store(work.saturating_add(CHECK_INTERVAL_BYTES), Relaxed);
+        true
+    }
+
+    /// Denies further growth, even within the reservation, once `measure` returns more than `bytes_max`.
+    pub fn set_resident_limit(&self, measure: fn() -> Option<u64>, bytes_max: u64) {
+        *self.resident_limit.lock() = Some(ResidentLimit { measure, bytes_max, room: bytes_max });
+        self.next_check.store(CHECK_INTERVAL_BYTES, Relaxed);
+    }
+
+    /// Returns how far the process was below the [resident limit](Self::set_resident_limit) at the last check.
+    #[inline]
+    pub fn resident_room(&self) -> Option<usize> {
+        if self.next_check.load(Relaxed) == usize::MAX {
+            return None;
+        }
+        self.resident_limit.lock().map(|limit| usize::try_from(limit.room).unwrap_or(usize::MAX))
+    }
+
+    /// Removes the resident limit, and returns whether it was reached.
+    pub fn clear_resident_limit(&self) -> bool {
+        self.next_check.store(usize::MAX, Relaxed);
+        self.resident_limit.lock().take().is_some_and(|limit| limit.room == 0)
     }
 
     /// Returns how much the request may allocate at once where it cannot reserve first.

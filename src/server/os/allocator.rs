@@ -3,9 +3,12 @@
 //! The application chooses the allocator and registers it with [`set_allocator`] before starting a server. Otherwise
 //! the server reports the libc allocator, without statistics.
 
+use std::path::Path;
 use std::sync::OnceLock;
 
+use super::system_memory;
 use crate::server::config::{Config, setting};
+use crate::server::host::HostEnv;
 
 /// Minimum dataset size for huge pages, which cost a few megabytes and do not help small datasets.
 const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
@@ -47,6 +50,15 @@ pub(crate) fn name() -> &'static str {
 /// Returns the current statistics, or `None` if they are unavailable.
 pub(crate) fn figures() -> Option<Figures> {
     (ALLOCATOR.get()?.figures)()
+}
+
+/// Returns the resident memory that is not backed by files. Returns `None` unless the allocator can
+/// [return its free pages](set_purging), which would otherwise count as used.
+pub(crate) fn anonymous_bytes() -> Option<u64> {
+    PURGE.get()?;
+    let text = system_memory::text(&HostEnv, Path::new("/proc/self/statm"))?;
+    let pages = |field: usize| text.split_whitespace().nth(field)?.parse::<u64>().ok();
+    Some(pages(1)?.saturating_sub(pages(2)?) * rustix::param::page_size() as u64)
 }
 
 static THRIFT: OnceLock<fn()> = OnceLock::new();

@@ -6,12 +6,15 @@
 
 use std::sync::atomic::Ordering;
 
-use super::vm::{MEMORY_BYTES_MAX, Vm};
+use super::vm::{HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, Vm};
 use crate::command::db::Ctx;
+use crate::command::request_memory::RequestMemory;
 use crate::command::{Failure, Outcome};
 
 /// A state may always grow by this much, which covers small scripts and their garbage.
 const FREE_BYTES: usize = 1 << 20;
+/// The number of instructions between charges while the process is short of memory.
+const PRESSED_HOOK_INSTRUCTIONS: u32 = 500;
 
 /// The memory of one run of a script.
 pub(super) struct ScriptHeap {
@@ -21,12 +24,15 @@ pub(super) struct ScriptHeap {
     /// Memory that the script holds outside its state.
     outside_bytes: usize,
     limit: usize,
+    is_pressed: bool,
 }
 
 impl ScriptHeap {
     pub(super) fn begin(ctx: &Ctx<'_>, vm: &Vm) -> ScriptHeap {
         let base = vm.held_bytes() + FREE_BYTES;
-        let mut heap = ScriptHeap { base, charged: 0, outside_bytes: 0, limit: MEMORY_BYTES_MAX };
+        let is_pressed = ctx.request_memory().and_then(RequestMemory::resident_room).is_some()
+            && vm.set_hook(PRESSED_HOOK_INSTRUCTIONS).is_ok();
+        let mut heap = ScriptHeap { base, charged: 0, outside_bytes: 0, limit: MEMORY_BYTES_MAX, is_pressed };
         heap.follow_pool(ctx, vm);
         heap
     }
@@ -51,11 +57,17 @@ impl ScriptHeap {
     pub(super) fn end(mut self, ctx: &mut Ctx<'_>, vm: &Vm) -> Outcome {
         let limit = self.limit;
         self.set_limit(vm, MEMORY_BYTES_MAX);
+        if self.is_pressed {
+            // If this fails, later scripts are merely checked more often.
+            let _ = vm.set_hook(HOOK_INSTRUCTIONS);
+        }
         ctx.resize_script_memory(self.charged + self.outside_bytes, 0)?;
 
         match ctx.request_memory() {
             Some(memory) if limit < MEMORY_BYTES_MAX && vm.control.is_starved.load(Ordering::Relaxed) => {
-                memory.set_shortage(limit + limit / 16);
+                // Ask for more than the pool had, so that the retries end.
+                let had = limit.max(memory.work() + if self.is_pressed { memory.headroom() } else { 0 });
+                memory.set_shortage(had + had / 16);
                 Err(Failure::Unlocked)
             }
             _ => Ok(()),
@@ -64,7 +76,9 @@ impl ScriptHeap {
 
     fn follow_pool(&mut self, ctx: &Ctx<'_>, vm: &Vm) {
         if let Some(memory) = ctx.request_memory() {
-            self.set_limit(vm, (self.base + memory.work()).saturating_add(memory.headroom()).min(MEMORY_BYTES_MAX));
+            let of_pool = (self.base + memory.work()).saturating_add(memory.headroom());
+            let of_process = memory.resident_room().map_or(usize::MAX, |room| room.saturating_add(vm.held_bytes()));
+            self.set_limit(vm, of_pool.min(of_process).min(MEMORY_BYTES_MAX));
         }
     }
 

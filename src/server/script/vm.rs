@@ -36,7 +36,7 @@ const COMPILED_MAX: usize = 1000;
 /// Stack levels to search for the script's position.
 const LEVELS_MAX: usize = 64;
 /// The number of instructions between clock checks.
-const HOOK_INSTRUCTIONS: u32 = 100_000;
+pub(super) const HOOK_INSTRUCTIONS: u32 = 100_000;
 /// Why a script must abort.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
@@ -330,9 +330,14 @@ impl Vm {
 
     /// Installs the clock-checking hook, replacing any hook that aborted a script.
     pub(super) fn reset_hook(&self) -> mlua::Result<()> {
+        *self.control.location.lock() = None;
+        self.set_hook(HOOK_INSTRUCTIONS)
+    }
+
+    /// Installs the hook that runs every `instructions`.
+    pub(super) fn set_hook(&self, instructions: u32) -> mlua::Result<()> {
         let watched = self.control.clone();
-        *watched.location.lock() = None;
-        self.host.set_hook(&self.lua, HOOK_INSTRUCTIONS, move |lua, now| {
+        self.host.set_hook(&self.lua, instructions, move |lua, now| {
             watched.held.store(counted_bytes(lua), Ordering::Relaxed);
             if watched.is_over(now) { Err(raise(lua, &watched)) } else { Ok(VmState::Continue) }
         })

@@ -113,6 +113,13 @@ pub(super) fn spare_margin_bytes(allowed: u64, clients: usize, other_bytes: usiz
     margin_bytes(allowed).saturating_sub(kept)
 }
 
+/// Returns the resident size at which a request is stopped, given the size at its start.
+pub(super) fn resident_bytes_max(allowed: u64, resident: u64) -> u64 {
+    let bytes_max = allowed - allowed / 32;
+    // A process that is already this large relies on swap or a soft limit.
+    if resident < bytes_max { bytes_max } else { u64::MAX }
+}
+
 /// Computes the pool's limits from what is left of `allowed` after the `held` bytes, of which `temporary` may soon be
 /// freed. Unless the caches are shrunk, they may still grow to fill the engine's `budget`. The request with priority has
 /// `borrowed` part of the margin.

@@ -52,7 +52,7 @@ impl Footprint {
         let longest = args.iter().map(|arg| arg.len()).max().unwrap_or(0);
         let estimate = bytes * self.copies + (args.len() - 1) * self.stored_arg_bytes(spec);
         if spec.group == HASH {
-            estimate + longest * HASH_COPIES + if self.is_in_memory { longest / 2 } else { 0 }
+            estimate + longest * HASH_COPIES + if self.is_in_memory { longest / 4 } else { 0 }
         } else if self.is_in_memory && spec.group == STRING && longest <= INLINE_BYTES_MAX {
             // The store copies inline strings again, and the write batch doubles as it grows beyond the first one.
             estimate + 2 * bytes - longest
@@ -74,8 +74,8 @@ impl Footprint {
     fn stored_arg_bytes(self, spec: &Spec) -> usize {
         match (self.is_in_memory, spec.group) {
             // These bypass the overlay and the write batch.
-            (true, LIST | SET) => 176,
-            (true, SORTED_SET) | (false, SET) => 224,
+            (true, LIST | SET | SORTED_SET) => 176,
+            (false, SET) => 224,
             (true, STRING) | (false, SORTED_SET) => STORED_ARG_BYTES_MAX,
             _ => 256,
         }

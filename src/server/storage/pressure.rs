@@ -64,6 +64,7 @@ pub(crate) struct Priority {
 impl Drop for Priority {
     fn drop(&mut self) {
         self.memory.set_priority(false);
+        self.memory.clear_resident_limit();
         self.pressure.borrowed_bytes.store(0, Relaxed);
     }
 }
@@ -168,6 +169,9 @@ impl MemoryPressure {
         demand: Demand,
         parked_bytes: usize,
     ) -> Option<Priority> {
+        if memory.clear_resident_limit() {
+            return None;
+        }
         self.stats.memory_waits.add(1);
         self.waiting_clients.fetch_add(1, Relaxed);
         self.parked_bytes.fetch_add(parked_bytes, Relaxed);
@@ -198,6 +202,7 @@ impl MemoryPressure {
             let attainable = self.potential_bytes.load(Relaxed).saturating_sub(self.parked_bytes.load(Relaxed));
             let is_urgent = demand.wanted > attainable || Instant::now() >= began + WANTED_WAIT_MAX;
             if memory.try_reserve(demand.wanted) || is_urgent && memory.try_reserve(demand.needed) {
+                self.limit_resident_bytes(&memory);
                 return Some(priority);
             }
             if demand.needed > attainable || Instant::now() >= began + WAIT_MAX {
@@ -216,6 +221,15 @@ impl MemoryPressure {
                 self.evict_largest(|client| client.is_stalled() && !Arc::ptr_eq(client.memory(), &memory));
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stops the request if its estimates turn out too low, now that the caches have nothing left to give.
+    fn limit_resident_bytes(&self, memory: &RequestMemory) {
+        if let Some(allowed) = self.backend.process_limit()
+            && let Some(resident) = allocator::anonymous_bytes()
+        {
+            memory.set_resident_limit(allocator::anonymous_bytes, budget::resident_bytes_max(allowed, resident));
         }
     }
 

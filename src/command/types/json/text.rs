@@ -33,7 +33,7 @@ impl Compact {
         let bytes = self.text.len().saturating_mul(copies);
         check_size(bytes, self.values.saturating_mul(copies))?;
         // The memory engine needs no write batch, and has no per-command limit.
-        Ok(if ctx.is_in_place() { ctx.collected().hold(5 * bytes / 2) } else { ctx.collected().add(bytes) }?)
+        Ok(if ctx.is_in_place() { ctx.collected().hold(9 * bytes / 4) } else { ctx.collected().add(bytes) }?)
     }
 }
 
