@@ -5,7 +5,6 @@
     reason = "these tests check that such calls are diagnosed"
 )]
 
-use aidb::env::EnvJoin;
 use aidb::{Engine, Options};
 use aidb_sim::SimEnv;
 use std::cell::{Cell, RefCell};
@@ -14,7 +13,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 #[cfg(target_os = "linux")]
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 
 fn open(env: &SimEnv) -> aidb::Result<Engine<SimEnv>> {
     Engine::open_in(env.clone(), "/db", Options::default())
@@ -130,6 +128,9 @@ fn an_os_thread_is_reported() {
 /// Hangs the simulator by having two threads write while holding a `std` mutex.
 #[cfg(target_os = "linux")]
 fn block_on_std_mutex() {
+    use aidb::env::EnvJoin;
+    use std::sync::{Arc, Mutex};
+
     aidb_sim::test(0..3).run(
         |env, _: &()| {
             let db = open(env)?;
