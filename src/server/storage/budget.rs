@@ -115,7 +115,8 @@ pub(super) fn spare_margin_bytes(allowed: u64, clients: usize, other_bytes: usiz
 
 /// Returns the resident size at which a request is stopped, given the size at its start.
 pub(super) fn resident_bytes_max(allowed: u64, resident: u64) -> u64 {
-    let bytes_max = allowed - allowed / 32;
+    // Stopping takes memory too: Lua rebuilds its string table as it frees a state.
+    let bytes_max = allowed - allowed / 16;
     // A process that is already this large relies on swap or a soft limit.
     if resident < bytes_max { bytes_max } else { u64::MAX }
 }
