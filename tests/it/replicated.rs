@@ -451,7 +451,7 @@ fn the_example_continues_after_its_leader_is_killed() {
 fn the_example_elects_a_leader_through_a_freeze_and_a_kill() {
     let example = Path::new(env!("CARGO_BIN_EXE_aikv")).with_file_name("examples/leader_election");
     if !example.exists() {
-        return eprintln!("skipped: only a whole `cargo test` builds the examples");
+        return crate::support::skip("only a whole `cargo test` builds the examples");
     }
     let output = Command::new(example).output().unwrap();
     let told = String::from_utf8_lossy(&output.stdout);
