@@ -127,19 +127,20 @@ impl<'c> Ctx<'c> {
         })
     }
 
-    /// Returns whether a string result of `bytes` stays in the batch, and reserves memory for it if so. The command has
-    /// `keys` keys. Steps reach the WAL even if the batch goes on to replace or delete the result, which is how
-    /// temporary bitmaps are used.
-    pub(in crate::command) fn keeps_in_batch(&self, bytes: usize, keys: usize) -> Result<bool, Failure> {
+    /// Returns whether a string result of `bytes` for `key` stays in the batch, and reserves memory for it if so. Steps
+    /// reach the WAL even if the batch goes on to replace or delete the result, which is how temporary bitmaps are used.
+    pub(in crate::command) fn keeps_in_batch(&self, key: &[u8], bytes: usize) -> Result<bool, Failure> {
         if bytes / 4 <= self.step_budget().bytes() {
             return Ok(true);
         }
 
         // The commit copies the result, and the undo log holds the one that it replaces.
         let copies = self.work.collected.working_set.copies.max(2);
-        let room = self.spare_bytes() / (copies + 1);
-        let is_alone = !self.is_atomic() && !self.work.locks.planned.exceeds(keys);
-        let bytes_max = if is_alone { (room / 4).min(BATCHED_RESULT_BYTES_MAX) } else { room };
+        let bytes_max = if self.is_atomic() || self.work.locks.planned.repeats(key) {
+            self.attainable_bytes() / (copies + 1)
+        } else {
+            (self.spare_bytes() / 16).min(BATCHED_RESULT_BYTES_MAX)
+        };
         if bytes as u64 > self.internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64) {
             return Ok(false);
         }

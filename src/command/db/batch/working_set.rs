@@ -161,6 +161,18 @@ impl Ctx<'_> {
         of_pool.saturating_sub(earlier + self.unsettled_bytes()).min(self.work.collected.bytes_left().saturating_mul(2))
     }
 
+    /// Like [`spare_bytes`](Self::spare_bytes), but includes what the server can free by shrinking its caches.
+    pub(super) fn attainable_bytes(&self) -> usize {
+        /// The program and the smallest caches.
+        const FIXED_BYTES: u64 = 16 << 20;
+
+        let set = &self.work.collected.working_set;
+        // `changed_bytes_max` is a third of the process's limit.
+        let of_process = (2 * self.work.collected.changed_bytes_max).saturating_sub(FIXED_BYTES) as usize;
+        let earlier = if self.is_atomic() { set.settled_bytes } else { 0 };
+        self.spare_bytes().max(set.repeatable().map_or(0, |_| of_process.saturating_sub(earlier)))
+    }
+
     /// Reserves memory for a reply that is about to grow to `bytes`.
     #[inline]
     pub(in crate::command) fn reserve_reply(&self, bytes: usize) -> Outcome {

@@ -46,9 +46,10 @@ impl PlannedKeys {
         self.bytes.clear();
     }
 
-    /// Returns whether the requests may name more than `count` keys, including repeated ones.
-    pub(in crate::command::db) fn exceeds(&self, count: usize) -> bool {
-        self.keys.len() > count.min(KEYS_MAX - 1)
+    /// Returns whether the requests may name `key` more than once.
+    pub(in crate::command::db) fn repeats(&self, key: &[u8]) -> bool {
+        let is_unlisted = self.keys.len() == KEYS_MAX || key.len() > KEY_BYTES_MAX;
+        is_unlisted || (0..self.keys.len()).filter(|at| self.is_at(*at, key)).count() > 1
     }
 
     /// Resets the lookup cursor for a new batch.

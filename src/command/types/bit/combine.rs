@@ -153,7 +153,7 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
 
     let logs_result = operation.logs_result() && ctx.is_logged();
     let mut result = Vec::new();
-    if !ctx.keeps_in_batch(len, 1 + sources.len())? {
+    if !ctx.keeps_in_batch(key, len)? {
         store_in_steps(ctx, key, operation, &sources, len)?;
     } else if len <= WHOLE_BYTES_MAX || logs_result {
         operation.run(ctx, 0, len, &mut result, &sources)?;
