@@ -220,7 +220,7 @@ impl Session {
 
         // Complete requests free their part of the buffer by running, unless the peer never reads their replies.
         if is_stuck && (!self.more || self.memory.is_write_only) {
-            self.wait_for_memory(Purpose::Input, Demand { needed, wanted });
+            self.wait_for_memory(Purpose::Input, Demand { needed, wanted, is_retry: false });
         }
         false
     }
@@ -257,7 +257,12 @@ impl Session {
             args.clear();
             let request = execute::request(&self.server, self.parser.request(index, &self.input).iter(), &mut args);
             let Some(command) = request.command else { continue };
-            needed += footprint.of(command, &args);
+            if self.state.queue.is_some()
+                || index > self.next
+                || !footprint.discards(command, &args, &self.server.pubsub)
+            {
+                needed += footprint.of(command, &args);
+            }
             if needed + if transaction::bypasses_queue(command) { 0 } else { queued_bytes } <= SMALL_BYTES_MAX {
                 continue;
             }
@@ -265,7 +270,7 @@ impl Session {
             if index > self.next || self.state.client.memory().try_reserve(needed) {
                 return (index - self.next).max(1);
             }
-            self.wait_for_memory(Purpose::Request, Demand { needed, wanted: needed });
+            self.wait_for_memory(Purpose::Request, Demand { needed, wanted: needed, is_retry: false });
             return 0;
         }
         self.parser.len() - self.next
@@ -307,7 +312,7 @@ impl Session {
             // The command may need more than it has asked for so far. Doubling bounds the work that retries waste.
             let needed = self.state.client.memory().shortage();
             self.state.client.memory().set_shortage(0);
-            self.wait_for_memory(Purpose::Request, Demand { needed, wanted: 2 * needed });
+            self.wait_for_memory(Purpose::Request, Demand { needed, wanted: 2 * needed, is_retry: true });
         }
     }
 

@@ -27,7 +27,7 @@ const CLIENT_BYTES: u64 = 64 << 10;
 const THRIFTY_BYTES_MAX: usize = 1 << 30;
 /// Below this memory limit, the process gets one spare thread per [`ALLOWED_BYTES_PER_THREAD`]. Each thread uses about
 /// an eighth of that amount.
-const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
+pub(super) const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
 const ALLOWED_BYTES_PER_THREAD: u64 = 1 << 20;
 /// Companions, the cached parts of large collections, may use the budget divided by this number.
 const COMPANION_DIVISOR: u64 = 6;

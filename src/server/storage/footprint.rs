@@ -6,6 +6,7 @@
 use super::backend::Backend;
 use crate::command::db::bytes_of;
 use crate::command::registry::{DENYOOM, HASH, LIST, SET, SORTED_SET, STRING, Spec};
+use crate::server::clients::pubsub::{ChannelKind, PubSub};
 
 /// The largest [overhead](Footprint::stored_arg_bytes) of an argument that may become a key or an element.
 const STORED_ARG_BYTES_MAX: usize = 288;
@@ -62,6 +63,16 @@ impl Footprint {
         } else {
             estimate
         }
+    }
+
+    /// Returns whether a request is a message that nobody would receive, and that is therefore never copied.
+    pub(crate) fn discards(self, spec: &Spec, args: &[&[u8]], pubsub: &PubSub) -> bool {
+        let kind = match spec.name {
+            "publish" => ChannelKind::Channel,
+            "spublish" => ChannelKind::Shard,
+            _ => return false,
+        };
+        self.copies == LOCAL_COPIES && args.get(1).is_some_and(|channel| pubsub.receivers(kind, channel) == 0)
     }
 
     /// Returns an upper bound on the estimates for requests with `args` arguments and `bytes` in total.

@@ -32,6 +32,8 @@ use crate::server::os::allocator;
 
 /// How often the request with priority checks for room. No other request polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a server in a small container checks its resident size.
+const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a request waits for the memory that it wants before it settles for what it needs.
 const WANTED_WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2000 });
 /// How long the request with priority waits before it is rejected.
@@ -52,6 +54,8 @@ pub(crate) struct Demand {
     pub(crate) needed: usize,
     /// The amount with which it will probably finish.
     pub(crate) wanted: usize,
+    /// Whether the request was rolled back for lack of memory, so that `wanted` is only a guess.
+    pub(crate) is_retry: bool,
 }
 
 /// The exclusive right to reserve beyond the pool's shared limit.
@@ -191,7 +195,9 @@ impl MemoryPressure {
         // The memory engine never has that cushion, so the allocator must first return the pages that it retains.
         let lacks_cushion = self.backend.are_caches_shrunk() || self.backend.engine().is_none();
         let is_limit_stale = demand.wanted >= MEASURED_BYTES_MIN && lacks_cushion;
-        if !is_limit_stale && memory.try_reserve(demand.wanted) {
+        // A retry settles for a little more than it needs if that spares the caches.
+        let enough = if demand.is_retry { demand.needed + demand.needed / 4 } else { demand.wanted };
+        if !is_limit_stale && (memory.try_reserve(demand.wanted) || memory.try_reserve(enough)) {
             return Some(priority);
         }
 
@@ -258,6 +264,40 @@ impl MemoryPressure {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns the process's limit if it is so low that the allocator's free pages could exceed the margin.
+    pub(crate) fn watched_limit(&self) -> Option<u64> {
+        allocator::anonymous_bytes()?;
+        self.backend.process_limit().filter(|allowed| *allowed < budget::SMALL_PROCESS_BYTES_MAX)
+    }
+
+    /// Frees memory whenever the process approaches `allowed`, until the server stops. The pool cannot do this, because
+    /// compactions and replication leave free pages behind without reserving anything.
+    pub(crate) async fn watch_resident(self: Arc<Self>, allowed: u64, stopping: Arc<Latch>) {
+        let exceeds = |bytes_max: u64| allocator::anonymous_bytes().is_some_and(|bytes| bytes > bytes_max);
+        loop {
+            tokio::select! {
+                biased;
+                () = stopping.wait() => return,
+                () = sleep(WATCH_INTERVAL) => {}
+            }
+
+            if exceeds(allowed / 4 * 3) {
+                let pressure = self.clone();
+                // Ignore the result: the work is abandoned only when the server stops.
+                let _ = unblock("purge", move || pressure.return_free_pages()).await;
+                if self.backend.engine().is_some() && exceeds(allowed / 8 * 7) {
+                    self.shrink_caches().await;
+                }
+            }
+        }
+    }
+
+    fn return_free_pages(&self) {
+        let sizing = self.sizing.lock();
+        allocator::set_purging(true);
+        allocator::set_purging(sizing.shrunk_seconds > 0);
     }
 
     /// Disconnects the candidate that holds the most memory. Returns false if there is none.

@@ -42,7 +42,7 @@ const NO_SPACE_DELAY: Duration = Duration::from_secs(30);
 /// How often acknowledgements are sent.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 256 << 10;
-const NO_SLOTS: &str = "other nodes lead the slots of this link now";
+const NO_SLOTS: &str = "this node no longer replicates any slots over this link";
 
 /// Replicates from whichever master `REPLICAOF` selects, until the server stops.
 pub(crate) async fn run(replication: Arc<Replication>) {
