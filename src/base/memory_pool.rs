@@ -7,11 +7,45 @@
 //! The pool has two thresholds. Anyone can reserve up to the *shared limit*, which fits beside full caches. The rest,
 //! up to the *hard limit*, goes to one request at a time, so that half-finished requests cannot starve each other.
 //!
-//! **Invariants:** the used bytes are the sum of all reservations, and only [`Reservation::resize`] can raise them
-//! above the hard limit. **Checked by** `reservations_add_up_and_respect_the_limits`.
+//! **Invariants:** the used bytes are the sum of all reservations, and they exceed the hard limit only for memory that
+//! cannot be refused or is [measured](ProcessMemory) to be free. **Checked by**
+//! `reservations_add_up_and_respect_the_limits`.
 
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// Access to the real memory use of the process. The pool's limits rest on estimates, which assume full caches but miss
+/// the allocator's rounding and free pages.
+#[derive(Clone, Copy, Debug)]
+pub struct ProcessMemory {
+    limit: usize,
+    measure: fn() -> Option<usize>,
+    pub(crate) start_purging: fn(),
+}
+
+impl ProcessMemory {
+    /// `measure` returns the resident size, and `start_purging` makes the allocator stop retaining free pages.
+    pub fn new(limit: usize, measure: fn() -> Option<usize>, start_purging: fn()) -> ProcessMemory {
+        ProcessMemory { limit, measure, start_purging }
+    }
+
+    /// Returns the resident size. If it cannot be read, this assumes that memory is short, but not exhausted.
+    pub fn resident_bytes(&self) -> usize {
+        (self.measure)().unwrap_or(self.high_bytes())
+    }
+
+    /// Returns the resident size from which memory counts as short.
+    pub fn high_bytes(&self) -> usize {
+        self.limit / 4 * 3
+    }
+
+    /// Returns the resident size at which a request is stopped. Stopping takes memory too, because Lua rebuilds its
+    /// string table as it frees a state.
+    pub(crate) fn critical_bytes(&self) -> usize {
+        self.limit / 16 * 15
+    }
+}
 
 /// The transient memory of one server. It is unlimited by default.
 #[derive(Debug)]
@@ -20,11 +54,18 @@ pub struct MemoryPool {
     peak: AtomicUsize,
     shared_limit: AtomicUsize,
     hard_limit: AtomicUsize,
+    process: Mutex<Option<ProcessMemory>>,
 }
 
 impl Default for MemoryPool {
     fn default() -> MemoryPool {
-        MemoryPool { used: 0.into(), peak: 0.into(), shared_limit: usize::MAX.into(), hard_limit: usize::MAX.into() }
+        MemoryPool {
+            used: 0.into(),
+            peak: 0.into(),
+            shared_limit: usize::MAX.into(),
+            hard_limit: usize::MAX.into(),
+            process: Mutex::new(None),
+        }
     }
 }
 
@@ -38,6 +79,16 @@ impl MemoryPool {
     pub fn set_limits(&self, shared: usize, hard: usize) {
         self.shared_limit.store(shared.min(hard), Relaxed);
         self.hard_limit.store(hard, Relaxed);
+    }
+
+    /// Sets how to measure the process.
+    pub fn set_process(&self, process: Option<ProcessMemory>) {
+        *self.process.lock() = process;
+    }
+
+    /// Returns how to measure the process, if that is possible.
+    pub fn process(&self) -> Option<ProcessMemory> {
+        *self.process.lock()
     }
 
     /// Returns the usage up to which any request may reserve.
@@ -92,7 +143,8 @@ impl Reservation {
         self.resize_within(bytes, usize::MAX);
     }
 
-    fn resize_within(&mut self, bytes: usize, limit: usize) -> bool {
+    /// Resizes to `bytes`, unless that would take the pool above `limit`.
+    pub(crate) fn resize_within(&mut self, bytes: usize, limit: usize) -> bool {
         if bytes > self.bytes {
             let added = bytes - self.bytes;
             let grow = |used: usize| used.checked_add(added).filter(|used| *used <= limit);

@@ -536,8 +536,8 @@ recent_kills: RecentKills::default(),
         Host::spawn("housekeeping", cron::run(self.clone()));
         if self.pressure.is_limited() {
             Host::spawn("memory", self.pressure.clone().relieve(self.stopping.clone()));
-            if let Some(allowed) = self.pressure.watched_limit() {
-                Host::spawn("resident", self.pressure.clone().watch_resident(allowed, self.stopping.clone()));
+            if self.pressure.pool.process().is_some() {
+                Host::spawn("resident", self.pressure.clone().watch_process(self.stopping.clone()));
             }
             if let Some(cluster) = self.cluster.clone().map(net::node::replicated) {
                 self.pressure.charge_followers(&*cluster);

@@ -4,7 +4,7 @@
 //! request. The command layer raises that estimate as it learns more. If the pool denies it, the *shortage* is recorded
 //! here and the command is rolled back, so that the session can wait without holding locks.
 
-use crate::base::memory_pool::{MemoryPool, Reservation};
+use crate::base::memory_pool::{MemoryPool, ProcessMemory, Reservation};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -13,18 +13,19 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 pub const SMALL_BYTES_MAX: usize = 128 << 10;
 /// A working set grows in multiples of this size.
 const STEP_BYTES: usize = 64 << 10;
-
-/// A [`ResidentLimit`] is checked whenever the working set has grown by this much.
+/// A [watched](RequestMemory::watch) request measures the process whenever its working set has grown by this much.
 const CHECK_INTERVAL_BYTES: usize = 512 << 10;
 
-/// Stops a growing request when the process is about to exceed its limit. This catches what the estimates miss, such as
-/// the allocator's rounding.
+/// The state of a [watched](RequestMemory::watch) request.
 #[derive(Clone, Copy, Debug)]
-struct ResidentLimit {
-    measure: fn() -> Option<u64>,
-    bytes_max: u64,
-    /// What was left at the last check.
-    room: u64,
+struct Watch {
+    process: ProcessMemory,
+    /// The resident size when the request started, without its buffers.
+    base_bytes: usize,
+    /// The resident size at which the request is stopped.
+    bytes_max: usize,
+    /// How far the process was below that at the last check.
+    room: usize,
 }
 
 /// A client's reservation. Only the task of its session changes it, while others may read its size.
@@ -37,8 +38,10 @@ pub struct RequestMemory {
     work: AtomicUsize,
     shortage: AtomicUsize,
     has_priority: AtomicBool,
-    resident_limit: Mutex<Option<ResidentLimit>>,
-    /// The working set above which `resident_limit` is checked next, or `usize::MAX` if there is none.
+    /// The free memory of the process when the running request outgrew the pool, or 0.
+    measured_limit: AtomicUsize,
+    watch: Mutex<Option<Watch>>,
+    /// The working set above which `watch` is checked next, or `usize::MAX` if there is none.
     next_check: AtomicUsize,
 }
 
@@ -52,7 +55,8 @@ impl RequestMemory {
             work: 0.into(),
             shortage: 0.into(),
             has_priority: false.into(),
-            resident_limit: Mutex::new(None),
+            measured_limit: 0.into(),
+            watch: Mutex::new(None),
             next_check: usize::MAX.into(),
         }
     }
@@ -78,6 +82,7 @@ impl RequestMemory {
     /// Sets both parts, regardless of the pool's limits.
     pub fn set(&self, buffers: usize, work: usize) {
         self.reservation.lock().resize(buffers + work);
+        self.measured_limit.store(0, Relaxed);
         self.buffers.store(buffers, Relaxed);
         self.work.store(work, Relaxed);
     }
@@ -85,61 +90,94 @@ impl RequestMemory {
     /// Grows the working set to at least `work` bytes. Returns false if the pool denies that.
     #[must_use]
     pub fn try_reserve(&self, work: usize) -> bool {
-        if work > self.next_check.load(Relaxed) && !self.check_resident_limit(work) {
-            return false;
-        }
-        if work <= self.work() {
-            return true;
-        }
+        let limit = || if self.has_priority() { self.pool.hard_limit() } else { self.pool.shared_limit() };
+        (work <= self.work() || self.grow_within(work, limit()))
+            && (work <= self.next_check.load(Relaxed) || self.check_process(work))
+    }
 
+    /// Like [`try_reserve`](Self::try_reserve), for a command that would have to start over. If it is the only large
+    /// request, it may exceed the pool's limits for as long as the process has plenty of free memory.
+    #[must_use]
+    pub(in crate::command) fn try_continue(&self, work: usize) -> bool {
+        self.try_reserve(work) || self.resident_room().is_none() && self.try_reserve_measured(work)
+    }
+
+    #[cold]
+    fn try_reserve_measured(&self, work: usize) -> bool {
+        let is_alone = self.other_bytes() <= self.pool.shared_limit() / 4;
+        let Some(process) = self.pool.process().filter(|_| is_alone) else { return false };
+        if self.measured_limit.load(Relaxed) == 0 {
+            let free = process.high_bytes().saturating_sub(process.resident_bytes());
+            self.measured_limit.store(free, Relaxed);
+        }
+        self.grow_within(work, self.measured_limit.load(Relaxed))
+    }
+
+    fn grow_within(&self, work: usize, limit: usize) -> bool {
         let work = work.next_multiple_of(STEP_BYTES);
-        let mut reservation = self.reservation.lock();
-        let is_granted = match self.has_priority.load(Relaxed) {
-            true => reservation.try_resize_with_priority(self.buffers() + work),
-            false => reservation.try_resize(self.buffers() + work),
-        };
+        let is_granted = self.reservation.lock().resize_within(self.buffers() + work, limit);
         if is_granted {
             self.work.store(work, Relaxed);
         }
         is_granted
     }
 
-    #[cold]
-    fn check_resident_limit(&self, work: usize) -> bool {
-        let Some(limit) = *self.resident_limit.lock() else { return true };
-        let room = limit.bytes_max.saturating_sub((limit.measure)().unwrap_or(0));
-        *self.resident_limit.lock() = Some(ResidentLimit { room, ..limit });
-        if room == 0 {
-            return false;
-        }
-        self.next_check.store(work.saturating_add(CHECK_INTERVAL_BYTES), Relaxed);
-        true
+    /// Returns how much other clients have reserved.
+    pub fn other_bytes(&self) -> usize {
+        self.pool.used().saturating_sub(self.bytes())
     }
 
-    /// Denies further growth, even within the reservation, once `measure` returns more than `bytes_max`.
-    pub fn set_resident_limit(&self, measure: fn() -> Option<u64>, bytes_max: u64) {
-        *self.resident_limit.lock() = Some(ResidentLimit { measure, bytes_max, room: bytes_max });
+    /// Starts to measure the process as the request grows from an `expected` working set. Free pages are purged once
+    /// memory is short, and growth is denied, even within the reservation, once it is exhausted.
+    pub fn watch(&self, expected: usize) {
+        let Some(process) = self.pool.process() else { return };
+        let resident = process.resident_bytes();
+        // A process that is already this large relies on swap or a soft limit.
+        let bytes_max = if resident < process.critical_bytes() { process.critical_bytes() } else { usize::MAX };
+        let base_bytes = resident.saturating_sub(self.buffers());
+        *self.watch.lock() = Some(Watch { process, base_bytes, bytes_max, room: bytes_max });
+        self.check_process(expected);
         self.next_check.store(CHECK_INTERVAL_BYTES, Relaxed);
     }
 
-    /// Returns how far the process was below the [resident limit](Self::set_resident_limit) at the last check.
+    /// Returns false if the process is out of memory.
+    #[cold]
+    fn check_process(&self, work: usize) -> bool {
+        let Some(watch @ Watch { process, .. }) = *self.watch.lock() else { return true };
+        let mut resident = process.resident_bytes();
+        let expected = (watch.base_bytes + self.other_bytes() + self.buffers()).saturating_add(work);
+        if resident.max(expected) > process.high_bytes() {
+            (process.start_purging)();
+            resident = process.resident_bytes();
+        }
+
+        let room = watch.bytes_max.saturating_sub(resident);
+        *self.watch.lock() = Some(Watch { room, ..watch });
+        if room > 0 {
+            self.next_check.store(work + CHECK_INTERVAL_BYTES, Relaxed);
+        }
+        room > 0
+    }
+
+    /// Returns how much memory the process had left at the last check, if the request is [watched](Self::watch).
     #[inline]
     pub fn resident_room(&self) -> Option<usize> {
         if self.next_check.load(Relaxed) == usize::MAX {
             return None;
         }
-        self.resident_limit.lock().map(|limit| usize::try_from(limit.room).unwrap_or(usize::MAX))
+        self.watch.lock().map(|watch| watch.room)
     }
 
-    /// Removes the resident limit, and returns whether it was reached.
-    pub fn clear_resident_limit(&self) -> bool {
+    /// Stops watching the request, and returns whether it exhausted the process's memory.
+    pub fn end_watch(&self) -> bool {
         self.next_check.store(usize::MAX, Relaxed);
-        self.resident_limit.lock().take().is_some_and(|limit| limit.room == 0)
+        self.watch.lock().take().is_some_and(|watch| watch.room == 0)
     }
 
     /// Returns how much the request may allocate at once where it cannot reserve first.
     pub fn headroom(&self) -> usize {
-        let free = self.pool.hard_limit().saturating_sub(self.pool.used());
+        let limit = self.pool.hard_limit().max(self.measured_limit.load(Relaxed));
+        let free = limit.saturating_sub(self.pool.used());
         if self.has_priority.load(Relaxed) { free } else { free.min(self.pool.shared_limit()) }
     }
 
@@ -163,5 +201,49 @@ impl RequestMemory {
     #[inline]
     pub fn set_shortage(&self, bytes: usize) {
         self.shortage.store(bytes, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    const MIB: usize = 1 << 20;
+
+    thread_local! {
+        static RESIDENT: Cell<usize> = const { Cell::new(10 * MIB) };
+        static IS_PURGING: Cell<bool> = const { Cell::new(false) };
+    }
+
+    fn pool(hard: usize) -> Arc<MemoryPool> {
+        let pool = Arc::new(MemoryPool::default());
+        pool.set_limits(36 * MIB, hard);
+        pool.set_process(Some(ProcessMemory::new(256 * MIB, || Some(RESIDENT.get()), || IS_PURGING.set(true))));
+        pool
+    }
+
+    #[test]
+    fn only_a_lone_command_continues_in_free_memory() {
+        let pool = pool(72 * MIB);
+        let [first, second] = [RequestMemory::new(&pool), RequestMemory::new(&pool)];
+        assert!(!first.try_reserve(100 * MIB) && first.try_continue(100 * MIB));
+        assert!(!first.try_continue(190 * MIB) && !second.try_continue(MIB));
+
+        first.set(0, 0);
+        RESIDENT.set(150 * MIB);
+        assert!(!first.try_continue(100 * MIB));
+    }
+
+    #[test]
+    fn a_watched_request_starts_purging_before_it_is_stopped() {
+        let memory = RequestMemory::new(&pool(220 * MIB));
+        memory.set_priority(true);
+        memory.watch(100 * MIB);
+        assert!(memory.try_continue(150 * MIB) && !IS_PURGING.get());
+        assert!(memory.try_continue(190 * MIB) && IS_PURGING.get());
+
+        RESIDENT.set(241 * MIB);
+        assert!(!memory.try_continue(191 * MIB) && memory.end_watch());
     }
 }

@@ -5,8 +5,10 @@
 
 use std::path::Path;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use super::system_memory;
+use crate::base::memory_pool::ProcessMemory;
 use crate::server::config::{Config, setting};
 use crate::server::host::HostEnv;
 
@@ -52,15 +54,6 @@ pub(crate) fn figures() -> Option<Figures> {
     (ALLOCATOR.get()?.figures)()
 }
 
-/// Returns the resident memory that is not backed by files. Returns `None` unless the allocator can
-/// [return its free pages](set_purging), which would otherwise count as used.
-pub(crate) fn anonymous_bytes() -> Option<u64> {
-    PURGE.get()?;
-    let text = system_memory::text(&HostEnv, Path::new("/proc/self/statm"))?;
-    let pages = |field: usize| text.split_whitespace().nth(field)?.parse::<u64>().ok();
-    Some(pages(1)?.saturating_sub(pages(2)?) * rustix::param::page_size() as u64)
-}
-
 static THRIFT: OnceLock<fn()> = OnceLock::new();
 
 /// Registers a callback that makes the allocator return free pages to the OS quickly.
@@ -74,10 +67,12 @@ pub fn set_thrift_switch(switch: fn()) {
 pub(crate) fn minimize_retention() {
     if let Some(switch) = THRIFT.get() {
         switch();
+        IS_PURGING.store(false, SeqCst);
     }
 }
 
 static PURGE: OnceLock<fn()> = OnceLock::new();
+static IS_PURGING: AtomicBool = AtomicBool::new(false);
 
 /// Registers a callback that makes the allocator return free pages immediately, until the thrift switch is called.
 #[doc(hidden)]
@@ -88,9 +83,44 @@ pub fn set_purge_switch(switch: fn()) {
 /// Sets whether the allocator returns free pages immediately, which is slower but makes all freed memory available.
 pub(crate) fn set_purging(is_on: bool) {
     match PURGE.get() {
-        Some(switch) if is_on => switch(),
+        Some(switch) if is_on => {
+            if !IS_PURGING.swap(true, SeqCst) {
+                switch();
+            }
+        }
         _ => minimize_retention(),
     }
+}
+
+/// Returns the free pages that the allocator retains at this moment.
+pub(crate) fn purge_once() {
+    let Some((purge, thrift)) = PURGE.get().zip(THRIFT.get()) else { return };
+    if !IS_PURGING.load(SeqCst) {
+        purge();
+        thrift();
+        // Another thread may have started purging in between.
+        if IS_PURGING.load(SeqCst) {
+            purge();
+        }
+    }
+}
+
+/// Returns whether the resident size is a useful measure, which requires that free pages can be purged.
+pub(crate) fn is_measurable() -> bool {
+    cfg!(target_os = "linux") && PURGE.get().is_some()
+}
+
+/// Returns access to the memory of this process, which may use `limit` bytes.
+pub(crate) fn process_memory(limit: u64) -> Option<ProcessMemory> {
+    let limit = usize::try_from(limit).ok().filter(|_| is_measurable())?;
+    Some(ProcessMemory::new(limit, anonymous_bytes, || set_purging(true)))
+}
+
+/// Returns the resident memory that is not backed by files.
+fn anonymous_bytes() -> Option<usize> {
+    let text = system_memory::text(&HostEnv, Path::new("/proc/self/statm"))?;
+    let pages = |field: usize| text.split_whitespace().nth(field)?.parse::<usize>().ok();
+    Some(pages(1)?.saturating_sub(pages(2)?) * rustix::param::page_size())
 }
 
 static THREAD_THRIFT: OnceLock<fn()> = OnceLock::new();

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::vm::{HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, Vm};
+use super::vm::{MEMORY_BYTES_MAX, Vm, hook_instructions};
 use crate::command::db::Ctx;
 use crate::command::request_memory::RequestMemory;
 use crate::command::{Failure, Outcome};
@@ -59,7 +59,7 @@ impl ScriptHeap {
         self.set_limit(vm, MEMORY_BYTES_MAX);
         if self.is_pressed {
             // If this fails, later scripts are merely checked more often.
-            let _ = vm.set_hook(HOOK_INSTRUCTIONS);
+            let _ = vm.set_hook(hook_instructions());
         }
         ctx.resize_script_memory(self.charged + self.outside_bytes, 0)?;
 

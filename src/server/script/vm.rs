@@ -25,6 +25,7 @@ use super::{api, bits, json, msgpack, pack};
 use crate::base::hash::{Map, scatter};
 use crate::env::{Env, Mono};
 use crate::server::host::{HostEnv, Mutex};
+use crate::server::os::allocator;
 
 pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// A state that holds more bytes than this after a script is discarded.
@@ -35,8 +36,6 @@ const GARBAGE_BYTES_MAX: usize = 256 << 10;
 const COMPILED_MAX: usize = 1000;
 /// Stack levels to search for the script's position.
 const LEVELS_MAX: usize = 64;
-/// The number of instructions between clock checks.
-pub(super) const HOOK_INSTRUCTIONS: u32 = 100_000;
 /// Why a script must abort.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
@@ -331,7 +330,7 @@ impl Vm {
     /// Installs the clock-checking hook, replacing any hook that aborted a script.
     pub(super) fn reset_hook(&self) -> mlua::Result<()> {
         *self.control.location.lock() = None;
-        self.set_hook(HOOK_INSTRUCTIONS)
+        self.set_hook(hook_instructions())
     }
 
     /// Installs the hook that runs every `instructions`.
@@ -421,6 +420,12 @@ impl Vm {
     pub(super) fn is_reusable(&self) -> bool {
         !self.control.is_tainted.load(Ordering::Relaxed) && self.held_bytes() <= KEPT_BYTES_MAX
     }
+}
+
+/// Returns the number of instructions between checks of the clock and the heap. Where the process can be measured, a
+/// script that is charged in time may outgrow the pool instead of starting over.
+pub(super) fn hook_instructions() -> u32 {
+    if allocator::is_measurable() { 5_000 } else { 100_000 }
 }
 
 /// Returns a state's memory usage. This depends on the address space layout, so the simulator caps it to stay

@@ -27,7 +27,7 @@ const CLIENT_BYTES: u64 = 64 << 10;
 const THRIFTY_BYTES_MAX: usize = 1 << 30;
 /// Below this memory limit, the process gets one spare thread per [`ALLOWED_BYTES_PER_THREAD`]. Each thread uses about
 /// an eighth of that amount.
-pub(super) const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
+const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
 const ALLOWED_BYTES_PER_THREAD: u64 = 1 << 20;
 /// Companions, the cached parts of large collections, may use the budget divided by this number.
 const COMPANION_DIVISOR: u64 = 6;
@@ -111,14 +111,6 @@ fn margin_bytes(allowed: u64) -> u64 {
 pub(super) fn spare_margin_bytes(allowed: u64, clients: usize, other_bytes: usize) -> u64 {
     let kept = allowed / 32 + QUIET_PROGRAM_BYTES + clients as u64 * CLIENT_BYTES + other_bytes as u64;
     margin_bytes(allowed).saturating_sub(kept)
-}
-
-/// Returns the resident size at which a request is stopped, given the size at its start.
-pub(super) fn resident_bytes_max(allowed: u64, resident: u64) -> u64 {
-    // Stopping takes memory too: Lua rebuilds its string table as it frees a state.
-    let bytes_max = allowed - allowed / 16;
-    // A process that is already this large relies on swap or a soft limit.
-    if resident < bytes_max { bytes_max } else { u64::MAX }
 }
 
 /// Computes the pool's limits from what is left of `allowed` after the `held` bytes, of which `temporary` may soon be

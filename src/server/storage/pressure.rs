@@ -3,7 +3,7 @@
 //! A request that does not fit within the pool's shared limit queues for *priority*, which one client has at a time and
 //! which lets it reserve up to the hard limit. If that is not enough either, the server escalates:
 //!
-//! 1. It shrinks its caches and returns free pages to the OS, which raises the hard limit.
+//! 1. It shrinks its caches, which raises the hard limit, and returns free pages to the OS if they are in the way.
 //! 2. The request waits for other clients to release memory, and for the memtables to be flushed.
 //! 3. Stalled clients are disconnected, largest first.
 //! 4. If the server is otherwise quiet, the request borrows part of the safety margin.
@@ -32,8 +32,9 @@ use crate::server::os::allocator;
 
 /// How often the request with priority checks for room. No other request polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How often a server in a small container checks its resident size.
+/// The time between checks of the resident size, for every [`WATCHED_BYTES`] of the memory limit.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+const WATCHED_BYTES: u64 = 256 << 20;
 /// How long a request waits for the memory that it wants before it settles for what it needs.
 const WANTED_WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2000 });
 /// How long the request with priority waits before it is rejected.
@@ -68,7 +69,7 @@ pub(crate) struct Priority {
 impl Drop for Priority {
     fn drop(&mut self) {
         self.memory.set_priority(false);
-        self.memory.clear_resident_limit();
+        self.memory.end_watch();
         self.pressure.borrowed_bytes.store(0, Relaxed);
     }
 }
@@ -173,7 +174,7 @@ impl MemoryPressure {
         demand: Demand,
         parked_bytes: usize,
     ) -> Option<Priority> {
-        if memory.clear_resident_limit() {
+        if memory.end_watch() {
             return None;
         }
         self.stats.memory_waits.add(1);
@@ -192,23 +193,32 @@ impl MemoryPressure {
         memory.set_priority(true);
 
         // Without the caches as a cushion, the limit must reflect what earlier requests have added to the memtables.
-        // The memory engine never has that cushion, so the allocator must first return the pages that it retains.
+        // The memory engine never has that cushion.
         let lacks_cushion = self.backend.are_caches_shrunk() || self.backend.engine().is_none();
         let is_limit_stale = demand.wanted >= MEASURED_BYTES_MIN && lacks_cushion;
+        let expected = if demand.is_retry { demand.needed } else { demand.wanted };
         // A retry settles for a little more than it needs if that spares the caches.
         let enough = if demand.is_retry { demand.needed + demand.needed / 4 } else { demand.wanted };
         if !is_limit_stale && (memory.try_reserve(demand.wanted) || memory.try_reserve(enough)) {
+            if self.backend.are_caches_shrunk() {
+                memory.watch(expected);
+            }
             return Some(priority);
         }
 
         let began = Instant::now();
         let mut flush_at = began;
         loop {
-            self.shrink_caches().await;
+            if self.waiting_clients() > 1 {
+                self.free_all().await;
+            } else {
+                self.shrink_caches().await;
+                self.purge_for(memory.other_bytes() + expected).await;
+            }
             let attainable = self.potential_bytes.load(Relaxed).saturating_sub(self.parked_bytes.load(Relaxed));
             let is_urgent = demand.wanted > attainable || Instant::now() >= began + WANTED_WAIT_MAX;
             if memory.try_reserve(demand.wanted) || is_urgent && memory.try_reserve(demand.needed) {
-                self.limit_resident_bytes(&memory);
+                memory.watch(expected);
                 return Some(priority);
             }
             if demand.needed > attainable || Instant::now() >= began + WAIT_MAX {
@@ -230,20 +240,23 @@ impl MemoryPressure {
         }
     }
 
-    /// Stops the request if its estimates turn out too low, now that the caches have nothing left to give.
-    fn limit_resident_bytes(&self, memory: &RequestMemory) {
-        if let Some(allowed) = self.backend.process_limit()
-            && let Some(resident) = allocator::anonymous_bytes()
-        {
-            memory.set_resident_limit(allocator::anonymous_bytes, budget::resident_bytes_max(allowed, resident));
+    /// Returns the allocator's free pages if memory would be short after allocating `bytes`. Otherwise they are kept,
+    /// because faulting them in again can triple the cost of a request.
+    async fn purge_for(&self, bytes: usize) {
+        if self.is_short_after(bytes) {
+            // Ignore the result: the work is abandoned only when the server stops.
+            let _ = unblock("purge", allocator::purge_once).await;
         }
+    }
+
+    fn is_short_after(&self, bytes: usize) -> bool {
+        self.pool.process().is_some_and(|process| process.resident_bytes() + bytes > process.high_bytes())
     }
 
     /// Lends the spare margin to the request with priority. Returns false if there is none, or if it already has it.
     fn lend_margin(&self, memory: &RequestMemory) -> bool {
         let Some(allowed) = self.backend.process_limit() else { return false };
-        let other_bytes = self.pool.used().saturating_sub(memory.bytes());
-        let bytes = budget::spare_margin_bytes(allowed, self.clients.len(), other_bytes);
+        let bytes = budget::spare_margin_bytes(allowed, self.clients.len(), memory.other_bytes());
         bytes > 0 && self.borrowed_bytes.compare_exchange(0, bytes, Relaxed, Relaxed).is_ok()
     }
 
@@ -257,6 +270,9 @@ impl MemoryPressure {
             }
 
             self.shrink_caches().await;
+            if self.is_short_after(self.pool.used()) {
+                allocator::set_purging(true);
+            }
             while self.pool.used() > self.pool.hard_limit()
                 && self.evict_largest(|client| client.is_stalled() || client.lags())
             {
@@ -266,38 +282,23 @@ impl MemoryPressure {
         }
     }
 
-    /// Returns the process's limit if it is so low that the allocator's free pages could exceed the margin.
-    pub(crate) fn watched_limit(&self) -> Option<u64> {
-        allocator::anonymous_bytes()?;
-        self.backend.process_limit().filter(|allowed| *allowed < budget::SMALL_PROCESS_BYTES_MAX)
-    }
-
-    /// Frees memory whenever the process approaches `allowed`, until the server stops. The pool cannot do this, because
+    /// Frees memory whenever the process approaches its limit, until the server stops. The pool cannot do this, because
     /// compactions and replication leave free pages behind without reserving anything.
-    pub(crate) async fn watch_resident(self: Arc<Self>, allowed: u64, stopping: Arc<Latch>) {
-        let exceeds = |bytes_max: u64| allocator::anonymous_bytes().is_some_and(|bytes| bytes > bytes_max);
-        loop {
+    pub(crate) async fn watch_process(self: Arc<Self>, stopping: Arc<Latch>) {
+        while let Some((process, allowed)) = self.pool.process().zip(self.backend.process_limit()) {
             tokio::select! {
                 biased;
                 () = stopping.wait() => return,
-                () = sleep(WATCH_INTERVAL) => {}
+                () = sleep(WATCH_INTERVAL * (allowed / WATCHED_BYTES).clamp(1, 100) as u32) => {}
             }
 
-            if exceeds(allowed / 4 * 3) {
-                let pressure = self.clone();
-                // Ignore the result: the work is abandoned only when the server stops.
-                let _ = unblock("purge", move || pressure.return_free_pages()).await;
-                if self.backend.engine().is_some() && exceeds(allowed / 8 * 7) {
-                    self.shrink_caches().await;
+            if process.resident_bytes() > process.high_bytes() {
+                self.purge_for(0).await;
+                if self.backend.engine().is_some() && process.resident_bytes() as u64 > allowed / 8 * 7 {
+                    self.free_all().await;
                 }
             }
         }
-    }
-
-    fn return_free_pages(&self) {
-        let sizing = self.sizing.lock();
-        allocator::set_purging(true);
-        allocator::set_purging(sizing.shrunk_seconds > 0);
     }
 
     /// Disconnects the candidate that holds the most memory. Returns false if there is none.
@@ -307,6 +308,12 @@ impl MemoryPressure {
         let Some(largest) = evictable.max_by_key(|client| client.pooled_bytes()) else { return false };
         largest.evict();
         true
+    }
+
+    /// Shrinks the caches, and keeps the allocator from retaining free pages until they grow again.
+    async fn free_all(self: &Arc<Self>) {
+        self.shrink_caches().await;
+        allocator::set_purging(true);
     }
 
     async fn shrink_caches(self: &Arc<Self>) {
@@ -324,6 +331,7 @@ impl MemoryPressure {
     /// Applies `change` to the time for which the caches stay shrunk, and measures the limits again.
     fn resize(&self, change: impl FnOnce(u32) -> u32) {
         let Some(allowed) = self.backend.process_limit() else { return };
+        self.pool.set_process(allocator::process_memory(allowed));
         let mut sizing = self.sizing.lock();
         sizing.shrunk_seconds = change(sizing.shrunk_seconds);
         let is_shrunk = sizing.shrunk_seconds > 0;
@@ -331,7 +339,7 @@ impl MemoryPressure {
             self.stats.cache_shrinks.add(u64::from(is_shrunk));
             self.backend.set_caches_shrunk(is_shrunk);
             self.backend.scripts.collect_garbage();
-            allocator::set_purging(is_shrunk);
+            allocator::minimize_retention();
         }
 
         let limits = sizing.fixed.unwrap_or_else(|| self.measure(allowed, is_shrunk));

@@ -57,6 +57,7 @@ impl WorkingSet {
     #[cold]
     fn grow(&self, total: usize) -> Result<()> {
         match &self.memory {
+            Some(memory) if self.repeatable().is_some() && memory.try_continue(total) => {}
             Some(memory) if memory.try_reserve(total) => {}
             Some(memory) if self.is_forced || total <= self.replica_bytes_max => memory.set(memory.buffers(), total),
             Some(memory) => {
@@ -163,12 +164,12 @@ impl Ctx<'_> {
 
     /// Like [`spare_bytes`](Self::spare_bytes), but includes what the server can free by shrinking its caches.
     pub(super) fn attainable_bytes(&self) -> usize {
-        /// The program and the smallest caches.
-        const FIXED_BYTES: u64 = 16 << 20;
+        /// Matters only in the smallest containers, where the program itself takes half.
+        const FIXED_BYTES: u64 = 8 << 20;
 
         let set = &self.work.collected.working_set;
-        // `changed_bytes_max` is a third of the process's limit.
-        let of_process = (2 * self.work.collected.changed_bytes_max).saturating_sub(FIXED_BYTES) as usize;
+        // Half of the process's limit, of which `changed_bytes_max` is a third.
+        let of_process = (self.work.collected.changed_bytes_max / 2 * 3).saturating_sub(FIXED_BYTES) as usize;
         let earlier = if self.is_atomic() { set.settled_bytes } else { 0 };
         self.spare_bytes().max(set.repeatable().map_or(0, |_| of_process.saturating_sub(earlier)))
     }
