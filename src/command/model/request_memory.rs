@@ -131,6 +131,9 @@ impl RequestMemory {
     /// memory is short, and growth is denied, even within the reservation, once it is exhausted.
     pub fn watch(&self, expected: usize) {
         let Some(process) = self.pool.process() else { return };
+        if process.resident_bytes() > process.high_bytes() {
+            (process.start_purging)();
+        }
         let resident = process.resident_bytes();
         // A process that is already this large relies on swap or a soft limit.
         let bytes_max = if resident < process.critical_bytes() { process.critical_bytes() } else { usize::MAX };
@@ -138,6 +141,13 @@ impl RequestMemory {
         *self.watch.lock() = Some(Watch { process, base_bytes, bytes_max, room: bytes_max });
         self.check_process(expected);
         self.next_check.store(CHECK_INTERVAL_BYTES, Relaxed);
+    }
+
+    /// Reports that one part of the working set has grown, which the total may hide if another part has shrunk.
+    pub fn note_growth(&self, before: usize, now: usize) {
+        if now / CHECK_INTERVAL_BYTES > before / CHECK_INTERVAL_BYTES && self.resident_room().is_some() {
+            self.next_check.store(0, Relaxed);
+        }
     }
 
     /// Returns false if the process is out of memory.

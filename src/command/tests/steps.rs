@@ -152,7 +152,7 @@ fn a_large_pop_divides_a_set() {
 fn a_pipeline_writes_only_its_last_bitop_result() {
     let store = TestStore::as_on_disk("");
     let mut client = Client::new(store.clone());
-    client.databases.memory_pool().set_limits(4 << 20, 8 << 20);
+    client.databases.memory_pool().set_limits(8 << 20, 16 << 20);
     client.reply("SETRANGE source 1100000 x");
     store.take_cost();
 

@@ -41,6 +41,9 @@ impl ScriptHeap {
     pub(super) fn charge(&mut self, ctx: &mut Ctx<'_>, vm: &Vm) -> Outcome {
         let grown = vm.held_bytes().saturating_sub(self.base);
         if grown > self.charged {
+            if let Some(memory) = ctx.request_memory() {
+                memory.note_growth(self.charged, grown);
+            }
             ctx.resize_script_memory(std::mem::replace(&mut self.charged, grown), grown)?;
             self.follow_pool(ctx, vm);
         }

@@ -168,10 +168,14 @@ impl Ctx<'_> {
         const FIXED_BYTES: u64 = 8 << 20;
 
         let set = &self.work.collected.working_set;
+        // A batch that cannot wait, such as a replica's, cannot commit its earlier commands first either.
+        let Some(memory) = set.repeatable() else { return self.spare_bytes().saturating_sub(set.settled_bytes) };
+
         // Half of the process's limit, of which `changed_bytes_max` is a third.
         let of_process = (self.work.collected.changed_bytes_max / 2 * 3).saturating_sub(FIXED_BYTES) as usize;
         let earlier = if self.is_atomic() { set.settled_bytes } else { 0 };
-        self.spare_bytes().max(set.repeatable().map_or(0, |_| of_process.saturating_sub(earlier)))
+        let bytes = self.spare_bytes().max(of_process.saturating_sub(earlier));
+        bytes.saturating_sub(memory.other_bytes() + memory.buffers())
     }
 
     /// Reserves memory for a reply that is about to grow to `bytes`.
