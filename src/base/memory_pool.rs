@@ -40,6 +40,11 @@ impl ProcessMemory {
         self.limit / 4 * 3
     }
 
+    /// Returns the resident size from which the caches have to shrink.
+    pub fn full_bytes(&self) -> usize {
+        self.limit / 8 * 7
+    }
+
     /// Returns the resident size at which a request is stopped. Stopping takes memory too, because Lua rebuilds its
     /// string table as it frees a state.
     pub(crate) fn critical_bytes(&self) -> usize {

@@ -38,7 +38,9 @@ pub struct RequestMemory {
     work: AtomicUsize,
     shortage: AtomicUsize,
     has_priority: AtomicBool,
-    /// The free memory of the process when the running request outgrew the pool, or 0.
+    /// The part of `work` that the running script has allocated.
+    heap_bytes: AtomicUsize,
+    /// The limit that free memory allows once the running request has outgrown the pool, or 0.
     measured_limit: AtomicUsize,
     watch: Mutex<Option<Watch>>,
     /// The working set above which `watch` is checked next, or `usize::MAX` if there is none.
@@ -55,6 +57,7 @@ impl RequestMemory {
             work: 0.into(),
             shortage: 0.into(),
             has_priority: false.into(),
+            heap_bytes: 0.into(),
             measured_limit: 0.into(),
             watch: Mutex::new(None),
             next_check: usize::MAX.into(),
@@ -96,7 +99,7 @@ impl RequestMemory {
     }
 
     /// Like [`try_reserve`](Self::try_reserve), for a command that would have to start over. If it is the only large
-    /// request, it may exceed the pool's limits for as long as the process has plenty of free memory.
+    /// request, it may exceed the pool's limits for as long as the process has free memory.
     #[must_use]
     pub(in crate::command) fn try_continue(&self, work: usize) -> bool {
         self.try_reserve(work) || self.resident_room().is_none() && self.try_reserve_measured(work)
@@ -106,11 +109,14 @@ impl RequestMemory {
     fn try_reserve_measured(&self, work: usize) -> bool {
         let is_alone = self.other_bytes() <= self.pool.shared_limit() / 4;
         let Some(process) = self.pool.process().filter(|_| is_alone) else { return false };
-        if self.measured_limit.load(Relaxed) == 0 {
-            let free = process.high_bytes().saturating_sub(process.resident_bytes());
-            self.measured_limit.store(free, Relaxed);
-        }
-        self.grow_within(work, self.measured_limit.load(Relaxed))
+
+        // Only a script's heap is known to be resident already. The rest may be underestimated by a quarter.
+        let free = process.full_bytes().saturating_sub(process.resident_bytes());
+        let limit = free / 5 * 4 + self.heap_bytes.load(Relaxed);
+        // A later measurement counts the request's other allocations twice, so an earlier one may be better.
+        let limit = if free > 0 { limit.max(self.measured_limit.load(Relaxed)) } else { 0 };
+        self.measured_limit.store(limit, Relaxed);
+        self.grow_within(work.next_multiple_of(CHECK_INTERVAL_BYTES), limit)
     }
 
     fn grow_within(&self, work: usize, limit: usize) -> bool {
@@ -143,8 +149,10 @@ impl RequestMemory {
         self.next_check.store(CHECK_INTERVAL_BYTES, Relaxed);
     }
 
-    /// Reports that one part of the working set has grown, which the total may hide if another part has shrunk.
-    pub fn note_growth(&self, before: usize, now: usize) {
+    /// Reports the size of the running script's heap.
+    pub fn set_heap_bytes(&self, now: usize) {
+        let before = self.heap_bytes.swap(now, Relaxed);
+        // The working set hides this growth if another part has shrunk.
         if now / CHECK_INTERVAL_BYTES > before / CHECK_INTERVAL_BYTES && self.resident_room().is_some() {
             self.next_check.store(0, Relaxed);
         }
@@ -243,6 +251,8 @@ mod tests {
         first.set(0, 0);
         RESIDENT.set(150 * MIB);
         assert!(!first.try_continue(100 * MIB));
+        first.set_heap_bytes(90 * MIB);
+        assert!(first.try_continue(100 * MIB));
     }
 
     #[test]

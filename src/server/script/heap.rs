@@ -42,7 +42,7 @@ impl ScriptHeap {
         let grown = vm.held_bytes().saturating_sub(self.base);
         if grown > self.charged {
             if let Some(memory) = ctx.request_memory() {
-                memory.note_growth(self.charged, grown);
+                memory.set_heap_bytes(grown);
             }
             ctx.resize_script_memory(std::mem::replace(&mut self.charged, grown), grown)?;
             self.follow_pool(ctx, vm);
@@ -63,6 +63,11 @@ impl ScriptHeap {
         if self.is_pressed {
             // If this fails, later scripts are merely checked more often.
             let _ = vm.set_hook(hook_instructions());
+        }
+        if self.charged > 0
+            && let Some(memory) = ctx.request_memory()
+        {
+            memory.set_heap_bytes(0);
         }
         ctx.resize_script_memory(self.charged + self.outside_bytes, 0)?;
 

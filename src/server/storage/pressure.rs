@@ -294,7 +294,7 @@ impl MemoryPressure {
 
             if process.resident_bytes() > process.high_bytes() {
                 self.purge_for(0).await;
-                if self.backend.engine().is_some() && process.resident_bytes() as u64 > allowed / 8 * 7 {
+                if self.backend.engine().is_some() && process.resident_bytes() > process.full_bytes() {
                     self.free_all().await;
                 }
             }
