@@ -188,7 +188,7 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
     let find_server_backups = |backups| repository::find(backups, &KeyFile::default());
     match command {
         Backup::Create { backups, .. } if find_server_backups(backups)?.is_some() => {
-            Err(format!("{} holds server backups: to add one, send BACKUP to the server", backups.display()))
+            Err(format!("{} is a target for server backups: to add one, send BACKUP to the server", backups.display()))
         }
         Backup::List { backups } if let Some(found) = find_server_backups(backups)? => repository::list(&found),
         Backup::Purge { backups, keep } if let Some(found) = find_server_backups(backups)? => {
