@@ -9,6 +9,8 @@ use std::collections::VecDeque;
 const TARGET_CHUNK_COUNT: u64 = 16;
 /// Upper bound on the target chunk size. A chunk can exceed it, because appends are never split.
 const CHUNK_BYTES_MAX: u64 = 64 << 10;
+/// A larger append is read in parts, so that each replica does not need its own copy of it.
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// Holds the most recent bytes of the replication stream.
 #[derive(Debug)]
@@ -75,7 +77,8 @@ impl Backlog {
             if at >= to || out.len() >= bytes_max {
                 break;
             }
-            let end = (to - chunk.start).min(chunk.bytes.len() as u64);
+            let part_end = at.saturating_add(bytes_max.max(READ_BYTES_MAX) as u64);
+            let end = (to.min(part_end) - chunk.start).min(chunk.bytes.len() as u64);
             out.extend_from_slice(&chunk.bytes[(at - chunk.start) as usize..end as usize]);
             at = chunk.start + end;
         }
@@ -107,6 +110,25 @@ mod tests {
             assert_eq!(at, to);
             out
         })
+    }
+
+    #[test]
+    fn a_large_append_is_read_in_parts() {
+        let written: Vec<u8> = (0..READ_BYTES_MAX * 5 / 2).map(|at| (at % 251) as u8).collect();
+        let mut backlog = Backlog::new(0, 1000);
+        for append in written.chunks(written.len() - 10) {
+            backlog.append(|bytes| bytes.extend(append));
+        }
+
+        let mut read = Vec::new();
+        while read.len() < written.len() {
+            let mut part = Vec::new();
+            let reached = backlog.read(read.len() as u64, backlog.end(), 100, &mut part);
+            assert!(part.len() <= READ_BYTES_MAX);
+            read.extend(part);
+            assert_eq!(reached, Some(read.len() as u64));
+        }
+        assert!(read == written);
     }
 
     #[test]

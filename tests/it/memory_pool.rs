@@ -224,6 +224,19 @@ fn a_quiet_server_accepts_requests_close_to_its_limit() {
 }
 
 #[test]
+#[ignore = "long: sends requests that need nearly the whole container"]
+fn a_master_counts_the_copies_for_its_replica() {
+    let Some(master) = Container::start(&[]) else { return skip("a memory cgroup cannot be created") };
+    let _replica = Container::start(&["--replicaof", &format!("127.0.0.1 {}", master.process.address.port())]);
+    let mut client = master.process.connect();
+    eventually("the replica connects", || client.line_after("WAIT 1 100").starts_with(":1"));
+    for (mib, reply) in [(53, "-OOM"), (40, "+OK")] {
+        client.send(request(&["SET", "key", &noise(1 << 20).repeat(mib)]));
+        assert!(client.line().starts_with(reply));
+    }
+}
+
+#[test]
 #[ignore = "long: fills a container with unflushed writes"]
 fn accepted_writes_are_recovered_under_the_same_limit() {
     // The rate limit holds up flushes, so that the crash leaves the writes in the WAL.

@@ -107,8 +107,10 @@ impl RequestMemory {
 
     #[cold]
     fn try_reserve_measured(&self, work: usize) -> bool {
-        let is_alone = self.other_bytes() <= self.pool.shared_limit() / 4;
-        let Some(process) = self.pool.process().filter(|_| is_alone) else { return false };
+        if self.other_bytes() > self.pool.shared_limit() / 4 {
+            return false;
+        }
+        let Some(process) = self.pool.process() else { return false };
 
         // Only a script's heap is known to be resident already. The rest may be underestimated by a quarter.
         let free = process.full_bytes().saturating_sub(process.resident_bytes());
@@ -225,31 +227,26 @@ impl RequestMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::cell::Cell;
 
     const MIB: usize = 1 << 20;
 
-    thread_local! {
-        static RESIDENT: Cell<usize> = const { Cell::new(10 * MIB) };
-        static IS_PURGING: Cell<bool> = const { Cell::new(false) };
-    }
-
-    fn pool(hard: usize) -> Arc<MemoryPool> {
+    fn pool(hard: usize, measure: fn() -> Option<usize>, start_purging: fn()) -> Arc<MemoryPool> {
         let pool = Arc::new(MemoryPool::default());
         pool.set_limits(36 * MIB, hard);
-        pool.set_process(Some(ProcessMemory::new(256 * MIB, || Some(RESIDENT.get()), || IS_PURGING.set(true))));
+        pool.set_process(Some(ProcessMemory::new(256 * MIB, measure, start_purging)));
         pool
     }
 
     #[test]
     fn only_a_lone_command_continues_in_free_memory() {
-        let pool = pool(72 * MIB);
+        static RESIDENT: AtomicUsize = AtomicUsize::new(10 * MIB);
+        let pool = pool(72 * MIB, || Some(RESIDENT.load(Relaxed)), || ());
         let [first, second] = [RequestMemory::new(&pool), RequestMemory::new(&pool)];
         assert!(!first.try_reserve(100 * MIB) && first.try_continue(100 * MIB));
         assert!(!first.try_continue(190 * MIB) && !second.try_continue(MIB));
 
         first.set(0, 0);
-        RESIDENT.set(150 * MIB);
+        RESIDENT.store(150 * MIB, Relaxed);
         assert!(!first.try_continue(100 * MIB));
         first.set_heap_bytes(90 * MIB);
         assert!(first.try_continue(100 * MIB));
@@ -257,13 +254,16 @@ mod tests {
 
     #[test]
     fn a_watched_request_starts_purging_before_it_is_stopped() {
-        let memory = RequestMemory::new(&pool(220 * MIB));
+        static RESIDENT: AtomicUsize = AtomicUsize::new(10 * MIB);
+        static IS_PURGING: AtomicBool = AtomicBool::new(false);
+        let pool = pool(220 * MIB, || Some(RESIDENT.load(Relaxed)), || IS_PURGING.store(true, Relaxed));
+        let memory = RequestMemory::new(&pool);
         memory.set_priority(true);
         memory.watch(100 * MIB);
-        assert!(memory.try_continue(150 * MIB) && !IS_PURGING.get());
-        assert!(memory.try_continue(190 * MIB) && IS_PURGING.get());
+        assert!(memory.try_continue(150 * MIB) && !IS_PURGING.load(Relaxed));
+        assert!(memory.try_continue(190 * MIB) && IS_PURGING.load(Relaxed));
 
-        RESIDENT.set(241 * MIB);
+        RESIDENT.store(241 * MIB, Relaxed);
         assert!(!memory.try_continue(191 * MIB) && memory.end_watch());
     }
 }

@@ -112,7 +112,10 @@ pub(crate) fn is_measurable() -> bool {
 
 /// Returns access to the memory of this process, which may use `limit` bytes.
 pub(crate) fn process_memory(limit: u64) -> Option<ProcessMemory> {
-    let limit = usize::try_from(limit).ok().filter(|_| is_measurable())?;
+    if !is_measurable() {
+        return None;
+    }
+    let limit = usize::try_from(limit).ok()?;
     Some(ProcessMemory::new(limit, anonymous_bytes, || set_purging(true)))
 }
 

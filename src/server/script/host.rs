@@ -27,6 +27,9 @@ use crate::server::host::HostEnv;
 
 /// A call's arguments, or an error reply if they are missing or invalid.
 pub(super) type Words<'a, 'w> = Result<&'a mut [&'w [u8]], &'static str>;
+/// The capacity that the reply buffer keeps between calls.
+const KEPT_REPLY_BYTES: usize = 64 << 10;
+
 /// A script's `KEYS` and `ARGV`.
 pub(super) type Given<'a> = (&'a [&'a [u8]], &'a [&'a [u8]]);
 
@@ -78,7 +81,7 @@ impl<'a> Invocation<'a> {
     fn ask(&mut self, stack: &Stack, check_only: bool) -> Option<&[u8]> {
         let host = &mut *self.host;
         let out = &mut self.reply;
-        out.clear(1 << 16);
+        out.clear(KEPT_REPLY_BYTES);
         let ask = |words: Words<'_, '_>| if check_only { host.check(words, out) } else { host.call(words, out) };
         let result = catch_unwind(AssertUnwindSafe(|| with_words(stack, ask)));
         self.error = result.map_or_else(|panic| Some(CallError::Panic(panic)), Result::err);
@@ -234,6 +237,7 @@ unsafe extern "C-unwind" fn call<const CHECK_ONLY: bool>(state: *mut lua_State) 
         // Drop the arguments first, because thousands of them could have filled the stack.
         stack.truncate(0);
         reply::push(stack, &mut reply);
+        running.reply.clear(KEPT_REPLY_BYTES);
         Some(1)
     };
     unsafe { enter(state, body) }

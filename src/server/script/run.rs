@@ -323,6 +323,9 @@ impl Host for Calls<'_, '_, '_, '_> {
 
     fn reserve_reply(&mut self, bytes: usize) -> bool {
         if self.end.is_none() {
+            self.end = self.heap.charge(self.ctx, self.vm).err();
+        }
+        if self.end.is_none() {
             // The reservation stays, but the count must not, because the finished command counts its reply.
             let reserved = self.ctx.resize_script_memory(0, bytes);
             self.end = reserved.and(self.ctx.resize_script_memory(bytes, 0)).err();
@@ -404,11 +407,8 @@ impl Calls<'_, '_, '_, '_> {
 
         // A write copies its arguments before it settles its memory.
         let copied_bytes = if command.has(WRITE) { 2 * bytes_of(args) as usize } else { 0 };
-        if copied_bytes > SMALL_BYTES_MAX {
-            self.end = self.heap.charge(self.ctx, self.vm).err();
-            if !self.reserve_reply(copied_bytes) {
-                return Err(Vec::new());
-            }
+        if copied_bytes > SMALL_BYTES_MAX && !self.reserve_reply(copied_bytes) {
+            return Err(Vec::new());
         }
 
         let db = self.ctx.db();

@@ -31,12 +31,14 @@ pub(crate) struct Footprint {
 
 impl Footprint {
     /// An upper bound for any server.
-    pub(crate) const MAX: Footprint = Footprint { copies: CLUSTER_COPIES + 1, is_in_memory: false };
+    pub(crate) const MAX: Footprint = Footprint { copies: CLUSTER_COPIES + 2, is_in_memory: false };
 
     pub(crate) fn on(backend: &Backend, is_cluster: bool) -> Footprint {
         let copies = if is_cluster { CLUSTER_COPIES } else { LOCAL_COPIES };
+        // The batch records its commands, and the replication backlog copies them.
+        let databases = backend.databases();
         Footprint {
-            copies: copies + usize::from(backend.databases().logs_commands()),
+            copies: copies + usize::from(databases.logs_commands()) + usize::from(databases.stream().is_on()),
             is_in_memory: backend.engine().is_none(),
         }
     }
