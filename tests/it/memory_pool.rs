@@ -227,9 +227,14 @@ fn a_quiet_server_accepts_requests_close_to_its_limit() {
 #[ignore = "long: sends requests that need nearly the whole container"]
 fn a_master_counts_the_copies_for_its_replica() {
     let Some(master) = Container::start(&[]) else { return skip("a memory cgroup cannot be created") };
-    let _replica = Container::start(&["--replicaof", &format!("127.0.0.1 {}", master.process.address.port())]);
     let mut client = master.process.connect();
+    client.ask("SET key early", "+OK\r\n");
+    let _replica = Container::start(&["--replicaof", &format!("127.0.0.1 {}", master.process.address.port())]);
     eventually("the replica connects", || client.line_after("WAIT 1 100").starts_with(":1"));
+
+    let script = "for at = 1, 8000 do redis.call('SET', at, ARGV[1]) end";
+    client.send(request(&["EVAL", script, "0", &noise(10_000)]));
+    assert!(client.line().starts_with("-OOM"));
     for (mib, reply) in [(53, "-OOM"), (40, "+OK")] {
         client.send(request(&["SET", "key", &noise(1 << 20).repeat(mib)]));
         assert!(client.line().starts_with(reply));

@@ -364,6 +364,10 @@ impl Executor {
 
         let plan = self.plan.get_or_insert_with(|| new_plan(server, &state.client));
         plan.set_no_touch(state.no_touch);
+        if server.backend.databases().logs_commands() {
+            // The plan may be older than the first replica.
+            plan.set_copies(server.footprint().copies);
+        }
         let mut report = server.backend.execute(plan, run, &mut state.out);
         if let Some(resumable) = &mut state.resumable {
             resumable.journal.end_batch(report.stored);

@@ -231,6 +231,13 @@ impl Plan {
         plan
     }
 
+    /// Changes how many copies of each change are charged.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_copies(&mut self, copies: usize) {
+        self.work.collected.working_set.copies = copies;
+    }
+
     /// Returns whether the last command was rolled back because the pool is short of memory.
     #[doc(hidden)]
     pub fn lacks_memory(&self) -> bool {
