@@ -72,6 +72,8 @@ impl Failure {
         let mut message: String = message.chars().take(MESSAGE_CHARS_MAX).collect();
         if code == Some(SKEW) {
             message.push_str("; set this machine's clock");
+        } else if status.is_none() && message.contains("UnknownIssuer") {
+            message.push_str("; if the endpoint uses a private CA, set AWS_CA_BUNDLE to its PEM file");
         }
 
         Failure {
