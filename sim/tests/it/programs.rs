@@ -1,9 +1,6 @@
 //! Tests what `aidb_sim::test` reports to users when it finds a crash bug, or code that it cannot simulate.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "these tests check that such calls are diagnosed"
-)]
+#![expect(clippy::disallowed_methods, reason = "these tests check that such calls are diagnosed")]
+#![cfg_attr(target_os = "linux", expect(clippy::disallowed_types, reason = "one test blocks on an OS lock"))]
 
 use aidb::{Engine, Options};
 use aidb_sim::SimEnv;
