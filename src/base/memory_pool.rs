@@ -22,12 +22,14 @@ pub struct ProcessMemory {
     limit: usize,
     measure: fn() -> Option<usize>,
     pub(crate) start_purging: fn(),
+    pub(crate) purge_once: fn(),
 }
 
 impl ProcessMemory {
-    /// `measure` returns the resident size, and `start_purging` makes the allocator stop retaining free pages.
-    pub fn new(limit: usize, measure: fn() -> Option<usize>, start_purging: fn()) -> ProcessMemory {
-        ProcessMemory { limit, measure, start_purging }
+    /// `measure` returns the resident size. `start_purging` makes the allocator stop retaining free pages, and
+    /// `purge_once` releases those that it retains now.
+    pub fn new(limit: usize, measure: fn() -> Option<usize>, start_purging: fn(), purge_once: fn()) -> ProcessMemory {
+        ProcessMemory { limit, measure, start_purging, purge_once }
     }
 
     /// Returns the resident size. If it cannot be read, this assumes that memory is short, but not exhausted.

@@ -240,6 +240,15 @@ fn a_master_counts_the_copies_for_its_replica() {
         client.send(request(&["SET", "key", &noise(1 << 20).repeat(mib)]));
         assert!(client.line().starts_with(reply));
     }
+    client.send(request(&["HSET", "hash", "field", &noise(1 << 20).repeat(36)]));
+    client.expect(":1\r\n");
+
+    // Short values are stored in their keys' records, which the commit must free before it fills the backlog.
+    let value = noise(10_000);
+    let keys: Vec<_> = (0..4400).map(|number| number.to_string()).collect();
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), &value]);
+    client.send(request(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()));
+    client.expect("+OK\r\n");
 }
 
 #[test]

@@ -151,6 +151,15 @@ impl RequestMemory {
         self.next_check.store(CHECK_INTERVAL_BYTES, Relaxed);
     }
 
+    /// Purges free pages once if the process would be short of memory after allocating `bytes`.
+    pub(in crate::command) fn make_room(&self, bytes: usize) {
+        if let Some(process) = self.pool.process()
+            && process.resident_bytes() + bytes > process.high_bytes()
+        {
+            (process.purge_once)();
+        }
+    }
+
     /// Reports the size of the running script's heap.
     pub fn set_heap_bytes(&self, now: usize) {
         let before = self.heap_bytes.swap(now, Relaxed);
@@ -233,7 +242,7 @@ mod tests {
     fn pool(hard: usize, measure: fn() -> Option<usize>, start_purging: fn()) -> Arc<MemoryPool> {
         let pool = Arc::new(MemoryPool::default());
         pool.set_limits(36 * MIB, hard);
-        pool.set_process(Some(ProcessMemory::new(256 * MIB, measure, start_purging)));
+        pool.set_process(Some(ProcessMemory::new(256 * MIB, measure, start_purging, || ())));
         pool
     }
 

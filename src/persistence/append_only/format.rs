@@ -42,7 +42,13 @@ pub fn put_count(out: &mut Vec<u8>, args: usize) {
 
 /// Appends the next argument of a command.
 pub fn put_argument(out: &mut Vec<u8>, arg: &[u8]) {
+    /// Room for what follows a long argument, because growing the buffer again would copy it.
+    const TAIL_BYTES: usize = 64 << 10;
+
     put_number(out, b'$', arg.len());
+    if arg.len() > 16 * TAIL_BYTES {
+        out.reserve(arg.len() + TAIL_BYTES);
+    }
     out.extend_from_slice(arg);
     out.extend_from_slice(b"\r\n");
 }

@@ -116,7 +116,7 @@ pub(crate) fn process_memory(limit: u64) -> Option<ProcessMemory> {
         return None;
     }
     let limit = usize::try_from(limit).ok()?;
-    Some(ProcessMemory::new(limit, anonymous_bytes, || set_purging(true)))
+    Some(ProcessMemory::new(limit, anonymous_bytes, || set_purging(true), purge_once))
 }
 
 /// Returns the resident memory that is not backed by files.

@@ -405,8 +405,9 @@ impl Calls<'_, '_, '_, '_> {
             return Err(refusal.to_vec());
         }
 
-        // A write copies its arguments before it settles its memory.
-        let copied_bytes = if command.has(WRITE) { 2 * bytes_of(args) as usize } else { 0 };
+        // A write copies its arguments before it settles its memory, and again if it is propagated.
+        let copies = if self.ctx.is_logged() { 4 } else { 2 };
+        let copied_bytes = if command.has(WRITE) { copies * bytes_of(args) as usize } else { 0 };
         if copied_bytes > SMALL_BYTES_MAX && !self.reserve_reply(copied_bytes) {
             return Err(Vec::new());
         }

@@ -257,11 +257,9 @@ impl Session {
             args.clear();
             let request = execute::request(&self.server, self.parser.request(index, &self.input).iter(), &mut args);
             let Some(command) = request.command else { continue };
-            if self.state.queue.is_some()
-                || index > self.next
-                || !footprint.discards(command, &args, &self.server.pubsub)
-            {
-                needed += footprint.of(command, &args);
+            needed += footprint.of(command, &args);
+            if self.state.queue.is_none() && index == self.next {
+                needed -= footprint.unused_by(command, &args, &self.server.pubsub);
             }
             if needed + if transaction::bypasses_queue(command) { 0 } else { queued_bytes } <= SMALL_BYTES_MAX {
                 continue;

@@ -27,18 +27,21 @@ pub(crate) struct Footprint {
     /// How many copies of written data exist until the write is acknowledged.
     pub(crate) copies: usize,
     is_in_memory: bool,
+    has_backlog: bool,
 }
 
 impl Footprint {
     /// An upper bound for any server.
-    pub(crate) const MAX: Footprint = Footprint { copies: CLUSTER_COPIES + 2, is_in_memory: false };
+    pub(crate) const MAX: Footprint = Footprint { copies: CLUSTER_COPIES + 2, is_in_memory: false, has_backlog: false };
 
     pub(crate) fn on(backend: &Backend, is_cluster: bool) -> Footprint {
         let copies = if is_cluster { CLUSTER_COPIES } else { LOCAL_COPIES };
         // The batch records its commands, and the replication backlog copies them.
         let databases = backend.databases();
+        let has_backlog = databases.stream().is_on();
         Footprint {
-            copies: copies + usize::from(databases.logs_commands()) + usize::from(databases.stream().is_on()),
+            copies: copies + usize::from(databases.logs_commands()) + usize::from(has_backlog),
+            has_backlog,
             is_in_memory: backend.engine().is_none(),
         }
     }
@@ -54,27 +57,32 @@ impl Footprint {
 
         let longest = args.iter().map(|arg| arg.len()).max().unwrap_or(0);
         let estimate = bytes * self.copies + (args.len() - 1) * self.stored_arg_bytes(spec);
+        // Temporary encodings are freed before the backlog makes its copy.
+        let reused = if self.has_backlog { longest } else { 0 };
         if spec.group == HASH {
-            estimate + longest * HASH_COPIES + if self.is_in_memory { longest / 4 } else { 0 }
+            estimate + longest * HASH_COPIES - reused + if self.is_in_memory { longest / 4 } else { 0 }
         } else if self.is_in_memory && spec.group == STRING && longest <= INLINE_BYTES_MAX {
             // The store copies inline strings again, and the write batch doubles as it grows beyond the first one.
             estimate + 2 * bytes - longest
         } else if self.is_in_memory && [LIST, STRING].contains(&spec.group) {
             // A long value is copied only once, into the store. The remaining quarter covers the store's overhead.
             estimate - longest / 4 * 3
+        } else if self.is_in_memory && spec.name == "json.set" {
+            estimate - reused / 4 * 3
         } else {
             estimate
         }
     }
 
-    /// Returns whether a request is a message that nobody would receive, and that is therefore never copied.
-    pub(crate) fn discards(self, spec: &Spec, args: &[&[u8]], pubsub: &PubSub) -> bool {
+    /// Returns the part of the estimate that a request does not need because it is a message without subscribers.
+    pub(crate) fn unused_by(self, spec: &Spec, args: &[&[u8]], pubsub: &PubSub) -> usize {
         let kind = match spec.name {
             "publish" => ChannelKind::Channel,
             "spublish" => ChannelKind::Shard,
-            _ => return false,
+            _ => return 0,
         };
-        self.copies == LOCAL_COPIES && args.get(1).is_some_and(|channel| pubsub.receivers(kind, channel) == 0)
+        let is_unheard = args.get(1).is_some_and(|channel| pubsub.receivers(kind, channel) == 0);
+        if is_unheard && self.copies < CLUSTER_COPIES { bytes_of(args) as usize } else { 0 }
     }
 
     /// Returns an upper bound on the estimates for requests with `args` arguments and `bytes` in total.

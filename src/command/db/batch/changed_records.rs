@@ -165,6 +165,15 @@ impl ChangedRecords {
         self.touches.clear();
     }
 
+    /// Frees the entries once the commit has copied them. Only the totals stay valid.
+    #[cold]
+    pub(super) fn free_entries(&mut self) {
+        self.entries = Vec::new();
+        self.keys = Vec::new();
+        self.index = Map::default();
+        self.ordered.clear();
+    }
+
     /// Lists the changed keys and their new headers in store order, starting at `from`.
     pub(super) fn listed_from(&mut self, from: Vec<u8>) -> impl Iterator<Item = (Vec<u8>, Option<Header>)> {
         // Entries are only appended, so the map lacks just the latest ones.

@@ -31,7 +31,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A batch of this size frees its changed elements before the store writes them.
+/// A batch of this size frees its overlay before the store writes them.
 const LARGE_WRITE_BYTES: usize = 1 << 20;
 
 /// The result of a commit.
@@ -386,7 +386,13 @@ pub(in crate::command::db) struct Totals {
 
 /// Converts changed keys and elements into store operations.
 pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay) -> Totals {
-    let BatchOverlay { records, elements, writes, raw, .. } = work;
+    let BatchOverlay { records, elements, writes, raw, layout, collected, .. } = work;
+    // Nothing is undone from here on, so the write can take the place of the replaced values.
+    if elements.saved_bytes() >= LARGE_WRITE_BYTES {
+        elements.begin_command();
+        collected.working_set.make_room(elements.bytes());
+    }
+
     // Range deletions come first, so that they hide no new data of this batch.
     elements.write_to(writes);
     planted!(databases, "cmd_range_last" => elements.write_ranges_to(writes));
@@ -439,6 +445,11 @@ pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &m
                 totals.due = totals.due.min(new);
             }
         }
+    }
+
+    // A flush or swap still needs to know which databases were written.
+    if records.bytes >= LARGE_WRITE_BYTES && layout.is_none() {
+        records.free_entries();
     }
     totals
 }

@@ -134,10 +134,10 @@ impl<'c> Ctx<'c> {
             return Ok(true);
         }
 
-        // The commit copies the result, and the undo log holds the one that it replaces.
-        let copies = self.work.collected.working_set.copies.max(2);
+        // The undo log holds the replaced result until the commit makes its copies. A script's may hold two.
+        let copies = self.work.collected.working_set.copies.max(2) + usize::from(self.is_called);
         let bytes_max = if self.is_atomic() || self.work.locks.planned.repeats(key) {
-            self.attainable_bytes() / (copies + 1)
+            self.attainable_bytes() / copies
         } else {
             (self.spare_bytes() / 16).min(BATCHED_RESULT_BYTES_MAX)
         };
@@ -145,8 +145,9 @@ impl<'c> Ctx<'c> {
             return Ok(false);
         }
         // The first result reserves for its replacements too, because a later shortage would end the batch.
-        let settled_bytes = self.work.collected.working_set.settled_bytes;
-        self.collected().hold_briefly(bytes + (bytes * copies).saturating_sub(settled_bytes))?;
+        let reserved = self.work.changed_bytes() * self.work.collected.working_set.copies;
+        let needed = (bytes * copies).saturating_sub(reserved);
+        self.collected().hold_briefly(if self.is_called { needed.max(bytes) } else { needed })?;
         Ok(true)
     }
 

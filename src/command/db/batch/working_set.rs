@@ -79,6 +79,14 @@ impl WorkingSet {
         self.memory.as_ref().map_or(usize::MAX, |memory| (memory.headroom() / 3).max(SMALL_BYTES_MAX / 2))
     }
 
+    /// Returns the allocator's free pages to the OS if memory would be short after allocating `bytes`.
+    #[cold]
+    pub(super) fn make_room(&self, bytes: usize) {
+        if let Some(memory) = &self.memory {
+            memory.make_room(bytes);
+        }
+    }
+
     fn is_denied(&self) -> bool {
         !self.is_forced && self.memory.as_ref().is_some_and(|memory| memory.shortage() > 0)
     }
@@ -86,9 +94,9 @@ impl WorkingSet {
 
 impl BatchOverlay {
     #[inline]
-    fn changed_bytes(&self) -> usize {
-        // Unlike elements, records stay in the overlay while the engine copies the write. A replica counts them twice,
-        // because its limit leaves no margin for that.
+    pub(super) fn changed_bytes(&self) -> usize {
+        // Records leave more free pages behind than elements. A replica counts them twice, because its limit has no
+        // margin for that.
         let record_bytes = self.records.bytes * if self.collected.working_set.replica_bytes_max > 0 { 2 } else { 1 };
         // A command that writes in steps may log far more than it buffers.
         (record_bytes + self.elements.bytes()).max(self.logged.bytes().len())
