@@ -33,7 +33,7 @@ static NEXT_PORT: AtomicU16 = AtomicU16::new(7700);
 const PRELUDE: &str = r#"
 set -eu
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait' EXIT
-declare -A servers
+declare -a servers
 redis-cli() { timeout 600 redis-cli -e -p "$DEFAULT_PORT" "$@"; }
 patiently() {
     local end=$((SECONDS + 600))
