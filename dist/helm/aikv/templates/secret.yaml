@@ -62,6 +62,7 @@ spec:
             # Argo CD would prune a Secret that had the instance label.
             - name: METADATA
               value: {{ dict "name" $name "labels" (dict "app.kubernetes.io/name" "aikv") | toJson | quote }}
-          resources: {{- toYaml .Values.resources | nindent 12 }}
+          resources:
+            limits: { cpu: 250m, memory: 128Mi }
 {{- end }}
 {{- end }}
