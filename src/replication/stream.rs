@@ -203,7 +203,8 @@ impl<E: Env> Stream<E> {
         self.disk_start.store(start, Ordering::Release);
     }
 
-    fn has_disk(&self) -> bool {
+    /// Returns whether the backlog is also kept on disk.
+    pub(crate) fn has_disk(&self) -> bool {
         self.disk_start.load(Ordering::Acquire) != u64::MAX
     }
 

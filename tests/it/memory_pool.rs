@@ -226,6 +226,19 @@ fn a_quiet_server_accepts_requests_close_to_its_limit() {
 
 #[test]
 #[ignore = "long: sends requests that need nearly the whole container"]
+fn the_memory_engine_counts_the_copy_for_its_append_only_file() {
+    let Some(server) = Container::start(&["--engine", "memory", "--appendonly", "yes"]) else {
+        return skip("a memory cgroup cannot be created");
+    };
+    let mut client = server.process.connect();
+    for (mib, reply) in [(70, "-OOM"), (52, "+OK")] {
+        client.send(request(&["SET", "key", &noise(1 << 20).repeat(mib)]));
+        assert!(client.line().starts_with(reply));
+    }
+}
+
+#[test]
+#[ignore = "long: sends requests that need nearly the whole container"]
 fn a_master_counts_the_copies_for_its_replica() {
     let Some(master) = Container::start(&[]) else { return skip("a memory cgroup cannot be created") };
     let mut client = master.process.connect();

@@ -507,6 +507,12 @@ impl<E: Env> Databases<E> {
         self.propagator.wants_commands()
     }
 
+    /// Returns whether commands are written to an append-only file or an on-disk backlog.
+    #[doc(hidden)]
+    pub fn logs_to_files(&self) -> bool {
+        self.propagator.logs_to_files()
+    }
+
     /// Returns the pool for transient memory, which all groups of a server share.
     #[doc(hidden)]
     pub fn memory_pool(&self) -> &Arc<MemoryPool> {

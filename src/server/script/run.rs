@@ -406,7 +406,7 @@ impl Calls<'_, '_, '_, '_> {
         }
 
         // A write copies its arguments before it settles its memory, and again if it is propagated.
-        let copies = if self.ctx.is_logged() { 4 } else { 2 };
+        let copies = 2 + usize::from(self.ctx.is_logged());
         let copied_bytes = if command.has(WRITE) { copies * bytes_of(args) as usize } else { 0 };
         if copied_bytes > SMALL_BYTES_MAX && !self.reserve_reply(copied_bytes) {
             return Err(Vec::new());

@@ -28,11 +28,14 @@ pub(crate) struct Footprint {
     pub(crate) copies: usize,
     is_in_memory: bool,
     has_backlog: bool,
+    /// Whether commands pass through a file's write buffer, which takes the place of an earlier, temporary copy.
+    logs_to_files: bool,
 }
 
 impl Footprint {
     /// An upper bound for any server.
-    pub(crate) const MAX: Footprint = Footprint { copies: CLUSTER_COPIES + 2, is_in_memory: false, has_backlog: false };
+    pub(crate) const MAX: Footprint =
+        Footprint { copies: CLUSTER_COPIES + 2, is_in_memory: false, has_backlog: false, logs_to_files: true };
 
     pub(crate) fn on(backend: &Backend, is_cluster: bool) -> Footprint {
         let copies = if is_cluster { CLUSTER_COPIES } else { LOCAL_COPIES };
@@ -42,6 +45,7 @@ impl Footprint {
         Footprint {
             copies: copies + usize::from(databases.logs_commands()) + usize::from(has_backlog),
             has_backlog,
+            logs_to_files: databases.logs_to_files(),
             is_in_memory: backend.engine().is_none(),
         }
     }
@@ -57,6 +61,9 @@ impl Footprint {
 
         let longest = args.iter().map(|arg| arg.len()).max().unwrap_or(0);
         let estimate = bytes * self.copies + (args.len() - 1) * self.stored_arg_bytes(spec);
+        // With a write buffer, all copies exist at once, and the store's overhead comes on top.
+        let estimate = estimate + if self.is_in_memory && self.logs_to_files { bytes / 8 } else { 0 };
+        let skips_a_copy = self.is_in_memory && !self.logs_to_files;
         // Temporary encodings are freed before the backlog makes its copy.
         let reused = if self.has_backlog { longest } else { 0 };
         if spec.group == HASH {
@@ -64,10 +71,10 @@ impl Footprint {
         } else if self.is_in_memory && spec.group == STRING && longest <= INLINE_BYTES_MAX {
             // The store copies inline strings again, and the write batch doubles as it grows beyond the first one.
             estimate + 2 * bytes - longest
-        } else if self.is_in_memory && [LIST, STRING].contains(&spec.group) {
+        } else if skips_a_copy && [LIST, STRING].contains(&spec.group) {
             // A long value is copied only once, into the store. The remaining quarter covers the store's overhead.
             estimate - longest / 4 * 3
-        } else if self.is_in_memory && spec.name == "json.set" {
+        } else if skips_a_copy && spec.name == "json.set" {
             estimate - reused / 4 * 3
         } else {
             estimate
@@ -82,7 +89,7 @@ impl Footprint {
             _ => return 0,
         };
         let is_unheard = args.get(1).is_some_and(|channel| pubsub.receivers(kind, channel) == 0);
-        if is_unheard && self.copies < CLUSTER_COPIES { bytes_of(args) as usize } else { 0 }
+        if is_unheard && !self.logs_to_files && self.copies < CLUSTER_COPIES { bytes_of(args) as usize } else { 0 }
     }
 
     /// Returns an upper bound on the estimates for requests with `args` arguments and `bytes` in total.

@@ -107,6 +107,11 @@ impl<E: Env> Propagator<E> {
         self.log.is_on() || self.stream.is_on()
     }
 
+    /// Returns whether commands are written to an append-only file or an on-disk backlog.
+    pub(in crate::command::db) fn logs_to_files(&self) -> bool {
+        self.log.is_on() || self.stream.has_disk()
+    }
+
     // --- writes ------------------------------------------------------------------------------------------------------
 
     /// Writes a batch to the store, and appends its commands to the stream and the command log if those are active. If
