@@ -240,28 +240,28 @@ fn the_memory_engine_counts_the_copy_for_its_append_only_file() {
 #[test]
 #[ignore = "long: sends requests that need nearly the whole container"]
 fn a_master_counts_the_copies_for_its_replica() {
-    let Some(master) = Container::start(&[]) else { return skip("a memory cgroup cannot be created") };
-    let mut client = master.process.connect();
-    client.ask("SET key early", "+OK\r\n");
-    let _replica = Container::start(&["--replicaof", &format!("127.0.0.1 {}", master.process.address.port())]);
-    eventually("the replica connects", || client.line_after("WAIT 1 100").starts_with(":1"));
-
-    let script = "for at = 1, 8000 do redis.call('SET', at, ARGV[1]) end";
-    client.send(request(&["EVAL", script, "0", &noise(10_000)]));
-    assert!(client.line().starts_with("-OOM"));
-    for (mib, reply) in [(53, "-OOM"), (40, "+OK")] {
-        client.send(request(&["SET", "key", &noise(1 << 20).repeat(mib)]));
-        assert!(client.line().starts_with(reply));
-    }
-    client.send(request(&["HSET", "hash", "field", &noise(1 << 20).repeat(36)]));
-    client.expect(":1\r\n");
-
-    // Short values are stored in their keys' records, which the commit must free before it fills the backlog.
-    let value = noise(10_000);
+    let long = |mib| noise(1 << 20).repeat(mib);
+    let short = noise(10_000);
     let keys: Vec<_> = (0..4400).map(|number| number.to_string()).collect();
-    let pairs = keys.iter().flat_map(|key| [key.as_str(), &value]);
-    client.send(request(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>()));
-    client.expect("+OK\r\n");
+    let pairs = keys.iter().flat_map(|key| [key.as_str(), &short]);
+    let cases = [
+        (request(&["EVAL", "for at = 1, 8000 do redis.call('SET', at, ARGV[1]) end", "0", &short]), "-OOM"),
+        (request(&["SET", "key", &long(53)]), "-OOM"),
+        (request(&["SET", "key", &long(40)]), "+OK"),
+        (request(&["HSET", "hash", "field", &long(36)]), ":1"),
+        (request(&Vec::from_iter(["MSET"].into_iter().chain(pairs))), "+OK"),
+    ];
+
+    // Each case needs a new master, because an accepted write stays in the backlog.
+    for (request, reply) in cases {
+        let Some(master) = Container::start(&[]) else { return skip("a memory cgroup cannot be created") };
+        let mut client = master.process.connect();
+        client.ask("SET key early", "+OK\r\n");
+        let _replica = Container::start(&["--replicaof", &format!("127.0.0.1 {}", master.process.address.port())]);
+        eventually("the replica connects", || client.line_after("WAIT 1 100").starts_with(":1"));
+        client.send(request);
+        client.expect(reply);
+    }
 }
 
 #[test]
