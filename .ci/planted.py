@@ -1,13 +1,15 @@
 #!/usr/bin/env python3
 """Checks that the simulator finds the planted bugs. The search is resumable and can be split into shards.
 
-Each bug first gets the seed that found it before, and then seeds from 0 on. Bugs take turns in short time slices, so
-that a rare one does not hold up the others. Progress is saved in target/ci for as long as the simulator is unchanged.
+Each bug first gets the seed that found it before. The remaining bugs of a profile are then planted together, so that the
+search takes as many seeds as the rarest one needs. A bug counts as found only if a seed fails with that bug alone, and
+passes without it. Progress is saved in target/ci for as long as the simulator is unchanged.
 
 Exit status: 0 if every bug was found, 1 if one survived all of its seeds, 77 if time ran out first.
 """
 
 import argparse
+import functools
 import hashlib
 import json
 import math
@@ -27,8 +29,29 @@ RECORDED_SEEDS = ROOT / ".ci/planted-seeds.json"
 PROFILES = ("txn", "engine", "aof", "redis", "cluster", "replica", "node")
 SEEDS_MAX = 5_000
 NODE_SEEDS_MAX = 50_000
-TIME_SLICE = "1s"
+TIME_SLICE = "5s"
 UNFINISHED = 77
+
+
+class UnknownBugError(Exception):
+    """The profile does not accept a bug."""
+
+
+@functools.cache
+def swarm(simulator: Path, profile: str, bugs: tuple[str, ...], seeds: range) -> tuple[int, bool]:
+    """Runs seeds until one fails or the time slice ends. Returns the last one, and whether it failed."""
+    command = [str(simulator), "swarm", f"--profile={profile}", *(f"--planted={bug}" for bug in bugs)]
+    command += [f"--seeds={seeds.start}..{seeds.stop}", "--jobs=1", f"--time={TIME_SLICE}"]
+    # The simulator writes each failing case to its working directory.
+    with tempfile.TemporaryDirectory() as directory:
+        result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    if result.returncode == 2:
+        raise UnknownBugError(result.stderr)
+
+    runs = re.search(r"^(\d+) runs in ", result.stdout, re.M)
+    if result.returncode not in (0, 1) or not runs:
+        sys.exit(f"FAILED: `{' '.join(command)}` exited with {result.returncode}\n{result.stderr}")
+    return seeds.start + int(runs[1]) - 1, result.returncode == 1
 
 
 @dataclass
@@ -41,37 +64,54 @@ class Search:
     next_seed: int = 0
     found_seed: int | None = None
 
-    def swarm(self, simulator: Path, first: int, end: int) -> int:
-        """Runs the seeds `first..end` until one fails or the time slice ends, and returns how many ran."""
-        command = [str(simulator), "swarm", f"--profile={self.profiles[0]}", f"--planted={self.bug}"]
-        command += [f"--seeds={first}..{end}", "--jobs=1", f"--time={TIME_SLICE}"]
-        # The simulator writes each failing case to its working directory.
-        with tempfile.TemporaryDirectory() as directory:
-            result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    def try_recorded_seed(self, simulator: Path) -> None:
+        while self.recorded_seed is not None:
+            try:
+                bisect(simulator, [self], self.recorded_seed)
+                self.recorded_seed = None
+            except UnknownBugError:
+                # The engine profile lists bugs that only the aof profile accepts.
+                if len(self.profiles) == 1:
+                    raise
+                del self.profiles[0]
 
-        # The list of the engine profile includes bugs that only the aof profile accepts.
-        if result.returncode == 2 and len(self.profiles) > 1:
-            del self.profiles[0]
-            return self.swarm(simulator, first, end)
 
-        runs = re.search(r"^(\d+) runs in ", result.stdout, re.M)
-        if result.returncode not in (0, 1) or not runs:
-            sys.exit(f"FAILED: `{' '.join(command)}` exited with {result.returncode}\n{result.stderr}")
-        if result.returncode == 1:
-            self.found_seed = first + int(runs[1]) - 1
-        return int(runs[1])
+def bisect(simulator: Path, group: list[Search], seed: int) -> None:
+    """Marks the bugs in `group` that make `seed` fail on their own."""
+    profile = group[0].profiles[0]
 
-    def advance(self, simulator: Path, seeds_max: int) -> None:
-        if self.recorded_seed is None:
-            self.next_seed += self.swarm(simulator, self.next_seed, seeds_max)
-        else:
-            self.swarm(simulator, self.recorded_seed, self.recorded_seed + 1)
-            self.recorded_seed = None
+    def fails(*bugs: str) -> bool:
+        return swarm(simulator, profile, bugs, range(seed, seed + 1))[1]
 
-        if self.found_seed is not None:
-            print(f"{self.bug:44} found by {self.profiles[0]} seed {self.found_seed}", flush=True)
-        elif self.next_seed >= seeds_max:
-            print(f"{self.bug:44} NOT FOUND in {seeds_max} seeds", flush=True)
+    if not fails(*(search.bug for search in group)):
+        return
+    if len(group) > 1:
+        bisect(simulator, group[::2], seed)
+        bisect(simulator, group[1::2], seed)
+    elif fails():
+        sys.exit(f"FAILED: {profile} seed {seed} fails without a planted bug")
+    else:
+        group[0].found_seed = seed
+        print(f"{group[0].bug:44} found by {profile} seed {seed}", flush=True)
+
+
+def advance(simulator: Path, group: list[Search], seeds_max: int) -> None:
+    """Searches for bugs of one profile for one time slice."""
+    seeds = range(min(search.next_seed for search in group), seeds_max)
+    last_seed, has_failed = swarm(simulator, group[0].profiles[0], tuple(search.bug for search in group), seeds)
+    if has_failed:
+        bisect(simulator, group, last_seed)
+    for search in group:
+        search.next_seed = last_seed + 1
+        if search.found_seed is None and search.next_seed >= seeds_max:
+            print(f"{search.bug:44} NOT FOUND in {seeds_max} seeds", flush=True)
+
+
+def next_groups(searches: list[Search]) -> list[list[Search]]:
+    """Returns each bug that has yet to try its recorded seed, or else one group per profile."""
+    alone = [[search] for search in searches if search.recorded_seed is not None]
+    by_profile = ([search for search in searches if search.profiles[0] == profile] for profile in PROFILES)
+    return alone or [group for group in by_profile if group]
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -122,14 +162,21 @@ def main() -> int:
 
     def load(bug: str) -> Search:
         saved = state / bug
-        return Search(**json.loads(saved.read_text())) if saved.exists() else Search(bug, bugs[bug], recorded.get(bug))
+        if saved.exists():
+            return Search(**json.loads(saved.read_text()))
+        return Search(bug, bugs[bug], recorded.get(bug, 0))
 
     def seeds_max(search: Search) -> int:
         return int(arguments.seeds or (NODE_SEEDS_MAX if search.profiles[0] == "node" else SEEDS_MAX))
 
-    def take_turn(search: Search) -> None:
-        if time.monotonic() < deadline:
-            search.advance(simulator, seeds_max(search))
+    def take_turn(group: list[Search]) -> None:
+        if time.monotonic() >= deadline:
+            return
+        if group[0].recorded_seed is None:
+            advance(simulator, group, seeds_max(group[0]))
+        else:
+            group[0].try_recorded_seed(simulator)
+        for search in group:
             temporary = state / f"{search.bug}.{os.getpid()}"
             temporary.write_text(json.dumps(asdict(search)))
             temporary.replace(state / search.bug)
@@ -141,8 +188,7 @@ def main() -> int:
             unfinished = [search for search in missing if search.next_seed < seeds_max(search)]
             if not unfinished or time.monotonic() >= deadline:
                 break
-            unfinished.sort(key=lambda search: (search.recorded_seed is None, search.next_seed))
-            list(pool.map(take_turn, unfinished))
+            list(pool.map(take_turn, next_groups(unfinished)))
 
     if arguments.record:
         recorded |= {search.bug: search.found_seed for search in searches if search.found_seed is not None}
