@@ -64,11 +64,15 @@ impl KeyValue {
         Rc::new(KeyValue { persistent_hash, expiring_hashes, ..value })
     }
 
-    /// Returns the uncompressed size, including the per-part storage overhead.
+    /// Returns the uncompressed size, including the per-part storage overhead and the indexes by score and expiry time.
     pub(super) fn bytes(&self) -> u64 {
         const PART_OVERHEAD_BYTES: usize = 128;
         let mut total = 0;
-        self.visit(&mut |name, bytes, _| total += name.len() + bytes.len() + PART_OVERHEAD_BYTES);
+        let is_sorted_set = matches!(self.entry.value, Value::Zset(_));
+        self.visit(&mut |name, bytes, expiry| {
+            let index_bytes = if is_sorted_set || expiry.is_some() { name.len() } else { 0 };
+            total += name.len() + bytes.len() + index_bytes + PART_OVERHEAD_BYTES;
+        });
         total.max(self.payload.len()) as u64
     }
 
