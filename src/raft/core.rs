@@ -211,7 +211,7 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns whether this replica may start an election.
     fn may_campaign(&self) -> bool {
-        !self.is_paused() && self.recovering.is_none()
+        !self.is_paused() && self.recovering.is_none() && self.ticks >= self.repair.abstains_until
     }
 
     /// Ends recovery, so that the replica can vote and campaign.

@@ -17,6 +17,7 @@
 //! **An empty replica** may hold entries that no replica with data has. It then rejects their pre-votes, so it must
 //! become leader itself. Because it lost the membership along with its data, it learns it from one of those pre-votes.
 //! Once elected, it replicates its entries and transfers leadership. **Tripped by** `repair_keeps_last_entries`.
+//! A leader that can send a healthy follower neither entries nor a snapshot steps aside for such an election.
 //!
 //! raft-rs does not allow resetting the applied index or the membership, so the algorithm [restarts](RaftCore::restart)
 //! from the durable state, which is as safe as crash recovery.
@@ -42,6 +43,8 @@ const LEADER_TIMEOUT_TICKS: u64 = 20;
 const BACK_OFF_TICKS: u64 = 10;
 /// An empty leader steps down after this many ticks without a successor.
 const RELAY_TICKS: u64 = 100;
+/// A leader that steps aside starts no election for this many ticks, so that the other replicas time out first.
+const ABSTAIN_TICKS: u64 = 2 * ELECTION_TICKS as u64;
 
 /// This replica's repair state, and the conditions reported by its peers.
 #[derive(Default)]
@@ -62,6 +65,7 @@ pub(super) struct Repair {
     /// The applied entry and membership reported by a candidate whose log is behind this empty replica's.
     candidate: Option<(EntryId, Members)>,
     relays_until: u64,
+    pub(super) abstains_until: u64,
     /// The new generation and log base to record in the next frame.
     pub(super) replacement: Option<(Generation, EntryId)>,
 }
@@ -168,6 +172,19 @@ impl<E: Env> RaftCore<E> {
     pub(in crate::raft) fn strands_follower(&self) -> bool {
         self.fitness() == Fitness::Unreadable
             && self.others().any(|other| self.awaits_snapshot(other) && self.is_active(other))
+    }
+
+    /// Steps down if a follower is empty, because its log may reach back further than this leader's. It cannot accept a
+    /// transfer, but [campaigns](Self::relay_entries) once a lagging replica does. Returns whether this happened.
+    pub(in crate::raft) fn step_aside_for_empty_follower(&mut self) -> bool {
+        let is_empty_voter =
+            |(replica, condition): (_, Condition)| condition.fitness == Fitness::Empty && self.members().votes(replica);
+        let has_empty_voter = self.conditions().any(is_empty_voter);
+        if has_empty_voter {
+            self.repair.abstains_until = self.ticks + ABSTAIN_TICKS;
+            self.resign();
+        }
+        has_empty_voter
     }
 
     /// Returns the last applied entry.
@@ -293,9 +310,14 @@ impl<E: Env> RaftCore<E> {
 
         // An empty replica stays leader only long enough to replicate its entries.
         if self.lacks_data() && self.is_leader() && !self.is_transferring() {
+            let is_late = self.ticks >= self.repair.relays_until;
+            let has_healthy_peer = self.conditions().any(|(_, condition)| condition.fitness < Fitness::Damaged);
+            let is_corrupt = |replica| self.condition_of(replica).fitness.has_damaged_data();
             match self.best_successor() {
+                // A corrupt successor may be unable to bring the healthy replica up to date.
+                Some(successor) if is_corrupt(successor) && has_healthy_peer && !is_late => {}
                 Some(successor) => self.transfer_leader(successor),
-                None if self.ticks >= self.repair.relays_until => self.resign(),
+                None if is_late => self.resign(),
                 None => {}
             }
         }

@@ -107,6 +107,10 @@ impl<E: Env> GroupDriver<E> {
         if core.strands_follower() {
             // Another corrupt replica may still have the entries.
             let is_due = self.transfer_delay.tick();
+            if is_due && best.is_none() && self.core.step_aside_for_empty_follower() {
+                self.transfer_delay.restart_doubled();
+                self.publish_state();
+            }
             return if is_due { best } else { None };
         }
         if keeps_lead {

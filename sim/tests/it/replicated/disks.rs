@@ -235,6 +235,29 @@ fn corrupt_nodes_retain_logs_for_lagging_peer() {
     });
 }
 
+/// Only the old leader's log reaches back far enough, and the new leader cannot read a snapshot.
+fn only_an_empty_node_has_the_log(fixture: &mut Fixture, [leader, other, lagging]: [u8; 3]) -> Result<()> {
+    fixture.nodes.remove(&lagging);
+    for key in 0..KEYS {
+        fixture.nodes[&leader].put(format!("late {key}"), value(key))?;
+    }
+    fixture.env.sleep(3 * SECOND);
+    fixture.nodes.remove(&leader);
+    fixture.harm(leader, "MANIFEST", Harm::Flip);
+    fixture.harm(other, TABLE, Harm::Flip);
+    fixture.open(leader)?;
+    fixture.wait_until("the corrupt node leads", || fixture.has_leadership(other));
+    fixture.open(lagging)?;
+    fixture.await_repair()?;
+    assert_eq!(fixture.nodes[&lagging].get(format!("late {}", KEYS - 1))?.unwrap(), value(KEYS - 1));
+    Ok(())
+}
+
+#[test]
+fn a_node_without_tables_sends_its_log_to_a_lagging_peer() {
+    run_scenario(only_an_empty_node_has_the_log);
+}
+
 fn all_nodes_corrupt(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
     for node in nodes {
         assert!(fixture.env.harm_text(node, &value(1)[4000..4016], 0), "no table contains the key");
@@ -636,6 +659,7 @@ fn the_scenarios_find_each_planted_bug() {
         ("repair_discards_last_copy", all_nodes_corrupt, "a corrupt replica was deleted"),
         ("repair_stops_logging", two_corrupt_nodes, "a quorum must keep logging"),
         ("repair_keeps_last_entries", healthy_node_lags, "all nodes are repaired"),
+        ("repair_keeps_last_entries", only_an_empty_node_has_the_log, "all nodes are repaired"),
         ("repair_forgets_set_aside", all_nodes_quarantined, "all nodes are repaired"),
         ("repair_trusts_lossy_tables", all_need_manual_repair, "a node served incomplete tables"),
         ("repair_copies_at_once", transient_read_errors, "intact tables were replaced"),
