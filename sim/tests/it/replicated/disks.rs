@@ -533,6 +533,8 @@ fn transient_read_errors(fixture: &mut Fixture, [_, node, _]: [u8; 3]) -> Result
             .filter(|name| name.to_string_lossy().ends_with(TABLE))
             .collect::<Vec<_>>()
     };
+    // An idle engine compacts its tables once, which would look like a resync.
+    fixture.env.sleep(10 * SECOND);
     let before = tables(fixture);
 
     fixture.env.cast(node, Spell::ReadsFail, SECOND / 10);
