@@ -151,9 +151,11 @@ impl RequestMemory {
         self.next_check.store(CHECK_INTERVAL_BYTES, Relaxed);
     }
 
-    /// Purges free pages once if the process would be short of memory after allocating `bytes`.
+    /// Purges free pages once if the process would be short of memory after allocating `bytes`. Amounts that the safety
+    /// margin covers are ignored, because the caller holds locks.
     pub(in crate::command) fn make_room(&self, bytes: usize) {
         if let Some(process) = self.pool.process()
+            && bytes > process.high_bytes() / 16
             && process.resident_bytes() + bytes > process.high_bytes()
         {
             (process.purge_once)();

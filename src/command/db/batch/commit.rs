@@ -31,7 +31,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A batch of this size frees its overlay before the store writes them.
+/// A batch of this size frees its overlay before the store write.
 const LARGE_WRITE_BYTES: usize = 1 << 20;
 
 /// The result of a commit.
