@@ -45,6 +45,8 @@ const BACK_OFF_TICKS: u64 = 10;
 const RELAY_TICKS: u64 = 100;
 /// A leader that steps aside starts no election for this many ticks, so that the other replicas time out first.
 const ABSTAIN_TICKS: u64 = 2 * ELECTION_TICKS as u64;
+/// A corrupt replica steps aside at most this often, because each attempt interrupts requests and may be futile.
+const STEPS_ASIDE_MAX: u32 = 8;
 
 /// This replica's repair state, and the conditions reported by its peers.
 #[derive(Default)]
@@ -66,6 +68,7 @@ pub(super) struct Repair {
     candidate: Option<(EntryId, Members)>,
     relays_until: u64,
     pub(super) abstains_until: u64,
+    steps_aside: u32,
     /// The new generation and log base to record in the next frame.
     pub(super) replacement: Option<(Generation, EntryId)>,
 }
@@ -87,6 +90,9 @@ impl<E: Env> RaftCore<E> {
 
     pub(in crate::raft) fn set_fitness(&mut self, fitness: Fitness) {
         self.repair.fitness = fitness;
+        if !fitness.has_damaged_data() {
+            self.repair.steps_aside = 0;
+        }
     }
 
     pub(in crate::raft) fn set_stalled(&mut self, is_stalled: bool) {
@@ -177,14 +183,33 @@ impl<E: Env> RaftCore<E> {
     /// Steps down if a follower is empty, because its log may reach back further than this leader's. It cannot accept a
     /// transfer, but [campaigns](Self::relay_entries) once a lagging replica does. Returns whether this happened.
     pub(in crate::raft) fn step_aside_for_empty_follower(&mut self) -> bool {
-        let is_empty_voter =
-            |(replica, condition): (_, Condition)| condition.fitness == Fitness::Empty && self.members().votes(replica);
-        let has_empty_voter = self.conditions().any(is_empty_voter);
-        if has_empty_voter {
-            self.repair.abstains_until = self.ticks + ABSTAIN_TICKS;
-            self.resign();
+        let has_voter = |is_empty: bool, is_stranded: bool| {
+            self.conditions().any(|(replica, condition)| {
+                self.members().votes(replica)
+                    && (condition.fitness == Fitness::Empty) == is_empty
+                    && self.awaits_snapshot(replica) == is_stranded
+            })
+        };
+        let (has_source, has_candidate) = (has_voter(true, false), has_voter(false, true));
+        if !has_source || !has_candidate || self.repair.steps_aside == STEPS_ASIDE_MAX {
+            return false;
         }
-        has_empty_voter
+
+        self.repair.steps_aside += 1;
+        self.repair.abstains_until = self.ticks + ABSTAIN_TICKS;
+        self.resign();
+        true
+    }
+
+    /// Returns whether a healthy voter can catch up from this leader's log.
+    fn can_update_healthy_voter(&self) -> bool {
+        let base = self.node.store().log.entries().base().index;
+        self.conditions().any(|(replica, condition)| {
+            condition.fitness < Fitness::Damaged
+                && self.members().votes(replica)
+                && !self.full.contains(&replica)
+                && self.node.raft.prs().get(replica.0).is_some_and(|progress| progress.next_idx > base)
+        })
     }
 
     /// Returns the last applied entry.
@@ -311,11 +336,10 @@ impl<E: Env> RaftCore<E> {
         // An empty replica stays leader only long enough to replicate its entries.
         if self.lacks_data() && self.is_leader() && !self.is_transferring() {
             let is_late = self.ticks >= self.repair.relays_until;
-            let has_healthy_peer = self.conditions().any(|(_, condition)| condition.fitness < Fitness::Damaged);
             let is_corrupt = |replica| self.condition_of(replica).fitness.has_damaged_data();
             match self.best_successor() {
                 // A corrupt successor may be unable to bring the healthy replica up to date.
-                Some(successor) if is_corrupt(successor) && has_healthy_peer && !is_late => {}
+                Some(successor) if is_corrupt(successor) && self.can_update_healthy_voter() && !is_late => {}
                 Some(successor) => self.transfer_leader(successor),
                 None if is_late => self.resign(),
                 None => {}
