@@ -422,8 +422,8 @@ fn calls_stay_linearizable_during_membership_changes() {
 #[test]
 #[ignore = "needs an optimised simulator"]
 fn the_checkers_find_each_planted_bug() {
-    let twice = "took effect twice";
-    let findings = ["was rejected but took effect", twice, "is not linearizable", twice];
+    // A call that runs again takes effect twice, unless its second run is rejected.
+    let findings = ["was rejected but took effect", "took effect twice", "is not linearizable", "took effect"];
     for ((bug, _), finding) in aidb::replicated::PLANTED_BUGS.iter().zip(findings) {
         let report = said(|| aidb_sim::test(0..5000).plant(*bug).shrink_runs(0).nodes(NODES).run(program, check));
         println!("{bug}: {}", report.lines().take(2).collect::<String>());
