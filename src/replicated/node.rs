@@ -366,7 +366,7 @@ impl<P: Platform> MapNode<P> {
         ))
     }
 
-    /// Fails unless all nodes support a feature.
+    /// Fails unless all nodes support a feature. The error is `NotLeader` if the call should be retried.
     pub(crate) fn check_all_have(&self, need: Need<'_>) -> Result<()> {
         let membership = &self.membership;
         // Older nodes are already rejected once the map contains data that requires this release.
@@ -378,8 +378,12 @@ impl<P: Platform> MapNode<P> {
         }
 
         // Rely on the metadata for nodes that have not connected yet.
-        let recorded = membership.metadata().map_or(0, |metadata| metadata.version);
-        if membership.common_version(recorded) < need.release.protocol() {
+        let recorded = membership.metadata().map(|metadata| metadata.version);
+        if membership.common_version(recorded.unwrap_or(0)) < need.release.protocol() {
+            if recorded.is_none() && membership.links.cluster() != 0 {
+                // The metadata exists, but has not been applied since this node started.
+                return Err(Error::not_leader());
+            }
             let feature = feature_name(need);
             return Err(Error::invalid_argument(format_args!(
                 "a node that is not connected may run a release without {feature}: upgrade and start all nodes first"

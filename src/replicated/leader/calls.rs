@@ -408,12 +408,14 @@ impl<'n, P: Platform> Leader<'n, P> {
             applied
         };
 
+        let has_applied = applied.is_ok();
         let admitted = applied.and_then(|effect| {
             term.admit_deadline(staging.deadline_ms_min, rules)?;
             Ok(effect)
         });
         let effect = match admitted {
             Ok(effect) => effect,
+            Err(error) if has_applied && *error.kind() == ErrorKind::NotLeader => return Err(error),
             // The next leader runs the command again.
             Err(error) if self.node.commands.is_closed() || self.node.can_retry_elsewhere(&error) => {
                 return Err(not_leader());
