@@ -151,11 +151,17 @@ impl Operation {
     }
 }
 
-/// Returns the key access flags for a `BITFIELD` request.
+/// Returns the key access flags for a `BITFIELD` request. A `GET` counts as a read even if its arguments are invalid.
 pub(super) fn uses(args: &[&[u8]]) -> &'static str {
-    let writes =
-        parse(args.get(2..).unwrap_or_default()).map_or(true, |operations| operations.iter().any(Operation::writes));
-    if writes { "RW access update" } else { "RO access" }
+    let mut remaining = args.get(2..).unwrap_or_default();
+    loop {
+        remaining = match remaining {
+            [] => return "RO access",
+            [word, _, _, rest @ ..] if word.eq_ignore_ascii_case(b"get") => rest,
+            [word, _, rest @ ..] if word.eq_ignore_ascii_case(b"overflow") => rest,
+            _ => return "RW access update",
+        };
+    }
 }
 
 pub(super) fn bitfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
