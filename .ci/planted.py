@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks that the simulator finds the planted bugs. The search is resumable and can be split into shards.
 
-Each bug first gets the seed that found it before. The remaining bugs of a profile are then planted together, so that the
+Each bug first gets the seed that found it before. The remaining bugs of a profile are planted together, so that the
 search takes as many seeds as the rarest one needs. A bug counts as found only if a seed fails with that bug alone, and
 passes without it. Progress is saved in target/ci for as long as the simulator is unchanged.
 
