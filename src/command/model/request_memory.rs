@@ -98,6 +98,15 @@ impl RequestMemory {
             && (work <= self.next_check.load(Relaxed) || self.check_process(work))
     }
 
+    /// Grows the working set toward `work` bytes, as far as the pool's hard limit allows.
+    pub fn reserve_up_to(&self, work: usize) {
+        let limit = self.pool.hard_limit();
+        let work = work.min(limit.saturating_sub(self.other_bytes() + self.buffers() + STEP_BYTES));
+        if work > self.work() {
+            self.grow_within(work, limit);
+        }
+    }
+
     /// Like [`try_reserve`](Self::try_reserve), for a command that would have to start over. If it is the only large
     /// request, it may exceed the pool's limits for as long as the process has free memory.
     #[must_use]
@@ -261,6 +270,15 @@ mod tests {
         assert!(!first.try_continue(100 * MIB));
         first.set_heap_bytes(90 * MIB);
         assert!(first.try_continue(100 * MIB));
+    }
+
+    #[test]
+    fn a_surplus_stays_reserved_when_the_limit_falls() {
+        let pool = pool(200 * MIB, || None, || ());
+        let memory = RequestMemory::new(&pool);
+        memory.reserve_up_to(250 * MIB);
+        pool.set_limits(MIB, MIB);
+        assert!(memory.try_reserve(199 * MIB) && !memory.try_reserve(201 * MIB));
     }
 
     #[test]

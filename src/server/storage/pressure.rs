@@ -218,6 +218,10 @@ impl MemoryPressure {
             let attainable = self.potential_bytes.load(Relaxed).saturating_sub(self.parked_bytes.load(Relaxed));
             let is_urgent = demand.wanted > attainable || Instant::now() >= began + WANTED_WAIT_MAX;
             if memory.try_reserve(demand.wanted) || is_urgent && memory.try_reserve(demand.needed) {
+                // The limit may fall while the request runs. Without a surplus, each retry would barely get further.
+                if demand.is_retry {
+                    memory.reserve_up_to(enough);
+                }
                 memory.watch(expected);
                 return Some(priority);
             }
