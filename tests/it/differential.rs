@@ -92,6 +92,7 @@ const DIFFERENCES: &[Difference] = &[
     ("xread", "Unbalanced", "Unbalanced", "7.2 names the command in another way"),
     ("xreadgroup", "Unbalanced", "Unbalanced", "7.2 names the command in another way"),
     ("xgroup|createconsumer", "int(1)", "int(0)", "7.2 makes a consumer also if there is nothing for it"),
+    ("lrem", "", "must between -9223372036854775807", "8.8 also rejects a count that cannot be negated"),
     ("zrank", "wrong number of arguments", "", "7.2 has WITHSCORE"),
     ("zrevrank", "wrong number of arguments", "", "7.2 has WITHSCORE"),
     ("object|encoding", "quicklist", "listpack", "7.2 keeps small lists in listpacks"),
