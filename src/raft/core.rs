@@ -47,6 +47,7 @@ mod backlog;
 mod changes;
 mod ready;
 mod repair;
+mod retention;
 mod storage;
 
 pub(super) use self::ready::{Committed, PendingReady};
@@ -127,6 +128,8 @@ pub(super) struct RaftCore<E: Env> {
     owes_commit: bool,
     /// The leader announces each commit at once.
     is_prompt: bool,
+    /// The lowest match index that a leader last reported, or `None` if that leader runs an older release.
+    reported_match_min: Option<u64>,
     repair: Repair,
 }
 
@@ -170,6 +173,7 @@ impl<E: Env> RaftCore<E> {
             last_at_tick: None,
             owes_commit: false,
             is_prompt: false,
+            reported_match_min: Some(0),
             repair: Repair::default(),
         };
 
@@ -437,6 +441,7 @@ impl<E: Env> RaftCore<E> {
 
         match message.kind {
             MessageKind::Heartbeat => {
+                self.record_match_index_min(&message);
                 self.suspend_timeouts(message.take_silent_ticks());
                 self.check_commit_index(&message)?;
             }
@@ -668,17 +673,6 @@ impl<E: Env> RaftCore<E> {
     /// Returns the last index known to be in the log of `replica`.
     pub(super) fn match_index(&self, replica: ReplicaId) -> u64 {
         self.node.raft.prs().get(replica.0).map_or(0, |progress| progress.matched)
-    }
-
-    /// Returns the last index known to be in the log of every other replica, or `None` if this one does not lead.
-    pub(super) fn match_index_min(&self) -> Option<u64> {
-        if !self.is_leader() {
-            return None;
-        }
-
-        let raft = &self.node.raft;
-        let others = raft.prs().iter().filter(|(id, _)| **id != raft.id);
-        others.map(|(_, progress)| progress.matched).min()
     }
 
     /// Returns whether replication to `replica` is paused until it installs the offered snapshot.

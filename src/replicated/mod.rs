@@ -121,6 +121,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("repair_copies_at_once", "a node resyncs without confirming the corruption by a second read"),
     ("recovery_spares_former_nodes", "nodes from before a recovery keep running alongside the new cluster"),
     ("repair_forgets_set_aside", "a node never rechecks its quarantined tables"),
+    ("repair_follower_truncates", "only the leader retains the entries that a lagging peer lacks"),
     ("repair_keeps_last_entries", "a node without tables never passes on the entries that only its log has"),
     ("repair_stops_logging", "a corrupt node acknowledges no entries during its resync"),
     ("replicated_writes_under_later_lead", "a command writes what it has computed under an earlier leadership"),

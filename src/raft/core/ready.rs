@@ -159,6 +159,7 @@ impl<E: Env> RaftCore<E> {
             message.log_term = self.term_at(message.index).unwrap_or(message.log_term);
         }
 
+        self.attach_match_index_min(&mut message);
         self.attach_condition(&mut message);
         send(message);
     }

@@ -109,6 +109,20 @@ fn elected() -> TestNode {
 }
 
 #[test]
+fn a_follower_learns_the_lowest_match_index_from_heartbeats() {
+    let mut node = core(3);
+    assert_eq!(node.match_index_min(), Some(0));
+
+    node.step(Message { index: 3, ..message(MessageKind::Heartbeat, 3) }).unwrap();
+    node.step(Message { index: 5, ..message(MessageKind::Heartbeat, 2) }).unwrap();
+    node.step(Message::last_heartbeat(ReplicaId(2), ReplicaId(1), 3, 20)).unwrap();
+    assert_eq!(node.match_index_min(), Some(2));
+
+    node.step(message(MessageKind::Heartbeat, 4)).unwrap();
+    assert_eq!(node.match_index_min(), None, "a leader of 0.2.0 must not make the log grow to its limit");
+}
+
+#[test]
 fn a_node_that_lost_entries_reports_damage() {
     let mut node = core(3);
     node.step(Message { commit: 4, ..message(MessageKind::Heartbeat, 2) }).unwrap();

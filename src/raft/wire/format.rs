@@ -15,8 +15,11 @@
 //! | 4, ... | length and bytes of data |
 //!
 //! In a HEARTBEAT, the refusal hint is how long the leader may be silent while it writes a large entry, in tenths of a
-//! second. The replies to a leader, APPENDED and HEARTBEAT_HEARD, do not need the commit term, and set all its bits to
-//! signal that the sender has no space for more entries.
+//! second. Since 0.3.0, all other heartbeats set the index to the first entry that some replica may lack. Earlier
+//! releases send 0 and ignore the field.
+//!
+//! The replies to a leader, APPENDED and HEARTBEAT_HEARD, do not need the commit term, and set all its bits to signal
+//! that the sender has no space for more entries.
 //!
 //! Three messages carry data for repairs, which earlier versions ignore:
 //!
@@ -124,7 +127,7 @@ impl MessageKind {
 /// |---|---|
 /// | AppendEntries | `index` and `log_term` of the entry before `entries`; `commit` |
 /// | its reply | `index`, `commit`; a refusal has `refusal_hint` with its `log_term`, or `snapshot_min` |
-/// | Heartbeat, its reply | `commit`, `context` |
+/// | Heartbeat, its reply | `commit`, `context`; the heartbeat has the `index` of the first entry to retain |
 /// | RequestVote, PreVote | `index` and `log_term` of the last entry; `commit`, `commit_term`, `context` |
 /// | their replies | `refuses`; a refusal has `commit` and `commit_term` |
 /// | InstallSnapshot | `index` and `log_term` of the snapshot |
@@ -283,6 +286,11 @@ impl Message {
         let log_term_min = u64::from(self.index > 0);
         let entry_terms = self.entries.iter().map(|entry| entry.mark.term);
         [log_term_min, self.log_term].into_iter().chain(entry_terms).chain([self.term]).is_sorted()
+    }
+
+    /// Returns whether this is a [last heartbeat](Self::last_heartbeat), which carries no indexes.
+    pub(crate) fn announces_silence(&self) -> bool {
+        self.refusal_hint != 0
     }
 
     /// Takes the announced silence period from a heartbeat, in ticks.

@@ -9,6 +9,7 @@ use aidb_sim::test_scale::scaled;
 use aidb_sim::{FaultConfig, Harm, SimEnv, SimNode, Spell, Test, roll};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -220,7 +221,7 @@ fn nodes_without_tables_replicate_their_log_tail() {
 
 #[test]
 fn corrupt_nodes_retain_logs_for_lagging_peer() {
-    run_scenario(|fixture, [leader, other, lagging]| {
+    run_scenario_with(with_old_followers(0..scaled(1, 10)), options(), |fixture, [leader, other, lagging]| {
         fixture.nodes.remove(&lagging);
         for key in 0..KEYS {
             fixture.nodes[&leader].put(key.to_string(), value(key))?;
@@ -233,6 +234,31 @@ fn corrupt_nodes_retain_logs_for_lagging_peer() {
         fixture.open(lagging)?;
         fixture.await_repair()
     });
+}
+
+/// Both peers of the lagging node spend time as followers before they lose their tables.
+fn peers_restart_before_corruption(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
+    let [leader, other, lagging] = nodes;
+    fixture.nodes.remove(&lagging);
+    for key in 0..KEYS {
+        fixture.nodes[&leader].put(key.to_string(), value(key))?;
+    }
+
+    fixture.nodes.clear();
+    fixture.open(leader)?;
+    fixture.open(other)?;
+    fixture.env.sleep(5 * SECOND);
+    healthy_node_lags(fixture, nodes)
+}
+
+#[test]
+fn followers_retain_entries_for_a_lagging_peer() {
+    run_scenario(peers_restart_before_corruption);
+}
+
+/// Followers retain nothing for their peers, as in 0.2.0.
+fn with_old_followers(seeds: Range<u64>) -> Test {
+    aidb_sim::test(seeds).plant("repair_follower_truncates")
 }
 
 /// Only the old leader's log reaches back far enough, and the new leader cannot read a snapshot.
@@ -255,7 +281,7 @@ fn only_an_empty_node_has_the_log(fixture: &mut Fixture, [leader, other, lagging
 
 #[test]
 fn a_node_without_tables_sends_its_log_to_a_lagging_peer() {
-    run_scenario(only_an_empty_node_has_the_log);
+    run_scenario_with(with_old_followers(0..scaled(1, 10)), options(), only_an_empty_node_has_the_log);
 }
 
 fn all_nodes_corrupt(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
@@ -661,7 +687,7 @@ fn the_scenarios_find_each_planted_bug() {
         ("repair_discards_last_copy", all_nodes_corrupt, "a corrupt replica was deleted"),
         ("repair_stops_logging", two_corrupt_nodes, "a quorum must keep logging"),
         ("repair_keeps_last_entries", healthy_node_lags, "all nodes are repaired"),
-        ("repair_keeps_last_entries", only_an_empty_node_has_the_log, "all nodes are repaired"),
+        ("repair_follower_truncates", peers_restart_before_corruption, "all nodes are repaired"),
         ("repair_forgets_set_aside", all_nodes_quarantined, "all nodes are repaired"),
         ("repair_trusts_lossy_tables", all_need_manual_repair, "a node served incomplete tables"),
         ("repair_copies_at_once", transient_read_errors, "intact tables were replaced"),
@@ -672,6 +698,10 @@ fn the_scenarios_find_each_planted_bug() {
         let report = said(|| run_scenario_with(aidb_sim::test(0..8).plant(bug), options(), scenario));
         assert!(report.contains(finding), "{bug}: {report}");
     }
+
+    let without_relay = || with_old_followers(0..8).plant("repair_keeps_last_entries");
+    let report = said(|| run_scenario_with(without_relay(), options(), only_an_empty_node_has_the_log));
+    assert!(report.contains("all nodes are repaired"), "{report}");
 }
 
 #[derive(Default)]
