@@ -15,10 +15,6 @@ use std::sync::atomic::Ordering;
 /// entries after the snapshot.
 const SNAPSHOT_RETENTION_FACTOR: u64 = 8;
 
-/// A follower retains entries for its peers only while the log is below this size, so that a long outage does not use
-/// up disk space and memory on all surviving nodes at once.
-const FOLLOWER_LOG_BYTES_MAX: u64 = 128 << 20;
-
 /// How far a group's log can be truncated.
 pub(in crate::raft) struct Truncation {
     /// The entries up to this index may be dropped.
@@ -60,9 +56,10 @@ impl<E: Env> GroupDriver<E> {
 
         // Keep the entries that any peer lacks.
         let mut index = durable;
+        let is_full = self.group.is_full.load(Ordering::Relaxed);
         if has_spare_space
             && log_bytes <= log_bytes_max
-            && let Some(matched) = self.match_index_to_retain(log_bytes)
+            && let Some(matched) = self.core.match_index_to_retain(log_bytes, is_full)
         {
             index = index.min(matched);
         }
@@ -89,19 +86,6 @@ impl<E: Env> GroupDriver<E> {
         }
 
         Truncation { index, wants_flush: wants_flush && !self.core.lacks_data() }
-    }
-
-    /// Returns the slowest peer's match index, unless this is a follower that should leave that peer to the leader.
-    fn match_index_to_retain(&mut self, log_bytes: u64) -> Option<u64> {
-        let matched = self.core.match_index_min()?;
-        if self.core.is_leader() {
-            return Some(matched);
-        }
-
-        // Index 0 means that the peer's position is not known yet.
-        let needs_snapshot = (1..self.core.log().entries().base().index).contains(&matched);
-        let has_room = log_bytes <= FOLLOWER_LOG_BYTES_MAX && !self.group.is_full.load(Ordering::Relaxed);
-        (has_room && !needs_snapshot).then_some(matched)
     }
 
     /// Returns the lowest match index among followers that are nearly caught up, or will be after installing a
