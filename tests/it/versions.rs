@@ -84,6 +84,19 @@ fn only_a_server_without_the_setting_marks_its_directory() {
 }
 
 #[test]
+fn the_log_names_the_release_that_a_marker_requires() {
+    let root = tempfile::tempdir().unwrap();
+    let log = root.path().join("log");
+    let server =
+        Process::start(&root.path().join("data"), &["--logfile", log.to_str().unwrap(), "--loglevel", "notice"]);
+    server.connect().ask("BF.ADD filter item", ":1\r\n");
+    server.terminate();
+
+    let logged = std::fs::read_to_string(log).unwrap();
+    assert!(logged.contains("feature=bloom min_release=0.1.1"), "{logged}");
+}
+
+#[test]
 fn data_without_a_format_marker_opens_on_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let server = Process::start(dir.path(), &AS_0_1_1);

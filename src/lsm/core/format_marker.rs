@@ -3,7 +3,7 @@
 
 use super::state::Core;
 use crate::base::Result;
-use crate::base::release::{Need, Release};
+use crate::base::release::Need;
 use crate::env::Env;
 use crate::lsm::parts::gate::{GateEvent, Mark};
 use crate::planted;
@@ -33,8 +33,8 @@ impl<E: Env> Core<E> {
         tracing::info!(
             dir = %self.dir.display(),
             feature = %need.feature,
-            min_release = %Release::CURRENT,
-            "enabled a format feature; older releases can no longer open this directory"
+            min_release = %need.release,
+            "enabled a format feature; releases before min_release can no longer open this directory"
         );
         Ok(())
     }
