@@ -333,7 +333,10 @@ impl Config {
     pub(crate) fn differs(&self, other: &Config, parameter: &Parameter) -> bool {
         let adaptive =
             [setting::DATA_UMASK.name(), setting::BLOCK_CACHE_BYTES.name(), setting::REPL_BACKLOG_DISK_SIZE.name()];
-        let is_pinned = adaptive.contains(&parameter.name) && self.has(parameter) && !other.has(parameter);
+        let follows_engine = parameter.name == setting::APPENDONLY.name() && self.engine != other.engine;
+        let is_adaptive = adaptive.contains(&parameter.name) || follows_engine;
+
+        let is_pinned = is_adaptive && self.has(parameter) && !other.has(parameter);
         self.get(parameter) != other.get(parameter) || is_pinned
     }
 

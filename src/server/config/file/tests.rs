@@ -232,6 +232,18 @@ fn a_rewrite_keeps_comments_and_order() {
 }
 
 #[test]
+fn a_rewrite_that_selects_the_memory_engine_keeps_appendonly() {
+    let file = ConfigFile::new("[server]\nport = 7000\n");
+    let mut config = file.read().unwrap();
+    config.set("engine", "memory").unwrap();
+    config.set("appendonly", "yes").unwrap();
+
+    rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+    let text = fs::read_to_string(file.path()).unwrap();
+    assert!(text.contains("engine = \"memory\"") && text.contains("appendonly = true"), "{text}");
+}
+
+#[test]
 fn a_rewrite_leaves_included_users_to_their_file() {
     let dir = tempfile::tempdir().unwrap();
     let main = dir.path().join("redis.conf");
