@@ -249,6 +249,22 @@ fn damage(path: &Path, at: usize) {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn dump_does_not_decode_a_raft_log_as_a_wal() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let address = crate::support::free_port();
+    let flags =
+        ["--port", &address.port().to_string(), "--cluster-nodes", &address.to_string(), "--cluster-groups", "1"];
+    let server = Process::start(dir.path(), &flags);
+    crate::support::eventually("the node accepts a write", || server.connect().line_after("SET a hello") == "+OK\r\n");
+    server.terminate();
+
+    let segment = dir.path().join("cluster/raft/00000000000000000001.log");
+    let printed = aidb(&["dump", segment.to_str().expect("text")]).expect("sound");
+    assert!(printed.contains("hello") && !printed.contains("shorter than its header"), "{printed}");
+}
+
+#[test]
 fn dump_handles_every_file_and_skips_corruption() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().join("db");

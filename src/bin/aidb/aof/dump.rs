@@ -38,6 +38,11 @@ impl Options {
     pub(crate) fn for_wal(file: PathBuf, keys_file: Option<PathBuf>, limit: Option<usize>) -> Options {
         Options { file, keys: Keys { keys_file }, records: Some(PayloadFormat::Operations), limit }
     }
+
+    /// Returns options that dump a Raft log, whose records are not WAL operations.
+    pub(crate) fn for_raft_log(file: PathBuf, keys_file: Option<PathBuf>, limit: Option<usize>) -> Options {
+        Options { file, keys: Keys { keys_file }, records: Some(PayloadFormat::Text), limit }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

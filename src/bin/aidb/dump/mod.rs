@@ -65,7 +65,8 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     })?;
     let limit = options.limit.unwrap_or(usize::MAX);
     if kind == Kind::Segment {
-        return segment::run(&segment::Options::for_wal(file.clone(), options.keys.key_file.clone(), options.limit));
+        let for_log = if is_in(file, "raft") { segment::Options::for_raft_log } else { segment::Options::for_wal };
+        return segment::run(&for_log(file.clone(), options.keys.key_file.clone(), options.limit));
     }
 
     let mut out = Output::new();
@@ -103,6 +104,11 @@ fn number(file: &Path) -> Result<u64, String> {
         .map_err(|_| format!("{}: the name lacks the file number, which is needed to verify checksums", file.display()))
 }
 
+/// Returns whether the directory that contains `file` is named `directory`.
+fn is_in(file: &Path, directory: &str) -> bool {
+    std::path::absolute(file).is_ok_and(|file| file.parent().is_some_and(|parent| parent.ends_with(directory)))
+}
+
 fn kind(path: &Path) -> Result<Option<Kind>, String> {
     let error_text = |error: std::io::Error| format!("{}: {error}", path.display());
     let file = File::open(path).map_err(error_text)?;
@@ -129,7 +135,6 @@ fn kind(path: &Path) -> Result<Option<Kind>, String> {
     };
 
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let in_wal = path.parent().and_then(Path::file_name).is_some_and(|dir| dir == "wal");
     let by_name = || match name.as_ref() {
         "CURRENT" => Some(Kind::Current),
         "COLD" => Some(Kind::Cold),
@@ -138,7 +143,7 @@ fn kind(path: &Path) -> Result<Option<Kind>, String> {
         name if name.ends_with(".val") => Some(Kind::Values),
         name if name.starts_with("MANIFEST-") => Some(Kind::Manifest),
         name if name.starts_with("BACKUP-") => Some(Kind::Backup),
-        _ if in_wal => Some(Kind::Segment),
+        _ if is_in(path, "wal") => Some(Kind::Segment),
         _ => None,
     };
     Ok(by_magic.or_else(by_name))
