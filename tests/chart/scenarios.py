@@ -249,8 +249,12 @@ def standalone_upgrade(release: Release) -> None:
     writer.check("roll back to chart 0.2.0")
     writer.stop()
 
+    assert "removes compatible-with" not in release.upgrade({"settings": {"compatible-with": "0.2.0"}})
+    notes = release.helm("upgrade", CHART, values={"mode": "server"})
+    assert "too new to downgrade to 0.2.0" in notes
+    release.await_rollout()
+
     # Follow the advice in the chart's notes.
-    notes = release.upgrade({})
     assert "--cascade=orphan" in notes
     pods = release.pods()
     release.api.call("DELETE", release.set_path, {"propagationPolicy": "Orphan"})

@@ -14,6 +14,7 @@ podManagementPolicy: {{ .podManagementPolicy }}
 {{- $args := join " " .args }}
 mode: {{ ternary "cluster" "server" (contains "--cluster-announce-hostname=$(POD_NAME)" $args) }}
 groups: {{ regexFind "--cluster-groups=[0-9]+" $args | trimPrefix "--cluster-groups=" | quote }}
+compatibleWith: {{ regexFind "--compatible-with=[0-9.]+" $args | trimPrefix "--compatible-with=" | quote }}
 hasTls: {{ contains "--tls-port=6380" $args }}
 hasUnnamedTlsPort: {{ and (contains "--tls-port=6380" $args) (not (contains `"name":"tls"` (toJson .ports))) }}
 {{- end }}
