@@ -20,6 +20,13 @@ const COLUMNS: &[Column] = &[Column { name: "instructions", factor: 1.4, allowan
 const COUNTED_FUNCTION: &str = "aidb::server::session::execute::Executor::execute";
 /// Whether this function runs depends on the time since the previous request.
 const EXCLUDED_FUNCTION: &str = "aidb::server::commands::info::sources::Sampled*resample";
+/// Turns off jemalloc's timed work. It trims a thread's cache at most every 10 ms, which is rare in production but
+/// affects most requests under callgrind. One arena keeps the cost independent of which thread runs the request.
+const JEMALLOC_OPTIONS: &str = "tcache_gc_incr_bytes:1000000000000,dirty_decay_ms:-1,narenas:1,abort_conf:true";
+/// Makes `memcpy` and `memset` use vector loops. Callgrind counts `rep movsb` once per byte, so one extra copy, such as
+/// a `realloc` that has to move, would outweigh the rest of the command.
+const GLIBC_TUNABLES: &str =
+    "glibc.cpu.x86_rep_movsb_threshold=0x7fffffffffff:glibc.cpu.x86_rep_stosb_threshold=0x7fffffffffff";
 const STEPS: usize = 2;
 /// Each row is the cheapest of this many rounds, because timers and the allocator add work to some requests.
 const ROUNDS: usize = 3;
@@ -76,6 +83,7 @@ impl Profiled {
         let socket = dir.path().join("socket");
 
         let mut command = callgrind(COUNTED_FUNCTION, &stem);
+        command.env("_RJEM_MALLOC_CONF", JEMALLOC_OPTIONS).env("GLIBC_TUNABLES", GLIBC_TUNABLES);
         command.arg(format!("--toggle-collect={EXCLUDED_FUNCTION}"));
         command.arg(binary).args(["--engine", if on_disk { "aidb" } else { "memory" }]);
         command.args(["--port", "0", "--threads", "1", "--appendfsync", "no", "--scrub-every", "0"]);
