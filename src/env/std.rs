@@ -299,7 +299,7 @@ impl Disk for SystemDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
         let opened = POOL.with_room(|| system::open_dir(dir));
-        match opened.map_err(map_fd_exhaustion)?.sync_all() {
+        match system::sync(&opened.map_err(map_fd_exhaustion)?, File::sync_all) {
             // This file system cannot sync directories, so the entries are as durable as possible.
             Err(error) if system::lacks_dir_sync(&error) => Ok(()),
             synced => synced,

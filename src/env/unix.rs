@@ -8,7 +8,24 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-pub(super) use fs::{hard_link as link, remove_file as remove, rename};
+pub(super) use fs::{remove_file as remove, rename};
+
+/// The errors with which a file system rejects an operation that it does not implement. The first two are the same on
+/// Linux but not on macOS, where the standard library does not classify `ENOTSUP` as unsupported.
+const UNSUPPORTED: [Errno; 5] = [Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOSYS, Errno::NOTTY, Errno::INVAL];
+
+fn is_unsupported(error: &io::Error) -> bool {
+    Errno::from_io_error(error).is_some_and(|errno| UNSUPPORTED.contains(&errno))
+}
+
+/// Creates a hard link. Fails with [`io::ErrorKind::Unsupported`] on a file system without them, such as exFAT.
+pub(super) fn link(from: &Path, to: &Path) -> io::Result<()> {
+    fs::hard_link(from, to).map_err(classify)
+}
+
+fn classify(error: io::Error) -> io::Error {
+    if is_unsupported(&error) { io::Error::new(io::ErrorKind::Unsupported, error) } else { error }
+}
 
 /// Registers `forked` to run in the child after every fork. The handler must only modify atomics.
 pub(super) fn on_fork(forked: extern "C" fn()) {
@@ -78,7 +95,7 @@ pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<bool> {
     let flags = rustix::fs::FallocateFlags::empty();
     match rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, flags, from, to - from)) {
         Ok(()) => Ok(true),
-        Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(false),
+        Err(error) if UNSUPPORTED.contains(&error) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
@@ -92,7 +109,17 @@ pub(super) fn allocate(_file: &File, _from: u64, _to: u64) -> io::Result<bool> {
 /// Runs `sync` on `file`, which may be open for reading only.
 #[inline]
 pub(super) fn sync(file: &File, sync: impl Fn(&File) -> io::Result<()>) -> io::Result<()> {
-    sync(file)
+    let synced = sync(file);
+    if cfg!(target_vendor = "apple") { or_plain_fsync(file, synced) } else { synced }
+}
+
+/// Falls back to `fsync` on a file system such as SMB that lacks `F_FULLFSYNC`, which the standard library uses on
+/// macOS. No other failure is retried, because a second sync could succeed although data was lost.
+fn or_plain_fsync(file: &File, synced: io::Result<()>) -> io::Result<()> {
+    match synced {
+        Err(error) if is_unsupported(&error) => Ok(rustix::io::retry_on_intr(|| rustix::fs::fsync(file))?),
+        synced => synced,
+    }
 }
 
 /// Opens a directory so that it can be synced.
@@ -102,7 +129,7 @@ pub(super) fn open_dir(dir: &Path) -> io::Result<File> {
 
 /// Returns true if `error` means that the file system does not support syncing directories.
 pub(super) fn lacks_dir_sync(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::INVAL | Errno::ROFS | Errno::OPNOTSUPP))
+    is_unsupported(error) || Errno::from_io_error(error) == Some(Errno::ROFS)
 }
 
 pub(super) fn read_dir(dir: &Path) -> io::Result<ReadDir> {
@@ -117,4 +144,22 @@ pub(super) fn metadata(entry: &DirEntry) -> io::Result<Metadata> {
 pub(super) fn free_space(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unsupported_operations_fall_back() {
+        let file = tempfile::tempfile().unwrap();
+        let unsupported = [libc::ENOTSUP, libc::EOPNOTSUPP, libc::ENOSYS, libc::ENOTTY, libc::EINVAL];
+        for code in unsupported.into_iter().chain([libc::EIO, libc::ENOSPC, libc::EEXIST]) {
+            let error = || io::Error::from_raw_os_error(code);
+            let falls_back = unsupported.contains(&code);
+            assert_eq!(or_plain_fsync(&file, Err(error())).is_ok(), falls_back, "{}", error());
+            assert_eq!(lacks_dir_sync(&error()), falls_back, "{}", error());
+            assert_eq!(classify(error()).kind() == io::ErrorKind::Unsupported, falls_back, "{}", error());
+        }
+    }
 }
