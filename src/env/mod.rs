@@ -11,7 +11,8 @@
 //!
 //! **For implementors:** an operation may take arbitrarily long and may switch threads, but must not call back into the
 //! caller. Faults are injected inside [`Disk`] and [`DiskFile`], so higher layers never memory-map files: page faults
-//! cannot be injected, and a bad sector or truncated file would kill the process with SIGBUS.
+//! cannot be injected, and a bad sector or truncated file would kill the process with SIGBUS. Below this layer,
+//! [`StdEnv`] does map the tail of a log, unless you call [`disable_mapped_writes`].
 
 mod blocking_pool;
 #[cfg(target_os = "linux")]
@@ -59,6 +60,7 @@ pub use underway::Underway;
 #[cfg(feature = "runtime")]
 pub(crate) use wait_hook::set_read_hook;
 pub use wait_hook::{WaitHook, set_wait_hook, take_device_reads};
+pub use window::disable_mapped_writes;
 
 use ::std::io;
 use ::std::time::Duration;

@@ -19,7 +19,7 @@
 //! `opens_on_small_writes_and_closes_on_sync_or_timeout`.
 //!
 //! Only enabled on ext4, XFS and tmpfs. Other file systems may allocate space when a page is overwritten, so a full
-//! disk would kill the process.
+//! disk would kill the process. [`disable_mapped_writes`] turns it off everywhere.
 //!
 //! **A write never waits** for an address space change, because those wait for page faults on all threads. The mapping
 //! is therefore large and long-lived, and may extend past the end of the file. Its pages are released before a sync,
@@ -30,6 +30,7 @@ use memmap2::{MmapOptions, MmapRaw};
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Length of a mapping.
@@ -54,6 +55,28 @@ const STREAM_PAUSE_MAX: Duration = Duration::from_millis(100);
 const PREFAULT_BYTES: u64 = 512 << 10;
 const LEAD_BYTES_MIN: u64 = 512 << 10;
 const PAGE_BYTES: u64 = 4096;
+
+static IS_DISABLED: AtomicBool = AtomicBool::new(false);
+
+/// Makes every log in this process write with system calls instead of through a memory mapping.
+///
+/// On Linux, a burst of small unsynced writes to a WAL or record log is normally copied into mapped pages, which saves
+/// a system call per write. If the kernel evicts such a page and cannot read it back, because the disk is failing or
+/// another process truncated the file, the next write kills the process with SIGBUS. Without the mapping, a failing
+/// disk only causes errors. Durability and file formats are the same either way.
+///
+/// Any one log could raise the signal, so this applies to the whole process and cannot be undone. Call it before you
+/// open a database or log, because one that is already open may use its mapping for a few more milliseconds.
+///
+/// ```
+/// aidb::env::disable_mapped_writes();
+/// # let dir = tempfile::tempdir()?;
+/// let db = aidb::DB::builder(&dir).durability(aidb::Durability::Os).open()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn disable_mapped_writes() {
+    IS_DISABLED.store(true, Ordering::Relaxed);
+}
 
 /// The mapped part of a file, where the next writes go.
 #[derive(Debug, Default)]
@@ -144,7 +167,8 @@ impl Window {
             (true, false) => self.doublings.saturating_sub(1),
         };
         let to = (self.next.next_multiple_of(PAGE_BYTES) + (STEP_BYTES << self.doublings)).min(end);
-        let should_slide = self.writes >= WRITES_MIN && to > self.next && self.is_mappable != Some(false);
+        let may_map = self.is_mappable != Some(false) && !IS_DISABLED.load(Ordering::Relaxed);
+        let should_slide = self.writes >= WRITES_MIN && to > self.next && may_map;
         if !should_slide {
             self.invalidate();
         }
@@ -410,6 +434,21 @@ mod tests {
         window.close();
         window.advance(FILE_BYTES);
         assert!(!window.put(&[0], FILE_BYTES - 1, Duration::ZERO), "the file may have been truncated since");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn never_opens_once_disabled() {
+        if !crate::env::is_alone("env::window::tests::never_opens_once_disabled") {
+            return;
+        }
+        let asks_to_map = || {
+            let mut window = Window::default();
+            (0..1000).any(|at| window.write(&[1; 100], at * 100, FILE_BYTES, Duration::ZERO) != Err(None))
+        };
+        assert!(asks_to_map());
+        disable_mapped_writes();
+        assert!(!asks_to_map());
     }
 
     #[test]

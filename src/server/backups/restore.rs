@@ -46,6 +46,11 @@ pub(crate) fn prepare_dir(
     mut config: Config,
     loading: &Loading,
 ) -> Result<Config, ServerError> {
+    // Every start passes through here before it opens a log.
+    if !config.value(setting::MAPPED_WRITES) {
+        crate::env::disable_mapped_writes();
+    }
+
     config.read_passwords(&HostEnv)?;
     config.apply_restored_settings()?;
     if config.is_in_cluster() {

@@ -197,6 +197,8 @@ settings! {
         "umask for data and backup files, in octal; if unset, a restrictive inherited umask such as 027 is kept";
     COMPATIBLE_WITH: Option<Release> = storage "compatible-with", Text, AtStart, "",
         "allow a downgrade to this release, such as 0.1.1, and reject commands that need a newer one; empty = off";
+    MAPPED_WRITES: bool = storage "mapped-writes", Flag, AtStart, "yes",
+        "append to logs through a memory mapping, which is faster but lets a failing disk kill the server with SIGBUS";
     SCRUB_EVERY: Period = storage "scrub-every", Text, Live, "7d",
         "interval over which all files are checked for corruption, such as 7d or 12h; 0 = never";
     BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",

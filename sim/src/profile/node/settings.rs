@@ -66,6 +66,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("log-format", PROCESS_WIDE),
     ("logfile", PROCESS_WIDE),
     ("loglevel", PROCESS_WIDE),
+    ("mapped-writes", PROCESS_WIDE),
     ("masterauth", NO_LOGIN),
     ("masterauth-file", NO_LOGIN),
     ("masteruser", NO_LOGIN),
