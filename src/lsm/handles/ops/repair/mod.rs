@@ -9,6 +9,7 @@
 //! | `state` | the live tables, according to the newest readable MANIFEST |
 //! | `ingests` | whether an ingested table was ever installed |
 //! | `scan` | finds corruption without modifying anything |
+//! | `names` | restores keyspace names from the catalog of typed maps |
 //! | `values` | salvages blob files |
 //! | `write` | writes new tables and a new MANIFEST, and moves replaced files to `lost/` |
 //!
@@ -31,6 +32,7 @@
 
 mod dirs;
 mod ingests;
+mod names;
 mod report;
 mod scan;
 mod state;

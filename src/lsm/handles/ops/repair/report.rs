@@ -38,6 +38,8 @@ pub struct RepairReport {
     pub log_gaps: Vec<Gap>,
     /// Inclusive sequence number ranges that may be missing from both the WAL and the tables.
     pub lost_seqs: Vec<(SeqNum, SeqNum)>,
+    /// Describes each map or keyspace whose entries the application may no longer find under its name.
+    pub keyspace_problems: Vec<String>,
     /// Tables kept unchanged.
     pub tables_kept: u64,
     /// Tables written.
@@ -53,8 +55,12 @@ pub struct RepairReport {
 }
 
 impl RepairReport {
-    /// Returns true if entries are known to be lost.
+    /// Returns true if entries are known to be lost, or may be [missing from their keyspace](Self::keyspace_problems).
     pub fn loses_entries(&self) -> bool {
+        self.has_unreadable_entries() || !self.keyspace_problems.is_empty()
+    }
+
+    fn has_unreadable_entries(&self) -> bool {
         !self.lost_seqs.is_empty() || self.lost.iter().any(|lost| lost.loses_entries)
     }
 }
@@ -82,8 +88,9 @@ impl fmt::Display for RepairReport {
             return f.write_str("sound: nothing was changed");
         }
         f.write_str(if self.dry_run { "needs repair" } else { "repaired" })?;
-        match self.loses_entries() {
+        match self.has_unreadable_entries() {
             true => f.write_str(", and entries are lost")?,
+            false if self.loses_entries() => f.write_str(", and entries may be missing from their map or keyspace")?,
             false => f.write_str(", and no entry is lost as far as is known")?,
         }
 
@@ -99,7 +106,7 @@ impl fmt::Display for RepairReport {
         for (first, last) in &self.lost_seqs {
             write!(f, "\n  the operations with sequence numbers {first} to {last} are missing from the readable log")?;
         }
-        for note in &self.notes {
+        for note in self.keyspace_problems.iter().chain(&self.notes) {
             write!(f, "\n  {note}")?;
         }
         if self.dry_run {

@@ -2,6 +2,7 @@
 
 use super::dirs::Dirs;
 use super::ingests::Ingests;
+use super::names::{NameRecovery, generated_name};
 use super::report::{Lost, RepairReport};
 use super::state::State;
 use super::values::SalvageBlobs;
@@ -86,6 +87,8 @@ pub(super) struct RepairScan {
     pub(super) log_is_intact: bool,
     pub(super) current_is_bad: bool,
     pub(super) exact: bool,
+    /// The tables whose entries go to the default keyspace because corruption hides their real one.
+    pub(super) unassigned_tables: Vec<u64>,
     unfinished: bool,
 }
 
@@ -157,6 +160,7 @@ impl RepairScan {
             log_is_intact: false,
             current_is_bad: state.current_is_bad,
             exact: state.exact,
+            unassigned_tables: Vec::new(),
             unfinished: kinds.contains(&FileType::Repairing),
         };
 
@@ -173,7 +177,10 @@ impl RepairScan {
             scan.log_is_intact = scan.check_log(env, dir, options, &durable)?;
         }
         if !scan.log_is_intact {
-            scan.report_log_gaps(env, dir, options, report)?;
+            let mut names = NameRecovery::default();
+            scan.report_log_gaps(env, dir, options, &mut names, report)?;
+            names.read_catalog_tables(env, dirs, options, &scan, &values)?;
+            names.restore(&mut scan, report);
         }
         Ok(scan)
     }
@@ -266,14 +273,21 @@ impl RepairScan {
             let path = dirs.table(*number);
             let intact = check_table(env, &path, *number, None, options, report)?;
             let mut salvage = Salvage::open(env, &path, *number, options.encryption.as_ref())?;
+            let mut has_blocks = false;
             if salvage.properties().is_none() {
-                salvage.blocks(&mut |_, _| Ok(()))?;
+                salvage.blocks(&mut |_, _| {
+                    has_blocks = true;
+                    Ok(())
+                })?;
+            }
+            if has_blocks && salvage.properties().is_none() && listed_in.is_none() {
+                self.unassigned_tables.push(*number);
             }
 
             self.last_seq = self.last_seq.max(salvage.footer().map_or(SeqNum(0), |footer| footer.seq_max));
             let recorded = salvage.properties().and_then(|properties| properties.keyspace.clone());
             let keyspace = listed_in.or(recorded.as_ref().map(|(number, _)| *number)).unwrap_or(DEFAULT_KEYSPACE);
-            if keyspace < self.known_below && !self.trees.contains_key(&keyspace) {
+            if self.is_dropped(keyspace) {
                 report.notes.push(format!("{number:06}.sst belongs to dropped keyspace {keyspace} and is quarantined"));
                 continue;
             }
@@ -319,12 +333,15 @@ impl RepairScan {
         Ok(())
     }
 
-    /// Returns the entry for `keyspace`, creating it if necessary. A name is generated if `name` is missing or taken.
+    /// Returns true if the readable part of the MANIFEST shows that `keyspace` was dropped.
+    pub(super) fn is_dropped(&self, keyspace: u32) -> bool {
+        keyspace < self.known_below && !self.trees.contains_key(&keyspace)
+    }
+
+    /// Returns the entry for `keyspace`, creating it if necessary. A name is generated if `name` is missing.
     pub(super) fn tree(&mut self, keyspace: u32, name: Option<String>) -> &mut SalvageTree {
         if !self.trees.contains_key(&keyspace) {
-            let preferred = name.unwrap_or_else(|| format!("keyspace-{keyspace}"));
-            let is_taken = self.trees.values().any(|tree| tree.name == preferred);
-            let name = if is_taken { format!("keyspace-{keyspace}") } else { preferred };
+            let name = name.unwrap_or_else(|| generated_name(keyspace));
             self.next_keyspace = self.next_keyspace.max(keyspace + 1);
             self.trees.insert(keyspace, SalvageTree { name, merge: true, ..SalvageTree::default() });
         }
@@ -347,8 +364,15 @@ impl RepairScan {
         Ok(is_complete && (!is_missing || durable.position.lsn == Lsn(0) && self.last_seq <= durable.position.seq))
     }
 
-    /// Reports gaps in the WAL, and the commits that may have been lost in them.
-    fn report_log_gaps<E: Env>(&self, env: &E, dir: &Path, options: &Options, report: &mut RepairReport) -> Result<()> {
+    /// Reports gaps in the WAL, and the commits that may have been lost in them. Shows every operation to `names`.
+    fn report_log_gaps<E: Env>(
+        &self,
+        env: &E,
+        dir: &Path,
+        options: &Options,
+        names: &mut NameRecovery,
+        report: &mut RepairReport,
+    ) -> Result<()> {
         let wal_dir = dir.join(WAL_DIR);
         let listed = env.disk().list(&wal_dir);
         let has_segments = listed.is_ok_and(|entries| {
@@ -374,6 +398,9 @@ impl RepairScan {
                         let end = SeqNum(record.first.0 + u64::from(record.count) - 1);
                         last = Some(last.map_or(end, |last| last.max(end)));
                         report.log_records += 1;
+                        for operation in record.operations().map_while(std::result::Result::ok) {
+                            names.note_logged(operation);
+                        }
                     }
                     Err(what) => lost.push(Lost {
                         file: wal_dir.clone(),

@@ -72,6 +72,16 @@ impl<E: Env> SalvageBlobs<E> {
         Ok((Tag::new(tag.seq(), kind), Cow::Owned([expiry, &value].concat())))
     }
 
+    /// Returns an entry's value, or `None` if it is in a blob file and unreadable.
+    pub(super) fn load(&self, key: &[u8], tag: Tag, stored: &[u8]) -> Option<Vec<u8>> {
+        if !tag.kind().is_ref() {
+            return Some(stored.to_vec());
+        }
+        let (_, reference) = split_stored(tag, stored).ok()?;
+        let (file, _) = self.files.get(&reference.file_no)?;
+        Some(insist(|| file.get(reference, key, false)).ok()?.to_vec())
+    }
+
     /// Checks the blob references in table `number`, and reports the keys whose values are unreadable. Returns true if
     /// the table can be kept unchanged.
     pub(super) fn check(&self, env: &E, path: &Path, number: u64, report: &mut RepairReport) -> Result<bool> {

@@ -153,8 +153,7 @@ impl<E: Env> RepairWriter<'_, E> {
         let mut last = SeqNum(0);
         let mut keep = |seq: SeqNum, operation: Operation<'_>| {
             let keyspace = operation.keyspace;
-            let is_dropped = keyspace < scan.known_below && !scan.trees.contains_key(&keyspace);
-            if is_dropped || keyspace == NOWHERE {
+            if scan.is_dropped(keyspace) || keyspace == NOWHERE {
                 return;
             }
 
