@@ -133,7 +133,7 @@ pub use lsm::{
     ReadOnly, Readable, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions,
     Value, WriteBatch, WriteOptions,
 };
-pub use lsm::{CompactionPause, KeyIterator, KeyspaceStatistics, PrefixFilter};
+pub use lsm::{CompactionPause, CorruptValue, KeyIterator, KeyspaceStatistics, PrefixFilter};
 #[cfg(feature = "async")]
 pub use storage_engine::{CompactionConfig, LSMStorageEngine};
 #[cfg(feature = "serde-json")]

@@ -41,6 +41,7 @@ pub use self::core::stats::{KeyStatistics, LevelStatistics, Statistics};
 pub use self::data::batch::WriteBatch;
 pub use self::handles::builder::Builder;
 pub use self::handles::byte_range::ByteRange;
+pub use self::handles::corrupt_values::CorruptValue;
 pub use self::handles::db::{CommitInfo, DB, Engine};
 #[doc(hidden)]
 pub use self::handles::disk_usage::DiskUsage;
@@ -78,13 +79,13 @@ pub use self::{
     parts::open_retry as second_look,
 };
 
-#[cfg(feature = "command")]
-pub(crate) use self::parts::file_names;
 #[doc(hidden)]
 pub use self::parts::gate::{GateEvent, Mark};
 #[cfg(feature = "command")]
 pub(crate) use self::parts::gate::{unless_full, writes_marks};
 pub use self::parts::merge;
+#[cfg(feature = "command")]
+pub(crate) use self::parts::{corruption::is_corrupt_blob, file_names};
 
 /// Modules used by the server, the simulator and the fuzz targets, re-exported without their layer prefix.
 #[doc(hidden)]

@@ -111,7 +111,7 @@ impl<'a, E: Env> Separator<'a, E> {
         self.chunk_run as u64 >= self.core.env.limit("lsm.chunk_run", CHUNK_RUN_MIN)
     }
 
-    /// Relocates the value if its blob file is being garbage collected.
+    /// Relocates the value if its blob file is being garbage collected. A corrupt value stays where it is.
     #[cold]
     fn collect<'b>(&'b mut self, entry: Read<'b>) -> Result<Read<'b>> {
         let (key, tag, stored) = entry;
@@ -121,7 +121,7 @@ impl<'a, E: Env> Separator<'a, E> {
         }
 
         self.core.env.reached("lsm.value_collected");
-        let value = self.sources.get(key, reference, false)?;
+        let Some(value) = self.sources.get_unless_corrupt(key, reference)? else { return Ok(entry) };
         let tag = Tag::new(tag.seq(), if expiry.is_empty() { ValueKind::Put } else { ValueKind::PutTtl });
         let is_large = self.options.separated_value_bytes_min.is_some_and(|bytes_min| value.len() >= bytes_min);
         if is_large || self.chunk_bytes == Some(value.len()) {
@@ -197,6 +197,11 @@ impl<'a, E: Env> Separator<'a, E> {
     #[inline]
     pub(in crate::lsm) fn bytes(&self) -> u64 {
         self.finished_bytes + self.writer.as_ref().map_or(0, ValueFileWriter::bytes)
+    }
+
+    /// Returns whether the values in a blob file are being relocated.
+    pub(in crate::lsm) fn collects(&self, file_no: u64) -> bool {
+        self.collected.contains(&file_no)
     }
 
     /// Returns the file numbers allocated so far.

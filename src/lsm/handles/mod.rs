@@ -9,6 +9,7 @@
 //! | `clear` | deleting a prefix or a whole keyspace |
 //! | `multi_get`, `first_last`, `remaining_ttl` | batched lookups; first and last entry; remaining TTL |
 //! | `repair_by_copy` | corruption reports, scrubbing, and repair from a replica |
+//! | `corrupt_values` | finding and discarding corrupt values in blob files |
 //! | `resources`, `disk_usage` | the memory budget and free disk space; the size limit for files |
 //! | `sizes`, `pause` | size estimates and keyspace statistics; pausing compactions |
 //! | `export_guard` | keeps exports out of the compaction reserve |
@@ -19,6 +20,7 @@
 pub(super) mod builder;
 pub(super) mod byte_range;
 mod clear;
+pub(super) mod corrupt_values;
 pub mod db;
 pub(super) mod disk_usage;
 #[cfg(feature = "command")]

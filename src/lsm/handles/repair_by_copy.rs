@@ -1,6 +1,6 @@
 //! APIs for detecting corruption and repairing it from a replica.
 //!
-//! Normally, a compaction that hits corruption stops all compactions, and writes stall once L0 is full. A
+//! Normally, a compaction that hits a corrupt table stops all compactions, and writes stall once L0 is full. A
 //! [replicated](Engine::set_has_copies) engine must keep accepting writes in order to store a healthy copy, so the L0
 //! limit is lifted while it has corrupt files. The caller writes the copy under different keys, then
 //! [drops](Engine::drop_damaged) the corrupt tables without reading them.

@@ -10,6 +10,7 @@
 
 use super::cache::BlockCache;
 use super::device_watch::DeviceWatch;
+use super::file_names::FileType;
 use crate::base::{Error, Result};
 use crate::env::{DiskFile, insist};
 use std::ops::Range;
@@ -18,6 +19,8 @@ use std::sync::{Arc, OnceLock};
 
 /// Recovery advice for corruption when no replica exists.
 pub const WAY_OUT: &str = "restore a backup, or stop the program and run `aidb repair`, which keeps all readable data";
+const REMEDY_DISCARD: &str = "restore a backup, or delete the affected keys with `DB::discard_corrupt_values`, \
+    the server's CORRUPTION DISCARD or `aidb repair`";
 const REMEDY_RESYNC: &str = "the repair fetches a healthy copy from another server";
 /// Recovery advice for a master that has replicas.
 pub const WAY_OUT_BY_FAILOVER: &str =
@@ -29,6 +32,12 @@ const CACHED_CHUNK_BYTES: u64 = 2 << 20;
 /// Evicts `range` from the page cache, so that the next read goes to the disk.
 pub(in crate::lsm) fn evict_around(file: &impl DiskFile, range: Range<u64>) {
     file.evict(range.start - range.start % CACHED_CHUNK_BYTES, (range.end + 1).next_multiple_of(CACHED_CHUNK_BYTES));
+}
+
+/// Returns whether `error` reports corruption in a blob file. Unlike a corrupt table, that hides no keys.
+pub(crate) fn is_corrupt_blob(error: &Error) -> bool {
+    let name = error.damaged_file().and_then(|path| path.file_name());
+    error.is_corruption() && name.is_some_and(|name| matches!(FileType::parse(name), FileType::Values(_)))
 }
 
 /// Engine-wide corruption state.
@@ -116,6 +125,7 @@ impl CorruptionFlag {
         let advice = match has_copies {
             true => REMEDY_RESYNC,
             false if self.state.has_replicas.load(Ordering::Relaxed) => WAY_OUT_BY_FAILOVER,
+            false if is_corrupt_blob(&error) => REMEDY_DISCARD,
             false => WAY_OUT,
         };
         let reported = error.with_way_out(advice, has_copies);

@@ -28,7 +28,9 @@ use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::data::ranges::{CoverSource, Edge, Layer, Limits, RangeTombstones, uncovered};
 use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::ttl;
-use crate::lsm::data::values::{Readahead, ValueFile, ValueFileInfo, ValueFiles, ValueLoader};
+use crate::lsm::data::values::{
+    GcThreshold, Readahead, ValueFile, ValueFileInfo, ValueFiles, ValueLoader, WastefulFile,
+};
 use crate::lsm::parts::counters::Counters;
 use crate::lsm::parts::counters::LevelStatistics;
 use crate::lsm::parts::prefix_filter::PrefixFilter;
@@ -152,6 +154,14 @@ impl<E: Env> Version<E> {
     /// Returns the blob files that the tables refer to.
     pub(in crate::lsm) fn values(&self) -> &Arc<ValueFiles<E>> {
         &self.values
+    }
+
+    /// Returns the blob files to garbage collect, except those in which only unreadable values are left.
+    pub(in crate::lsm) fn collectable_blobs(&self, threshold: GcThreshold) -> Vec<WastefulFile> {
+        let can_relocate = |file_no| self.tables().any(|(_, table)| self.values.can_relocate(table, file_no));
+        let mut files = self.values.wanted(threshold);
+        files.retain(|file| !self.values.is_corrupt(file.file_no) || can_relocate(file.file_no));
+        files
     }
 
     /// Looks for two tables that overlap illegally, and returns their level and file numbers.

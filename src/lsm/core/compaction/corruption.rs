@@ -1,6 +1,6 @@
 //! Resumes compaction in a keyspace once its corrupt data has been deleted.
 //!
-//! A compaction that hits corruption stops all compactions in its keyspace, and writes fail once level 0 is full. The
+//! A compaction that hits a corrupt table stops all compactions in its keyspace, and writes fail once L0 is full. The
 //! index still bounds the keys in a corrupt block, so a range delete over these bounds proves that nobody needs it:
 //!
 //! 1. The range delete is accepted and flushed even if writes have already stopped.
@@ -10,8 +10,7 @@
 //! **Invariant:** a block is skipped only if range tombstones in tables hide every key that it could hold from every
 //! reader. **Checked by** `corrupt_block_stays_while_a_reader_may_need_it`.
 //!
-//! **Limits:** point deletes do not help, because the exact keys in the block are unknown. For a corrupt blob file, the
-//! range must cover the compaction's tables that refer to it.
+//! **Limits:** point deletes do not help, because the exact keys in the block are unknown.
 
 use super::plan::Compaction;
 use crate::base::key::{SeqNum, Tag, ValueKind};
@@ -35,20 +34,9 @@ pub(in crate::lsm) struct CorruptRange {
 }
 
 impl CorruptRange {
-    /// Locates `error` in the inputs of `compaction` or in their blob files. May read an index partition.
+    /// Locates `error` in the inputs of `compaction`. May read an index partition.
     pub(super) fn of<E: Env>(compaction: &Compaction<E>, error: &Error) -> Option<CorruptRange> {
-        let tables = || compaction.inputs().map(|(_, table)| table);
-        if let Some(range) = tables().find_map(|table| CorruptRange::in_table(table, error)) {
-            return Some(range);
-        }
-
-        let blob = compaction.version.values().files().find(|file| Some(file.path()) == error.damaged_file())?;
-        let referring = || tables().map(|table| table.info()).filter(|info| info.refers_to(blob.info().file_no));
-        Some(CorruptRange {
-            first: referring().map(|info| &info.smallest.0).min()?.clone(),
-            last: referring().map(|info| &info.largest.0).max()?.clone(),
-            seq_max: referring().map(|info| info.seq_max).max()?,
-        })
+        compaction.inputs().find_map(|(_, table)| CorruptRange::in_table(table, error))
     }
 
     fn in_table<E: Env>(table: &Table<E>, error: &Error) -> Option<CorruptRange> {

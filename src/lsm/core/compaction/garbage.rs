@@ -132,7 +132,7 @@ fn blob_candidate<E: Env>(
     percent: u64,
 ) -> Option<Candidate<E>> {
     let urgency = GcThreshold::Above { percent: percent.saturating_sub(1).min(PERCENT_MAX), before: u64::MAX };
-    let worst = *keyspace.version.values().wanted(urgency).first()?;
+    let worst = *keyspace.version.collectable_blobs(urgency).first()?;
     let compaction = picker::pick_for_blob_garbage(keyspace, busy, urgency)?;
 
     // The blob file is only deleted once every table that refers to it has been rewritten.

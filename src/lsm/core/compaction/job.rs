@@ -263,7 +263,7 @@ fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options:
     let mut collected = BTreeSet::new();
     let mut bytes = 0;
     for file in compaction.version.values().wanted(urgency) {
-        if !compaction.inputs().any(|(_, table)| table.info().refers_to(file.file_no)) {
+        if !can_relocate(compaction, file.file_no) {
             continue;
         }
         bytes += file.live_bytes;
@@ -275,6 +275,11 @@ fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options:
         collected.insert(file.file_no);
     }
     collected
+}
+
+/// Returns whether `compaction` could move any values out of a blob file.
+fn can_relocate<E: Env>(compaction: &Compaction<E>, file_no: u64) -> bool {
+    compaction.inputs().any(|(_, table)| compaction.version.values().can_relocate(table, file_no))
 }
 
 /// Returns the target size of the output tables.
@@ -576,7 +581,15 @@ impl<'a, E: Env> Outputs<'a, E> {
         let written = TableInfo { is_cold: self.is_cold, ..core.finish_table(builder)? };
         let table = core.open_table(&written)?;
         assert_eq!(*table.info(), written, "the reopened table differs from the one written");
+        table.unreadable_blobs.get_or_init(|| self.unreadable_blobs(&written));
         self.finished.push(Arc::new(table));
         Ok(())
+    }
+
+    /// Returns the blob files that `output` still refers to although this or an earlier compaction collected them.
+    fn unreadable_blobs(&self, output: &TableInfo) -> Box<[u64]> {
+        let sources = self.compaction.version.values();
+        let corrupt = output.values.iter().map(|used| used.file_no).filter(|file_no| sources.is_corrupt(*file_no));
+        corrupt.filter(|file_no| self.values.collects(*file_no) || !can_relocate(self.compaction, *file_no)).collect()
     }
 }

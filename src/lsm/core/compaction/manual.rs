@@ -59,7 +59,52 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             state.forget_compaction_failures();
         }
         drop(state);
-        result
+        result?;
+
+        // A corrupt value cannot be encrypted again, so the caller must not retire the key of its file.
+        for tree in trees {
+            let current = tree.current();
+            let mut outdated = current.version.values().files().filter(|file| file.key_id() != core.key_id());
+            if let Some(error) = outdated.find_map(|file| file.mark.get()) {
+                return Err(
+                    error.with_way_out("the key rotation is incomplete until you discard the corrupt values", false)
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the readable values out of the corrupt blob files of `tree`, and drops obsolete references to the others.
+    pub(in crate::lsm) fn of_corrupt_blobs(core: &Core<E>, tree: &Arc<Tree<E>>) -> Result<()> {
+        let version = Arc::clone(&tree.current().version);
+        let infos = version.tables().map(|(_, table)| table.info());
+        let referring = infos.filter(|info| info.values.iter().any(|used| version.values().is_corrupt(used.file_no)));
+        let ranges: Vec<_> =
+            referring.map(|info| Bounds::from_range(&(&info.smallest.0[..]..=&info.largest.0[..]))).collect();
+        drop(version);
+        if ranges.is_empty() {
+            return Ok(());
+        }
+
+        // A reference is only dropped once the write that replaced it has been compacted into its table.
+        let manual = ManualCompaction { core, tree };
+        core.flush_and_wait(Some(tree.id))?;
+        for bounds in &ranges {
+            manual.compact_bounds(bounds)?;
+        }
+
+        let claim = |keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>| match picker::pick_for_blob_garbage(
+            keyspace,
+            &RunningCompactions::default(),
+            GcThreshold::Corrupt,
+        ) {
+            Some(_) => picker::pick_for_blob_garbage(keyspace, busy, GcThreshold::Corrupt).into(),
+            None => Claim::Nothing,
+        };
+        while manual.compact_claimed(claim)? {
+            core.purge_obsolete();
+        }
+        Ok(())
     }
 
     /// Flushes and compacts the keys of `tree` within `bounds`.

@@ -84,6 +84,6 @@ impl Pass {
     pub(super) fn left_bytes<E: Env>(self, version: &Version<E>) -> u64 {
         let tables = version.tables().filter(|(level, table)| self.includes(version, *level, table));
         let in_tables: u64 = tables.map(|(_, table)| table.info().file_bytes).sum();
-        in_tables + version.values().wanted(self.urgency()).iter().map(|file| file.live_bytes).sum::<u64>()
+        in_tables + version.collectable_blobs(self.urgency()).iter().map(|file| file.live_bytes).sum::<u64>()
     }
 }

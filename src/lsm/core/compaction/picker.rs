@@ -80,7 +80,7 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
     options.compaction_style == CompactionStyle::Leveled
         && (0..version.levels().len() - 1).all(|level| level_sizes.score(level) < 1.0)
         && version.tables().all(stays)
-        && version.values().wanted(GcThreshold::Urgent).is_empty()
+        && version.collectable_blobs(GcThreshold::Urgent).is_empty()
         && garbage::is_negligible(version)
         && small_tables::find(version, options, |_, _| Some(())).is_none()
 }
@@ -229,13 +229,14 @@ pub(in crate::lsm) fn pick_for_blob_garbage<E: Env>(
     busy: &RunningCompactions<E>,
     urgency: GcThreshold,
 ) -> Option<Compaction<E>> {
-    let picked = keyspace.version.values().wanted(urgency).into_iter().find_map(|file| {
+    let values = keyspace.version.values();
+    let picked = values.wanted(urgency).into_iter().find_map(|file| {
         let mut tables =
-            keyspace.version.tables().filter(|(level, table)| *level > 0 && table.info().refers_to(file.file_no));
+            keyspace.version.tables().filter(|(level, table)| *level > 0 && values.can_relocate(table, file.file_no));
         tables.find_map(|(level, table)| in_place(keyspace, level, std::slice::from_ref(table), busy))
     })?;
     // At the other urgency levels, every compaction collects these files anyway.
-    let urgency = matches!(urgency, GcThreshold::Above { .. }).then_some(urgency);
+    let urgency = matches!(urgency, GcThreshold::Above { .. } | GcThreshold::Corrupt).then_some(urgency);
     Some(Compaction { urgency, ..picked.because(CompactionReason::Dirty) })
 }
 

@@ -15,7 +15,7 @@
 //!   tombstone.
 //! - Without an operator, or if it cannot merge the operands, the run is written unchanged.
 //! - A separated value is only loaded as a merge base or for the filter. If the filter keeps it, it stays in its blob
-//!   file.
+//!   file. A corrupt one is kept unfiltered, and its operands are written unchanged.
 //! - Runs over [`RUN_BYTES_MAX`] are ended early. This only leaves more operands.
 
 use super::{RetainDecision, Retention};
@@ -172,9 +172,10 @@ impl<'a, E: Env> Rewrite<'a, E> {
                 self.end_run(true, out)?;
             }
             (_, kind) if self.run.retain_unexpired(expired) => {
-                let loaded = if kind.is_ref() { Some(self.load(key, tag, value)?) } else { None };
+                let loaded = self.load(key, tag, value)?;
+                let is_corrupt = kind.is_ref() && loaded.is_none();
                 let base = (kind != ValueKind::Delete).then(|| loaded.as_deref().unwrap_or(value));
-                if self.merge_into_put(base, is_bottom, out)? {
+                if !is_corrupt && self.merge_into_put(base, is_bottom, out)? {
                     return Ok(());
                 }
                 self.run.write(out)?;
@@ -209,7 +210,11 @@ impl<'a, E: Env> Rewrite<'a, E> {
         }
 
         let (expiry_prefix, rest) = value.split_at(if expires(tag) { EXPIRY_BYTES } else { 0 });
-        let loaded = if tag.kind().is_ref() { Some(self.load(key, tag, value)?) } else { None };
+        let loaded = self.load(key, tag, value)?;
+        if tag.kind().is_ref() && loaded.is_none() {
+            return out(entry);
+        }
+
         let verdict = filtering.decide(key, loaded.as_deref().unwrap_or(rest), expiry_prefix.len());
         self.has_filtered.set(self.has_filtered.get() || verdict != Verdict::Keep);
         match verdict {
@@ -225,10 +230,13 @@ impl<'a, E: Env> Rewrite<'a, E> {
         }
     }
 
-    /// Loads an entry's value from its blob file.
-    fn load(&self, key: &[u8], tag: Tag, stored: &[u8]) -> Result<Value> {
+    /// Loads an entry's value from its blob file. Returns `None` if the value is inline or corrupt.
+    fn load(&self, key: &[u8], tag: Tag, stored: &[u8]) -> Result<Option<Value>> {
+        if !tag.kind().is_ref() {
+            return Ok(None);
+        }
         let (_, reference) = self.values.split(tag, stored)?;
-        self.values.get(key, reference, false)
+        self.values.get_unless_corrupt(key, reference)
     }
 
     /// Merges the run onto a value that may still expire, and writes the result with the same expiry time. Returns
@@ -241,7 +249,11 @@ impl<'a, E: Env> Rewrite<'a, E> {
             return Ok(false);
         }
 
-        let loaded = if tag.kind().is_ref() { Some(self.load(key, tag, stored)?) } else { None };
+        let loaded = self.load(key, tag, stored)?;
+        if tag.kind().is_ref() && loaded.is_none() {
+            return Ok(false);
+        }
+
         let operands: Vec<&[u8]> = run.iter().rev().map(|operand| &operand.value[..]).collect();
         let merged = self.merger.try_full(key, Some(loaded.as_deref().unwrap_or(value)), &operands);
         let Some(merged) = merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX - EXPIRY_BYTES) else {

@@ -33,8 +33,8 @@ use bytes::Bytes;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// An open table's memory overhead, excluding its index, filter and keys.
 const OVERHEAD_BYTES: usize = 1024;
@@ -53,6 +53,8 @@ pub struct Table<E: Env> {
     /// For an ingested table, the sequence number that replaces the stored 0 in every entry.
     global_seq: Option<SeqNum>,
     pub(in crate::lsm) mark: CorruptionFlag,
+    /// The blob files in which this table refers only to values that garbage collection has failed to read.
+    pub(in crate::lsm) unreadable_blobs: OnceLock<Box<[u64]>>,
     /// True if the table is in the oldest sorted run.
     pub(super) is_lowest: AtomicBool,
     _memory: Charge,
@@ -133,6 +135,7 @@ impl<E: Env> Table<E> {
             meta,
             global_seq: None,
             mark,
+            unreadable_blobs: OnceLock::new(),
             is_lowest: AtomicBool::new(false),
             _memory: memory,
         })

@@ -12,9 +12,13 @@
 //! Files are selected by their garbage ratio, so values that never change are never rewritten. (By default, RocksDB
 //! takes the oldest quarter instead.) See
 //! [`Options::separated_value_bytes_min`](crate::Options::separated_value_bytes_min) for why values are separated.
+//!
+//! **Corruption.** An unreadable value keeps its reference, and thereby its file, until the key is deleted or
+//! overwritten. The rewritten table remembers this in memory, so that it is not picked for the same file again.
 
 use super::{LiveBlobFile, ValueFiles};
 use crate::env::Env;
+use crate::lsm::data::table::Table;
 
 /// The threshold at which a blob file is garbage collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +32,8 @@ pub(in crate::lsm) enum GcThreshold {
     Urgent,
     /// More than `percent` garbage, considering only file numbers below `before`.
     Above { percent: u64, before: u64 },
+    /// Flagged as corrupt, however little garbage it has.
+    Corrupt,
 }
 
 /// A file whose values should be moved.
@@ -47,6 +53,7 @@ impl<E: Env> LiveBlobFile<E> {
             GcThreshold::Eager { key_id } => garbage > total / 2 || self.file.key_id() != key_id,
             GcThreshold::Urgent => garbage > total / 4 * 3,
             GcThreshold::Above { percent, before } => garbage * 100 > total * percent && self.used.file_no < before,
+            GcThreshold::Corrupt => self.file.mark.get().is_some(),
         }
     }
 }
@@ -64,6 +71,17 @@ impl<E: Env> ValueFiles<E> {
         let garbage_ratio = |file: &WastefulFile| file.garbage_bytes as f64 / file.live_bytes.max(1) as f64;
         files.sort_by(|a, b| garbage_ratio(b).total_cmp(&garbage_ratio(a)));
         files
+    }
+
+    /// Returns whether the file is flagged as corrupt.
+    pub(in crate::lsm) fn is_corrupt(&self, file_no: u64) -> bool {
+        self.file(file_no).is_some_and(|file| file.mark.get().is_some())
+    }
+
+    /// Returns whether rewriting `table` may move any values out of the file.
+    pub(in crate::lsm) fn can_relocate(&self, table: &Table<E>, file_no: u64) -> bool {
+        let has_failed = table.unreadable_blobs.get().is_some_and(|files| files.contains(&file_no));
+        table.info().refers_to(file_no) && !(has_failed && self.is_corrupt(file_no))
     }
 
     /// Returns the largest amount of live data in any one file, in bytes.

@@ -23,6 +23,7 @@ use crate::planted;
 use bytes::Bytes;
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// Blob file metadata, which is identical whether it comes from writing or opening the file.
@@ -178,11 +179,9 @@ impl<E: Env> ValueFile<E> {
         let payload = match cached {
             Some(payload) => payload,
             None => {
-                let range =
-                    offset.min(self.info.file_bytes)..offset.saturating_add(reference.bytes).min(self.info.file_bytes);
                 let payload = match ahead.and_then(|ahead| self.buffered_payload(reference, ahead)) {
                     Some(payload) => payload,
-                    None => self.mark.read(&self.file, range, || self.payload(reference))?,
+                    None => self.mark.read(&self.file, self.range_of(reference), || self.payload(reference))?,
                 };
                 if fill_cache {
                     self.cache.insert(file_no, offset, payload.clone());
@@ -215,6 +214,15 @@ impl<E: Env> ValueFile<E> {
             true => Ok(()),
             false => Err(damaged("the referenced value belongs to another key")),
         }
+    }
+
+    /// Like [`verify`](Self::verify), but rereads a bad record from the device, and flags the file if it is still bad.
+    pub(in crate::lsm) fn verify_and_flag(&self, reference: Reference, key: &[u8]) -> Result<()> {
+        self.mark.read(&self.file, self.range_of(reference), || self.verify(reference, key))
+    }
+
+    fn range_of(&self, Reference { offset, bytes, .. }: Reference) -> Range<u64> {
+        offset.min(self.info.file_bytes)..offset.saturating_add(bytes).min(self.info.file_bytes)
     }
 
     /// Reads a record and unseals its payload.

@@ -35,7 +35,7 @@ mod readahead;
 
 pub use file::{SeeRecord, ValueFile, ValueFileInfo, ValueFileWriter};
 
-pub(in crate::lsm) use collect::GcThreshold;
+pub(in crate::lsm) use collect::{GcThreshold, WastefulFile};
 pub(in crate::lsm) use readahead::Readahead;
 
 use self::format::Reference;
@@ -219,12 +219,13 @@ impl<E: Env> ValueFiles<E> {
         split_stored(tag, stored).map_err(|damage| self.corruption(0, damage))
     }
 
-    /// Loads the value of `key` that `reference` points to.
-    ///
-    /// # Errors
-    /// The file is missing; otherwise as [`ValueFile::get`].
-    pub(in crate::lsm) fn get(&self, key: &[u8], reference: Reference, fill_cache: bool) -> Result<Value> {
-        self.source(reference)?.get(reference, key, fill_cache)
+    /// Loads a value for a compaction. Returns `None` if it is corrupt, in which case the caller keeps the reference.
+    pub(in crate::lsm) fn get_unless_corrupt(&self, key: &[u8], reference: Reference) -> Result<Option<Value>> {
+        let file = self.source(reference)?;
+        match file.get(reference, key, false) {
+            Err(error) if error.is_corruption() || file.mark.get().is_some() && !error.is_transient() => Ok(None),
+            loaded => loaded.map(Some),
+        }
     }
 
     /// Returns the value behind an encoded `reference` if it is in the block cache.
@@ -234,7 +235,7 @@ impl<E: Env> ValueFiles<E> {
     }
 
     /// Returns the file that `reference` points into.
-    fn source(&self, reference: Reference) -> Result<&Arc<ValueFile<E>>> {
+    pub(in crate::lsm) fn source(&self, reference: Reference) -> Result<&Arc<ValueFile<E>>> {
         let corruption = || self.corruption(reference.file_no, "the blob file that holds the value is missing");
         self.file(reference.file_no).ok_or_else(corruption)
     }

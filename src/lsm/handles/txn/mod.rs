@@ -55,6 +55,7 @@ use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::internal_iterator::MergingIterator;
 use crate::lsm::data::ranges::{CoverSource, Edge, Layer, RangeTombstones, span_of};
 use crate::lsm::data::ttl;
+use crate::lsm::parts::corruption::is_corrupt_blob;
 use crate::lsm::parts::options::Durability;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadObserver, ReadView, Source, TXN_SEQ};
@@ -621,6 +622,19 @@ impl<E: Env> Transaction<E> {
             _ => self.get_expiring(tree, key)?.1,
         };
         Ok(expiry.map(|expiry| ttl::format::time_left(expiry, self.engine.clock())))
+    }
+
+    /// Deletes `key` if its value is corrupt, and returns whether it did. The commit conflicts if the key is rewritten.
+    pub(super) fn delete_if_corrupt(&mut self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<bool> {
+        match self.get_at(tree, key) {
+            Err(error) if is_corrupt_blob(&error) => {}
+            read => return read.map(|_| false),
+        }
+
+        // A failed read is not in the read set yet.
+        self.reads.lock().cover(tree, key, Edge::Through(key))?;
+        self.write(tree, Operation { keyspace: tree.id, kind: ValueKind::Delete, key, value: &[] })?;
+        Ok(true)
     }
 
     fn default_tree(&self) -> &Arc<Tree<E>> {
