@@ -53,7 +53,7 @@ pub(crate) fn is_newer(name: &str) -> bool {
 }
 
 /// Known only to a Redis that runs as a Sentinel, and only to `aikv`.
-const OTHERS: [&str; 3] = ["sentinel", "backup", "compact"];
+const OTHERS: [&str; 4] = ["sentinel", "backup", "compact", "corruption"];
 
 /// Intended differences.
 const DIFFERENCES: &[(&str, &str)] = &[

@@ -15,6 +15,7 @@ mod cluster;
 #[cfg(target_os = "linux")]
 mod cluster_users;
 mod commands;
+mod corrupt_values;
 mod corruption;
 mod db_tool;
 mod differential;

@@ -7,6 +7,7 @@ mod client;
 pub(crate) mod cluster;
 mod config;
 mod connection;
+mod corruption;
 mod debug;
 mod describe;
 mod failover;
@@ -49,6 +50,7 @@ pub(crate) static COMMANDS: LazyLock<Commands> = LazyLock::new(|| {
         cluster::COMMANDS,
         config::COMMANDS,
         connection::COMMANDS,
+        corruption::COMMANDS,
         describe::COMMANDS,
         info::COMMANDS,
         save::COMMANDS,

@@ -59,6 +59,9 @@ impl ManualCompaction {
                 progress.left_bytes = left_bytes;
                 !is_stopping() && !progress.is_cancelled
             });
+            let is_stopped = is_stopping() || shared.lock().is_cancelled;
+            let compacted =
+                compacted.and_then(|()| if is_stopped { Ok(()) } else { engine.compact_corrupt_blob_files() });
 
             let mut progress = shared.lock();
             progress.is_running = false;

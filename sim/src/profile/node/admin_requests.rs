@@ -31,6 +31,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("client|kill", HAS_DEDICATED_STEP),
     ("cluster|forget", HAS_DEDICATED_STEP),
     ("cluster|meet", HAS_DEDICATED_STEP),
+    ("corruption|discard", "it deletes keys that the model expects a repair to restore"),
     ("debug", "it has no syntax to generate requests from"),
     ("monitor", "its connection receives unsolicited lines, so only unchecked clients send it"),
     ("pfdebug", "it exposes a value's internal encoding"),

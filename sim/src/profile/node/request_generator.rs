@@ -12,8 +12,8 @@ use aidb::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, W
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Commands that expose a value's encoding or are slow.
-const INTERNAL: [&str; 2] = ["pfdebug", "pfselftest"];
+/// Commands that expose a value's encoding, are slow, or depend on the state of the disk.
+const INTERNAL: [&str; 3] = ["corruption|discard", "pfdebug", "pfselftest"];
 /// Command groups that accept keys of any type.
 const UNTYPED_GROUPS: [&str; 2] = ["generic", "server"];
 /// Unusual values that may replace any argument in a malformed request.

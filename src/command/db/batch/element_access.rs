@@ -14,6 +14,7 @@ use crate::command::db::Companion;
 use crate::command::model::format;
 use crate::command::store::Edit;
 use crate::lsm::Value;
+use crate::lsm::is_corrupt_blob;
 use std::any::Any;
 
 /// Initial buffer capacity for an element's store key, enough for most keys.
@@ -180,7 +181,12 @@ impl Ctx<'_> {
             return Ok(());
         }
         let (low, high) = format::element_range(self.epoch, id);
-        self.delete_singly(&low, &high, usize::MAX)
+        match self.delete_singly(&low, &high, usize::MAX) {
+            // A range delete does not have to read the members.
+            Err(Failure::Store(error)) if is_corrupt_blob(&error) => self.delete_collection(id),
+            deleted => deleted?,
+        }
+        Ok(())
     }
 
     /// Removes the first `count` elements between `from` (inclusive) and `to` (exclusive), one by one.

@@ -18,8 +18,8 @@ use super::payload::RecordPayload;
 use crate::base::hash::scatter;
 use crate::command::Failure;
 use crate::command::db::damaged;
-use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX};
-use crate::lsm::Value;
+use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX, Zone};
+use crate::lsm::{Value, is_corrupt_blob};
 use crate::planted;
 
 /// Maximum payload that stays inline when a key first gets an expiry. Most such keys never change again, and an inline
@@ -263,14 +263,49 @@ impl Ctx<'_> {
     pub fn remove(&mut self, key: &[u8]) -> Result<bool, Failure> {
         // This lookup is neither a hit nor a miss.
         let reading = std::mem::replace(&mut self.reading, false);
-        let exists = self.get(key)?.is_some();
+        let found = self.get(key).map(|object| object.is_some());
         self.reading = reading;
 
+        let exists = match found {
+            Err(Failure::Store(error)) if is_corrupt_blob(&error) => return self.remove_corrupt_record(key),
+            found => found?,
+        };
         if exists {
             let key = self.key(key)?;
             self.stage(&key, KeyState::Absent)?;
         }
         Ok(exists)
+    }
+
+    /// Removes a key whose record is in a blob file and corrupt, such as a long string from release 0.1.0.
+    ///
+    /// The expiry indexes supply the parts of the header that the commit needs. Such a large record rarely has
+    /// elements, but if it does, their id is lost and they stay on disk until the database is flushed.
+    #[cold]
+    fn remove_corrupt_record(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        let expiry = self.indexed_time(Zone::Expiry, key)?;
+        let fields = self.indexed_time(Zone::Fields, key)?;
+        let header = Header { expiry, fields, ..Header::new(Kind::Hash) };
+
+        let key = self.key(key)?;
+        self.work.memo.seen = Some(Some(header));
+        self.stage(&key, KeyState::Absent)?;
+        Ok(!self.has_expired(&header))
+    }
+
+    /// Searches a whole expiry index for `key`.
+    fn indexed_time(&self, zone: Zone, key: &[u8]) -> Result<Option<u64>, Failure> {
+        let (low, high) = format::epoch_range(zone, self.epoch);
+        let mut walk = self.store.walk(&low, &high, false)?;
+        while let Some(raw) = walk.key() {
+            if let Some((time, _, indexed)) = format::parse_time_key(zone, raw)
+                && indexed == key
+            {
+                return Ok(Some(time));
+            }
+            walk.next()?;
+        }
+        Ok(None)
     }
 
     /// Like [`remove`](Self::remove), but also records a `del` event if the key existed.

@@ -5,6 +5,7 @@
 mod access_sketch;
 pub(super) mod check;
 pub(super) mod collection_cache;
+mod corrupt_keys;
 pub(super) mod counts;
 pub(super) mod disk_eviction;
 pub(super) mod ids;
