@@ -3,7 +3,8 @@
 //! A container or service is killed when it exceeds its cgroup's `memory.max`, and throttled almost to a halt while it
 //! exceeds `memory.high`, so the lower of the two counts. `/proc/self/cgroup` names the process's cgroup, and each
 //! ancestor may have its own limits. Inside a container, that name may refer to the host's hierarchy, which is not
-//! visible; the limits are then found at the root.
+//! visible; the container's own limits are then found at the root. With cgroup v1, `memory.stat` also reports the limit
+//! inherited from invisible ancestors, such as an ECS task. Cgroup v2 has no equivalent.
 
 use super::{Disk, DiskFile, Env, OpenMode};
 use std::path::Path;
@@ -44,17 +45,23 @@ fn cgroup_limit(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
         let (root, files): (&str, &[&str]) = match controllers {
             "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|one| one == "memory") => {
-                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes", "memory.stat"])
             }
             _ => return None,
         };
 
         let dirs = Path::new(name.trim_start_matches('/')).ancestors();
         let paths = dirs.flat_map(|dir| files.iter().map(move |file| Path::new(root).join(dir).join(file)));
-        // Without a limit, a file contains "max", or a number close to `i64::MAX` in cgroup v1.
-        paths.filter_map(|path| read(&path)?.trim().parse::<u64>().ok()).filter(|bytes| *bytes < 1 << 62).min()
+        paths.filter_map(|path| parse_limit(&read(&path)?)).min()
     };
     read(Path::new("/proc/self/cgroup"))?.lines().filter_map(limit_of).min()
+}
+
+/// Parses a file that contains only a limit, or finds the inherited limit in `memory.stat`.
+fn parse_limit(text: &str) -> Option<u64> {
+    let inherited = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    // Without a limit, the value is "max", or a number close to `i64::MAX` in cgroup v1.
+    inherited.unwrap_or(text).trim().parse().ok().filter(|bytes| *bytes < 1 << 62)
 }
 
 #[cfg(test)]
@@ -66,6 +73,20 @@ mod tests {
             Ok(path) => files.iter().find(|(name, _)| path == Path::new(name)).map(|(_, text)| format!("{text}\n")),
             Err(_) => Some(groups.to_owned()),
         })
+    }
+
+    #[test]
+    fn a_limit_inherited_from_an_invisible_ancestor_counts() {
+        const UNLIMITED: &str = "9223372036854771712";
+        for (own, inherited, expected) in
+            [(UNLIMITED, "500", Some(500)), ("900", "500", Some(500)), (UNLIMITED, UNLIMITED, None)]
+        {
+            let stat = format!("cache 1\nhierarchical_memory_limit {inherited}\nhierarchical_memsw_limit 2000");
+            let files = [("memory/memory.limit_in_bytes", own), ("memory/memory.stat", &stat)];
+            for groups in ["4:memory:/ecs/task/container", "4:memory:/\n0::/"] {
+                assert_eq!(limit(groups, &files), expected, "{groups}");
+            }
+        }
     }
 
     #[test]
