@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+mod change_counts;
 mod concurrency;
 mod disk_eviction;
 mod edge_cases;

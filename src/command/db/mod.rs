@@ -327,7 +327,7 @@ pub struct Stats {
     pub keyspace_hits: AtomicU64,
     /// Reads of missing keys.
     pub keyspace_misses: AtomicU64,
-    /// Keys written or removed.
+    /// Keys and elements written or removed.
     pub changes: AtomicU64,
 }
 

@@ -71,6 +71,7 @@ fn del(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     for key in &args[1..] {
         removed += i64::from(ctx.delete(key)?);
     }
+    ctx.count_changes(removed as u64);
     out.integer(removed);
     Ok(())
 }

@@ -352,6 +352,7 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], mut rows: SortedRows, out: &mut Encoder)
         return ctx.delete(key).map(drop);
     }
 
+    ctx.count_changes(rows.len());
     let mut list = List::new(key);
     while rows.len() > 0 {
         let mut items = Found::default();

@@ -201,8 +201,8 @@ impl<E: Env> Batch<'_, E> {
         work.output.exchanged |= !self.exchanged.is_empty();
 
         let stats = databases.stats();
-        // Elements may change while the record of their key stays the same.
-        count(&stats.changes, totals.changes.max(tally.changed).max(1));
+        // Expiry, eviction and loads run no command, but they too make the last snapshot outdated.
+        count(&stats.changes, if tally.changed > 0 { tally.changed } else { totals.changes.max(1) });
         count(&stats.expired_fields, tally.expired_fields);
         count(&stats.expired_keys, work.records.expired.len() as u64);
 

@@ -230,6 +230,13 @@ impl<'c> Ctx<'c> {
         self.work.output.changes.note(self.db, key, class, event, true);
     }
 
+    /// Counts changed keys or elements toward save points, as Redis does for the same command. A command that changes
+    /// data without reporting a number counts as one change.
+    #[inline]
+    pub(in crate::command) fn count_changes(&mut self, count: u64) {
+        self.work.output.tally.changed += count;
+    }
+
     /// Counts expired fields of a hash.
     pub fn count_expired_fields(&mut self, count: usize) {
         self.work.output.tally.expired_fields += count as u64;
@@ -298,6 +305,8 @@ impl<'c> Ctx<'c> {
             self.work.output.exchanged = true;
             return;
         }
+
+        self.count_changes(self.size());
 
         // The database gets a new, empty epoch. The commit deletes the old one.
         let layout = self.work.layout.get_or_insert_with(|| self.state.layout());

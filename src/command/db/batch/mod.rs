@@ -5,7 +5,6 @@
 //! reply since the first change is invalid, so [`CommitFailure::rewrite`](commit::CommitFailure::rewrite) replaces
 //! those replies with the error.
 
-pub(super) mod change_count;
 pub(super) mod changed_records;
 pub(super) mod changes;
 pub(super) mod collected;

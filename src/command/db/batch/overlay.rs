@@ -133,6 +133,7 @@ pub struct UndoPoint {
     elements: usize,
     pub(in crate::command::db) in_place: usize,
     changes: usize,
+    counted_changes: u64,
     companions: usize,
     logged: usize,
     messages: usize,
@@ -272,6 +273,7 @@ impl BatchOverlay {
             elements: self.elements.mark(),
             in_place: self.in_place.len(),
             changes: self.output.changes.len(),
+            counted_changes: self.output.tally.changed,
             companions: self.companions.mark(),
             logged: self.logged.mark(),
             messages: self.output.changes.messages().len(),
@@ -300,6 +302,7 @@ impl BatchOverlay {
             self.records.recycle(undone);
         }
         self.output.flushes.truncate(mark.flushes);
+        self.output.tally.changed = mark.counted_changes;
 
         SurvivingEffects {
             expired: self.records.expired.split_off(mark.expired),

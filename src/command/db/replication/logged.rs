@@ -17,7 +17,6 @@
 //!
 //! Without a log and a stream, nothing is recorded here, and each command only checks a flag.
 
-use crate::command::db::batch::change_count::changes;
 use crate::command::db::batch::overlay::{CommandsRun, Refusal};
 use crate::command::db::{Batch, Ctx};
 use crate::command::registry::{DENYOOM, Spec, WRITE};
@@ -216,10 +215,10 @@ impl Ctx<'_> {
         let result = run(self, args, out).map_err(|failure| self.work.collected.explain(spec.name, failure));
         let result = self.settle_memory(result, out.len().saturating_sub(reply_start));
 
-        // Avoid double counting: a script's changes were already counted by the commands it called.
+        // A change counts once, unless the handler or the commands that it called have reported a number.
         let changed = self.work.changed;
         if changed && result.is_ok() && self.work.output.tally.changed == counted_before {
-            self.work.output.tally.changed += changes(spec.name, args, &out.bytes()[reply_start..]);
+            self.work.output.tally.changed += 1;
         }
 
         self.work.changed |= outer_changed;

@@ -214,6 +214,7 @@ fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut En
 
         if let Some(new) = new.filter(|new| grows || *new != old) {
             changed = true;
+            ctx.count_changes(1);
             operation.write(ctx, &mut body, new)?;
         }
 

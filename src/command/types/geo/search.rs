@@ -260,6 +260,7 @@ pub(super) fn search(ctx: &mut Ctx<'_>, kind: GeoCommand, args: &[&[u8]], out: &
     drop(zset);
     let Some(target) = query.target else { return query.reply(ctx, found, out) };
 
+    ctx.count_changes(found.len());
     let mut result = NewZset::new(ctx, target.key);
     while let Some(row) = found.next()? {
         result.push(if target.distances { row.number / query.unit } else { score_of(row) }, row.name);

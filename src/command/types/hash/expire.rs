@@ -104,6 +104,7 @@ pub(super) fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut En
         }
         out.integer(reply);
     }
+    ctx.count_changes(changed.len() as u64);
     save_expiry(ctx, hash, key, Some(at), &changed)
 }
 

@@ -25,6 +25,7 @@ pub(super) fn set_all(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<i64, Failure>
         new += i64::from(hash.set(ctx, field, value)?);
     }
 
+    ctx.count_changes(pairs.len() as u64);
     ctx.notify(args[1], Class::Hash, "hset");
     hash.save(ctx)?;
     Ok(new)
@@ -52,6 +53,7 @@ pub(super) fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             removed += i64::from(hash.remove_member(ctx, field)?);
         }
         if removed > 0 {
+            ctx.count_changes(removed as u64);
             ctx.notify(args[1], Class::Hash, "hdel");
             hash.save(ctx)?;
         }

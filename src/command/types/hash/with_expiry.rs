@@ -126,6 +126,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         })?;
     }
 
+    ctx.count_changes(pairs.len() as u64);
     ctx.notify(key, Class::Hash, "hset");
     if !is_past {
         ctx.propagate_as(&words(b"HSET", key, request.items.iter().copied()));
@@ -186,5 +187,6 @@ fn get_and_update_expiry(
         })?;
     }
     let at = if let FieldExpiry::At(at) = expiry { Some(at) } else { None };
+    ctx.count_changes(changed.len() as u64);
     save_expiry(ctx, hash, key, at, &changed)
 }

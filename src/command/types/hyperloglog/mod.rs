@@ -64,19 +64,20 @@ fn read<'b>(ctx: &Ctx<'_>, body: &'b Body<'_>) -> Result<Sketch<'b>, Failure> {
 fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let body = Body::open_or_new(ctx, args[1])?;
     let mut sketch = read(ctx, &body)?;
-    let mut changed = !body.exists();
+    let mut changes = u64::from(!body.exists());
     for element in &args[2..] {
         let (register, run) = estimate::register_of(element);
-        changed |= sketch.raise(register, run)?;
+        changes += u64::from(sketch.raise(register, run)?);
     }
 
-    if changed {
+    if changes > 0 {
+        ctx.count_changes(changes);
         sketch.forget_count();
         let bytes = sketch.into_bytes();
         body.save_as(ctx, &bytes)?;
         ctx.notify(args[1], Class::String, "pfadd");
     }
-    out.integer(i64::from(changed));
+    out.integer(i64::from(changes > 0));
     Ok(())
 }
 

@@ -65,6 +65,7 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], path: &[u8], json: &[u8], mode: Mode) -> R
         _ => put_in_document(ctx, key, path, &value, mode)?,
     };
     if written {
+        ctx.count_changes(1);
         ctx.notify(key, Class::Module, ctx.command);
     }
     Ok(written)

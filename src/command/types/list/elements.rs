@@ -110,6 +110,7 @@ fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if removed == 0 {
         return Ok(());
     }
+    ctx.count_changes(removed);
     ctx.notify(args[1], Class::List, "lrem");
     list.store(ctx)
 }
@@ -124,6 +125,7 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if (from, to) == (0, list.len()) {
         return Ok(());
     }
+    ctx.count_changes(list.len() - (to - from));
     list.keep(ctx, from, to)?;
     list.store(ctx)
 }

@@ -71,6 +71,7 @@ fn push(ctx: &mut Ctx<'_>, end: End, only_present: bool, args: &[&[u8]], out: &m
     };
     list.push(ctx, end, &args[2..])?;
     out.integer(list.len() as i64);
+    ctx.count_changes(args[2..].len() as u64);
     ctx.notify(key, Class::List, push_event(end));
     list.store(ctx)
 }
@@ -107,6 +108,7 @@ pub(super) fn take(
     out: &mut Encoder,
 ) -> Outcome {
     list.reply_popped(ctx, end, count, out)?;
+    ctx.count_changes(count);
     ctx.notify(key, Class::List, pop_event(end));
     list.store(ctx)
 }

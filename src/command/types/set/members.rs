@@ -17,6 +17,7 @@ pub(super) fn sadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
         added += i64::from(set.add(ctx, member)?);
     }
     if added > 0 {
+        ctx.count_changes(added as u64);
         ctx.notify(args[1], Class::Set, "sadd");
         set.save(ctx)?;
     }
@@ -31,6 +32,7 @@ pub(super) fn srem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             removed += i64::from(set.remove_member(ctx, member)?);
         }
         if removed > 0 {
+            ctx.count_changes(removed as u64);
             ctx.notify(args[1], Class::Set, "srem");
             set.save(ctx)?;
         }
@@ -48,9 +50,11 @@ pub(super) fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
         let mut target = Set::open(ctx, to)?.unwrap_or_else(|| Set::new(to));
         moved = if from == to { source.contains(ctx, member)? } else { source.remove_member(ctx, member)? };
         if moved && from != to {
+            ctx.count_changes(1);
             ctx.notify(from, Class::Set, "srem");
             source.save(ctx)?;
             if target.add(ctx, member)? {
+                ctx.count_changes(1);
                 ctx.notify(to, Class::Set, "sadd");
                 target.save(ctx)?;
             }

@@ -37,6 +37,7 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             return Ok(());
         }
         Some(count) if count >= set.len()? => {
+            ctx.count_changes(set.len()?);
             smembers(ctx, args, out)?;
             ctx.notify(key, Class::Set, "spop");
             ctx.propagate_as(&[b"DEL", key]);
@@ -53,6 +54,7 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
                 ctx.limit_logged(logged_mark);
                 ctx.reserve_changes()
             })?;
+            ctx.count_changes(count);
             out.set(popped.len() as usize);
             popped.finish()?.reply(ctx, out, |row, out| out.bulk(row.name))?;
         }

@@ -75,6 +75,7 @@ impl Claim<'_> {
         let Some(entry) = stream.get(ctx, id)? else {
             let Some(old) = old else { return Ok(ClaimOutcome::Skipped) };
             group.release(ctx, id, &old)?;
+            ctx.count_changes(1);
             return Ok(ClaimOutcome::Deleted);
         };
         let count = match &old {
@@ -97,6 +98,7 @@ impl Claim<'_> {
             ctx.hold_reply(entry.len())?;
             reply_entry(out, id, &entry)?;
         }
+        ctx.count_changes(1);
         Ok(ClaimOutcome::Claimed)
     }
 }

@@ -233,6 +233,7 @@ fn xdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let ids = Id::parse_all(&args[2..])?;
     let deleted = stream.delete(ctx, &ids)?;
     if deleted > 0 {
+        ctx.count_changes(deleted);
         ctx.notify(args[1], Class::Stream, "xdel");
         stream.store(ctx)?;
     }
@@ -257,6 +258,7 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     };
     let removed = trim.run(ctx, &mut stream, None, !trim.is_portable())?;
     if removed > 0 {
+        ctx.count_changes(removed);
         ctx.notify(args[1], Class::Stream, "xtrim");
         stream.store(ctx)?;
     }

@@ -151,6 +151,7 @@ impl<'g> Group<'g> {
             Some(consumer) => consumer.seen = now_ms,
             None => {
                 self.add_consumer(name, now_ms);
+                ctx.count_changes(1);
                 ctx.announce(key, Class::Stream, "xgroup-createconsumer");
             }
         }

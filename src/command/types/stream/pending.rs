@@ -43,6 +43,7 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if acknowledged > 0 {
         group.store(ctx)?;
     }
+    ctx.count_changes(acknowledged as u64);
     out.integer(acknowledged);
     Ok(())
 }
@@ -107,6 +108,7 @@ fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         // Wake blocked consumers, which can now claim the entries. The empty name emits no keyspace event.
         ctx.announce(args[1], Class::Stream, "");
     }
+    ctx.count_changes(released as u64);
     out.integer(released);
     Ok(())
 }

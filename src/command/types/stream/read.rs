@@ -351,7 +351,10 @@ impl GroupReader<'_> {
         {
             consumer.active = Some(now_ms);
         }
-        Ok(claimed > 0 || !ids.is_empty())
+
+        let has_delivered = claimed > 0 || !ids.is_empty();
+        ctx.count_changes(u64::from(has_delivered));
+        Ok(has_delivered)
     }
 
     /// Gives the consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with

@@ -180,6 +180,9 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
             continue;
         }
 
+        // `XACKDEL` counts the entries that it acknowledges, and `XDELEX` those that it deletes.
+        ctx.count_changes(u64::from(group.is_some()));
+
         let is_unread = groups.have_unread(id);
         planted!(ctx, "cmd_xdelex_ignores_unread" => let is_unread = false);
         match references {
@@ -196,6 +199,7 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]]
         let existed = stream.delete(ctx, &[id])? > 0;
         if existed {
             removed.push(id);
+            ctx.count_changes(u64::from(group.is_none()));
         }
         out.integer(if existed || group.is_some() { REMOVED } else { NOT_FOUND });
     }

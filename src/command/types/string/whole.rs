@@ -326,6 +326,7 @@ fn mset(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder)
     for [key, value] in args[1..].as_chunks().0 {
         put(ctx, key, value, NewExpiry::None)?;
     }
+    ctx.count_changes(args.len() as u64 / 2);
     if only_absent {
         out.integer(1)
     } else {
@@ -354,6 +355,7 @@ fn msetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         put(ctx, key, value, expiry)?;
         log_set(ctx, key, value, expiry);
     }
+    ctx.count_changes(pairs.len() as u64);
     out.integer(1);
     Ok(())
 }

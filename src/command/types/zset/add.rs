@@ -119,6 +119,7 @@ pub(in crate::command) fn add(
 
     if added + updated > 0 {
         zset.save(if options.increment { "zincr" } else { "zadd" })?;
+        ctx.count_changes((added + updated) as u64);
     }
     match (options.increment, last_score) {
         (false, _) => out.integer(if options.changed { added + updated } else { added }),
@@ -141,6 +142,7 @@ fn zrem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             zset.save("zrem")?;
         }
     }
+    ctx.count_changes(removed as u64);
     out.integer(removed);
     Ok(())
 }

@@ -58,6 +58,7 @@ fn remove(ctx: &mut Ctx<'_>, args: &[&[u8]], query: Query<'_>, event: &'static s
             zset.save(event)?;
         }
     }
+    ctx.count_changes(removed);
     out.integer(removed as i64);
     Ok(())
 }
@@ -96,6 +97,7 @@ pub(super) fn pop(
         zset.remove(&found)?;
     }
     zset.save(if from_end { "zpopmax" } else { "zpopmin" })?;
+    ctx.count_changes(count);
     Ok(true)
 }
 
