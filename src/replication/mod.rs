@@ -39,6 +39,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("repl_log_outlives_copy", "a command log records positions although it lacks the last full resync's data"),
     ("repl_place_unlogged", "a command log omits the position after commands that change no data"),
     ("repl_reframed", "a replica alters the stream that it relays"),
+    ("repl_serves_in_multi", "a replica serves blocked clients within a transaction of the master"),
     ("repl_shown_early", "replicas see a command before its data is in the store"),
     ("repl_stream_db_lost", "a replica forgets the selected database after a full resync"),
 ];

@@ -110,6 +110,24 @@ fn a_restore_is_repeated_after_a_power_loss_in_its_first_aof_rewrite() {
 }
 
 #[test]
+fn a_blocked_reader_on_a_replica_sees_whole_scripts() {
+    let step = |node: u8, pause_ms, request: &str| {
+        let rounds = vec![Round { connection: 0, requests: vec![request.to_owned()], waits: true, pause_ms: 0 }];
+        let op = Op { pause_ms, node, action: Action::Talk(Talk { key: None, rounds }) };
+        Step::Client { id: node.into(), client: node, op }
+    };
+    let violation = |planted: &[&str]| {
+        let steps = vec![
+            step(2, 1000, "xread BLOCK 900 STREAMS log $"),
+            step(1, 1200, "LUA log;xadd log 1 a 1;xadd log 2 b 2"),
+        ];
+        Profile::Node.run(&case_without_faults(0, Topology::Replicas(2), &[], steps, planted)).outcome.violation
+    };
+    assert_eq!(violation(&["repl_serves_in_multi"]).expect("the bug is detected").kind, "wrong-wait");
+    assert_eq!(violation(&[]), None);
+}
+
+#[test]
 fn time_follows_the_order_of_scripts() {
     assert_rounds_detect("server_clock_before_locks", "time-goes-back", SINGLE, "LUA count;incr count");
 }

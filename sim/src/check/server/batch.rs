@@ -36,6 +36,8 @@ pub(super) struct RanCommand {
     protocol: Protocol,
     /// The blocked client on whose behalf the command ran.
     served: Option<Rc<Waiter>>,
+    /// Whether the next replicated command belongs to the same transaction of the master.
+    transaction_continues: bool,
 }
 
 /// A batch that has taken its locks and is waiting for the store's result.
@@ -172,8 +174,15 @@ impl ServerModel {
             format!("runs {} in database {db} at {}: {:.100}", show(&args), now_us / 1000, reply.to_string())
         });
         let batch = self.batches.entry(place.fiber).or_default();
-        batch.commands.push(RanCommand { db, now_us, args, reply, protocol, served });
+        batch.commands.push(RanCommand { db, now_us, args, reply, protocol, served, transaction_continues: false });
         Ok(())
+    }
+
+    /// Records that a replica's latest command is not the last of its transaction.
+    pub(crate) fn continue_transaction(&mut self, place: Place) {
+        if let Some(command) = self.batches.entry(place.fiber).or_default().commands.last_mut() {
+            command.transaction_continues = true;
+        }
     }
 
     /// Records a cluster command's clock error, relative to the true time now or at lock acquisition, whichever is
@@ -321,13 +330,17 @@ impl ServerModel {
     ) -> CheckResult {
         // Number of changes already offered to blocked clients.
         let mut offered = 0;
+        let mut is_in_transaction = commit.is_transaction;
         for command in &batch.commands {
             if let Some(waiter) = &command.served {
                 // Blocked clients must be served in FIFO order for each key.
                 let name = spec_of(&command.args).map(|spec| keys_of(spec, &command.args)[0]);
                 let is_served_key = |key: &DbKey| key.0 == command.db && Some(&key.1) == name;
                 self.note_passed_over(place, &draft.content, &is_served_key, waiter.since, commit.now_ms);
-            } else if !commit.is_transaction {
+                if commit.is_relayed {
+                    self.check_served_state(place, &draft.content, &command.args)?;
+                }
+            } else if !is_in_transaction {
                 // A pipeline serves blocked clients after each command, and a transaction only at its end.
                 self.check_offer(place, draft, offered, batch.began, commit.now_ms);
                 offered = draft.changes.len();
@@ -339,6 +352,7 @@ impl ServerModel {
             draft.request = format!("`{}` at node {}", show(&command.args), place.node).into();
             self.check_command(place, draft, command, commit.is_transaction)?;
             batch.ends.push(CommandEnd { unit: draft.unit, changes: draft.changes.len() });
+            is_in_transaction = commit.is_transaction || command.transaction_continues;
         }
 
         self.check_offer(place, draft, offered, batch.began, commit.now_ms);
@@ -516,7 +530,15 @@ impl ServerModel {
 
             db = selected(&args, reply).unwrap_or(db);
             let reply = reply.clone();
-            let call = RanCommand { db, now_us: script.now_us, args, reply, protocol: Protocol::Resp2, served: None };
+            let call = RanCommand {
+                db,
+                now_us: script.now_us,
+                args,
+                reply,
+                protocol: Protocol::Resp2,
+                served: None,
+                transaction_continues: false,
+            };
             self.check_command(place, draft, &call, true)?;
         }
         Ok(())

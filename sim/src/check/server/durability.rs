@@ -334,7 +334,7 @@ impl ServerModel {
 
     /// Advances the horizon to the latest time that any clock has shown, and returns it. Comparisons ignore data that
     /// has expired by the horizon.
-    fn advance_horizon(&mut self) -> u64 {
+    pub(super) fn advance_horizon(&mut self) -> u64 {
         let peak_us = world().core.borrow().wall_peak_us;
         let latest_us = peak_us.max(wall(0).now_us);
         self.horizon_ms = self.horizon_ms.max(latest_us / 1000);

@@ -1,7 +1,8 @@
 //! Checks how blocked clients are served.
 //!
 //! **Invariants.** Blocked clients are served in order, by the batch that fills their key, and never after they have
-//! left. No client stays blocked on a node that has lost leadership.
+//! left. No client stays blocked on a node that has lost leadership. A replica serves them only from a state that
+//! was visible on its master.
 
 use super::batch::RanCommand;
 use super::content::{Content, DbKey};
@@ -62,6 +63,17 @@ impl ServerModel {
         ensure(!(deadline_applies && is_late), "wrong-wait", || {
             format!("a client is still blocked on a deposed leader; {}", show(&waiter.args))
         })
+    }
+
+    /// Checks that a replica serves the blocked request `args` from `content` that lies between two atomic writes.
+    pub(super) fn check_served_state(&mut self, place: Place, content: &Content, args: &Words) -> CheckResult {
+        let horizon_ms = self.advance_horizon();
+        match self.history.explain(place.group, content, horizon_ms) {
+            Ok(_) => Ok(()),
+            Err(why) => {
+                Err(("wrong-wait", format!("a blocked client saw part of a transaction; {}: {why}", show(args))))
+            }
+        }
     }
 
     /// Records any client that blocked earlier than `before` and could have been served from an offered key in

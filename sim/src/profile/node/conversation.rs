@@ -175,6 +175,21 @@ pub(super) fn burst(db: u64) -> Talk {
     Talk { key: Some("{b}nothing".to_owned()), rounds }
 }
 
+/// Returns two conversations to run concurrently: one blocks on a stream at any node, while the other changes that
+/// stream with a transaction and a script.
+pub(super) fn stream_reader_and_writer() -> [Talk; 2] {
+    let round = |requests: &[&str], pause_ms| {
+        let requests = requests.iter().copied().map(str::to_owned).collect();
+        Round { connection: 0, requests, waits: true, pause_ms }
+    };
+    let read = round(&["xread BLOCK 300 STREAMS journal $"], 0);
+    let writes = vec![
+        round(&["multi", "xadd journal 1-* debit 1", "xadd journal 1-* credit 1", "exec"], 20),
+        round(&["LUA journal;xadd journal 1-* draft 1;xtrim journal MAXLEN 0"], 20),
+    ];
+    [Talk { key: None, rounds: vec![read; 2] }, Talk { key: Some("nothing".to_owned()), rounds: writes }]
+}
+
 struct ConversationBuilder<'t> {
     generator: &'t mut RequestGenerator,
     topics: &'t [Topic],

@@ -170,6 +170,9 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
         if generator.one_in(PULSE_ONE_IN) {
             production::add_pulse(&mut workload);
         }
+        if matches!(generator.topology, Topology::Replicas(_)) && generator.one_in(4) {
+            generator.add_blocked_reader(&mut workload);
+        }
     }
 
     let planted = planted.clone();
@@ -473,6 +476,14 @@ impl Generator {
                 _ if !action.is_operator_action() && self.one_in(20) => *action = Action::AskReadiness,
                 _ => {}
             }
+        }
+    }
+
+    /// Adds a client that blocks on a node that starts as a replica, and one that wakes it through the master.
+    fn add_blocked_reader(&mut self, workload: &mut Workload) {
+        let pause_ms = self.below(2000);
+        for (node, talk) in [2, MASTER].into_iter().zip(conversation::stream_reader_and_writer()) {
+            production::insert(workload, 0, Op { pause_ms, node, action: Action::Talk(talk) });
         }
     }
 

@@ -160,6 +160,9 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     }
 
     match event {
+        Observed::Reached("cmd.master_transaction_continues") => {
+            shared.with(|state| state.model.continue_transaction(place))
+        }
         Observed::Reached(mark) => SimEnv::RUNNING.reached(mark),
         Observed::Shown(occasion, snapshot) => {
             report(releases::check_formats(&shared, place.node, snapshot));

@@ -13,9 +13,11 @@
 //! - The position never advances past a failed command, because the whole batch is discarded.
 //! - A batch is written only during the [term](super::following) (the period under one master or leader) in which its
 //!   commands arrived.
+//! - Blocked clients are served only between the master's transactions and scripts.
 //!
-//! **Tripped by** `repl_place_apart` and `repl_place_in_multi`. **Checked by**
-//! `position_stays_before_a_command_that_fails` and `the_latest_directive_wins`.
+//! **Tripped by** `repl_place_apart`, `repl_place_in_multi` and `repl_serves_in_multi`. **Checked by**
+//! `position_stays_before_a_command_that_fails`, `the_latest_directive_wins` and
+//! `blocked_readers_see_whole_transactions`.
 
 use super::functions::put_functions;
 use crate::base::{Error, Result};
@@ -79,6 +81,8 @@ struct Request {
     spec: &'static Spec,
     /// The arguments, as a range of indexes into `Follower::ends`.
     args: Range<usize>,
+    /// Whether the next request belongs to the same transaction.
+    transaction_continues: bool,
 }
 
 /// The outcome of running a batch's commands.
@@ -201,6 +205,9 @@ impl<'d, E: Env> Follower<'d, E> {
         let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         if is("multi") || is("exec") {
             self.is_in_transaction = is("multi");
+            if let Some(last) = self.requests.last_mut() {
+                last.transaction_continues = false;
+            }
         } else if is("select") {
             self.db = selected_database(args, self.databases.count())?;
         } else if is("function") {
@@ -227,7 +234,13 @@ impl<'d, E: Env> Follower<'d, E> {
             None => self.push_args(args),
         }
 
-        self.requests.push(Request { db: self.db, run, spec, args: start..self.ends.len() });
+        self.requests.push(Request {
+            db: self.db,
+            run,
+            spec,
+            args: start..self.ends.len(),
+            transaction_continues: self.is_in_transaction,
+        });
         Ok(true)
     }
 
@@ -333,9 +346,10 @@ fn run_all<E: Env>(
     args: &[&[u8]],
     replies: &mut Encoder,
 ) -> Result<BatchRun> {
+    // The number of changes that blocked clients have been offered.
+    let mut offered = batch.changes();
     for request in requests {
         replies.clear(RETAINED_BYTES_MAX);
-        let changes_before = batch.changes();
         let errors_before = replies.errors();
 
         let args = &args[request.args.clone()];
@@ -355,7 +369,13 @@ fn run_all<E: Env>(
             return Ok(BatchRun::Diverged(Diverged { command: request.spec.name, error }));
         }
 
-        batch.serve(changes_before);
+        if request.transaction_continues {
+            batch.databases.reached("cmd.master_transaction_continues");
+            planted!(batch.databases, "repl_serves_in_multi" => batch.serve(offered));
+        } else {
+            batch.serve(offered);
+            offered = batch.changes();
+        }
     }
     Ok(BatchRun::Complete)
 }

@@ -55,9 +55,8 @@ struct Router<'d, E: Env> {
     settings: Option<&'d ModuleSettings>,
     /// The stream offset after the commands consumed so far.
     offset: u64,
-    /// The database that the stream has selected. Like `is_in_transaction`, it is tracked only with several groups.
+    /// The database that the stream has selected. It is tracked only with several groups.
     database: u32,
-    is_in_transaction: bool,
 }
 
 /// The result of a batch.
@@ -79,7 +78,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     pub fn new(env: &E, groups: usize, targets: &[Target<'d, E>], find: FindCommand) -> Result<StreamApplier<'d, E>> {
         let followers = (0..groups).map(|_| None).collect();
         let settings = targets.first().map(|target| target.databases.module_settings());
-        let mut router = Router { followers, find, settings, offset: u64::MAX, database: 0, is_in_transaction: false };
+        let mut router = Router { followers, find, settings, offset: u64::MAX, database: 0 };
         for Target { group, databases, term } in targets {
             let state = databases.stream_state()?;
             let (position, _) = state.ok_or_else(|| Error::invalid_argument("the data was replaced concurrently"))?;
@@ -178,8 +177,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
 
     /// Returns whether a batch may end here: the stream is not within a transaction.
     pub fn may_commit(&self) -> bool {
-        let router = &self.router;
-        !router.is_in_transaction && router.followers.iter().flatten().all(|(follower, _)| follower.may_commit())
+        self.router.followers.iter().flatten().all(|(follower, _)| follower.may_commit())
     }
 
     /// Commits one batch per target, including the new position. Calls `notify` with the group and the changes while
@@ -232,7 +230,9 @@ impl<'d, E: Env> Router<'d, E> {
 
         let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         if is("multi") || is("exec") {
-            self.is_in_transaction = is("multi");
+            for follower in self.active_followers() {
+                follower.take(args)?;
+            }
         } else if is("select") {
             let number = args.get(1).and_then(|number| u32::try_from(parse_integer(number)?).ok());
             self.database = number.ok_or("malformed command 'select'")?;

@@ -1,14 +1,14 @@
 //! Tests routing a replication stream to several slot groups.
 
 use super::*;
-use crate::command::db::{Common, find_command};
+use crate::command::db::{Common, Executed, Request, find_command};
 use crate::command::model::slot::{part_of, slot, slots_of};
-use crate::command::testing::split;
-use crate::command::{Context, MemoryStore};
+use crate::command::testing::{called, execute, split};
+use crate::command::{Context, MemoryStore, Plan};
 use crate::env::StdEnv;
 use crate::persistence::append_only::format::put_command;
-use crate::resp::Protocol;
-use std::sync::Arc;
+use crate::resp::{Encoder, Protocol};
+use std::sync::{Arc, OnceLock};
 
 const GROUPS: usize = 2;
 const ID: ReplicationId = ReplicationId([1; 20]);
@@ -37,12 +37,16 @@ fn targets<'d>(groups: &'d [Databases<StdEnv>], chosen: &[usize]) -> Vec<Target<
 
 /// Applies a stream starting at the targets' position, and returns the non-data commands in it.
 fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, String> {
+    apply_with_groups(GROUPS, targets, requests)
+}
+
+fn apply_with_groups(groups: usize, targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, String> {
     let mut stream = Vec::new();
     for request in requests.split(';') {
         put_command(&mut stream, &request.split(' ').collect::<Vec<_>>());
     }
 
-    let mut applier = StreamApplier::new(&StdEnv, GROUPS, targets, find_command).unwrap();
+    let mut applier = StreamApplier::new(&StdEnv, groups, targets, find_command).unwrap();
     stream.drain(..applier.offset() as usize);
     let mut others = Vec::new();
     let mut other = |args: &[&[u8]]| {
@@ -66,6 +70,48 @@ fn query(databases: &Databases<StdEnv>, request: &str) -> String {
 
 fn values(groups: &[Databases<StdEnv>]) -> [String; 2] {
     [query(&groups[0], "GET b"), query(&groups[1], "GET a")]
+}
+
+/// Blocks a client, and returns the cell that will receive its reply.
+fn block(databases: &Databases<StdEnv>, request: &str) -> Arc<OnceLock<String>> {
+    let args = split(request);
+    let spec = called(&args).unwrap();
+    let mut plan = Plan::new();
+    let mut batch = databases.begin(plan.only(&[&args]), Context::default());
+    let Executed::Empty(empty) = execute(&mut batch, 0, &args, &mut Encoder::default()) else { panic!("{request}") };
+
+    let reply = Arc::new(OnceLock::new());
+    let cell = reply.clone();
+    let deliver =
+        Box::new(move |bytes: Result<Vec<u8>, String>| cell.set(String::from_utf8(bytes.unwrap()).unwrap()).unwrap());
+    batch.wait(Request { db: 0, run: spec.run, spec, args: &args, protocol: Protocol::Resp2, deliver }, empty);
+    batch.commit().unwrap();
+    reply
+}
+
+#[test]
+fn blocked_readers_see_whole_transactions() {
+    // The longest transaction exceeds the number of commands in a batch.
+    let sized = [2, 200, 5000].map(|entries| (format!("MULTI;{}EXEC", "ADD;".repeat(entries)), Some(entries)));
+    let shaped = [
+        ("ADD;ADD", Some(1)),
+        ("ADD;MULTI;ADD;ADD;EXEC", Some(1)),
+        ("MULTI;ADD;ADD;EXEC;MULTI;ADD;ADD;EXEC", Some(2)),
+        ("MULTI;ADD;ADD;SET {b}other 1;PUBLISH news 1;EXEC;ADD", Some(2)),
+        ("MULTI;ADD;XDEL b 1-0;EXEC", None),
+        ("MULTI;ADD;FLUSHALL;EXEC", None),
+        ("MULTI;FLUSHALL;ADD;DEL b;EXEC;MULTI;ADD;ADD;ADD;EXEC", Some(3)),
+    ];
+
+    for (stream, entries) in sized.iter().map(|(stream, entries)| (stream.as_str(), *entries)).chain(shaped) {
+        for group_count in [1, GROUPS] {
+            let groups = groups();
+            let reply = block(&groups[0], "XREAD BLOCK 0 STREAMS b 0");
+            let requests = stream.replace("ADD", "XADD b 1-* field value");
+            apply_with_groups(group_count, &targets(&groups, &[0]), &requests).unwrap();
+            assert_eq!(reply.get().map(|reply| reply.matches("field").count()), entries, "{stream:.80}");
+        }
+    }
 }
 
 #[test]
