@@ -116,16 +116,19 @@ pub fn parse_with_variables<E: Env>(
         }
     }
 
+    let is_like_redis = is_like_redis || flags.iter().any(|(name, _)| *name == "include");
     let is_streamed = file.as_deref().is_some_and(source::is_stream);
     let mut config = match file {
         Some(file) => file::read(env, &COMMANDS, &file)?,
-        None if is_like_redis || flags.iter().any(|(name, _)| *name == "include") => Config::like_redis(),
+        None if is_like_redis => Config::like_redis(),
         None => Config::default(),
     };
     let flagged = || flags.iter().filter_map(|(name, _)| Parameter::find(name));
     config.read_variables(variables, |parameter| flagged().any(|flag| flag.name == parameter.name))?;
     apply(env, &mut config, &flags)?;
     config.read_defaults(variables)?;
+    config.resolve_empty_file(env, is_like_redis);
+    config.sources.parsed_engine = Some(config.engine);
     config.validate()?;
     if is_streamed && crate::server::os::daemon::starts_in_background(&config) {
         return Err("daemonize: the background process cannot read settings from a pipe; write the settings to a file"

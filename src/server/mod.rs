@@ -407,6 +407,7 @@ impl Server {
         let names = Arc::new(CommandNames::new(&COMMANDS, &config.sources.renamed)?);
         storage::budget::prepare_recovery(&config);
         cluster::data_dir_check::check(&config)?;
+        storage::other_engine::check_before_open(&config)?;
         let users = Arc::new(Users::new(&COMMANDS, first_users(&mut config)?));
         let settings = Arc::new(Settings::new(config));
         let scripts = Arc::new(Scripts::new(names.clone()));
@@ -518,6 +519,10 @@ recent_kills: RecentKills::default(),
             None => save::load_at_start(&self.env, &config, &self.backend, &mut progress)?,
         });
         if self.cluster.is_none() {
+            if self.backend.keyspace().iter().all(|(keys, _)| *keys == 0) {
+                storage::other_engine::check_after_empty_load(&config)?;
+            }
+            storage::other_engine::update_marker(&config);
             password_history::write(&config);
         }
 

@@ -19,6 +19,7 @@ mod corrupt_values;
 mod corruption;
 mod db_tool;
 mod differential;
+mod engine_choice;
 mod external_settings;
 mod formats;
 mod http;

@@ -8,31 +8,17 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::NodeDir;
-use crate::command::db::format::function_keys;
-use crate::command::format::Zone;
 use crate::env::{Disk, Env, OpenMode};
-use crate::lsm::Engine;
 use crate::membership::node_dir::NodeFile;
 use crate::repository::INCOMPLETE;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
-use crate::server::storage::opening::engine_options;
+use crate::server::storage::other_engine::has_keys;
 
 fn exists(path: &Path) -> bool {
     let opened = HostEnv.disk().open(path, OpenMode::Read);
     !opened.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
-}
-
-/// Returns whether a standalone engine contains keys or functions. An unreadable engine is assumed to.
-fn has_keys(config: &Config) -> bool {
-    if !exists(&config.data_dir.join("CURRENT")) {
-        return false;
-    }
-    let Ok(options) = engine_options(&HostEnv, config) else { return true };
-    let Ok(engine) = Engine::open_read_only_in(HostEnv, &config.data_dir, options) else { return true };
-    let (first, end) = function_keys();
-    engine.range([Zone::Record as u8]..).next().is_some() || engine.scan(first, end).next().is_some()
 }
 
 /// The Raft log directory, relative to the node's data directory.
@@ -106,7 +92,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
 mod tests {
     use super::*;
     use crate::command::{Databases, EngineStore};
-    use crate::lsm::{Options, WriteBatch};
+    use crate::lsm::{Engine, Options, WriteBatch};
     use std::sync::Arc;
 
     fn config(dir: &Path, node: bool) -> Config {

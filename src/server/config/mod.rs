@@ -233,6 +233,8 @@ pub(crate) struct Sources {
     /// The subset that came from environment variables or password files.
     external: Given,
     has_read_passwords: bool,
+    /// The engine that the command line resulted in. An application may have changed the field since.
+    pub(crate) parsed_engine: Option<EngineKind>,
     /// Warnings about password variables and password files.
     warnings: Vec<String>,
     /// Interval settings that were given without a unit.

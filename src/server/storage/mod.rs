@@ -8,6 +8,7 @@
 //! | `syncer`, `save`, `append_only` | syncs; snapshots; the append-only file |
 //! | `budget`, `maxmemory`, `compact` | memory for data on disk; eviction from memory; `COMPACT` |
 //! | `maxdisk` | the size limit for data on disk, and its eviction |
+//! | `other_engine` | refuses to start empty next to the other engine's data |
 //! | `password_history` | the passwords that outlast a restart |
 
 use std::sync::Arc;
@@ -34,6 +35,7 @@ pub(crate) mod lock_wait;
 pub(crate) mod maxdisk;
 pub(crate) mod maxmemory;
 pub(crate) mod opening;
+pub(crate) mod other_engine;
 pub(crate) mod password_history;
 pub(crate) mod pressure;
 pub(crate) mod quick_scripts;

@@ -2,13 +2,14 @@
 //! `CONFIG REWRITE` writes the settings back.
 //!
 //! First, `plain` converts the bytes to lines of UTF-8. The first line that is neither empty nor a comment then decides
-//! the format: `[section]` or `key = value` is TOML.
+//! the format: `[section]` or `key = value` is TOML. If there is no such line, `empty` decides.
 //!
 //! **Invariant:** a rewritten file parses back to the current settings, or else the old file is left unchanged. A crash
 //! leaves either the old file or the new one. Users defined in included files are the exception: they are never
 //! rewritten, and a rewrite reports any that have changed. **Checked by**
 //! `a_rewrite_leaves_a_file_that_the_next_start_reads` and `a_rewrite_leaves_included_users_to_their_file`.
 
+pub(crate) mod empty;
 pub(crate) mod plain;
 mod redis;
 pub(crate) mod source;
