@@ -349,6 +349,18 @@ mod tests {
         aof.close().await.unwrap();
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn no_call_times_out_under_a_paused_clock() {
+        let dir = tempfile::tempdir().unwrap();
+        let calls = async {
+            let aof = open(dir.path(), AofConfig { segment_size: 8192, ..AofConfig::default() }).await?;
+            aof.append_durable("first").await?;
+            aof.flush().await?;
+            aof.close().await
+        };
+        tokio::time::timeout(std::time::Duration::from_millis(1), calls).await.unwrap().unwrap();
+    }
+
     #[tokio::test]
     async fn settings_reach_the_log() {
         let dir = tempfile::tempdir().unwrap();

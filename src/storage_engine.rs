@@ -223,6 +223,19 @@ mod tests {
         assert_eq!(engine.scan("a").await.unwrap(), expected);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn no_call_times_out_under_a_paused_clock() {
+        let dir = tempfile::tempdir().unwrap();
+        let calls = async {
+            let engine = LSMStorageEngine::open(dir.path()).await?;
+            engine.put("key", "value").await?;
+            engine.force_compaction().await?;
+            assert!(engine.get("key").await?.is_some());
+            engine.close().await
+        };
+        tokio::time::timeout(std::time::Duration::from_millis(1), calls).await.unwrap().unwrap();
+    }
+
     #[tokio::test]
     async fn a_config_out_of_range_names_the_option() {
         let dir = tempfile::tempdir().unwrap();

@@ -5,7 +5,7 @@
 
 use super::AsyncView;
 use crate::base::{Error, Result};
-use crate::blocking::{Deferred, JobFuture, JobQueue};
+use crate::blocking::{Deferred, JobFuture, JobQueue, poll_again};
 use crate::env::Env;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{Cursor, DbIterator, Value};
@@ -188,8 +188,7 @@ impl<E: Env> ChunkedScan<E> {
 
         // With read-ahead a slow consumer would never have to wait, so yield to other tasks once per chunk.
         self.next = NextChunk::Requested(self.request(reader, consumed));
-        context.waker().wake_by_ref();
-        Poll::Pending
+        poll_again(context)
     }
 
     fn start(view: &AsyncView<E>, plan: ScanPlan) -> JobFuture<Fetched, E> {

@@ -2,7 +2,7 @@
 
 use super::{AsyncKeyspace, AsyncMap, AsyncSnapshot};
 use crate::base::{Error, Result};
-use crate::blocking::{Deferred, Offloaded, OnCancel};
+use crate::blocking::{Deferred, Offloaded, OnCancel, yield_now};
 use crate::env::{Env, RwLock, StdEnv};
 use crate::lsm::txn::TxnAttempt;
 use crate::lsm::{Builder, CheckpointReport, CommitInfo, Durability, Engine, KeyspaceOptions};
@@ -169,12 +169,18 @@ impl<E: Env> AsyncDb<E> {
 
     /// Takes a consistent view of all maps and keyspaces. Cancelling it has no effect.
     pub async fn snapshot(&self) -> Result<AsyncSnapshot<E>> {
-        let snapshot = if self.env().may_block() {
-            self.engine.target_now().snapshot()
-        } else {
-            self.engine.call(|db| Ok(db.snapshot())).await?
-        };
-        Ok(AsyncSnapshot(self.share(snapshot)))
+        if !self.env().may_block() {
+            let snapshot = self.engine.call(|db| Ok(db.snapshot())).await?;
+            return Ok(AsyncSnapshot(self.share(snapshot)));
+        }
+
+        let snapshot = AsyncSnapshot(self.share(self.engine.target_now().snapshot()));
+        let budget = self.engine.budget();
+        budget.spend(0);
+        if budget.should_yield() {
+            yield_now().await;
+        }
+        Ok(snapshot)
     }
 
     /// Writes a copy of the database, including all earlier writes, to the directory `dir`; see [`Engine::checkpoint`].

@@ -3,6 +3,7 @@
 use super::AsyncView;
 use super::chunk::{ChunkedScan, ScanPlan, ScanRow};
 use crate::base::Result;
+use crate::blocking::{YieldBudget, poll_again};
 use crate::env::{Env, StdEnv};
 use crate::lsm::Entry;
 use crate::lsm::db_iter::Bounds;
@@ -48,6 +49,7 @@ pub struct Scan<T, E: Env = StdEnv> {
     decode: DecodeRow<T>,
     /// Items that `next_page` has collected but not returned.
     page: VecDeque<T>,
+    budget: YieldBudget,
 }
 
 impl<T, E: Env> Scan<T, E> {
@@ -85,13 +87,17 @@ impl<T, E: Env> Scan<T, E> {
     }
 
     fn decode_with<U>(self, decode: DecodeRow<U>) -> Scan<U, E> {
-        Scan { rows: self.rows, map: self.map, decode, page: VecDeque::new() }
+        Scan { rows: self.rows, map: self.map, decode, page: VecDeque::new(), budget: self.budget }
     }
 
     #[inline]
     fn poll_row(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<T>>> {
+        if self.budget.should_yield() {
+            return poll_again(context);
+        }
         loop {
             if let Some(row) = self.rows.pop() {
+                self.budget.spend(row.key.len() + row.value().len());
                 return Poll::Ready(Some((self.decode)(&self.map, row)));
             }
             if !ready!(self.rows.poll_refill(context))? {
@@ -127,6 +133,7 @@ impl<E: Env> Scan<Entry, E> {
             map: Arc::default(),
             decode: |_, row| Ok(Entry { key: row.key.to_vec(), value: row.into_value() }),
             page: VecDeque::new(),
+            budget: YieldBudget::default(),
         }
     }
 

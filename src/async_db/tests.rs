@@ -49,14 +49,54 @@ async fn only_uncached_reads_leave_the_task() {
     assert_eq!((statistics.read_operations, statistics.cache_misses), (4, 2));
 }
 
+/// Returns the largest number of calls, out of 1,000, that complete in a single poll of their task.
+async fn calls_per_poll<T>(mut call: impl AsyncFnMut() -> T) -> u32 {
+    let calls = std::cell::Cell::new(0);
+    let mut task = pin!(async {
+        for _ in 0..1000 {
+            call().await;
+            calls.set(calls.get() + 1);
+        }
+    });
+    let mut most = 0;
+    std::future::poll_fn(|context| {
+        let polled = task.as_mut().poll(context);
+        most = most.max(calls.take());
+        polled.map(|()| most)
+    })
+    .await
+}
+
 #[tokio::test]
-async fn a_loop_of_cached_reads_lets_other_tasks_run() {
-    let (_db, names) = open().await;
-    let other = tokio::spawn(async {});
-    for _ in 0..3000 {
-        names.get(&1).await.unwrap();
+async fn loops_of_cached_reads_yield_sooner_for_larger_values() {
+    let (db, names) = open().await;
+    assert_eq!(calls_per_poll(async || db.snapshot().await.unwrap()).await, 64);
+    for (bytes, expected) in [(4, 64), (4000, 8)] {
+        let mut batch = WriteBatch::new();
+        for id in 0..1000 {
+            batch.map(&names).put(&id, &"x".repeat(bytes)).unwrap();
+        }
+        db.write(batch).await.unwrap();
+
+        let mut scan = names.iter();
+        assert_eq!(calls_per_poll(async || scan.next().await.unwrap().unwrap()).await, expected);
+        assert_eq!(calls_per_poll(async || names.get(&1).await.unwrap()).await, expected);
     }
-    assert!(other.is_finished());
+}
+
+#[cfg(feature = "async")]
+#[tokio::test(start_paused = true)]
+async fn no_call_times_out_under_a_paused_clock() {
+    let dir = tempfile::tempdir().unwrap();
+    let calls = async {
+        let (db, names) = open().await;
+        names.put(&1, "Ada").await?;
+        assert_eq!(names.iter().next_page(2).await?.len(), 1);
+        db.try_transact(move |tx| tx.map(&names).delete(&1)).await?;
+        db.checkpoint(dir.path().join("copy")).await?;
+        db.close().await
+    };
+    tokio::time::timeout(std::time::Duration::from_millis(1), calls).await.unwrap().unwrap();
 }
 
 #[tokio::test]

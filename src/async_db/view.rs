@@ -100,10 +100,13 @@ impl<E: Env> AsyncView<E> {
         if !self.db.env().may_block() {
             return None;
         }
-        if self.db.engine.should_yield() {
+        let budget = self.db.engine.budget();
+        if budget.should_yield() {
             yield_now().await;
         }
-        self.source.reader().ok()?.get_cached(key)
+        let value = self.source.reader().ok()?.get_cached(key)?;
+        budget.spend(value.as_deref().map_or(0, <[u8]>::len));
+        Some(value)
     }
 
     /// Runs `read` on a worker thread.

@@ -1,29 +1,59 @@
 //! [`YieldBudget`]: keeps a loop of calls that complete at once from starving the other tasks on its thread.
+//!
+//! A task yields by waking itself, which works on any executor. tokio's own budget is not an option, because it defers
+//! the wakeup to its scheduler, which never runs while another executor's `block_on` is nested in a task.
 
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::task::Poll;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
 
-/// About a quarter of a millisecond of cached reads.
-const CALLS_PER_YIELD: u32 = 1024;
+/// A busy tokio thread looks at its timers and sockets after every 61 polls, so this delays them by about 4,000 cached
+/// reads, or a millisecond.
+const READS_PER_YIELD: usize = 64;
+/// Copying or decoding this many bytes counts as one more read.
+const BYTES_PER_READ: usize = 512;
 const STRIPES: usize = 16;
+
+/// The reads since the last yield. A count lost to a race is harmless.
+#[derive(Default)]
+pub(crate) struct YieldBudget(AtomicUsize);
+
+impl YieldBudget {
+    /// Counts a read that returned `bytes` bytes.
+    #[inline]
+    pub(crate) fn spend(&self, bytes: usize) {
+        self.0.store(self.0.load(Ordering::Relaxed) + 1 + bytes / BYTES_PER_READ, Ordering::Relaxed);
+    }
+
+    /// Returns true if the task should yield before its next read, and then starts a new count.
+    #[inline]
+    pub(crate) fn should_yield(&self) -> bool {
+        let is_spent = self.0.load(Ordering::Relaxed) >= READS_PER_YIELD;
+        if is_spent {
+            self.0.store(0, Ordering::Relaxed);
+        }
+        is_spent
+    }
+}
 
 #[derive(Default)]
 #[repr(align(64))]
-struct Stripe(AtomicU32);
+struct Stripe(YieldBudget);
 
-/// Counts calls per [thread lane](crate::env::Env::lane), so that threads do not contend.
+/// One budget per [thread lane](crate::env::Env::lane), so that threads do not contend.
 #[derive(Default)]
-pub(super) struct YieldBudget([Stripe; STRIPES]);
+pub(super) struct LaneBudgets([Stripe; STRIPES]);
 
-impl YieldBudget {
-    /// Counts a call, and returns true if the task should yield. A count lost to a race is harmless.
+impl LaneBudgets {
     #[inline]
-    pub(super) fn spend(&self, lane: usize) -> bool {
-        let Stripe(calls) = &self.0[lane % STRIPES];
-        let count = calls.load(Ordering::Relaxed).wrapping_add(1);
-        calls.store(count, Ordering::Relaxed);
-        count.is_multiple_of(CALLS_PER_YIELD)
+    pub(super) fn of(&self, lane: usize) -> &YieldBudget {
+        &self.0[lane % STRIPES].0
     }
+}
+
+/// Like [`yield_now`], for a `poll` function.
+pub(crate) fn poll_again<T>(context: &Context<'_>) -> Poll<T> {
+    context.waker().wake_by_ref();
+    Poll::Pending
 }
 
 /// Lets the executor run other tasks.
@@ -33,8 +63,7 @@ pub(crate) async fn yield_now() {
         if std::mem::replace(&mut has_yielded, true) {
             return Poll::Ready(());
         }
-        context.waker().wake_by_ref();
-        Poll::Pending
+        poll_again(context)
     })
     .await;
 }

@@ -11,17 +11,19 @@
 
 mod coop;
 mod deferred;
+#[cfg(feature = "async")]
+mod paused_clock;
 mod queue;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use coop::yield_now;
+pub(crate) use coop::{YieldBudget, poll_again, yield_now};
 pub(crate) use deferred::Deferred;
 pub(crate) use queue::{JobFuture, JobQueue, OnCancel};
 
 use crate::base::Result;
 use crate::env::{Disk, Env, Mutex, StdEnv};
-use coop::YieldBudget;
+use coop::LaneBudgets;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,7 +40,7 @@ pub(crate) struct Offloaded<T: Send + 'static, E: Env = StdEnv> {
     target: Deferred<T, E>,
     pub(crate) writes: Arc<JobQueue<E>>,
     pub(crate) calls: Arc<JobQueue<E>>,
-    budget: YieldBudget,
+    budgets: LaneBudgets,
 }
 
 impl<T: Clone + Send + 'static, E: Env> Offloaded<T, E> {
@@ -47,7 +49,7 @@ impl<T: Clone + Send + 'static, E: Env> Offloaded<T, E> {
             target: Deferred::new(&env, target),
             writes: Arc::new(JobQueue::ordered(env.clone())),
             calls: Arc::new(JobQueue::parallel(env, THREADS_MAX)),
-            budget: YieldBudget::default(),
+            budgets: LaneBudgets::default(),
         }
     }
 
@@ -74,10 +76,10 @@ impl<T: Clone + Send + 'static, E: Env> Offloaded<T, E> {
         &self.target
     }
 
-    /// Counts a call that completes on its task. Returns true if the task should [`yield_now`] first.
+    /// Returns this thread's budget for calls that complete on their task.
     #[inline]
-    pub(crate) fn should_yield(&self) -> bool {
-        self.budget.spend(self.calls.env.lane())
+    pub(crate) fn budget(&self) -> &YieldBudget {
+        self.budgets.of(self.calls.env.lane())
     }
 
     /// Runs `call` in parallel with others. It is skipped if the future is dropped before it starts.

@@ -4,14 +4,18 @@
 //! finishes them, so that one sync serves the whole group. A parallel queue runs each job on its own. Workers come from
 //! [`Env::spawn_blocking`] and return as soon as the queue is empty.
 //!
-//! Tasks take only the `waiting` lock, which is never held during an `Env` operation or while a job is dropped.
+//! The only lock that tasks share with workers is `waiting`, which is never held during an `Env` operation or while a
+//! job is dropped.
 
-use super::Deferred;
+#[cfg(feature = "async")]
+use super::paused_clock::PausedClock;
+use super::{Deferred, poll_again};
 use crate::base::panics::{catch_panic, report_panic};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Env, Mutex};
+use crate::env::{Env, Mutex, StdEnv};
 use crate::planted;
 use futures_channel::oneshot;
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,6 +29,8 @@ const CANCELLED_BYTES_MAX: u64 = 16 << 20;
 const GROUP_BYTES_MAX: usize = 8 << 20;
 /// Approximate memory of a job without its data.
 const JOB_OVERHEAD_BYTES: usize = 512;
+/// A worker that preempts the task can finish every job before its first poll, so one future in this many always yields.
+const JOBS_PER_YIELD: u64 = 8;
 
 /// The fate of a job whose future is dropped before the job has started.
 #[derive(Clone, Copy)]
@@ -62,11 +68,21 @@ pub(crate) struct JobQueue<E: Env> {
     running: Option<Mutex<E, ()>>,
     /// The ID after that of the last cancelled job, or 0 once that job is known to have finished.
     cancelled_end: AtomicU64,
+    #[cfg(feature = "async")]
+    paused_clock: PausedClock,
 }
 
 impl<E: Env> JobQueue<E> {
     pub(super) fn parallel(env: E, workers_max: usize) -> JobQueue<E> {
-        JobQueue { env, waiting: Default::default(), workers_max, running: None, cancelled_end: AtomicU64::new(0) }
+        JobQueue {
+            env,
+            waiting: Default::default(),
+            workers_max,
+            running: None,
+            cancelled_end: AtomicU64::new(0),
+            #[cfg(feature = "async")]
+            paused_clock: PausedClock::default(),
+        }
     }
 
     pub(super) fn ordered(env: E) -> JobQueue<E> {
@@ -93,20 +109,30 @@ impl<E: Env> JobQueue<E> {
         let (sender, receiver) = oneshot::channel();
         if self.env.thread_mark() == self.thread_mark() {
             let _ = sender.send(Deferred::new(&self.env, Err(nested_write())));
-            return JobFuture { queue: Arc::clone(self), id: None, receiver };
+            return JobFuture { queue: Arc::clone(self), id: None, must_yield: false, receiver };
         }
+
+        // The simulator schedules tasks and workers itself, and owns the clock.
+        let is_system = <dyn Any>::is::<StdEnv>(&self.env);
+        #[cfg(feature = "async")]
+        let clock_hold = if is_system { self.paused_clock.hold() } else { None };
 
         let env = self.env.clone();
         let apply: ApplyStep = Box::new(move || {
             let applied = catch_panic(WHO, apply).flatten();
             Box::new(move || {
                 let result = catch_panic(WHO, || finish(applied?)).flatten();
-                Box::new(move || drop(sender.send(Deferred::new(&env, result))))
+                Box::new(move || {
+                    drop(sender.send(Deferred::new(&env, result)));
+                    #[cfg(feature = "async")]
+                    drop(clock_hold);
+                })
             })
         });
 
         let id = self.push(QueuedJob { apply, bytes: bytes + JOB_OVERHEAD_BYTES, on_cancel, is_cancelled: false });
-        JobFuture { queue: Arc::clone(self), id: Some(id), receiver }
+        let must_yield = is_system && id.is_multiple_of(JOBS_PER_YIELD);
+        JobFuture { queue: Arc::clone(self), id: Some(id), must_yield, receiver }
     }
 
     /// Runs application code that this queue may be waiting for. Jobs that it submits fail instead of deadlocking.
@@ -265,6 +291,7 @@ pub(crate) struct JobFuture<R: Send + 'static, E: Env> {
     queue: Arc<JobQueue<E>>,
     /// `None` once the result has arrived.
     id: Option<u64>,
+    must_yield: bool,
     receiver: oneshot::Receiver<Deferred<Result<R>, E>>,
 }
 
@@ -272,6 +299,9 @@ impl<R: Send + 'static, E: Env> Future for JobFuture<R, E> {
     type Output = Result<R>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<R>> {
+        if std::mem::take(&mut self.must_yield) {
+            return poll_again(context);
+        }
         let received = ready!(Pin::new(&mut self.receiver).poll(context));
         self.id = None;
         Poll::Ready(received.map_or_else(|_| Err(no_worker()), Deferred::into_inner))

@@ -84,3 +84,39 @@ async fn calls_beyond_the_limit_wait_without_a_thread() {
     awaited.await.unwrap();
     assert_eq!(*steps.target().lock(), [2]);
 }
+
+#[test]
+fn jobs_that_finish_before_their_first_poll_still_yield() {
+    let steps = Offloaded::new(StdEnv, Steps::default());
+    let mut finished: Vec<_> = (0..16).map(|number| write(&steps, number, 0)).collect();
+    with_writes_stalled(&steps, || ());
+    // The first stall may have been in the same group as the writes, but the second one follows their replies.
+    with_writes_stalled(&steps, || ());
+
+    let mut context = Context::from_waker(Waker::noop());
+    finished.retain_mut(|job| std::pin::Pin::new(job).poll(&mut context).is_pending());
+    assert_eq!(finished.len(), 2);
+}
+
+#[cfg(feature = "async")]
+#[test]
+fn a_paused_clock_waits_for_jobs_but_not_for_their_futures() {
+    // The job cannot finish before the runtime has run out of work.
+    let barrier = Arc::new(Barrier::new(2));
+    let job = wait_twice(&barrier);
+    let release = Mutex::<StdEnv, _>::new(Some(wait_twice(&barrier)));
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_time().start_paused(true).max_blocking_threads(1).on_thread_park(move || {
+        if let Some(release) = release.lock().take() {
+            release(&()).unwrap();
+        }
+    });
+
+    builder.build().unwrap().block_on(async {
+        let steps = Offloaded::new(StdEnv, Steps::default());
+        let _stalled = steps.in_order(job);
+        let _never_polled: Vec<_> = (0..1000).map(|number| write(&steps, number, 0)).collect();
+        tokio::time::sleep(std::time::Duration::from_secs(3600)).await;
+        assert_eq!(steps.target_now().lock().len(), 2000);
+    });
+}
