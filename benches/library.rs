@@ -4,7 +4,7 @@
 
 use aidb::env::{Env, StdEnv};
 use aidb::typed::Codec;
-use aidb::{DB, Durability, MapDef, Postcard, PrefixFilter, Result};
+use aidb::{DB, Durability, Json, MapDef, Postcard, PrefixFilter, Result, Unchecked};
 use std::hint::black_box;
 
 const ENTRIES: u64 = 200_000;
@@ -13,11 +13,18 @@ const CALLS_PER_ROUND: u64 = 250;
 const OPERATIONS_PER_SIDE: u64 = 400_000;
 const ROUNDS_MIN: u64 = 30;
 
-#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
 struct User {
     name: String,
     email: String,
     visits: u64,
+}
+
+/// The write check has to decode this type, unlike a bare `User`.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Session {
+    address: std::net::Ipv4Addr,
+    users: Vec<User>,
 }
 
 const USERS: MapDef<u64, User, Postcard> = MapDef::new("users");
@@ -92,6 +99,31 @@ fn absent_prefix(name: &str, filter: Option<PrefixFilter>) -> std::io::Result<()
     Ok(compare(&format!("{name} / get, and memtable"), CALLS_PER_ROUND, scans, gets)?)
 }
 
+/// Compares buffered puts of `value`, which has `records` records, with and without the write check. Times are per record.
+fn checked_put<C: Codec<V>, V>(name: &str, records: u64, value: &V) -> std::io::Result<()>
+where
+    Unchecked<C>: Codec<V>,
+{
+    fn put_all<V, C: Codec<V>>(map: &aidb::Map<u64, V, C>, puts: u64, value: &V) -> Result<()> {
+        for id in ids().take(puts as usize) {
+            map.put(&id, value)?;
+        }
+        Ok(())
+    }
+
+    let dir = tempfile::tempdir()?;
+    let db = DB::builder(&dir).memory(1 << 30).durability(Durability::Buffered).open()?;
+    let checked = db.map(MapDef::<u64, V, C>::new("values"))?;
+    let unchecked = db.map(MapDef::<u64, V, Unchecked<C>>::new("values"))?;
+    let puts = CALLS_PER_ROUND.div_ceil(records).max(10);
+    for _ in 0..10 {
+        put_all(&checked, puts, value)?;
+    }
+
+    let name = format!("checked / unchecked, {} {name} x{records}", C::format_id());
+    Ok(compare(&name, puts * records, || put_all(&checked, puts, value), || put_all(&unchecked, puts, value))?)
+}
+
 fn main() -> std::io::Result<()> {
     let dir = tempfile::tempdir()?;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -151,6 +183,14 @@ fn main() -> std::io::Result<()> {
     };
     compare("typed put / codec and raw put", CALLS_PER_ROUND, puts, || for_ids(encode_and_put))?;
     runtime.block_on(db.close())?;
+
+    for records in [1, 30, 1000] {
+        let session = Session { address: std::net::Ipv4Addr::LOCALHOST, users: vec![user.clone(); records as usize] };
+        checked_put::<Json, _>("derived", records, &session.users)?;
+        checked_put::<Postcard, _>("derived", records, &session.users)?;
+        checked_put::<Json, _>("decoded", records, &session)?;
+        checked_put::<Postcard, _>("decoded", records, &session)?;
+    }
 
     absent_prefix("absent prefix", Some(PrefixFilter::fixed(8)))?;
     absent_prefix("unfiltered prefix", None)

@@ -58,7 +58,7 @@
 //! | `zstd` | yes | zstd compression through the C library; existing zstd data is readable without it |
 //! | `server` | yes | the `server` module and both binaries; includes `async`, `command`, `json` and `replicated` |
 //! | `jemalloc` | yes | the allocator of `aikv` on Linux; the library never sets an allocator |
-//! | `async` | with `server` | `async_aof` and `LSMStorageEngine`; [`AsyncDb`] does not need it |
+//! | `async` | with `server` | `async_aof` and `LSMStorageEngine`; [`AsyncDb`] needs it only under tokio's paused clock |
 //! | `command` | with `server` | the server's data commands, and `persistence` for Redis RDB and AOF files |
 //! | `json` | with `server` | the server's `JSON.*` commands (not the codec) |
 //! | `replicated` | with `server` | the `replicated` module, on Linux; needs tokio and a C compiler |
@@ -140,6 +140,8 @@ pub use storage_engine::{CompactionConfig, LSMStorageEngine};
 pub use typed::Json;
 #[cfg(feature = "postcard")]
 pub use typed::Postcard;
+#[cfg(any(feature = "serde-json", feature = "postcard"))]
+pub use typed::Unchecked;
 pub use typed::{Map, MapDef, Plain};
 
 // This crate builds the server against the real operating system; see `runtime`.

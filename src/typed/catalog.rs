@@ -2,8 +2,9 @@
 //!
 //! It is itself a map, in an internal keyspace: name -> (keyspace ID, key format ID, value format ID). Backups,
 //! encryption and recovery therefore cover it, and earlier releases see an ordinary keyspace. IDs are never reused, so
-//! a record with another ID was left by a dropped map and is ignored.
+//! a record with another ID was left by a dropped map and is ignored. Some maps also have a [`layout`] record.
 
+use super::layout::{self, Layouts, ValueLayout};
 use super::{Codec, Key, Map, MapView, Plain};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
@@ -16,29 +17,54 @@ type Catalog<S> = MapView<String, CatalogRecord, Plain, S>;
 pub(super) fn register<K: Key, V, C: Codec<V>, E: Env>(db: &Engine<E>, map: &Map<K, V, C, E>) -> Result<()> {
     let wanted = (map.raw().id(), K::format_id(), C::format_id());
     let catalog = Catalog::new(CATALOG_KEYSPACE.into(), db.catalog()?);
-    if is_recorded(&catalog, map.name(), &wanted)? {
-        return Ok(());
+    let is_known = is_recorded(&catalog, map.name(), &wanted)?;
+    if !is_known {
+        check_existing_data(map)?;
     }
 
-    check_existing_data(map)?;
+    let (name, id) = (map.name(), map.raw().id());
+    let layouts = Layouts::new(CATALOG_KEYSPACE.into(), catalog.raw().clone());
+    let new_layout = match ValueLayout::of::<V, C>() {
+        Some(layout) if layout.check(name, layout::recorded(&layouts, name, id)?, map.raw())? => Some(layout),
+        _ if is_known => return Ok(()),
+        _ => None,
+    };
+
     // Another thread may be registering the same map.
-    db.try_transact(|tx| {
-        let mut catalog = tx.map(&catalog);
-        if is_recorded(&catalog, map.name(), &wanted)? { Ok(()) } else { catalog.put(map.name(), &wanted) }
-    })?;
-    catalog.raw().start_flush();
+    let registered: Result<()> = db.try_transact(|tx| {
+        if !is_recorded(&tx.map(&catalog), name, &wanted)? {
+            tx.map(&catalog).put(name, &wanted)?;
+        }
+        if let Some(layout) = &new_layout
+            && layout.check(name, layout::recorded(&tx.map(&layouts), name, id)?, map.raw())?
+        {
+            tx.map(&layouts).put(&layout::key(name), &(id, layout.is_terminated))?;
+        }
+        Ok(())
+    });
+    match registered {
+        Ok(()) => catalog.raw().start_flush(),
+        // An existing map must open even on a full disk. The next open records its layout.
+        Err(error) if is_known && *error.kind() != ErrorKind::InvalidArgument => {}
+        Err(error) => return Err(error),
+    }
     Ok(())
 }
 
 /// Checks the types of `map` against the catalog.
 pub(super) fn check<K: Key, V, C: Codec<V>, E: Env>(map: &MapView<K, V, C, ReadOnly<E>>) -> Result<()> {
-    let wanted = (map.raw().keyspace_id(), K::format_id(), C::format_id());
-    if let Ok(catalog) = map.raw().keyspace(CATALOG_KEYSPACE)
-        && is_recorded(&Catalog::new(CATALOG_KEYSPACE.into(), catalog), map.name(), &wanted)?
-    {
-        return Ok(());
+    let (name, id) = (map.name(), map.raw().keyspace_id());
+    let Ok(catalog) = map.raw().keyspace(CATALOG_KEYSPACE) else { return check_existing_data(map) };
+    let catalog = Catalog::new(CATALOG_KEYSPACE.into(), catalog);
+    if !is_recorded(&catalog, name, &(id, K::format_id(), C::format_id()))? {
+        return check_existing_data(map);
     }
-    check_existing_data(map)
+
+    if let Some(layout) = ValueLayout::of::<V, C>() {
+        let layouts = Layouts::new(catalog.name, catalog.raw);
+        layout.check(name, layout::recorded(&layouts, name, id)?, map.raw())?;
+    }
+    Ok(())
 }
 
 /// Returns false if the map has no record, and fails if its record differs from `wanted`.

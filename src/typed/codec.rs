@@ -41,7 +41,7 @@ pub trait Codec<V>: 'static {
     /// Identifies the encoding. It is stored with the map, so it must not change when a type is renamed.
     fn format_id() -> String;
 
-    /// Appends the encoding of `value` to `out`.
+    /// Appends the encoding of `value` to `out`. It must fail if [`decode`](Self::decode) would not restore the value.
     ///
     /// # Errors
     /// An error fails the write with [`ErrorKind::InvalidArgument`].
@@ -103,12 +103,6 @@ impl<V: Key> Codec<V> for Plain {
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {
         V::decode_plain(bytes).ok_or_else(|| format!("{} bytes are not a valid {}", bytes.len(), V::format_id()).into())
     }
-}
-
-/// Fails unless `bytes` decode, so that a write cannot replace a value with one that is unreadable.
-#[cfg(any(feature = "serde-json", feature = "postcard"))]
-pub(super) fn check_readable<V, C: Codec<V>>(bytes: &[u8]) -> Result<(), CodecError> {
-    C::decode(bytes).map(drop).map_err(|cause| format!("it could not be read back: {cause}").into())
 }
 
 #[inline]

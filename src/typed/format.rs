@@ -11,7 +11,8 @@
 //! | `()`, `(A, B)`, .. | `()`, `(A, B)`, .. | the fields in order |
 //!
 //! For example, `(-2i16, "a\0")` is `7f fe  61 01 01 00`. A [`Plain`](super::Plain) value has the same encoding, except
-//! that a `String` or `Vec<u8>` on its own is stored verbatim. The block or log record around a key checksums it.
+//! that a `String` or `Vec<u8>` on its own is stored verbatim, whereas a newtype around one is not. The block or log
+//! record around a key checksums it.
 //!
 //! The format is permanent. A new encoding needs a new format ID.
 //!

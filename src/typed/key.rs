@@ -12,6 +12,9 @@ use std::fmt::Debug;
 /// Delegate to one of those types. That also works for a newtype around a type from another crate, such as a UUID. If
 /// you write your own bytes, they must sort in key order, and no encoded key may be a prefix of another.
 ///
+/// As a key, such a newtype is interchangeable with its inner type. As a [`Plain`](super::Plain) value, a newtype around
+/// `String` or `Vec<u8>` is not, and a map that was created with one of the two does not open with the other.
+///
 /// ```
 /// use aidb::typed::{EncodeKey, Key, KeyWriter};
 ///

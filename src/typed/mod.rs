@@ -4,6 +4,14 @@
 //! [`AsyncDb::map`](crate::AsyncDb::map). Keys implement [`Key`], whose encoding preserves their order, and a [`Codec`]
 //! encodes the values. Batches, snapshots and transactions reach a map through their own `map` methods, which return a
 //! [`MapView`].
+//!
+//! # Checked writes
+//! With the `Json` and `Postcard` codecs, a value that would not read back unchanged is rejected with
+//! [`InvalidArgument`](crate::ErrorKind::InvalidArgument) before anything is written. `Unchecked` turns this off.
+//!
+//! The check knows a value only through its `Serialize` implementation. It ignores `#[serde(skip)]` fields and the
+//! order of elements, and inside a value it cannot tell apart untagged variants that serialize identically. It may
+//! deserialize and drop extra values of your type.
 
 mod catalog;
 mod codec;
@@ -13,10 +21,13 @@ mod iter;
 #[cfg(feature = "serde-json")]
 mod json_codec;
 mod key;
+mod layout;
 mod map;
 #[cfg(feature = "postcard")]
 mod postcard_codec;
 mod range;
+#[cfg(any(feature = "serde-json", feature = "postcard"))]
+mod round_trip;
 mod scoped;
 #[cfg(test)]
 mod tests;
@@ -31,6 +42,8 @@ pub use map::{Map, MapDef};
 #[cfg(feature = "postcard")]
 pub use postcard_codec::Postcard;
 pub use range::KeyRange;
+#[cfg(any(feature = "serde-json", feature = "postcard"))]
+pub use round_trip::Unchecked;
 pub use view::MapView;
 
 pub(crate) use codec::{decode_entry, decode_key, decode_value, encode_value};

@@ -41,6 +41,7 @@ fn encodings_match_the_golden_bytes() {
     names.put(&1, "a\0").unwrap();
     assert_eq!(names.raw().first().unwrap().unwrap().value, b"a\0");
     assert_eq!(db.catalog().unwrap().get("names\0").unwrap().unwrap(), b"\0\0\0\x01u64\0plain string\0");
+    assert_eq!(db.catalog().unwrap().get("names\0layout\0").unwrap().unwrap(), b"\0\0\0\x01\0");
 }
 
 type Composite = (Vec<u8>, i16, Option<String>);
@@ -256,4 +257,111 @@ fn json_rejects_values_that_it_could_not_read_back() {
         assert_eq!(map.put(&1, &unreadable).unwrap_err().kind(), &ErrorKind::InvalidArgument);
     }
     assert_eq!(map.get(&1).unwrap(), Some((0.5, nested(127))));
+}
+
+#[cfg(all(feature = "serde-json", not(loom)))]
+#[tokio::test]
+async fn every_write_is_checked_unless_the_map_opts_out() {
+    let async_db = DB::builder_in_memory().open_async().await.unwrap();
+    let async_map = async_db.map(MapDef::<u8, Option<f64>, Json>::new("json")).await.unwrap();
+    let (db, map) = (async_db.engine.target(), async_map.as_ref());
+    map.put(&1, &Some(0.5)).unwrap();
+
+    let lossy = Some(f64::INFINITY);
+    let mut batch = WriteBatch::new();
+    let mut tx = db.transaction(TransactionOptions::default());
+    let results = [
+        map.put(&1, &lossy),
+        map.put_with_ttl(&1, &lossy, HOUR),
+        batch.map(map).put(&1, &lossy),
+        batch.map(map).put_with_ttl(&1, &lossy, HOUR),
+        tx.map(map).put(&1, &lossy),
+        tx.map(map).put_with_ttl(&1, &lossy, HOUR),
+        async_map.put(&1, &lossy).await,
+        async_map.put_with_ttl(&1, &lossy, HOUR).await,
+    ];
+    for result in results {
+        assert_eq!(result.unwrap_err().kind(), &ErrorKind::InvalidArgument);
+    }
+    tx.commit().unwrap();
+    db.write(batch).unwrap();
+    assert_eq!(map.get(&1).unwrap(), Some(Some(0.5)));
+
+    db.map(MapDef::<u8, Option<f64>, Unchecked<Json>>::new("json")).unwrap().put(&1, &lossy).unwrap();
+    assert_eq!(map.get(&1).unwrap(), Some(None));
+}
+
+#[derive(Debug, PartialEq)]
+struct Newtype<K>(K);
+
+impl<K: Key> EncodeKey for Newtype<K> {
+    fn encode_key(&self, out: &mut KeyWriter) {
+        self.0.encode_key(out);
+    }
+}
+
+impl<K: Key> Key for Newtype<K> {
+    fn format_id() -> String {
+        K::format_id()
+    }
+
+    fn decode_key(input: &mut &[u8]) -> Option<Self> {
+        K::decode_key(input).map(Newtype)
+    }
+}
+
+#[test]
+fn a_newtype_and_its_inner_type_do_not_share_a_map() {
+    fn assert_exclusive<V: Key + PartialEq, Other: Key>(value: V) {
+        let dir = tempfile::tempdir().unwrap();
+        let db = DB::builder(&dir).open().unwrap();
+        let (own, other) = (MapDef::<u8, V>::new("map"), MapDef::<u8, Other>::new("map"));
+        let map = db.map(own).unwrap();
+        db.map(other).unwrap_err();
+        map.put(&1, &value).unwrap();
+
+        let reader = DB::builder(&dir).open_read_only().unwrap();
+        for error in [db.map(other).unwrap_err(), reader.map(other).unwrap_err()] {
+            assert!(error.to_string().contains("encoded differently"), "{error}");
+        }
+        assert_eq!(reader.map(own).unwrap().get(&1).unwrap(), Some(value));
+        db.drop_keyspace("map").unwrap();
+        db.map(other).unwrap();
+    }
+    assert_exclusive::<_, String>(Newtype("Ada".to_owned()));
+    assert_exclusive::<_, Newtype<Vec<u8>>>(vec![7, 0]);
+
+    let (db, _) = open();
+    db.map(MapDef::<String, u8>::new("ids")).unwrap().put("Ada", &7).unwrap();
+    let wrapped = db.map(MapDef::<Newtype<String>, Newtype<u8>>::new("ids")).unwrap();
+    assert_eq!(all(wrapped.iter()), [(Newtype("Ada".into()), Newtype(7))]);
+}
+
+#[test]
+fn maps_without_a_layout_stay_readable() {
+    const WRAPPED: MapDef<u64, Newtype<String>> = MapDef::new("names");
+    let as_released = |values: &[&str]| {
+        let (db, names) = open();
+        db.catalog().unwrap().delete("names\0layout\0").unwrap();
+        for (key, value) in (0u64..).zip(values) {
+            names.raw().put(KeyWriter::of(&key), value).unwrap();
+        }
+        db
+    };
+
+    let verbatim = as_released(&["Ada"]);
+    verbatim.map(WRAPPED).unwrap_err();
+    assert_eq!(verbatim.map(NAMES).unwrap().get(&0).unwrap().unwrap(), "Ada");
+
+    // Either type could have stored this, until the newtype claims the map.
+    let terminated = as_released(&["Ada\0"]);
+    assert_eq!(terminated.map(NAMES).unwrap().get(&0).unwrap().unwrap(), "Ada\0");
+    assert_eq!(terminated.map(WRAPPED).unwrap().get(&0).unwrap().unwrap().0, "Ada");
+    terminated.map(NAMES).unwrap_err();
+
+    let mixed = as_released(&["Ada", "Grace\0", "Edsger"]);
+    for _ in 0..2 {
+        assert_eq!(mixed.map(NAMES).unwrap().get(&0).unwrap().unwrap(), "Ada");
+        assert_eq!(mixed.map(WRAPPED).unwrap().get(&1).unwrap().unwrap().0, "Grace");
+    }
 }

@@ -39,3 +39,4 @@ mod space;
 mod step_scenarios;
 mod support;
 mod txn;
+mod typed_scenarios;

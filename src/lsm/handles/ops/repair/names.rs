@@ -58,7 +58,8 @@ impl NameRecovery {
             && let Some((name, keyspace)) = decode_record(key, value)
         {
             self.records.push(MapRecord { source, is_logged: true, name, keyspace });
-        } else {
+        } else if !key.ends_with(b"\0layout\0") {
+            // The records of `typed::layout` are also in the catalog.
             self.ordinary.insert(source);
         }
     }

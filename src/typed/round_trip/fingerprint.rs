@@ -1,0 +1,173 @@
+//! Compares values by what they serialize: [`Fingerprint`] without allocating, and [`Outline`] to locate a difference.
+//!
+//! Both see more than a format stores, such as `Some`, the width of a number and the name of a struct. They ignore the
+//! order within sequences and maps, because hash tables do not keep it and no format changes it.
+
+use super::inspect::{Inspected, Inspector, NodeData, NodeKind, inspect};
+use crate::base::hash::{Set, hash64, scatter};
+use serde::Serialize;
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) struct Fingerprint {
+    content: u64,
+    /// Covers only how many nodes of each kind there are.
+    pub(super) structure: u64,
+}
+
+impl Fingerprint {
+    #[inline]
+    pub(super) fn of<T: Serialize + ?Sized>(value: &T, is_human_readable: bool) -> Inspected<Fingerprint> {
+        let mut hasher = NodeHasher { is_human_readable, ..NodeHasher::default() };
+        inspect(value, &mut hasher)?;
+        Ok(hasher.fingerprint)
+    }
+}
+
+#[derive(Default)]
+struct NodeHasher {
+    fingerprint: Fingerprint,
+    kind: NodeKind,
+    /// The hash of a map key whose value comes next.
+    key: Option<u64>,
+    is_human_readable: bool,
+}
+
+impl NodeHasher {
+    #[inline]
+    fn add(&mut self, field: &str, child: Fingerprint) {
+        let Fingerprint { content, structure } = &mut self.fingerprint;
+        *structure = structure.wrapping_add(child.structure);
+        match (self.kind, self.key.take()) {
+            (NodeKind::Sequence, _) => *content = content.wrapping_add(scatter(child.content)),
+            (NodeKind::Map, None) => self.key = Some(child.content),
+            (NodeKind::Map, Some(key)) => *content = content.wrapping_add(mix(key, child.content)),
+            _ => *content = mix(*content ^ hash64(field.as_bytes(), 0), child.content),
+        }
+    }
+}
+
+impl Inspector for NodeHasher {
+    fn is_human_readable(&self) -> bool {
+        self.is_human_readable
+    }
+
+    #[inline]
+    fn node(&mut self, kind: NodeKind, data: NodeData<'_>) -> Inspected {
+        let data = match data {
+            NodeData::Empty => 0,
+            NodeData::Integer(integer) => scatter((integer >> 64) as u64) ^ integer as u64,
+            // A type that writes NaN as text or `null` loses only its sign and payload.
+            NodeData::Float(float) if float.is_nan() => u64::MAX,
+            NodeData::Float(float) => float.to_bits(),
+            NodeData::Bytes(bytes) => hash64(bytes, 0),
+            NodeData::TypeName(name) => hash64(name.as_bytes(), 0),
+            NodeData::Variant { type_name, index, .. } => mix(hash64(type_name.as_bytes(), 0), index.into()),
+        };
+        let structure = scatter(kind as u64);
+        self.fingerprint = Fingerprint { content: mix(structure, data), structure };
+        self.kind = kind;
+        Ok(())
+    }
+
+    #[inline]
+    fn child<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Inspected {
+        self.add(field, Fingerprint::of(value, self.is_human_readable)?);
+        Ok(())
+    }
+}
+
+#[inline]
+fn mix(state: u64, word: u64) -> u64 {
+    scatter(state.rotate_left(23) ^ word)
+}
+
+/// A value as a tree of fingerprints. It also ignores the order within a string, which may be a joined hash set.
+pub(super) struct Outline {
+    field: &'static str,
+    hasher: NodeHasher,
+    children: Vec<Outline>,
+}
+
+impl Outline {
+    pub(super) fn of<T: Serialize + ?Sized>(value: &T, is_human_readable: bool) -> Inspected<Outline> {
+        let hasher = NodeHasher { is_human_readable, ..NodeHasher::default() };
+        let mut outline = Outline { field: "", hasher, children: Vec::new() };
+        inspect(value, &mut outline)?;
+        Ok(outline)
+    }
+
+    /// Describes a place where `copy` differs. It shows no data, because errors end up in logs.
+    pub(super) fn difference(&self, copy: &Outline) -> Option<String> {
+        if self.content() == copy.content() {
+            return None;
+        }
+
+        let mut path = String::from("value");
+        let (mut written, mut read) = (self, copy);
+        while let Some((index, counterpart)) = written.changed_child(read) {
+            match written.hasher.kind {
+                NodeKind::Struct => path += &format!(".{}", written.children[index].field),
+                NodeKind::Tuple => path += &format!(".{index}"),
+                NodeKind::Sequence => path += &format!("[{index}]"),
+                NodeKind::Map => path += "[..]",
+                _ => {}
+            }
+            (written, read) = (&written.children[index], counterpart);
+        }
+
+        let (before, after) = (written.hasher.kind, read.hasher.kind);
+        Some(if before != after {
+            format!("`{path}` would read back as {after:?} instead of {before:?}")
+        } else if written.children.len() != read.children.len() {
+            format!("`{path}` would read back with a different number of fields or elements")
+        } else {
+            format!("`{path}` would read back as a different value")
+        })
+    }
+
+    /// Returns the index of a child that changed, and what it became in `copy`.
+    fn changed_child<'a>(&self, copy: &'a Outline) -> Option<(usize, &'a Outline)> {
+        if self.hasher.kind != copy.hasher.kind || self.children.len() != copy.children.len() {
+            return None;
+        }
+
+        // Elements that merely moved are not the cause.
+        let is_unordered = matches!(self.hasher.kind, NodeKind::Sequence | NodeKind::Map);
+        let index = if is_unordered {
+            self.first_child_missing_from(copy)?
+        } else {
+            self.children.iter().zip(&copy.children).position(|(a, b)| a.content() != b.content())?
+        };
+        let moved_to = if is_unordered { copy.first_child_missing_from(self) } else { None };
+        Some((index, &copy.children[moved_to.unwrap_or(index)]))
+    }
+
+    fn first_child_missing_from(&self, other: &Outline) -> Option<usize> {
+        let present: Set<u64> = other.children.iter().map(Outline::content).collect();
+        self.children.iter().position(|child| !present.contains(&child.content()))
+    }
+
+    fn content(&self) -> u64 {
+        self.hasher.fingerprint.content
+    }
+}
+
+impl Inspector for Outline {
+    fn is_human_readable(&self) -> bool {
+        self.hasher.is_human_readable
+    }
+
+    fn node(&mut self, kind: NodeKind, mut data: NodeData<'_>) -> Inspected {
+        if let (NodeKind::String, NodeData::Bytes(bytes)) = (kind, data) {
+            data = NodeData::Integer(bytes.iter().map(|byte| u128::from(scatter((*byte).into()))).sum());
+        }
+        self.hasher.node(kind, data)
+    }
+
+    fn child<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Inspected {
+        let child = Outline { field, ..Outline::of(value, self.is_human_readable())? };
+        self.hasher.add(field, child.hasher.fingerprint);
+        self.children.push(child);
+        Ok(())
+    }
+}

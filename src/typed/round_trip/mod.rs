@@ -1,0 +1,102 @@
+//! The check that the serde codecs apply to every value before it is written, on the caller's thread.
+//!
+//! The general method is to decode the new bytes and compare the result with the value. Values need not implement
+//! `PartialEq`, so the comparison uses a [`Fingerprint`] of what each of them passes to a serializer.
+//!
+//! Decoding costs several times as much as encoding, and most types do not need it. If a type consists only of derived
+//! and standard `Deserialize` implementations, it has a [schema](schema::Schema), and a value that matches the schema is
+//! known to read back. The schema never rejects a value: whatever does not match is decoded and compared.
+//!
+//! **Invariant:** a value is accepted if and only if it reads back equal, as far as its `Serialize` implementation
+//! reveals. **Checked by** `the_data_model_round_trips_or_is_rejected` and `attributes_round_trip_or_are_rejected`.
+
+mod fingerprint;
+mod inspect;
+mod schema;
+#[cfg(all(test, feature = "serde-json", feature = "postcard"))]
+mod tests;
+mod trace;
+
+use super::{Codec, CodecError};
+use fingerprint::{Fingerprint, Outline};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::any::type_name;
+use std::fmt::Display;
+use std::marker::PhantomData;
+use std::mem::discriminant;
+
+/// The `Json` or `Postcard` codec without the check that each value reads back unchanged.
+///
+/// Write `MapDef<u64, User, Unchecked<Json>>` if the check is too slow for your type, or if the type changes its values
+/// on purpose. A write can then replace a good value with one that reads back differently or not at all. The stored
+/// format is the same, so an existing map can be opened either way.
+#[derive(Clone, Copy, Debug)]
+pub struct Unchecked<C>(PhantomData<C>);
+
+/// What the check needs to know about a serde format.
+pub(super) trait SerdeFormat {
+    /// The answer of the format's [`Serializer::is_human_readable`](serde::Serializer::is_human_readable).
+    const IS_HUMAN_READABLE: bool;
+    /// The usual causes of a rejection, and the remedy.
+    const ADVICE: &str;
+}
+
+/// Appends the encoding of `value` to `out`, and fails unless it reads back unchanged.
+#[inline]
+pub(super) fn encode_checked<V, F>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError>
+where
+    V: Serialize + DeserializeOwned,
+    F: SerdeFormat,
+    Unchecked<F>: Codec<V>,
+{
+    let start = out.len();
+    Unchecked::<F>::encode(value, out)?;
+    let schema = trace::schema_of::<V>();
+    if schema.matches(value, F::IS_HUMAN_READABLE) {
+        return Ok(());
+    }
+
+    let copy = Unchecked::<F>::decode(&out[start..]).map_err(|cause| unreadable(&cause, F::ADVICE))?;
+
+    // Two variants of an untagged enum can serialize identically. Those of a `Cow` mean the same.
+    if schema.is_self_describing()
+        && discriminant(value) != discriminant(&copy)
+        && !type_name::<V>().starts_with("alloc::borrow::Cow<")
+    {
+        return Err(format!("it would read back as another enum variant; {}", F::ADVICE).into());
+    }
+
+    let read = Fingerprint::of(&copy, F::IS_HUMAN_READABLE).map_err(|cause| unreadable(&cause, F::ADVICE))?;
+    if read == Fingerprint::of(value, F::IS_HUMAN_READABLE)? {
+        return Ok(());
+    }
+    examine_mismatch::<V, F>(value, &out[start..], &copy)
+}
+
+/// Explains why `value` and `copy` have different fingerprints, unless the reason is harmless.
+#[cold]
+fn examine_mismatch<V: Serialize, F: SerdeFormat>(value: &V, encoded: &[u8], copy: &V) -> Result<(), CodecError>
+where
+    Unchecked<F>: Codec<V>,
+{
+    let structure = |value: &V| Fingerprint::of(value, F::IS_HUMAN_READABLE).map(|fingerprint| fingerprint.structure);
+    let (written, read) = (structure(value)?, structure(copy)?);
+
+    // A value with a random nonce or a shared counter differs even from itself, so compare only what is stable.
+    let mut again = Vec::new();
+    Unchecked::<F>::encode(value, &mut again)?;
+    if again != encoded && (read == written || read != structure(&Unchecked::<F>::decode(&again)?)?) {
+        return Ok(());
+    }
+
+    match Outline::of(value, F::IS_HUMAN_READABLE)?.difference(&Outline::of(copy, F::IS_HUMAN_READABLE)?) {
+        Some(difference) => Err(format!("{difference}; {}", F::ADVICE).into()),
+        None => Ok(()),
+    }
+}
+
+#[cold]
+fn unreadable(cause: &dyn Display, advice: &str) -> CodecError {
+    format!("it could not be read back: {cause}; {advice}").into()
+}

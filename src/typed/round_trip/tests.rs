@@ -1,0 +1,258 @@
+//! Compares the verdict of the check with that of `==`, over serde's data model and its attributes.
+#![allow(clippy::disallowed_types, reason = "the check must tolerate the random order of hash tables")]
+
+use super::*;
+use crate::typed::{Json, Postcard};
+use proptest::collection::{btree_map, hash_map, hash_set, vec};
+use proptest::option;
+use proptest::prelude::*;
+use serde::{Deserialize, Deserializer, Serializer};
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet, VecDeque};
+use std::fmt::Debug;
+
+fn rejection<C: Codec<V>, V>(value: &V) -> Option<String> {
+    C::encode(value, &mut Vec::new()).err().map(|error| error.to_string())
+}
+
+/// Asserts that `Json` and `Postcard` accept `value` exactly if it reads back equal, and returns whether they do.
+#[track_caller]
+fn check<V: Serialize + DeserializeOwned + PartialEq + Debug>(value: V) -> [bool; 2] {
+    fn round_trips<C: Codec<V>, V: PartialEq>(value: &V) -> bool {
+        let mut bytes = Vec::new();
+        C::encode(value, &mut bytes).is_ok() && C::decode(&bytes).is_ok_and(|copy| copy == *value)
+    }
+    let expected = [round_trips::<Unchecked<Json>, V>(&value), round_trips::<Unchecked<Postcard>, V>(&value)];
+    let rejections = [rejection::<Json, V>(&value), rejection::<Postcard, V>(&value)];
+    assert_eq!(rejections.each_ref().map(Option::is_none), expected, "{value:?}: {rejections:?}");
+    expected
+}
+
+macro_rules! serde_types {
+    ($($item:item)*) => {$(
+        #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+        $item
+    )*};
+}
+
+serde_types! {
+    struct Marker;
+    struct Wrapper<T>(T);
+    struct Pair(char, bool);
+
+    enum Model {
+        Unit,
+        Empty(),
+        Unsigned(u8, u16, u32, u64, u128),
+        Signed((i8, i16, i32, i64, i128)),
+        Floats { single: f32, double: Option<f64> },
+        Nulls(Option<Option<bool>>, Option<()>, Option<Wrapper<Marker>>),
+        Structs(Vec<Marker>, [Pair; 1]),
+        Set(HashSet<String>),
+        Map(HashMap<i128, Option<f32>>),
+    }
+
+    // Recursion leaves this type without a schema, so that the same values also take the general path.
+    enum Tree {
+        Leaf(Model),
+        Bytes(std::ffi::CString),
+        Branch(Vec<Tree>),
+    }
+
+    #[serde(tag = "type")]
+    enum Internal { Unit, Struct { model: Model } }
+    #[serde(tag = "type", content = "content")]
+    enum Adjacent { Unit, Newtype(Model) }
+    #[serde(untagged)]
+    enum Untagged { Small(u8), Large(u64), Float(f64), Short { a: u8 }, Long { a: u8, b: u8 }, Null }
+    #[serde(untagged)]
+    enum Twins { User(u8), Group(u8) }
+    struct Flattened { a: u8, #[serde(flatten)] rest: BTreeMap<String, Model> }
+    #[serde(transparent)]
+    struct Transparent(Option<u8>);
+
+    struct Sparse {
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        required: Vec<u8>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        optional: Option<u8>,
+        #[serde(skip_serializing_if = "Option::is_none", default = "one")]
+        surprising: Option<u8>,
+    }
+    struct WriteOnly { #[serde(skip_deserializing)] a: u8 }
+    struct ReadOnly { a: u8, #[serde(skip_serializing)] b: u8 }
+    #[serde(rename_all = "camelCase", deny_unknown_fields)]
+    struct Aliased { #[serde(alias = "a")] first_field: u8, second_field: u8 }
+    struct Swapped { #[serde(rename(serialize = "b"))] a: u8, #[serde(rename(serialize = "a"))] b: u8 }
+    enum Shifted { A, #[serde(skip)] B, C, #[serde(other)] D }
+    struct Doubled(#[serde(serialize_with = "double")] u8);
+    struct Clamped(#[serde(deserialize_with = "clamp")] u8);
+    #[serde(try_from = "Wrapper<u8>")]
+    struct Even(u8);
+    #[serde(remote = "Self")]
+    struct Validated(u8);
+    #[derive(Eq, PartialOrd, Ord)]
+    struct Cached { id: u8, #[serde(skip)] cache: u8 }
+
+    #[serde(from = "String", into = "String")]
+    struct Joined(HashSet<char>);
+    struct Salted(#[serde(serialize_with = "advance")] Cell<u8>, Option<f64>);
+}
+
+fn one() -> Option<u8> {
+    Some(1)
+}
+
+fn double<S: Serializer>(number: &u8, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u8(2 * number)
+}
+
+fn advance<S: Serializer>(nonce: &Cell<u8>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u8(nonce.replace(nonce.get() + 1))
+}
+
+fn clamp<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
+    Ok(u8::deserialize(deserializer)?.min(1))
+}
+
+impl TryFrom<Wrapper<u8>> for Even {
+    type Error = &'static str;
+
+    fn try_from(Wrapper(number): Wrapper<u8>) -> Result<Even, &'static str> {
+        if number.is_multiple_of(2) { Ok(Even(number)) } else { Err("odd") }
+    }
+}
+
+impl Serialize for Validated {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Validated::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Validated {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Validated, D::Error> {
+        Ok(Validated(Validated::deserialize(deserializer).unwrap().0.min(1)))
+    }
+}
+
+impl From<String> for Joined {
+    fn from(text: String) -> Joined {
+        Joined(text.chars().collect())
+    }
+}
+
+impl From<Joined> for String {
+    fn from(joined: Joined) -> String {
+        joined.0.into_iter().collect()
+    }
+}
+
+fn model() -> BoxedStrategy<Model> {
+    let single = || prop_oneof![4 => any::<f32>(), 1 => Just(f32::NEG_INFINITY)];
+    let double = prop_oneof![any::<f64>(), Just(f64::INFINITY)];
+    let marker = option::of(Just(Wrapper(Marker)));
+    prop_oneof![
+        prop::sample::select(vec![Model::Unit, Model::Empty()]),
+        any::<(u8, u16, u32, u64, u128)>().prop_map(|(a, b, c, d, e)| Model::Unsigned(a, b, c, d, e)),
+        any::<(i8, i16, i32, i64, i128)>().prop_map(Model::Signed),
+        (single(), option::of(double)).prop_map(|(single, double)| Model::Floats { single, double }),
+        (any::<Option<Option<bool>>>(), any::<Option<()>>(), marker).prop_map(|(a, b, c)| Model::Nulls(a, b, c)),
+        any::<(u8, char, bool)>().prop_map(|(len, a, b)| Model::Structs(vec![Marker; len.into()], [Pair(a, b)])),
+        hash_set(vec(any::<char>(), 0..9).prop_map(String::from_iter), 0..6).prop_map(Model::Set),
+        hash_map(any::<i128>(), option::of(single()), 0..6).prop_map(Model::Map),
+    ]
+    .boxed()
+}
+
+proptest! {
+    #[test]
+    fn the_data_model_round_trips_or_is_rejected(models in vec(model(), 0..4), bytes in vec(1u8.., 0..9)) {
+        for model in &models {
+            prop_assert!(check(model.clone())[1], "postcard stores the whole data model");
+        }
+        check(Tree::Branch(models.into_iter().map(Tree::Leaf).collect()));
+        check(Tree::Bytes(std::ffi::CString::new(bytes).unwrap()));
+    }
+
+    #[test]
+    fn attributes_round_trip_or_are_rejected(
+        model in model(),
+        rest in btree_map("[ab]", model(), 0..2),
+        (a, b) in (0..3u8, 0..3u8),
+        (optional, surprising) in (option::of(0..2u8), option::of(0..2u8)),
+    ) {
+        check([Internal::Unit, Internal::Struct { model: model.clone() }]);
+        check([Adjacent::Unit, Adjacent::Newtype(model)]);
+        check(Flattened { a, rest });
+        let numbers = [Untagged::Small(a), Untagged::Large(200 * u64::from(a)), Untagged::Float(a.into())];
+        for untagged in numbers.into_iter().chain([Untagged::Short { a }, Untagged::Long { a, b }, Untagged::Null]) {
+            check(Some(untagged));
+        }
+        check(if a == b { Twins::User(a) } else { Twins::Group(a) });
+        check(Some(Transparent(optional)));
+        check(Sparse { required: vec![b; a.into()], optional, surprising });
+        check(WriteOnly { a });
+        check(ReadOnly { a, b });
+        check(Aliased { first_field: a, second_field: b });
+        check(Swapped { a, b });
+        for shifted in [Shifted::A, Shifted::B, Shifted::C, Shifted::D] {
+            check(shifted);
+        }
+        check(Doubled(a));
+        check(Clamped(a));
+        check(Some(Even(a)));
+        check(Validated(a));
+    }
+
+    #[test]
+    fn finite_floats_are_exact(floats in vec(any::<(f32, f64)>(), 20), cents in 0..100_000) {
+        prop_assert_eq!(check((floats, f64::from(cents) / 100.0 * 1.19)), [true; 2]);
+    }
+}
+
+#[test]
+fn harmless_differences_are_accepted() {
+    #[track_caller]
+    fn assert_accepted<V: Serialize + DeserializeOwned>(value: V) {
+        assert_eq!([rejection::<Json, V>(&value), rejection::<Postcard, V>(&value)], [None, None]);
+    }
+    assert_accepted((Cached { id: 1, cache: 2 }, BinaryHeap::from_iter(0..100)));
+    assert_accepted(Cow::<[u8]>::Borrowed(&[1]));
+    assert_accepted(Joined(('a'..='z').collect()));
+    assert_accepted(Salted(Cell::new(0), Some(0.5)));
+    assert_eq!(check(Cow::Borrowed(&Twins::User(1))), [true, false]);
+    assert_eq!(rejection::<Postcard, _>(&f64::NAN), None);
+
+    assert!(rejection::<Json, _>(&Salted(Cell::new(0), Some(f64::NAN))).is_some());
+    assert_eq!(check(BTreeSet::from([0, 1].map(|cache| Cached { id: 1, cache }))), [false; 2]);
+}
+
+#[test]
+fn a_rejection_names_the_place_and_the_remedy() {
+    for len in [0, 10, 10_000] {
+        let mut models = vec![Model::Floats { single: 0.0, double: None }; len];
+        models.push(Model::Floats { single: 0.0, double: Some(f64::NAN) });
+        let message = rejection::<Json, _>(&models).unwrap();
+        let expected = format!("`value[{len}].double` would read back as None instead of Some");
+        assert!(message.starts_with(&expected) && message.contains("Unchecked<Json>"), "{message}");
+    }
+}
+
+#[test]
+fn derived_types_are_not_decoded() {
+    fn assert_no_allocations<V: Serialize + DeserializeOwned>(value: V) {
+        assert!(trace::schema_of::<V>().matches(&value, true), "{}", type_name::<V>());
+        let mut out = Vec::with_capacity(1 << 20);
+        let allocations = allocation_counter::measure(|| {
+            Json::encode(&value, &mut out).unwrap();
+            Postcard::encode(&value, &mut out).unwrap();
+        });
+        assert_eq!(allocations.count_total, 0);
+    }
+    for len in [1, 1000] {
+        assert_no_allocations(vec![Model::Map([(1, Some(0.1)), (2, None)].into()); len]);
+        assert_no_allocations(vec![Model::Structs(vec![Marker], [Pair('a', true)]); len]);
+    }
+    assert_no_allocations(BTreeMap::from([(1, (BTreeSet::from([2]), VecDeque::from([Cached { id: 1, cache: 2 }])))]));
+}
