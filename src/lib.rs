@@ -69,57 +69,37 @@
 //! Every released public path keeps compiling. Items hidden from this documentation exist for the simulator and the
 //! fuzz targets, and those added after 0.1.0 may change in any release.
 
-#![allow(
-    clippy::disallowed_macros,
-    reason = "clippy reports these only at crate level; `tests/tidy.rs` restricts where they are used"
-)]
-
-pub mod aof;
-#[cfg(feature = "async")]
-pub mod async_aof;
-pub mod async_db;
-#[doc(hidden)]
-pub mod base;
-mod blocking;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-#[doc(hidden)]
-pub mod cluster;
-#[cfg(feature = "command")]
-#[doc(hidden)]
-pub mod command;
-pub mod env;
-#[doc(hidden)]
-pub mod log;
-pub mod lsm;
-#[cfg(feature = "replicated")]
-#[doc(hidden)]
-pub mod membership;
-mod path_aliases;
-#[cfg(feature = "command")]
-pub mod persistence;
-mod precompiled;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-#[doc(hidden)]
-pub mod raft;
-#[cfg(all(feature = "replicated", target_os = "linux"))]
-pub mod replicated;
-#[cfg(feature = "command")]
-#[doc(hidden)]
-pub mod replication;
-#[cfg(feature = "command")]
-#[doc(hidden)]
-pub mod repository;
-#[cfg(feature = "command")]
-#[doc(hidden)]
-pub mod resp;
-#[cfg(feature = "runtime")]
-#[doc(hidden)]
-pub mod runtime;
 #[cfg(feature = "server")]
 pub mod server;
+
+// The `internal` modules of these crates are never re-exported, so that they do not become released API.
+#[doc(inline)]
+pub use aidb_engine::{aof, async_db, env, lsm, typed};
 #[cfg(feature = "async")]
-pub mod storage_engine;
-pub mod typed;
+#[doc(inline)]
+pub use aidb_engine::{async_aof, storage_engine};
+#[doc(hidden)]
+pub use aidb_engine::{base, log, planted};
+
+#[cfg(feature = "command")]
+#[doc(inline)]
+pub use aidb_command::persistence;
+#[cfg(feature = "command")]
+#[doc(hidden)]
+pub use aidb_command::{command, replication, repository, resp};
+
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+#[doc(inline)]
+pub use aidb_cluster::replicated;
+#[cfg(feature = "runtime")]
+#[doc(hidden)]
+pub use aidb_cluster::runtime;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+#[doc(hidden)]
+pub use aidb_cluster::{cluster, raft};
+#[cfg(feature = "replicated")]
+#[doc(hidden)]
+pub use aidb_cluster::{failure, membership, verify_signatures};
 
 pub use async_db::{AsyncDb, AsyncKeyspace, AsyncMap};
 pub use base::key::SeqNum;
@@ -147,6 +127,13 @@ pub use typed::{Map, MapDef, Plain};
 // This crate builds the server against the real operating system; see `runtime`.
 #[cfg(feature = "server")]
 use {env::StdEnv as HostEnv, runtime::Tokio as Host};
+
+#[cfg(all(feature = "server", target_os = "linux"))]
+impl aidb_cluster::internal::ServerConfig for server::config::Config {
+    fn node_settings(&self) -> &dyn membership::NodeSettings {
+        self
+    }
+}
 
 /// Compiles the examples in the README and the library manual as doctests.
 #[cfg(doctest)]

@@ -7,7 +7,7 @@
 
 mod scenarios;
 mod stage;
-#[path = "../../src/base/test_scale.rs"]
+#[path = "../../src/engine/base/test_scale.rs"]
 #[allow(dead_code, unreachable_pub, reason = "public and whole in the simulator, which has the same file")]
 mod test_scale;
 

@@ -53,7 +53,7 @@ mod restores;
 mod sessions;
 mod settings;
 mod support;
-#[path = "../../src/base/test_scale.rs"]
+#[path = "../../src/engine/base/test_scale.rs"]
 #[allow(dead_code, unreachable_pub, reason = "public and whole in the simulator, which has the same file")]
 mod test_scale;
 mod tls;

@@ -11,7 +11,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const SWITCHES_FILE: &str = "src/mutant.rs";
 const SWITCHES: &str = include_str!("switches.rs");
 
 fn git(dir: &Path, arguments: &[&str]) -> Result<String> {
@@ -46,13 +45,14 @@ impl Sources {
 
     /// Mirrors these files into `copy`, inserting a switch for each of `mutants`.
     pub fn write(&self, copy: &Path, mutants: &[Mutant]) -> Result<()> {
-        let mut written = BTreeSet::from([copy.join(SWITCHES_FILE)]);
-        write_if_changed(&copy.join(SWITCHES_FILE), SWITCHES.as_bytes())?;
-
+        let mut written = BTreeSet::new();
         for (file, original) in &self.0 {
             let file_mutants: Vec<&Mutant> = mutants.iter().filter(|mutant| mutant.place.file == *file).collect();
             let mut content = with_switches(original, &file_mutants);
-            if file == "src/lib.rs" {
+            if file.starts_with("src/") && file.ends_with("/lib.rs") {
+                let switches = copy.join(file).with_file_name("mutant.rs");
+                write_if_changed(&switches, SWITCHES.as_bytes())?;
+                written.insert(switches);
                 content.extend(b"\npub mod mutant;\n");
             }
             write_if_changed(&copy.join(file), &content)?;

@@ -70,7 +70,7 @@ struct DrawOptions {
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_values = PROFILES)]
     #[arg(value_parser = PossibleValuesParser::new(PROFILES))]
     profile: Vec<String>,
-    /// Mutate only files with these path prefixes, such as src/raft,src/log [default: all]
+    /// Mutate only files with these path prefixes, such as src/cluster/raft,src/engine/log [default: all]
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     only: Vec<String>,
     /// Build without optimisation: the build is faster, and seeds are slower
@@ -156,7 +156,7 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
     if !options.only.is_empty() {
         places.retain(|place| options.only.iter().any(|path| place.file.starts_with(path)));
     }
-    ensure!(!places.is_empty(), "these profiles compile no place there; give --only a path such as src/lsm");
+    ensure!(!places.is_empty(), "these profiles compile no place there; give --only a path such as src/engine/lsm");
     draw.places = places.len();
 
     // Sample a few extra sites to replace any that do not compile.

@@ -15,22 +15,25 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{BinOp, Block, Expr, Ident, Pat, Signature, Stmt};
 
+/// The directories of the crates below `aidb`.
+const CRATES: [&str; 3] = ["src/cluster", "src/command", "src/engine"];
+
 /// Modules that are not mutated: OS wrappers, which the simulator replaces, and support code for builds, tests and
 /// checkers.
 const SKIPPED_MODULES: [&str; 13] = [
-    "src/command/db/batch/observed",
-    "src/env/condvar",
-    "src/env/disks",
-    "src/env/memory",
-    "src/env/pool",
-    "src/env/std",
-    "src/env/system",
-    "src/env/wait_hook",
-    "src/env/window",
-    "src/log/test_env",
-    "src/precompiled",
-    "src/runtime/descriptors",
-    "src/runtime/system",
+    "src/command/command/db/batch/observed",
+    "src/engine/env/condvar",
+    "src/engine/env/disks",
+    "src/engine/env/memory",
+    "src/engine/env/pool",
+    "src/engine/env/std",
+    "src/engine/env/system",
+    "src/engine/env/wait_hook",
+    "src/engine/env/window",
+    "src/engine/log/test_env",
+    "src/engine/precompiled",
+    "src/cluster/runtime/descriptors",
+    "src/cluster/runtime/system",
 ];
 
 /// The functions through which the product talks to the simulator. Mutating these calls would change the checker, not
@@ -93,7 +96,8 @@ impl Site {
 
     /// Returns the top-level module that contains this site.
     pub fn module(&self) -> &str {
-        self.file.split(['/', '.']).nth(1).unwrap_or_default()
+        let in_crate = CRATES.iter().find_map(|dir| self.file.strip_prefix(dir));
+        in_crate.unwrap_or(&self.file).split(['/', '.']).nth(1).unwrap_or_default()
     }
 }
 
@@ -113,7 +117,8 @@ impl fmt::Display for Site {
 /// Returns the library's mutation sites, plus the server's if `has_server` is set, in a fixed order.
 pub fn find_sites(root: &Path, has_server: bool) -> Result<Vec<Site>> {
     // Each entry is a file to scan and the directory that holds its submodules.
-    let mut files = vec![("src/lib.rs".to_owned(), "src".to_owned())];
+    let mut files = Vec::from_iter(CRATES.iter().chain(&["src"]).map(|&dir| (format!("{dir}/lib.rs"), dir.to_owned())));
+    files.retain(|(file, _)| root.join(file).exists());
     if has_server {
         // The server is compiled by `sim-node` rather than through a library feature, so add it as a separate root.
         files.push(("src/server/mod.rs".to_owned(), "src/server".to_owned()));

@@ -1,4 +1,4 @@
-//! Runtime switches for mutants. `cargo mutate` adds this file to the instrumented copy as the `mutant` module.
+//! Runtime switches for mutants. `cargo mutate` adds this file to each instrumented crate as the `mutant` module.
 //!
 //! `AIDB_MUTANT` selects the mutant to enable. `AIDB_MUTANT_HITS` is the path to a file with one hit byte per mutant.
 //! The file is memory-mapped so that the survey (the baseline pass that finds which seeds reach each mutant) can read

@@ -9,6 +9,7 @@ use crate::command::Failure;
 use crate::command::registry::{ADMIN, Keys, LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, WRITE, help};
 use crate::server::Server;
 use crate::server::host::run_blocking;
+use aidb_command::internal::DatabasesExt;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

@@ -392,8 +392,8 @@ mod tests {
         let members = first.follow(&metadata);
         assert_eq!(members.all().collect::<Vec<_>>(), [NodeId(1), NodeId(3), NodeId(4)]);
         assert_eq!((members.hash(), &*members.node(NodeId(4)).host), (first.hash(), "db4"));
-        assert!(members.farewell(NodeId(2)).unwrap().contains("on 2027-01-31"));
-        assert_eq!(members.farewell(NodeId(4)), None);
+        assert!(aidb_cluster::internal::farewell(&members, NodeId(2)).unwrap().contains("on 2027-01-31"));
+        assert_eq!(aidb_cluster::internal::farewell(&members, NodeId(4)), None);
     }
 
     #[test]
@@ -454,21 +454,6 @@ mod tests {
         assert_eq!(address("203.0.113.2:6379", true, &[("cluster-announce-ip", "203.0.113.2")]), "203.0.113.2:6379");
         assert_eq!(address("127.0.0.1:7002", true, &[("port", "7012"), ("bind", "127.0.0.1")]), "127.0.0.1:7012");
         assert_eq!(address("127.0.0.2:6379", true, &[("bind", "127.0.0.9")]), "127.0.0.9:6379");
-    }
-
-    #[test]
-    fn joined_node_keeps_its_listed_address() {
-        for (address, was_here) in
-            [("db1:6379", false), ("db9:6379", false), ("203.0.113.2:6379", false), ("203.0.113.9:6379", true)]
-        {
-            let nodes = vec![(NodeId(4), address.to_owned(), String::new())];
-            let list = "db1:6379,203.0.113.2:6379,db3:6379".to_owned();
-            let addresses = NodeAddresses::after_joining(
-                Program::Server,
-                Admission { own: NodeId(4), cluster: 7, groups: 32, list, nodes },
-            );
-            assert_eq!(addresses.was_here, was_here, "{address}");
-        }
     }
 
     #[test]

@@ -11,7 +11,6 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::env::{NodeId, plant};
 use crate::membership::bus::clock::Reading;
-use crate::membership::bus::link::clock_ms;
 use crate::server::Server;
 use crate::server::clients::pubsub::ChannelKind;
 use crate::server::cluster::Cluster;
@@ -173,7 +172,7 @@ fn a_write_without_a_majority_has_no_event() {
         assert!(listener.ask("SUBSCRIBE __keyspace@0__:key", ":1").contains("subscribe"));
         assert_eq!(writer.ask("PING", "PONG"), "+PONG\r\n");
         for server in nodes.other_than(leader) {
-            cluster(server).node.halt();
+            aidb_cluster::internal::halt(&cluster(server).node);
         }
         assert_eq!(writer.ask("SET key value", "OK"), "", "the outcome is unknown");
         assert_eq!(listener.ask("PING", "set").contains("set"), !bug.is_empty());
@@ -183,22 +182,18 @@ fn a_write_without_a_majority_has_no_event() {
 #[test]
 fn keys_expire_by_the_clock_of_the_majority() {
     const HOUR_MS: u64 = 3_600_000;
+    let clock_ms = || crate::env::Env::wall(&crate::HostEnv).0 / 1000;
     let nodes = Nodes::start(23_400, "");
     let server = nodes.leader();
     for (bug, behind_ms) in [("", HOUR_MS), ("cluster_own_clock", 0)] {
         plant(bug);
         // This node's clock is an hour ahead of the majority, so its locks would expire early.
         let note = |node| {
-            cluster(server).links.clocks.note(
-                NodeId(node),
-                clock_ms::<crate::HostEnv>() - HOUR_MS,
-                0,
-                Reading::now::<crate::HostEnv>(),
-            )
+            cluster(server).links.clocks.note(NodeId(node), clock_ms() - HOUR_MS, 0, Reading::now::<crate::HostEnv>())
         };
         for node in 4..9 {
             note(node);
         }
-        assert!(server.now_ms().abs_diff(clock_ms::<crate::HostEnv>() - behind_ms) < HOUR_MS / 2);
+        assert!(server.now_ms().abs_diff(clock_ms() - behind_ms) < HOUR_MS / 2);
     }
 }

@@ -1,0 +1,42 @@
+//! [`Frozen`]: a snapshot of a group's data that can be saved while the group keeps serving.
+
+use super::format::engine_key;
+use super::merged_walk::MergedWalk;
+use super::replica::Pending;
+use crate::base::{Error, Result};
+use crate::command::store::{EngineSlice, Store, Walk};
+use crate::env::Env;
+use crate::lsm::{Snapshot, Value};
+use crate::raft::Generation;
+use aidb_command::internal::FixedStore;
+use std::sync::Arc;
+
+/// A read-only engine snapshot, overlaid with the writes that were pending when it was taken.
+pub(super) struct Frozen<E: Env> {
+    pub(super) data: Snapshot<E>,
+    pub(super) generation: Generation,
+    pub(super) pending: Pending,
+}
+
+impl<E: Env> FixedStore for Frozen<E> {
+    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+        match self.pending.get(key) {
+            Some(value) => Ok(value.map(Value::from)),
+            None => self.data.get(engine_key(self.generation, key)),
+        }
+    }
+
+    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
+        let (changed, deleted) = self.pending.changes(from, to, backward);
+        let stored = self.data.scan(engine_key(self.generation, from), engine_key(self.generation, to));
+        Ok(Box::new(MergedWalk::begin((self.generation, stored.into_cursor()?), changed, deleted, backward)?))
+    }
+
+    fn freeze(&self) -> Result<Arc<dyn Store>> {
+        Err(Error::read_only())
+    }
+
+    fn slice(&self) -> Option<EngineSlice> {
+        self.pending.is_empty().then(|| EngineSlice { prefix: engine_key(self.generation, b""), seq: self.data.seq() })
+    }
+}

@@ -1,0 +1,66 @@
+//! Protocol version checks, which decide the releases that may connect to this node.
+//!
+//! A node with `compatible-with` advertises that release's protocol version, so its peers write nothing that it could
+//! not read after a downgrade.
+//!
+//! **Invariant:** no entry or snapshot is sent to a node whose release is too old for this node's data. Whether it is
+//! joining or rejoining, such a node is rejected with an error that names it. **Tripped by** `gate_old_node_admitted`.
+
+use std::io;
+use std::sync::Arc;
+
+use super::frame::own_version;
+use super::link::Links;
+use super::transport::broken;
+use crate::Release;
+use crate::base::release::Need;
+use crate::env::NodeId;
+use crate::planted;
+use crate::runtime::Platform;
+use aidb_engine::internal::Needs;
+
+/// Constraints on the protocol versions that a node's connections may use.
+pub(crate) struct Versions {
+    pub(crate) compatible_with: Option<Release>,
+    /// The features that the node's data requires.
+    pub(crate) needs: Arc<Needs>,
+}
+
+/// Returns the protocol version to advertise, given the `compatible_with` setting.
+pub(crate) fn spoken_version<P: Platform>(compatible_with: Option<Release>) -> u32 {
+    own_version::<P>().min(compatible_with.map_or(u32::MAX, Release::protocol))
+}
+
+impl<P: Platform> Links<P> {
+    /// Sets the version constraints. Must be called before [`start`](Self::start).
+    pub(crate) fn bound_versions(&self, versions: Versions) {
+        assert!(self.versions.set(versions).is_ok(), "the version bounds are set only once");
+    }
+
+    /// Returns the protocol version that this node advertises.
+    pub fn own_version(&self) -> u32 {
+        spoken_version::<P>(self.versions.get().and_then(|versions| versions.compatible_with))
+    }
+
+    /// Returns a feature that this node's data requires and a peer at `version` lacks.
+    pub(super) fn unmet_need(&self, version: u32) -> Option<Need<'_>> {
+        planted!(P::current(), "gate_old_node_admitted" => return None);
+        self.versions.get()?.needs.highest().filter(|need| version < need.release.protocol())
+    }
+
+    /// Returns the rejection reason if a peer at `version` is too old for this node's data. A joining process has no
+    /// `node` ID yet.
+    pub(super) fn too_old(&self, node: NodeId, version: u32) -> Option<String> {
+        let Need { release, feature } = self.unmet_need(version)?;
+        let name = match self.members().address(node) {
+            Some(address) => format!("node {node} at {address}"),
+            None => "a new node".to_owned(),
+        };
+        Some(crate::membership::exits::TOO_OLD.fill(&[&name, &release, &feature, &release]))
+    }
+
+    /// Fails if a peer at `version` is too old for this node's data.
+    pub(super) fn check_version(&self, node: NodeId, version: u32) -> io::Result<()> {
+        self.too_old(node, version).map_or(Ok(()), |why| Err(broken(why)))
+    }
+}

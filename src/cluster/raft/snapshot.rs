@@ -1,0 +1,345 @@
+//! [`Snapshots`]: sends and receives a group's data when a follower needs entries that the leader has compacted. The
+//! follower stores it as a new *generation*, a numbered copy next to its current data.
+//!
+//! ```text
+//! leader    sends OFFER (index, term) and holds a snapshot of its current data
+//! follower  PULL from the first key -> store each CHUNK in a new generation -> PULL the next -> ..
+//!           -> empty CHUNK: all is durable -> sync a STATE with that generation -> drop the old generation
+//! ```
+//!
+//! The Raft worker offers snapshots and switches to completed ones. Everything else runs on the
+//! [`Node::run_background`](super::Node::run_background) thread so that elections and writes continue. Lost, duplicate
+//! and late messages are harmless, because only the most recently requested chunk is accepted, and requests and offers
+//! are retried every second.
+//!
+//! **Invariants:** an offered snapshot holds exactly the data as of its index. A generation that the log does not refer
+//! to is garbage, and is dropped when its transfer is abandoned and at startup. **Tripped by**
+//! `raft_snapshot_beside_index`, `raft_snapshot_keeps_unfinished` and `raft_life_named_early`.
+//!
+//! **Limits:** a group receives one snapshot at a time, the latest one offered.
+
+mod relay;
+
+use self::relay::AnchorSnapshot;
+use super::machine::{SnapshotReader, StateMachine};
+use super::members::MemberEvent;
+use super::node::warn_unless_fatal;
+use super::types::{EntryId, Generation, GroupId, ReplicaId};
+use super::wire::format::{Message, MessageKind, put_message};
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Env, Mono, Mutex, Net};
+use crate::planted;
+use ::bytes::Bytes;
+use aidb_engine::internal::{ErrorExt, logging};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// How long to wait before resending an unanswered offer or request.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Inactivity timeout for a transfer.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A group's incoming and outgoing snapshot transfers.
+pub(super) struct Snapshots<E: Env> {
+    env: E,
+    group: GroupId,
+    net: Arc<dyn Net>,
+    machine: Arc<dyn StateMachine>,
+    outgoing: Mutex<E, BTreeMap<ReplicaId, OutgoingSnapshot>>,
+    incoming: Mutex<E, Option<IncomingSnapshot>>,
+    anchored: Mutex<E, Option<AnchorSnapshot>>,
+    /// Total size of the chunks received.
+    pub(super) received_bytes: AtomicU64,
+    /// Whether reading a snapshot has run into corruption.
+    pub(super) is_unreadable: AtomicBool,
+    /// Whether an incoming transfer has run out of disk space.
+    pub(super) lacks_space: AtomicBool,
+}
+
+/// A snapshot offered to a follower.
+struct OutgoingSnapshot {
+    offer: Message,
+    data: Arc<dyn SnapshotReader>,
+    offered_at: Mono,
+    /// When the follower last requested a chunk.
+    last_contact: Mono,
+}
+
+/// A snapshot that this node is receiving.
+struct IncomingSnapshot {
+    offer: Message,
+    generation: Generation,
+    /// The position of the next chunk.
+    next: Bytes,
+    requested_at: Mono,
+    /// When the last chunk arrived from the leader.
+    last_contact: Mono,
+    is_complete: bool,
+}
+
+/// Builds a reply to `message` that refers to the same snapshot.
+fn reply(message: &Message, kind: MessageKind, context: Bytes, data: Bytes) -> Message {
+    Message { kind, from: message.to, to: message.from, context, data, ..message.clone() }
+}
+
+/// Returns the reply to `request` that carries `payload`.
+fn chunk_for(request: &Message, payload: Bytes) -> Message {
+    reply(request, MessageKind::SnapshotChunk, request.context.clone(), payload)
+}
+
+impl<E: Env> Snapshots<E> {
+    pub(super) fn new(env: E, group: GroupId, net: Arc<dyn Net>, machine: Arc<dyn StateMachine>) -> Snapshots<E> {
+        Snapshots {
+            env,
+            group,
+            net,
+            machine,
+            outgoing: Mutex::<E, _>::new(BTreeMap::new()),
+            incoming: Mutex::<E, _>::new(None),
+            anchored: Mutex::<E, _>::new(None),
+            received_bytes: AtomicU64::new(0),
+            is_unreadable: AtomicBool::new(false),
+            lacks_space: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn group(&self) -> GroupId {
+        self.group
+    }
+
+    fn send(&self, message: &Message) {
+        let mut bytes = Vec::new();
+        put_message(&mut bytes, self.group, message);
+        self.net.send(message.receiver().node(), bytes.into());
+    }
+
+    /// Offers the data held at the anchor (the index agreed on for a repair), or else the current data, in which case
+    /// the applied index must equal the offer's index. Called by the Raft worker.
+    pub(super) fn offer(&self, offer: &Message) {
+        let now = self.env.now();
+        let data = self.data_at_anchor(offer.index).unwrap_or_else(|| self.machine.hold());
+        let outgoing = OutgoingSnapshot { offer: offer.clone(), data, offered_at: now, last_contact: now };
+        self.outgoing.lock().insert(offer.receiver(), outgoing);
+
+        self.env.reached("raft.snapshot_offered");
+        self.send(offer);
+    }
+
+    /// Resends unanswered offers, and drops those for which `is_awaited` returns false. Returns the replicas that timed
+    /// out.
+    pub(super) fn repeat_offers(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
+        let now = self.env.now();
+        let mut timed_out = Vec::new();
+        self.outgoing.lock().retain(|replica, outgoing| {
+            if now.since(outgoing.last_contact) >= IDLE_TIMEOUT {
+                timed_out.push(*replica);
+                return false;
+            }
+
+            let last_activity = outgoing.offered_at.max(outgoing.last_contact);
+            if now.since(last_activity) >= RETRY_INTERVAL {
+                outgoing.offered_at = now;
+                self.send(&outgoing.offer);
+            }
+            is_awaited(*replica)
+        });
+        timed_out
+    }
+
+    pub(super) fn is_offered(&self, to: ReplicaId) -> bool {
+        self.outgoing.lock().contains_key(&to)
+    }
+
+    /// Drops all offers when the node loses its leadership or stops.
+    pub(super) fn withdraw(&self) {
+        self.outgoing.lock().clear();
+    }
+
+    /// Returns the completed, durable snapshot and its generation, if any. Never blocks on a chunk write.
+    pub(super) fn completed(&self) -> Option<(Message, Generation)> {
+        let incoming = self.incoming.try_lock()?;
+        let snapshot = incoming.as_ref()?;
+        snapshot.is_complete.then(|| (snapshot.offer.clone(), snapshot.generation))
+    }
+
+    /// Finishes a [completed](Self::completed) transfer. The data is dropped unless its generation is the one that the
+    /// log has `installed`.
+    pub(super) fn end(&self, installed: Option<Generation>) {
+        let mut incoming = self.incoming.lock();
+        let Some(snapshot) = incoming.take() else { return };
+        if installed != Some(snapshot.generation) {
+            self.forget(snapshot.generation);
+        }
+    }
+
+    /// Handles a snapshot offer, chunk request or chunk.
+    ///
+    /// # Errors
+    /// Fails if the state machine is no longer writable.
+    pub(super) fn handle(&self, message: Message) -> Result<()> {
+        match message.kind {
+            MessageKind::InstallSnapshot => self.accept_offer(message),
+            MessageKind::FetchSnapshot => self.send_chunk(&message),
+            _ => {
+                // The chunk may come from a holder and be destined for one of this node's followers. A refusal has no
+                // data.
+                let is_relayed = self.relay_chunk(&message);
+                if !is_relayed && !message.refuses {
+                    self.receive_chunk(&message)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Resends an unanswered chunk request, or abandons the transfer if the leader has timed out.
+    pub(super) fn repeat_request(&self) {
+        let mut incoming = self.incoming.lock();
+        let Some(current) = incoming.as_mut() else { return };
+        if current.is_complete {
+            return;
+        }
+
+        let now = self.env.now();
+        if now.since(current.last_contact) >= IDLE_TIMEOUT {
+            let generation = current.generation;
+            *incoming = None;
+            self.forget(generation);
+        } else if now.since(current.requested_at) >= RETRY_INTERVAL {
+            self.request_chunk(current);
+        }
+    }
+
+    fn request_chunk(&self, incoming: &mut IncomingSnapshot) {
+        incoming.requested_at = self.env.now();
+        self.send(&reply(&incoming.offer, MessageKind::FetchSnapshot, incoming.next.clone(), Bytes::new()));
+    }
+
+    fn forget(&self, generation: Generation) {
+        if let Err(error) = self.machine.forget(generation) {
+            logging::warn!(%error, "failed to delete a partial snapshot; it remains until the node restarts");
+        }
+    }
+
+    /// Starts fetching an offered snapshot, abandoning any older incomplete one.
+    fn accept_offer(&self, offer: Message) {
+        let mut incoming = self.incoming.lock();
+        if let Some(current) = incoming.as_ref() {
+            let is_newer = (offer.term, offer.index) > (current.offer.term, current.offer.index);
+            if current.is_complete || !is_newer {
+                return;
+            }
+        }
+
+        // Each snapshot gets a fresh generation so that it inherits no keys from another.
+        planted!(self.env, "raft_snapshot_keeps_unfinished" => if let Some(older) = incoming.as_mut() {
+            older.offer = offer;
+            older.next = Bytes::new();
+            return self.request_chunk(older);
+        });
+        if let Some(older) = incoming.take() {
+            self.env.reached("raft.snapshot_given_up");
+            self.forget(older.generation);
+        }
+
+        let generation = self.machine.new_life();
+        let now = self.env.now();
+        logging::debug!(entry = offer.index, "fetching a snapshot from the leader");
+        let snapshot = IncomingSnapshot {
+            offer,
+            generation,
+            next: Bytes::new(),
+            requested_at: now,
+            last_contact: now,
+            is_complete: false,
+        };
+        self.request_chunk(incoming.insert(snapshot));
+    }
+
+    /// Returns the offered data that `request` is for, and records that its follower is active.
+    fn offered_data(&self, request: &Message) -> Option<Arc<dyn SnapshotReader>> {
+        let mut outgoing = self.outgoing.lock();
+        let snapshot = outgoing.get_mut(&request.sender())?;
+        if snapshot.offer.index != request.index {
+            return None;
+        }
+
+        snapshot.last_contact = self.env.now();
+        Some(snapshot.data.clone())
+    }
+
+    /// Handles a chunk request.
+    fn send_chunk(&self, request: &Message) {
+        let Some(data) = self.offered_data(request) else {
+            // There is no matching offer, so the sender may be a leader that is splicing a snapshot.
+            return self.send_chunk_to_leader(request);
+        };
+        planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
+
+        match data.read(&request.context) {
+            Ok(payload) => self.send(&chunk_for(request, payload)),
+            Err(error) if error.is_repairable() => {
+                self.is_unreadable.store(true, Ordering::Relaxed);
+                self.ask_holders(request);
+            }
+            Err(error) => logging::error!(%error, "cannot read a snapshot chunk for another node"),
+        }
+    }
+
+    /// Stores a chunk, if it is the one requested last, and requests the next one.
+    fn receive_chunk(&self, chunk: &Message) -> Result<()> {
+        let mut incoming = self.incoming.lock();
+        let Some(current) = incoming.as_mut() else { return Ok(()) };
+        let matches_offer = chunk.from == current.offer.from && chunk.index == current.offer.index;
+        if current.is_complete || !matches_offer || chunk.context != current.next {
+            return Ok(());
+        }
+
+        current.last_contact = self.env.now();
+        self.received_bytes.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
+
+        match self.store_chunk(current, &chunk.data) {
+            Ok(None) => {
+                self.env.observe(&(self.group, MemberEvent::Restored(chunk.receiver())));
+                current.is_complete = true;
+            }
+            Ok(Some(next)) => {
+                self.env.reached("raft.snapshot_part_stored");
+                current.next = next;
+                self.request_chunk(current);
+            }
+            Err(error) => {
+                let generation = current.generation;
+                *incoming = None;
+                if *error.kind() == ErrorKind::NoSpace {
+                    self.lacks_space.store(true, Ordering::Relaxed);
+                }
+                warn_unless_fatal(error, "failed to store the leader's snapshot; retrying")?;
+                self.forget(generation);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores a chunk and returns the next chunk's position, or `None` at the end.
+    fn store_chunk(&self, incoming: &IncomingSnapshot, payload: &[u8]) -> Result<Option<Bytes>> {
+        if let Some(next) = self.machine.restore(incoming.generation, payload)? {
+            planted!(self.env, "raft_life_named_early" => return Ok(None));
+            return Ok(Some(next));
+        }
+
+        // The log will record this generation as the state at the offered entry.
+        let found = self.machine.applied(incoming.generation)?;
+        let offered = EntryId { index: incoming.offer.index, term: incoming.offer.log_term };
+        planted!(self.env, "raft_snapshot_beside_index" => let found = offered);
+        if found != offered {
+            let what = format_args!("the snapshot was offered at {offered:?}, but its data is at {found:?}");
+            return Err(Error::invalid_argument(what));
+        }
+
+        self.env.reached("raft.snapshot_taken");
+        Ok(None)
+    }
+}

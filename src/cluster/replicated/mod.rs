@@ -1,0 +1,589 @@
+//! A durable key-value map replicated across several processes. No acknowledged write is lost if a minority of them
+//! fails.
+//!
+//! Each process opens a [`Replicated`] on its own directory and can use it from any thread. The nodes replicate with
+//! Raft and forward calls to the leader. This module requires Linux and the `replicated` feature. See
+//! `docs/library/replicated.md` for operations and limits.
+//!
+//! ```no_run
+//! # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+//! use aidb::replicated::{Cluster, Replicated};
+//!
+//! let me = std::env::args().nth(1).expect("own address");
+//! let cluster = Cluster::new(&me, ["a:7000", "b:7000", "c:7000"]).secret_file("secret");
+//! let db = Replicated::open("data", cluster, aidb::Options::default())?;
+//!
+//! db.put("apple", "red")?; // durable on a quorum when it returns
+//! assert_eq!(db.get("apple")?.unwrap(), b"red"); // sees every acknowledged write
+//! let is_owner = db.compare_and_set("owner", None, Some(me.as_bytes()))?;
+//! db.close()?;
+//! # Ok::<(), aidb::Error>(())
+//! ```
+//!
+//! It also has [leases](Replicated::grant), [locks](Replicated::lock), [elections](Replicated::election),
+//! [transactions](Replicated::transact), [watches](Replicated::watch) and [caches](Replicated::cache).
+//!
+//! # Outcomes
+//!
+//! A successful write takes effect exactly once, however often the leader changes. If it fails with
+//! [`ErrorKind::Unknown`](crate::ErrorKind), it may have taken effect or may still do so. Any other error guarantees
+//! that it has not and never will.
+
+// Nodes use the server's links, identities and membership code, including in simulation, so there is only one transport
+// and simulated tests cover the production code. A `get` runs on the leader, so it need not wait for a follower to
+// learn of a commit.
+//
+// A write travels through `api/`, `client/`, `leader/` and `storage/` into the Raft log, and reaches `watch/` on every
+// node once it is applied.
+//
+// | part | content |
+// |---|---|
+// | this file | `Replicated`, the blocking API |
+// | `api/` | the async API, views, scans, transactions, status and statistics |
+// | `client/` | queues calls and sends them to the leader, with retries and backpressure |
+// | `leader/` | executes calls exactly once, runs user commands, and keeps cluster time |
+// | `storage/` | per-key deadlines and revisions, and the write batches that maintain them |
+// | `watch/` | delivers applied writes to watches and caches |
+// | `leases/` | leases, locks and elections |
+// | `sync/` | futures and notifications for both threads and async tasks |
+// | `config` | `Cluster`, the node's configuration |
+// | `node`, `supervisor` | an open node, and the task that reopens it after a failure |
+// | `backup` | backup and restore |
+// | `format` | wire and storage formats |
+
+mod api;
+mod backup;
+mod client;
+mod config;
+#[doc(hidden)]
+pub mod format;
+mod leader;
+mod leases;
+mod node;
+mod storage;
+mod supervisor;
+mod sync;
+mod watch;
+
+pub use api::async_map::AsyncReplicated;
+pub use api::command_data::Data;
+pub use api::revision::Revision;
+pub use api::scan::Scan;
+pub use api::statistics::Statistics;
+pub use api::status::{NodeStatus, Status, StatusChanges};
+pub use api::txn::{Condition, Txn, TxnOutcome};
+pub use api::view::View;
+#[doc(hidden)]
+pub use backup::load_stopped;
+pub use backup::rescue;
+pub use config::{Cluster, KnownNodes};
+pub use leases::handle::{Lease, LeaseId};
+pub use leases::lock::{Elected, Election, Lock};
+pub use storage::versions::Versioned;
+pub use sync::promise::Call;
+pub use sync::wait::Wait;
+pub use watch::cache::{Cache, Cached};
+pub use watch::stream::{Change, ChangeKind, Watch};
+
+#[doc(inline)]
+pub use crate::base::health::{HealthState, NodeHealth};
+#[doc(inline)]
+pub use crate::runtime::Platform;
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::{Error, Result};
+use crate::env::{EnvJoin, StdEnv};
+use crate::lsm::{Options, Value, WriteBatch};
+use crate::membership::node_dir::NodeFile;
+use crate::runtime::Runtime;
+use aidb_engine::internal::{ErrorExt, while_dropping};
+use node::{check_presence, node_dir, node_options};
+use supervisor::{Shared, supervise};
+
+/// The planted bugs that tests can enable in this layer, and their effects.
+#[doc(hidden)]
+pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("replicated_open_call_refused", "a call that may have taken effect is reported as refused"),
+    ("replicated_repeated_after_expiry", "a call is executed again under a new session"),
+    ("replicated_reply_unconfirmed", "a leader answers a read before a majority has confirmed it"),
+    ("replicated_session_not_recorded", "a repeated call is executed again"),
+    ("replicated_watch_repeats_entry", "a watch that resumes within an entry repeats its first writes"),
+    ("replicated_watch_skips_gap", "a watch leaves out the entries that are not in memory"),
+    ("replicated_expiry_early", "a key expires before its deadline"),
+    ("replicated_equal_value_keeps_deadline", "a put without a time to live keeps the deadline of an equal value"),
+    ("replicated_schedule_not_loaded", "keys written under an earlier leader never expire"),
+    ("replicated_time_not_stored", "a new leader's time may be earlier than the last write"),
+    ("repair_counts_empty_peer", "a damaged node sends its clients to one that has no data"),
+    ("repair_discards_last_copy", "damaged data is deleted although no healthy majority has it"),
+    ("repair_trusts_lossy_tables", "a node serves tables from which a manual repair has dropped entries"),
+    ("repair_copies_at_once", "a node resyncs without confirming the corruption by a second read"),
+    ("recovery_spares_former_nodes", "nodes from before a recovery keep running alongside the new cluster"),
+    ("repair_forgets_set_aside", "a node never rechecks its quarantined tables"),
+    ("repair_follower_truncates", "only the leader retains the entries that a lagging peer lacks"),
+    ("repair_keeps_last_entries", "a node without tables never passes on the entries that only its log has"),
+    ("repair_stops_logging", "a corrupt node acknowledges no entries during its resync"),
+    ("replicated_writes_under_later_lead", "a command writes what it has computed under an earlier leadership"),
+    ("replicated_overdue_key_seen", "a call sees an expired key that waits for its removal"),
+    ("replicated_clock_dispute_ignored", "a TTL that is set while one of two clocks is slow ends when a third arrives"),
+    ("replicated_revision_kept", "a put leaves the revision of its key as it was"),
+    ("replicated_lease_not_restarted", "a new leader does not restart the lease timers"),
+    ("replicated_silence_forgotten", "a lease that nobody renews outlasts repeated elections"),
+    ("replicated_holder_trusts_too_long", "a holder relies on its lease after the leader may have ended it"),
+    ("replicated_lock_jumps_queue", "a waiter takes the lock when the one before it gives up"),
+    ("replicated_lagging_waiter_stays", "a waiter on a node with a full or hung disk blocks the lock queue"),
+    ("replicated_unlock_not_retried", "a lock stays held after an unlock that failed during an outage"),
+    ("replicated_orphans_kept", "a restarted node leaves its previous locks in place"),
+    ("replicated_lock_owner_not_loaded", "a new leader does not know which process owns each lock"),
+    ("replicated_plain_lease_orphaned", "a restart revokes the node's plain leases along with its locks"),
+    ("replicated_live_lock_orphaned", "taking a lock revokes the other locks of the same process"),
+    ("replicated_cache_never_reloads", "a cache does not reload after its revision is compacted away"),
+    ("replicated_dispatch_misses_range", "a watch misses a deleted range that begins before its prefix"),
+];
+
+/// The local node of a [replicated map](self). Threads can share it by reference.
+///
+/// # Errors of all calls
+/// - [`Unknown`](crate::ErrorKind::Unknown): a write got no reply within the [timeout](Cluster::timeout) and may still
+///   take effect.
+/// - [`TimedOut`](crate::ErrorKind::TimedOut): no leader was reached in time, and nothing changed. The message lists
+///   the unreachable nodes.
+/// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): a key has more than 65,000 bytes, or a call more than 100
+///   MiB.
+/// - [`NoSpace`](crate::ErrorKind::NoSpace): the leader's disk is full and it is transferring leadership, or no
+///   majority has space for the write.
+/// - Any error that stopped the node, such as a stale data directory. The message gives the remedy.
+/// - [`Corruption`](crate::ErrorKind::Corruption): every replica is corrupt, or a view read hit local corruption.
+///
+/// After a disk read, write or sync fails, the node tries to reopen its directory once a second. Calls wait for this
+/// until they time out.
+pub struct Replicated<P: Platform = StdEnv> {
+    calls: AsyncReplicated<P>,
+    /// The network thread and its result.
+    running: Option<(P::Join, Call<(), P>)>,
+}
+
+impl Replicated {
+    /// Opens the node in `dir`, or creates it there. It returns without waiting for the other nodes, unless it has to
+    /// join them.
+    ///
+    /// The node uses the Raft log instead of a WAL, so `options.wal` and `options.durability` have no effect.
+    /// `options.encryption` covers both log and data. A `compaction_filter` is rejected.
+    ///
+    /// # Errors
+    /// Fails if a setting is invalid, the port or directory is in use, the directory is corrupt or holds other data, or
+    /// the cluster does not admit the node within 30 seconds.
+    pub fn open(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated> {
+        Replicated::open_path(dir.as_ref(), cluster, options)
+    }
+
+    /// Not generic, so that the node is compiled once in this crate instead of in every application.
+    #[inline(never)]
+    fn open_path(dir: &Path, cluster: Cluster, options: Options) -> Result<Replicated> {
+        Replicated::open_in(StdEnv, dir, cluster, options)
+    }
+
+    /// Bootstraps a single-node cluster in `dir`, at the local address in `cluster`. Call it once, when you set up the
+    /// cluster.
+    ///
+    /// Afterwards, open every node, including this one, with [`Cluster::join`], so that a node that loses its disk can
+    /// never bootstrap a second cluster.
+    ///
+    /// # Errors
+    /// Fails if `dir` already contains a cluster node, or for the same reasons as [`open`](Self::open).
+    pub fn found(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<()> {
+        let node = node_dir::<StdEnv>(dir.as_ref());
+        if node.has(NodeFile::Addresses) || node.has(NodeFile::Member) {
+            return Err(Error::invalid_argument(format_args!(
+                "{node} belongs to a cluster already: use Replicated::open"
+            )));
+        }
+
+        let db = Replicated::open(dir, cluster.alone(), options)?;
+        db.snapshot()?;
+        // The node stores its addresses in the step in which it starts serving, and closing waits for that step.
+        db.close()?;
+
+        if !node.has(NodeFile::Addresses) {
+            let message = format!("cannot write to {node}: free some disk space and retry");
+            return Err(Error::new(crate::ErrorKind::Io, message));
+        }
+        Ok(())
+    }
+}
+
+impl<P: Platform> Replicated<P> {
+    /// Like [`open`](Replicated::open), but runs in `env`, such as a simulated node.
+    ///
+    /// # Errors
+    /// Same as [`open`](Replicated::open).
+    pub fn open_in(env: P, dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated<P>> {
+        let user_options = options.clone();
+        let shared = Arc::new(Shared::new(dir.as_ref(), cluster, node_options(options)?));
+        let (opened, opening) = Call::new();
+        let (ended, ending) = Call::new();
+        let thread_shared = shared.clone();
+        let path = shared.dir.clone();
+
+        let run = move || {
+            // Check here because, in a simulation, only this thread is guaranteed to see the node's disk.
+            if let Err(error) = check_presence::<P>(&path, &user_options) {
+                return ended.keep(Err(error));
+            }
+            let outcome = P::Runtime::run(1, supervise(thread_shared, opened));
+            ended.keep(outcome.unwrap_or_else(|error| Err(Error::io("start the threads for", &path, error))));
+        };
+        let thread =
+            env.spawn("aidb-node", run).map_err(|error| Error::io("start a thread for", dir.as_ref(), error))?;
+
+        let running = Some((thread, ending));
+        let db = Replicated { calls: AsyncReplicated { shared, time: None, waiting_bytes_max: u64::MAX }, running };
+        match opening.wait() {
+            Ok(()) => Ok(db),
+            Err(error) => Err(db.close().err().unwrap_or(error)),
+        }
+    }
+
+    /// Returns the value of a key. It sees every write that was acknowledged before the call, at any node.
+    ///
+    /// # Errors
+    /// Any of the [common errors](Self#errors-of-all-calls).
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.calls.get(key).wait()
+    }
+
+    /// Sets a key's value. The write is durable on a majority when this returns.
+    ///
+    /// # Errors
+    /// Any of the [common errors](Self#errors-of-all-calls).
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        self.calls.put(key, value).wait()
+    }
+
+    /// Sets a key's value to expire after `ttl`, measured in [cluster time](Data::now). Any later write to the key
+    /// replaces the deadline.
+    ///
+    /// On expiry the leader deletes the key, and watches see [`ChangeKind::Expire`]. Keys never expire while a command
+    /// is running. The TTL keeps running during an outage, and if most clocks jump forward, keys expire early by the
+    /// same amount. A [lease](Self::grant) has neither drawback.
+    ///
+    /// # Errors
+    /// Fails if a node runs a release without TTL support, or with any of the [common
+    /// errors](Self#errors-of-all-calls).
+    pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
+        self.calls.put_with_ttl(key, value, ttl).wait()
+    }
+
+    /// Removes a key.
+    ///
+    /// # Errors
+    /// Any of the [common errors](Self#errors-of-all-calls).
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
+        self.calls.delete(key).wait()
+    }
+
+    /// Applies a batch of puts, deletes and range deletes atomically.
+    ///
+    /// # Errors
+    /// Any of the [common errors](Self#errors-of-all-calls). A batch with keyspaces or merges is an invalid argument.
+    pub fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.calls.write(batch).wait()
+    }
+
+    /// Sets a key to `new` if its current value is `old`, and returns whether it was. `None` means that the key is
+    /// absent.
+    ///
+    /// # Errors
+    /// Any of the [common errors](Self#errors-of-all-calls).
+    pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
+        self.calls.compare_and_set(key, old, new).wait()
+    }
+
+    /// Like [`get`](Self::get), but also returns the key's revisions and lease.
+    ///
+    /// # Errors
+    /// Fails if a node runs a release before 0.2.0, or with any of the [common errors](Self#errors-of-all-calls).
+    pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>> {
+        self.calls.get_versioned(key).wait()
+    }
+
+    /// Like [`put`](Self::put), but returns the write's revision.
+    ///
+    /// # Errors
+    /// Same as [`transact`](Self::transact).
+    pub fn put_versioned(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Revision> {
+        self.calls.put_versioned(key, value).wait()
+    }
+
+    /// Atomically checks a transaction's conditions and writes one of its two batches.
+    ///
+    /// # Errors
+    /// Fails if a node runs a release before 0.2.0, or with [`NotFound`](crate::ErrorKind::NotFound) if a put uses a
+    /// lease that has ended. The errors from [`write`](Self::write) also apply.
+    pub fn transact(&self, txn: Txn) -> Result<TxnOutcome> {
+        self.calls.transact(txn).wait()
+    }
+
+    /// Grants a lease, which this node renews until the handle is closed or dropped. It expires `ttl` after the last
+    /// renewal.
+    ///
+    /// The leader measures the TTL on its monotonic clock. After an election or an outage, every lease's TTL restarts.
+    ///
+    /// ```no_run
+    /// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+    /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
+    /// let lease = db.grant(std::time::Duration::from_secs(5))?;
+    /// db.put_with_lease("service/web/1", "10.0.0.1:80", lease.id())?;
+    /// lease.ended().wait(); // only if this node was cut off from a working cluster for five seconds
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if `ttl` is not between 100 ms and one year, or if a node runs a release before 0.2.0. The [common
+    /// errors](Self#errors-of-all-calls) also apply, with `TimedOut` instead of `Unknown`, because a lease that nobody
+    /// received expires on its own.
+    pub fn grant(&self, ttl: Duration) -> Result<Lease<P>> {
+        self.calls.grant(ttl).wait()
+    }
+
+    /// Revokes any node's lease, and blocks until its keys are deleted. Succeeds if the lease has already ended.
+    ///
+    /// A [fencing token](Lock::token) is the ID of the lock's lease, so this can also break a lock or depose an elected
+    /// leader. **A holder on another node finds out only at its next renewal.** Until then, [`Lease::is_valid`] and
+    /// [`Lock::is_held`] still return true there, so revoke only if the holder is dead or its writes are fenced.
+    ///
+    /// ```no_run
+    /// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+    /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
+    /// if let Some(holder) = db.election("scheduler").leader().wait()? {
+    ///     db.revoke(aidb::replicated::LeaseId(holder.token))?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the ID is 0, if a node runs a release before 0.2.0, or with any of the [common
+    /// errors](Self#errors-of-all-calls).
+    pub fn revoke(&self, lease: LeaseId) -> Result<()> {
+        self.calls.revoke(lease).wait()
+    }
+
+    /// Sets the value of a key, which is deleted when the lease ends. Returns the revision of the write. Any later
+    /// write of the key replaces its lease.
+    ///
+    /// # Errors
+    /// Same as [`transact`](Self::transact).
+    pub fn put_with_lease(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Result<Revision> {
+        self.calls.put_with_lease(key, value, lease).wait()
+    }
+
+    /// Blocks until the caller acquires the lock, in first-come, first-served order. If the holder's process dies, the
+    /// lock is released after `ttl`, or as soon as its node restarts. A waiter loses its position if its node lags
+    /// behind the leader for several seconds.
+    ///
+    /// Lock names are a separate namespace from keys. Locks are not reentrant: a second call waits for the first
+    /// handle, even on the same thread. For a deadline, use [`with_timeout`](AsyncReplicated::with_timeout).
+    ///
+    /// # Errors
+    /// Same as [`grant`](Self::grant). Once the caller is in the queue, it waits through outages, and fails only when the
+    /// node stops.
+    pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock<P>> {
+        self.calls.lock(name, ttl).wait()
+    }
+
+    /// Like [`lock`](Self::lock), but returns `None` at once if another caller holds the lock.
+    ///
+    /// # Errors
+    /// Same as [`grant`](Self::grant).
+    pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Lock<P>>> {
+        self.calls.try_lock(name, ttl).wait()
+    }
+
+    /// Returns the election with this name, to campaign in it or to follow its leader.
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election<P> {
+        self.calls.election(name)
+    }
+
+    /// Loads the keys that begin with `prefix` into memory, and keeps them up to date until the cache is dropped.
+    ///
+    /// # Errors
+    /// Same as [`snapshot`](Self::snapshot).
+    pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<Cache<P>> {
+        self.calls.cache(prefix).wait()
+    }
+
+    /// Runs a [command](Cluster::command) at the leader, and returns its reply of up to 8 MiB.
+    ///
+    /// # Errors
+    /// Returns the command's own error, and fails if the command panics or is not registered on the leader. The [common
+    /// errors](Self#errors-of-all-calls) also apply.
+    pub fn call(&self, name: &str, argument: impl AsRef<[u8]>) -> Result<Vec<u8>> {
+        self.calls.call(name, argument).wait()
+    }
+
+    /// Like [`call`](Self::call), but if a call with this idempotency `key` succeeded within the last
+    /// [day](Cluster::remember), returns that call's reply instead. It is therefore safe to retry after any error,
+    /// after a restart, or on another node.
+    ///
+    /// # Errors
+    /// Same as [`call`](Self::call).
+    pub fn call_once(&self, key: impl AsRef<[u8]>, name: &str, argument: impl AsRef<[u8]>) -> Result<Vec<u8>> {
+        self.calls.call_once(key, name, argument).wait()
+    }
+
+    /// Runs a [query](Cluster::query) on a [current view](Self::snapshot), and returns its reply. No node writes
+    /// anything for it.
+    ///
+    /// # Errors
+    /// Returns the query's own error, and fails if the query panics or is not registered on this node. The errors from
+    /// [`snapshot`](Self::snapshot) also apply.
+    pub fn query(&self, name: &str, argument: impl AsRef<[u8]>) -> Result<Vec<u8>> {
+        self.calls.query(name, argument).wait()
+    }
+
+    /// Streams the changes to keys under `prefix` that follow a revision. The [`Watch`] yields each change exactly
+    /// once, or reports that the revision is no longer available.
+    ///
+    /// ```no_run
+    /// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
+    /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
+    /// let view = db.snapshot()?;
+    /// println!("{} settings", view.prefix("setting/").count());
+    /// let changes = db.watch("setting/", view.revision());
+    /// drop(view);
+    /// for change in changes {
+    ///     println!("{:?}", change?);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch(&self, prefix: impl AsRef<[u8]>, after: Revision) -> Watch<P> {
+        self.calls.watch(prefix, after)
+    }
+
+    /// Returns a consistent snapshot for scans and multi-key reads. It includes every write acknowledged before the
+    /// call.
+    ///
+    /// # Errors
+    /// Fails if this node does not catch up with the leader in time, or with any of the [common
+    /// errors](Self#errors-of-all-calls).
+    pub fn snapshot(&self) -> Result<View> {
+        self.calls.snapshot().wait()
+    }
+
+    /// Returns a possibly stale view of the local replica without contacting other nodes. It contains only committed
+    /// writes, but may lack any number of recent ones, including this node's own. After a crash, it has everything that
+    /// the node had applied except in its last moments.
+    ///
+    /// On a node that started with an empty directory, reads fail with [`TimedOut`](crate::ErrorKind::TimedOut) until
+    /// it has received the map.
+    pub fn local(&self) -> View {
+        let view = self.calls.shared.node().and_then(|node| node.view());
+        view.unwrap_or_else(|error| View { store: Err(error), revision: Revision::default() })
+    }
+
+    /// Returns an `async` handle to the same node. Its calls fail once this handle is closed.
+    pub fn to_async(&self) -> AsyncReplicated<P> {
+        AsyncReplicated { waiting_bytes_max: self.calls.shared.cluster.waiting_bytes_max, ..self.calls.clone() }
+    }
+
+    /// Returns the leader, the nodes and their lag, as this node knows them.
+    ///
+    /// # Errors
+    /// Fails if the node has stopped or is reopening its directory.
+    pub fn status(&self) -> Result<Status> {
+        Ok(self.calls.shared.node()?.status())
+    }
+
+    /// Returns the [status](Self::status) now, and again whenever the leader, the term, the nodes or their connections
+    /// change.
+    pub fn changes(&self) -> StatusChanges<P> {
+        self.calls.changes()
+    }
+
+    /// Returns statistics on this node's disk, calls and commands. Storage statistics are zero while the directory is
+    /// not open.
+    pub fn statistics(&self) -> Statistics {
+        self.calls.shared.statistics()
+    }
+
+    /// Transfers leadership to another node, if this one is the leader. No calls fail as a result.
+    ///
+    /// # Errors
+    /// Fails if the cluster has no other node, or if none takes over within the [timeout](Cluster::timeout).
+    pub fn hand_over(&self) -> Result<()> {
+        self.calls.hand_over().wait()
+    }
+
+    /// Removes the node with this address from the cluster. If it is running, it is drained first, and its calls fail
+    /// afterwards.
+    ///
+    /// # Errors
+    /// Fails if the node is unknown, fewer than three nodes would remain, or the others have no quorum without it.
+    pub fn forget(&self, node: impl AsRef<str>) -> Result<()> {
+        self.calls.forget(node).wait()
+    }
+
+    /// Takes an online backup by writing a [snapshot](Self::snapshot) to the new directory `dir` as an ordinary
+    /// database.
+    ///
+    /// Open the backup with [`DB::open`](crate::DB), or restore it into a new cluster with [`Cluster::founded_on`]. It
+    /// is encrypted if the node's data is, and omits locks, revisions and [`call_once`](Self::call_once) keys. Keys
+    /// keep their remaining TTL, and keys attached to a lease get the lease's TTL. The directory has a `.partial`
+    /// suffix until it is complete and durable.
+    ///
+    /// # Errors
+    /// Fails if `dir` or its `.partial` sibling is not empty, on a disk error, or for the same reasons as
+    /// [`snapshot`](Self::snapshot).
+    pub fn backup(&self, dir: impl AsRef<Path>) -> Result<()> {
+        let view = self.snapshot()?;
+        let node = self.calls.shared.node()?;
+        let median_ms = if node.is_alone() { None } else { Some(node.membership.now_ms()) };
+        drop(node);
+
+        backup::write::<P>(&view, median_ms, dir.as_ref(), &self.calls.shared.options)
+    }
+
+    /// Waits for in-flight calls, transfers leadership and closes the storage. Dropping the handle does the same but
+    /// ignores errors. The node remains a member, so the others need a majority without it.
+    ///
+    /// Leases and locks that still have live handles stop being renewed and expire. Drop them first to release them
+    /// immediately.
+    ///
+    /// # Errors
+    /// Fails if the node had already stopped with an error, or on a disk error.
+    pub fn close(mut self) -> Result<()> {
+        match self.stop() {
+            Some(ending) => ending.wait(),
+            None => Ok(()),
+        }
+    }
+
+    /// Stops the node and returns its exit result, or `None` if it was already stopped.
+    fn stop(&mut self) -> Option<Call<(), P>> {
+        let (thread, ending) = self.running.take()?;
+        self.calls.shared.close();
+        thread.join();
+        Some(ending)
+    }
+}
+
+impl<P: Platform> Drop for Replicated<P> {
+    fn drop(&mut self) {
+        while_dropping(|| {
+            // Only `close` reports the outcome.
+            self.stop();
+        });
+    }
+}
+
+impl<P: Platform> fmt::Debug for Replicated<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replicated").field("dir", &self.calls.shared.dir).finish_non_exhaustive()
+    }
+}

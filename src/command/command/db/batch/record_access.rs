@@ -1,0 +1,594 @@
+//! [`Ctx`] methods that read, write and delete key records.
+//!
+//! A lookup checks the batch's [changed records](super::changed_records) before the store. An expired key reads as
+//! missing, and its deletion is added to the batch.
+//!
+//! **Invariants**
+//! - Each access begins with [`Ctx::key`], which asserts the lock of the key, or takes it. A write asserts that the
+//!   lock is exclusive.
+//! - A batch that deletes a record or changes its collection id also deletes the old elements.
+//!
+//! **Tripped by** `cmd_expired_keeps_elements`. **Checked by** `readers_share_a_key_until_one_has_to_remove_it`.
+
+use super::changed_records::{Key, KeyState};
+use super::changes::Class;
+use super::ctx::Ctx;
+use super::overlay::Memo;
+use super::payload::RecordPayload;
+use crate::base::hash::scatter;
+use crate::command::Failure;
+use crate::command::db::damaged;
+use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX, Zone};
+use crate::lsm::Value;
+use crate::planted;
+use aidb_engine::internal::is_corrupt_blob;
+
+/// Maximum payload that stays inline when a key first gets an expiry. Most such keys never change again, and an inline
+/// payload takes only one read.
+const FIRST_EXPIRY_BYTES_MAX: usize = 8 << 10;
+
+/// The record of a key.
+pub struct Object<'o> {
+    bytes: Bytes<'o>,
+    header: Header,
+}
+
+enum Bytes<'o> {
+    Batch(&'o [u8]),
+    Store(Value),
+}
+
+impl Object<'_> {
+    /// Returns the header.
+    pub fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// Returns the data after the header.
+    pub fn payload(&self) -> &[u8] {
+        let record = match &self.bytes {
+            Bytes::Batch(bytes) => bytes,
+            Bytes::Store(value) => &value[..],
+        };
+        &record[self.header.payload_at..]
+    }
+
+    /// Returns whether the record came from the store. If not, the batch has changed it and will write it anyway.
+    pub(in crate::command) fn is_stored(&self) -> bool {
+        matches!(self.bytes, Bytes::Store(_))
+    }
+
+    /// Takes the data after the header.
+    #[inline]
+    pub(in crate::command) fn into_payload(self) -> RecordPayload {
+        let mut payload = match self.bytes {
+            Bytes::Batch(record) => RecordPayload::copy_of(record),
+            Bytes::Store(record) => RecordPayload::from(record),
+        };
+        payload.skip(self.header.payload_at);
+        payload
+    }
+}
+
+impl Ctx<'_> {
+    /// Reads a key.
+    ///
+    /// # Errors
+    /// Fails on a storage error.
+    pub fn get(&mut self, key: &[u8]) -> Result<Option<Object<'_>>, Failure> {
+        self.look_up(key, self.reading)
+    }
+
+    /// Reads a key. If `counts` is set, the lookup counts as a keyspace hit or miss.
+    #[inline]
+    fn look_up(&mut self, key: &[u8], counts: bool) -> Result<Option<Object<'_>>, Failure> {
+        let key = self.key(key)?;
+        let changed = self.find(&key);
+        let (value, header) = match changed {
+            Some(at) => (None, self.work.records.entries[at].header()),
+            None => self.load(&key)?.unzip(),
+        };
+        let header = match header {
+            Some(header) if self.has_expired(&header) => {
+                self.expire(&key)?;
+                None
+            }
+            header => header,
+        };
+
+        let Some(header) = header else {
+            if counts {
+                self.count_miss(key.bytes);
+            }
+            return Ok(None);
+        };
+        if counts {
+            self.work.output.tally.hits += 1;
+        }
+
+        let bytes = match (value, changed) {
+            (Some(value), _) => Bytes::Store(value),
+            (None, Some(at)) => match &self.work.records.entries[at].now {
+                KeyState::Present { record, .. } => Bytes::Batch(record),
+                _ => unreachable!("a changed key with a header has a record"),
+            },
+            (None, None) => unreachable!("a header comes with its record"),
+        };
+        Ok(Some(Object { bytes, header }))
+    }
+
+    #[inline]
+    fn count_miss(&mut self, key: &[u8]) {
+        self.work.output.tally.misses += 1;
+        // `OBJECT` does not emit `keymiss` events.
+        if self.work.output.changes.all && !self.command.starts_with("object|") {
+            self.announce(key, Class::Missed, "keymiss");
+        }
+    }
+
+    /// Reads a key for the client. It counts as a hit or a miss even if the command writes.
+    ///
+    /// # Errors
+    /// Fails on a storage error.
+    pub fn read(&mut self, key: &[u8]) -> Result<Option<Object<'_>>, Failure> {
+        self.look_up(key, true)
+    }
+
+    /// Reads a key's header.
+    ///
+    /// # Errors
+    /// Fails on a storage error.
+    pub fn header(&mut self, key: &[u8]) -> Result<Option<Header>, Failure> {
+        Ok(self.get(key)?.map(|object| object.header))
+    }
+
+    /// Takes the header and payload of a collection's record, to change them. Returns `None` if there is no such key.
+    ///
+    /// # Errors
+    /// The key has another type, or the store fails.
+    pub fn collection(&mut self, key: &[u8], kind: Kind) -> Result<Option<(Header, Vec<u8>)>, Failure> {
+        let Some(object) = self.get(key)? else { return Ok(None) };
+        if object.header.kind != kind {
+            return Err(Failure::WRONG_TYPE);
+        }
+        Ok(Some((object.header, object.payload().to_vec())))
+    }
+
+    /// States that a key does not exist, so that the next write to it needs no lookup.
+    ///
+    /// # Errors
+    /// The key is locked.
+    pub(in crate::command) fn expect_absent(&mut self, key: &[u8]) -> Result<(), Failure> {
+        self.key(key)?;
+        self.work.memo.seen = Some(None);
+        Ok(())
+    }
+
+    /// Sets a key to a record: header, then the payload in parts. If it replaces a value, that value's elements are
+    /// deleted. A long string is split into elements, so that records stay small.
+    ///
+    /// # Errors
+    /// Fails on a storage error, or if the key is too long.
+    #[inline]
+    pub fn put(&mut self, key: &[u8], header: Header, payload: &[&[u8]]) -> Result<(), Failure> {
+        (self.shared.upkeep(header.kind).put)(self, key, header, payload)
+    }
+
+    /// Sets a key to a record of any length.
+    #[inline]
+    pub(in crate::command) fn put_record(
+        &mut self,
+        key: &[u8],
+        header: Header,
+        payload: &[&[u8]],
+    ) -> Result<(), Failure> {
+        if key.len() > USER_KEY_BYTES_MAX {
+            return Err(Failure::Message(format!("ERR key is longer than {USER_KEY_BYTES_MAX} bytes")));
+        }
+
+        let header = header.with_payload_offset();
+        let payload_bytes: usize = payload.iter().map(|part| part.len()).sum();
+        let mut record = self.work.records.buffer();
+        record.reserve(header.payload_at + payload_bytes);
+        header.encode(&mut record);
+        for part in payload {
+            record.extend_from_slice(part);
+        }
+
+        let key = self.key(key)?;
+        self.stage(&key, KeyState::Present { record, header })
+    }
+
+    /// Like [`put_record`](Self::put_record), with `front` followed by `rest` as the payload. Reuses the buffer in
+    /// `rest` if possible.
+    pub(in crate::command) fn put_changed_record(
+        &mut self,
+        key: &[u8],
+        header: Header,
+        front: &[u8],
+        mut rest: RecordPayload,
+    ) -> Result<(), Failure> {
+        let header = header.with_payload_offset();
+        let Some(mut record) = rest.take_with_front(header.payload_at + front.len()) else {
+            return self.put_record(key, header, &[front, &rest]);
+        };
+
+        // The key had a record, so it is not too long.
+        self.work.raw.clear();
+        header.encode(&mut self.work.raw);
+        self.work.raw.extend_from_slice(front);
+        record[..self.work.raw.len()].copy_from_slice(&self.work.raw);
+
+        let key = self.key(key)?;
+        self.stage(&key, KeyState::Present { record, header })
+    }
+
+    /// Changes the expiry of a key.
+    ///
+    /// # Errors
+    /// Fails on a storage error.
+    ///
+    /// # Panics
+    /// The key is absent.
+    pub fn set_expiry(&mut self, key: &[u8], expiry: Option<u64>) -> Result<(), Failure> {
+        let (header, payload, is_expensive) = self.record(key)?;
+        let may_change_again = header.expiry.is_some() || payload.len() > FIRST_EXPIRY_BYTES_MAX;
+        let may_split =
+            is_expensive && may_change_again && (expiry.is_some() || self.is_worth_detaching(payload.len()));
+        self.rewrite_record(key, Header { expiry, ..header }, &payload, may_split)
+    }
+
+    /// Sets the expiry of an existing key, and logs that. A time in the past removes the key.
+    pub(in crate::command) fn expire_at(&mut self, key: &[u8], at: i64) -> Result<(), Failure> {
+        match u64::try_from(at) {
+            Ok(at) if at > self.now_ms => {
+                self.set_expiry(key, Some(at))?;
+                self.notify(key, Class::Generic, "expire");
+                if self.is_logged() {
+                    self.propagate_as(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
+                }
+            }
+            _ => {
+                self.remove(key)?;
+                self.notify(key, Class::Generic, "del");
+                self.propagate_as(&[b"DEL", key]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a key with all its elements. Returns whether it existed.
+    ///
+    /// # Errors
+    /// Fails on a storage error.
+    pub fn remove(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        // This lookup is neither a hit nor a miss.
+        let reading = std::mem::replace(&mut self.reading, false);
+        let found = self.get(key).map(|object| object.is_some());
+        self.reading = reading;
+
+        let exists = match found {
+            Err(Failure::Store(error)) if is_corrupt_blob(&error) => return self.remove_corrupt_record(key),
+            found => found?,
+        };
+        if exists {
+            let key = self.key(key)?;
+            self.stage(&key, KeyState::Absent)?;
+        }
+        Ok(exists)
+    }
+
+    /// Removes a key whose record is in a blob file and corrupt, such as a long string from release 0.1.0.
+    ///
+    /// The expiry indexes supply the parts of the header that the commit needs. Such a large record rarely has
+    /// elements, but if it does, their id is lost and they stay on disk until the database is flushed.
+    #[cold]
+    fn remove_corrupt_record(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        let expiry = self.indexed_time(Zone::Expiry, key)?;
+        let fields = self.indexed_time(Zone::Fields, key)?;
+        let header = Header { expiry, fields, ..Header::new(Kind::Hash) };
+
+        let key = self.key(key)?;
+        self.work.memo.seen = Some(Some(header));
+        self.stage(&key, KeyState::Absent)?;
+        Ok(!self.has_expired(&header))
+    }
+
+    /// Searches a whole expiry index for `key`.
+    fn indexed_time(&self, zone: Zone, key: &[u8]) -> Result<Option<u64>, Failure> {
+        let (low, high) = format::epoch_range(zone, self.epoch);
+        let mut walk = self.store.walk(&low, &high, false)?;
+        while let Some(raw) = walk.key() {
+            if let Some((time, _, indexed)) = format::parse_time_key(zone, raw)
+                && indexed == key
+            {
+                return Ok(Some(time));
+            }
+            walk.next()?;
+        }
+        Ok(None)
+    }
+
+    /// Like [`remove`](Self::remove), but also records a `del` event if the key existed.
+    #[inline]
+    pub(in crate::command) fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        let existed = self.remove(key)?;
+        if existed {
+            self.notify(key, Class::Generic, "del");
+        }
+        Ok(existed)
+    }
+
+    /// Removes a key whose elements the caller has already deleted.
+    ///
+    /// # Errors
+    /// Fails on a storage error.
+    pub fn remove_record(&mut self, key: &[u8]) -> Result<(), Failure> {
+        let key = self.key(key)?;
+        self.stage_record(&key, KeyState::Absent)?;
+        Ok(())
+    }
+
+    /// Copies `from`, with its expiry, to key `to` of database `to_db`, and replaces any value there. `from` must
+    /// exist.
+    ///
+    /// # Errors
+    /// Fails on a storage error, or if the key is too long.
+    pub fn copy(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
+        self.put_elsewhere(from, to, to_db, true)
+    }
+
+    /// Writes the record at `from` to key `to` in `to_db`. If `copies` is set, its elements are duplicated too.
+    fn put_elsewhere(&mut self, from: &[u8], to: &[u8], to_db: usize, copies: bool) -> Result<(), Failure> {
+        let (mut header, mut payload, is_expensive) = self.record(from)?;
+        // A copy is treated as a fresh write, so a small value is stored inline again.
+        if copies
+            && let Some((id, size)) = header.split
+            && let Some(whole) = (self.shared.upkeep(header.kind).gather)(self, id, size, &payload)?
+        {
+            header.split = None;
+            payload = whole;
+        }
+
+        self.work.output.changes.replaces = true;
+        let from_db = self.db;
+        let from_epoch = self.epoch;
+
+        // The command's database must be reselected even on failure.
+        self.select(to_db);
+        let result = if copies {
+            self.put_copy(to, from_epoch, header, &payload)
+        } else {
+            self.rewrite_record(to, header, &payload, is_expensive)
+        };
+        self.select(from_db);
+        result
+    }
+
+    /// Sets a key to a record of `from_epoch`, with a copy of its elements.
+    fn put_copy(&mut self, key: &[u8], from_epoch: u32, mut header: Header, payload: &[u8]) -> Result<(), Failure> {
+        if let Some((id, size)) = header.split {
+            let copied_id = self.copy_elements(from_epoch, id, key)?;
+            header.split = Some((copied_id, size));
+        }
+        self.put(key, header, &[payload])
+    }
+
+    /// Renames `from` to `to` in database `to_db`, and replaces any value there. `from` must exist, and be another key.
+    ///
+    /// # Errors
+    /// Fails on a storage error, or if the key is too long.
+    pub fn rename(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
+        // Within a database, the elements keep their id. Moving to another database changes the store key prefix (the
+        // epoch), so they must be copied.
+        let keeps_elements = to_db == self.db;
+        self.put_elsewhere(from, to, to_db, !keeps_elements)?;
+        if keeps_elements {
+            return self.remove_record(from);
+        }
+
+        let key = self.key(from)?;
+        self.stage(&key, KeyState::Absent)
+    }
+
+    /// Removes a key if it has expired, and otherwise up to `limit` of its expired fields. Returns the number of
+    /// fields.
+    pub(in crate::command::db) fn remove_due_fields(&mut self, key: &[u8], limit: usize) -> Result<usize, Failure> {
+        match self.header(key)? {
+            Some(Header { kind, fields: Some(next), .. }) if next <= self.now_ms => {
+                (self.shared.upkeep(kind).remove_due_fields)(self, key, limit)
+            }
+            _ => Ok(0),
+        }
+    }
+
+    /// Returns the header that a key had in the store, if the batch has changed or removed that key since.
+    pub(in crate::command::db) fn header_before_batch(&mut self, key: &[u8]) -> Option<Header> {
+        let key = self.key(key).ok()?;
+        self.work.records.entries[self.find(&key)?].before
+    }
+
+    // --- internals ---------------------------------------------------------------------------------------------------
+
+    /// Returns a key with its hash, which is cached for the key used last.
+    #[inline]
+    pub(in crate::command::db) fn key<'a>(&mut self, bytes: &'a [u8]) -> Result<Key<'a>, Failure> {
+        let address = bytes.as_ptr() as usize;
+        let is_known = self.work.memo.address == address && self.work.memo.len == bytes.len();
+
+        // A name that the command has built may reuse the address of an earlier one, so hash it again.
+        if !is_known || self.reaches {
+            let planned = self.work.locks.planned.find(bytes);
+            let Key { hash, position, .. } = planned.unwrap_or_else(|| Key::of(bytes));
+            if !self.slots.contains(&format::slot_of_position(position)) {
+                return Err(Failure::CROSS_SLOT);
+            }
+            // Planned keys are already locked.
+            if planned.is_none() && !self.reach(hash) {
+                return Err(Failure::Unlocked);
+            }
+            self.work.memo = Memo { address, len: bytes.len(), hash, position, epoch: self.epoch, seen: None };
+        }
+
+        let memo = &mut self.work.memo;
+        if memo.epoch != self.epoch {
+            memo.epoch = self.epoch;
+            memo.seen = None;
+        }
+        Ok(Key { bytes, hash: memo.hash, position: memo.position })
+    }
+
+    /// Tries to lock a key unless the batch already holds it, and returns whether it is now locked.
+    fn reach(&mut self, hash: u64) -> bool {
+        let Some(locks) = &mut self.locks else { return true };
+        if locks.holds(hash) {
+            return true;
+        }
+
+        assert!(self.reaches, "{} accessed a key that is not in the plan", self.command);
+        locks.reach(hash, &mut self.work.locks.lacked)
+    }
+
+    /// Finds the entry of a key, if the batch has changed it.
+    #[inline]
+    fn find(&self, key: &Key<'_>) -> Option<usize> {
+        let at = self.work.records.find(self.epoch, key)?;
+        let is_changed = !matches!(self.work.records.entries[at].now, KeyState::Unchanged);
+        is_changed.then_some(at)
+    }
+
+    #[inline]
+    fn has_expired(&self, header: &Header) -> bool {
+        planted!(self, "cmd_expired_written_to" => if !self.reading { return false });
+        header.expired(self.now_ms)
+    }
+
+    /// Removes an expired key.
+    fn expire(&mut self, key: &Key<'_>) -> Result<(), Failure> {
+        self.exclude_readers()?;
+        let at = self.entry(key)?;
+        self.remove_expired(at, key.bytes);
+        Ok(())
+    }
+
+    /// Removes the expired key of an entry.
+    pub(in crate::command::db) fn remove_expired(&mut self, at: usize, key: &[u8]) {
+        let header = self.work.records.entries[at].header();
+        planted!(self, "cmd_expired_keeps_elements" => let header = None);
+        if let Some(Header { kind, split: Some((id, size)), .. }) = header {
+            (self.shared.upkeep(kind).delete_expired)(self, id, size);
+        }
+
+        self.notify(key, Class::Expired, "expired");
+        self.work.records.expired.push(at);
+        self.work.set(at, KeyState::Absent);
+        planted!(self, "cmd_expiry_unlogged" => return);
+        self.also_propagate(&[b"DEL", key]);
+    }
+
+    /// Reads a record from the store.
+    #[inline]
+    fn load(&mut self, key: &Key<'_>) -> Result<Option<(Value, Header)>, Failure> {
+        let is_known_absent = self.work.memo.seen == Some(None);
+        if key.bytes.len() > USER_KEY_BYTES_MAX || is_known_absent {
+            return Ok(None);
+        }
+
+        self.work.raw.clear();
+        format::put_record_key(&mut self.work.raw, self.epoch, key.position, key.bytes);
+        let found = match self.uses {
+            Some(uses) if !self.no_touch => {
+                let chance = self.seed ^ key.hash;
+                self.store.get_touched(&self.work.raw, &|touch| uses.again(touch, scatter(chance)))?
+            }
+            _ => self.store.get(&self.work.raw)?,
+        };
+
+        if !self.no_touch
+            && let Some(uses) = self.shared.last_uses()
+        {
+            uses.note(key.hash, self.now_ms, self.seed);
+        }
+
+        let Some(value) = found else {
+            self.work.memo.seen = Some(None);
+            return Ok(None);
+        };
+        let header = Header::decode(&value).ok_or_else(|| damaged("unknown kind of record"))?;
+        self.work.memo.seen = Some(Some(header));
+        Ok(Some((value, header)))
+    }
+
+    /// Returns an existing key's record, and whether it is expensive to rewrite and not yet modified by the batch.
+    fn record(&mut self, key: &[u8]) -> Result<(Header, RecordPayload, bool), Failure> {
+        let object = self.get(key)?.expect("the caller checked that the key exists");
+        let header = object.header;
+        let is_stored = object.is_stored();
+        let payload = object.into_payload();
+
+        let is_expensive = is_stored && header.split.is_none() && self.is_expensive_to_rewrite(payload.len());
+        Ok((header, payload, is_expensive))
+    }
+
+    /// Rewrites a payload under a new header or name. If `may_split` is set, the type may move it out of the record.
+    fn rewrite_record(&mut self, key: &[u8], header: Header, payload: &[u8], may_split: bool) -> Result<(), Failure> {
+        if may_split {
+            (self.shared.upkeep(header.kind).put_apart)(self, key, header, payload.to_vec())
+        } else {
+            self.put(key, header, &[payload])
+        }
+    }
+
+    /// Returns the entry of a key, and creates it if the batch has none.
+    #[inline]
+    fn entry(&mut self, key: &Key<'_>) -> Result<usize, Failure> {
+        if let Some(at) = self.work.records.find(self.epoch, key) {
+            return Ok(at);
+        }
+
+        let before = match self.work.memo.seen {
+            Some(seen) => seen,
+            None => self.load(key)?.map(|(_, header)| header),
+        };
+        Ok(self.work.records.insert(self.epoch, key, before))
+    }
+
+    /// Changes a key in the batch. Elements of the old record that the new one does not have are deleted.
+    #[inline]
+    fn stage(&mut self, key: &Key<'_>, now: KeyState) -> Result<(), Failure> {
+        let kept_id = match &now {
+            KeyState::Present { header, .. } => header.split.map(|(id, _)| id),
+            _ => None,
+        };
+        let old = self.stage_record(key, now)?;
+
+        let Some(Header { kind, split: Some((id, size)), .. }) = old else { return Ok(()) };
+        if kept_id == Some(id) {
+            return Ok(());
+        }
+        (self.shared.upkeep(kind).delete_elements)(self, id, size)
+    }
+
+    /// Stages a record change without touching its elements, and returns the previous header.
+    #[inline]
+    fn stage_record(&mut self, key: &Key<'_>, now: KeyState) -> Result<Option<Header>, Failure> {
+        self.assert_unshared();
+        let at = self.entry(key)?;
+        let mut old = self.work.records.entries[at].header();
+        if old.is_some_and(|old| self.has_expired(&old)) {
+            self.expire(key)?;
+            old = None;
+        }
+
+        let changes = &mut self.work.output.changes;
+        if changes.all {
+            let is_new = (old.is_none() || changes.replaces) && matches!(now, KeyState::Present { .. });
+            if is_new {
+                changes.note_new(self.db, key.bytes);
+            }
+        }
+
+        self.work.set(at, now);
+        Ok(old)
+    }
+}

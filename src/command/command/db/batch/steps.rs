@@ -1,0 +1,266 @@
+//! Writes large results in steps, so that a command needs little memory and never holds up other writers for long.
+//!
+//! A command builds its result under a new collection id and calls [`Ctx::step`] as it goes, which moves the buffered
+//! elements to the store. Readers cannot see them, because no record refers to the id until the batch commits. The
+//! first step also writes a [copy marker](crate::command::db::format::copy_key), a key that flags the id as unfinished.
+//! The commit deletes it.
+//!
+//! A large removal uses the same mechanism: it copies the remaining elements to a new id, and the commit drops the old
+//! id with one range deletion. [`Ctx::should_rewrite`] chooses between that and deleting elements individually.
+//!
+//! **Invariant:** elements without a record have a marker. A marker whose key is not locked belongs to a command that
+//! failed, was rolled back or was interrupted by a crash. [Maintenance](crate::command::db::upkeep::leftovers) deletes
+//! it along with its elements. **Tripped by** `cmd_step_unmarked`, `cmd_step_marker_kept` and `cmd_step_in_live_set`.
+//!
+//! **Limits:** the old and the new value both take disk space until the next compaction.
+
+use super::elements::Elements;
+use super::services::BatchServices;
+use crate::command::db::format::copy_key;
+use crate::command::db::{Ctx, records};
+use crate::command::store::Store;
+use crate::command::{Failure, Outcome};
+use crate::lsm::WriteBatch;
+use crate::planted;
+use aidb_engine::internal::WriteBatchExt;
+use std::ops::ControlFlow;
+
+/// The size of a step, and of a reply chunk.
+const STEP_BYTES: u64 = 256 << 10;
+/// The largest [string result](Ctx::keeps_in_batch) that a lone command commits at once, which delays other writers.
+const BATCHED_RESULT_BYTES_MAX: usize = 16 << 20;
+/// What an element counts in addition to its length. This also bounds the time that a step of tiny elements takes.
+pub(super) const ELEMENT_WEIGHT: usize = 64;
+
+/// The most operations in one store write of a step. Other writers wait while the engine inserts them.
+const WRITE_OPERATIONS_MAX: usize = 256;
+/// In a cluster, a command waits for a majority after this many steps.
+const UNREPLICATED_STEPS_MAX: u64 = 4;
+/// After this many steps, a command that adds data fails instead of using the disk space reserved for compactions.
+const STEPS_IN_RESERVE_MAX: u64 = 64;
+
+/// Counts elements until they fill a step.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::command) struct StepBudget(usize);
+
+impl StepBudget {
+    /// Counts an element, and breaks if the step is now full.
+    #[inline]
+    pub(in crate::command) fn spend(&mut self, bytes: usize) -> ControlFlow<()> {
+        self.0 = self.0.saturating_sub(bytes + ELEMENT_WEIGHT);
+        if self.is_spent() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    #[inline]
+    pub(in crate::command) fn is_spent(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Returns the remaining bytes.
+    pub(in crate::command) fn bytes(self) -> usize {
+        self.0
+    }
+}
+
+/// Writes elements to the store ahead of their batch.
+pub(super) struct StepWriter<'c> {
+    pub(super) store: &'c dyn Store,
+    pub(super) shared: &'c dyn BatchServices,
+    /// Whether the command may write to a nearly full disk.
+    pub(super) may_use_reserve: bool,
+    steps: u64,
+}
+
+impl StepWriter<'_> {
+    /// Writes one step, and clears `writes`. The first step under each id must begin with its marker,
+    /// because a step is not atomic.
+    pub(super) fn write(&mut self, writes: &mut WriteBatch) -> Outcome {
+        self.steps += 1;
+        if self.steps > STEPS_IN_RESERVE_MAX && !self.may_use_reserve && self.shared.is_disk_nearly_full() {
+            return Err(self.shared.space_refusal());
+        }
+        if self.steps.is_power_of_two() {
+            self.store.yield_thread();
+        }
+
+        let written = self.write_in_parts(writes);
+        self.shared.note_copy_marker();
+        written?;
+        if self.steps.is_multiple_of(UNREPLICATED_STEPS_MAX) {
+            self.store.await_replication()?;
+        }
+        Ok(())
+    }
+
+    fn write_in_parts(&self, writes: &mut WriteBatch) -> crate::base::Result<()> {
+        let operations_max = self.store.limit("cmd.step_operations", WRITE_OPERATIONS_MAX as u64) as usize;
+        if writes.len() <= operations_max {
+            return self.store.write(writes).map(drop);
+        }
+
+        writes.accepted()?;
+        let mut part = WriteBatch::new();
+        for (number, operation) in (1..).zip(writes.iter()) {
+            part.push(operation);
+            if part.len() == operations_max || number == writes.len() {
+                self.store.write(&mut part)?;
+            }
+        }
+        writes.clear();
+        Ok(())
+    }
+}
+
+impl<'c> Ctx<'c> {
+    /// Returns whether large commands work in steps. They do not if all data is in memory anyway.
+    #[inline]
+    pub(in crate::command) fn takes_steps(&self) -> bool {
+        self.trees.is_none() && self.shared.writes_in_steps()
+    }
+
+    /// Returns the budget for one step, which is unlimited unless the command [takes steps](Self::takes_steps).
+    #[inline]
+    pub(in crate::command) fn step_budget(&self) -> StepBudget {
+        StepBudget(if self.takes_steps() {
+            self.internal_limit("cmd.step_bytes", STEP_BYTES) as usize
+        } else {
+            usize::MAX
+        })
+    }
+
+    /// Returns whether a string result of `bytes` for `key` stays in the batch, and reserves memory for it if so. Steps
+    /// reach the WAL even if the batch goes on to replace or delete the result, which is how temporary bitmaps are used.
+    pub(in crate::command) fn keeps_in_batch(&self, key: &[u8], bytes: usize) -> Result<bool, Failure> {
+        if bytes / 4 <= self.step_budget().bytes() {
+            return Ok(true);
+        }
+
+        // The undo log holds the replaced result until the commit makes its copies. A script's may hold two.
+        let copies = self.work.collected.working_set.copies.max(2) + usize::from(self.is_called);
+        let bytes_max = if self.is_atomic() || self.work.locks.planned.repeats(key) {
+            self.attainable_bytes() / copies
+        } else {
+            (self.spare_bytes() / 16).min(BATCHED_RESULT_BYTES_MAX)
+        };
+        if bytes as u64 > self.internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64) {
+            return Ok(false);
+        }
+        // The first result reserves for its replacements too, because a later shortage would end the batch.
+        let reserved = self.work.changed_bytes() * self.work.collected.working_set.copies;
+        let needed = (bytes * copies).saturating_sub(reserved);
+        self.collected().hold_briefly(if self.is_called { needed.max(bytes) } else { needed })?;
+        Ok(true)
+    }
+
+    /// Lets other sessions run on another thread, because this command will take long.
+    pub(in crate::command) fn yield_thread(&self) {
+        self.store.yield_thread();
+    }
+
+    pub(super) fn step_writer(&self) -> StepWriter<'c> {
+        let may_use_reserve = self.is_replayed() || self.work.collected.is_cleanup;
+        StepWriter { store: self.store, shared: self.shared, may_use_reserve, steps: self.work.steps }
+    }
+
+    /// Writes the buffered elements of collection `id` to the store if they fill a step. The running command must have
+    /// created that id for `key`, and must either store it in a record or fail.
+    pub(in crate::command) fn step(&mut self, key: &[u8], id: u64) -> Outcome {
+        let step_bytes = self.step_budget().bytes();
+        // Take smaller steps once the batch is large, because each command leaves its last one in memory.
+        let is_batch_large = self.work.elements.weight() / 16 > step_bytes;
+        if self.work.elements.weight_since_step() < if is_batch_large { step_bytes / 32 } else { step_bytes } {
+            return Ok(());
+        }
+
+        let (low, high) = records::element_range(self.epoch, id);
+        self.reserve_changes()?;
+        self.write_step(key, id, |elements, writes| elements.take_step(&low, &high, writes))
+    }
+
+    fn write_step(&mut self, key: &[u8], id: u64, fill: impl FnOnce(&mut Elements, &mut WriteBatch)) -> Outcome {
+        let mut writes = WriteBatch::new();
+        let marker = copy_key(self.epoch, id);
+        let is_first = self.work.elements.get(&marker).is_none();
+        planted!(self, "cmd_step_unmarked" => let is_first = false);
+        planted!(self, "cmd_step_marker_kept" => let is_first = { writes.put(&marker, key); false });
+        if is_first {
+            writes.put(&marker, key);
+        }
+        fill(&mut self.work.elements, &mut writes);
+        // This comes last, because a step only drops the undo entries at the end of the log.
+        if is_first {
+            self.delete_element(&marker);
+        }
+
+        self.step_writer().write(&mut writes)?;
+        self.work.steps += 1;
+        Ok(())
+    }
+
+    /// Returns how many more elements with names of `name_bytes` the batch can delete individually.
+    pub(in crate::command) fn deletions_max(&self, name_bytes: usize) -> u64 {
+        if !self.takes_steps() {
+            return u64::MAX;
+        }
+
+        // Small removals never cause a rewrite, however full the batch is.
+        let in_one_step = self.step_budget().bytes() / (name_bytes + ELEMENT_WEIGHT);
+        (self.spare_bytes() / self.deletion_bytes(name_bytes)).max(in_one_step) as u64
+    }
+
+    /// Returns whether to copy the `kept` elements of a collection instead of deleting the `removed` ones, either
+    /// because that is cheaper or because the deletions do not fit in memory. An average element has `element_bytes`,
+    /// of which `name_bytes` are in its store key.
+    pub(in crate::command) fn should_rewrite(
+        &self,
+        removed: u64,
+        kept: u64,
+        element_bytes: usize,
+        name_bytes: usize,
+    ) -> bool {
+        let deleted_weight = removed.saturating_mul((ELEMENT_WEIGHT + name_bytes) as u64);
+        // Copying an element costs at least twice as much as deleting one.
+        let copied_weight = kept.saturating_mul(2 * (ELEMENT_WEIGHT + element_bytes) as u64);
+        if deleted_weight <= self.step_budget().bytes() as u64 {
+            return false;
+        }
+        removed > self.deletions_max(name_bytes)
+            || copied_weight <= deleted_weight && !self.shared.is_disk_nearly_full()
+    }
+
+    /// Copies collection `id` to a new id, under which any number of its elements can be changed in steps.
+    pub(in crate::command) fn relocate(&mut self, key: &[u8], id: u64) -> Result<u64, Failure> {
+        self.copy_elements(self.epoch, id, key)
+    }
+
+    /// Copies collection `id` in `epoch` to a new id for `key`, in the selected database. Returns that id.
+    pub(super) fn copy_elements(&mut self, epoch: u32, id: u64, key: &[u8]) -> Result<u64, Failure> {
+        let new_id = self.new_id(key)?;
+        let prefix = self.element_prefix(new_id);
+        let (low, high) = records::element_range(epoch, id);
+        let mut source = super::large_reply::ElementCursor::new(low, high, false, u64::MAX);
+        let mut copies = Vec::new();
+        loop {
+            let is_complete = source.visit(self, self.step_budget(), |raw, value| {
+                copies.push(([&prefix, &raw[prefix.len()..]].concat(), value.to_vec()));
+                Ok(())
+            })?;
+            if is_complete {
+                break;
+            }
+
+            // Full steps bypass the overlay, because nothing reads them first.
+            self.write_step(key, new_id, |_, writes| {
+                for (raw, value) in copies.drain(..) {
+                    writes.put(raw, value);
+                }
+            })?;
+        }
+
+        for (raw, value) in copies {
+            self.put_element(&raw, value);
+        }
+        self.step(key, new_id)?;
+        Ok(new_id)
+    }
+}

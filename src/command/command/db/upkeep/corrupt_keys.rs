@@ -1,0 +1,117 @@
+//! Finds and deletes the keys that have a corrupt value in a blob file, for the server's `CORRUPTION` command.
+//!
+//! The engine's own discard would delete a single chunk or member, which leaves zeros in a string or a wrong length in
+//! a collection. So the whole key is deleted here, in a batch that replicas and clients see as a `DEL`.
+//!
+//! **Invariant:** a key is deleted only if it is still unreadable under its lock. **Checked by**
+//! `corrupt_keys_of_every_type_are_found_and_deleted`.
+
+use crate::base::{Error, Result};
+use crate::command::Failure;
+use crate::command::db::{Context, Ctx, Databases, Plan, damaged, records};
+use crate::command::model::format::{Header, Zone};
+use crate::command::store::Store;
+use crate::env::Env;
+use aidb_engine::internal::is_corrupt_blob;
+use std::collections::BTreeSet;
+
+impl<E: Env> Databases<E> {
+    /// Reads a snapshot of all data, and returns the database and name of each key with a corrupt value.
+    ///
+    /// # Errors
+    /// An I/O error, or corruption in a table.
+    pub(crate) fn corrupt_keys(&self) -> Result<Vec<(usize, Vec<u8>)>> {
+        let state = self.locks.layout();
+        let epochs = state.layout().epochs;
+        let store = self.store.freeze()?;
+        drop(state);
+
+        let mut found = Vec::new();
+        for (db, epoch) in epochs.into_iter().enumerate().take(self.count()) {
+            found.extend(corrupt_keys_in(&*store, epoch)?.into_iter().map(|key| (db, key)));
+        }
+        Ok(found)
+    }
+
+    /// Deletes `key` if it has a corrupt value, calls `notify` under its lock, and returns whether it was deleted.
+    ///
+    /// # Errors
+    /// Fails on a storage error, or if these databases follow a master.
+    pub(crate) fn discard_if_corrupt(
+        &self,
+        db: usize,
+        key: &[u8],
+        context: Context,
+        notify: &mut dyn FnMut(&Plan),
+    ) -> Result<bool> {
+        let mut plan = Plan::new();
+        plan.add_key(key);
+        let mut batch = self.begin(&mut plan, context);
+        if self.following.has_master() {
+            return Err(Error::invalid_argument("this server has become a replica"));
+        }
+
+        batch.begin_command();
+        let is_deleted = delete_if_corrupt(&mut batch.ctx(db), key).map_err(Failure::into_error)?;
+        // Stream consumers that are blocked on the key must be woken with an error.
+        batch.serve(0);
+        batch.commit_and_notify(notify).map_err(|failure| failure.error().clone())?;
+        Ok(is_deleted)
+    }
+}
+
+fn delete_if_corrupt(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
+    ctx.no_touch();
+    let is_corrupt = match ctx.header(key) {
+        Ok(Some(Header { split: Some((id, _)), .. })) => {
+            !corrupt_ids(ctx.store, records::element_range(ctx.epoch, id))?.is_empty()
+        }
+        Ok(_) => false,
+        Err(Failure::Store(error)) if is_corrupt_blob(&error) => true,
+        Err(failure) => return Err(failure),
+    };
+
+    let is_deleted = is_corrupt && ctx.delete(key)?;
+    if is_deleted {
+        ctx.also_propagate(&[b"DEL", key]);
+    }
+    Ok(is_deleted)
+}
+
+fn corrupt_keys_in(store: &dyn Store, epoch: u32) -> Result<Vec<Vec<u8>>> {
+    let ids = corrupt_ids(store, records::epoch_range(Zone::Element, epoch))?;
+    let has_corrupt_element =
+        |record: &[u8]| Header::decode(record).and_then(|header| header.split).is_some_and(|(id, _)| ids.contains(&id));
+
+    let mut keys = Vec::new();
+    let (low, high) = records::epoch_range(Zone::Record, epoch);
+    let mut walk = store.walk(&low, &high, false)?;
+    while let Some(raw) = walk.key() {
+        if unless_corrupt(walk.value())?.is_none_or(has_corrupt_element) {
+            let (_, key) = records::parse_record_key(raw).ok_or_else(|| damaged("malformed record key"))?;
+            keys.push(key.to_vec());
+        }
+        walk.next()?;
+    }
+    Ok(keys)
+}
+
+/// Returns the ids of the collections that have a corrupt element in a range of store keys.
+fn corrupt_ids(store: &dyn Store, (low, high): (Vec<u8>, Vec<u8>)) -> Result<BTreeSet<u64>> {
+    let mut ids = BTreeSet::new();
+    let mut walk = store.walk(&low, &high, false)?;
+    while let Some(raw) = walk.key() {
+        if unless_corrupt(walk.value())?.is_none() {
+            ids.extend(records::id_of(raw));
+        }
+        walk.next()?;
+    }
+    Ok(ids)
+}
+
+fn unless_corrupt(value: Result<&[u8]>) -> Result<Option<&[u8]>> {
+    match value {
+        Err(error) if is_corrupt_blob(&error) => Ok(None),
+        value => value.map(Some),
+    }
+}

@@ -1,0 +1,248 @@
+//! [`DiskEviction`] evicts a given number of bytes from on-disk databases. The server runs it on a background thread to
+//! enforce `maxdisk`.
+//!
+//! Sampling random keys for every victim, as the [in-memory evictor](super::maxmemory) does, would cost several disk
+//! seeks each. Instead, each eviction run (a *round*) samples a few hundred keys once and ranks them by how cold they
+//! are, which yields a cutoff rank. An [`EvictionHand`] then sweeps the keys sequentially, as in the CLOCK algorithm,
+//! and evicts those that reach this cutoff. Because the cutoff is global, the sweep passes over a hot database or hash
+//! tag. The `volatile-*` policies sweep the expiry index, and `volatile-ttl` simply takes its first entries.
+//!
+//! **Invariant:** a round evicts only keys eligible under the policy, and stops once it has met its byte target.
+//! **Checked by** `each_policy_evicts_its_coldest_keys_from_disk`.
+
+use super::leftovers::copy_markers;
+use super::maxmemory::{Candidate, GROUP_MAX, evict_if, is_by_use, plan_of, sample_database};
+use crate::base::Result;
+use crate::base::hash::scatter;
+use crate::command::db::format::parse_copy_key;
+use crate::command::db::{Context, Databases, Db, Plan, damaged, records};
+use crate::command::model::eviction::{By, MaxMemory, Policy};
+use crate::command::model::format::{Header, Zone};
+use crate::env::Env;
+use crate::lsm::Engine;
+use aidb_engine::internal::EngineExt;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The cutoff is estimated from this many seeks, each of which reads a few adjacent keys.
+const PROBES: u64 = 32;
+const KEYS_PER_PROBE: usize = 8;
+/// Maximum number of keys that one step examines.
+const SWEPT_KEYS_MAX: usize = 1024;
+
+/// Where the sweep continues. It outlives a round, so that all keys are examined equally often.
+#[derive(Debug, Default)]
+pub struct EvictionHand {
+    db: usize,
+    /// The next store key, without its per-database prefix (zone and epoch).
+    suffix: Vec<u8>,
+}
+
+/// One round of eviction.
+pub struct DiskEviction<'r, E: Env> {
+    databases: &'r Databases<E>,
+    engine: &'r Engine<E>,
+    policy: Policy,
+    /// The time at which keys are ranked, and the seed that breaks ties.
+    begun: Context,
+    /// Each database's epoch and number of evictable keys when the round began.
+    dbs: Vec<(u32, u64)>,
+    /// The lowest [score](Self::score) that is evicted.
+    cutoff: u64,
+    left_bytes: u64,
+    /// How many times the hand has reached the end of a database.
+    swept_dbs: usize,
+}
+
+impl<'r, E: Env> DiskEviction<'r, E> {
+    /// Estimates the flushed size of sort runs and uncommitted results, which the engine counts as live data.
+    ///
+    /// # Errors
+    /// Any storage error.
+    pub fn temporary_bytes(databases: &Databases<E>, engine: &Engine<E>) -> Result<u64> {
+        let markers = copy_markers(&*databases.store)?;
+        let ids = markers.iter().filter_map(|(marker, _)| parse_copy_key(marker));
+        Ok(ids.map(|(epoch, id)| engine.bytes_freed_by(&[], Some(records::element_range(epoch, id)))).sum())
+    }
+
+    /// Starts a round that shrinks the flushed live data in `engine` to `settings.bytes`. Returns `None` if the policy
+    /// covers no key.
+    ///
+    /// # Errors
+    /// Fails on a storage error.
+    pub fn begin(
+        databases: &'r Databases<E>,
+        engine: &'r Engine<E>,
+        settings: MaxMemory,
+        context: Context,
+    ) -> Result<Option<Self>> {
+        let policy = settings.policy;
+        let evictable = |db: &Db| if policy.volatile { db.counts().1 } else { db.counts().0 };
+        let dbs: Vec<_> = databases.sizes.lock().iter().map(|db| (db.epoch, evictable(db))).collect();
+        if policy.by == By::Nothing || dbs.iter().all(|(_, keys)| *keys == 0) {
+            return Ok(None);
+        }
+
+        let live_bytes = engine.disk_usage().live_bytes.saturating_sub(Self::temporary_bytes(databases, engine)?);
+        let left_bytes = live_bytes.saturating_sub(settings.bytes);
+        let mut round =
+            DiskEviction { databases, engine, policy, begun: context, dbs, cutoff: 0, left_bytes, swept_dbs: 0 };
+
+        if policy.by != By::Expiry {
+            // Just ahead of the hand, cold keys are twice as common as on average. This share therefore examines about
+            // `samples` keys per eviction. A large excess raises it, to avoid many sweeps.
+            let share = (0.5 / settings.samples.max(1) as f64).max(0.5 * left_bytes as f64 / live_bytes.max(1) as f64);
+            let scores = round.sample_scores()?;
+            round.cutoff = scores.iter().nth_back((scores.len() as f64 * share) as usize).copied().unwrap_or(0);
+        }
+        Ok(Some(round))
+    }
+
+    /// Evicts a bounded number of keys in one batch, and calls `notify` under its locks. Returns false once the round is
+    /// over: it has freed its bytes or examined every key, or a database was flushed or swapped.
+    ///
+    /// The caller must hold no locks.
+    ///
+    /// # Errors
+    /// Fails on a storage error. Keys evicted by earlier steps stay evicted.
+    pub fn step(&mut self, hand: &mut EvictionHand, context: Context, notify: &mut dyn FnMut(&Plan)) -> Result<bool> {
+        let databases = self.databases;
+        let mut chosen = match self.policy.by {
+            By::Expiry => databases.evictor.soonest(databases, GROUP_MAX as usize)?,
+            _ => self.sweep(hand)?,
+        };
+
+        // Wait for locked keys only if there is nothing else to evict.
+        let is_free = |candidate: &Candidate| databases.locks.is_free(&candidate.key);
+        if chosen.iter().any(is_free) {
+            chosen.retain(is_free);
+        }
+
+        let mut plan = plan_of(&chosen);
+        let batch = databases.begin(&mut plan, context);
+        let has_same_epochs = databases.sizes.lock().iter().map(|db| db.epoch).eq(self.dbs.iter().map(|db| db.0));
+        if !has_same_epochs || databases.following.has_master() {
+            return Ok(false);
+        }
+
+        let evicted = evict_if(batch, self.policy, &chosen, notify, |ctx, Candidate { key, .. }, header| {
+            let is_victim = self.left_bytes > 0 && self.score(key) >= self.cutoff;
+            if is_victim {
+                self.left_bytes = self.left_bytes.saturating_sub(self.stored_bytes(ctx.epoch, key, header));
+            }
+            Ok(is_victim)
+        })?;
+
+        let has_more = if self.policy.by == By::Expiry { evicted > 0 } else { self.swept_dbs <= self.dbs.len() };
+        Ok(has_more && self.left_bytes > 0)
+    }
+
+    /// Orders keys for eviction, highest first: by their rank, and randomly within a rank.
+    fn score(&self, key: &[u8]) -> u64 {
+        let hash = records::key_hash(key);
+        let rank = match self.databases.evictor.uses().on_disk() {
+            Some(uses) if is_by_use(self.policy) => uses.rank(hash, self.begun.now_ms),
+            _ => 0,
+        };
+        u64::from(rank) << 32 | scatter(hash ^ self.begun.seed) >> 32
+    }
+
+    /// Returns the store range that lists the evictable keys in `epoch`.
+    fn range(&self, epoch: u32) -> (Vec<u8>, Vec<u8>) {
+        records::epoch_range(if self.policy.volatile { Zone::Expiry } else { Zone::Record }, epoch)
+    }
+
+    /// Returns the scores of some random keys, weighting each database by its size.
+    fn sample_scores(&self) -> Result<BTreeSet<u64>> {
+        let mut probes = BTreeMap::<u32, Vec<u64>>::new();
+        for seed in (0..PROBES).map(|probe| scatter(self.begun.seed.wrapping_add(probe))) {
+            if let Some((_, epoch)) = sample_database(&self.dbs, seed) {
+                probes.entry(epoch).or_default().push(seed);
+            }
+        }
+
+        let store = &*self.databases.store;
+        let mut scores = BTreeSet::new();
+        for (epoch, seeds) in probes {
+            let (low, high) = self.range(epoch);
+            let edge = |backward| store.walk(&low, &high, backward).map(|walk| walk.key().map(<[u8]>::to_vec));
+            let (Some(first), Some(last)) = (edge(false)?, edge(true)?) else { continue };
+
+            for seed in seeds {
+                // Keys may be clustered, so skip those that were sampled already, and wrap around at the end.
+                let wanted = scores.len() + KEYS_PER_PROBE;
+                for from in [&records::key_between(&first, &last, seed), &first] {
+                    if scores.len() == wanted {
+                        break;
+                    }
+                    let mut walk = store.walk(from, &high, false)?;
+                    while scores.len() < wanted
+                        && let Some(raw) = walk.key()
+                    {
+                        scores.insert(self.score(user_key(raw)?));
+                        walk.next()?;
+                    }
+                }
+            }
+        }
+        Ok(scores)
+    }
+
+    /// Advances the hand and returns the keys that reach the cutoff, coldest first.
+    fn sweep(&mut self, hand: &mut EvictionHand) -> Result<Vec<Candidate>> {
+        while self.dbs[hand.db].1 == 0 {
+            self.enter_next_db(hand);
+        }
+
+        let databases = self.databases;
+        let (low, high) = self.range(self.dbs[hand.db].0);
+        let mut walk = databases.store.walk(&[&low[..], &hand.suffix].concat(), &high, false)?;
+        let mut chosen = Vec::new();
+        for _ in 0..SWEPT_KEYS_MAX {
+            let Some(raw) = walk.key() else { break };
+            let key = user_key(raw)?;
+            let score = self.score(key);
+            if score >= self.cutoff {
+                chosen.push(Candidate { rank: (score >> 32) as u32, db: hand.db, key: key.to_vec(), touch: 0 });
+            }
+
+            walk.next()?;
+            if chosen.len() == GROUP_MAX as usize {
+                break;
+            }
+        }
+
+        match walk.key() {
+            Some(raw) => hand.suffix = raw[low.len()..].to_vec(),
+            None => self.enter_next_db(hand),
+        }
+        chosen.sort_by_key(|candidate| Reverse(candidate.rank));
+        Ok(chosen)
+    }
+
+    fn enter_next_db(&mut self, hand: &mut EvictionHand) {
+        *hand = EvictionHand { db: (hand.db + 1) % self.dbs.len(), suffix: Vec::new() };
+        self.swept_dbs += 1;
+    }
+
+    /// Estimates the compressed size of a key's record, expiry index entry and elements.
+    fn stored_bytes(&self, epoch: u32, key: &[u8], header: &Header) -> u64 {
+        let position = records::position(key, records::key_hash(key));
+        let mut record_key = Vec::new();
+        records::put_record_key(&mut record_key, epoch, position, key);
+
+        let mut keys = vec![record_key];
+        if let Some(expiry) = header.expiry {
+            let mut expiry_key = Vec::new();
+            records::put_expiry_key(&mut expiry_key, epoch, expiry, position, key);
+            keys.push(expiry_key);
+        }
+        self.engine.bytes_freed_by(&keys, header.split.map(|(id, _)| records::element_range(epoch, id)))
+    }
+}
+
+/// Returns the user key within the store key of a record or an expiry index entry.
+fn user_key(raw: &[u8]) -> Result<&[u8]> {
+    let in_record = records::parse_record_key(raw).map(|(_, key)| key);
+    in_record.or_else(|| Some(records::parse_expiry_key(raw)?.2)).ok_or_else(|| damaged("malformed store key"))
+}

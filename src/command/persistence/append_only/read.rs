@@ -1,0 +1,182 @@
+//! [`Reader`]: reads the commands of a log file in order. The file may have any length.
+//!
+//! It buffers at least 256 KiB, or the longest command if that is larger. The file must not change while it is being
+//! read.
+//!
+//! **Torn tail or corruption?** An incomplete last command normally means a crash during the write, and is truncated. A
+//! corrupt length in the middle of the file looks the same, because the command then appears to run past the end. The
+//! reader therefore searches past the start of the incomplete command for a complete one that is followed by another
+//! command or the end of the file. If it finds one, it reports corruption and nothing is truncated. An argument that
+//! itself contains log data can cause a false positive, but never data loss.
+
+use super::format::{Found, parse};
+use crate::base::{Error, Result};
+use crate::env::{Disk, DiskFile, OpenMode};
+use aidb_engine::internal::ErrorExt;
+use std::ops::Range;
+use std::path::Path;
+
+/// The number of bytes in each read.
+const CHUNK_BYTES: usize = 256 << 10;
+/// The overlap between chunks when searching for a valid command after a torn one.
+const OVERLAP_BYTES: usize = 64 << 10;
+
+/// The outcome of advancing a [`Reader`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// A command: see [`Reader::args`].
+    Command,
+    /// The file ended cleanly at a command boundary.
+    End,
+    /// The file ends with an incomplete command, which starts at [`Reader::offset`].
+    Torn,
+}
+
+/// A buffered, sequential reader for the commands in one log file.
+#[derive(Debug)]
+pub struct Reader<'p, F> {
+    file: F,
+    path: &'p Path,
+    file_bytes: u64,
+    /// The offset of `buffer` in the file.
+    buffer_offset: u64,
+    buffer: Vec<u8>,
+    /// The offset of the next command in `buffer`.
+    next: usize,
+    /// The offset in `buffer` of the command just read. The ranges in `args` are relative to it.
+    last: usize,
+    args: Vec<Range<usize>>,
+}
+
+impl<'p, F: DiskFile> Reader<'p, F> {
+    /// Opens the log at `path`, whose commands begin at `offset`.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn open<D: Disk<File = F>>(disk: &D, path: &'p Path, offset: u64) -> Result<Reader<'p, F>> {
+        let opened = disk.open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
+        let (file_bytes, file) = opened.map_err(|error| Error::io("open", path, error))?;
+        let buffer = Vec::new();
+        let args = Vec::new();
+        Ok(Reader { file, path, file_bytes, buffer_offset: offset, buffer, next: 0, last: 0, args })
+    }
+
+    /// Reads the next command.
+    ///
+    /// # Errors
+    /// [`Persistence`](crate::ErrorKind::Persistence) if the log is corrupt, or an I/O error.
+    pub fn step(&mut self) -> Result<Step> {
+        self.step_with(&mut |_| ())
+    }
+
+    /// Like [`step`](Self::step), but passes each annotation that precedes the command to `on_annotation`.
+    pub(super) fn step_with(&mut self, on_annotation: &mut dyn FnMut(&[u8])) -> Result<Step> {
+        loop {
+            self.last = self.next;
+            match parse(&self.buffer[self.next..], &mut self.args) {
+                Ok(Found::Command(bytes)) => {
+                    self.next += bytes;
+                    return Ok(Step::Command);
+                }
+                Ok(Found::Remark(bytes)) => {
+                    self.next += bytes;
+                    on_annotation(&self.buffer[self.last..self.next]);
+                }
+                Ok(Found::Part(_)) if self.offset() >= self.file_bytes => return Ok(Step::End),
+                Ok(Found::Part(min_len)) if min_len > self.file_bytes - self.offset() => return self.classify_tail(),
+                Ok(Found::Part(min_len)) => self.fill(min_len as usize)?,
+                Err(error) => {
+                    let what = format_args!("corrupt log: expected {}", error.expected);
+                    return Err(Error::persistence(self.path, self.offset() + error.at as u64, what));
+                }
+            }
+        }
+    }
+
+    /// Returns the file offset of the item just read.
+    pub fn offset(&self) -> u64 {
+        self.buffer_offset + self.last as u64
+    }
+
+    /// Returns the offset of the next command in the file.
+    pub fn end(&self) -> u64 {
+        self.buffer_offset + self.next as u64
+    }
+
+    /// Returns the name and arguments of the command just read.
+    pub fn args(&self) -> impl Iterator<Item = &[u8]> {
+        let command = &self.buffer[self.last..];
+        self.args.iter().map(|arg| &command[arg.clone()])
+    }
+
+    /// Buffers at least `bytes` bytes, starting at the next command. The file must be long enough.
+    fn fill(&mut self, bytes: usize) -> Result<()> {
+        self.buffer.drain(..self.next);
+        self.buffer_offset += self.next as u64;
+        self.next = 0;
+        self.last = 0;
+        let filled = self.buffer.len();
+        // Double the buffer, since a command with many arguments is parsed again after each read.
+        let target_len = bytes.max(filled * 2).max(CHUNK_BYTES) as u64;
+        self.buffer.resize(target_len.min(self.file_bytes - self.buffer_offset) as usize, 0);
+        self.read(filled)
+    }
+
+    /// Fills the rest of the buffer, after its first `filled` bytes.
+    fn read(&mut self, filled: usize) -> Result<()> {
+        let read = self.file.read_exact_at(&mut self.buffer[filled..], self.buffer_offset + filled as u64);
+        read.map_err(|error| Error::read(self.path, error))
+    }
+
+    /// Distinguishes a torn tail from corruption.
+    fn classify_tail(&mut self) -> Result<Step> {
+        let torn = self.offset();
+        if let Some(next) = self.find_command_after(torn)? {
+            let what = format_args!(
+                "corrupt log: this command has a wrong length, because another one starts at offset {next}. \
+             If that is part of its value, truncate the file at offset {torn} to load the preceding commands"
+            );
+            return Err(Error::persistence(self.path, torn, what));
+        }
+
+        // The search reused the buffer, so discard it and rewind to the torn command.
+        self.buffer_offset = torn;
+        self.next = 0;
+        self.last = 0;
+        self.buffer.clear();
+        Ok(Step::Torn)
+    }
+
+    /// Finds a complete command after `from`. Returns its offset.
+    fn find_command_after(&mut self, from: u64) -> Result<Option<u64>> {
+        let mut args = Vec::new();
+        self.buffer_offset = from + 1;
+        while self.buffer_offset < self.file_bytes {
+            let bytes = (self.file_bytes - self.buffer_offset).min((CHUNK_BYTES + OVERLAP_BYTES) as u64) as usize;
+            self.buffer.resize(bytes, 0);
+            self.read(0)?;
+            let is_last = self.buffer_offset + bytes as u64 == self.file_bytes;
+            let mut at = 0;
+            while let Some(found) = self.buffer[at..].windows(3).position(|window| window == b"\r\n*") {
+                at += found + 2;
+                let rest = &self.buffer[at..];
+                if let Ok(Found::Command(len)) = parse(rest, &mut args)
+                    && is_command_name(&rest[args[0].clone()])
+                    && rest.get(len).map_or(is_last, |next| b"*#".contains(next))
+                {
+                    return Ok(Some(self.buffer_offset + at as u64));
+                }
+            }
+
+            if is_last {
+                break;
+            }
+            self.buffer_offset += CHUNK_BYTES as u64;
+        }
+        Ok(None)
+    }
+}
+
+fn is_command_name(word: &[u8]) -> bool {
+    (1..=32).contains(&word.len()) && word.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(byte))
+}

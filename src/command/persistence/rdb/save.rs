@@ -1,0 +1,207 @@
+//! [`Saver`] writes a snapshot to disk or streams it to a sink. A file is renamed into place only once it is complete
+//! and durable.
+
+use super::format::{self, VERSION};
+use super::module::Field;
+use super::write::{Body, put_about, put_header, put_key_metadata, temporary};
+use crate::base::checksum::Crc64;
+use crate::base::coding::put_u64;
+use crate::base::{Error, Result};
+use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
+use crate::persistence::value::{KeyUse, Shape};
+use crate::planted;
+use aidb_engine::internal::ExportGuard;
+use std::path::{Path, PathBuf};
+
+/// Output is buffered until it reaches this size.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// A callback that receives a snapshot in chunks. Returning an error aborts the save.
+pub type Sink = Box<dyn FnMut(&[u8]) -> Result<()>>;
+
+/// Options for writing a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SaveOptions {
+    /// Whether to compress long strings, trading CPU time for space.
+    pub compresses: bool,
+    /// Whether to end the file with a checksum. Without one, corruption is detected only if it breaks the file
+    /// structure.
+    pub has_checksum: bool,
+}
+
+impl Default for SaveOptions {
+    fn default() -> SaveOptions {
+        SaveOptions { compresses: true, has_checksum: true }
+    }
+}
+
+/// Writes a snapshot to a file or sink. Dropping it unfinished leaves no file behind.
+pub struct Saver<E: Env> {
+    target: Target<E>,
+    version: u16,
+    written: u64,
+    crc: Crc64,
+    options: SaveOptions,
+    /// The output buffer, which [`spill`](Self::spill) drains.
+    pub out: Vec<u8>,
+}
+
+enum Target<E: Env> {
+    File(TargetFile<E>),
+    Sink(Sink),
+}
+
+struct TargetFile<E: Env> {
+    env: E,
+    path: PathBuf,
+    temporary: PathBuf,
+    file: <E::Disk as Disk>::File,
+    guard: ExportGuard,
+    finished: bool,
+}
+
+impl<E: Env> Saver<E> {
+    /// Creates a snapshot for `path`, whose directory must exist.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn create(env: &E, path: &Path) -> Result<Saver<E>> {
+        Saver::create_as(env, path, VERSION)
+    }
+
+    /// Like [`create`](Self::create), but writes the given RDB version. Use
+    /// [`VERSION_CHECKED`](format::VERSION_CHECKED) if other data will follow the snapshot.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn create_as(env: &E, path: &Path, version: u16) -> Result<Saver<E>> {
+        Saver::create_guarded(env, path, version, ExportGuard::default())
+    }
+
+    /// Like [`create_as`](Self::create_as), but asks `guard` before each write.
+    pub(crate) fn create_guarded(env: &E, path: &Path, version: u16, guard: ExportGuard) -> Result<Saver<E>> {
+        let path = env.disk().absolute(path);
+        let temporary = temporary(&path, env.rand_u64());
+        let file =
+            env.disk().open(&temporary, OpenMode::CreateNew).map_err(|error| Error::io("create", &temporary, error))?;
+        let target = TargetFile { env: env.clone(), path, temporary, file, guard, finished: false };
+        Ok(Saver::begin(Target::File(target), version, env.wall().millis() / 1000))
+    }
+
+    /// Streams a snapshot to `sink`. The output is deterministic for the same data and `created_seconds`.
+    pub fn to_sink(sink: Sink, version: u16, created_seconds: u64) -> Saver<E> {
+        Saver::begin(Target::Sink(sink), version, created_seconds)
+    }
+
+    fn begin(target: Target<E>, version: u16, created_seconds: u64) -> Saver<E> {
+        let mut out = Vec::with_capacity(BUFFER_BYTES + (BUFFER_BYTES >> 2));
+        put_header(&mut out, version);
+        put_about(&mut out, "aidb-ver", env!("CARGO_PKG_VERSION"));
+        put_about(&mut out, "redis-bits", "64");
+        put_about(&mut out, "ctime", &created_seconds.to_string());
+        Saver { target, version, written: 0, crc: Crc64::redis(), options: SaveOptions::default(), out }
+    }
+
+    /// Sets the options. Must be called before the first key is written.
+    #[must_use]
+    pub fn with_options(mut self, options: SaveOptions) -> Saver<E> {
+        self.options = options;
+        self
+    }
+
+    /// Returns the options in use.
+    pub fn options(&self) -> SaveOptions {
+        self.options
+    }
+
+    /// Starts a key, using the encoding that the snapshot's version and options require.
+    pub(crate) fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, usage: KeyUse, shape: Shape) -> Body {
+        put_key_metadata(&mut self.out, expiry, usage);
+        Body::of_key_in(&mut self.out, self.version, key, None, shape, self.options.compresses)
+    }
+
+    /// Appends a module field. [`Field::Begin`] also starts the key.
+    pub(crate) fn put_field(&mut self, key: &[u8], expiry: Option<u64>, usage: KeyUse, field: Field<'_>) {
+        if matches!(field, Field::Begin(_)) {
+            put_key_metadata(&mut self.out, expiry, usage);
+        }
+        field.put(&mut self.out, Some(key), self.options.compresses);
+    }
+
+    /// Writes out the buffer if it is full. Call this every few elements to bound memory use.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    #[inline]
+    pub fn spill(&mut self) -> Result<()> {
+        if self.out.len() < BUFFER_BYTES { Ok(()) } else { self.write() }
+    }
+
+    fn write(&mut self) -> Result<()> {
+        if self.options.has_checksum {
+            self.crc.update(&self.out);
+        }
+        self.write_without_checksum()
+    }
+
+    fn write_without_checksum(&mut self) -> Result<()> {
+        match &mut self.target {
+            Target::File(target) => target.write(&self.out, self.written)?,
+            Target::Sink(sink) => sink(&self.out)?,
+        }
+        self.written += self.out.len() as u64;
+        self.out.clear();
+        Ok(())
+    }
+
+    /// Finishes the snapshot and returns its length. A file is renamed into place, replacing any previous one.
+    ///
+    /// # Durability
+    /// A file survives a power loss once this returns.
+    ///
+    /// # Errors
+    /// Any I/O error. The old file is unchanged, unless only the final sync of the rename failed.
+    pub fn finish(mut self) -> Result<u64> {
+        self.out.push(format::END);
+        self.write()?;
+        // A checksum of 0 tells readers to skip verification.
+        put_u64(&mut self.out, if self.options.has_checksum { self.crc.value() } else { 0 });
+        self.write_without_checksum()?;
+        if let Target::File(target) = &mut self.target {
+            target.finish()?;
+        }
+        Ok(self.written)
+    }
+}
+
+impl<E: Env> TargetFile<E> {
+    fn write(&self, bytes: &[u8], at: u64) -> Result<()> {
+        self.guard.admit(self.path.parent().unwrap_or(&self.path), bytes.len())?;
+        self.file.write_at(bytes, at).map_err(|error| Error::io("write", &self.temporary, error))?;
+        self.file.begin_writeback(at, at + bytes.len() as u64);
+        Ok(())
+    }
+
+    fn sync(&self) -> Result<()> {
+        planted!(self.env, "rdb_named_before_sync" => return Ok(()));
+        self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.temporary, error))
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        let disk = self.env.disk();
+        self.sync()?;
+        disk.rename(&self.temporary, &self.path).map_err(|error| Error::io("rename", &self.temporary, error))?;
+        self.finished = true;
+        let dir = self.path.parent().unwrap_or(&self.path);
+        planted!(self.env, "rdb_dir_not_synced" => return Ok(()));
+        disk.sync_dir(dir).map_err(|error| Error::io("sync", dir, error))
+    }
+}
+
+impl<E: Env> Drop for TargetFile<E> {
+    fn drop(&mut self) {
+        if !self.finished {
+            let _ = self.env.disk().remove(&self.temporary);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Saves and loads string maps as RDB snapshots, for applications that do not run a server.
+
+use super::read::read_file;
+use super::save::Saver;
+use super::write::{Body, put_database};
+use crate::base::Result;
+use crate::env::{Env, StdEnv};
+use crate::persistence::value::{Content, Head, Kind, Piece, PieceError, PieceResult, Shape};
+use aidb_engine::internal::logging;
+use bytes::Bytes;
+use std::path::Path;
+
+/// Maps each key in a database to its string value and optional expiry, in milliseconds since 1970.
+#[allow(clippy::disallowed_types, reason = "applications use this map type, and its order affects only the file")]
+pub type DatabaseData = std::collections::HashMap<String, (Bytes, Option<u64>)>;
+
+/// Saves `databases`, numbered from 0, to an RDB file that any Redis server can load.
+///
+/// # Durability
+/// The file survives a power loss once this returns. At any time, `path` is either the old file or the new one.
+///
+/// # Errors
+/// Any I/O error.
+///
+/// # Example
+/// ```
+/// # mod aidb { pub use {aidb_command::*, aidb_engine::*}; }
+/// # let dir = tempfile::tempdir()?;
+/// # let path = dir.path().join("dump.rdb");
+/// use aidb::persistence::{DatabaseData, load_rdb, save_rdb};
+/// let mut database = DatabaseData::new();
+/// database.insert("apple".to_string(), ("red".into(), None));
+/// save_rdb(&path, &[database.clone()])?;
+/// assert_eq!(load_rdb(&path)?, [database]);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn save_rdb(path: impl AsRef<Path>, databases: &[DatabaseData]) -> Result<()> {
+    save(&StdEnv, path.as_ref(), databases)
+}
+
+pub(super) fn save<E: Env>(env: &E, path: &Path, databases: &[DatabaseData]) -> Result<()> {
+    let mut saver = Saver::create(env, path)?;
+    for (db, data) in databases.iter().enumerate() {
+        let expires = data.values().filter(|(_, expiry)| expiry.is_some()).count();
+        put_database(&mut saver.out, db as u64, data.len() as u64, expires as u64);
+        for (key, (value, expiry)) in data {
+            let shape = Shape { kind: Kind::String, len: value.len() as u64, first_expiry: None };
+            let mut body = Body::of_key(&mut saver.out, key.as_bytes(), *expiry, shape);
+            body.piece(&mut saver.out, Piece::Text(value));
+            let is_complete = body.end(&mut saver.out);
+            debug_assert!(is_complete, "a string is one piece");
+            saver.spill()?;
+        }
+    }
+    saver.finish().map(drop)
+}
+
+/// Loads an RDB file written by [`save_rdb`] or by any Redis server, skipping expired keys.
+///
+/// # Errors
+/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset if the file is corrupt or contains
+/// anything but strings with UTF-8 keys (use the server or `aidb import` for other data). I/O errors are propagated.
+pub fn load_rdb(path: impl AsRef<Path>) -> Result<Vec<DatabaseData>> {
+    load(&StdEnv, path.as_ref())
+}
+
+pub(super) fn load<E: Env>(env: &E, path: &Path) -> Result<Vec<DatabaseData>> {
+    let mut loader = StringLoader { now_ms: env.wall().millis(), databases: Vec::new(), current: None };
+    read_file(env, path, &mut loader, &mut |_, _| ())?;
+    Ok(loader.databases)
+}
+
+struct StringLoader {
+    now_ms: u64,
+    databases: Vec<DatabaseData>,
+    current: Option<(usize, String, Option<u64>)>,
+}
+
+impl Content for StringLoader {
+    fn library(&mut self, _: &[u8]) -> PieceResult {
+        logging::warn!("skipping a function library in the RDB file");
+        Ok(())
+    }
+
+    fn database(&mut self, db: u64) -> PieceResult {
+        const DATABASES_MAX: usize = 1 << 16;
+        let count = usize::try_from(db).unwrap_or(usize::MAX).saturating_add(1);
+        if count > DATABASES_MAX {
+            return Err(PieceError::Wrong(format!(
+                "database {db} is out of range: at most {DATABASES_MAX} are supported"
+            )));
+        }
+        if self.databases.len() < count {
+            self.databases.resize_with(count, DatabaseData::new);
+        }
+        Ok(())
+    }
+
+    fn key(&mut self, head: Head<'_>) -> PieceResult {
+        let key = String::from_utf8(head.key.to_vec());
+        let key =
+            key.map_err(|_| PieceError::Wrong(format!("key {:?} is not text", String::from_utf8_lossy(head.key))))?;
+        if head.kind != Kind::String {
+            return Err(PieceError::Wrong(format!(
+                "key {key:?} is not a string: load this file with the server or `aidb import`"
+            )));
+        }
+        self.database(head.db)?;
+        self.current = Some((head.db as usize, key, head.expiry));
+        Ok(())
+    }
+
+    fn piece(&mut self, piece: Piece<'_>) -> PieceResult {
+        let (Piece::Text(text), Some((db, key, expiry))) = (piece, self.current.take()) else { return Ok(()) };
+        if expiry.is_some_and(|expiry| expiry <= self.now_ms) {
+            return Ok(());
+        }
+        let value = (Bytes::copy_from_slice(text), expiry);
+        match self.databases[db].insert(key.clone(), value) {
+            Some(_) => Err(PieceError::Wrong(format!("duplicate key {key:?}"))),
+            None => Ok(()),
+        }
+    }
+
+    fn end_key(&mut self) -> PieceResult {
+        Ok(())
+    }
+}

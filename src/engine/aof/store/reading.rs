@@ -1,0 +1,175 @@
+//! Reading a store: the methods of [`Aof`] that return cursors and records.
+//!
+//! Reads may run on any thread, concurrently with any number of appenders; see [`Cursor`].
+
+use super::super::reader_pool::ReaderStats;
+use super::view::StoreView;
+use super::*;
+use crate::aof::archive::remote::{self, RemoteSegments};
+use crate::aof::cursor::{Cursor, CursorStart, Record};
+
+/// Creates the store's reader pool.
+pub(super) fn readers<E: Env>(
+    log: &Log<E>,
+    config: &AofConfig,
+    manifest: &Arc<Manifest<E>>,
+    remote: Option<Arc<RemoteSegments<E>>>,
+) -> Arc<ReaderPool<E>> {
+    let chain = Arc::new(remote::chain(log.clone(), manifest.clone(), remote));
+    ReaderPool::new(chain, config.open_segments_max, config.readers_max)
+}
+
+impl<E: Env> Aof<E> {
+    /// Returns a cursor that begins at `from`.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// use aidb::aof::{Aof, AofConfig, From, Until};
+    /// use aidb::env::StdEnv;
+    /// # let dir = tempfile::tempdir()?;
+    /// let (aof, _report) = Aof::open(StdEnv, dir.path(), AofConfig::default())?;
+    /// aof.append_batch(&["first", "second", "third"])?.wait()?;
+    /// let mut cursor = aof.cursor(From::TailMinus(2))?.until(Until::Count(1));
+    /// while let Some(record) = cursor.next_ref() {
+    ///     assert_eq!(record?.bytes, b"second");
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`ReaderLimitExceeded`](crate::log::LogError::ReaderLimitExceeded) if there are
+    /// [`readers_max`](AofConfig::readers_max) cursors.
+    pub fn cursor(&self, from: CursorStart) -> Result<Cursor<E>> {
+        self.shared.check_process()?;
+        self.shared.readers.cursor(from)
+    }
+
+    /// Returns the record `id`, if it is durable.
+    ///
+    /// # Errors
+    /// [`Truncated`](crate::log::LogError::Truncated), [`NotYet`](crate::log::LogError::NotYet),
+    /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset, or a read error.
+    pub fn read(&self, id: u64) -> Result<Record> {
+        self.shared.check_process()?;
+        self.shared.readers.read(id)
+    }
+
+    /// Returns cursor and segment cache statistics.
+    pub fn reader_stats(&self) -> ReaderStats {
+        self.shared.readers.stats()
+    }
+}
+
+impl<E: Env> Aof<E> {
+    /// Opens the store in `dir` for reading only, with or without a live writer.
+    ///
+    /// Takes no lock and changes nothing. Truncated records are hidden. Archived segments are visible if `config` has
+    /// their archive, otherwise only local ones are. By default the end is the position that the log itself records as
+    /// durable, see [`ReadOnlyChain`](crate::log::view::ReadOnlyChain).
+    ///
+    /// # Errors
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the directory does not exist,
+    /// [`Corruption`](crate::ErrorKind::Corruption) for a bad segment header, missing segment or corrupt manifest, or
+    /// an I/O error.
+    pub fn open_read_only(env: E, dir: impl AsRef<Path>, config: AofConfig) -> Result<AofReader<E>> {
+        Self::open_dir_read_only(env, dir.as_ref(), config)
+    }
+
+    #[inline(never)]
+    fn open_dir_read_only(env: E, dir: &Path, config: AofConfig) -> Result<AofReader<E>> {
+        config.validate()?;
+        let view = StoreView::open(env, dir, &config)?;
+        let readers = ReaderPool::new(view.clone(), config.open_segments_max, config.readers_max);
+        Ok(AofReader { view, readers })
+    }
+}
+
+/// A store opened for reading only, by [`Aof::open_read_only`].
+pub struct AofReader<E: Env = StdEnv> {
+    pub(super) view: Arc<StoreView<E>>,
+    pub(super) readers: Arc<ReaderPool<E>>,
+}
+
+impl<E: Env> std::fmt::Debug for AofReader<E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.view.fmt(f)
+    }
+}
+
+impl<E: Env> AofReader<E> {
+    /// Returns a cursor that begins at `from`. A following cursor lists the directory every few milliseconds.
+    ///
+    /// # Errors
+    /// Same as [`Aof::cursor`].
+    pub fn cursor(&self, from: CursorStart) -> Result<Cursor<E>> {
+        self.readers.cursor(from)
+    }
+
+    /// Returns record `id` if the log marks it as durable.
+    ///
+    /// # Errors
+    /// Same as [`Aof::read`].
+    pub fn read(&self, id: u64) -> Result<Record> {
+        self.readers.read(id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::{EnvJoin, StdEnv};
+    use crate::log::LogError;
+    use parking_lot::Mutex;
+
+    #[test]
+    fn truncated_records_are_hidden_and_followers_end_with_the_last_handle() {
+        let dir = tempfile::tempdir().unwrap();
+        let (aof, _) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
+        for number in 0..10u8 {
+            drop(aof.append(&[number]).unwrap());
+        }
+
+        aof.flush().unwrap();
+        aof.truncate_before(4).unwrap();
+        let ids: Vec<u64> = aof.cursor(CursorStart::First).unwrap().map(|record| record.unwrap().id).collect();
+        assert_eq!(ids, (4..=10).collect::<Vec<_>>());
+        assert_eq!(aof.read(4).unwrap().bytes[..], [3]);
+        assert_eq!(LogError::of(&aof.read(3).unwrap_err()), Some(&LogError::Truncated { id: 3, first: 4 }));
+        assert_eq!(LogError::of(&aof.read(11).unwrap_err()), Some(&LogError::NotYet { id: 11, next: 11 }));
+        let mut follower = aof.cursor(CursorStart::TailMinus(2)).unwrap().follow(true);
+
+        // The first read finds the tail.
+        let first = follower.next_ref().unwrap().unwrap().id;
+        let seen = Arc::new(Mutex::new(vec![first]));
+        let into = Arc::clone(&seen);
+        let thread = StdEnv.spawn("follower", move || into.lock().extend(follower.map(|record| record.unwrap().id)));
+        aof.append_sync(b"eleven").unwrap();
+        drop(aof);
+        assert!(thread.unwrap().join());
+        assert_eq!(*seen.lock(), [9, 10, 11]);
+    }
+
+    #[test]
+    fn a_concurrent_reader_matches_the_writer_and_both_verify() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = AofConfig { segment_bytes: 8192, ..AofConfig::default() };
+        let (aof, _) = Aof::open(StdEnv, dir.path(), config.clone()).unwrap();
+        let reader = Aof::open_read_only(StdEnv, dir.path(), config).unwrap();
+        let mut follower = reader.cursor(CursorStart::First).unwrap().follow(true);
+        for number in 0..50u8 {
+            aof.append_sync(&[number; 700]).unwrap();
+            // The next append records that the one before was durable.
+            if number > 0 {
+                let record = follower.next_ref().unwrap().unwrap();
+                assert_eq!((record.id, record.bytes), (u64::from(number), &[number - 1; 700][..]));
+            }
+        }
+
+        let report = aof.verify().unwrap();
+        assert!(report.is_clean() && report.records == 50, "{report:?}");
+        aof.close().unwrap();
+        assert_eq!(reader.read(50).unwrap().bytes[..], [49; 700]);
+        let report = reader.verify().unwrap();
+        assert!(report.is_clean() && report.records == 50, "{report:?}");
+    }
+}

@@ -1,0 +1,50 @@
+//! What the other crates of AiDb use beyond the released API.
+//!
+//! `aidb` does not re-export this module, so its contents may change in any release. To share an item, declare it `pub`
+//! in a private module and re-export it here. To share a method of a released type, keep it `pub(crate)` and list it in
+//! `methods.rs`.
+
+mod methods;
+
+pub use crate::base::export_guard::ExportGuard;
+pub use crate::base::needs::Needs;
+pub use crate::base::panics::{message, report_panic, while_dropping};
+pub use crate::base::prefetch::prefetch;
+pub use crate::env::disk::{insist, write_beside};
+pub use crate::env::wait_hook::set_read_hook;
+pub use crate::lsm::corruption::is_corrupt_blob;
+pub use crate::lsm::db_iter::bounds::Bounds;
+pub use crate::lsm::file_names::{INCOMPLETE, is_of_engine};
+pub use crate::lsm::gate::{unless_full, writes_marks};
+pub use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};
+pub use methods::*;
+
+pub mod logging {
+    pub use crate::base::logging::*;
+}
+
+#[cfg(any(test, feature = "testing"))]
+pub mod test_scale {
+    pub use crate::base::test_scale::*;
+}
+
+// These functions are in released modules, where they cannot be `pub`.
+
+#[inline]
+pub fn common_len(a: &[u8], b: &[u8]) -> usize {
+    crate::lsm::table::format::common_len(a, b)
+}
+
+#[inline]
+pub fn head_behind(key: &[u8], skip: usize) -> u64 {
+    crate::lsm::table::format::head_behind(key, skip)
+}
+
+#[inline]
+pub fn put_u16(out: &mut Vec<u8>, value: u16) {
+    crate::base::coding::put_u16(out, value);
+}
+
+pub const fn release_of_protocol(protocol: u32) -> crate::Release {
+    crate::Release::of_protocol(protocol)
+}

@@ -1,0 +1,50 @@
+//! The storage layers of AiDb: the LSM engine, typed maps, the record log, and the `Env` trait that they run on.
+//!
+//! This crate is a part of [`aidb`](https://docs.rs/aidb), which re-exports its public API. Depend on that crate
+//! instead, because only its paths are stable.
+
+#![allow(
+    clippy::disallowed_macros,
+    reason = "clippy reports these only at crate level; `tests/tidy.rs` restricts where they are used"
+)]
+
+pub mod aof;
+#[cfg(feature = "async")]
+pub mod async_aof;
+pub mod async_db;
+#[doc(hidden)]
+pub mod base;
+mod blocking;
+pub mod env;
+#[doc(hidden)]
+pub mod internal;
+#[doc(hidden)]
+pub mod log;
+pub mod lsm;
+mod precompiled;
+#[cfg(feature = "async")]
+pub mod storage_engine;
+pub mod typed;
+
+pub use async_db::{AsyncDb, AsyncKeyspace, AsyncMap};
+pub use base::key::SeqNum;
+pub use base::release::Release;
+pub use base::{Error, ErrorKind, Result};
+pub use log::KeyRing;
+pub use lsm::ops::{backup, repair::repair};
+pub use lsm::{
+    Builder, CheckpointReport, ColdStorage, CommitInfo, CompactionStyle, Compression, Cursor, DB, DbIterator,
+    Durability, Engine, Entry, IntegrityReport, Keyspace, KeyspaceOptions, MemtableKind, MergeOperator, Options,
+    ReadOnly, Readable, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions,
+    Value, WriteBatch, WriteOptions,
+};
+pub use lsm::{CompactionPause, KeyIterator, KeyspaceStatistics, PrefixFilter};
+#[cfg(feature = "async")]
+pub use storage_engine::{CompactionConfig, LSMStorageEngine};
+#[cfg(feature = "serde-json")]
+pub use typed::Json;
+#[cfg(feature = "postcard")]
+pub use typed::Postcard;
+#[cfg(any(feature = "serde-json", feature = "postcard"))]
+pub use typed::Unchecked;
+pub use typed::{Map, MapDef, Plain};

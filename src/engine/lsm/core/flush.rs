@@ -1,0 +1,277 @@
+//! Flushes immutable memtables to L0 tables.
+//!
+//! A single thread flushes memtables oldest first, so the tables always hold a prefix of the commits.
+//!
+//! 1. The log is synced up to the memtable's end, because the MANIFEST must not refer to a position after the durable
+//!    log.
+//! 2. The table is written and synced, with a blob file if there are large values; then their directory entries are
+//!    synced.
+//! 3. One edit of the MANIFEST adds both files, the sequence number and the log position. Then readers switch to the
+//!    new table.
+//! 4. The log before that position is truncated.
+//!
+//! On a full disk, several memtables may be flushed into one table; see [`disk_full`](super::disk_full).
+//!
+//! A failure up to step 2 changes nothing. The flush is retried with backoff, or immediately on request.
+
+use super::compaction::{BaseExpiryLookup, LimitedWrites, Read, Rewrite, ShadowedBytes, Writer, picker::table_options};
+use super::state::{Change, Core, State};
+use crate::base::Result;
+use crate::base::logging;
+use crate::env::EnvCondvar;
+use crate::env::{Env, Mono};
+use crate::lsm::core::value_separation::Separator;
+use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
+use crate::lsm::data::ranges::{Fragments, RangeTombstones};
+use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
+use crate::lsm::parts::events::Event;
+use crate::lsm::parts::file_names::table_path;
+use crate::lsm::parts::timings::Timed;
+use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
+use crate::planted;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+/// How many entries to process between checks for shutdown.
+const ENTRIES_BETWEEN_CHECKS: u64 = 256;
+
+impl<E: Env> Core<E> {
+    /// Flushes `keyspace`, or all keyspaces if it is `None`, and waits for that to finish.
+    #[inline(never)]
+    pub(in crate::lsm) fn flush_and_wait(&self, keyspace: Option<u32>) -> Result<()> {
+        self.check_caller()?;
+        self.check_running()?;
+
+        self.run_as_leader(|leader| -> Result<()> {
+            let non_empty: Vec<u32> = leader.memtables.with_entries(keyspace_range(keyspace)).collect();
+            for keyspace in non_empty {
+                leader.switch_memtable(self, keyspace)?;
+            }
+            Ok(())
+        })?;
+
+        self.chunks.release();
+        self.wait_for_flushes(keyspace)
+    }
+
+    /// Waits until the memtables now queued in `keyspace`, or in all keyspaces if it is `None`, have been flushed.
+    pub(in crate::lsm) fn wait_for_flushes(&self, keyspace: Option<u32>) -> Result<()> {
+        let mut state = self.state.lock();
+        let newest =
+            state.trees.range(keyspace_range(keyspace)).filter_map(|(_, tree_state)| tree_state.immutables.back());
+        let Some(target) = newest.map(|full| full.end).max() else { return Ok(()) };
+        let oldest = |state: &State<E>| match keyspace {
+            Some(keyspace) => Some(state.trees.get(&keyspace)?.immutables.front()?.end),
+            None => state.index.next_flush().map(|(end, _)| end),
+        };
+
+        // The cause of an earlier failure may be gone, so clear it and try again.
+        state.flush_error = None;
+        self.work.notify_all();
+        while oldest(&state).is_some_and(|end| end <= target) {
+            if let Some(error) = state.poisoned.as_ref().or(state.flush_error.as_ref()) {
+                return Err(error.clone());
+            }
+            self.check_open()?;
+            self.progress.wait(&mut state);
+        }
+        Ok(())
+    }
+}
+
+/// A running flush.
+pub(super) struct FlushJob<'a, E: Env> {
+    core: &'a Core<E>,
+    tree: &'a Arc<Tree<E>>,
+    /// The memtables to flush, oldest first.
+    full: &'a [Arc<ImmutableMemtable>],
+    entries: u64,
+    started: Mono,
+}
+
+impl<E: Env> FlushJob<'_, E> {
+    /// Flushes `full`, which must be the oldest memtables in `tree`, into one table.
+    pub(super) fn run(core: &Core<E>, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>]) -> Result<()> {
+        assert!(full.iter().all(|full| !full.memtable.is_empty()), "an empty memtable was queued for its flush");
+        let started = core.env.now();
+        let job = core.events.next_job();
+        let entries: u64 = full.iter().map(|full| full.memtable.len() as u64).sum();
+
+        core.events.notify(|| Event::FlushBegun { job, keyspace: tree.name.clone(), entries });
+        let flushed = FlushJob { core, tree, full, entries, started }.flush_to_table();
+        core.events.notify(|| {
+            let bytes_written = flushed.as_ref().copied().unwrap_or(0);
+            let duration = core.env.now().since(started);
+            Event::FlushEnded { job, bytes_written, duration, error: flushed.as_ref().err().cloned() }
+        });
+        flushed.map(|_| ())
+    }
+
+    /// Returns the number of bytes written, or 0 if the keyspace was dropped during the flush.
+    fn flush_to_table(&self) -> Result<u64> {
+        let FlushJob { core, tree, full, entries, started } = *self;
+        let end = full.last().expect("a flush has at least one memtable").end;
+        let _span =
+            logging::debug_span!("flush", keyspace = tree.name, entries, table = tracing::field::Empty).entered();
+
+        planted!(core.env, "wal_deleted_before_flush_installed" => {
+            core.check_log_result(core.log.sync_to(end.lsn))?;
+            core.check_log_result(core.log.truncate_before(end.lsn))?;
+        });
+        core.check_log_result(core.log.sync_to(end.lsn))?;
+        if full.len() > 1 {
+            core.env.reached("lsm.flush_together");
+        }
+
+        planted!(core.env, "immutable_dropped_before_install" => {
+            let mut state = core.state.lock();
+            if let Some(changed) = state.trees.get_mut(&tree.id) {
+                changed.immutables.retain(|queued| !full.iter().any(|full| Arc::ptr_eq(queued, full)));
+            }
+            core.publish(&mut state, tree.id);
+        });
+
+        let number = core.new_file_number();
+        tracing::Span::current().record("table", number);
+        let mut values = Separator::new(core, tree.options(), Arc::default(), BTreeSet::new());
+        let table = match self.write_files(number, &mut values) {
+            Ok(table) => table,
+            Err(error) => {
+                if !core.options.wal && core.space.is_full() {
+                    // The table may have overwritten the reserve (the ballast file for a full disk). Reclaim it rather
+                    // than deleting it, or the caller's own log would consume the space.
+                    core.space.reserve.take_back(&table_path(&core.dir, number));
+                }
+                core.remove_unused_files(&[values.abandon(), vec![number]].concat());
+                return Err(error);
+            }
+        };
+
+        let values = values.into_files();
+        let bytes = table.info().file_bytes + values.iter().map(|file| file.info().file_bytes).sum::<u64>();
+        let change = Change {
+            tree: Arc::clone(tree),
+            removed: Vec::new(),
+            added: vec![(0, Arc::new(table))],
+            values,
+            flushed: full.to_vec(),
+            filtered_after: None,
+            ingested: None,
+        };
+
+        let installed = core.install(change, |_| {
+            // Update the counters before waking any waiters, which may read them.
+            core.counters.flushes.add(1);
+            core.counters.flush_bytes.add(bytes);
+            core.counters.levels[0].rewritten(bytes, bytes, bytes);
+            core.timings.end(&core.env, Timed::Flush, Some(started));
+        })?;
+        if !installed {
+            return Ok(0);
+        }
+
+        core.env.reached("lsm.flush");
+        core.truncate_log()?;
+        core.space.flushed(&core.log);
+        if !core.room().keeps_spare_segments() {
+            core.log.release_space();
+        }
+        Ok(bytes)
+    }
+
+    /// Writes and syncs table `number` and its blob files.
+    fn write_files(&self, number: u64, values: &mut Separator<'_, E>) -> Result<Table<E>> {
+        let FlushJob { core, full, .. } = *self;
+        let written = self.write_table(number, values)?;
+        let table = core.open_table(&written)?;
+        assert_eq!(*table.info(), written, "the reopened table differs from the one written");
+        assert!(full.iter().any(|full| written.seq_max <= full.end.seq), "a memtable holds entries past its end");
+
+        values.finish()?;
+        core.sync_dir(false)?;
+        Ok(table)
+    }
+
+    fn write_table(&self, number: u64, values: &mut Separator<'_, E>) -> Result<TableInfo> {
+        let FlushJob { core, tree, full, entries, .. } = *self;
+        let path = table_path(&core.dir, number);
+        let options = table_options(&tree.options(), 0);
+        let readers = core.readers();
+        let seqs: Vec<_> = readers.iter().map(|at| at.seq).collect();
+
+        let sets: Vec<_> = full.iter().flat_map(|full| full.memtable.ranges()).collect();
+        let ranges = RangeTombstones::joined(sets.iter().map(|set| &**set));
+        let mut kept_ranges =
+            ranges.as_ref().map_or_else(Fragments::default, |set| Fragments::kept(set, &seqs, |_, _| false));
+
+        let current = tree.current();
+        let base_expiry = BaseExpiryLookup::new(&current.version);
+        let mut rewrite = Rewrite::new(&core.env, readers, ranges, tree.merger(), None, Arc::default())
+            .between(|key, run| base_expiry.expiry(key, run), |key| current.is_in_memory(key, full));
+        let mut shadowed = ShadowedBytes::under(&current.version, 0).precise(core.gauge.limit().is_some());
+        if seqs.len() > 1 {
+            shadowed.set_own_ranges(sets.iter());
+        }
+
+        // Without a WAL, even a small memtable can keep the caller from truncating its own log.
+        let fits_reserve = || core.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
+        let frees_space = !sets.is_empty() || (!core.options.wal && core.space.is_full() && fits_reserve());
+        let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
+        builder.set_keyspace(tree.id, &tree.name);
+        builder.set_prefix_filter(core.prefix_filter(tree));
+        core.warm_cache_from(&mut builder);
+        core.memory.plan_l0_index(core, &mut builder);
+
+        let mut iter = match full {
+            [only] => only.memtable.iter(),
+            // The merging iterator expects the newest source first.
+            _ => Box::new(MergingIterator::new(full.iter().rev().map(|full| full.memtable.iter()).collect())),
+        };
+        let mut entries_read = 0u64;
+        let mut throttle = LimitedWrites::new(Writer::Flush);
+        iter.seek_to_first()?;
+
+        while iter.valid() {
+            entries_read += 1;
+            if entries_read.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
+                core.check_running()?;
+                core.env.yield_point();
+                core.env.share_cpu();
+            }
+            let entry = (iter.key(), iter.tag(), iter.value());
+            rewrite.add(entry, || false, |entry| add(&mut builder, values, &mut shadowed, entry))?;
+            throttle.charge(core, iter.key().len() + iter.value().len(), || builder.estimated_bytes() + values.bytes());
+            iter.next()?;
+        }
+
+        rewrite.finish(|entry| add(&mut builder, values, &mut shadowed, entry))?;
+        assert_eq!(entries_read, entries, "the flush saw every entry");
+
+        let (fragments, _) = kept_ranges.take_before(None);
+        shadowed.note_ranges(&fragments);
+        shadowed.store_in(&mut builder);
+        builder.add_ranges(fragments);
+        if builder.entries() == 0 {
+            core.env.reached("lsm.range_tombstone_alone");
+        }
+        core.finish_table(builder)
+    }
+}
+
+/// Adds an entry to the table, moving a large value to a blob file and updating the shadowed bytes estimate.
+fn add<E: Env>(
+    builder: &mut TableBuilder<E>,
+    values: &mut Separator<'_, E>,
+    shadowed: &mut ShadowedBytes<'_, E>,
+    entry: Read<'_>,
+) -> Result<()> {
+    let (key, tag, value) = values.place(entry)?;
+    shadowed.note_entry(builder, (key, tag, value));
+    builder.add(key, tag, value)
+}
+
+/// Returns the range containing only `keyspace`, or all keyspace IDs if it is `None`.
+fn keyspace_range(keyspace: Option<u32>) -> RangeInclusive<u32> {
+    keyspace.map_or(0..=u32::MAX, |keyspace| keyspace..=keyspace)
+}

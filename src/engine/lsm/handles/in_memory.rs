@@ -1,0 +1,35 @@
+//! In-memory databases, mostly for tests.
+
+use super::db::{DB, Engine};
+use crate::base::Result;
+use crate::env::{StdEnv, new_dir_in_memory};
+use crate::lsm::parts::options::Options;
+
+impl Engine<StdEnv> {
+    /// Opens an empty in-memory database, for tests and temporary data. It has the same type and API as one on disk.
+    ///
+    /// The data is lost when the database is closed or its last clone is dropped, and a forked child cannot use it. Its
+    /// [`path`](Engine::path) does not exist in the file system. To persist it, write a
+    /// [checkpoint](Engine::checkpoint) or [backup](Engine::backup) to disk.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// fn visit(db: &aidb::DB) -> aidb::Result<()> {
+    ///     db.put("visited", "yes")
+    /// }
+    ///
+    /// let db = aidb::DB::open_in_memory(aidb::Options::default())?;
+    /// visit(&db)?;
+    /// assert_eq!(db.get("visited")?.unwrap(), b"yes");
+    /// # Ok::<(), aidb::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for an option out of range.
+    ///
+    /// # Durability
+    /// None: nothing survives the process, whatever the options are. Requested syncs cost almost nothing.
+    pub fn open_in_memory(options: Options) -> Result<DB> {
+        Engine::open_in(StdEnv, new_dir_in_memory(), Options { create_if_missing: true, ..options })
+    }
+}

@@ -1,0 +1,488 @@
+//! [`Keyspace`]: an additional named map in the same engine, like a RocksDB column family.
+//!
+//! Each keyspace has its own memtables and tables, but all share the WAL, sequence numbers and threads. A batch that
+//! spans keyspaces therefore commits atomically, and a snapshot sees all of them at one point in time. Keyspaces are
+//! created and dropped by the commit leader, and the change is durable before the call returns.
+
+use super::db::Engine;
+use super::reader::TreeReader;
+use super::snapshot::Snapshot;
+use crate::base::key::ValueKind;
+use crate::base::{Error, Result};
+use crate::env::{Env, StdEnv};
+use crate::lsm::core::commit::{Leader, LeaderMemtable};
+use crate::lsm::core::compaction::ManualCompaction;
+use crate::lsm::core::recovery::no_log_for_keyspaces;
+use crate::lsm::core::state::{Core, State};
+use crate::lsm::data::batch::WriteBatch;
+use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
+use crate::lsm::data::batch::format::NOWHERE;
+use crate::lsm::data::batch::format::Operation;
+use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
+use crate::lsm::data::ranges::span_of;
+use crate::lsm::data::ttl;
+use crate::lsm::parts::counters::LevelStatistics;
+use crate::lsm::parts::declarations::check_keyspace_name;
+use crate::lsm::parts::options::KeyspaceOptions;
+use crate::lsm::parts::value::Value;
+use crate::lsm::versions::db_iter::{Bounds, DbIterator};
+use crate::lsm::versions::tree::{ActiveMemtable, CATALOG_KEYSPACE, RecoveredTree, Tree, TreeState};
+use crate::lsm::versions::version::Version;
+use std::collections::VecDeque;
+use std::ops::RangeBounds;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A named, ordered map of byte strings, separate from the default keyspace. Cheap to clone; keeps the engine open.
+///
+/// ```
+/// # use aidb_engine as aidb;
+/// # let dir = tempfile::tempdir()?;
+/// let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+/// let users = db.keyspace("users", aidb::KeyspaceOptions::default())?;
+/// let emails = db.keyspace("emails", aidb::KeyspaceOptions::default())?;
+/// let mut batch = aidb::WriteBatch::new();
+/// batch.put_in(&users, "7", "ada@example.org");
+/// batch.put_in(&emails, "ada@example.org", "7");
+/// db.write(batch)?; // both or neither
+/// assert_eq!(users.get("7")?.unwrap(), b"ada@example.org");
+/// assert!(db.get("7")?.is_none());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Keyspace<E: Env = StdEnv> {
+    engine: Engine<E>,
+    tree: Arc<Tree<E>>,
+}
+
+impl<E: Env> Clone for Keyspace<E> {
+    fn clone(&self) -> Keyspace<E> {
+        Keyspace { engine: self.engine.clone(), tree: Arc::clone(&self.tree) }
+    }
+}
+
+impl<E: Env> std::fmt::Debug for Keyspace<E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Keyspace").field("name", &self.tree.name).field("engine", &self.engine).finish()
+    }
+}
+
+impl<E: Env> Keyspace<E> {
+    /// Returns the keyspace name.
+    pub fn name(&self) -> &str {
+        &self.tree.name
+    }
+
+    /// Returns the keyspace ID, which is never reused within a database.
+    pub fn id(&self) -> u32 {
+        self.tree.id
+    }
+
+    pub(in crate::lsm) fn identity(&self) -> &Arc<()> {
+        &self.engine.own().identity
+    }
+
+    pub(in crate::lsm) fn core(&self) -> &Core<E> {
+        self.engine.own()
+    }
+
+    pub(in crate::lsm) fn engine(&self) -> &Engine<E> {
+        &self.engine
+    }
+
+    pub(super) fn reader(&self) -> TreeReader<'_, E> {
+        TreeReader::new(self.core(), &self.tree, None)
+    }
+
+    /// Returns a reader for this keyspace as of `snapshot`, or for its latest state if that is `None`.
+    #[inline]
+    pub(crate) fn reader_at<'a>(&'a self, snapshot: Option<&'a Snapshot<E>>) -> Result<TreeReader<'a, E>> {
+        match snapshot {
+            Some(snapshot) => snapshot.check_engine(self)?,
+            // Only the default keyspace remains usable in a forked child.
+            None if self.id() == DEFAULT_KEYSPACE => return Ok(self.engine.reader()),
+            None => {}
+        }
+        Ok(TreeReader::new(self.core(), &self.tree, snapshot))
+    }
+
+    /// Starts a flush without waiting for it, so that a rare write does not keep the log from being trimmed.
+    #[inline(never)]
+    pub(crate) fn start_flush(&self) {
+        let core = self.core();
+        core.run_as_leader(|leader| {
+            if core.check_running().is_ok() {
+                leader.switch_without_waiting(core, &[self.id()]);
+            }
+        });
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.core().check_process()?;
+        self.engine.write(batch).map(|_| ())
+    }
+
+    pub(in crate::lsm) fn tree(&self) -> &Arc<Tree<E>> {
+        &self.tree
+    }
+
+    /// Sets `key` to `value`.
+    ///
+    /// # Errors
+    /// Same as [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
+    /// dropped.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::lsm::Options::durability).
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.put_in(self, key, value);
+        self.write(batch)
+    }
+
+    /// Removes `key`, whether it exists or not.
+    ///
+    /// # Errors
+    /// Same as [`put`](Keyspace::put).
+    ///
+    /// # Durability
+    /// Same as [`put`](Keyspace::put).
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.delete_in(self, key);
+        self.write(batch)
+    }
+
+    /// Sets `key` to `value` until `ttl` after the commit; see [`Engine::put_with_ttl`].
+    ///
+    /// # Errors
+    /// Same as [`put`](Keyspace::put); the maximum length of the value is 8 bytes less than usual.
+    ///
+    /// # Durability
+    /// Same as [`Engine::put_with_ttl`].
+    pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.put_with_ttl_in(self, key, value, ttl);
+        self.write(batch)
+    }
+
+    /// Merges `operand` onto the value of `key`; see [`Engine::merge`].
+    ///
+    /// # Errors
+    /// Same as [`Engine::merge`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    ///
+    /// # Durability
+    /// Same as [`put`](Keyspace::put).
+    pub fn merge(&self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.merge_in(self, key, operand);
+        self.write(batch)
+    }
+
+    /// Removes every key in `range` with one operation; see [`Engine::delete_range`].
+    ///
+    /// # Errors
+    /// Same as [`Keyspace::put`]. The key length limit applies to both bounds.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::lsm::Options::durability).
+    pub fn delete_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.delete_range_in(self, range);
+        self.write(batch)
+    }
+
+    /// Returns the value of `key`.
+    ///
+    /// # Errors
+    /// Same as [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.reader().get(key.as_ref())
+    }
+
+    /// Looks up all `keys` at a single point in time; see [`Engine::multi_get`].
+    ///
+    /// # Errors
+    /// Fails if [`get`](Keyspace::get) would fail for any of the keys.
+    pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
+        self.reader().get_many(&Vec::from_iter(keys))
+    }
+
+    /// Returns true if `key` has a value.
+    ///
+    /// # Errors
+    /// Same as [`get`](Keyspace::get).
+    pub fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        self.reader().contains(key.as_ref())
+    }
+
+    /// Iterates over all keys in order; see [`Engine::iter`].
+    pub fn iter(&self) -> DbIterator {
+        self.range::<[u8; 0]>(..)
+    }
+
+    /// Iterates over the keys in `range`.
+    pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> DbIterator {
+        self.reader().iter(Bounds::from_range(&range))
+    }
+
+    /// Iterates over the keys from `low` up to, but not including, `high`.
+    pub fn scan(&self, low: impl AsRef<[u8]>, high: impl AsRef<[u8]>) -> DbIterator {
+        self.range(low.as_ref()..high.as_ref())
+    }
+
+    /// Iterates over the keys that begin with `prefix`.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
+        self.reader().iter(Bounds::from_prefix(prefix.as_ref()))
+    }
+
+    /// Flushes this keyspace's memtables and waits for completion.
+    ///
+    /// # Errors
+    /// Same as [`Engine::flush`].
+    pub fn flush(&self) -> Result<()> {
+        self.engine.own().flush_and_wait(Some(self.tree.id))
+    }
+
+    /// Flushes, then compacts every table down to the last level in use, and waits for it.
+    ///
+    /// # Errors
+    /// Same as [`Engine::force_compaction`].
+    #[inline(never)]
+    pub fn force_compaction(&self) -> Result<()> {
+        self.flush()?;
+        ManualCompaction::of_all(self.core(), std::slice::from_ref(&self.tree))
+    }
+
+    /// Like [`Engine::compact_range`], for this keyspace.
+    ///
+    /// # Errors
+    /// Same as [`Engine::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
+    /// dropped.
+    pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
+        ManualCompaction::of_range(self.core(), &self.tree, &Bounds::from_range(&range))
+    }
+
+    /// Returns per-level table statistics, starting with level 0.
+    pub fn levels(&self) -> Vec<LevelStatistics> {
+        self.tree.current().version.level_statistics()
+    }
+}
+
+impl<E: Env> Engine<E> {
+    /// Returns the keyspace `name`, creating it if it does not exist.
+    ///
+    /// The fields that are set in `options` apply to all handles of the keyspace from now on. The others keep the value
+    /// from an earlier call or from [`Builder::keyspace`](crate::Builder::keyspace), or else follow the database.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the name is empty or over 255 bytes, an option is out
+    /// of range, or the merge operator differs from that of the keyspace's earlier merges. If the MANIFEST could not be
+    /// written, the engine is poisoned.
+    ///
+    /// # Durability
+    /// A new keyspace is on disk when the call returns.
+    #[inline(never)]
+    pub fn keyspace(&self, name: &str, options: KeyspaceOptions) -> Result<Keyspace<E>> {
+        check_keyspace_name(name)?;
+        Keyspace::open(self.here(), name, options)
+    }
+
+    /// Returns the keyspace `name` if it exists. This creates nothing and changes no options.
+    #[inline(never)]
+    pub fn find_keyspace(&self, name: &str) -> Option<Keyspace<E>> {
+        let engine = self.here();
+        let tree = find(&engine.own().state.lock(), name)?;
+        Some(Keyspace { engine: engine.clone(), tree })
+    }
+
+    pub(crate) fn default_keyspace(&self) -> Keyspace<E> {
+        let engine = self.here().clone();
+        Keyspace { tree: Arc::clone(&engine.own().tree), engine }
+    }
+
+    /// Returns the catalog of typed maps, creating it if necessary.
+    #[inline(never)]
+    pub(crate) fn catalog(&self) -> Result<Keyspace<E>> {
+        let core = self.core();
+        let tree = core.run_as_leader(|leader| {
+            core.check_running()?;
+            let existing = find(&core.state.lock(), CATALOG_KEYSPACE);
+            existing.map_or_else(|| Keyspace::create(core, leader, CATALOG_KEYSPACE), Ok)
+        })?;
+        Ok(Keyspace { engine: self.here().clone(), tree })
+    }
+
+    /// Returns the names of all maps and keyspaces except the default one, in creation order.
+    pub fn keyspaces(&self) -> Vec<String> {
+        let state = self.core().state.lock();
+        let named = state.trees.values().filter(|state| state.tree.is_listed());
+        named.map(|state| state.tree.name.clone()).collect()
+    }
+
+    /// Removes the keyspace `name` and all its data. Returns false if it does not exist.
+    ///
+    /// Its handles fail from then on. Existing iterators and values remain usable, and the space is freed once none of
+    /// them uses it.
+    ///
+    /// # Errors
+    /// If the MANIFEST could not be written, the engine is poisoned.
+    ///
+    /// # Durability
+    /// When the call returns, the removal survives any crash. A later keyspace with this name is empty.
+    pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
+        let dropped = Keyspace::remove(self.core(), name)?;
+        self.core().purge_obsolete();
+        Ok(dropped)
+    }
+}
+
+fn find<E: Env>(state: &State<E>, name: &str) -> Option<Arc<Tree<E>>> {
+    state.index.names.get(name).map(|id| Arc::clone(&state.trees[id].tree))
+}
+
+/// Creating and dropping keyspaces.
+impl<E: Env> Keyspace<E> {
+    fn open(engine: &Engine<E>, name: &str, options: KeyspaceOptions) -> Result<Keyspace<E>> {
+        let core = engine.own();
+        options.over(&core.options).validate()?;
+        core.check_caller()?;
+        core.check_running()?;
+
+        let tree = core.run_as_leader(|leader| -> Result<_> {
+            core.check_running()?;
+            let existing = find(&core.state.lock(), name);
+            let supplied = existing.as_ref().and_then(|tree| leader.memtables.overrides(tree.id));
+            let options = options.or(supplied.or(engine.0.declarations.options(name)));
+            let tree = match existing {
+                Some(tree) => {
+                    tree.check_operator(options.over(&core.options).merge_operator.as_deref())?;
+                    tree
+                }
+                None => Self::create(core, leader, name)?,
+            };
+            leader.memtables.configure(core, tree.id, options);
+            Ok(tree)
+        })?;
+        Ok(Keyspace { engine: engine.clone(), tree })
+    }
+
+    /// Persists a new keyspace and then makes it visible. Running as the commit leader excludes concurrent creation.
+    fn create(core: &Core<E>, leader: &mut Leader<E>, name: &str) -> Result<Arc<Tree<E>>> {
+        if !core.options.wal {
+            return Err(no_log_for_keyspaces());
+        }
+
+        let mut manifest = core.manifest.lock();
+        let id = core.state.lock().next_keyspace;
+        let Some(next) = id.checked_add(1).filter(|next| *next < NOWHERE) else {
+            return Err(Error::invalid_argument("keyspace IDs are exhausted"));
+        };
+
+        let last_seq = leader.last_seq();
+        let options = core.options_with(&KeyspaceOptions::default());
+        let empty_tree = RecoveredTree {
+            version: Version::empty(core.options.levels_max),
+            flushed: last_seq,
+            merge_operator: None,
+            memtable: ActiveMemtable::new(&core.env, options.memtable, options.memtable_bytes),
+            immutables: VecDeque::new(),
+        };
+        let state = Tree::open(id, name.to_owned(), options, empty_tree);
+        let tree = Arc::clone(&state.tree);
+        let leader_memtable = LeaderMemtable::new(&state);
+
+        // Sync the WAL first. The keyspace is recorded as flushed up to `last_seq`, and losing earlier commits would
+        // let those sequence numbers be reused.
+        core.check_log_result(core.log.sync_to(core.log.end()))?;
+        let created =
+            TreeEdit { keyspace: id, created: Some(name.to_owned()), flushed: Some(last_seq), ..TreeEdit::default() };
+        let edit = VersionEdit { next_keyspace: Some(next), trees: vec![created], ..VersionEdit::default() };
+        core.commit_edit(&mut manifest, &edit, |engine_state| {
+            engine_state.next_keyspace = next;
+            engine_state.index.add(&state, &engine_state.options);
+            engine_state.trees.insert(id, state);
+        })?;
+
+        core.env.reached("lsm.keyspace_created");
+        leader.memtables.add(leader_memtable);
+        Ok(tree)
+    }
+
+    /// Durably drops the keyspace `name`. Returns false if it does not exist.
+    #[inline(never)]
+    fn remove(core: &Core<E>, name: &str) -> Result<bool> {
+        core.check_caller()?;
+        core.check_running()?;
+        core.run_as_leader(|leader| {
+            core.check_running()?;
+            let mut manifest = core.manifest.lock();
+            let existing = find(&core.state.lock(), name);
+            let Some(tree) = existing else { return Ok(false) };
+            let dropped = TreeEdit { keyspace: tree.id, dropped: true, ..TreeEdit::default() };
+            let edit = VersionEdit { trees: vec![dropped], ..VersionEdit::default() };
+            core.commit_edit(&mut manifest, &edit, |state| {
+                tree.set_dropped();
+                state.index.names.remove(name);
+                if let Some(TreeState { version, .. }) = state.trees.remove(&tree.id) {
+                    state.obsolete.extend(version.tables().map(|(_, table)| Arc::clone(table)));
+                    state.obsolete_values.extend(version.values().files().map(Arc::clone));
+                }
+                core.publish(state, tree.id);
+            })?;
+
+            tree.forget(&core.env);
+            leader.memtables.remove(tree.id);
+            Ok(true)
+        })
+    }
+}
+
+impl WriteBatch {
+    /// Sets `key` to `value` in `keyspace`.
+    pub fn put_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        let key = key.as_ref();
+        let value = value.as_ref();
+        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Put, key, value });
+    }
+
+    /// Removes `key` in `keyspace`, whether it exists or not.
+    pub fn delete_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) {
+        let key = key.as_ref();
+        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value: &[] });
+    }
+
+    /// Sets `key` to `value` in `keyspace`. The value expires `ttl` after the commit.
+    pub fn put_with_ttl_in<E: Env>(
+        &mut self,
+        keyspace: &Keyspace<E>,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) {
+        let value = ttl::format::encode(ttl, value.as_ref());
+        let key = key.as_ref();
+        let kind = ValueKind::PutTtl;
+        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind, key, value: &value });
+    }
+
+    /// Merges `operand` onto the value of `key` in `keyspace`.
+    pub fn merge_in<E: Env>(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) {
+        let key = key.as_ref();
+        let value = operand.as_ref();
+        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Merge, key, value });
+    }
+
+    /// Removes every key of `keyspace` in `range` with one operation; see [`delete_range`](WriteBatch::delete_range).
+    pub fn delete_range_in<E: Env, K: AsRef<[u8]>>(&mut self, keyspace: &Keyspace<E>, range: impl RangeBounds<K>) {
+        if let Some((key, value)) = span_of(&range) {
+            let key = &key[..];
+            let value = &value[..];
+            self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::RangeDelete, key, value });
+        }
+    }
+
+    fn push_in<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
+        self.join(keyspace.identity(), &[keyspace.id()]);
+        self.push(operation);
+    }
+}

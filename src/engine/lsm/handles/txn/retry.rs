@@ -1,0 +1,209 @@
+//! Automatic retry on conflict, for closures ([`Engine::transact`]) and atomic single-key updates.
+//!
+//! Runs on the caller's thread, with randomized exponential backoff so that the same transactions do not collide again.
+
+use super::{Transaction, TransactionOptions};
+use crate::base::{ErrorKind, Result};
+use crate::env::Env;
+use crate::lsm::handles::db::Engine;
+use crate::lsm::handles::keyspace::Keyspace;
+use crate::lsm::parts::value::Value;
+use std::time::Duration;
+
+/// Maximum number of attempts in [`Engine::transact`].
+pub(super) const ATTEMPTS_MAX: u32 = 20;
+/// Maximum backoff after the first attempt. It doubles with each further attempt, up to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_micros(100);
+const BACKOFF_MAX: Duration = Duration::from_millis(20);
+
+/// Backs off after a conflict. `attempt` starts at 1.
+pub(super) fn back_off<E: Env>(env: &E, attempt: u32) {
+    let max_delay = BACKOFF_MIN.saturating_mul(1 << (attempt - 1).min(16)).min(BACKOFF_MAX);
+    env.sleep(Duration::from_nanos(env.rand_u64() % (1 + max_delay.as_nanos() as u64)));
+}
+
+impl<E: Env> Engine<E> {
+    /// Runs `body` in a transaction and commits it. After a conflict `body` runs again in a new transaction, up to 20
+    /// times in total.
+    ///
+    /// Because `body` may run several times, it should change nothing but the transaction. If it fails, nothing is
+    /// written.
+    ///
+    /// **Prefer [`try_transact`](Self::try_transact),** which can roll back with your own error type. Here every `Ok`
+    /// commits, including `Ok(Err(..))`.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// db.put("stock", "3")?;
+    /// let left = db.transact(aidb::TransactionOptions::default(), |transaction| {
+    ///     let stock = transaction.get("stock")?.expect("it was put");
+    ///     let left = String::from_utf8_lossy(&stock).parse::<u32>().expect("a number") - 1;
+    ///     transaction.put("stock", left.to_string())?;
+    ///     transaction.put("order/1", "")?;
+    ///     Ok(left)
+    /// })?;
+    /// assert_eq!((left, db.get("stock")?.unwrap().as_slice()), (2, &b"2"[..]));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// An error from `body` is returned immediately, except for a [`Deadlock`](ErrorKind::Deadlock), which is retried
+    /// like a conflict. If the last attempt conflicts, that error is returned. Otherwise as [`Transaction::commit`].
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::Options::durability).
+    pub fn transact<T>(
+        &self,
+        options: TransactionOptions,
+        mut body: impl FnMut(&mut Transaction<E>) -> Result<T>,
+    ) -> Result<T> {
+        let mut attempt = 1;
+        loop {
+            let mut transaction = self.transaction(options);
+            let (retryable, result) = match body(&mut transaction) {
+                Ok(result) => (ErrorKind::Conflict, transaction.commit().map(|_| result)),
+                Err(error) => {
+                    // Release the locks before backing off, because other transactions are waiting for them.
+                    drop(transaction);
+                    (ErrorKind::Deadlock, Err(error))
+                }
+            };
+
+            match result {
+                Err(error) if *error.kind() == retryable && attempt < ATTEMPTS_MAX => back_off(self.env(), attempt),
+                result => return result,
+            }
+            attempt += 1;
+        }
+    }
+
+    /// Replaces the value of `key` with the result of `update`, atomically with respect to all other writes. Returns
+    /// the previous value.
+    ///
+    /// `update` receives `None` if the key does not exist, and deletes the key by returning `None`. It runs again if
+    /// another write of the key came first, so it should have no side effects. The new value does not expire.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// let add_one = |value: Option<&[u8]>| {
+    ///     let visits = value.map_or(0, |value| u64::from_be_bytes(value.try_into().expect("8 bytes")));
+    ///     Some((visits + 1).to_be_bytes())
+    /// };
+    /// assert_eq!(db.fetch_update("visits", add_one)?, None);
+    /// assert_eq!(db.fetch_update("visits", add_one)?.unwrap(), 1u64.to_be_bytes());
+    /// assert_eq!(db.get("visits")?.unwrap(), 2u64.to_be_bytes());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Same as [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::Options::durability).
+    pub fn fetch_update<V: AsRef<[u8]>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut update: impl FnMut(Option<&[u8]>) -> Option<V>,
+    ) -> Result<Option<Value>> {
+        self.replace(None, key.as_ref(), |value| Some(update(value))).map(|(previous, _)| previous)
+    }
+
+    /// Sets `key` to `new` if its value is `expected`, atomically with respect to all other writes. Returns true if it
+    /// was.
+    ///
+    /// `None` stands for a missing key: as `expected` it only creates the key, as `new` it deletes the key. The new
+    /// value does not expire.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
+    /// assert!(db.compare_and_set("owner", None, Some(b"ada"))?);
+    /// assert!(!db.compare_and_set("owner", None, Some(b"bob"))?);
+    /// assert!(db.compare_and_set("owner", Some(b"ada"), None)?);
+    /// assert_eq!(db.get("owner")?, None);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Same as [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
+    ///
+    /// # Durability
+    /// Determined by [`Options::durability`](crate::Options::durability). If it returns false, nothing was written, and
+    /// the value it found may not be durable yet.
+    pub fn compare_and_set(&self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
+        self.replace(None, key.as_ref(), |value| (value == expected).then_some(new)).map(|(_, is_set)| is_set)
+    }
+
+    /// Replaces the value of `key` with the result of `decide` unless that is `None`, retrying on conflict. Returns the
+    /// previous value and whether it was replaced.
+    ///
+    /// Every conflict means that another write of the key succeeded, so there is always progress.
+    fn replace<V: AsRef<[u8]>>(
+        &self,
+        keyspace: Option<&Keyspace<E>>,
+        key: &[u8],
+        mut decide: impl FnMut(Option<&[u8]>) -> Option<Option<V>>,
+    ) -> Result<(Option<Value>, bool)> {
+        let mut attempt = 1;
+        loop {
+            let mut transaction = self.transaction(TransactionOptions::default());
+            let previous = match keyspace {
+                None => transaction.get(key)?,
+                Some(keyspace) => transaction.get_in(keyspace, key)?,
+            };
+            let Some(new) = decide(previous.as_deref()) else { return Ok((previous, false)) };
+            match (new, keyspace) {
+                (Some(new), None) => transaction.put(key, new)?,
+                (Some(new), Some(keyspace)) => transaction.put_in(keyspace, key, new)?,
+                (None, _) if previous.is_none() => {}
+                (None, None) => transaction.delete(key)?,
+                (None, Some(keyspace)) => transaction.delete_in(keyspace, key)?,
+            }
+
+            match transaction.commit() {
+                Err(error) if *error.kind() == ErrorKind::Conflict => back_off(self.env(), attempt),
+                committed => return committed.map(|_| (previous, true)),
+            }
+            attempt = attempt.saturating_add(1);
+        }
+    }
+}
+
+impl<E: Env> Keyspace<E> {
+    /// Replaces the value of `key` with the result of `update` and returns the previous value; see
+    /// [`Engine::fetch_update`].
+    ///
+    /// # Errors
+    /// Same as [`Engine::fetch_update`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped.
+    ///
+    /// # Durability
+    /// Same as [`Keyspace::put`].
+    pub fn fetch_update<V: AsRef<[u8]>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        mut update: impl FnMut(Option<&[u8]>) -> Option<V>,
+    ) -> Result<Option<Value>> {
+        self.core().check_process()?;
+        let replaced = self.engine().replace(Some(self), key.as_ref(), |value| Some(update(value)));
+        replaced.map(|(previous, _)| previous)
+    }
+
+    /// Sets `key` to `new` if its value is `expected`, and returns true if it was; see [`Engine::compare_and_set`].
+    ///
+    /// # Errors
+    /// Same as [`Engine::compare_and_set`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was
+    /// dropped.
+    ///
+    /// # Durability
+    /// Same as [`Engine::compare_and_set`].
+    pub fn compare_and_set(&self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
+        self.core().check_process()?;
+        let decide = |value: Option<&[u8]>| (value == expected).then_some(new);
+        self.engine().replace(Some(self), key.as_ref(), decide).map(|(_, is_set)| is_set)
+    }
+}

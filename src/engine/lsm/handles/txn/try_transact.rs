@@ -1,0 +1,141 @@
+//! [`Engine::try_transact`]: a transaction closure that can roll back with the application's own error.
+//!
+//! It has three steps, which the async API runs on different threads: run the closure, commit (running the closure
+//! again after a conflict), and wait for the sync.
+
+use super::retry::{ATTEMPTS_MAX, back_off};
+use super::{Transaction, TransactionOptions};
+use crate::base::panics::catch_panic;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::Env;
+use crate::lsm::core::commit::CommitInfo;
+use crate::lsm::handles::db::Engine;
+use crate::planted;
+
+/// A transaction whose closure has returned.
+pub(crate) struct TxnAttempt<E: Env, T, X> {
+    transaction: Transaction<E>,
+    outcome: Result<T, X>,
+}
+
+/// A transaction that has committed or rolled back. It may not be durable yet.
+pub(crate) struct TxnOutcome<T, X> {
+    /// A position after everything that the transaction read or wrote.
+    end: CommitInfo,
+    outcome: Result<T, X>,
+}
+
+impl<E: Env> Engine<E> {
+    /// Runs `body` in a serializable transaction, which commits if `body` returns `Ok` and rolls back otherwise.
+    ///
+    /// After a conflict `body` runs again, up to 20 times in all, so it should have no side effects outside the
+    /// transaction. Its error type can be your own; if the compiler cannot infer it, write `Ok::<_, aidb::Error>(..)`.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// use aidb::{DB, MapDef};
+    ///
+    /// const EMAILS: MapDef<String, u64> = MapDef::new("emails");
+    ///
+    /// let db = DB::builder_in_memory().open()?;
+    /// let emails = db.map(EMAILS)?;
+    /// let register = |id: u64| -> Result<(), Box<dyn std::error::Error>> {
+    ///     db.try_transact(|tx| {
+    ///         if tx.map(&emails).contains_key("ada@example.org")? {
+    ///             return Err("already registered".into());
+    ///         }
+    ///         Ok(tx.map(&emails).put("ada@example.org", &id)?)
+    ///     })
+    /// };
+    /// assert!(register(1).is_ok() && register(2).is_err());
+    /// # Ok::<(), aidb::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The error of `body`, [`Panicked`](ErrorKind::Panicked) if it panics, or the last conflict. In these cases
+    /// nothing was written. Otherwise those of [`Transaction::commit`].
+    ///
+    /// # Durability
+    /// With [`Durability::Sync`](crate::Durability::Sync), the default, everything that the transaction wrote or read
+    /// is on disk when the call returns. That includes a rollback, so a power loss cannot make "already exists" untrue.
+    pub fn try_transact<T, X: From<Error>>(
+        &self,
+        body: impl FnMut(&mut Transaction<E>) -> Result<T, X>,
+    ) -> Result<T, X> {
+        self.try_transact_with(TransactionOptions::default(), body)
+    }
+
+    /// Like [`try_transact`](Self::try_transact), with `options`. A deadlock is retried like a conflict.
+    ///
+    /// # Errors
+    /// Same as [`try_transact`](Self::try_transact).
+    pub fn try_transact_with<T, X: From<Error>>(
+        &self,
+        options: TransactionOptions,
+        mut body: impl FnMut(&mut Transaction<E>) -> Result<T, X>,
+    ) -> Result<T, X> {
+        TxnAttempt::run(self, options, &mut body)?.commit(self, options, &mut body)?.make_durable(self)?
+    }
+}
+
+impl<E: Env, T, X> TxnAttempt<E, T, X> {
+    pub(crate) fn run(
+        engine: &Engine<E>,
+        options: TransactionOptions,
+        body: &mut impl FnMut(&mut Transaction<E>) -> Result<T, X>,
+    ) -> Result<TxnAttempt<E, T, X>> {
+        let mut transaction = engine.transaction(options);
+        let outcome = catch_panic("a transaction closure", || body(&mut transaction))?;
+        Ok(TxnAttempt { transaction, outcome })
+    }
+
+    /// Returns the memory used by the buffered writes, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.transaction.writes.bytes()
+    }
+
+    /// Commits or rolls back, running `body` again after each conflict.
+    pub(crate) fn commit(
+        mut self,
+        engine: &Engine<E>,
+        options: TransactionOptions,
+        body: &mut impl FnMut(&mut Transaction<E>) -> Result<T, X>,
+    ) -> Result<TxnOutcome<T, X>> {
+        for retries in 0..ATTEMPTS_MAX - 1 {
+            match self.commit_once(engine) {
+                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Deadlock) => {}
+                done => return done,
+            }
+            // The first retry is immediate, because an async transaction holds up the write queue here.
+            if retries > 0 {
+                back_off(engine.env(), retries);
+            }
+            self = TxnAttempt::run(engine, options, body)?;
+        }
+        self.commit_once(engine)
+    }
+
+    fn commit_once(self, engine: &Engine<E>) -> Result<TxnOutcome<T, X>> {
+        let TxnAttempt { transaction, outcome } = self;
+        if let Some(deadlock) = transaction.deadlock {
+            return Err(deadlock);
+        }
+
+        let core = engine.core();
+        let end = match outcome {
+            Ok(_) => transaction.commit_then(core.options.durability, |_, _, _| Ok(()))?,
+            Err(_) => CommitInfo { seq: transaction.seq(), lsn: core.log.end() },
+        };
+        Ok(TxnOutcome { end, outcome })
+    }
+}
+
+impl<T, X> TxnOutcome<T, X> {
+    /// Waits for the sync, and returns the result of the closure.
+    pub(crate) fn make_durable<E: Env>(self, engine: &Engine<E>) -> Result<Result<T, X>> {
+        let core = engine.core();
+        planted!(core.env, "async_transaction_not_synced" => return Ok(self.outcome));
+        core.make_durable(self.end, core.options.durability)?;
+        Ok(self.outcome)
+    }
+}

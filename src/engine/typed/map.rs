@@ -1,0 +1,160 @@
+//! [`MapDef`] and [`Map`]: defining a map, opening it, and writing to it directly.
+
+use super::view::Types;
+use super::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, MapView, Plain};
+use super::{catalog, encode_value, prefix_range};
+use crate::base::{Error, Result};
+use crate::env::{Env, StdEnv};
+use crate::lsm::{CATALOG_KEYSPACE, Engine, Keyspace, KeyspaceOptions, ReadOnly};
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+/// The name of a map, with its key type `K`, value type `V` and value codec `C`. Usually a constant.
+///
+/// ```
+/// # use aidb_engine as aidb;
+/// const EMAILS: aidb::MapDef<String, u64> = aidb::MapDef::new("emails");
+/// ```
+pub struct MapDef<'a, K, V, C = Plain> {
+    name: &'a str,
+    types: Types<K, V, C>,
+}
+
+impl<'a, K, V, C> MapDef<'a, K, V, C> {
+    /// Defines the map that is stored in the keyspace `name`, which can be 1 to 255 bytes long.
+    pub const fn new(name: &'a str) -> Self
+    where
+        K: Key,
+        C: Codec<V>,
+    {
+        MapDef { name, types: PhantomData }
+    }
+
+    /// Returns the name, for [`Builder::keyspace`](crate::Builder::keyspace) or [`Engine::drop_keyspace`].
+    pub const fn name(&self) -> &'a str {
+        self.name
+    }
+}
+
+impl<K, V, C> Copy for MapDef<'_, K, V, C> {}
+
+impl<K, V, C> Clone for MapDef<'_, K, V, C> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<K, V, C> fmt::Debug for MapDef<'_, K, V, C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("MapDef").field(&self.name).finish()
+    }
+}
+
+/// A durable, ordered map from `K` to `V`. It is cheap to clone, and keeps the database open.
+///
+/// [`MapView`] lists its reads and errors.
+///
+/// ```
+/// # use aidb_engine as aidb;
+/// use aidb::{DB, MapDef};
+///
+/// const SCORES: MapDef<(String, u32), u64> = MapDef::new("scores");
+///
+/// let db = DB::builder_in_memory().open()?;
+/// let scores = db.map(SCORES)?;
+/// scores.put(&("ada", 1), &70)?;
+/// scores.put(&("ada", 2), &95)?;
+///
+/// let (_, latest) = scores.prefix(&("ada",)).next_back().unwrap()?;
+/// assert_eq!(latest, 95);
+/// # Ok::<(), aidb::Error>(())
+/// ```
+pub type Map<K, V, C = Plain, E = StdEnv> = MapView<K, V, C, Keyspace<E>>;
+
+impl<E: Env> Engine<E> {
+    /// Opens a typed map, creating it if it does not exist. Keep the handle rather than calling this per request.
+    ///
+    /// An existing untyped keyspace becomes a map if its first and last entry decode as these types.
+    ///
+    /// # Errors
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the map was created with another key encoding or
+    /// codec, and the errors of [`keyspace`](Self::keyspace).
+    pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C, E>> {
+        let name = definition.name;
+        if name == CATALOG_KEYSPACE {
+            return Err(Error::invalid_argument(format_args!("the map name {name:?} is reserved; choose another")));
+        }
+        let map = MapView::new(name.into(), self.keyspace(name, KeyspaceOptions::default())?);
+        catalog::register(self, &map)?;
+        Ok(map)
+    }
+}
+
+impl<E: Env> ReadOnly<E> {
+    /// Opens a typed map for reading. It follows [`refresh`](Self::refresh).
+    ///
+    /// # Errors
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the map does not exist, and
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it was created with another key encoding or codec.
+    pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<MapView<K, V, C, Self>> {
+        let map = MapView::new(definition.name.into(), self.keyspace(definition.name)?);
+        catalog::check(&map)?;
+        Ok(map)
+    }
+}
+
+/// # Direct writes and size estimates
+/// Each write is atomic, and by default it is on disk when the call returns.
+impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
+    /// Sets `key` to `value`, and removes any time to live.
+    pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
+        self.raw.put(KeyWriter::of(key), encode_value(&self.name, value)?)
+    }
+
+    /// Sets `key` to `value` until `ttl` has passed; see [`Engine::put_with_ttl`].
+    pub fn put_with_ttl(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+        ttl: Duration,
+    ) -> Result<()> {
+        self.raw.put_with_ttl(KeyWriter::of(key), encode_value(&self.name, value)?, ttl)
+    }
+
+    /// Removes `key`, if it exists.
+    pub fn delete(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<()> {
+        self.raw.delete(KeyWriter::of(key))
+    }
+
+    /// Removes every key in `range`. The cost does not depend on the number of keys.
+    pub fn delete_range(&self, range: impl KeyRange<K>) -> Result<()> {
+        self.raw.delete_range(range.encode_bounds())
+    }
+
+    /// Removes every key that starts with `prefix`. With `String` keys, `"ada"` also matches `"adam"`.
+    pub fn delete_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Result<()> {
+        self.raw.delete_range(prefix_range(prefix))
+    }
+
+    /// Removes every entry.
+    pub fn clear(&self) -> Result<()> {
+        self.raw.clear()
+    }
+
+    /// Estimates the number of entries without a scan; see [`Keyspace::approximate_len`].
+    pub fn approximate_len(&self) -> Result<u64> {
+        self.raw.approximate_len()
+    }
+
+    /// Estimates the stored size of the entries in `range`; see [`Keyspace::approximate_bytes`].
+    pub fn approximate_bytes(&self, range: impl KeyRange<K>) -> Result<u64> {
+        self.raw.approximate_bytes(range.encode_bounds())
+    }
+}
+
+impl<K, V, C, E: Env> AsRef<Self> for Map<K, V, C, E> {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
