@@ -132,14 +132,18 @@ impl SimEnv {
     /// Spawns a workload thread. Unlike with [`Env::spawn`], `body` need not be `Send`, because all fibers share one OS
     /// thread.
     pub fn spawn_local(&self, name: impl Into<String>, body: impl FnOnce() + 'static) -> SimJoin {
+        self.spawn_boxed(name.into(), Box::new(body))
+    }
+
+    fn spawn_boxed(&self, name: String, body: Box<dyn FnOnce()>) -> SimJoin {
         let process = self.process();
         match caller() {
             Caller::Fiber(world, me) => {
-                let fiber = world.spawn(process.node, name.into(), Box::new(body));
+                let fiber = world.spawn(process.node, name, body);
                 world.switch_point(me);
                 SimJoin { fiber, process }
             }
-            Caller::Task(world) => world.spawn_from_task(process, name.into(), Box::new(body)),
+            Caller::Task(world) => world.spawn_from_task(process, name, body),
             Caller::Dying => SimJoin { fiber: 0, process: Process { incarnation: 0, ..process } },
             Caller::Outside => panic!("{}", world::outside()),
             Caller::Body(_) => panic!("threads must be spawned inside Harness::run_process"),

@@ -91,6 +91,7 @@ impl<E: Env> Node<E> {
     ///
     /// # Errors
     /// Same as [`open`](Self::open).
+    #[inline(never)]
     pub fn open_with_later(
         env: E,
         dir: &Path,
@@ -343,6 +344,7 @@ impl<E: Env> Node<E> {
     ///
     /// # Errors
     /// Fails if a thread cannot be spawned.
+    #[inline(never)]
     pub fn start(
         self: &Arc<Self>,
         databases: Vec<Arc<Databases<E>>>,

@@ -63,6 +63,7 @@ impl Place {
     /// Reads the membership from `dir`, or joins the cluster named in the settings. If neither applies, `founders`
     /// supplies the initial node list. `stopping` cancels the wait for a cluster. This blocks, and must be called from
     /// a task.
+    #[inline(never)]
     pub fn find<P: Platform>(
         settings: Arc<dyn NodeSettings>,
         (dir, options, guard): (&NodeDir<P>, &Options, &Guard<P>),
@@ -124,6 +125,7 @@ impl<P: Platform> Membership<P> {
     /// Opens the node's data in `dir`, retaining `log_bytes` of log. The node sets `stopping` when it must stop.
     ///
     /// If this fails and the directory contains a `LOST` file, the caller should start over with [`Place::find`].
+    #[inline(never)]
     pub fn open(
         Place { members, cluster, has_joined }: Place,
         (dir, options, log_bytes): (NodeDir<P>, Options, u64),
@@ -175,6 +177,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Starts the node and its connections, with the `databases` of the first groups.
+    #[inline(never)]
     pub fn start(
         self: &Arc<Self>,
         service: &Arc<impl Service<P> + 'static>,

@@ -235,6 +235,7 @@ impl<E: Env> Node<E> {
     ///
     /// # Errors
     /// Same as [`open`](Self::open). Also fails if an encryption key is missing.
+    #[inline(never)]
     pub fn open_with(
         env: E,
         dir: &Path,

@@ -3,6 +3,7 @@
 use std::io::{self, Write as _};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::os::fd::OwnedFd;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,6 +49,20 @@ fn init_thread() {
     POOL.on_thread_start();
     set_wait_hook(|work| Tokio::block_in_place(work));
     set_read_hook(|read| POOL.read(read, |read| Tokio::block_in_place(read)));
+}
+
+// These three are not generic, because tokio instantiates all of its task code for each type of work.
+
+fn spawn_boxed(task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    tokio::spawn(task);
+}
+
+fn spawn_blocking_boxed(work: Box<dyn FnOnce() + Send>) {
+    tokio::task::spawn_blocking(work);
+}
+
+fn block_in_place_dyn(work: &mut dyn FnMut()) {
+    if multi_thread_runtime().is_some() { tokio::task::block_in_place(work) } else { work() }
 }
 
 fn socket_for(ip: IpAddr) -> io::Result<TcpSocket> {
@@ -96,15 +111,18 @@ impl Runtime for Tokio {
     }
 
     fn spawn(_: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        tokio::spawn(task);
+        spawn_boxed(Box::pin(task));
     }
 
     fn spawn_blocking(_: &'static str, work: impl FnOnce() + Send + 'static) {
-        tokio::task::spawn_blocking(work);
+        spawn_blocking_boxed(Box::new(work));
     }
 
     fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
-        if multi_thread_runtime().is_some() { tokio::task::block_in_place(work) } else { work() }
+        let mut work = Some(work);
+        let mut output = None;
+        block_in_place_dyn(&mut || output = work.take().map(|work| work()));
+        output.expect("the work has run once")
     }
 
     fn limit_threads(spare_threads_max: usize, prepare_thread: fn()) {
@@ -112,12 +130,14 @@ impl Runtime for Tokio {
     }
 
     fn yield_thread() {
-        let Some(runtime) = multi_thread_runtime() else { return };
+        if multi_thread_runtime().is_none() {
+            return;
+        }
         let handoff = Arc::new((Mutex::<StdEnv, _>::new(false), Condvar::<StdEnv>::default()));
         let notifier = handoff.clone();
         // Wait inside the closure until another thread takes over, or this thread would just get its tasks back.
-        tokio::task::block_in_place(|| {
-            runtime.spawn(async move {
+        Tokio::block_in_place(|| {
+            Tokio::spawn("handoff", async move {
                 *notifier.0.lock() = true;
                 notifier.1.notify_one();
             });
@@ -212,7 +232,7 @@ impl Runtime for Tokio {
         ] {
             let mut signals = signal(kind)?;
             let sender = sender.clone();
-            tokio::spawn(async move { while signals.recv().await.is_some() && sender.send(name).is_ok() {} });
+            Tokio::spawn("signal", async move { while signals.recv().await.is_some() && sender.send(name).is_ok() {} });
         }
         Ok(receiver)
     }

@@ -9,7 +9,7 @@ use aidb_engine::internal::logging;
 use std::marker::PhantomData;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Add, Sub};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -124,6 +124,10 @@ struct TaskState {
 impl<P: Platform> Task<P> {
     /// Spawns a task. Dropping the handle detaches it.
     pub fn spawn(name: &'static str, task: impl Future<Output: Send> + Send + 'static) -> Self {
+        Task::spawn_boxed(name, Box::pin(task))
+    }
+
+    fn spawn_boxed<T: Send + 'static>(name: &'static str, task: Pin<Box<dyn Future<Output = T> + Send>>) -> Self {
         let state = Arc::new(TaskState::default());
         let task_state = state.clone();
         P::Runtime::spawn(name, async move {

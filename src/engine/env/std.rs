@@ -105,7 +105,11 @@ impl Env for StdEnv {
     }
 
     fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<StdJoin> {
-        std::thread::Builder::new().name(name.into()).spawn(body).map(StdJoin)
+        // Not generic, so that the standard library's thread code is instantiated once.
+        fn spawn_boxed(name: &str, body: Box<dyn FnOnce() + Send>) -> io::Result<StdJoin> {
+            std::thread::Builder::new().name(name.into()).spawn(body).map(StdJoin)
+        }
+        spawn_boxed(name, Box::new(body))
     }
 
     fn spawn_blocking(&self, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {

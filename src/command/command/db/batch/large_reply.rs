@@ -79,6 +79,8 @@ impl ElementCursor {
     }
 }
 
+type WriteChunk = dyn FnMut(&mut Ctx<'_>, StepBudget, &mut Encoder) -> Result<bool, Failure> + Send + Sync;
+
 impl Ctx<'_> {
     /// Completes a reply with the chunks of `write_chunk`, which returns true after the last one. That function may
     /// read only the elements of collection `id`, and owns `held_bytes` of memory.
@@ -87,7 +89,17 @@ impl Ctx<'_> {
         id: Option<u64>,
         held_bytes: usize,
         out: &mut Encoder,
-        mut write_chunk: impl FnMut(&mut Ctx<'_>, StepBudget, &mut Encoder) -> Result<bool, Failure> + Send + Sync + 'static,
+        write_chunk: impl FnMut(&mut Ctx<'_>, StepBudget, &mut Encoder) -> Result<bool, Failure> + Send + Sync + 'static,
+    ) -> Outcome {
+        self.reply_chunks(id, held_bytes, out, Box::new(write_chunk))
+    }
+
+    fn reply_chunks(
+        &self,
+        id: Option<u64>,
+        held_bytes: usize,
+        out: &mut Encoder,
+        mut write_chunk: Box<WriteChunk>,
     ) -> Outcome {
         let range = id.map(|id| records::element_range(self.epoch, id));
         let mut elements =
