@@ -8,8 +8,8 @@
 //! None of this code ever runs. The linker discards it, along with any operations that the application does not use.
 
 use crate::aof::{Aof, AofConfig, CursorStart};
-use crate::env::StdEnv;
-use crate::{DB, Durability, KeyspaceOptions, Options, Result, TransactionOptions, WriteBatch, WriteOptions};
+use crate::env::{Env, StdEnv};
+use crate::{DB, Durability, Engine, KeyspaceOptions, Options, Result, TransactionOptions, WriteBatch, WriteOptions};
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,15 +18,18 @@ type Instantiation = fn(&Path, &[u8]) -> Result<()>;
 /// Forces code generation, because the compiler emits every static and the functions that it references.
 #[expect(dead_code, reason = "only the compiler reads it")]
 static INSTANTIATIONS: &[Instantiation] = &[
-    engine,
+    |dir, key| engine(StdEnv, dir, key),
     transactions,
     record_log,
+    // Four test binaries would otherwise compile this copy of the engine.
+    #[cfg(feature = "testing")]
+    |dir, key| engine(crate::log::test_env::TestEnv::default(), dir, key),
     #[cfg(feature = "maintenance")]
     maintenance,
 ];
 
-fn engine(dir: &Path, key: &[u8]) -> Result<()> {
-    let db = DB::open(dir, Options::default())?;
+fn engine<E: Env>(env: E, dir: &Path, key: &[u8]) -> Result<()> {
+    let db = Engine::open_in(env, dir, Options::default())?;
     db.sync_to(db.write(WriteBatch::new())?.lsn)?;
     db.persist(Durability::Sync)?;
     db.ingest([(key, key)])?;
