@@ -19,6 +19,7 @@ use crate::server::host::{Host, Interval, Runtime};
 use crate::server::net;
 use crate::server::os::allocator;
 use crate::server::publisher::SERVER;
+use aidb_engine::internal::SharedSort;
 
 const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_SECOND: u64 = 10;
@@ -196,7 +197,7 @@ fn enforce_buffer_limit(server: &Server, bytes_max: u64) {
     let clients = server.clients.all().into_iter().filter(|client| !client.notes(|notes| notes.no_evict));
     let mut holding: Vec<_> = clients.map(|client| (client.held_bytes(), client)).collect();
     let mut sum: u64 = holding.iter().map(|(bytes, _)| bytes).sum();
-    holding.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+    holding.order_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
 
     for (bytes, client) in holding {
         if sum <= bytes_max {

@@ -30,7 +30,7 @@ use crate::command::store::Store;
 use crate::env::{Env, Mono, Mutex};
 use crate::planted;
 use crate::raft::{Confirmation, OnConfirmed};
-use std::collections::BTreeMap;
+use aidb_engine::internal::SortedMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -58,20 +58,20 @@ pub(super) struct Cuts<E: Env> {
 }
 
 /// A cut's snapshots, keyed by group.
-type Snapshots = BTreeMap<usize, Arc<dyn Store>>;
+type Snapshots = SortedMap<usize, Arc<dyn Store>>;
 
 struct State {
     /// The hold deadline for each group and cut.
-    held: BTreeMap<(usize, CutId), Mono>,
+    held: SortedMap<(usize, CutId), Mono>,
     /// The last cut whose replies were released.
     released: Option<CutId>,
     /// The cuts that this node takes snapshots for, each with its expiry time and the snapshots so far.
-    wanted: BTreeMap<CutId, (Mono, Snapshots)>,
+    wanted: SortedMap<CutId, (Mono, Snapshots)>,
 }
 
 impl<E: Env> Cuts<E> {
     pub(super) fn new(env: E) -> Cuts<E> {
-        let state = State { held: BTreeMap::new(), released: None, wanted: BTreeMap::new() };
+        let state = State { held: SortedMap::new(), released: None, wanted: SortedMap::new() };
         Cuts { env, any_held: AtomicBool::new(false), state: Mutex::<E, _>::new(state) }
     }
 
@@ -91,7 +91,7 @@ impl<E: Env> Cuts<E> {
 
     /// Registers interest in cut `id`, so that each group is snapshotted when it reaches the marker.
     pub(super) fn want(&self, id: CutId) {
-        self.state.lock().wanted.insert(id, (self.env.now().after(KEEP_TIME), BTreeMap::new()));
+        self.state.lock().wanted.insert(id, (self.env.now().after(KEEP_TIME), SortedMap::new()));
     }
 
     /// Removes and returns the group's snapshot, if any.

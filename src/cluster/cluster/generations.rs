@@ -12,8 +12,7 @@ use crate::lsm::{Durability, Engine, Snapshot, WriteBatch, WriteOptions};
 use crate::planted;
 use crate::raft::{EntryId, Generation, GroupId, SnapshotReader};
 use ::bytes::Bytes;
-use aidb_engine::internal::{EngineExt, ErrorExt};
-use std::collections::BTreeMap;
+use aidb_engine::internal::{EngineExt, ErrorExt, SortedMap};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
@@ -36,7 +35,7 @@ pub(super) struct GenerationTable {
     /// The highest generation ever used.
     pub(super) highest: Generation,
     /// The generations that are current or being received, each with a flag that is set before its first write.
-    pub(super) live: BTreeMap<Generation, bool>,
+    pub(super) live: SortedMap<Generation, bool>,
 }
 
 impl GenerationTable {
@@ -44,7 +43,7 @@ impl GenerationTable {
     pub(super) fn of<E: Env>(engine: &Engine<E>, groups: usize) -> GenerationTable {
         let last = engine.last_stored_key().and_then(|last| format::generation_of(&last));
         let first = Generation::first_of(GroupId::at(groups - 1));
-        GenerationTable { highest: last.map_or(first, |last| last.max(first)), live: BTreeMap::new() }
+        GenerationTable { highest: last.map_or(first, |last| last.max(first)), live: SortedMap::new() }
     }
 
     /// Returns the key ranges that no live generation covers, up to and including the highest generation.

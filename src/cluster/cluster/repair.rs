@@ -16,15 +16,15 @@ use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::raft::{Generation, GroupId, RepairOrder};
-use aidb_engine::internal::EngineExt;
-use std::collections::{BTreeMap, BTreeSet};
+use aidb_engine::internal::{EngineExt, SortedMap};
+use std::collections::BTreeSet;
 
 /// The corrupt tables in a node's engine and the generations that they affect.
 #[derive(Default)]
 pub(crate) struct DamageSurvey {
     /// The corrupt tables, each with the highest generation at the time of discovery. An unbounded range tombstone
     /// hides nothing beyond that generation.
-    tables: BTreeMap<u64, Generation>,
+    tables: SortedMap<u64, Generation>,
     /// The live generations that have keys in corrupt tables.
     pub(crate) generations: BTreeSet<Generation>,
     /// The generations whose corruption was confirmed by a second read after a delay.

@@ -21,6 +21,7 @@ use crate::command::store::Store;
 use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::{Durability, Engine, Options};
 use crate::raft::{EntryId, StoppedGroup, StoppedLog};
+use aidb_engine::internal::SharedSort;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -138,7 +139,7 @@ impl<E: Env> Stopped<E> {
     fn latest_replica(nodes: &[&Stopped<E>], group: usize) -> Option<(Arc<dyn Store>, EntryId)> {
         let mut replicas: Vec<_> =
             nodes.iter().filter_map(|node| Some((*node, node.groups.get(group)?.as_ref()?))).collect();
-        replicas.sort_by_key(|(_, copy)| (copy.last.term, copy.last.index));
+        replicas.order_by_key(|(_, copy)| (copy.last.term, copy.last.index));
         let (node, latest) = replicas.pop()?;
         if replicas.is_empty() {
             return Some((latest.store.clone(), latest.last));

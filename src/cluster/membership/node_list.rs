@@ -5,7 +5,6 @@
 //! other by the initial list. Host names are resolved on each connection attempt, so a named node can change its IP
 //! address. A node without a name announces its new address instead (see `addresses`).
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::address::ListedNode;
@@ -16,7 +15,7 @@ use crate::cluster::bus::format::Status;
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
 use crate::env::NodeId;
 use crate::runtime::Platform;
-use aidb_engine::internal::logging;
+use aidb_engine::internal::{SortedMap, logging};
 
 /// An entry in the node list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,9 +30,9 @@ struct KnownNode {
 pub struct NodeList {
     /// The initial node list, which never changes.
     founders: Vec<ListedNode>,
-    nodes: BTreeMap<NodeId, KnownNode>,
+    nodes: SortedMap<NodeId, KnownNode>,
     /// The nodes that the cluster has removed, and when, in milliseconds since 1970.
-    removed: BTreeMap<NodeId, u64>,
+    removed: SortedMap<NodeId, u64>,
     /// This node's ID.
     pub own: NodeId,
     /// The number of data groups.
@@ -68,7 +67,7 @@ impl NodeList {
         let nodes = founders.iter().map(|listed| KnownNode { listed: listed.clone(), name: None });
         NodeList {
             nodes: (1..).map(NodeId).zip(nodes).collect(),
-            removed: BTreeMap::new(),
+            removed: SortedMap::new(),
             founders,
             own,
             groups: 1,
@@ -90,7 +89,7 @@ impl NodeList {
             founders: program.list(list)?,
             program,
             nodes,
-            removed: BTreeMap::new(),
+            removed: SortedMap::new(),
             own: *own,
             groups: *groups,
         })

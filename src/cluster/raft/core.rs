@@ -66,8 +66,9 @@ use crate::base::{Error, Result};
 use crate::env::{Env, NodeId};
 use crate::planted;
 use ::raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
+use aidb_engine::internal::{SharedSort, SortedMap};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 /// Ticks between heartbeats.
 const HEARTBEAT_TICKS: usize = 2;
@@ -101,7 +102,7 @@ pub(super) struct RaftCore<E: Env> {
     seed: u64,
     ticks: u64,
     /// The tick at which each replica was last heard from.
-    contact_ticks: BTreeMap<ReplicaId, u64>,
+    contact_ticks: SortedMap<ReplicaId, u64>,
     /// The replicas that have reported a full disk.
     full: BTreeSet<ReplicaId>,
     /// The context of the last read index. Each is used once.
@@ -159,7 +160,7 @@ impl<E: Env> RaftCore<E> {
             is_preferred: preferred == own.node(),
             seed,
             ticks: 0,
-            contact_ticks: BTreeMap::new(),
+            contact_ticks: SortedMap::new(),
             full: BTreeSet::new(),
             last_read_context: 0,
             next_generation: None,
@@ -747,7 +748,7 @@ impl<E: Env> RaftCore<E> {
 
         let mut others: Vec<ReplicaId> = members.voters().filter(|replica| *replica != own).collect();
         // Break ties in ring order to spread the load.
-        others.sort_by_key(|replica| (Reverse(self.contact_tick_of(*replica)), *replica < own, *replica));
+        others.order_by_key(|replica| (Reverse(self.contact_tick_of(*replica)), *replica < own, *replica));
         others.truncate(members.voters().count() / 2);
         others.into_iter().map(|replica| replica.0).collect()
     }

@@ -38,8 +38,7 @@ use crate::env::{Env, Mutex, Net, NodeId};
 use crate::log::Lsn;
 use crate::log::notifier::Notifier;
 use crate::planted;
-use aidb_engine::internal::{ErrorExt, logging};
-use std::collections::BTreeMap;
+use aidb_engine::internal::{ErrorExt, SortedMap, logging};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -155,7 +154,7 @@ impl<E: Env> GroupShared<E> {
     fn send(
         &self,
         mut message: Message,
-        catching_up: &mut BTreeMap<ReplicaId, u64>,
+        catching_up: &mut SortedMap<ReplicaId, u64>,
         send: &mut dyn FnMut(GroupId, &Message),
     ) {
         if message.kind == MessageKind::InstallSnapshot {
@@ -198,7 +197,7 @@ pub(super) struct GroupDriver<E: Env> {
     /// Counts down from [`LOW_SPACE_TICKS`].
     low_space_ticks: u32,
     /// The snapshot index offered to each follower that has not caught up yet.
-    catching_up: BTreeMap<ReplicaId, u64>,
+    catching_up: SortedMap<ReplicaId, u64>,
     pub(super) transfer: Option<LeaderTransfer>,
     transfer_delay: TransferDelay,
     splice: Splice,
@@ -222,7 +221,7 @@ impl<E: Env> GroupDriver<E> {
             apply_backoff_ticks: 0,
             are_writes_blocked: false,
             low_space_ticks: 0,
-            catching_up: BTreeMap::new(),
+            catching_up: SortedMap::new(),
             transfer: None,
             transfer_delay: TransferDelay::default(),
             splice: Splice::default(),

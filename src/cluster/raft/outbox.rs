@@ -5,14 +5,14 @@
 use super::types::GroupId;
 use super::wire::format::{Message, MessageKind, put_message};
 use crate::env::{Net, NodeId};
-use std::collections::BTreeMap;
+use aidb_engine::internal::SortedMap;
 
 /// Approximate maximum size of a message batch.
 const BATCH_BYTES: usize = 1 << 20;
 
 pub(super) struct Outbox<'n> {
     net: &'n dyn Net,
-    joined: BTreeMap<NodeId, Batch>,
+    joined: SortedMap<NodeId, Batch>,
 }
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ struct Batch {
 
 impl Outbox<'_> {
     pub(super) fn new(net: &dyn Net) -> Outbox<'_> {
-        Outbox { net, joined: BTreeMap::new() }
+        Outbox { net, joined: SortedMap::new() }
     }
 
     pub(super) fn send(&mut self, group: GroupId, message: &Message) {

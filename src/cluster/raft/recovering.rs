@@ -31,7 +31,7 @@ use crate::base::coding::put_u64;
 use crate::base::{Error, Result};
 use crate::env::NodeId;
 use ::bytes::Bytes;
-use std::collections::BTreeMap;
+use aidb_engine::internal::SortedMap;
 
 /// Collects the peers' terms to determine when a replica with an empty log may safely participate.
 #[derive(Debug)]
@@ -41,9 +41,9 @@ pub(super) struct RecoveringReplica {
     /// A per-process nonce that replies echo, so that replies meant for an earlier process can be dropped.
     context: Bytes,
     /// The term from each peer's first reply.
-    terms: BTreeMap<NodeId, u64>,
+    terms: SortedMap<NodeId, u64>,
     /// The new cluster's base index, as reported by each node that knows it.
-    bases: BTreeMap<NodeId, u64>,
+    bases: SortedMap<NodeId, u64>,
 }
 
 impl RecoveringReplica {
@@ -54,7 +54,7 @@ impl RecoveringReplica {
 
         let peers = initial.filter(|replica| *replica != id).map(|replica| NodeId(replica.0)).collect();
         let id = NodeId(id.0);
-        RecoveringReplica { id, peers, context: context.into(), terms: BTreeMap::new(), bases: BTreeMap::new() }
+        RecoveringReplica { id, peers, context: context.into(), terms: SortedMap::new(), bases: SortedMap::new() }
     }
 
     /// Returns a request for each peer. Each carries the [term floor](Self::past), so that the leader learns it.

@@ -30,8 +30,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mono, Mutex, Net};
 use crate::planted;
 use ::bytes::Bytes;
-use aidb_engine::internal::{ErrorExt, logging};
-use std::collections::BTreeMap;
+use aidb_engine::internal::{ErrorExt, SortedMap, logging};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -47,7 +46,7 @@ pub(super) struct Snapshots<E: Env> {
     group: GroupId,
     net: Arc<dyn Net>,
     machine: Arc<dyn StateMachine>,
-    outgoing: Mutex<E, BTreeMap<ReplicaId, OutgoingSnapshot>>,
+    outgoing: Mutex<E, SortedMap<ReplicaId, OutgoingSnapshot>>,
     incoming: Mutex<E, Option<IncomingSnapshot>>,
     anchored: Mutex<E, Option<AnchorSnapshot>>,
     /// Total size of the chunks received.
@@ -96,7 +95,7 @@ impl<E: Env> Snapshots<E> {
             group,
             net,
             machine,
-            outgoing: Mutex::<E, _>::new(BTreeMap::new()),
+            outgoing: Mutex::<E, _>::new(SortedMap::new()),
             incoming: Mutex::<E, _>::new(None),
             anchored: Mutex::<E, _>::new(None),
             received_bytes: AtomicU64::new(0),

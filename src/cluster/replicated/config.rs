@@ -1,7 +1,7 @@
 //! [`Cluster`]: the configuration for one node of a replicated map.
 
 use crate::Release;
-use std::collections::BTreeMap;
+use aidb_engine::internal::SortedMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -62,8 +62,8 @@ pub struct Cluster {
     pub(crate) backup: Option<PathBuf>,
     /// If recovery was requested, the directories of the other surviving nodes.
     pub(crate) recovery: Option<Vec<PathBuf>>,
-    pub(crate) commands: BTreeMap<String, Arc<Command>>,
-    pub(crate) queries: BTreeMap<String, Arc<Query>>,
+    pub(crate) commands: SortedMap<String, Arc<Command>>,
+    pub(crate) queries: SortedMap<String, Arc<Query>>,
     pub(crate) timeout: Duration,
     command_timeout: Option<Duration>,
     pub(crate) waiting_bytes_max: u64,
@@ -102,8 +102,8 @@ impl Cluster {
             secret_file: None,
             backup: None,
             recovery: None,
-            commands: BTreeMap::new(),
-            queries: BTreeMap::new(),
+            commands: SortedMap::new(),
+            queries: SortedMap::new(),
             timeout: TIMEOUT,
             command_timeout: None,
             waiting_bytes_max: WAITING_BYTES_MAX,
@@ -351,6 +351,6 @@ impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut fields = f.debug_struct("Cluster");
         fields.field("own", &self.own).field("nodes", &self.first_nodes).field("join", &self.seed);
-        fields.field("commands", &self.commands.keys()).finish_non_exhaustive()
+        fields.field("commands", &Vec::from_iter(self.commands.keys())).finish_non_exhaustive()
     }
 }

@@ -34,8 +34,7 @@ use super::{History, ReplicationId, StreamPosition};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::planted;
-use aidb_engine::internal::logging;
-use std::collections::BTreeMap;
+use aidb_engine::internal::{SortedMap, logging};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -102,7 +101,7 @@ struct Inner {
     /// Maximum reader lag in bytes, or 0 for no limit.
     lag_bytes_max: u64,
     /// Each reader's current offset, by reader ID.
-    readers: BTreeMap<u64, u64>,
+    readers: SortedMap<u64, u64>,
     next_reader: u64,
 }
 
@@ -142,7 +141,7 @@ impl<E: Env> Stream<E> {
             backlog: Backlog::new(0, DEFAULT_BACKLOG_BYTES),
             backlog_bytes: DEFAULT_BACKLOG_BYTES,
             lag_bytes_max: 0,
-            readers: BTreeMap::new(),
+            readers: SortedMap::new(),
             next_reader: 0,
         };
 

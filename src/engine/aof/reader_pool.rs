@@ -14,13 +14,13 @@
 
 use super::cursor::{self, Cursor, CursorStart, Record};
 use crate::base::Result;
+use crate::base::sorted_map::SortedMap;
 use crate::env::{Env, Mutex};
 use crate::log::chain::{LogStart, SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use crate::log::error::LogError;
 use crate::log::notifier::Notifier;
 use crate::log::read::SegmentReader;
 use crate::log::types::Lsn;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -45,7 +45,7 @@ struct OpenSegment<E: Env> {
 }
 
 struct Table<E: Env> {
-    entries: BTreeMap<u64, OpenSegment<E>>,
+    entries: SortedMap<u64, OpenSegment<E>>,
     clock: u64,
 }
 
@@ -76,7 +76,7 @@ impl<E: Env> ReaderPool<E> {
     pub fn new(chain: Arc<dyn SegmentChain<E>>, segments_max: usize, cursors_max: usize) -> Arc<ReaderPool<E>> {
         Arc::new(ReaderPool {
             chain,
-            table: Mutex::<E, _>::new(Table { entries: BTreeMap::new(), clock: 0 }),
+            table: Mutex::<E, _>::new(Table { entries: SortedMap::new(), clock: 0 }),
             segments_max,
             cursors: Arc::default(),
             cursors_max,

@@ -18,6 +18,8 @@ pub(crate) mod needs;
 pub(crate) mod panics;
 pub(crate) mod prefetch;
 pub mod release;
+pub(crate) mod sort;
+pub(crate) mod sorted_map;
 #[doc(hidden)]
 pub mod template;
 #[cfg(any(test, feature = "testing"))]

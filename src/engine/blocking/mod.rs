@@ -22,10 +22,10 @@ pub(crate) use deferred::Deferred;
 pub(crate) use queue::{JobFuture, JobQueue, OnCancel};
 
 use crate::base::Result;
+use crate::base::sorted_map::SortedMap;
 use crate::env::{Disk, Env, Mutex, StdEnv};
 use coop::LaneBudgets;
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
@@ -33,7 +33,7 @@ use std::sync::{Arc, Weak};
 const THREADS_MAX: usize = 32;
 
 /// The queue of opens for each path. Other environments have their own file systems, so they cannot share it.
-static OPENING: Mutex<StdEnv, BTreeMap<PathBuf, Weak<JobQueue<StdEnv>>>> = Mutex::<StdEnv, _>::new(BTreeMap::new());
+static OPENING: Mutex<StdEnv, SortedMap<PathBuf, Weak<JobQueue<StdEnv>>>> = Mutex::<StdEnv, _>::new(SortedMap::new());
 
 /// A blocking handle `T` with its job queues.
 pub(crate) struct Offloaded<T: Send + 'static, E: Env = StdEnv> {

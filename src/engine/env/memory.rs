@@ -8,8 +8,8 @@
 //! - Nothing here survives the process, and a forked child cannot use it.
 
 use super::{DirEntry, DiskFile, Env, OpenMode, StdEnv, SyncKind};
+use crate::base::sorted_map::SortedMap;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ enum Node {
 }
 
 /// All files and directories, sorted by path so that a directory is followed by its contents.
-static NODES: Mutex<BTreeMap<PathBuf, Node>> = Mutex::new(BTreeMap::new());
+static NODES: Mutex<SortedMap<PathBuf, Node>> = Mutex::new(SortedMap::new());
 
 /// Returns true if `path` belongs to this module.
 #[inline]
@@ -47,11 +47,11 @@ pub fn new_dir() -> PathBuf {
 
 /// Locks the namespace if `path` belongs to this process. A forked child may have inherited the lock while another
 /// thread held it, and would block forever.
-fn nodes(path: &Path) -> io::Result<MutexGuard<'static, BTreeMap<PathBuf, Node>>> {
+fn nodes(path: &Path) -> io::Result<MutexGuard<'static, SortedMap<PathBuf, Node>>> {
     if path.starts_with(root()) { Ok(NODES.lock()) } else { Err(io::ErrorKind::NotFound.into()) }
 }
 
-fn file<'a>(nodes: &'a BTreeMap<PathBuf, Node>, path: &Path) -> io::Result<&'a MemoryFile> {
+fn file<'a>(nodes: &'a SortedMap<PathBuf, Node>, path: &Path) -> io::Result<&'a MemoryFile> {
     match nodes.get(path) {
         Some(Node::File(file)) => Ok(file),
         Some(Node::Dir { .. }) => Err(io::ErrorKind::IsADirectory.into()),
@@ -60,11 +60,11 @@ fn file<'a>(nodes: &'a BTreeMap<PathBuf, Node>, path: &Path) -> io::Result<&'a M
 }
 
 /// Fails if the parent directory of `path` does not exist.
-fn check_parent(nodes: &BTreeMap<PathBuf, Node>, path: &Path) -> io::Result<()> {
+fn check_parent(nodes: &SortedMap<PathBuf, Node>, path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |dir| check_dir(nodes, dir))
 }
 
-fn check_dir(nodes: &BTreeMap<PathBuf, Node>, dir: &Path) -> io::Result<()> {
+fn check_dir(nodes: &SortedMap<PathBuf, Node>, dir: &Path) -> io::Result<()> {
     match nodes.get(dir) {
         Some(Node::Dir { .. }) => Ok(()),
         Some(Node::File(_)) => Err(io::ErrorKind::NotADirectory.into()),

@@ -13,8 +13,9 @@
 //! **Checked by** `more_files_are_read_than_are_open` and `removed_or_replaced_files_stay_readable`.
 
 use super::system;
+use crate::base::sorted_map::SortedMap;
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -43,7 +44,7 @@ pub(super) struct Pool {
 }
 
 struct Files {
-    by_path: BTreeMap<Arc<Path>, Weak<PooledFile>>,
+    by_path: SortedMap<Arc<Path>, Weak<PooledFile>>,
     /// The eviction queue, least recently opened first. It may contain files that have since been dropped.
     opened: VecDeque<Weak<PooledFile>>,
 }
@@ -62,7 +63,7 @@ pub(super) struct PooledFile {
 
 impl Pool {
     const fn new(open_max: fn() -> usize) -> Pool {
-        let files = Files { by_path: BTreeMap::new(), opened: VecDeque::new() };
+        let files = Files { by_path: SortedMap::new(), opened: VecDeque::new() };
         Pool { open_max, open: AtomicUsize::new(0), files: Mutex::new(files) }
     }
 

@@ -15,6 +15,7 @@ use super::pool::{POOL, PooledFile};
 use super::window::{self, Window};
 use super::{DirEntry, Disk, DiskFile, Env, EnvJoin, Mono, OpenMode, SyncKind, Wall};
 use super::{system, wait_hook};
+use crate::base::sort::SharedSort;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -266,7 +267,7 @@ impl Disk for SystemDisk {
             let is_dir = metadata.is_dir();
             entries.push(DirEntry { name: entry.file_name(), is_dir, bytes: if is_dir { 0 } else { metadata.len() } });
         }
-        entries.sort_unstable();
+        entries.order();
         Ok(entries)
     }
 

@@ -10,6 +10,8 @@ pub use crate::base::export_guard::ExportGuard;
 pub use crate::base::needs::Needs;
 pub use crate::base::panics::{message, report_panic, while_dropping};
 pub use crate::base::prefetch::prefetch;
+pub use crate::base::sort::SharedSort;
+pub use crate::base::sorted_map::SortedMap;
 pub use crate::env::disk::{insist, write_beside};
 pub use crate::env::wait_hook::set_read_hook;
 pub use crate::lsm::corruption::is_corrupt_blob;

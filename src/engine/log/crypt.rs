@@ -36,6 +36,7 @@
 use super::error::LogError;
 use super::format::{FormatVersion, FrameHeader, KEY_CHECK_BYTES, SegmentHeader, TAG_BYTES, nonce};
 use crate::base::coding::put_u64;
+use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use aes_gcm::{AeadInOut, Aes256Gcm, KeyInit};
 use hkdf::Hkdf;
@@ -72,7 +73,7 @@ impl KeyRing {
     /// the keys.
     pub fn new(current: u32, keys: impl IntoIterator<Item = (u32, [u8; KEY_BYTES])>) -> Result<KeyRing> {
         let mut keys: Vec<_> = keys.into_iter().map(|(id, key)| (id, Zeroizing::new(key))).collect();
-        keys.sort_by_key(|(id, _)| *id);
+        keys.order_by_key(|(id, _)| *id);
         if let Some(pair) = keys.windows(2).find(|pair| pair[0].0 == pair[1].0) {
             return Err(Error::invalid_argument(format_args!("key number {} is given twice", pair[0].0)));
         }

@@ -12,6 +12,7 @@
 //!
 //! Called by recovery and by the segment directory, with no lock needed.
 
+use crate::base::sort::SharedSort;
 use crate::env::DirEntry;
 use std::ffi::OsString;
 
@@ -67,8 +68,8 @@ impl Listing {
             }
         }
 
-        listing.segments.sort_unstable();
-        listing.spares.sort_unstable();
+        listing.segments.order();
+        listing.spares.order();
         listing
     }
 }

@@ -24,10 +24,12 @@ use super::names::{segment_name, spare_name};
 use super::read::{LocalFile, ReadAt, SegmentReader};
 use super::types::{Lsn, SegmentInfo};
 use crate::base::checksum::Crc64;
+use crate::base::sort::SharedSort;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, settle_full, write_zeros};
 use crate::planted;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -293,7 +295,7 @@ pub(super) struct Segments<E: Env> {
     /// The directory has unsynced changes, because no file descriptor was available to sync it.
     pub(super) is_unsynced: bool,
     /// Segments that are open for reading, by number.
-    pub(super) readers: BTreeMap<u64, Weak<SegmentReader<E>>>,
+    pub(super) readers: SortedMap<u64, Weak<SegmentReader<E>>>,
 }
 
 impl<E: Env> Segments<E> {
@@ -354,7 +356,7 @@ impl<E: Env> Segments<E> {
     fn take_spare(&mut self, use_reserve: bool) -> Result<SpareFile<E>> {
         let keep = if use_reserve { 0 } else { RESERVE_FILES };
         // Take the longest spare, leaving the short ones as the reserve.
-        self.spares.sort_unstable_by_key(|(number, bytes)| (*bytes, *number));
+        self.spares.order_by_key(|(number, bytes)| (*bytes, *number));
         let spare = if self.spares.len() > keep { self.spares.pop() } else { None };
         let recycled = spare.is_some();
         let (number, file_bytes) = spare.unwrap_or((self.spare_next, 0));
@@ -687,7 +689,7 @@ impl<E: Env> Segments<E> {
             }
         }
 
-        self.spares.sort_unstable_by_key(|(number, bytes)| (*bytes, *number));
+        self.spares.order_by_key(|(number, bytes)| (*bytes, *number));
         while self.spares.len() > self.spares_max + RESERVE_FILES {
             let Some((number, _)) = self.spares.pop() else { break };
             self.remove_spare(number)?;
@@ -697,7 +699,7 @@ impl<E: Env> Segments<E> {
 
     /// Removes all spares except the reserve. If a spare cannot be removed, the next open finds it.
     pub(super) fn release_spares(&mut self) {
-        self.spares.sort_unstable_by_key(|(number, bytes)| (*bytes, *number));
+        self.spares.order_by_key(|(number, bytes)| (*bytes, *number));
         while self.spares.len() > RESERVE_FILES {
             let Some((number, bytes)) = self.spares.pop() else { return };
             if self.remove_spare(number).is_err() {

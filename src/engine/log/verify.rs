@@ -21,6 +21,7 @@ use super::read::{LocalFile, ReadAt};
 use super::scan::scan_past_bad_frame;
 use super::segment::frame_location;
 use crate::base::checksum::{Crc64, crc32c, locate_crc32c, locate_crc64};
+use crate::base::sort::SharedSort;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
 use crate::planted;
@@ -144,7 +145,7 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(Veri
         check.segment(end)?;
         next_id = if is_gap { None } else { check.next_id };
     }
-    report.faults.sort_by(|a, b| (&a.file, a.offset).cmp(&(&b.file, b.offset)));
+    report.faults.order_by(|a, b| (&a.file, a.offset).cmp(&(&b.file, b.offset)));
     Ok((report, chain.iter().map(|(_, header)| header.segment_no).collect()))
 }
 

@@ -5,12 +5,12 @@
 //!
 //! Source: the reference of `CLIENT KILL` in Valkey 9, for the names of the options.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::{Client, ClientInfo};
 use crate::command::number::parse_integer;
 use crate::env::Mono;
+use aidb_engine::internal::SortedMap;
 
 const SYNTAX: &str = "ERR syntax error";
 /// The client flags that Valkey accepts. This server never sets some of them.
@@ -61,7 +61,7 @@ enum Condition<'a> {
 /// A set of conditions, all of which a connection must match.
 pub(crate) struct ClientFilter<'a> {
     /// The conditions by option name, each with its required result (false for `NOT-` options).
-    conditions: BTreeMap<Vec<u8>, (Condition<'a>, bool)>,
+    conditions: SortedMap<Vec<u8>, (Condition<'a>, bool)>,
     skips_caller: bool,
 }
 
@@ -69,7 +69,7 @@ impl<'a> ClientFilter<'a> {
     /// Parses the filter options, or returns the error reply.
     pub(crate) fn parse(scope: &FilterScope<'_>, mut options: &[&'a [u8]]) -> Result<ClientFilter<'a>, Vec<u8>> {
         let mut filter =
-            ClientFilter { conditions: BTreeMap::new(), skips_caller: scope.purpose == FilterPurpose::Kill };
+            ClientFilter { conditions: SortedMap::new(), skips_caller: scope.purpose == FilterPurpose::Kill };
         while !options.is_empty() {
             let [option, value, rest @ ..] = options else { return Err(SYNTAX.into()) };
             let option = option.to_ascii_lowercase();

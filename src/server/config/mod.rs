@@ -27,7 +27,6 @@ pub(crate) mod setting;
 pub(crate) mod settings;
 pub(crate) mod value;
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -42,6 +41,7 @@ use crate::server::table::CommandTable;
 use crate::server::user::history::PasswordHistory;
 use crate::server::user::rules::RuleContext;
 use crate::server::user::set::UserSet;
+use aidb_engine::internal::SortedMap;
 use event_classes::EventClasses;
 use file::Origin;
 use parameters::{Effect, Parameter, SettingKind, unknown};
@@ -97,7 +97,7 @@ const SUPPORTED_RANGES: &[(&str, i64, i64)] = &[
 
 /// Setting values by name. `Debug` omits the values, which may be secrets.
 #[derive(Clone, Default)]
-struct Given(BTreeMap<&'static str, String>);
+struct Given(SortedMap<&'static str, String>);
 
 impl fmt::Debug for Given {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -244,7 +244,7 @@ pub(crate) struct Sources {
     /// Previous passwords of the `default` user.
     pub(crate) password_history: PasswordHistory,
     /// The clamped values of out-of-range settings.
-    replaced: BTreeMap<&'static str, i64>,
+    replaced: SortedMap<&'static str, i64>,
     /// Renamed commands, each with its new name. An empty name disables the command.
     pub(crate) renamed: Vec<(String, String)>,
     /// The initial users.

@@ -3,14 +3,13 @@
 //! Metrics prefixed with `redis_` are compatible with redis_exporter dashboards. Every numeric `aidb_*` field in `INFO`
 //! is exported under the same name.
 
-use std::collections::BTreeMap;
-
 use super::health;
 use crate::base::exposition::{Exposition, MetricKind};
 use crate::base::health::HealthState;
 use crate::server::Server;
 use crate::server::metrics::figures::{Figure, FigureList};
 use crate::server::metrics::stats::Calls;
+use aidb_engine::internal::SortedMap;
 
 const GAUGE: &str = "gauge";
 const COUNTER: &str = "counter";
@@ -79,7 +78,7 @@ fn export_instance(text: &mut Exposition, server: &Server, fields: &FigureList) 
     ] {
         text.head(name, help, GAUGE);
         let empty = (0..server.backend.databases().count().min(EMPTY_DATABASES_MAX)).map(|db| (db, 0));
-        let counts: BTreeMap<_, _> =
+        let counts: SortedMap<_, _> =
             empty.chain(fields.numbered("db").map(|(db, entry)| (db, entry.count(part)))).collect();
         for (db, count) in &counts {
             text.series(name, &[("db", &format!("db{db}"))], count);
@@ -137,7 +136,7 @@ fn export_replicas(text: &mut Exposition, fields: &FigureList) {
         ("connected_slave_lag_seconds", "lag", "Seconds since the last acknowledgement of a replica."),
     ] {
         text.head(name, help, GAUGE);
-        let mut seen: BTreeMap<_, usize> = BTreeMap::new();
+        let mut seen: SortedMap<_, usize> = SortedMap::new();
         for (_, replica) in fields.numbered("slave") {
             let names = [("slave_ip", "ip"), ("slave_port", "port"), ("slave_state", "state")];
             let mut labels = names.map(|(label, part)| (label, replica.part(part))).to_vec();

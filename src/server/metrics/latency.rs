@@ -5,12 +5,13 @@
 //! syncs (`fsync`), and time that writes spent waiting for compactions and flushes (`write-stall`). For each event, the
 //! log keeps the per-second maximum for the last [`SAMPLES_MAX`] seconds in which it occurred.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::env::Env;
 use crate::server::host::{HostEnv, Mutex};
+use aidb_engine::internal::SortedMap;
 
 /// Maximum number of samples per event, at most one per second.
 const SAMPLES_MAX: usize = 160;
@@ -38,12 +39,12 @@ pub(crate) struct Event {
 pub(crate) struct LatencyLog {
     /// Shortest duration to record, in milliseconds; 0 disables the log.
     threshold: AtomicU64,
-    events: Mutex<BTreeMap<&'static str, Event>>,
+    events: Mutex<SortedMap<&'static str, Event>>,
 }
 
 impl Default for LatencyLog {
     fn default() -> LatencyLog {
-        LatencyLog { threshold: AtomicU64::new(0), events: Mutex::new(BTreeMap::new()) }
+        LatencyLog { threshold: AtomicU64::new(0), events: Mutex::new(SortedMap::new()) }
     }
 }
 
@@ -81,7 +82,7 @@ impl LatencyLog {
     }
 
     /// Returns all events by name.
-    pub(crate) fn events(&self) -> BTreeMap<&'static str, Event> {
+    pub(crate) fn events(&self) -> SortedMap<&'static str, Event> {
         self.events.lock().clone()
     }
 

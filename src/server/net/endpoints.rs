@@ -22,6 +22,7 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};
 use crate::server::{Server, http};
+use aidb_engine::internal::SharedSort;
 
 /// How many times to poll, at 1 ms intervals, for aborted tasks to close their sockets.
 const CLOSE_POLLS_MAX: usize = 1000;
@@ -299,7 +300,7 @@ impl Endpoints {
             }
         };
 
-        kept.sort_by_key(|acceptor| acceptor.endpoint.kind);
+        kept.order_by_key(|acceptor| acceptor.endpoint.kind);
         *acceptors = kept;
         drop(open);
 

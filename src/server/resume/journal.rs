@@ -26,6 +26,7 @@ use crate::env::Env;
 use crate::planted;
 use crate::resp::Encoder;
 use crate::server::host::HostEnv;
+use aidb_engine::internal::SharedSort;
 
 /// Maximum size of the unacknowledged replies that are kept for the next receipt.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 10;
@@ -99,7 +100,7 @@ impl Journal {
 
         let receipts = values.iter().map(|(number, value)| Some((*number, Receipt::decode(value)?)));
         let Some(mut receipts) = receipts.collect::<Option<Vec<_>>>() else { return Ok(None) };
-        receipts.sort_by_key(|(_, receipt)| receipt.answered);
+        receipts.order_by_key(|(_, receipt)| receipt.answered);
         let mut replay = Vec::new();
         for (_, receipt) in receipts.iter().filter(|(_, receipt)| receipt.answered > acknowledged) {
             if !receipt.is_complete {

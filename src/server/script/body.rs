@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use super::sha1;
 use crate::server::words::split;
+use aidb_engine::internal::SharedSort;
 
 const EVALUATED_MAX: usize = 500;
 /// The flags that scripts and functions may have.
@@ -112,7 +113,7 @@ impl Bodies {
     #[cfg(target_os = "linux")]
     pub(crate) fn changes_since(&self, version: u64, bytes_max: usize) -> CacheChanges {
         let mut newer: Vec<&CacheEntry> = self.by_digest.values().filter(|cached| cached.added_at > version).collect();
-        newer.sort_by_key(|cached| cached.added_at);
+        newer.order_by_key(|cached| cached.added_at);
 
         let mut changes =
             CacheChanges { version: self.version, is_flushed: self.flushed_at > version, added: Vec::new() };

@@ -11,7 +11,6 @@
 //! **Checked by** `a_library_that_registers_wrongly_is_refused`, `functions_are_called_by_name` and
 //! `libraries_outlive_the_server`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +26,7 @@ use crate::env::{Env, Mono};
 use crate::lsm::WriteBatch;
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::words::split;
+use aidb_engine::internal::{SharedSort, SortedMap};
 
 /// The reply to deleting a library that does not exist.
 pub(crate) const NOT_FOUND: &str = "ERR Library not found";
@@ -59,11 +59,11 @@ pub(crate) struct Library {
 /// An immutable snapshot of the server's libraries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Libraries {
-    pub(crate) by_name: BTreeMap<Vec<u8>, Arc<Library>>,
+    pub(crate) by_name: SortedMap<Vec<u8>, Arc<Library>>,
     /// Whether the libraries are cluster-wide, in which case clients may send the same change to every node.
     is_shared: bool,
     /// Recently deleted libraries and when they were deleted.
-    deleted: BTreeMap<Vec<u8>, Mono>,
+    deleted: SortedMap<Vec<u8>, Mono>,
     /// The error from a stored library that failed to load, if any.
     failure: Option<String>,
 }
@@ -389,7 +389,7 @@ fn parse_flags(given: &Table) -> Result<Vec<&'static str>, Raised> {
         let Some(known) = known else { return refuse("unknown flag given") };
         named.push(known);
     }
-    named.sort_unstable();
+    named.order();
     named.dedup();
     Ok(named.into_iter().map(|at| FLAGS[at]).collect())
 }

@@ -8,7 +8,6 @@
 //!
 //! **Limits:** 256 MiB of memory for each state.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -26,6 +25,7 @@ use crate::base::hash::{Map, scatter};
 use crate::env::{Env, Mono};
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::os::allocator;
+use aidb_engine::internal::SortedMap;
 
 pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// A state that holds more bytes than this after a script is discarded.
@@ -274,7 +274,7 @@ pub(super) fn number_at(args: &[Value], at: usize, name: &str) -> Result<f64, Ra
 }
 
 /// Compiled functions, by name.
-pub(super) type Functions = BTreeMap<Vec<u8>, Function>;
+pub(super) type Functions = SortedMap<Vec<u8>, Function>;
 
 /// A pooled Lua state that runs one script at a time.
 pub(crate) struct Vm {

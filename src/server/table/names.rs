@@ -3,16 +3,15 @@
 //!
 //! Once found, a renamed command continues under its original name, which logs and statistics use.
 
-use std::collections::BTreeMap;
-
 use super::{CommandTable, Registered};
 use crate::server::error::{ServerError, failure};
+use aidb_engine::internal::SortedMap;
 
 /// Command names as changed by `rename-command`.
 #[derive(Debug)]
 pub(crate) struct CommandNames {
     pub(crate) table: &'static CommandTable,
-    renamed: BTreeMap<Vec<u8>, Option<&'static Registered>>,
+    renamed: SortedMap<Vec<u8>, Option<&'static Registered>>,
 }
 
 impl CommandNames {
@@ -21,7 +20,7 @@ impl CommandNames {
     /// # Errors
     /// Fails if a command is unknown or two commands are given the same name.
     pub(crate) fn new(table: &'static CommandTable, renamed: &[(String, String)]) -> Result<CommandNames, ServerError> {
-        let mut names = CommandNames { table, renamed: BTreeMap::new() };
+        let mut names = CommandNames { table, renamed: SortedMap::new() };
         for (old, new) in renamed {
             let invalid = |why: &str| failure!("rename-command {old} {new:?}: {why}");
             let command = names.get(old.as_bytes()).ok_or_else(|| invalid("there is no such command"))?;

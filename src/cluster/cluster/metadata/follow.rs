@@ -11,6 +11,7 @@ use crate::cluster::Node;
 use crate::env::{Env, NodeId};
 use crate::planted;
 use crate::raft::{Members, ReplicaId, TargetMembership};
+use aidb_engine::internal::SharedSort;
 use std::collections::BTreeMap;
 
 impl<E: Env> Node<E> {
@@ -66,7 +67,7 @@ fn meta_target(
     // An unresponsive learner cannot catch up, so making it a voter would block later changes.
     let mut ranked = target.voters.clone();
     ranked.retain(|replica| members.votes(*replica) || !is_unresponsive(replica.node()));
-    ranked.sort_by_key(|replica| {
+    ranked.order_by_key(|replica| {
         (!has_data_replicas(replica.node()), is_unresponsive(replica.node()), !members.votes(*replica))
     });
 

@@ -10,12 +10,13 @@
 use super::Placement;
 use crate::env::NodeId;
 use crate::raft::GroupId;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use aidb_engine::internal::SortedMap;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Returns a group and its next preferred leader, or `None` if leaders are as balanced as replica placement allows.
 pub(super) fn next_preferred(groups: &[Placement], nodes: &BTreeSet<NodeId>) -> Option<(GroupId, NodeId)> {
     let led_by = |node: &NodeId| (*node, groups.iter().filter(|placement| placement.home == *node).count());
-    let counts: BTreeMap<NodeId, usize> = nodes.iter().map(led_by).collect();
+    let counts: SortedMap<NodeId, usize> = nodes.iter().map(led_by).collect();
     let levels: BTreeSet<usize> = counts.values().copied().collect();
     levels.into_iter().rev().find_map(|level| last_transfer_in_chain(groups, &counts, level))
 }
@@ -24,7 +25,7 @@ pub(super) fn next_preferred(groups: &[Placement], nodes: &BTreeSet<NodeId>) -> 
 /// fewer, and returns the last transfer.
 fn last_transfer_in_chain(
     groups: &[Placement],
-    counts: &BTreeMap<NodeId, usize>,
+    counts: &SortedMap<NodeId, usize>,
     level: usize,
 ) -> Option<(GroupId, NodeId)> {
     let mut visited: BTreeSet<NodeId> = counts.keys().copied().filter(|node| counts[node] >= level).collect();

@@ -30,6 +30,7 @@ pub use plan::{Change, NodeReport, Seen, plan};
 
 use crate::env::NodeId;
 use crate::raft::{GroupId, ReplicaId, TargetMembership};
+use aidb_engine::internal::SharedSort;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of nodes in a cluster, excluding removed ones.
@@ -223,7 +224,7 @@ impl ClusterMetadata {
     fn target(&self, index: usize) -> TargetMembership {
         let Placement { home, replicas, .. } = &self.groups[index];
         let mut voters: Vec<ReplicaId> = replicas.iter().copied().collect();
-        voters.sort_by_key(|replica| replica.node() != *home);
+        voters.order_by_key(|replica| replica.node() != *home);
         TargetMembership { voters, learners: Vec::new(), count_max: Some(self.count_max) }
     }
 

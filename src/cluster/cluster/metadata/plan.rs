@@ -26,6 +26,7 @@ use super::leaders::next_preferred;
 use super::{ClusterMetadata, NODES_MIN, NodeState, Placement};
 use crate::env::NodeId;
 use crate::raft::GroupId;
+use aidb_engine::internal::SharedSort;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -161,7 +162,7 @@ impl<'p> Planner<'p> {
         let bytes = |node| Some(self.seen.answering.get(&node)?.used_bytes / self.counts[&node] as u64);
         // A node that is adding or dropping replicas reports a size that does not match its count, so use the median.
         let mut sizes: Vec<u64> = placement.nodes().filter_map(bytes).collect();
-        sizes.sort_unstable();
+        sizes.order();
         let needed = sizes.get(sizes.len().saturating_sub(1) / 2).map_or(0, |bytes| bytes.saturating_mul(2));
         let fits = |node: &NodeId| !placement.is_on(*node) && self.seen.answering[node].free_bytes >= needed;
         let rank = |node: &NodeId| (self.shares_zone(placement, *node, leaving), self.counts[node]);

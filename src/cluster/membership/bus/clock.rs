@@ -13,11 +13,12 @@
 //! | two that disagree | follows the one it is close to, or else is unchanged |
 //! | two that disagree, at startup | a peer's agreed time, or else the earlier clock, so that no key expires early |
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use crate::env::{Mutex, NodeId};
 use crate::runtime::Platform;
+use aidb_engine::internal::{SharedSort, SortedMap};
 
 /// Number of clock reports kept per node.
 const REPORTS_KEPT: usize = 10;
@@ -60,7 +61,7 @@ impl Reading {
 #[derive(Default)]
 struct Reports {
     /// Each peer's recent wall clock reports, as offsets from the local monotonic clock.
-    offsets: BTreeMap<NodeId, VecDeque<i64>>,
+    offsets: SortedMap<NodeId, VecDeque<i64>>,
     /// Whether cluster time is based on more than one clock. Also true in a single-node cluster.
     is_agreed: bool,
     has_warned: bool,
@@ -143,7 +144,7 @@ impl<P: Platform> Clocks<P> {
         // Network delay makes the peer's clock appear slow, so the highest offset is the most accurate.
         let others = reports.offsets.values().filter_map(|samples| samples.iter().max().copied());
         let mut offsets: Vec<i64> = others.chain([local.wall_offset()]).collect();
-        offsets.sort_unstable();
+        offsets.order();
         let low = offsets[(offsets.len() - 1) / 2];
         let high = offsets[offsets.len() / 2];
         let current = self.offset();

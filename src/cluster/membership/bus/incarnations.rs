@@ -15,14 +15,12 @@
 //! disk does not count. Failing that, the node is only stopped by a leader that knows it had a later entry. No protocol
 //! can avoid needing such a witness, because to everyone else the stale copy looks like the node after a power loss.
 
-use std::collections::BTreeMap;
-
 use crate::cluster::bus::format::Start;
 use crate::env::NodeId;
 use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::runtime::Platform;
-use aidb_engine::internal::logging;
+use aidb_engine::internal::{SortedMap, logging};
 
 const HISTORY_LEN: usize = 100;
 /// The ID that stands for the local node in the file.
@@ -32,9 +30,9 @@ const LOCAL_NODE: u64 = 0;
 pub(super) struct Incarnations<P: Platform> {
     dir: NodeDir<P>,
     local: Vec<Start>,
-    seen: BTreeMap<u64, Start>,
+    seen: SortedMap<u64, Start>,
     /// Each peer's previous start, since a HELLO that carries it may still be in flight.
-    superseded: BTreeMap<u64, Start>,
+    superseded: SortedMap<u64, Start>,
 }
 
 fn parse(text: &str) -> Option<Vec<(u64, Start)>> {
@@ -55,7 +53,7 @@ impl<P: Platform> Incarnations<P> {
         let (local, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == LOCAL_NODE);
         let local = local.into_iter().map(|(_, start)| start).collect();
         let seen = others.into_iter().collect();
-        let superseded = BTreeMap::new();
+        let superseded = SortedMap::new();
         let mut starts = Incarnations { dir: dir.clone(), local, seen, superseded };
         starts.renew(&[]);
         Ok(starts)

@@ -8,7 +8,6 @@
 //!
 //! The `NODES` file has one line per peer: its ID, a space, and its identity as 16 hexadecimal digits.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::incarnations::Incarnations;
@@ -17,6 +16,7 @@ use crate::env::{Mutex, NodeId};
 use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::runtime::Platform;
+use aidb_engine::internal::SortedMap;
 
 /// The log identities that this node has recorded for its peers.
 pub struct PeerIdentities<P: Platform> {
@@ -24,11 +24,11 @@ pub struct PeerIdentities<P: Platform> {
     /// The identity of this node's log.
     pub(super) own: u64,
     is_new: Box<dyn Fn() -> bool + Send + Sync>,
-    peers: Mutex<P, BTreeMap<u64, u64>>,
+    peers: Mutex<P, SortedMap<u64, u64>>,
     starts: Mutex<P, Incarnations<P>>,
 }
 
-pub(in crate::membership) fn parse(text: &str) -> Option<BTreeMap<u64, u64>> {
+pub(in crate::membership) fn parse(text: &str) -> Option<SortedMap<u64, u64>> {
     let line = |line: &str| {
         let (node, identity) = line.split_once(' ')?;
         Some((node.parse().ok()?, u64::from_str_radix(identity, 16).ok()?))

@@ -33,8 +33,8 @@ use crate::raft::log::BASE;
 use crate::raft::members::{MemberChange, Members};
 use crate::raft::types::{EntryId, Generation, ReplicaId};
 use crate::raft::wire::format::{Condition, Fitness, Message, MessageKind, decode_members, encode_members};
+use aidb_engine::internal::SortedMap;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// After this many ticks, a leader that has not reported its condition is assumed to run an older release, and one that
 /// has sent no heartbeat is assumed dead.
@@ -58,7 +58,7 @@ pub(super) struct Repair {
     /// The entry at which this replica holds its data for a spliced snapshot.
     anchor: Option<EntryId>,
     /// The followers that are unfit or stalled.
-    followers: BTreeMap<ReplicaId, Condition>,
+    followers: SortedMap<ReplicaId, Condition>,
     /// The leader's state, tracked while this replica is unfit.
     source: Option<LeaderStatus>,
     /// The term in which this replica requested a snapshot, while the request is pending.

@@ -9,7 +9,7 @@ use crate::raft::machine::{LeaderTerm, OnConfirmed};
 use crate::raft::members::TargetMembership;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::raft::wire::format::{Message, MessageKind};
-use std::collections::BTreeMap;
+use aidb_engine::internal::SortedMap;
 
 /// A worker is idle after this many ticks with nothing but heartbeats.
 const IDLE_TICKS: u32 = 10;
@@ -28,7 +28,7 @@ pub(super) struct Inbox {
     /// Peers whose processes have exited.
     pub(super) ended: Vec<NodeId>,
     /// Empty replicas that should replace the current ones.
-    pub(super) renewals: BTreeMap<GroupId, ReplicaId>,
+    pub(super) renewals: SortedMap<GroupId, ReplicaId>,
     /// Whether any input must be handled before the next tick.
     pub(super) has_urgent_input: bool,
     pub(super) closed: bool,

@@ -18,8 +18,7 @@ use crate::raft::group::GroupDriver;
 use crate::raft::outbox::Outbox;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::raft::wire::format::Message;
-use aidb_engine::internal::ErrorExt;
-use std::collections::BTreeMap;
+use aidb_engine::internal::{ErrorExt, SortedMap};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -282,7 +281,7 @@ impl<E: Env> Node<E> {
     }
 
     /// Replaces replicas with empty ones. Does nothing while a frame is waiting for space, because the caller retries.
-    fn renew_replicas(&self, state: &mut WorkerState<E>, renewals: BTreeMap<GroupId, ReplicaId>) -> Result<()> {
+    fn renew_replicas(&self, state: &mut WorkerState<E>, renewals: SortedMap<GroupId, ReplicaId>) -> Result<()> {
         if state.pending_frame.is_some() {
             return Ok(());
         }

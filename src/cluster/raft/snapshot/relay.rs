@@ -15,7 +15,8 @@ use crate::raft::machine::SnapshotReader;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::Message;
 use ::bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use aidb_engine::internal::SortedMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A replica's snapshot at an anchor.
@@ -25,7 +26,7 @@ pub(super) struct AnchorSnapshot {
     /// The followers that hold the same snapshot. Only used on the leader.
     holders: Vec<ReplicaId>,
     /// Each receiver's outstanding request. Only used on the leader.
-    relayed: BTreeMap<ReplicaId, RelayedRequest>,
+    relayed: SortedMap<ReplicaId, RelayedRequest>,
 }
 
 /// A request that the leader has forwarded.
@@ -38,7 +39,7 @@ impl<E: Env> Snapshots<E> {
     /// Snapshots the current data, which must have been applied exactly up to `index`.
     pub(in crate::raft) fn hold_anchor(&self, index: u64) {
         let anchored =
-            AnchorSnapshot { index, data: self.machine.hold(), holders: Vec::new(), relayed: BTreeMap::new() };
+            AnchorSnapshot { index, data: self.machine.hold(), holders: Vec::new(), relayed: SortedMap::new() };
         *self.anchored.lock() = Some(anchored);
     }
 

@@ -6,7 +6,6 @@
 //! **Invariant:** queries use at most [`THREADS_MAX`] runtime threads, leaving the rest for the node and its shutdown.
 //! **Checked by** `queries_that_have_timed_out_keep_their_permits`.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,6 +19,7 @@ use crate::replicated::leader::command_runner::guarded;
 use crate::replicated::supervisor::Shared;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{timeout, unblock};
+use aidb_engine::internal::SortedMap;
 
 /// Maximum number of concurrent calls to one query, and to all queries together.
 const CALLS_MAX: usize = 16;
@@ -27,7 +27,7 @@ const THREADS_MAX: usize = 256;
 
 /// The limits on concurrent queries.
 pub(crate) struct QueryPermits {
-    by_name: BTreeMap<String, PermitPool>,
+    by_name: SortedMap<String, PermitPool>,
     total: PermitPool,
 }
 

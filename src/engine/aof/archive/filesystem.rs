@@ -16,6 +16,7 @@
 //! `objects_are_put_once_read_by_range_listed_and_deleted` and `keys_that_escape_the_directory_are_refused`.
 
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
+use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, StdEnv, SyncKind, read_file};
 use crate::log::LogError;
@@ -291,7 +292,7 @@ impl<E: Env> ArchiveStorage for FilesystemArchiveStorage<E> {
     fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
         let mut found = Vec::new();
         self.walk(&self.root, "", prefix, &mut found).map_err(|error| storage_error("list", prefix, &error))?;
-        found.sort_unstable();
+        found.order();
         Ok(found)
     }
 

@@ -31,6 +31,7 @@ use super::{ArchiveStorage, ObjectInfo};
 use crate::aof::manifest::{Edit, Manifest, ManifestState, SegmentEntry, SegmentStatus, with_repair_hint};
 use crate::base::checksum::Crc64;
 use crate::base::logging;
+use crate::base::sort::SharedSort;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
 use crate::log::handle::Log;
@@ -301,7 +302,7 @@ fn rebuild(
         }
     }
 
-    objects.sort_unstable();
+    objects.order();
     report.rebuilt |= !objects.is_empty();
     let mut found: Vec<SegmentEntry> = Vec::new();
     let mut number = oldest.number;

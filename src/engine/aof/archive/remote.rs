@@ -19,6 +19,7 @@ use super::format::BLOCK_BYTES;
 use super::object::ObjectReader;
 use super::verify::verify_object;
 use crate::aof::manifest::{ManifestSource, SegmentEntry, SegmentStatus};
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex};
 use crate::log::KeyRing;
@@ -27,7 +28,6 @@ use crate::log::handle::Log;
 use crate::log::read::ReadAt;
 use crate::log::verify::VerifyReport;
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -41,9 +41,9 @@ const READAHEAD_BLOCKS_MAX: u64 = 16;
 
 /// The state of open segments.
 struct OpenSegments<E: Env> {
-    images: BTreeMap<u64, Weak<Image<E>>>,
+    images: SortedMap<u64, Weak<Image<E>>>,
     /// Number of threads that are opening a segment or checking its object.
-    opening: BTreeMap<u64, usize>,
+    opening: SortedMap<u64, usize>,
     /// Segments below this number cannot be opened.
     closed_below: u64,
 }
@@ -68,7 +68,7 @@ impl<E: Env> RemoteSegments<E> {
         manifest: Arc<dyn ManifestSource>,
         cache_bytes: usize,
     ) -> Arc<RemoteSegments<E>> {
-        let open = OpenSegments { images: BTreeMap::new(), opening: BTreeMap::new(), closed_below: 0 };
+        let open = OpenSegments { images: SortedMap::new(), opening: SortedMap::new(), closed_below: 0 };
         let cache = Arc::new(BlockCache::new(cache_bytes));
         let open = Arc::new(Mutex::<E, _>::new(open));
         Arc::new(RemoteSegments { env, storage, keys, manifest, cache, open })

@@ -12,6 +12,7 @@ use super::object::{ObjectReader, fetch};
 use super::{ArchiveStorage, format::OBJECT_BYTES_MIN, format::OBJECT_HEADER_BYTES};
 use crate::aof::manifest::SegmentEntry;
 use crate::base::checksum::{Crc64, locate_crc64};
+use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::log::KeyRing;
 use crate::log::crypt::{SegmentKey, find_key};
@@ -40,7 +41,7 @@ pub(super) fn verify_object(
     if let Some(parts) = check.parts(log_id, keys)? {
         check.check_blocks(parts)?;
     }
-    check.found.sort_by_key(|damage| damage.offset);
+    check.found.order_by_key(|damage| damage.offset);
     Ok(check.found)
 }
 

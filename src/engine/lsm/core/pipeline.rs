@@ -23,6 +23,7 @@
 
 use super::state::Core;
 use crate::base::key::{SeqNum, Tag};
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Result, report_panic};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::lsm::data::batch::WriteBatch;
@@ -30,7 +31,7 @@ use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::memtable::PREFETCHED_TOGETHER_MAX;
 use crate::lsm::versions::tree::Tree;
 use crate::planted;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -183,13 +184,13 @@ pub(super) struct Ticket<E: Env> {
     last: SeqNum,
     /// The default keyspace is tracked apart from the others, so that most groups need no allocation.
     has_default: bool,
-    others: BTreeMap<u32, Arc<Tree<E>>>,
+    others: SortedMap<u32, Arc<Tree<E>>>,
 }
 
 impl<E: Env> Ticket<E> {
     /// Creates a ticket, with no keyspaces yet, for the group ending at `last`.
     pub(super) fn new(last: SeqNum) -> Ticket<E> {
-        Ticket { last, has_default: false, others: BTreeMap::new() }
+        Ticket { last, has_default: false, others: SortedMap::new() }
     }
 
     /// Records that the group writes to `keyspace`, calling `tree` to look it up if necessary.

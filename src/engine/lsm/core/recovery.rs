@@ -32,6 +32,7 @@ use super::state::{Core, State, whole};
 use super::tree_index::TreeIndex;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::logging;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Disk, Env, Mutex, memory_limit};
 use crate::log::types::JOINED_BYTES;
@@ -59,7 +60,7 @@ use crate::lsm::versions::tree::{
 };
 use crate::lsm::versions::version::{Edits, ReplayedTree, TableMap, Version};
 use crate::planted;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -87,7 +88,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let events = Events::start(&env, options.listener.clone());
     let events = events.map_err(|error| Error::io("start a thread for", dir, error))?;
     let cache = BlockCache::new(options.first_cache_bytes());
-    let mut versions = BTreeMap::new();
+    let mut versions = SortedMap::new();
     for (keyspace, tree) in &durable.trees {
         versions.insert(*keyspace, found.open_tree(&env, &options, &cache, tree, &Known::default())?);
     }
@@ -160,7 +161,7 @@ pub(in crate::lsm) fn lock<E: Env>(env: &E, dir: &Path, options: &Options) -> Re
 
 /// The state recorded in the MANIFEST.
 pub(in crate::lsm) struct ManifestContents {
-    pub(in crate::lsm) trees: BTreeMap<u32, ReplayedTree>,
+    pub(in crate::lsm) trees: SortedMap<u32, ReplayedTree>,
     pub(in crate::lsm) next_file: u64,
     pub(in crate::lsm) next_keyspace: u32,
     /// The last recorded TTL clock reading.
@@ -209,9 +210,9 @@ pub(in crate::lsm) struct Found<'a> {
 struct DirListing {
     kinds: Vec<FileType>,
     /// Table sizes by file number.
-    bytes: BTreeMap<u64, u64>,
+    bytes: SortedMap<u64, u64>,
     /// Blob file sizes by file number.
-    value_bytes: BTreeMap<u64, u64>,
+    value_bytes: SortedMap<u64, u64>,
 }
 
 /// Callbacks that look up already open files by number.
@@ -339,7 +340,7 @@ impl<'a> Found<'a> {
             )));
         }
 
-        let trees = BTreeMap::from([(DEFAULT_KEYSPACE, ReplayedTree::default())]);
+        let trees = SortedMap::from([(DEFAULT_KEYSPACE, ReplayedTree::default())]);
         let next_keyspace = DEFAULT_KEYSPACE + 1;
         let position = CommitPosition::default();
         Ok(ManifestContents {
@@ -478,7 +479,7 @@ impl<'a> Found<'a> {
 
 /// The state rebuilt by WAL replay.
 pub(in crate::lsm) struct Replayed {
-    trees: BTreeMap<u32, ReplayedMemtables>,
+    trees: SortedMap<u32, ReplayedMemtables>,
     next_keyspace: u32,
     /// The last recorded TTL clock reading.
     pub(in crate::lsm) clock: Option<Reading>,
@@ -730,10 +731,10 @@ impl Replayed {
     pub(in crate::lsm) fn join<E: Env>(
         &mut self,
         env: &E,
-        durable: BTreeMap<u32, ReplayedTree>,
-        mut versions: BTreeMap<u32, Version<E>>,
+        durable: SortedMap<u32, ReplayedTree>,
+        mut versions: SortedMap<u32, Version<E>>,
         options: &Options,
-    ) -> BTreeMap<u32, TreeState<E>> {
+    ) -> SortedMap<u32, TreeState<E>> {
         let join = |(keyspace, tree): (u32, ReplayedTree)| {
             let version = versions.remove(&keyspace).expect("each tree's tables were opened");
             let memtables = self.trees.get_mut(&keyspace).expect("each tree was replayed");
@@ -771,7 +772,7 @@ struct Parts<'a, E: Env> {
     options: Options,
     dir_locks: Vec<<E::Disk as Disk>::DirLock>,
     cache: BlockCache,
-    trees: BTreeMap<u32, TreeState<E>>,
+    trees: SortedMap<u32, TreeState<E>>,
     clock: Clock,
     log: Log<E>,
     unlogged: Option<Lsn>,
@@ -847,7 +848,7 @@ impl<E: Env> Parts<'_, E> {
             closing: AtomicBool::new(false),
             halted: AtomicBool::new(false),
             is_dormant: AtomicBool::new(false),
-            prefix_filters: BTreeMap::new(),
+            prefix_filters: SortedMap::new(),
             identity: Arc::default(),
             tree,
             queue: Mutex::<E, _>::new(CommitQueue::default()),

@@ -23,6 +23,7 @@ use super::snapshots::SnapshotRegistry;
 use super::stall::WriteStall;
 use super::tree_index::TreeIndex;
 use crate::base::key::SeqNum;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result, report_panic};
 use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard, is_out_of_files};
 use crate::log::{Log, Lsn};
@@ -45,7 +46,7 @@ use crate::lsm::parts::timings::Timings;
 use crate::lsm::versions::tree::{CommitPosition, ImmutableMemtable, Tree, TreeState};
 use crate::lsm::versions::version::Version;
 use crate::planted;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -60,7 +61,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     /// The options as the user supplied them. Each tree has its own copy, scaled to the memory budget.
     pub(in crate::lsm) options: Options,
     /// The prefix filters for new tables, by keyspace name.
-    pub(in crate::lsm) prefix_filters: BTreeMap<String, PrefixFilter>,
+    pub(in crate::lsm) prefix_filters: SortedMap<String, PrefixFilter>,
     pub(in crate::lsm) log: Log<E>,
     /// If the WAL is disabled, the position after its last record. Otherwise `None`.
     pub(super) unlogged: Option<Lsn>,
@@ -115,7 +116,7 @@ pub(in crate::lsm) struct Core<E: Env> {
 
 /// The state protected by the state lock.
 pub(in crate::lsm) struct State<E: Env> {
-    pub(in crate::lsm) trees: BTreeMap<u32, TreeState<E>>,
+    pub(in crate::lsm) trees: SortedMap<u32, TreeState<E>>,
     pub(in crate::lsm) index: TreeIndex,
     /// The engine's options, scaled to the current memory budget.
     pub(in crate::lsm) options: Options,
@@ -166,7 +167,7 @@ const REENTRANT_CALL: &str = "a compaction filter or merge operator must not wri
 const TREES_PER_FLUSH: u64 = 256;
 
 /// Returns edits that recreate each tree from scratch, for a new MANIFEST.
-pub(in crate::lsm) fn whole<E: Env>(trees: &BTreeMap<u32, TreeState<E>>) -> Vec<TreeEdit> {
+pub(in crate::lsm) fn whole<E: Env>(trees: &SortedMap<u32, TreeState<E>>) -> Vec<TreeEdit> {
     let edit = |state: &TreeState<E>| TreeEdit {
         keyspace: state.tree.id,
         created: (state.tree.id != DEFAULT_KEYSPACE).then(|| state.tree.name.clone()),

@@ -10,13 +10,13 @@ use super::compaction::{garbage, picker};
 use super::state::Core;
 use crate::base::exposition::{Exposition, MetricKind};
 use crate::base::key::SeqNum;
+use crate::base::sorted_map::SortedMap;
 use crate::env::Env;
 use crate::log::LogStats;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::parts::counters::ratio;
 use crate::lsm::parts::timings::Latencies;
 use crate::lsm::versions::version::SuperVersion;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl KeyStatistics {
         tables: impl IntoIterator<Item = u32>,
         segments: impl IntoIterator<Item = u32>,
     ) -> Vec<KeyStatistics> {
-        let mut keys: BTreeMap<u32, KeyStatistics> = BTreeMap::new();
+        let mut keys: SortedMap<u32, KeyStatistics> = SortedMap::new();
         let mut update = |key, count: fn(&mut KeyStatistics)| {
             count(keys.entry(key).or_insert(KeyStatistics { key, ..KeyStatistics::default() }));
         };

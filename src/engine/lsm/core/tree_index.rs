@@ -8,11 +8,12 @@
 
 use super::compaction::picker;
 use super::memory::Sizes;
+use crate::base::sorted_map::SortedMap;
 use crate::env::Env;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::parts::options::Options;
 use crate::lsm::versions::tree::{CommitPosition, TreeState};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Compaction debt, as a multiple of the level 1 size, at which throttling is strongest.
 const DEBT_FACTOR_MAX: u64 = 64;
@@ -21,10 +22,10 @@ const DEBT_FACTOR_MAX: u64 = 64;
 #[derive(Default)]
 pub(in crate::lsm) struct TreeIndex {
     /// Keyspace IDs by name, excluding the default keyspace.
-    pub(in crate::lsm) names: BTreeMap<String, u32>,
+    pub(in crate::lsm) names: SortedMap<String, u32>,
     /// Trees with immutable memtables, ordered by where the oldest one ends. `ends` is the reverse mapping.
     to_flush: BTreeSet<(CommitPosition, u32)>,
-    ends: BTreeMap<u32, CommitPosition>,
+    ends: SortedMap<u32, CommitPosition>,
     /// Trees that will stall writes when their active memtable fills up.
     pub(super) at_memtable_limit: BTreeSet<u32>,
     /// Trees that may need compacting, not counting idle-time compactions.
@@ -32,16 +33,16 @@ pub(in crate::lsm) struct TreeIndex {
     /// Trees whose [read debt](crate::lsm::versions::read_debt) is due, or may become due without further reads.
     pub(super) with_read_debt: BTreeSet<u32>,
     /// The [`pressure`] for each tree that is throttling writes.
-    pressures: BTreeMap<u32, f64>,
+    pressures: SortedMap<u32, f64>,
     /// The [`l0_room_bytes`] for each tree whose level 0 is crowded.
-    l0_rooms: BTreeMap<u32, u64>,
+    l0_rooms: SortedMap<u32, u64>,
     /// About how much the engine as a whole has recently written for each run that a tree added to level 0.
-    run_bytes: BTreeMap<u32, u64>,
+    run_bytes: SortedMap<u32, u64>,
     /// Trees whose readers may still hold replaced super-versions.
     pub(super) replaced: BTreeSet<u32>,
     /// Totals across all trees, maintained from the two fields below.
     pub(super) sizes: Sizes,
-    sizes_by_tree: BTreeMap<u32, Sizes>,
+    sizes_by_tree: SortedMap<u32, Sizes>,
     by_largest_file: BTreeSet<(u64, u32)>,
 }
 
@@ -124,7 +125,7 @@ impl TreeIndex {
     }
 
     /// Returns the lowest [`l0_room_bytes`], ignoring corrupt trees because no compaction will make room in them.
-    pub(super) fn l0_room_bytes<E: Env>(&self, trees: &BTreeMap<u32, TreeState<E>>) -> Option<u64> {
+    pub(super) fn l0_room_bytes<E: Env>(&self, trees: &SortedMap<u32, TreeState<E>>) -> Option<u64> {
         let is_healthy = |id: &u32| trees.get(id).is_some_and(|tree| tree.damage.is_none());
         self.l0_rooms.iter().filter(|(id, _)| is_healthy(id)).map(|(_, bytes)| *bytes).min()
     }

@@ -19,6 +19,7 @@
 
 use super::state::Core;
 use crate::base::Result;
+use crate::base::sort::SharedSort;
 use crate::env::Env;
 use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, TreeState};
@@ -58,7 +59,7 @@ pub(super) fn laggards<'m, E: Env>(
         let cost_bytes = flush_bytes + memtable.entries.bytes() as u64;
         oldest_first.push(Laggard { pinned_bytes, cost_bytes, keyspace });
     }
-    oldest_first.sort_unstable_by(|a, b| b.cmp(a));
+    oldest_first.order_by(|a, b| b.cmp(a));
 
     // The WAL can only be truncated up to the oldest remaining memtable, so flushing one only helps if all older ones
     // are flushed too.

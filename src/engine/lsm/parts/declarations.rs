@@ -5,15 +5,15 @@ use super::options::{KeyspaceOptions, Options};
 use super::prefix_filter::PrefixFilter;
 use crate::base::limits::KEYSPACE_NAME_BYTES_MAX;
 use crate::base::release::Release;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
-use std::collections::BTreeMap;
 
 /// The keyspaces declared on a [`Builder`](crate::Builder), by name, and the initial disk limit.
 #[derive(Clone, Debug, Default)]
 pub(in crate::lsm) struct Declarations {
-    keyspaces: BTreeMap<String, KeyspaceOptions>,
+    keyspaces: SortedMap<String, KeyspaceOptions>,
     /// Keyed by keyspace name, which is empty for the default keyspace.
-    prefix_filters: BTreeMap<String, PrefixFilter>,
+    prefix_filters: SortedMap<String, PrefixFilter>,
     pub(in crate::lsm) disk_limit: Option<DiskLimit>,
 }
 
@@ -38,9 +38,9 @@ impl Declarations {
     /// Returns the prefix filters that new tables get, by keyspace name.
     ///
     /// They need no format marker, because earlier releases read such tables correctly and ignore the prefixes.
-    pub(in crate::lsm) fn prefix_filters(&self, options: &Options) -> BTreeMap<String, PrefixFilter> {
+    pub(in crate::lsm) fn prefix_filters(&self, options: &Options) -> SortedMap<String, PrefixFilter> {
         match options.compatible_with {
-            Some(release) if release < Release::V0_3_0 => BTreeMap::new(),
+            Some(release) if release < Release::V0_3_0 => SortedMap::new(),
             _ => self.prefix_filters.clone(),
         }
     }

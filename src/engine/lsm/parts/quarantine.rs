@@ -11,6 +11,7 @@
 
 use super::file_names::{FileType, LOST_DIR, RESERVE, is_of_engine};
 use super::options::Options;
+use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env, write_file_atomic};
 use std::ffi::OsStr;
@@ -106,7 +107,7 @@ impl<E: Env> SetAside<E> {
     fn numbers(&self) -> io::Result<Vec<u64>> {
         let entries = self.list(&self.path())?;
         let mut numbers: Vec<u64> = entries.iter().filter_map(|entry| entry.name.to_str()?.parse().ok()).collect();
-        numbers.sort_unstable_by(|one, other| other.cmp(one));
+        numbers.order_by(|one, other| other.cmp(one));
         Ok(numbers)
     }
 

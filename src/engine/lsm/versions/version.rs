@@ -20,6 +20,8 @@ use super::tree::ImmutableMemtable;
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::sort::SharedSort;
+use crate::base::sorted_map::SortedMap;
 use crate::env::Env;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
@@ -37,7 +39,7 @@ use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::read_debt::{PRICE_MIN, ReadDebt};
 use crate::planted;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A sorted run of disjoint tables. Cursors share the slice, so opening one takes constant time.
@@ -109,10 +111,10 @@ impl<E: Env> Version<E> {
     /// [`overlap`](Version::overlap).
     pub(in crate::lsm) fn sorted(env: &E, mut levels: Vec<Vec<Arc<Table<E>>>>) -> Version<E> {
         let (l0, below) = levels.split_first_mut().expect("a version has at least one level");
-        l0.sort_by_key(|table| std::cmp::Reverse(table.info().seq_max));
+        l0.order_by_key(|table| std::cmp::Reverse(table.info().seq_max));
         planted!(env, "l0_newest_order_wrong" => l0.reverse());
         for level in below {
-            level.sort_by(|a, b| a.info().low().cmp(b.info().low()));
+            level.order_by(|a, b| a.info().low().cmp(b.info().low()));
         }
 
         let has_ranges = levels.iter().flatten().any(|table| table.ranges().is_some());
@@ -384,7 +386,7 @@ pub(in crate::lsm) fn lookup_in_memory(memtable: &AnyMemtable, key: &[u8], seq: 
 }
 
 /// Tables by file number, with their level.
-pub(in crate::lsm) type TableMap = BTreeMap<u64, (usize, TableInfo)>;
+pub(in crate::lsm) type TableMap = SortedMap<u64, (usize, TableInfo)>;
 
 /// The state produced by replaying version edits.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -392,7 +394,7 @@ pub(in crate::lsm) struct Edits {
     /// The latest value of each scalar field.
     pub(in crate::lsm) scalars: VersionEdit,
     /// The existing keyspaces.
-    pub(in crate::lsm) trees: BTreeMap<u32, ReplayedTree>,
+    pub(in crate::lsm) trees: SortedMap<u32, ReplayedTree>,
 }
 
 /// One keyspace's state after replaying version edits.
@@ -404,7 +406,7 @@ pub(in crate::lsm) struct ReplayedTree {
     pub(in crate::lsm) merge_operator: Option<String>,
     pub(in crate::lsm) tables: TableMap,
     /// The blob files that tables refer to, by number.
-    pub(in crate::lsm) values: BTreeMap<u64, ValueFileInfo>,
+    pub(in crate::lsm) values: SortedMap<u64, ValueFileInfo>,
 }
 
 impl Edits {

@@ -16,7 +16,6 @@
 //!
 //! Source: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency".
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,6 +30,7 @@ use crate::raft::LeaderTerm;
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::host::{Changes, HostEnv, Mutex, sleep, timeout};
+use aidb_engine::internal::SortedMap;
 
 /// How long a lease lasts. This is long enough to ride out a meta group election.
 const LEASE_DURATION: Duration = Duration::from_secs(4);
@@ -60,7 +60,7 @@ struct Grants {
     /// The latest term in which this node led the meta group, and when it first observed that term.
     term: (LeaderTerm, Mono),
     /// When each node's latest request arrived, and the revision that it reported.
-    requests: BTreeMap<NodeId, (Mono, u64)>,
+    requests: SortedMap<NodeId, (Mono, u64)>,
 }
 
 impl Grants {

@@ -15,6 +15,7 @@ use crate::server::table::CommandTable;
 use crate::server::user::User;
 use crate::server::user::set::{add, quoted_rules};
 use crate::server::words;
+use aidb_engine::internal::SharedSort;
 
 /// The section that defines ACL users.
 const USERS: &str = "users";
@@ -181,7 +182,7 @@ pub(super) fn rewritten(
     }
 
     // Apply edits from the end, so that earlier offsets stay valid.
-    edits.sort_by_key(|(span, _)| span.start);
+    edits.order_by_key(|(span, _)| span.start);
     let mut new = old.to_owned();
     for (span, text) in edits.iter().rev() {
         new.replace_range(span.clone(), text);

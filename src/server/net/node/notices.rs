@@ -9,7 +9,6 @@
 //! each new script to all nodes, and its whole cache to a node that connects. This is asynchronous, so a crash right
 //! after a load can still cause `NOSCRIPT`.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -22,6 +21,7 @@ use crate::server::cluster::Cluster;
 use crate::server::host::{HostEnv, Instant, run_blocking, sleep};
 use crate::server::resume::format::{ConnectionId, NodeNotice};
 use crate::server::script::body::Body;
+use aidb_engine::internal::SortedMap;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a removed node's receipts are kept, so that any next leader knows of the removal and rejects its clients.
@@ -69,7 +69,7 @@ fn closed_among(server: &Server, cluster: &Cluster, ids: &[ConnectionId]) -> Vec
 pub(super) async fn delete_receipts(server: Weak<Server>, cluster: Arc<Cluster>) {
     // The term in which the table has listed all stored receipts.
     let mut loaded = None;
-    let mut removed_at = BTreeMap::new();
+    let mut removed_at = SortedMap::new();
     loop {
         sleep(SWEEP_INTERVAL).await;
         let Some(server) = server.upgrade().filter(|server| !server.stopping.is_set()) else { return };
@@ -119,7 +119,7 @@ struct ScriptCursor {
 /// Copies the script cache to the other nodes whenever this node leads.
 pub(super) async fn propagate_scripts(cluster: Arc<Cluster>) {
     let scripts = &cluster.parts.scripts;
-    let mut cursors: BTreeMap<NodeId, ScriptCursor> = BTreeMap::new();
+    let mut cursors: SortedMap<NodeId, ScriptCursor> = SortedMap::new();
     let targets = || -> Vec<(NodeId, (LeaderTerm, u64))> {
         let Some(lead) = cluster.held_lead() else { return Vec::new() };
         let nodes = cluster.others_for_clients().filter(|node| cluster.links.version(*node) >= RESUMING_VERSION);

@@ -3,7 +3,6 @@
 //! The session of a replica registers a [`ReplicaLink`] and updates it. `WAIT`, `min-replicas-to-write`, `INFO` and
 //! `ROLE` read it.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -23,6 +22,7 @@ use crate::server::metrics::figures::FigureValue::Parts;
 use crate::server::metrics::stats::Counter;
 use crate::server::replication::Replication;
 use crate::server::storage::opening::keys;
+use aidb_engine::internal::SortedMap;
 
 /// The options that a replica has sent with `REPLCONF`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +120,7 @@ struct RequiredReplicas {
 /// The registry of connected replicas.
 #[derive(Default)]
 pub(crate) struct Replicas {
-    all: Mutex<BTreeMap<u64, Arc<ReplicaLink>>>,
+    all: Mutex<SortedMap<u64, Arc<ReplicaLink>>>,
     /// Signalled when the stream has new bytes.
     pub(super) news: Notify,
     /// Signalled when a replica has acknowledged something.

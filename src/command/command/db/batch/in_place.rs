@@ -23,7 +23,7 @@ use crate::base::{Error, Result};
 use crate::command::db::Ctx;
 use crate::command::store::{Edit, ElementTrees, LogId, Position, Store, Tree};
 use crate::lsm::{Value, WriteBatch};
-use std::collections::BTreeMap;
+use aidb_engine::internal::SortedMap;
 
 /// Maximum step capacity retained between batches.
 const RETAINED_STEPS_MAX: usize = 4096;
@@ -70,7 +70,7 @@ impl InPlace {
         let Some(trees) = trees else { return };
 
         let steps = self.steps.split_off(from);
-        let mut counts = BTreeMap::<LogId, usize>::new();
+        let mut counts = SortedMap::<LogId, usize>::new();
         for step in &steps {
             *counts.entry(step.log).or_default() += 1;
         }

@@ -20,9 +20,9 @@ use crate::command::model::eviction::{By, MaxMemory, Policy};
 use crate::command::model::format::{Header, Zone};
 use crate::env::Env;
 use crate::lsm::Engine;
-use aidb_engine::internal::EngineExt;
+use aidb_engine::internal::{EngineExt, SharedSort, SortedMap};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The cutoff is estimated from this many seeks, each of which reads a few adjacent keys.
 const PROBES: u64 = 32;
@@ -154,7 +154,7 @@ impl<'r, E: Env> DiskEviction<'r, E> {
 
     /// Returns the scores of some random keys, weighting each database by its size.
     fn sample_scores(&self) -> Result<BTreeSet<u64>> {
-        let mut probes = BTreeMap::<u32, Vec<u64>>::new();
+        let mut probes = SortedMap::<u32, Vec<u64>>::new();
         for seed in (0..PROBES).map(|probe| scatter(self.begun.seed.wrapping_add(probe))) {
             if let Some((_, epoch)) = sample_database(&self.dbs, seed) {
                 probes.entry(epoch).or_default().push(seed);
@@ -216,7 +216,7 @@ impl<'r, E: Env> DiskEviction<'r, E> {
             Some(raw) => hand.suffix = raw[low.len()..].to_vec(),
             None => self.enter_next_db(hand),
         }
-        chosen.sort_by_key(|candidate| Reverse(candidate.rank));
+        chosen.order_by_key(|candidate| Reverse(candidate.rank));
         Ok(chosen)
     }
 

@@ -6,7 +6,7 @@ use crate::command::Failure;
 use crate::command::db::{DatabaseSnapshot, VisitKeyOf};
 use crate::persistence::rdb::module::{Field, ModuleHead};
 use crate::persistence::value::{Content, Head, Piece, PieceError, PieceResult, Shape};
-use std::collections::BTreeMap;
+use aidb_engine::internal::SortedMap;
 
 /// Number of keys between `progress` calls.
 const PROGRESS_KEYS: u64 = 1024;
@@ -60,7 +60,7 @@ pub(crate) fn export_all(
     content: &mut dyn Content,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<()> {
-    let mut sizes = BTreeMap::<usize, u64>::new();
+    let mut sizes = SortedMap::<usize, u64>::new();
     for snapshot in snapshots {
         for library in &snapshot.libraries()? {
             convert_error(content.library(library))?;

@@ -17,8 +17,7 @@ use crate::persistence::rdb::{Input, open, read_beside, read_front, read_opened}
 use crate::persistence::value::{Content, Head, KeyUse, Piece, PieceError, PieceResult};
 use crate::planted;
 use crate::replication::{History, ReplicationId, StreamPosition};
-use aidb_engine::internal::{ErrorExt, logging};
-use std::collections::BTreeMap;
+use aidb_engine::internal::{ErrorExt, SortedMap, logging};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -80,7 +79,7 @@ struct Loader<'d, E: Env> {
     /// The current database's key count, if the file declares it.
     keys: u64,
     /// Per-database filters for detecting duplicate keys.
-    seen: BTreeMap<u64, SeenKeys>,
+    seen: SortedMap<u64, SeenKeys>,
     /// How many more keys the filters in `seen` may be sized for, at one byte each.
     seen_keys_left: u64,
     /// The number of keys that the file announces.
@@ -90,7 +89,7 @@ struct Loader<'d, E: Env> {
     /// `None` if all groups are skipped.
     settings: Option<&'d ModuleSettings>,
     /// The number of keys that are left out, by type.
-    left_out: BTreeMap<ForeignType, u64>,
+    left_out: SortedMap<ForeignType, u64>,
     /// Whether the file was written by Redis 8 or later.
     is_from_redis_8: bool,
     /// The master's function libraries when there are several groups, since they belong to no group.
@@ -341,12 +340,12 @@ impl<'d, E: Env> Loader<'d, E> {
             position: StreamPosition::default(),
             stream: None,
             keys: 0,
-            seen: BTreeMap::new(),
+            seen: SortedMap::new(),
             seen_keys_left: budget / 8,
             announced: 0,
             skipped: 0,
             settings,
-            left_out: BTreeMap::new(),
+            left_out: SortedMap::new(),
             is_from_redis_8: false,
             shared_libraries: Vec::new(),
         })

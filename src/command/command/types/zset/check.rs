@@ -8,6 +8,7 @@ use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::Encoding;
 use crate::command::types::packed;
+use aidb_engine::internal::SharedSort;
 use std::collections::BTreeMap;
 
 /// Reports invariant violations in a value and in its cached in-memory state (its companion).
@@ -134,7 +135,7 @@ fn check_packed(encoding: Encoding, payload: &[u8], report: &mut Report<'_>) {
     let sort_keys: Vec<Vec<u8>> = scores.collect();
     let in_order = sort_keys.windows(2).all(|pair| pair[0] < pair[1]);
     let mut names: Vec<&[u8]> = pairs.iter().map(|[name, _]| *name).collect();
-    names.sort_unstable();
+    names.order();
     names.dedup();
     let fits = !pairs.is_empty() && packed::may_hold(encoding, payload.len(), pairs.len());
     if !remainder.is_empty() || sort_keys.len() != pairs.len() || !in_order || names.len() != pairs.len() || !fits {

@@ -40,6 +40,7 @@ pub use config::{PART_BYTES_MAX, PART_BYTES_MIN, PARTS_MAX, S3Config, S3ConfigBu
 
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::logging;
+use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv, read_file};
 use bytes::Bytes;
@@ -413,7 +414,7 @@ impl ArchiveStorage for S3ArchiveStorage {
         let info =
             |meta: ObjectMeta| ObjectInfo { key: meta.location.as_ref()[base_len..].to_string(), bytes: meta.size };
         let mut objects: Vec<ObjectInfo> = wanted.map(info).collect();
-        objects.sort_unstable();
+        objects.order();
         Ok(objects)
     }
 

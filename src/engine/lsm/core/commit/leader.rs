@@ -11,6 +11,7 @@ use super::queue::CommitGroup;
 use super::{Batch, PendingCommit};
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::limits::BATCH_BYTES_MAX;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::log::{Append, FrameKind, Log, Lsn};
@@ -26,7 +27,6 @@ use crate::lsm::parts::options::Durability;
 use crate::lsm::parts::write_throttle::WriteThrottle;
 use crate::lsm::versions::tree::{CommitPosition, TreeState};
 use crate::planted;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 /// Maximum size to which the leader grows a commit group.
@@ -66,7 +66,7 @@ impl<E: Env> Leader<E> {
     /// commit records the last ingest's outcome in the MANIFEST.
     pub(in crate::lsm) fn new(
         env: &E,
-        trees: &BTreeMap<u32, TreeState<E>>,
+        trees: &SortedMap<u32, TreeState<E>>,
         log: &Log<E>,
         last_seq: SeqNum,
         is_settled: bool,

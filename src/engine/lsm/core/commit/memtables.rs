@@ -9,6 +9,8 @@
 //!   has entries.
 
 use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::sort::SharedSort;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
 use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::core::compaction::DeleteProgress;
@@ -22,7 +24,6 @@ use crate::lsm::parts::budget::Budget;
 use crate::lsm::parts::options::KeyspaceOptions;
 use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, Tree, TreeState, provisional_options};
 use crate::planted;
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -38,7 +39,7 @@ const CHECKS_PER_BUDGET: u64 = 128;
 
 /// The active memtables of all keyspaces.
 pub(in crate::lsm) struct LeaderMemtables<E: Env> {
-    by_keyspace: BTreeMap<u32, LeaderMemtable<E>>,
+    by_keyspace: SortedMap<u32, LeaderMemtable<E>>,
     /// Keyspaces whose memtable must be switched.
     full: Vec<u32>,
     /// Approximate memory consumed by commits since the last check.
@@ -94,7 +95,7 @@ impl<E: Env> LeaderMemtable<E> {
 
 /// Managing keyspaces and their options.
 impl<E: Env> LeaderMemtables<E> {
-    pub(super) fn new(trees: &BTreeMap<u32, TreeState<E>>) -> LeaderMemtables<E> {
+    pub(super) fn new(trees: &SortedMap<u32, TreeState<E>>) -> LeaderMemtables<E> {
         let by_keyspace = trees.iter().map(|(keyspace, state)| (*keyspace, LeaderMemtable::new(state))).collect();
         LeaderMemtables { by_keyspace, full: Vec::new(), unchecked_bytes: 0 }
     }
@@ -472,7 +473,7 @@ fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
     // Go well below the limit, or every check would flush another small memtable.
     let target_bytes = share_bytes / 4 * 3;
     let mut largest = Vec::new();
-    sizes.sort_unstable();
+    sizes.order();
     while active_bytes > target_bytes
         && let Some((bytes, keyspace)) = sizes.pop()
     {

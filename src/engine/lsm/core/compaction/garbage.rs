@@ -17,6 +17,7 @@
 use super::RunningCompactions;
 use super::picker::{self, PickerInput};
 use super::plan::Compaction;
+use crate::base::sort::SharedSort;
 use crate::env::Env;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
@@ -121,7 +122,7 @@ fn level_candidate<E: Env>(
         }
     }
 
-    ranked.sort_by(|a, b| b.0.total_cmp(&a.0));
+    ranked.order_by(|a, b| b.0.total_cmp(&a.0));
     ranked.into_iter().find_map(|(gain, level, table)| Some((gain, picker::push_down(keyspace, level, table, busy)?)))
 }
 

@@ -39,6 +39,7 @@ use super::level_sizes::{LevelSizes, bytes};
 use super::plan::{Compaction, Inputs, Work};
 use super::shadowed_bytes::deleted_by_table;
 use super::{delete_only, garbage, small_tables, tiered};
+use crate::base::sort::SharedSort;
 use crate::env::Env;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::{Table, TableOptions};
@@ -119,7 +120,7 @@ pub(in crate::lsm) fn pick<E: Env>(
 
     levels.retain(|(score, ..)| *score >= 1.0);
     // Ties go to the upper level and then, because the sort is stable, to the older keyspace.
-    levels.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+    levels.order_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
     let full = levels.into_iter().find_map(|(_, level, keyspace)| match level {
         0 => pick_l0_part(keyspace, busy, |_| true),
         _ => pick_min_overlap(keyspace, level, busy),
@@ -372,7 +373,7 @@ pub(super) fn pick_l0_part<E: Env>(
 ) -> Option<Compaction<E>> {
     let mut parts = parts(&keyspace.version.levels()[0]);
     // The sort is stable, so ties go to the smallest key.
-    parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
+    parts.order_by_key(|part| std::cmp::Reverse(part.len()));
     parts.into_iter().find_map(|part| build(keyspace, 0, part, busy).filter(&accept))
 }
 
@@ -392,7 +393,7 @@ pub(in crate::lsm) fn parts_with<E: Env>(
 /// Splits tables into parts that share no keys, in ascending order.
 fn parts<E: Env>(tables: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
     let mut ascending: Vec<_> = tables.to_vec();
-    ascending.sort_by(|a, b| a.info().low().cmp(b.info().low()));
+    ascending.order_by(|a, b| a.info().low().cmp(b.info().low()));
     let mut parts: Vec<Vec<Arc<Table<E>>>> = Vec::new();
     for table in ascending {
         match parts.last_mut().filter(|part| part.iter().any(|before| before.info().reaches(table.info().low()))) {
@@ -419,7 +420,7 @@ pub(super) fn pick_min_overlap<E: Env>(
     let mut candidates: Vec<(f64, &Arc<Table<E>>)> =
         version.levels()[level].iter().map(|table| (ratio(table), table)).collect();
     // The sort is stable, so ties go to the smallest key.
-    candidates.sort_by(|a, b| a.0.total_cmp(&b.0));
+    candidates.order_by(|a, b| a.0.total_cmp(&b.0));
     candidates.into_iter().find_map(|(_, table)| build(keyspace, level, vec![Arc::clone(table)], busy))
 }
 
@@ -483,7 +484,7 @@ pub(super) fn may_move<E: Env>(keyspace: &PickerInput<'_, E>, inputs: &[Inputs<E
 
 fn are_disjoint<'t, E: Env>(tables: impl Iterator<Item = &'t Arc<Table<E>>>) -> bool {
     let mut ascending: Vec<_> = tables.map(|table| table.info()).collect();
-    ascending.sort_by_key(|info| info.low());
+    ascending.order_by_key(|info| info.low());
     ascending.windows(2).all(|pair| !pair[0].reaches(pair[1].low()))
 }
 

@@ -6,9 +6,9 @@ use super::RunningCompactions;
 use super::corruption::CorruptRange;
 use super::plan::Compaction;
 use crate::base::Result;
+use crate::base::sorted_map::SortedMap;
 use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::core::state::{Core, State};
-use std::collections::BTreeMap;
 
 /// Why background compactions are suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(in crate::lsm) struct CompactionSchedule<E: Env> {
     /// The number of live [`CompactionPause`](crate::CompactionPause) guards.
     pauses: usize,
     /// For each keyspace where corruption has stopped compaction, the affected key range if it is known.
-    pub(in crate::lsm) corrupt: BTreeMap<u32, CorruptRange>,
+    pub(in crate::lsm) corrupt: SortedMap<u32, CorruptRange>,
 }
 
 impl<E: Env> Default for CompactionSchedule<E> {
@@ -35,7 +35,7 @@ impl<E: Env> Default for CompactionSchedule<E> {
             running: RunningCompactions::default(),
             suspended_by: None,
             pauses: 0,
-            corrupt: BTreeMap::new(),
+            corrupt: SortedMap::new(),
         }
     }
 }

@@ -20,6 +20,7 @@ use super::job::MOVED_TABLES_MAX;
 use super::level_sizes::bytes;
 use super::picker::{self, PickerInput};
 use super::plan::{Compaction, Work};
+use crate::base::sort::SharedSort;
 use crate::env::Env;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
@@ -148,7 +149,7 @@ fn first_step<E: Env>(
 /// Returns the oldest tables that together fit in `room_bytes`. Always returns at least one.
 fn oldest_within<E: Env>(tables: &[Arc<Table<E>>], room_bytes: u64) -> Vec<Arc<Table<E>>> {
     let mut oldest = tables.to_vec();
-    oldest.sort_by_key(|table| table.info().seq_max);
+    oldest.order_by_key(|table| table.info().seq_max);
     while oldest.len() > 1 && bytes(&oldest) > room_bytes {
         oldest.pop();
     }

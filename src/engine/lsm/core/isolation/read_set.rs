@@ -10,6 +10,7 @@
 use super::recent_commits::WrittenKeys;
 use super::too_large;
 use crate::base::Result;
+use crate::base::sorted_map::SortedMap;
 use crate::env::{Env, Mutex};
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::versions::db_iter::ReadObserver;
@@ -204,7 +205,7 @@ impl Ranges {
 
 /// Everything that a transaction has read.
 pub(in crate::lsm) struct ReadSet<E: Env> {
-    pub(in crate::lsm) trees: BTreeMap<u32, (Arc<Tree<E>>, Ranges)>,
+    pub(in crate::lsm) trees: SortedMap<u32, (Arc<Tree<E>>, Ranges)>,
     bytes: usize,
     /// Memory used by the transaction's writes and locks.
     pub(in crate::lsm) beside: usize,
@@ -214,7 +215,7 @@ pub(in crate::lsm) struct ReadSet<E: Env> {
 
 impl<E: Env> ReadSet<E> {
     pub(in crate::lsm) fn new(bytes_max: usize) -> ReadSet<E> {
-        ReadSet { trees: BTreeMap::new(), bytes: 0, beside: 0, bytes_max }
+        ReadSet { trees: SortedMap::new(), bytes: 0, beside: 0, bytes_max }
     }
 
     /// Records a read from `low` to `edge` in `tree`.

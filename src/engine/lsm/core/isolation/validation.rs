@@ -23,6 +23,7 @@
 
 use super::describe_key;
 use crate::base::key::{SeqNum, Tag};
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::core::isolation::held_locks::HeldLocks;
@@ -37,7 +38,6 @@ use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::{LevelIterator, SuperVersion};
 use crate::planted;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A commit precondition: nothing that the transaction read may have changed.
@@ -217,7 +217,7 @@ impl<E: Env> ChangeScan<'_, E> {
     /// Returns a cursor from `low` to `edge` over the sources that may hold entries newer than `since`.
     fn newer_entries(&self, low: &[u8], edge: Edge<'_>) -> MergingIterator {
         let mut children: Vec<Box<dyn InternalIterator>> = self.memtables().map(AnyMemtable::iter).collect();
-        let mut lower: BTreeMap<usize, Vec<Arc<Table<E>>>> = BTreeMap::new();
+        let mut lower: SortedMap<usize, Vec<Arc<Table<E>>>> = SortedMap::new();
         let overlaps = |info: &TableInfo| edge.holds(info.low()) && info.reaches(low);
         for (level, table) in self.tables().filter(|(_, table)| overlaps(table.info())) {
             match level {

@@ -17,6 +17,7 @@
 //! overwritten. The rewritten table remembers this in memory, so that it is not picked for the same file again.
 
 use super::{LiveBlobFile, ValueFiles};
+use crate::base::sort::SharedSort;
 use crate::env::Env;
 use crate::lsm::data::table::Table;
 
@@ -69,7 +70,7 @@ impl<E: Env> ValueFiles<E> {
         let mut files: Vec<_> = self.0.values().filter(|blob| blob.needs_collection(threshold)).map(wasteful).collect();
 
         let garbage_ratio = |file: &WastefulFile| file.garbage_bytes as f64 / file.live_bytes.max(1) as f64;
-        files.sort_by(|a, b| garbage_ratio(b).total_cmp(&garbage_ratio(a)));
+        files.order_by(|a, b| garbage_ratio(b).total_cmp(&garbage_ratio(a)));
         files
     }
 

@@ -44,11 +44,11 @@ use super::table::format::Damage;
 use super::table::{Table, TableInfo};
 use super::ttl::format::EXPIRY_BYTES;
 use crate::base::key::{Tag, ValueKind};
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::parts::value::Value;
 use crate::planted;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ pub struct ValueUse {
 
 /// Counts references by file.
 #[derive(Debug, Default)]
-pub(in crate::lsm) struct Uses(BTreeMap<u64, ValueUse>);
+pub(in crate::lsm) struct Uses(SortedMap<u64, ValueUse>);
 
 impl Uses {
     /// Counts the entry's blob reference, if it has one.
@@ -127,11 +127,11 @@ impl<E: Env> LiveBlobFile<E> {
 }
 
 /// The blob files that a version's tables refer to.
-pub(in crate::lsm) struct ValueFiles<E: Env>(BTreeMap<u64, LiveBlobFile<E>>);
+pub(in crate::lsm) struct ValueFiles<E: Env>(SortedMap<u64, LiveBlobFile<E>>);
 
 impl<E: Env> Default for ValueFiles<E> {
     fn default() -> ValueFiles<E> {
-        ValueFiles(BTreeMap::new())
+        ValueFiles(SortedMap::new())
     }
 }
 
@@ -245,13 +245,13 @@ impl<E: Env> ValueFiles<E> {
     /// # Errors
     /// Reports the first file whose counts do not match.
     pub(in crate::lsm) fn recount<'a>(&self, tables: impl Iterator<Item = &'a TableInfo>) -> Result<()> {
-        let mut sums: BTreeMap<u64, ValueUse> = BTreeMap::new();
+        let mut sums: SortedMap<u64, ValueUse> = SortedMap::new();
         for used in tables.flat_map(|table| &table.values) {
             let sum = sums.entry(used.file_no).or_insert(ValueUse { file_no: used.file_no, ..ValueUse::default() });
             sum.records += used.records;
             sum.bytes += used.bytes;
         }
-        let recorded: BTreeMap<u64, ValueUse> = self.0.iter().map(|(file_no, blob)| (*file_no, blob.used)).collect();
+        let recorded: SortedMap<u64, ValueUse> = self.0.iter().map(|(file_no, blob)| (*file_no, blob.used)).collect();
         let differs = |file_no: &&u64| sums.get(file_no) != recorded.get(file_no);
         match sums.keys().chain(recorded.keys()).find(differs) {
             None => Ok(()),

@@ -17,6 +17,7 @@
 
 use crate::base::hash::hash64;
 use crate::base::key::SeqNum;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env, Mutex, RwLock, StdEnv, read_file};
 use crate::log::Lsn;
@@ -44,7 +45,6 @@ use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::{ReplayedTree, SuperSource, SuperVersion};
 use crate::planted;
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
@@ -107,9 +107,9 @@ type Scan<E> = (ScanState<E>, Option<ResumePoint<E>>);
 
 /// The database state as of one scan.
 struct ScanState<E: Env> {
-    trees: Arc<BTreeMap<u32, Arc<Tree<E>>>>,
+    trees: Arc<SortedMap<u32, Arc<Tree<E>>>>,
     /// Keyspace IDs by name, excluding the default keyspace.
-    names: Arc<BTreeMap<String, u32>>,
+    names: Arc<SortedMap<String, u32>>,
     at: ReadPoint,
     clock: Arc<Clock>,
     /// The encryption key id of each log segment.
@@ -123,8 +123,8 @@ impl<E: Env> ScanState<E> {
     }
 
     /// Returns the open tables by number.
-    fn tables(&self) -> BTreeMap<u64, Arc<Table<E>>> {
-        let mut tables = BTreeMap::new();
+    fn tables(&self) -> SortedMap<u64, Arc<Table<E>>> {
+        let mut tables = SortedMap::new();
         for current in self.super_versions() {
             tables.extend(current.version.tables().map(|(_, table)| (table.info().file_no, Arc::clone(table))));
         }
@@ -132,8 +132,8 @@ impl<E: Env> ScanState<E> {
     }
 
     /// Returns the open blob files by number.
-    fn values(&self) -> BTreeMap<u64, Arc<ValueFile<E>>> {
-        let mut files = BTreeMap::new();
+    fn values(&self) -> SortedMap<u64, Arc<ValueFile<E>>> {
+        let mut files = SortedMap::new();
         for current in self.super_versions() {
             files.extend(current.version.values().files().map(|file| (file.info().file_no, Arc::clone(file))));
         }
@@ -542,7 +542,7 @@ impl<E: Env> ScanContext<'_, E> {
         let table = |number| tables.get(&number).cloned();
         let values = |number| files.get(&number).cloned();
         let known = Known { table: &table, values: &values };
-        let mut versions = BTreeMap::new();
+        let mut versions = SortedMap::new();
         for (keyspace, tree) in &durable.trees {
             let version = found.open_tree(self.env, self.options, self.cache, tree, &known)?;
             versions.insert(*keyspace, version);
@@ -555,7 +555,7 @@ impl<E: Env> ScanContext<'_, E> {
         let mut replayed = Replayed::new(self.env, &durable);
         let log = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
         let trees = replayed.join(self.env, std::mem::take(&mut durable.trees), versions, self.options);
-        let trees: BTreeMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
+        let trees: SortedMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
         for tree in trees.values() {
             if let Some(declared) = self.declarations.options(&tree.name) {
                 tree.check_operator(declared.merge_operator.as_deref())?;

@@ -40,6 +40,7 @@ use super::keyspace::Keyspace;
 use super::reader::TreeReader;
 use super::snapshot::Snapshot;
 use crate::base::key::{SeqNum, ValueKind};
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex, StdEnv};
 use crate::lsm::core::commit::CommitInfo;
@@ -64,7 +65,6 @@ use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::SuperVersion;
 use crate::planted;
 use own_hints::TxnSkipHints;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -160,7 +160,7 @@ pub struct Transaction<E: Env = StdEnv> {
     snapshot: Snapshot<E>,
     writes: WriteSet,
     /// Private skip ranges for each keyspace that the transaction has written to.
-    private_skips: BTreeMap<u32, Arc<SkipRanges<E>>>,
+    private_skips: SortedMap<u32, Arc<SkipRanges<E>>>,
     /// Number of writes so far, which acts as the sequence number for those ranges.
     changes: SeqNum,
     reads: Arc<Mutex<E, ReadSet<E>>>,
@@ -197,7 +197,7 @@ impl<E: Env> Engine<E> {
         let reads = Arc::new(Mutex::<E, _>::new(ReadSet::new(bytes_max)));
         let held_locks = pessimistic.then(|| HeldLocks::new(&engine.own().locks, lock_timeout));
         let writes = WriteSet::default();
-        let private_skips = BTreeMap::new();
+        let private_skips = SortedMap::new();
         let savepoints = Vec::new();
         Transaction {
             engine,

@@ -14,6 +14,7 @@ use super::log::LogWriter;
 use super::store::Store;
 use crate::base::checksum::Crc64;
 use crate::base::key::SeqNum;
+use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::env::{Disk, Env, write_file_atomic};
 use crate::lsm::core::state::Core;
@@ -193,7 +194,7 @@ impl<E: Env> BackupWriter<'_, E> {
             Ok(TableFile { file_no, bytes, crc: checksum(&self.core.env, table.path(), bytes)? })
         };
         let mut tables: Vec<TableFile> = self.live.tables().map(file).collect::<Result<_>>()?;
-        tables.sort_unstable();
+        tables.order();
         Ok(tables)
     }
 
@@ -204,7 +205,7 @@ impl<E: Env> BackupWriter<'_, E> {
             Ok(TableFile { file_no, bytes, crc: checksum(&self.core.env, file.path(), bytes)? })
         };
         let mut files: Vec<TableFile> = self.live.values().map(file).collect::<Result<_>>()?;
-        files.sort_unstable();
+        files.order();
         Ok(files)
     }
 
@@ -271,7 +272,7 @@ impl<E: Env> BackupWriter<'_, E> {
             self.report.bytes += bytes;
             tables.push(file);
         }
-        tables.sort_unstable();
+        tables.order();
         Ok(tables)
     }
 

@@ -48,6 +48,7 @@
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64, put_varint};
 use crate::base::key::SeqNum;
+use crate::base::sort::SharedSort;
 use crate::log::Lsn;
 use crate::lsm::data::manifest::format as manifest;
 use crate::lsm::data::manifest::format::VersionEdit;
@@ -289,7 +290,7 @@ fn decode_payload(payload: &[u8]) -> Result<Outline, &'static str> {
 /// Returns true if `files` is sorted, has no duplicates, and matches the `(number, length)` pairs in `listed`.
 fn lists_match(listed: impl Iterator<Item = (u64, u64)>, files: &[TableFile]) -> bool {
     let mut listed: Vec<(u64, u64)> = listed.collect();
-    listed.sort_unstable();
+    listed.order();
     let is_unique = listed.windows(2).all(|pair| pair[0].0 != pair[1].0);
     is_unique && listed.into_iter().eq(files.iter().map(|file| (file.file_no, file.bytes)))
 }

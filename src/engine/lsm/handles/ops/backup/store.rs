@@ -5,6 +5,7 @@
 //! alone.
 
 use super::format::{Manifest, Outline, TableFile};
+use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env, read_file};
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
@@ -67,7 +68,7 @@ impl<'a, E: Env> Store<'a, E> {
         let entries = self.env.disk().list(self.dir).map_err(|error| Error::io("list", self.dir, error))?;
         let number = |entry: &DirEntry| parse_number(entry.name.to_str()?.strip_prefix("BACKUP-")?);
         let mut numbers: Vec<u64> = entries.iter().filter_map(number).collect();
-        numbers.sort_unstable();
+        numbers.order();
         Ok(numbers)
     }
 

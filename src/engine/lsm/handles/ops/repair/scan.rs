@@ -7,6 +7,7 @@ use super::report::{Lost, RepairReport};
 use super::state::State;
 use super::values::SalvageBlobs;
 use crate::base::key::SeqNum;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env, OpenMode, insist};
 use crate::log::Lsn;
@@ -29,7 +30,7 @@ use crate::lsm::parts::options::Options;
 use crate::lsm::versions::tree::CommitPosition;
 use crate::lsm::versions::version::{ReplayedTree, Version};
 use crate::planted;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -68,7 +69,7 @@ impl SalvageTree {
 
 /// The result of scanning a directory.
 pub(super) struct RepairScan {
-    pub(super) trees: BTreeMap<u32, SalvageTree>,
+    pub(super) trees: SortedMap<u32, SalvageTree>,
     pub(super) next_keyspace: u32,
     /// The format marker, if one was found.
     pub(super) mark: Option<Mark>,
@@ -149,7 +150,7 @@ impl RepairScan {
 
         let mut scan = RepairScan {
             mark,
-            trees: BTreeMap::from([(DEFAULT_KEYSPACE, SalvageTree::default())]),
+            trees: SortedMap::from([(DEFAULT_KEYSPACE, SalvageTree::default())]),
             next_keyspace: known_below,
             known_below,
             clock: state.durable.as_ref().and_then(|durable| durable.clock),

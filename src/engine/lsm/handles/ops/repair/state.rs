@@ -5,6 +5,8 @@
 //!   added, so the only certainty is that the tables it removed are obsolete.
 
 use super::report::{Lost, RepairReport};
+use crate::base::sort::SharedSort;
+use crate::base::sorted_map::SortedMap;
 use crate::base::{ErrorKind, Result};
 use crate::env::{Env, insist, read_file};
 use crate::lsm::core::recovery::ManifestContents;
@@ -60,7 +62,7 @@ impl State {
         }
 
         let mut order: Vec<u64> = manifests.to_vec();
-        order.sort_unstable_by_key(|number| (Some(*number) != current_no, std::cmp::Reverse(*number)));
+        order.order_by_key(|number| (Some(*number) != current_no, std::cmp::Reverse(*number)));
         // A skipped MANIFEST may have been the current one, so the next one may be stale.
         let mut is_newest = current_no.is_none_or(|current_no| manifests.contains(&current_no));
         if !is_newest && let Some(missing) = current_no {
@@ -147,7 +149,7 @@ impl State {
 /// Returns the numbers of tables that the edits removed and did not add again.
 fn removed<E: Env>(env: &E, edits: &[VersionEdit]) -> BTreeSet<u64> {
     let mut removed = BTreeSet::new();
-    let mut by_keyspace: std::collections::BTreeMap<u32, BTreeSet<u64>> = std::collections::BTreeMap::new();
+    let mut by_keyspace: SortedMap<u32, BTreeSet<u64>> = SortedMap::new();
     for tree in edits.iter().flat_map(|edit| &edit.trees) {
         let live = by_keyspace.entry(tree.keyspace).or_default();
         for (_, number) in &tree.removed {

@@ -5,6 +5,7 @@
 
 use super::report::{Lost, RepairReport};
 use crate::base::key::{Tag, ValueKind};
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
 use crate::env::{Disk, Env, insist};
 use crate::lsm::data::table::TableInfo;
@@ -14,7 +15,7 @@ use crate::lsm::data::values::{ValueFile, ValueFileInfo, split_stored};
 use crate::lsm::parts::crypt::KeyRing;
 use crate::lsm::parts::file_names::{FileType, value_path};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The blob files in a database directory.
@@ -22,7 +23,7 @@ pub(super) struct SalvageBlobs<E: Env> {
     dir: PathBuf,
     keys: Option<KeyRing>,
     /// The files by number, each with the error that prevents keeping it, if any.
-    files: BTreeMap<u64, (ValueFile<E>, Option<Error>)>,
+    files: SortedMap<u64, (ValueFile<E>, Option<Error>)>,
 }
 
 impl<E: Env> SalvageBlobs<E> {
@@ -32,7 +33,7 @@ impl<E: Env> SalvageBlobs<E> {
     /// The directory cannot be listed, or a file cannot be opened. Corruption is not an error.
     pub(super) fn open(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<SalvageBlobs<E>> {
         let entries = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
-        let mut files = BTreeMap::new();
+        let mut files = SortedMap::new();
         for entry in entries.iter().filter(|entry| !entry.is_dir) {
             if let FileType::Values(number) = FileType::parse(&entry.name) {
                 files.insert(number, ValueFile::open_damaged(env, &value_path(dir, number), number, keys)?);

@@ -10,6 +10,7 @@ use super::report::RepairReport;
 use super::scan::{RepairScan, SalvageTable, SalvageTree};
 use super::values::SalvageBlobs;
 use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env, write_file_atomic};
 use crate::log::Lsn;
@@ -31,7 +32,7 @@ use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::file_names::{CURRENT, FileType, LOST_DIR, REPAIRING, WAL_DIR, manifest_name};
 use crate::lsm::parts::options::Options;
 use crate::planted;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,7 +41,7 @@ use std::sync::Arc;
 const REPAIRING_TEXT: &[u8] = b"A repair of this directory did not finish: run it again.\n";
 
 /// The salvaged WAL operations for each keyspace, as regular-size memtables, oldest first.
-type Operations = BTreeMap<u32, Vec<AnyMemtable>>;
+type Operations = SortedMap<u32, Vec<AnyMemtable>>;
 
 /// Entries in order, and their range tombstones.
 type Entries<'a> = (&'a mut dyn InternalIterator, Vec<Arc<RangeTombstones>>);
