@@ -19,7 +19,7 @@
 //!    before `insert` returns.
 //!
 //! **Tripped by** `memtable_prefix_too_long` and `memtable_lookup_stops_at_leaf_end`. **Checked by**
-//! `src/lsm/data/memtable/wide/model.rs`.
+//! `src/engine/lsm/data/memtable/wide/model.rs`.
 //!
 //! **A read misses no entry** whose insert returned before the read began. No node on its path was replaced before the
 //! read began, by induction from the root. If one had been, the split would already have updated all references to it

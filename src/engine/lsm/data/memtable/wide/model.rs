@@ -1,7 +1,7 @@
 //! Loom models for the wide memtable, which check readers at every step of inserts, splits and tree growth.
 //!
 //! Run them with `RUSTFLAGS="--cfg loom"` and
-//! `cargo test --release -p aidb --no-default-features --lib lsm::data::memtable::wide::model`, which takes seconds.
+//! `cargo test --release -p aidb-engine --no-default-features --lib lsm::data::memtable::wide::model`, which takes seconds.
 //!
 //! Each model prefills a table, then runs one writer and one reader in every relevant interleaving. The reader first
 //! checks which inserts have returned. It must find all of those, intact and in order, and may find others. Further
