@@ -131,7 +131,7 @@ pub trait NodeSettings: Send + Sync + 'static {
     /// Returns whether `address` belongs to this machine or appears in the settings.
     fn is_here(&self, address: &ListedNode) -> bool;
 
-    /// Returns the node's new address now that `own` is not [local](Self::is_here), or `None` to keep the old one.
+    /// Returns the node's new address now that `own` is not local, or `None` to keep the old one.
     fn new_address(&self, place: &NodeAddresses, own: &ListedNode) -> Result<Option<ListedNode>, Failure>;
 
     /// Returns the configured seed and initial node addresses.

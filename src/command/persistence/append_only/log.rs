@@ -45,7 +45,7 @@ const RETAINED_CAPACITY_MAX: usize = 1 << 20;
 /// The suffix of files that are not part of the log yet.
 const TEMP_SUFFIX: &str = ".tmp";
 
-/// A command in a batch: its database index and its bytes as encoded by [`put_command`].
+/// A command in a batch: its database index and its bytes as encoded by `put_command`.
 pub type LoggedCommand<'a> = (u32, &'a [u8]);
 
 /// A multi-part AOF: a base file, incremental files and a manifest in one directory.

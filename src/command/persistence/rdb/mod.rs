@@ -2,7 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`format`](mod@format) | the format |
+//! | `format` | the format |
 //! | `input` | reads a file sequentially, tracking its offset and checksum |
 //! | `read` | parses RDB files and `DUMP` payloads |
 //! | `parallel` | reads a file on a background thread |

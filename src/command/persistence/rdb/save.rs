@@ -70,7 +70,7 @@ impl<E: Env> Saver<E> {
     }
 
     /// Like [`create`](Self::create), but writes the given RDB version. Use
-    /// [`VERSION_CHECKED`](format::VERSION_CHECKED) if other data will follow the snapshot.
+    /// `format::VERSION_CHECKED` if other data will follow the snapshot.
     ///
     /// # Errors
     /// Any I/O error.

@@ -65,7 +65,7 @@ impl<E: Env> Aof<E> {
     ///
     /// Takes no lock and changes nothing. Truncated records are hidden. Archived segments are visible if `config` has
     /// their archive, otherwise only local ones are. By default the end is the position that the log itself records as
-    /// durable, see [`ReadOnlyChain`](crate::log::view::ReadOnlyChain).
+    /// durable, see `log::view::ReadOnlyChain`.
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if the directory does not exist,

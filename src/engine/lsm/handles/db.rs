@@ -370,7 +370,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a key, a value or the batch exceeds its
-    /// [limit](crate::base::limits), in which case nothing was written. [`Poisoned`](crate::ErrorKind::Poisoned) if an
+    /// limit, in which case nothing was written. [`Poisoned`](crate::ErrorKind::Poisoned) if an
     /// earlier write or sync failed. If this write's own append or sync fails, that error is returned and the outcome
     /// is unknown until the next open. If the write stalls on a flush or compaction that fails, that error is returned
     /// and nothing was written.

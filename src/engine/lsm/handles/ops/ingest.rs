@@ -69,7 +69,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a key does not follow the previous one, or if a key or
-    /// value exceeds its [limit](crate::base::limits): nothing has changed. Otherwise as [`Engine::write_opt`].
+    /// value exceeds its limit: nothing has changed. Otherwise as [`Engine::write_opt`].
     ///
     /// # Durability
     /// Like [`Durability::Sync`](crate::Durability::Sync), the entries are durable once this method returns. A power

@@ -367,7 +367,7 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the key, the value or all writes together exceed a
-    /// [limit](crate::base::limits), or if the transaction would take more memory than
+    /// limit, or if the transaction would take more memory than
     /// [`TransactionOptions::bytes_max`]. In a pessimistic transaction also as
     /// [`get_for_update`](Transaction::get_for_update). After an error the transaction is unchanged.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
