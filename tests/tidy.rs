@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 
 const CODE: &[&str] = &["src", "sim", "tests", "benches", "examples", "fuzz"];
 
+/// The directories of the crates below `aidb`.
+const LOWER_CRATES: &[&str] = &["src/engine", "src/command", "src/cluster"];
+
 const FILE_LINES_MAX: usize = 1000;
 const OPENING_LINES_MAX: usize = 60;
 const BLOB_BYTES_MAX: u64 = 1 << 20;
@@ -48,12 +51,22 @@ fn files(dir: &str) -> Vec<String> {
     found.iter().map(|path| path.strip_prefix(root()).unwrap().to_string_lossy().into_owned()).collect()
 }
 
+/// Reads the sources below `dirs`. Fails if a directory has none, because its rules would then check nothing.
 fn sources(dirs: &[&str]) -> Vec<Source> {
-    dirs.iter()
-        .flat_map(|dir| files(dir))
-        .filter(|path| path.ends_with(".rs"))
-        .map(|path| Source { text: fs::read_to_string(root().join(&path)).unwrap(), path })
-        .collect()
+    let read = |path: String| Source { text: fs::read_to_string(root().join(&path)).unwrap(), path };
+    let mut found = Vec::new();
+    for dir in dirs {
+        let before = found.len();
+        found.extend(files(dir).into_iter().filter(|path| path.ends_with(".rs")).map(read));
+        assert!(found.len() > before, "{dir} has no sources");
+    }
+    found
+}
+
+/// Returns a path below `src` relative to its crate root, such as `lsm/mod.rs` for `src/engine/lsm/mod.rs`.
+fn in_crate(path: &str) -> &str {
+    let mut roots = LOWER_CRATES.iter().chain(&["src"]);
+    roots.find_map(|dir| path.strip_prefix(dir)?.strip_prefix('/')).unwrap_or_else(|| panic!("{path} is not in src"))
 }
 
 /// Runs `rule` over every source below `dirs` and fails with all its offences.
@@ -80,7 +93,7 @@ struct Layer {
 fn layers_of(document: &str) -> Vec<Layer> {
     let row = |line: &str| {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        let module = cells.get(2)?.strip_prefix("`src/")?.strip_suffix('`')?.trim_end_matches(".rs");
+        let module = in_crate(cells.get(2)?.strip_prefix('`')?.strip_suffix('`')?).trim_end_matches(".rs");
         let below = cells[3].split(", ").map(str::to_owned).collect();
         Some(Layer { number: cells[1].to_owned(), module: module.to_owned(), below })
     };
@@ -92,17 +105,31 @@ fn layers_of(document: &str) -> Vec<Layer> {
         .collect()
 }
 
+/// Rewrites paths such as `aidb_engine::lsm` to the equivalent `crate::lsm`.
+fn with_crate_paths(line: &str) -> String {
+    if !line.contains("aidb_") {
+        return line.to_owned();
+    }
+    line.replace("aidb_engine::", "crate::").replace("aidb_command::", "crate::").replace("aidb_cluster::", "crate::")
+}
+
 /// Finds `crate::module` paths that the table does not allow, a layer that an opening calls by another number, and any mention of the
 /// simulator.
 fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
-    let module = source.path.strip_prefix("src/").and_then(|rest| rest.split(['/', '.']).next()).unwrap_or_default();
-    let Some(layer) = layers.iter().find(|layer| layer.module == module) else { return Vec::new() };
+    let module = in_crate(&source.path).split(['/', '.']).next().unwrap_or_default();
+    if ["bin", "internal", "lib", "path_aliases", "precompiled"].contains(&module) {
+        return Vec::new();
+    }
+    let Some(layer) = layers.iter().find(|layer| layer.module == module) else {
+        return vec![format!("{}: {module} has no layer in ARCHITECTURE.md", source.path)];
+    };
     let mut offences = Vec::new();
     if source.text.strip_prefix("//! Layer ").is_some_and(|rest| !rest.starts_with(&format!("{}:", layer.number))) {
         offences.push(format!("{}: {module} is in layer {}", source.path, layer.number));
     }
 
     for (number, line) in source.text.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
+        let line = with_crate_paths(line);
         for (at, _) in line.match_indices("crate::") {
             let named: String = line[at + 7..].chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
             let known = layers.iter().any(|layer| layer.module == named);
@@ -135,7 +162,7 @@ fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
 
 /// A module of the commands uses only those in the `rows` above its own. Aliases for released programs may name any.
 fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
-    let path = source.path.trim_start_matches("src/command/");
+    let path = source.path.trim_start_matches("src/command/command/");
     if path == "mod.rs" || path.contains("test") || path.ends_with("aliases.rs") {
         return Vec::new();
     }
@@ -150,7 +177,7 @@ fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
 
 /// A layer of the engine uses only those in the `rows` above its own. The names at the engine's root count as handles.
 fn engine_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
-    let path = source.path.trim_start_matches("src/lsm/");
+    let path = source.path.trim_start_matches("src/engine/lsm/");
     if path == "mod.rs" || path.starts_with("tests/") || path.ends_with("tests.rs") {
         return Vec::new();
     }
@@ -195,11 +222,11 @@ fn simulator_layers(source: &Source, rows: &[Vec<&str>], lib: &str) -> Vec<Strin
 
 /// Finds uses of the own row of `rows`, or of a later one, within the module `top`. `home` names the module of an item at its root.
 fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -> &'static str) -> Vec<String> {
-    let path = &source.path[format!("src/{top}/").len()..];
+    let path = in_crate(&source.path).strip_prefix(&format!("{top}/")).unwrap();
     let root = format!("crate::{top}::");
     let row_of = |module: &str| rows.iter().position(|row| row.contains(&module));
     let module = path.split(['/', '.']).next().unwrap_or_default();
-    let Some(own) = row_of(module) else { return vec![format!("src/{top}: {module} has no layer")] };
+    let Some(own) = row_of(module) else { return vec![format!("{}: {module} has no layer", source.path)] };
     let upwards = "super::".repeat(path.matches('/').count() + usize::from(!path.ends_with("mod.rs")));
     let product = source.text.split("\nmod tests {").next().unwrap();
     let mut offences = Vec::new();
@@ -249,7 +276,7 @@ fn sizes(source: &Source) -> Vec<String> {
 /// Raw byte codecs live in `base/` and `format.rs` files alone; tests may look anywhere.
 fn raw_codecs(source: &Source) -> Vec<String> {
     let exempt = ["/format.rs", "/tests.rs"].iter().any(|name| source.path.ends_with(name));
-    if exempt || source.path.starts_with("src/base/") {
+    if exempt || source.path.starts_with("src/engine/base/") {
         return Vec::new();
     }
     let product = source.text.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
@@ -263,7 +290,7 @@ fn raw_codecs(source: &Source) -> Vec<String> {
 
 /// Thread-locals are of the environment that runs on threads of the system; fibers of a simulated world would share them.
 fn thread_locals(source: &Source) -> Vec<String> {
-    let exempt = source.path == "src/env/std.rs" || source.path.ends_with("tests.rs");
+    let exempt = source.path == "src/engine/env/std.rs" || source.path.ends_with("tests.rs");
     let lines = source.text.lines().enumerate().filter(|(_, line)| !exempt && !is_comment(line));
     let found = lines.filter(|(_, line)| line.contains(concat!("thread_local", "!")));
     found.map(|(number, _)| format!("{}:{}: thread-local outside of StdEnv", source.path, number + 1)).collect()
@@ -298,7 +325,7 @@ fn around_the_host(source: &Source) -> Vec<String> {
 
 /// A planted bug is a `planted!` statement. Other code only passes the question on, as `.planted(name)`.
 fn planted_forms(source: &Source) -> Vec<String> {
-    let exempt = source.path == "src/env/planted.rs";
+    let exempt = source.path == "src/engine/env/planted.rs";
     let lines = source.text.lines().enumerate().filter(|(_, line)| !exempt && !is_comment(line));
     let mut function = "";
     let offence = |(number, line): (usize, &str)| {
@@ -318,6 +345,30 @@ fn planted_forms(source: &Source) -> Vec<String> {
         })
     };
     lines.filter_map(offence).collect()
+}
+
+/// Finds `tracing` macros, and imports that could hide one. Their target would be `aidb_engine::..` instead of `aidb::..`.
+fn direct_tracing(source: &Source) -> Vec<String> {
+    let is_macro = |rest: &str| rest.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_').starts_with('!');
+    let is_direct = |line: &str| {
+        line.split("tracing::").skip(1).any(|rest| is_macro(rest) || line.contains("use ") || line.contains("#["))
+    };
+    let found = (1..).zip(source.text.lines()).filter(|(_, line)| !is_comment(line) && is_direct(line));
+    found.map(|(number, _)| format!("{}:{number}: use the `logging::` macros instead", source.path)).collect()
+}
+
+/// Finds a `pub use` that would release an `internal` module, one of its items, or a whole crate that contains one.
+fn internal_exports(source: &Source) -> Vec<String> {
+    if source.path.split(['/', '.']).any(|part| part == "internal") {
+        return Vec::new();
+    }
+    let leaks = |path: &&str| {
+        let words: Vec<&str> = path.split([':', '{', '}', ',', ' ', '\n']).filter(|word| !word.is_empty()).collect();
+        let is_whole = matches!(words[..], [_] | [_, "*" | "as" | "self", ..]);
+        words.contains(&"internal") || path.starts_with("aidb_") && is_whole
+    };
+    let exports = source.text.split("pub use ").skip(1).filter_map(|rest| rest.split(';').next());
+    exports.filter(leaks).map(|path| format!("{}: `pub use {path}` releases internal items", source.path)).collect()
 }
 
 /// No leftovers of work in progress.
@@ -529,7 +580,7 @@ fn unchecked_invariants(source: &Source, checkers: &Checkers) -> Vec<String> {
 
 /// Finds a `format.rs` whose module the fuzz targets, with their `code`, do not import.
 fn unfuzzed(source: &Source, code: &str) -> Vec<String> {
-    let module = source.path.strip_prefix("src/").and_then(|path| path.strip_suffix("/format.rs"));
+    let module = in_crate(&source.path).strip_suffix("/format.rs");
     // The layers of the commands and the engine are no part of their public paths.
     let is_public = |part: &&str| !["types", "model", "parts", "data", "handles"].contains(part);
     let public = |module: &str| module.split('/').filter(is_public).collect::<Vec<_>>().join("::");
@@ -546,7 +597,7 @@ fn every_format_has_a_fuzz_target() {
 
 #[test]
 fn every_rule_of_the_log_has_a_planted_bug() {
-    let code = fs::read_to_string(root().join("src/log/mod.rs")).unwrap();
+    let code = fs::read_to_string(root().join("src/engine/log/mod.rs")).unwrap();
     assert_none(&rules_without_bugs(&code));
     assert!(code.contains("//! - **R11** "), "the rules are where they are looked for");
 }
@@ -561,15 +612,6 @@ fn every_invariant_names_its_checker() {
 fn layers_are_kept() {
     let document = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let table = layers_of(&document);
-    let modules = sources(&["src"]).into_iter().filter_map(|source| {
-        let module = source.path.strip_prefix("src/")?.strip_suffix("/mod.rs")?.to_owned();
-        Some(module).filter(|module| !module.contains('/'))
-    });
-    let missing: Vec<String> = modules
-        .filter(|module| table.iter().all(|layer| layer.module != *module))
-        .map(|module| format!("ARCHITECTURE.md: src/{module} has no layer"))
-        .collect();
-    assert_none(&missing);
     hold(&["src"], |source| layers(source, &table));
 }
 
@@ -581,14 +623,14 @@ fn the_layers_of_the_server_are_kept() {
 
 #[test]
 fn the_commands_keep_their_layers() {
-    let opening = fs::read_to_string(root().join("src/command/mod.rs")).unwrap().replace("//! ", "");
-    hold(&["src/command"], |source| command_layers(source, &layer_rows(&opening)));
+    let opening = fs::read_to_string(root().join("src/command/command/mod.rs")).unwrap().replace("//! ", "");
+    hold(&["src/command/command"], |source| command_layers(source, &layer_rows(&opening)));
 }
 
 #[test]
 fn the_engine_keeps_its_layers() {
-    let opening = fs::read_to_string(root().join("src/lsm/mod.rs")).unwrap().replace("//! ", "");
-    hold(&["src/lsm"], |source| engine_layers(source, &layer_rows(&opening)));
+    let opening = fs::read_to_string(root().join("src/engine/lsm/mod.rs")).unwrap().replace("//! ", "");
+    hold(&["src/engine/lsm"], |source| engine_layers(source, &layer_rows(&opening)));
 }
 
 #[test]
@@ -601,12 +643,31 @@ fn the_simulator_keeps_its_layers() {
 
 /// A package cannot include files outside its directory, and a default Windows clone has no symlinks.
 #[test]
-fn files_copied_into_the_simulator_match_their_originals() {
+fn files_copied_into_packages_match_their_originals() {
     let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
-    for original in ["LICENSE-APACHE", "LICENSE-MIT", "src/base/test_scale.rs"] {
-        let copy = format!("sim/{original}");
+    let mut copies = vec![("src/engine/base/test_scale.rs", "sim/src/base/test_scale.rs".to_owned())];
+    for dir in LOWER_CRATES.iter().chain(&["sim"]) {
+        copies.extend(["LICENSE-APACHE", "LICENSE-MIT"].map(|name| (name, format!("{dir}/{name}"))));
+    }
+    for (original, copy) in copies {
         assert!(read(original) == read(&copy), "{copy} differs from {original}");
     }
+}
+
+#[test]
+fn lower_crates_keep_the_public_log_targets() {
+    hold(LOWER_CRATES, direct_tracing);
+}
+
+#[test]
+fn internal_modules_are_not_reexported() {
+    hold(&["src", "sim/src"], internal_exports);
+}
+
+#[test]
+#[should_panic = "docs has no sources"]
+fn a_rule_without_sources_fails() {
+    hold(&["examples", "docs"], sizes);
 }
 
 #[test]
@@ -639,7 +700,7 @@ fn thread_locals_have_one_place() {
 
 #[test]
 fn the_server_keeps_to_its_host() {
-    hold(&["src/server", "src/membership", "src/replicated"], around_the_host);
+    hold(&["src/server", "src/cluster/membership", "src/cluster/replicated"], around_the_host);
 }
 
 #[test]
@@ -692,15 +753,15 @@ fn features(line: &str) -> Option<(&str, &str)> {
 #[test]
 fn the_suite_under_madsim_has_the_features_of_the_library() {
     let manifest = |path: &str| fs::read_to_string(root().join(path)).unwrap();
-    let own = manifest("Cargo.toml");
-    let there = manifest("tests/front/madsim/Cargo.toml");
+    let own = manifest("Cargo.toml") + &manifest("src/cluster/Cargo.toml");
+    let there = manifest("tests/front/madsim/Cargo.toml") + &manifest("tests/front/madsim/cluster/Cargo.toml");
     let differs =
         |(name, list): &(&str, &str)| own.lines().filter_map(features).any(|own| own.0 == *name && own.1 != *list);
     let offences: Vec<String> = there
         .lines()
         .filter_map(features)
         .filter(differs)
-        .map(|(name, _)| format!("tests/front/madsim/Cargo.toml: {name} has other features than in Cargo.toml"))
+        .map(|(name, _)| format!("tests/front/madsim: the features of {name} differ from the main workspace"))
         .collect();
     assert_none(&offences);
 }
@@ -751,8 +812,8 @@ fn every_workflow_job_has_a_timeout() {
 /// If a second package named a program, `cargo run` would not know which one to start.
 #[test]
 fn cargo_run_starts_the_server() {
-    let manifest = |path: &str| fs::read_to_string(root().join(path)).unwrap();
-    let all = ["Cargo.toml", "sim/Cargo.toml", "sim/node/Cargo.toml", "tests/front/Cargo.toml"].map(manifest).concat();
+    let manifest = |dir: &&str| fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
+    let all: String = [".", "sim", "sim/node", "tests/front"].iter().chain(LOWER_CRATES).map(manifest).collect();
     let named: Vec<&str> = all.lines().filter(|line| line.starts_with("default-run")).collect();
     assert_eq!(named, ["default-run = \"aikv\""]);
 }
@@ -803,13 +864,22 @@ fn no_large_blobs() {
 fn rules_bite() {
     let planted = |path: &str, text: &str| Source { path: path.into(), text: text.into() };
     let table = layers_of(
-        "## Layers\n| 0 | `src/base` | - | codecs |\n| 1 | `src/env` | base | disk |\n| 3 | `src/lsm.rs` | base, env | engine |",
+        "## Layers\n| 0 | `src/engine/base` | - | codecs |\n| 1 | `src/engine/env` | base | disk |\n| 3 | `src/engine/lsm.rs` | base, env | engine |",
     );
     let layers = |path: &str, text: &str| layers(&planted(path, text), &table).len();
-    assert_eq!(layers("src/env/x.rs", "use crate::lsm::DB;"), 1);
-    assert_eq!(layers("src/lsm/x.rs", "use crate::base::Error;\nuse crate::lsm::Group;\nuse crate::env::Disk;"), 0);
-    assert_eq!(layers("src/lsm/x.rs", "use aidb_sim::World;"), 1);
-    assert_eq!(layers("src/lsm/mod.rs", "//! Layer 2: the engine."), 1);
+    assert_eq!(layers("src/engine/env/x.rs", "use crate::lsm::DB;"), 1);
+    assert_eq!(
+        layers("src/engine/lsm/x.rs", "use crate::base::Error;\nuse crate::lsm::Group;\nuse crate::env::Disk;"),
+        0
+    );
+    assert_eq!(layers("src/engine/lsm/x.rs", "use aidb_sim::World;"), 1);
+    assert_eq!(layers("src/engine/lsm/mod.rs", "//! Layer 2: the engine."), 1);
+    assert_eq!(layers("src/engine/env/x.rs", "use aidb_engine::lsm::DB;"), 1);
+    assert_eq!(layers("src/cluster/new.rs", ""), 1);
+    let events = "tracing::warn!();\nuse tracing::info;\nlogging::warn!(a = tracing::field::Empty);";
+    assert_eq!(direct_tracing(&planted("src/engine/x.rs", events)).len(), 2);
+    let exports = |tail| internal_exports(&planted("src/lib.rs", &format!("pub use aidb_engine{tail};"))).len();
+    assert_eq!(["", " as e", "::*", "::{\nenv, internal}", "::internal::A", "::env"].map(exports), [1, 1, 1, 1, 1, 0]);
     let rows = layer_rows("| `host`, `os` | low |\n| `storage` | data |\n| `commands` | high |");
     let within = |path: &str, text: &str| server_layers(&planted(path, text), &rows).len();
     assert_eq!(within("src/server/storage/x.rs", "use crate::server::host::A;\nuse super::y::B;"), 0);
@@ -817,10 +887,11 @@ fn rules_bite() {
     assert_eq!(within("src/server/host.rs", "use crate::server::os::A;"), 1);
     assert_eq!(within("src/server/new.rs", ""), 1);
     let rows = layer_rows("| `model` | a |\n| `db` | b |\n| `types` | c |\n| `transfer` | d |");
-    let upwards = planted("src/command/db/x.rs", "use crate::command::{Ctx, list, types};");
+    let upwards = planted("src/command/command/db/x.rs", "use crate::command::{Ctx, list, types};");
     assert_eq!(command_layers(&upwards, &rows).len(), 2);
     let rows = layer_rows("| `parts` | a |\n| `core` | b |\n| `handles` | c |");
-    let upwards = planted("src/lsm/parts/x.rs", "use crate::lsm::Engine;\nuse crate::lsm::core::A;\nuse super::y::B;");
+    let upwards =
+        planted("src/engine/lsm/parts/x.rs", "use crate::lsm::Engine;\nuse crate::lsm::core::A;\nuse super::y::B;");
     assert_eq!(engine_layers(&upwards, &rows).len(), 2);
     let rows = layer_rows("| `base` | a |\n| `check` | b |\n| `profile` | c |");
     let upwards = planted("sim/src/check/x.rs", "use crate::profile::A;\nuse crate::{\n    B, C,\n};");
@@ -830,13 +901,13 @@ fn rules_bite() {
     assert_eq!(openings(&planted("src/x.rs", "fn main() {}")).len(), 1);
     assert_eq!(openings(&planted("src/x.rs", &"//! a\n".repeat(61))).len(), 1);
     assert_eq!(sizes(&planted("src/x.rs", &"\n".repeat(1001))).len(), 1);
-    assert_eq!(raw_codecs(&planted("src/lsm/x.rs", "let n = u32::from_le_bytes(b);")).len(), 1);
-    assert_eq!(raw_codecs(&planted("src/lsm/format.rs", "let n = u32::from_le_bytes(b);")).len(), 0);
+    assert_eq!(raw_codecs(&planted("src/engine/lsm/x.rs", "let n = u32::from_le_bytes(b);")).len(), 1);
+    assert_eq!(raw_codecs(&planted("src/engine/lsm/format.rs", "let n = u32::from_le_bytes(b);")).len(), 0);
     let place =
         |path: &str| planted(path, "pub(super) struct Place<E> {\n    pub at: u64,\n}\nstruct Other;\npub fn f() {}");
     assert_eq!(namesakes(&["a", "b", "c", "d", "e"].map(place)), ["5 types are named Place: a, b, c, d, e"]);
     assert_eq!(namesakes(&["a", "b", "c", "d"].map(place)).len(), 0);
-    assert_eq!(thread_locals(&planted("src/lsm/x.rs", concat!("thread_local", "! {}"))).len(), 1);
+    assert_eq!(thread_locals(&planted("src/engine/lsm/x.rs", concat!("thread_local", "! {}"))).len(), 1);
     let around = "use tokio::time::sleep;\nselect! {\n// First.\nbiased;\n}\nselect! {\n() = end => {}\n}";
     assert_eq!(around_the_host(&planted("src/server/x.rs", around)).len(), 2);
     assert_eq!(leftovers(&planted("src/x.rs", concat!("// FIX", "ME later"))).len(), 1);
@@ -855,7 +926,7 @@ fn rules_bite() {
     assert_eq!(unchecked("//! **Invariant:** it holds. **Checked by** `bug`. **Tripped by** `bug` and `a_test`."), 2);
     assert_eq!(unchecked("//! **Invariant:** it holds. **Asserted in** `f`.\nfn f() {}\nfn g() { assert!(true) }"), 1);
     assert_eq!(unchecked("//! **Invariant:** it holds. **No checker:** no test sees it."), 0);
-    let format = planted("src/lsm/parts/cold/format.rs", "");
+    let format = planted("src/engine/lsm/parts/cold/format.rs", "");
     assert_eq!(["", "use aidb::lsm::cold::format::Mark;"].map(|code| unfuzzed(&format, code).len()), [1, 0]);
     assert_eq!(named_paths("see `src/nowhere.rs:12` and `cargo test`"), ["src/nowhere.rs"]);
     let page = "## A `b`, c\n[1](#a-b-c) [2](#d) [3](../README.md#quick-start) [4](../README.md#d) [5](none.md)";
