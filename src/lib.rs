@@ -129,6 +129,7 @@ pub use typed::{Map, MapDef, Plain};
 use {env::StdEnv as HostEnv, runtime::Tokio as Host};
 
 #[cfg(all(feature = "server", target_os = "linux"))]
+#[doc(hidden)]
 impl aidb_cluster::internal::ServerConfig for server::config::Config {
     fn node_settings(&self) -> &dyn membership::NodeSettings {
         self

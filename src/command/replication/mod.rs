@@ -19,6 +19,7 @@ mod backlog;
 pub mod disk;
 pub mod framing;
 pub mod position;
+#[doc(hidden)]
 pub mod psync;
 pub mod stream;
 

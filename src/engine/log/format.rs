@@ -126,6 +126,7 @@ impl FormatVersion {
 /// The frame type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
+#[doc(hidden)]
 pub enum FrameKind {
     /// User records.
     Data = 1,

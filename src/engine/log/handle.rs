@@ -55,6 +55,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// Appended frames survive a process crash once [`write_out`](Log::write_out) returns, and a power loss once
 /// [`sync_to`](Log::sync_to) returns. Some prefix of the later frames also survives. Dropping a log neither writes nor
 /// syncs it.
+#[doc(hidden)]
 pub struct Log<E: Env>(pub(super) Arc<LogInner<E>>);
 
 impl<E: Env> Clone for Log<E> {

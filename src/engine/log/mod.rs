@@ -55,20 +55,27 @@
 
 mod buffer;
 pub mod chain;
+#[doc(hidden)]
 pub mod crypt;
 mod disk_full;
 pub mod error;
 pub mod format;
 mod group_commit;
+#[doc(hidden)]
 pub mod handle;
+#[doc(hidden)]
 pub mod index;
+#[doc(hidden)]
 pub mod metrics;
+#[doc(hidden)]
 pub mod names;
 pub mod notifier;
+#[doc(hidden)]
 pub mod read;
 mod recovery;
 mod rewrite;
 mod roll;
+#[doc(hidden)]
 pub mod salvage;
 pub(crate) mod scan;
 pub(crate) mod scrub;
@@ -77,12 +84,15 @@ pub mod sealed;
 mod sealed_tests;
 pub(crate) mod segment;
 mod segment_lookup;
+#[doc(hidden)]
 pub mod tail;
 #[doc(hidden)]
 pub mod test_env;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
 pub mod types;
+#[doc(hidden)]
 pub mod verify;
 pub mod view;
 mod write;
@@ -98,6 +108,7 @@ pub use types::{Append, Appended, Find, Frame, LogOptions, LogStats, Lsn, Recove
 pub use verify::{Damage, VerifyReport};
 
 /// This layer's coverage points. A simulation campaign fails unless it reaches all of them.
+#[doc(hidden)]
 pub const MARKS: &[&str] = &[
     "aof.ahead",
     "aof.carried",
@@ -119,6 +130,7 @@ pub const MARKS: &[&str] = &[
 ];
 
 /// Bugs that the simulator can enable in this layer, as `(name, effect)` pairs.
+#[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_ack_before_sync", "a group is acknowledged without a sync"),
     ("aof_ack_later_appends", "a sync acknowledges what was appended while it ran (R8)"),
@@ -141,6 +153,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Like [`PLANTED_BUGS`], for scenarios in which the disk is temporarily full.
+#[doc(hidden)]
 pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_refused_frame_whole", "an append is refused although all of it was written, and a crash brings it back (R7)"),
     ("aof_replaced_before_dir_sync", "a replaced segment is overwritten while it may still have its name (R5)"),
@@ -149,6 +162,7 @@ pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Like [`PLANTED_BUGS`], for scenarios that corrupt or tear a file at a specific offset.
+#[doc(hidden)]
 pub const DAMAGE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_empty_gap_ignored", "lost entries of segments without records are not noticed, and cursors end there"),
     ("aof_entry_end_unchecked", "a segment is archived although its end disagrees with the manifest"),
@@ -157,6 +171,7 @@ pub const DAMAGE_PLANTED_BUGS: &[(&str, &str)] = &[
 
 /// Like [`PLANTED_BUGS`], for bugs that are only reachable or observable through [`crate::log::chain::SegmentChain`]
 /// and the record store.
+#[doc(hidden)]
 pub const STORE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_archive_attempt_forgotten", "an upload is abandoned and forgotten, leaking its object"),
     ("aof_archive_collect_unlisted", "objects that are not committed as archived are deleted, listed or not"),
@@ -180,6 +195,7 @@ pub const STORE_PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Like [`MARKS`], for code that is only reachable through [`crate::log::chain::SegmentChain`] and the record store.
+#[doc(hidden)]
 pub const STORE_MARKS: &[&str] = &[
     "aof.archived",
     "aof.archived_read",

@@ -27,6 +27,7 @@ pub const JOINED_BYTES: usize = 16 << 10;
 
 /// Options for opening a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct LogOptions {
     /// Segment file size in bytes, including the header. Must be a multiple of 4096 and at least 8 KiB. Defaults to 64
     /// MiB.
@@ -113,6 +114,7 @@ impl LogOptions {
 
 /// A batch to append. It is stored in one frame and recovered atomically.
 #[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
 pub struct Append<'a> {
     /// [`FrameKind::Data`], [`FrameKind::Meta`] or [`FrameKind::Rewrite`]. The other kinds are internal.
     pub kind: FrameKind,
@@ -137,6 +139,7 @@ impl Append<'_> {
 
 /// The position and IDs of an appended batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Appended {
     /// The first record ID.
     pub first_id: u64,
@@ -150,6 +153,7 @@ pub struct Appended {
 
 /// A search target in the segment being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Find {
     /// The record with this ID.
     Id(u64),
@@ -161,6 +165,7 @@ pub enum Find {
 
 /// Metadata for a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct SegmentInfo {
     /// The segment number, which starts at 1 and determines the file name.
     pub number: u64,
@@ -186,6 +191,7 @@ pub struct SegmentInfo {
 
 /// One recovered frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Frame<'a> {
     /// Where the frame begins.
     pub lsn: Lsn,

@@ -13,7 +13,7 @@ use crate::env::StdEnv;
 use crate::lsm::ttl;
 use crate::lsm::{Value, WriteBatch};
 use crate::membership::changes::Unanswered;
-#[cfg(doc)]
+#[allow(unused_imports, reason = "for doc links, which `aidb` inlines from a build without `cfg(doc)`")]
 use crate::replicated::Replicated;
 use crate::replicated::client::backlog::{Charge, Drain};
 use crate::replicated::client::call_queue::CallQueue;

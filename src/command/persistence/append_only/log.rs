@@ -97,6 +97,7 @@ impl fmt::Display for StoppedError {
 impl std::error::Error for StoppedError {}
 
 /// Why a log refuses writes between a load and its next rewrite.
+#[doc(hidden)]
 pub const LACKS_LOADED_DATA: &str = "the log is missing the most recently loaded data";
 
 /// A newly created increment that does not receive appends yet.

@@ -297,6 +297,7 @@ fn skip_module_values(input: &mut Input<'_>) -> Result<()> {
 }
 
 /// Returns the module type ID if the payload holds a module value.
+#[doc(hidden)]
 pub fn payload_module(payload: &[u8]) -> Option<ModuleId> {
     with_payload_input(payload, read_module_id).ok()
 }
@@ -319,6 +320,7 @@ fn read_module_id(input: &mut Input<'_>) -> Result<ModuleId> {
 ///
 /// # Errors
 /// Same as [`read_payload`].
+#[doc(hidden)]
 pub fn read_module_payload(payload: &[u8], emit: &mut dyn FnMut(Field<'_>) -> PieceResult) -> Result<()> {
     with_payload_input(payload, |input| {
         read_module_id(input)?;

@@ -24,6 +24,7 @@ pub(super) mod flush;
 mod flusher;
 pub(super) mod footprint;
 mod format_marker;
+#[doc(hidden)]
 pub mod integrity;
 pub(super) mod isolation;
 pub(super) mod log_thread;
@@ -35,6 +36,7 @@ pub(super) mod scrub;
 pub(super) mod snapshots;
 mod stall;
 pub(super) mod state;
+#[doc(hidden)]
 pub mod stats;
 pub(super) mod tree_index;
 pub(super) mod value_separation;

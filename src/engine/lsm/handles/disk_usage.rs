@@ -11,6 +11,7 @@ use crate::lsm::parts::disk_limit::DiskLimit;
 /// An estimate of what the default keyspace's tables and blob files contain. It ignores unflushed writes and deletes.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct DiskUsage {
     /// What would remain after a full compaction.
     pub live_bytes: u64,

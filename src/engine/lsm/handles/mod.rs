@@ -21,6 +21,7 @@ pub(super) mod builder;
 pub(super) mod byte_range;
 mod clear;
 pub(super) mod corrupt_values;
+#[doc(hidden)]
 pub mod db;
 pub(super) mod disk_usage;
 mod export_guard;
@@ -28,8 +29,10 @@ mod features;
 pub(super) mod first_last;
 pub(super) mod handle;
 pub(super) mod in_memory;
+#[doc(hidden)]
 pub mod keyspace;
 pub(super) mod multi_get;
+#[doc(hidden)]
 pub mod ops;
 pub(super) mod pause;
 pub(super) mod readable;
@@ -38,5 +41,7 @@ pub(super) mod remaining_ttl;
 pub(super) mod repair_by_copy;
 mod resources;
 pub(super) mod sizes;
+#[doc(hidden)]
 pub mod snapshot;
+#[doc(hidden)]
 pub mod txn;

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 /// A table that is corrupt or refers to a corrupt blob file.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct DamagedTable {
     /// The table's file number.
     pub number: u64,

@@ -22,6 +22,7 @@ const FIRST_WITH_MARKERS: Release = Release::V0_2_0;
 
 /// A format marker: a [`Need`] as stored in the MANIFEST. It may name a release newer than this build.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Mark {
     /// The release number, without spaces.
     pub release: String,
@@ -78,6 +79,7 @@ impl Mark {
 
 /// An event that the simulator uses to check how older releases should behave.
 #[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
 pub enum GateEvent {
     /// The engine opened a database that has a format marker.
     FoundMark,

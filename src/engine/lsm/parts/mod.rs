@@ -15,11 +15,14 @@
 //! | `write_throttle`, `l0_pacer` | write rate limits |
 
 pub(super) mod budget;
+#[doc(hidden)]
 pub mod cache;
+#[doc(hidden)]
 pub mod cold;
 pub(super) mod compaction_filter;
 pub(crate) mod corruption;
 pub(super) mod counters;
+#[doc(hidden)]
 pub mod crypt;
 pub(super) mod declarations;
 pub(super) mod device_watch;
@@ -32,12 +35,15 @@ pub(super) mod l0_pacer;
 pub mod merge;
 #[doc(hidden)]
 pub mod open_retry;
+#[doc(hidden)]
 pub mod options;
 pub(super) mod prefix_filter;
+#[doc(hidden)]
 pub mod quarantine;
 pub(super) mod reserve;
 pub(super) mod striped;
 pub(super) mod swap_cell;
 pub(super) mod timings;
+#[doc(hidden)]
 pub mod value;
 pub(super) mod write_throttle;

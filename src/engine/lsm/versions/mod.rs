@@ -11,6 +11,7 @@
 //! | `db_iter`, `skip_ranges` | cursors over visible entries; key ranges without live keys |
 
 mod cached;
+#[doc(hidden)]
 pub mod db_iter;
 mod estimate;
 mod prefix_scan;

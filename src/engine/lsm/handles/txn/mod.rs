@@ -73,6 +73,7 @@ use write_set::WriteSet;
 use write_view::{WriteView, WriteViewCursor};
 
 /// Coverage points that simulations with transactions should reach.
+#[doc(hidden)]
 pub const TXN_MARKS: &[&str] = &[
     "txn.commit",
     "txn.conflict_group",
@@ -87,6 +88,7 @@ pub const TXN_MARKS: &[&str] = &[
 ];
 
 /// Transaction bugs that the simulator can enable, as (name, effect).
+#[doc(hidden)]
 pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
     ("txn_deadlock_unseen", "deadlocks go undetected until the lock timeout"),
     ("txn_group_unchecked", "the read set is not validated against earlier batches in the commit group"),
