@@ -89,9 +89,10 @@ fn is_meant(request: &[String], expected: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn random_acl_rules_match_redis() {
     const REQUESTS_PER_USER: usize = 10;
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = InProcess::start(&[]);
     let [mut theirs, mut ours] = [redis.address, server.address()].map(|address| {
         let url = format!("redis://{address}/?protocol=resp3");

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use redis::Value;
 
-use crate::support::{InProcess, redis_version};
+use crate::support::{InProcess, parse_version, require_redis};
 
 /// Commands that Redis 7.0 does not have, with the version that added them.
 const NEWER: &[(&str, &str)] = &[
@@ -55,7 +55,7 @@ pub(crate) fn is_newer(name: &str) -> bool {
 /// Known only to a Redis that runs as a Sentinel, and only to `aikv`.
 const OTHERS: [&str; 4] = ["sentinel", "backup", "compact", "corruption"];
 
-/// Intended differences.
+/// Intended differences from Redis 7.0.
 const DIFFERENCES: &[(&str, &str)] = &[
     ("bgsave arguments", "Valkey 8.1 has CANCEL"),
     ("hscan arguments", "7.4 has NOVALUES"),
@@ -94,6 +94,25 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("client|list arguments", "the same, but 7.0 wraps the identifiers in a block"),
 ];
 
+/// Known differences from Redis 8.8: the commands, the fact that differs, and how.
+const DIFFERENCES_FROM_8: &[(&str, &str, &str)] = &[
+    ("bgsave client|kill client|list hsetex zscan", "arguments", "Valkey has more options"),
+    ("xadd", "arguments", "idempotent producers are not supported"),
+    ("delex set", "arguments", "8.8 uses other names, and calls a digest an integer"),
+    ("cluster|setslot georadius georadiusbymember increx lcs sort sort_ro", "arguments", "8.8 uses other names"),
+    ("xcfgset xclaim xidmprecord xinfo|consumers xsetid xgroup|setid", "arguments", "8.8 uses other names"),
+    ("xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy", "arguments", "8.8 uses other names"),
+    ("xinfo|stream", "arguments", "8.8 nests FULL differently"),
+    ("blmove blpop brpop brpoplpush bzpopmax bzpopmin", "flags", "8.8 drops noscript"),
+    ("cluster|info cluster|keyslot cluster|links cluster|myid cluster|myshardid", "flags", "8.8 adds loading"),
+    ("cluster|nodes cluster|replicas cluster|shards cluster|slaves cluster|slots", "flags", "8.8 adds loading"),
+    ("hexpire hexpireat hpexpire hpexpireat", "flags", "8.8 drops denyoom"),
+    ("psubscribe ssubscribe subscribe", "flags", "8.8 adds denyoom"),
+    ("client|setname config|resetstat config|rewrite", "tips", "8.8 sends them to all nodes"),
+    ("latency|reset msetnx randomkey scan", "tips", "8.8 has other response policies"),
+    ("sinterstore", "key specs", "8.8 marks the destination as overwritten"),
+];
+
 /// A redis-server on a free port of this machine, without persistence.
 pub(crate) struct Redis {
     child: Child,
@@ -103,28 +122,29 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts it, if a known version is installed.
-    pub(crate) fn start() -> Option<Redis> {
-        redis_version("redis-server")?;
+    /// Starts the `redis-server` on the path.
+    pub(crate) fn start() -> Redis {
+        require_redis("redis-server");
         Redis::start_program("redis-server".as_ref())
     }
 
-    /// Starts a server of the Redis family, unless there is no such program.
-    pub(crate) fn start_program(program: &OsStr) -> Option<Redis> {
+    /// Starts a server of the Redis family.
+    pub(crate) fn start_program(program: &OsStr) -> Redis {
         let address = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
         let port = address.port().to_string();
         let dir = tempfile::tempdir().expect("a directory");
         let mut command = Command::new(program);
         command.arg("--dir").arg(dir.path());
         command.args(["--port", &port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().ok()?;
+        command.stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot run {program:?}: {error}"));
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let ready = lines.any(|line| line.is_ok_and(|line| line.contains("Ready to accept connections")));
         assert!(ready, "redis-server ends at once");
 
         // Keep the pipe open: the process must not fail to print.
         std::thread::spawn(move || lines.for_each(drop));
-        Some(Redis { child, dir, address })
+        Redis { child, dir, address }
     }
 }
 
@@ -226,28 +246,43 @@ fn everything(address: SocketAddr) -> BTreeMap<String, String> {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn command_descriptions_match_redis() {
-    let Some(redis) = Redis::start() else { return };
-    if redis_version("redis-server") != Some("7.0") {
-        return crate::support::skip("the redis-server here is not of version 7.0");
-    }
-
+    let redis = Redis::start();
+    let version = require_redis("redis-server");
     let theirs = everything(redis.address);
     let ours = everything(InProcess::start(&[]).address());
     let mut wrong = Vec::new();
     for (fact, ours) in &ours {
-        let name = fact.split(' ').next().unwrap_or_default();
+        let (name, aspect) = fact.split_once(' ').unwrap_or((fact, ""));
         if name.split('|').next().is_some_and(|command| OTHERS.contains(&command)) {
             continue;
         }
-        if is_newer(name) {
+        // Modules are optional, and describe their own commands.
+        if name.contains('.') {
+            continue;
+        }
+        if let Some((_, since)) = NEWER.iter().find(|(newer, _)| *newer == name)
+            && parse_version(since).is_none_or(|since| since > version)
+        {
             assert!(!theirs.contains_key(name), "{name} is not newer");
             continue;
         }
 
-        let same = theirs.get(fact) == Some(ours);
-        let meant = DIFFERENCES.iter().any(|(difference, _)| difference == fact);
-        if same == meant {
+        let differs = theirs.get(fact) != Some(ours);
+        let differs_from_7 = DIFFERENCES.iter().any(|(difference, _)| difference == fact);
+        let differs_from_8 = DIFFERENCES_FROM_8
+            .iter()
+            .any(|(names, listed, _)| *listed == aspect && names.split(' ').any(|listed| listed == name));
+        let is_expected = match version {
+            (7, 0) => differs == differs_from_7,
+            (8, 8) => differs == differs_from_8,
+            // 7.4 does not yet mark these replies as nondeterministic.
+            (7, 4) if ["httl tips", "hpttl tips"].contains(&fact.as_str()) => true,
+            // Other versions have some of the differences in each list.
+            _ => !differs || differs_from_7 || differs_from_8,
+        };
+        if !is_expected {
             wrong.push(format!("{fact}\n  ours   {ours}\n  theirs {:?}", theirs.get(fact)));
         }
     }
@@ -256,8 +291,9 @@ fn command_descriptions_match_redis() {
 
 /// Both servers find the same keys in requests, and refuse the same requests.
 #[test]
+#[ignore = "needs Redis"]
 fn key_extraction_matches_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let server = InProcess::start(&[]);
     let mut theirs = connect(redis.address);
     let mut ours = connect(server.address());

@@ -16,7 +16,7 @@ use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};
 use crate::random_requests::Draw;
-use crate::support::InProcess;
+use crate::support::{InProcess, require_redis};
 use crate::test_scale::scaled;
 
 /// The groups to draw from.
@@ -81,6 +81,7 @@ const DIFFERENCES_FROM_8: &[Difference] = &[
     ("object|encoding", "listpackex", "listpack", "a small hash has one encoding here, also with fields that expire"),
     ("hsetex", "unknown argument: NX", "", "Valkey has this option"),
     ("hsetex", "unknown argument: XX", "", "Valkey has this option"),
+    ("increx", "greater than UBOUND", "ENX flag requires", "of these two errors, 8.8 reports the bounds first"),
     ("object|refcount", "int(1)", "int(2147483647)", "8.8 shares no small integers"),
     ("xread", "Unbalanced", "Unbalanced", "8.8 also names the ID `+`"),
 ];
@@ -289,6 +290,7 @@ impl Pair {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn random_commands_match_redis() {
     compare_with_redis(800);
 }
@@ -321,8 +323,9 @@ struct Rules {
 }
 
 fn compare_with_redis(requests: usize) {
-    let Some(redis) = Redis::start() else { return };
-    let rules = Rules { draw: Draw::new, differences: DIFFERENCES, filling: "" };
+    let redis = Redis::start();
+    let differences = if require_redis("redis-server") < (8, 0) { DIFFERENCES } else { DIFFERENCES_FROM_8 };
+    let rules = Rules { draw: Draw::new, differences, filling: "" };
     compare(&redis, &InProcess::start(&[]), rules, requests);
 }
 

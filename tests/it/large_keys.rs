@@ -5,13 +5,13 @@
 //! Without that binary, the same requests run without a limit against keys of a few steps.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
-use crate::support::{Process, eventually, request, skip};
+use crate::cgroup::Cgroup;
+use crate::support::{Process, eventually, request};
 use aidb::command::COMMANDS;
 use aidb::command::registry::syntax::{Argument, Kind};
 use aidb::command::registry::{Registry, Spec};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -154,34 +154,6 @@ fn registered_requests() -> Vec<(&'static str, String)> {
     with_keys.collect()
 }
 
-/// A memory cgroup, which is removed when it is dropped.
-struct Cgroup(PathBuf);
-
-impl Cgroup {
-    fn new(name: &str, bytes: usize) -> Option<Cgroup> {
-        let own = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-        let (parent, file) = match own.lines().find_map(|line| line.split_once(":memory:")) {
-            Some((_, path)) => (format!("memory{path}"), "memory.limit_in_bytes"),
-            None => (own.lines().find_map(|line| line.strip_prefix("0::"))?.to_owned(), "memory.max"),
-        };
-        let group = Cgroup(format!("/sys/fs/cgroup/{parent}/aikv-{}-{name}", std::process::id()).into());
-        std::fs::create_dir(&group.0).ok()?;
-        std::fs::OpenOptions::new()
-            .write(true)
-            .open(group.0.join(file))
-            .ok()?
-            .write_all(bytes.to_string().as_bytes())
-            .ok()?;
-        Some(group)
-    }
-}
-
-impl Drop for Cgroup {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir(&self.0);
-    }
-}
-
 /// A server and a connection to it.
 struct LimitedServer {
     name: &'static str,
@@ -192,25 +164,17 @@ struct LimitedServer {
 }
 
 impl LimitedServer {
-    /// Returns `None` if the memory cannot be limited.
-    fn start(name: &'static str, program: &str, limit: Option<usize>) -> Option<LimitedServer> {
+    fn start(name: &'static str, program: &str, limit: Option<usize>) -> LimitedServer {
         let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new(program);
-        let mut cgroup = None;
-        if let Some(bytes) = limit {
-            command = Command::new("sh");
-            command
-                .args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#])
-                .arg(&cgroup.insert(Cgroup::new(name, bytes)?).0)
-                .arg(program);
-        }
+        let cgroup = limit.map(Cgroup::new);
+        let mut command = cgroup.as_ref().map_or_else(|| Command::new(program), |cgroup| cgroup.command(program));
         command.args("--bind 127.0.0.1 --port 0 --threads 2 --loglevel warning --dir".split(' ')).arg(dir.path());
 
         let (process, mut output) = Process::run(&mut command);
         std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::stderr()));
         let stream = TcpStream::connect(process.address).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(600))).unwrap();
-        Some(LimitedServer { name, stream: BufReader::new(stream), process, _cgroup: cgroup, _dir: dir })
+        LimitedServer { name, stream: BufReader::new(stream), process, _cgroup: cgroup, _dir: dir }
     }
 
     /// Reads a whole reply. Returns its first line, or its text if it is a short string.
@@ -297,16 +261,16 @@ fn every_command_runs_against_a_key_larger_than_memory() {
     let limit = optimized.is_some().then_some(mib << 20);
     let elements = limit.map_or(700, |bytes| bytes / 4 * 5 / ELEMENT_BYTES);
     let program = optimized.as_deref().unwrap_or(env!("CARGO_BIN_EXE_aikv"));
-    let [Some(mut master), Some(mut replica)] =
-        ["master", "replica"].map(|name| LimitedServer::start(name, program, limit))
-    else {
-        return skip("memory cgroups cannot be created");
-    };
+    let [mut master, mut replica] = ["master", "replica"].map(|name| LimitedServer::start(name, program, limit));
     resync(&mut master, &mut replica);
 
     let registered = registered_requests();
     let is_generic = |group| FIXTURES.iter().all(|fixture| !fixture.groups.contains(&group));
     let only = std::env::var("AIDB_TEST_GROUP").ok();
+    assert!(
+        only.as_deref().is_none_or(|only| FIXTURES.iter().any(|fixture| fixture.groups.contains(&only))),
+        "AIDB_TEST_GROUP names no data type"
+    );
     let mut wrong = Vec::new();
     for fixture in FIXTURES.iter().filter(|fixture| only.as_deref().is_none_or(|only| fixture.groups.contains(&only))) {
         let mut resyncs = master.full_resyncs();

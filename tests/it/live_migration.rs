@@ -1,7 +1,7 @@
 //! Migrates a live Redis into a three-process cluster while its leaders are killed. One full resync must suffice, and
 //! no command may be applied twice.
 //!
-//! Nothing runs unless `redis-server` is installed.
+//! The tests need `redis-server`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeSet;
@@ -18,12 +18,12 @@ const LIBRARY: &str = "#!lua name=first\nredis.register_function('one', function
 const LATER_LIBRARY: &str = "#!lua name=later\nredis.register_function('two', function() return 2 end)";
 
 /// Starts a master that sends copies at once, and keeps the whole stream.
-fn master() -> Option<(Redis, Connection)> {
-    let master = Redis::start()?;
+fn master() -> (Redis, Connection) {
+    let master = Redis::start();
     let mut client = connect(master.address, "resp3");
     ask(&mut client, &["CONFIG", "SET", "repl-diskless-sync-delay", "0", "repl-backlog-size", "64mb"])
         .expect("settings");
-    Some((master, client))
+    (master, client)
 }
 
 fn running(cluster: &Cluster) -> Vec<SocketAddr> {
@@ -73,7 +73,7 @@ fn write(master: &mut Connection, round: usize) {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn redis_migrates_into_a_sharded_cluster_while_a_leader_dies() {
-    let Some((redis, mut master)) = master() else { return };
+    let (redis, mut master) = master();
     let mut cluster = Cluster::start();
     cluster.settle();
     ask(&mut master, &["FUNCTION", "LOAD", LIBRARY]).expect("a library");
@@ -125,7 +125,7 @@ fn redis_migrates_into_a_sharded_cluster_while_a_leader_dies() {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn redis_migrates_into_one_group_while_each_node_dies() {
-    let Some((redis, mut master)) = master() else { return };
+    let (redis, mut master) = master();
     let mut cluster = Cluster::start_with(&["--cluster-groups", "1"]);
     let mut writer = Writer::new(redis.address, 29);
     writer.write(300);

@@ -67,20 +67,14 @@ fn run(command: &mut Command) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Returns why this host cannot have machines.
-fn obstacle() -> Option<String> {
-    if !rustix::process::geteuid().is_root() {
-        return Some("only root can make machines".to_owned());
+/// Panics if this host cannot emulate machines.
+fn require_namespaces() {
+    assert!(rustix::process::geteuid().is_root(), "this test creates namespaces: run it as root");
+    for program in PROGRAMS {
+        assert!(Command::new(program).arg("--help").output().is_ok(), "this test needs {program}");
     }
-    let runs = |program: &&str| Command::new(program).arg("--help").output().is_ok();
-    if let Some(program) = PROGRAMS.iter().find(|program| !runs(program)) {
-        return Some(format!("there is no {program}"));
-    }
-    if crate::support::redis_version("redis-cli").is_none() {
-        return Some("redis-cli has an unknown version".to_owned());
-    }
-    let made = Command::new("unshare").args(["--net", "--mount", "true"]).output();
-    (!made.is_ok_and(|made| made.status.success())).then(|| "this system makes no namespaces".to_owned())
+    crate::support::require_redis("redis-cli");
+    run(Command::new("unshare").args(["--net", "--mount", "true"]));
 }
 
 /// A network with machines. The thread of the test is in it, at 10.0.0.100.
@@ -90,11 +84,9 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Runs a test in a network of its own, or tells why it was skipped.
+    /// Runs a test in a network of its own.
     pub(crate) fn with(test: fn(&Network)) {
-        if let Some(why) = obstacle() {
-            return crate::support::skip(&why);
-        }
+        require_namespaces();
         let script =
             "ip link set lo up; ip link add lan type bridge; ip addr add 10.0.0.100/24 dev lan; ip link set lan up";
         let switch = Holder::start(&["--net"], script, &[]);

@@ -11,6 +11,7 @@ mod backups;
 mod budget;
 #[cfg(target_os = "linux")]
 mod capacity;
+mod cgroup;
 mod cluster;
 #[cfg(target_os = "linux")]
 mod cluster_users;

@@ -1,7 +1,7 @@
 //! `aikv` as a master of real Redis replicas and of other `aikv`: random commands, broken links, and processes that are
 //! killed.
 //!
-//! Tests with a Redis do nothing unless `redis-server` is installed.
+//! Some of the tests need `redis-server`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::process::Command;
@@ -11,7 +11,7 @@ use redis::{Connection, Value};
 use crate::commands::{Redis, shown};
 use crate::differential::{ask, connect};
 use crate::replica::{LOGGED, Writer, expect_same, follow, info};
-use crate::support::{InProcess, Process, Raw, eventually, redis_version, request, until_blocked};
+use crate::support::{InProcess, Process, Raw, eventually, request, require_redis, until_blocked};
 use crate::test_scale::scaled;
 
 fn number(connection: &mut Connection, section: &str, field: &str) -> u64 {
@@ -25,7 +25,7 @@ fn until(connection: &mut Connection, section: &str, field: &str, value: &str) {
 }
 
 fn is_copied_by_redis(engine: &str, requests: usize) {
-    let Some(replica) = Redis::start() else { return };
+    let replica = Redis::start();
     let dir = tempfile::tempdir().expect("a directory");
     let master = InProcess::start(&[("engine", engine), ("dir", dir.path().to_str().expect("text"))]);
     let mut writer = Writer::new(master.address(), 5).without_newer();
@@ -43,6 +43,7 @@ fn redis_replica_matches_a_disk_master_after_random_commands() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn redis_replica_matches_a_memory_master_after_random_commands() {
     is_copied_by_redis("memory", scaled(200, 1000) as usize);
 }
@@ -50,7 +51,7 @@ fn redis_replica_matches_a_memory_master_after_random_commands() {
 /// One copy suffices: the backlog on disk has the bytes that a replica lacks when its master is killed.
 fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
     const KILLS: usize = 4;
-    let Some(redis) = Redis::start() else { return };
+    let redis = Redis::start();
     let dir = tempfile::tempdir().expect("a directory");
     let other = tempfile::tempdir().expect("a directory");
     let replica = Process::start(other.path(), &[]);
@@ -91,8 +92,9 @@ fn replicas_of_a_killed_memory_master_resume_without_full_resync() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn chained_replicas_receive_the_masters_stream_unchanged() {
-    let Some(last) = Redis::start() else { return };
+    let last = Redis::start();
     let first = InProcess::start(&[]);
     let second = InProcess::start(&[]);
     let mut writer = Writer::new(first.address(), 17).without_newer();
@@ -240,8 +242,9 @@ fn failover_swaps_roles_without_full_resync() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn redis_cli_gets_a_snapshot() {
-    let Some(_) = redis_version("redis-cli") else { return };
+    require_redis("redis-cli");
     let dir = tempfile::tempdir().expect("a directory");
     let master = InProcess::start(&[]);
     ask(&mut connect(master.address(), "resp3"), &["SET", "a", "1"]).expect("a write");

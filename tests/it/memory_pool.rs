@@ -2,50 +2,23 @@
 //! need permission to create memory cgroups. Set `AIDB_TEST_AIKV` to test an optimized binary.
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{fs, thread};
+use std::thread;
 
+use crate::cgroup::Cgroup;
 use crate::cluster::{free_addresses, until};
-use crate::support::{Process, Raw, command, eventually, request, skip};
+use crate::support::{Process, Raw, command, eventually, request};
 
 const LIMIT_BYTES: usize = 256 << 20;
 
-/// A memory cgroup, removed when dropped.
-struct Cgroup(PathBuf);
-
-impl Cgroup {
-    fn create(limit_bytes: usize) -> Option<Cgroup> {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-        let (parent, file) = match groups.lines().find_map(|line| line.split_once(":memory:")) {
-            Some((_, path)) => (format!("memory{path}"), "memory.limit_in_bytes"),
-            None => (groups.lines().find_map(|line| line.strip_prefix("0::"))?.to_owned(), "memory.max"),
-        };
-
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let group = Cgroup(format!("/sys/fs/cgroup/{parent}/aikv-pool-{}-{number}", std::process::id()).into());
-        fs::create_dir(&group.0).ok()?;
-        fs::write(group.0.join(file), limit_bytes.to_string()).ok()?;
-        Some(group)
-    }
-
-    /// Returns the command that runs a server in this group.
-    fn server(&self, dir: &Path, flags: &[&str]) -> Command {
-        let server = command(dir, flags);
-        let mut shell = Command::new("sh");
-        shell.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]).arg(&self.0);
-        let program = std::env::var_os("AIDB_TEST_AIKV").unwrap_or_else(|| server.get_program().to_owned());
-        shell.arg(program).args(server.get_args()).args(["--bind", "127.0.0.1", "--threads", "2"]);
-        shell
-    }
-}
-
-impl Drop for Cgroup {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir(&self.0);
-    }
+/// Returns the command that runs a server in `group`.
+fn server_in(group: &Cgroup, dir: &Path, flags: &[&str]) -> Command {
+    let server = command(dir, flags);
+    let program = std::env::var_os("AIDB_TEST_AIKV").unwrap_or_else(|| server.get_program().to_owned());
+    let mut limited = group.command(program);
+    limited.args(server.get_args()).args(["--bind", "127.0.0.1", "--threads", "2"]);
+    limited
 }
 
 /// A server in its own cgroup.
@@ -56,15 +29,15 @@ struct Container {
 }
 
 impl Container {
-    fn start(flags: &[&str]) -> Option<Container> {
+    fn start(flags: &[&str]) -> Container {
         Container::start_in(tempfile::tempdir().unwrap(), flags)
     }
 
-    fn start_in(dir: tempfile::TempDir, flags: &[&str]) -> Option<Container> {
-        let group = Cgroup::create(LIMIT_BYTES)?;
-        let (process, mut output) = Process::run(&mut group.server(dir.path(), flags));
+    fn start_in(dir: tempfile::TempDir, flags: &[&str]) -> Container {
+        let group = Cgroup::new(LIMIT_BYTES);
+        let (process, mut output) = Process::run(&mut server_in(&group, dir.path(), flags));
         thread::spawn(move || std::io::copy(&mut output, &mut std::io::stderr()));
-        Some(Container { process, _group: group, dir })
+        Container { process, _group: group, dir }
     }
 }
 
@@ -152,8 +125,7 @@ fn publish_to_slow_subscribers(server: &Process) {
 }
 
 /// Sends every load to the first node, which leads the slot of `{b}`.
-fn survives_all_loads(nodes: Option<Vec<Container>>) {
-    let Some(nodes) = nodes else { return skip("a memory cgroup cannot be created") };
+fn survives_all_loads(nodes: Vec<Container>) {
     for load in [write_large_values, read_one_hash, write_long_transaction, publish_to_slow_subscribers] {
         wait_until_writable(&nodes[0].process);
         load(&nodes[0].process);
@@ -166,7 +138,7 @@ fn survives_all_loads(nodes: Option<Vec<Container>>) {
 #[test]
 #[ignore = "long: moves a gigabyte through a server"]
 fn a_server_survives_loads_larger_than_its_container() {
-    survives_all_loads(Container::start(&[]).map(|server| vec![server]));
+    survives_all_loads(vec![Container::start(&[])]);
 }
 
 /// With a debug build on a busy machine, clients lose their connections during these loads.
@@ -182,7 +154,7 @@ fn a_cluster_survives_loads_larger_than_its_containers() {
 #[test]
 #[ignore = "long: builds replies as large as the container"]
 fn output_that_outgrows_the_container_is_rejected() {
-    let Some(server) = Container::start(&[]) else { return skip("a memory cgroup cannot be created") };
+    let server = Container::start(&[]);
     let mut client = server.process.connect();
     let value = noise(100_000);
     client.send(request(&["SADD", "set", &value]));
@@ -212,9 +184,7 @@ fn output_that_outgrows_the_container_is_rejected() {
 #[ignore = "long: sends requests that need nearly the whole container"]
 fn a_quiet_server_accepts_requests_close_to_its_limit() {
     for (engine, mib) in [("aidb", 76), ("memory", 102)] {
-        let Some(server) = Container::start(&["--engine", engine]) else {
-            return skip("a memory cgroup cannot be created");
-        };
+        let server = Container::start(&["--engine", engine]);
         let mut client = server.process.connect();
         let value = noise(1 << 20).repeat(mib);
         client.send(request(&["EVAL", "return redis.call('SET', 'key', ARGV[1])", "0", &value]));
@@ -227,9 +197,7 @@ fn a_quiet_server_accepts_requests_close_to_its_limit() {
 #[test]
 #[ignore = "long: sends requests that need nearly the whole container"]
 fn the_memory_engine_counts_the_copy_for_its_append_only_file() {
-    let Some(server) = Container::start(&["--engine", "memory", "--appendonly", "yes"]) else {
-        return skip("a memory cgroup cannot be created");
-    };
+    let server = Container::start(&["--engine", "memory", "--appendonly", "yes"]);
     let mut client = server.process.connect();
     for (mib, reply) in [(70, "-OOM"), (52, "+OK")] {
         client.send(request(&["SET", "key", &noise(1 << 20).repeat(mib)]));
@@ -254,7 +222,7 @@ fn a_master_counts_the_copies_for_its_replica() {
 
     // Each case needs a new master, because an accepted write stays in the backlog.
     for (request, reply) in cases {
-        let Some(master) = Container::start(&[]) else { return skip("a memory cgroup cannot be created") };
+        let master = Container::start(&[]);
         let mut client = master.process.connect();
         client.ask("SET key early", "+OK\r\n");
         let _replica = Container::start(&["--replicaof", &format!("127.0.0.1 {}", master.process.address.port())]);
@@ -268,9 +236,7 @@ fn a_master_counts_the_copies_for_its_replica() {
 #[ignore = "long: fills a container with unflushed writes"]
 fn accepted_writes_are_recovered_under_the_same_limit() {
     // The rate limit holds up flushes, so that the crash leaves the writes in the WAL.
-    let Some(server) = Container::start(&["--compaction-rate-limit", "1mb"]) else {
-        return skip("a memory cgroup cannot be created");
-    };
+    let server = Container::start(&["--compaction-rate-limit", "1mb"]);
     let mut client = server.process.connect();
     let script = "for at = 1, ARGV[1] do redis.call('SET', ARGV[1] .. ':' .. at, ARGV[2]) end return 1";
     for keys in ["1500", "8500"] {
@@ -279,10 +245,10 @@ fn accepted_writes_are_recovered_under_the_same_limit() {
     }
     server.process.kill();
 
-    let smaller = Cgroup::create(LIMIT_BYTES / 2).unwrap();
-    let refused = smaller.server(server.dir.path(), &[]).output().unwrap();
+    let smaller = Cgroup::new(LIMIT_BYTES / 2);
+    let refused = server_in(&smaller, server.dir.path(), &[]).output().unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("memory limit of 128 MiB"), "{refused:?}");
 
-    let server = Container::start_in(server.dir, &[]).unwrap();
+    let server = Container::start_in(server.dir, &[]);
     server.process.connect().ask("DBSIZE", ":10000\r\n");
 }

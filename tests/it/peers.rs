@@ -57,7 +57,7 @@ const LACKING: &[(&str, &str)] = &[
 pub(crate) fn start(variable: &str) -> Redis {
     let program =
         std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} names no server: see `.ci/run servers`"));
-    let peer = Redis::start_program(&program).unwrap_or_else(|| panic!("{variable} names no program"));
+    let peer = Redis::start_program(&program);
     let settings = ["CONFIG", "SET", "repl-diskless-sync-delay", "0", "repl-backlog-size", "64mb"];
     ask(&mut connect(peer.address, "resp3"), &settings).expect("settings");
     peer

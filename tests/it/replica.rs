@@ -1,7 +1,7 @@
 //! `aikv` as a replica of a real Redis, with random commands, broken links and killed processes. Both must converge to
 //! the same data.
 //!
-//! Nothing runs unless `redis-server` is installed.
+//! The tests need `redis-server`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeSet;
@@ -170,7 +170,7 @@ impl Writer {
 }
 
 fn copies_random_commands(engine: &str) {
-    let Some(master) = Redis::start() else { return };
+    let master = Redis::start();
     let dir = tempfile::tempdir().expect("a directory");
     let replica = InProcess::start(&[("engine", engine), ("dir", dir.path().to_str().expect("text"))]);
     let mut writer = Writer::new(master.address, 7).beside_redis();
@@ -193,11 +193,13 @@ fn copies_random_commands(engine: &str) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn disk_replica_matches_redis_after_random_commands() {
     copies_random_commands("aidb");
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn memory_replica_matches_redis_after_random_commands() {
     copies_random_commands("memory");
 }
@@ -205,7 +207,7 @@ fn memory_replica_matches_redis_after_random_commands() {
 /// One full copy must suffice: after a crash the replica goes on behind its data.
 fn killed_replica_goes_on(flags: &[&str]) {
     let kills = scaled(2, 8);
-    let Some(master) = Redis::start() else { return };
+    let master = Redis::start();
     let dir = tempfile::tempdir().expect("a directory");
     let mut writer = Writer::new(master.address, 11).beside_redis();
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("a setting");
@@ -230,18 +232,21 @@ fn killed_replica_goes_on(flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn killed_disk_replica_resumes_without_full_resync() {
     killed_replica_goes_on(&[]);
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn killed_memory_replica_resumes_from_its_append_only_file() {
     killed_replica_goes_on(LOGGED);
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn replica_refuses_writes_and_reports_its_role() {
-    let Some(master) = Redis::start() else { return };
+    let master = Redis::start();
     let replica = InProcess::start(&[]);
     let client = &mut connect(replica.address(), "resp3");
     ask(&mut connect(master.address, "resp3"), &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("a setting");

@@ -437,9 +437,7 @@ fn a_directory_of_an_earlier_release_keeps_its_keys_and_replies() {
 #[test]
 fn the_example_continues_after_its_leader_is_killed() {
     let example = Path::new(env!("CARGO_BIN_EXE_aikv")).with_file_name("examples/replicated");
-    if !example.exists() {
-        return crate::support::skip("only a whole `cargo test` builds the examples");
-    }
+    assert!(example.exists(), "build the examples first, with `cargo test --no-run`");
     let output = Command::new(example).output().unwrap();
     let told = String::from_utf8_lossy(&output.stdout);
     let rest = "killed\ngrace: 1B\nedsger: 2A\nbarbara: 2B\nalan: sold out\n4 seats are taken\n";
@@ -450,9 +448,7 @@ fn the_example_continues_after_its_leader_is_killed() {
 #[ignore = "long: waits for two leases to expire"]
 fn the_example_elects_a_leader_through_a_freeze_and_a_kill() {
     let example = Path::new(env!("CARGO_BIN_EXE_aikv")).with_file_name("examples/leader_election");
-    if !example.exists() {
-        return crate::support::skip("only a whole `cargo test` builds the examples");
-    }
+    assert!(example.exists(), "build the examples first, with `cargo test --no-run`");
     let output = Command::new(example).output().unwrap();
     let told = String::from_utf8_lossy(&output.stdout);
     assert!(

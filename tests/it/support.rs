@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use aidb::server::Server;
@@ -26,32 +26,20 @@ pub(crate) fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     }
 }
 
-/// Counts the running test as skipped, since this machine lacks something. Under `AIDB_TEST_STRICT` the test fails instead.
-pub(crate) fn skip(why: &str) {
-    static SKIPPED: AtomicUsize = AtomicUsize::new(0);
-    assert!(std::env::var_os("AIDB_TEST_STRICT").is_none(), "the test has to run, but {why}");
-
-    let count = SKIPPED.fetch_add(1, Ordering::Relaxed) + 1;
-    let thread = std::thread::current();
-    // The harness would swallow `eprintln!`.
-    writeln!(std::io::stderr(), "SKIPPED, {count} so far: {}: {why}", thread.name().unwrap_or("a test"))
-        .expect("written");
+/// Returns the major and minor version of `redis-server` or `redis-cli`. Panics unless 7.0 or later is installed.
+pub(crate) fn require_redis(program: &str) -> (u32, u32) {
+    let output = Command::new(program).arg("--version").output();
+    let output = output.unwrap_or_else(|error| panic!("cannot run {program}: {error}: install Redis 7.0 or later"));
+    let text = String::from_utf8_lossy(&output.stdout);
+    let number = text.strip_prefix("Redis server v=").or_else(|| text.strip_prefix("redis-cli "));
+    let version = number.and_then(parse_version).filter(|version| *version >= (7, 0));
+    version.unwrap_or_else(|| panic!("this test needs Redis 7.0 or later, but {program} is {text}"))
 }
 
-/// The versions of Redis that the tests know. Replies, formats and options differ in others, so those count as not installed.
-const REDIS_VERSIONS: [&str; 2] = ["7.0", "7.4"];
-
-/// Returns the version of an installed program of Redis, or says why the test is skipped.
-pub(crate) fn redis_version(program: &str) -> Option<&'static str> {
-    let said = Command::new(program).arg("--version").output().map(|output| output.stdout).unwrap_or_default();
-    let is_it = |version: &&str| {
-        ["Redis server v=", "redis-cli "].iter().any(|name| said.starts_with(format!("{name}{version}.").as_bytes()))
-    };
-    let version = REDIS_VERSIONS.into_iter().find(is_it);
-    if version.is_none() {
-        skip(&format!("there is no {program} of version {}", REDIS_VERSIONS.join(" or ")));
-    }
-    version
+/// Parses the major and minor version at the start of `text`.
+pub(crate) fn parse_version(text: &str) -> Option<(u32, u32)> {
+    let mut parts = text.split(['.', ' ']);
+    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
 /// A server in this process, over memory unless the settings say otherwise.

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType, date_time_ymd};
 
-use crate::support::{InProcess, Raw, eventually, free_port, redis_version, skip};
+use crate::support::{InProcess, Raw, eventually, free_port, require_redis};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -32,20 +32,17 @@ fn authority(name: &str) -> CertificateParams {
 struct Files(tempfile::TempDir);
 
 impl Files {
-    /// Makes the CA `ca`, and certificates `server` and `client` of it; `None` if the client is missing.
-    fn new() -> Option<Files> {
-        redis_version("redis-cli")?;
-        if !Command::new("redis-cli").args(["--tls", "--version"]).output().is_ok_and(|output| output.status.success())
-        {
-            skip("redis-cli lacks TLS");
-            return None;
-        }
+    /// Makes the CA `ca`, and certificates `server` and `client` of it.
+    fn new() -> Files {
+        require_redis("redis-cli");
+        let probe = Command::new("redis-cli").args(["--tls", "--version"]).output().unwrap();
+        assert!(probe.status.success(), "this test needs a redis-cli that was built with TLS");
 
         let files = Files(tempfile::tempdir().expect("a directory"));
         files.own_ca("ca");
         files.certificate("server", "ca", &leaf("server", 2));
         files.certificate("client", "ca", &leaf("client", 2));
-        Some(files)
+        files
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -116,8 +113,9 @@ fn serial(client: &mut Raw) -> String {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn clients_are_checked_as_the_setting_says() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     files.own_ca("stranger-ca");
     files.certificate("stranger", "stranger-ca", &leaf("stranger", 2));
     let (server, tls) = files.serve(&[]);
@@ -142,8 +140,9 @@ fn clients_are_checked_as_the_setting_says() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_certificate_names_its_user() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     let mut app = leaf("app", 2);
     app.subject_alt_names =
         ["spiffe://shop/none", "spiffe://shop/app"].map(|uri| SanType::URI(uri.try_into().expect("ASCII"))).into();
@@ -167,8 +166,9 @@ fn a_certificate_names_its_user() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_replica_over_tls_announces_its_tls_port() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     let (master, tls) = files.serve(&[]);
     let (replica, own) = files.serve(&[("tls-replication", "yes")]);
     crate::replica::follow(replica.address(), tls);
@@ -191,8 +191,9 @@ const VERSION_1: [(&str, &str); 3] = [
 ];
 
 #[test]
+#[ignore = "needs Redis"]
 fn certificates_of_version_1_are_served() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     for (name, content) in VERSION_1 {
         files.write(name, content);
     }
@@ -201,8 +202,9 @@ fn certificates_of_version_1_are_served() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn the_ca_file_completes_the_chain() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     files.certificate("upper", "ca", &authority("upper"));
     files.certificate("lower", "upper", &authority("lower"));
     files.certificate("server", "lower", &leaf("server", 2));
@@ -213,8 +215,9 @@ fn the_ca_file_completes_the_chain() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn one_self_signed_certificate_serves_clients_and_replicas() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     std::fs::rename(files.path("ca.crt"), files.path("first.crt")).expect("renamed");
     std::fs::rename(files.path("ca.key"), files.path("first.key")).expect("renamed");
     // It has the same name as the first one, and another key.
@@ -230,8 +233,9 @@ fn one_self_signed_certificate_serves_clients_and_replicas() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_plaintext_client_gets_an_error() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     let (_server, tls) = files.serve(&[]);
     for request in ["PING\r\n", "*1\r\n$4\r\nPING\r\n"] {
         let mut client = Raw::connect(tls);
@@ -241,8 +245,9 @@ fn a_plaintext_client_gets_an_error() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn renewed_certificates_are_reloaded() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     let (server, tls) = files.serve(&[("tls-auto-reload-interval", "0"), ("tls-auth-clients", "no")]);
     let mut admin = server.connect();
     assert!(info(&mut admin).contains("tls_server_cert_expires_in_seconds:17"));
@@ -269,8 +274,9 @@ fn renewed_certificates_are_reloaded() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn the_port_opens_and_closes_while_the_server_runs() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     let server = InProcess::start(&[("tls-auth-clients", "no")]);
     let mut admin = server.connect();
     let [first, second] = [free_port(), free_port()];
@@ -292,8 +298,9 @@ fn the_port_opens_and_closes_while_the_server_runs() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn unusable_files_are_refused_with_a_remedy() {
-    let Some(files) = Files::new() else { return };
+    let files = Files::new();
     let mut expired = leaf("expired", 0);
     expired.not_after -= DAY;
     files.certificate("expired", "ca", &expired);

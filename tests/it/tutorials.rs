@@ -138,29 +138,24 @@ fn failure_of(script: &str) -> Option<String> {
     (!status.success()).then(|| String::from_utf8_lossy(&fs::read(log).expect("its output")).into_owned())
 }
 
-/// Returns whether the programs that `lines` need are installed, or says which is not.
-fn can_run(lines: &[&str]) -> bool {
+/// Panics unless the programs that `lines` need are installed.
+fn require_programs(lines: &[&str]) {
     let named = ["redis-server", "openssl"].into_iter().filter(|name| lines.iter().any(|line| line.contains(name)));
-    let is_there = |program: &str| {
+    for program in ["bash", "timeout", "redis-cli"].into_iter().chain(named) {
         if program.starts_with("redis-") {
-            return crate::support::redis_version(program).is_some();
+            crate::support::require_redis(program);
+        } else {
+            assert!(Command::new(program).arg("--help").output().is_ok(), "this test needs {program}");
         }
-        let runs = Command::new(program).arg("--help").output().is_ok();
-        if !runs {
-            crate::support::skip(&format!("{program} is not installed"));
-        }
-        runs
-    };
-    ["bash", "timeout", "redis-cli"].into_iter().chain(named).all(is_there)
+    }
 }
 
 fn follow(page: &str) {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page)).expect("a page");
     let lines = shell_lines(&text);
     assert!(!lines.is_empty(), "docs/{page} has no examples");
-    if can_run(&lines)
-        && let Some(output) = failure_of(&script(&lines))
-    {
+    require_programs(&lines);
+    if let Some(output) = failure_of(&script(&lines)) {
         panic!("docs/{page} does not work as written:\n{output}");
     }
 }
@@ -179,21 +174,35 @@ macro_rules! pages {
 }
 
 pages! {
+    #[ignore = "needs Redis"]
     record_log: "library/record-log.md",
+    #[ignore = "needs Redis"]
     acl: "server/acl.md",
+    #[ignore = "needs Redis"]
     configuration: "server/configuration.md",
+    #[ignore = "needs Redis"]
     migrating_from_redis: "server/migrating-from-redis.md",
+    #[ignore = "needs Redis"]
     persistence: "server/persistence.md",
+    #[ignore = "needs Redis"]
     replication: "server/replication.md",
+    #[ignore = "needs Redis"]
     sizing: "server/sizing.md",
+    #[ignore = "needs Redis"]
     tls: "server/tls.md",
+    #[ignore = "needs Redis"]
     tuning: "server/tuning.md",
+    #[ignore = "needs Redis"]
     disk_cache: "server/disk-cache.md",
-    #[cfg(target_os = "linux")] backups: "server/backups.md",
+    #[cfg(target_os = "linux")]
+    #[ignore = "needs Redis"]
+    backups: "server/backups.md",
     #[cfg(target_os = "linux")]
     #[ignore = "long: run with --ignored"]
     cluster_backup_and_recovery: "cluster/backup-and-recovery.md",
-    #[cfg(target_os = "linux")] cluster_clients: "cluster/clients.md",
+    #[cfg(target_os = "linux")]
+    #[ignore = "needs Redis"]
+    cluster_clients: "cluster/clients.md",
     #[cfg(target_os = "linux")]
     #[ignore = "long: run with --ignored"]
     cluster_membership: "cluster/membership.md",
@@ -215,12 +224,12 @@ fn every_page_with_examples_is_followed() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_wrong_example_fails() {
     for wrong in ["redis-cli PING # prints: PON", "redis-cli NO-SUCH-COMMAND", "aikv --port 6380 --no-such-flag 1 &"] {
         let lines = ["aikv --engine memory --port 6379 &", "redis-cli PING # prints: PONG", wrong];
-        if can_run(&lines) {
-            let output = failure_of(&script(&lines)).unwrap_or_else(|| panic!("`{wrong}` passes"));
-            assert!(output.contains("prints: PONG"), "{output}");
-        }
+        require_programs(&lines);
+        let output = failure_of(&script(&lines)).unwrap_or_else(|| panic!("`{wrong}` passes"));
+        assert!(output.contains("prints: PONG"), "{output}");
     }
 }

@@ -30,19 +30,28 @@ pub struct Target {
 }
 
 impl Target {
-    /// Starts or finds the server.
+    /// Uses the server that `AIDB_S3_ENDPOINT` names, or else starts one in this process.
     pub fn start() -> Target {
+        Target::new(std::env::var("AIDB_S3_ENDPOINT").ok())
+    }
+
+    /// Always starts a server in this process, for tests that rely on its files, keys or atomic puts.
+    pub fn start_own() -> Target {
+        Target::new(None)
+    }
+
+    fn new(endpoint: Option<String>) -> Target {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("t{}-{number}", std::process::id());
         let variable = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("{name} is not set"));
-        match std::env::var("AIDB_S3_ENDPOINT") {
-            Ok(endpoint) => {
+        match endpoint {
+            Some(endpoint) => {
                 let address: SocketAddr = endpoint.strip_prefix("http://").unwrap_or(&endpoint).parse().unwrap();
                 let keys = S3Keys::new(variable("AIDB_S3_ACCESS_KEY"), variable("AIDB_S3_SECRET_KEY"), None);
                 let bucket = variable("AIDB_S3_BUCKET");
                 Target { proxy: Proxy::start(address), bucket, keys, prefix, root: None, _server: None }
             }
-            Err(_) => {
+            None => {
                 let root = tempfile::tempdir().unwrap();
                 std::fs::create_dir(root.path().join("bucket")).unwrap();
                 let server = Server::start(root.path());

@@ -119,8 +119,8 @@ fn a_broken_network_changes_nothing() {
 
 #[test]
 fn a_changed_byte_in_the_bucket_is_found() {
-    let target = Target::start();
-    let Some(root) = &target.root else { return };
+    let target = Target::start_own();
+    let root = target.root.as_ref().unwrap();
     let storage = Arc::new(target.storage());
     let stored = put(&*storage, "x.seg", &image(200_000), None, None);
     let path = root.path().join(&target.bucket).join(&target.prefix).join("x.seg");

@@ -57,10 +57,7 @@ fn an_object_is_never_replaced() {
 
 #[test]
 fn of_many_puts_at_once_one_creates() {
-    let target = Target::start();
-    if !target.is_own() {
-        return; // This test does not cover the atomicity of a foreign server.
-    }
+    let target = Target::start_own();
     let storage = target.storage();
     let outcomes: Vec<PutOutcome> = std::thread::scope(|scope| {
         let put = |number: u8| storage.put_new("race", &[number; 1000].as_slice()).unwrap();
@@ -212,10 +209,7 @@ fn a_missing_bucket_is_no_missing_object() {
 
 #[test]
 fn wrong_keys_are_refused_for_good() {
-    let target = Target::start();
-    if !target.is_own() {
-        return; // The foreign server accepts every signature.
-    }
+    let target = Target::start_own();
     target.storage().put_new("a", &b"a".as_slice()).unwrap();
     let wrong = ["AKIDTESTSERVER", "AKIDNOBODY"];
     for access_key in wrong {
@@ -397,13 +391,14 @@ fn no_prefix_works_too() {
 /// Runs [`child_with_keys_of_its_surroundings`] in a process with these environment variables.
 fn run_child(target: &Target, variables: &[(&str, &str)]) {
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", "child_with_keys_of_its_surroundings", "--ignored"]).stdout(Stdio::null());
+    child.args(["--exact", "child_with_keys_of_its_surroundings", "--ignored"]).stderr(Stdio::inherit());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_")) {
         child.env_remove(name);
     }
     child.env("CHILD_ENDPOINT", format!("http://{}", target.proxy.address)).env("CHILD_BUCKET", &target.bucket);
     child.env("CHILD_KEY", format!("{}/child-{}", target.prefix, variables.len())).envs(variables.iter().copied());
-    assert!(child.status().unwrap().success(), "{variables:?}");
+    let report = String::from_utf8(child.output().unwrap().stdout).unwrap();
+    assert!(report.contains("ok. 1 passed"), "{variables:?}: {report}");
 }
 
 #[test]

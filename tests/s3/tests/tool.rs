@@ -15,10 +15,8 @@ struct Shell {
 }
 
 impl Shell {
-    /// Returns `None` if the server is not the one in this process, because its keys are unknown here.
-    fn start() -> Option<Shell> {
-        let target = Target::start();
-        target.is_own().then(|| Shell { target, secret: SECRET_KEY.into() })
+    fn start() -> Shell {
+        Shell { target: Target::start_own(), secret: SECRET_KEY.into() }
     }
 
     fn command(&self, program: &str) -> Command {
@@ -93,7 +91,7 @@ fn lines(count: u32) -> Vec<u8> {
 
 #[test]
 fn a_log_is_archived_listed_read_and_verified() {
-    let Some(shell) = Shell::start() else { return };
+    let shell = Shell::start();
     let dir = tempfile::tempdir().unwrap();
     let (log, bucket) = (dir.path().join("log").to_str().unwrap().to_owned(), shell.bucket());
     shell.good(&["append", &log, "--segment-bytes", "262144"], &lines(4000));
@@ -121,7 +119,7 @@ fn a_log_is_archived_listed_read_and_verified() {
 
 #[test]
 fn what_a_user_gets_wrong_is_said_in_a_line() {
-    let Some(mut shell) = Shell::start() else { return };
+    let mut shell = Shell::start();
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log").to_str().unwrap().to_owned();
     shell.good(&["append", &log], b"one\n");
@@ -146,7 +144,7 @@ fn what_a_user_gets_wrong_is_said_in_a_line() {
 
 #[test]
 fn the_example_runs() {
-    let Some(shell) = Shell::start() else { return };
+    let shell = Shell::start();
     let dir = tempfile::tempdir().unwrap();
     let mut command = shell.command(env!("CARGO_BIN_EXE_aof_s3"));
     command.args([&shell.target.bucket, &shell.endpoint()]).env("TMPDIR", dir.path());
@@ -159,7 +157,7 @@ fn the_example_runs() {
 
 #[test]
 fn backups_of_a_server_are_restored_from_a_bucket_and_purged_there() {
-    let Some(shell) = Shell::start() else { return };
+    let shell = Shell::start();
     let dir = shell.target.root.as_ref().unwrap().path().join(&shell.target.bucket).join(&shell.target.prefix);
     std::fs::create_dir_all(&dir).unwrap();
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/formats/v7/repository.tar");
