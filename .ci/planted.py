@@ -5,20 +5,18 @@ Each bug first gets the seed that found it before. The remaining bugs of a profi
 search takes as many seeds as the rarest one needs. A bug counts as found only if a seed fails with that bug alone, and
 passes without it. Progress is saved in target/ci for as long as the simulator is unchanged.
 
-Exit status: 0 if every bug was found, 1 if one survived all of its seeds, 77 if time ran out first.
+Exit status: 0 if every bug was found, and 1 if one survived all of its seeds.
 """
 
 import argparse
 import functools
 import hashlib
 import json
-import math
 import os
 import re
 import subprocess
 import sys
 import tempfile
-import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -30,7 +28,6 @@ PROFILES = ("txn", "engine", "aof", "redis", "cluster", "replica", "node")
 SEEDS_MAX = 5_000
 NODE_SEEDS_MAX = 50_000
 TIME_SLICE = "5s"
-UNFINISHED = 77
 
 
 class UnknownBugError(Exception):
@@ -117,9 +114,7 @@ def next_groups(searches: list[Search]) -> list[list[Search]]:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("simulator", type=Path, help="the sim-node binary")
-    parser.add_argument("--named-in", type=Path, metavar="FILE", help="only the bugs that this file or diff mentions")
     parser.add_argument("--shard", default="1/1", metavar="I/N", help="only the Ith of N parts")
-    parser.add_argument("--seconds", type=float, default=math.inf, help="start no run after this time")
     parser.add_argument("--seeds", type=int, help=f"limit per bug (default: {SEEDS_MAX}, or {NODE_SEEDS_MAX} for node)")
     parser.add_argument("--record", action="store_true", help=f"save the successful seeds in {RECORDED_SEEDS.name}")
     arguments = parser.parse_args()
@@ -150,7 +145,6 @@ def list_bugs(simulator: Path) -> dict[str, list[str]]:
 
 def main() -> int:
     arguments = parse_arguments()
-    deadline = time.monotonic() + arguments.seconds
     simulator = arguments.simulator.resolve()
     with simulator.open("rb") as binary:
         state = ROOT / "target/ci" / f"planted-{hashlib.file_digest(binary, 'sha256').hexdigest()[:16]}"
@@ -158,7 +152,6 @@ def main() -> int:
 
     bugs = list_bugs(simulator)
     recorded = {bug: seed for bug, seed in json.loads(RECORDED_SEEDS.read_text()).items() if bug in bugs}
-    wanted = set(re.findall(r"\w+", arguments.named_in.read_text(errors="replace")) if arguments.named_in else bugs)
 
     def load(bug: str) -> Search:
         saved = state / bug
@@ -170,8 +163,6 @@ def main() -> int:
         return int(arguments.seeds or (NODE_SEEDS_MAX if search.profiles[0] == "node" else SEEDS_MAX))
 
     def take_turn(group: list[Search]) -> None:
-        if time.monotonic() >= deadline:
-            return
         if group[0].recorded_seed is None:
             advance(simulator, group, seeds_max(group[0]))
         else:
@@ -181,12 +172,15 @@ def main() -> int:
             temporary.write_text(json.dumps(asdict(search)))
             temporary.replace(state / search.bug)
 
-    searches = [load(bug) for bug in bugs if bug in wanted][arguments.shard]
+    searches = [load(bug) for bug in bugs][arguments.shard]
+    if not searches:
+        sys.exit("FAILED: this shard has no planted bugs")
+
     with ThreadPoolExecutor(os.cpu_count()) as pool:
         while True:
             missing = [search for search in searches if search.found_seed is None]
             unfinished = [search for search in missing if search.next_seed < seeds_max(search)]
-            if not unfinished or time.monotonic() >= deadline:
+            if not unfinished:
                 break
             list(pool.map(take_turn, next_groups(unfinished)))
 
@@ -195,11 +189,9 @@ def main() -> int:
         RECORDED_SEEDS.write_text(json.dumps(recorded, indent=2, sort_keys=True) + "\n")
 
     for search in missing:
-        print(f"{'unfinished' if search in unfinished else 'FAILED'}: {search.bug} after {search.next_seed} seeds")
+        print(f"FAILED: {search.bug} after {search.next_seed} seeds")
     print(f"found {len(searches) - len(missing)} of {len(searches)} planted bugs")
-    if len(missing) > len(unfinished):
-        return 1
-    return UNFINISHED if unfinished else 0
+    return 1 if missing else 0
 
 
 if __name__ == "__main__":

@@ -13,16 +13,13 @@ concurrency:
 jobs:
   run:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    # The tests create network namespaces.
-    container: { image: "rust:1.95-bookworm", options: --privileged }
+    timeout-minutes: 30
+    container: { image: "rust:1.95-bookworm", options: --privileged --init }
     steps:
-      # The upgrade tests build earlier releases.
+      # The upgrade test builds the last release.
       - uses: actions/checkout@v4
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
       - run: rustup component add clippy rustfmt && git config --global safe.directory "$PWD"
       - run: .ci/run
-        env:
-          CI_SINCE: ${{ github.event.pull_request.base.sha }}

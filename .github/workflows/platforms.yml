@@ -3,6 +3,7 @@ name: Platforms
 on:
   push: { branches: [main] }
   pull_request:
+  workflow_call:
 
 permissions: { contents: read }
 
@@ -14,8 +15,6 @@ jobs:
     runs-on: ${{ matrix.system }}
     timeout-minutes: 60
     steps:
-      # Golden files must keep their line endings.
-      - run: git config --global core.autocrlf false
       - uses: actions/checkout@v4
         with: { persist-credentials: false }
       - run: rustup update stable
@@ -28,8 +27,12 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with: { persist-credentials: false }
-      - run: rustup update stable && brew install redis
+      - run: rustup update stable && brew install redis coreutils
       - run: .ci/quick-start
         timeout-minutes: 60
       - run: cargo test
         if: ${{ !cancelled() }}
+      - name: Run the tests that need Redis
+        run: |
+          cargo test --no-run --message-format json >target/build.json
+          .ci/tests.py target/build.json redis

@@ -20,8 +20,13 @@ jobs:
       - run: rustup update stable
       - run: dist/publish verify "$TAG"
 
-  packages:
+  checks:
     needs: verify
+    uses: ./.github/workflows/steps.yml
+
+  # This is the first job that publishes anything, and all later jobs depend on it.
+  packages:
+    needs: checks
     strategy:
       # Build on an old system, because the binaries require its glibc version or later.
       matrix: { system: [ubuntu-22.04, ubuntu-22.04-arm] }
