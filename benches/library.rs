@@ -20,12 +20,24 @@ struct User {
     visits: u64,
 }
 
-/// The write check has to decode this type, unlike a bare `User`.
-#[derive(serde::Serialize, serde::Deserialize)]
-struct Session {
-    address: std::net::Ipv4Addr,
-    users: Vec<User>,
+/// The write check has to decode this type, unlike a `User`.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+#[serde(tag = "type")]
+enum Event {
+    Visit(User),
 }
+
+/// The write check deserializes only the ID.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+struct Account {
+    name: String,
+    email: String,
+    id: AccountId,
+}
+
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+#[serde(transparent)]
+struct AccountId(u64);
 
 const USERS: MapDef<u64, User, Postcard> = MapDef::new("users");
 
@@ -185,11 +197,14 @@ fn main() -> std::io::Result<()> {
     runtime.block_on(db.close())?;
 
     for records in [1, 30, 1000] {
-        let session = Session { address: std::net::Ipv4Addr::LOCALHOST, users: vec![user.clone(); records as usize] };
-        checked_put::<Json, _>("derived", records, &session.users)?;
-        checked_put::<Postcard, _>("derived", records, &session.users)?;
-        checked_put::<Json, _>("decoded", records, &session)?;
-        checked_put::<Postcard, _>("decoded", records, &session)?;
+        let users = vec![user.clone(); records as usize];
+        checked_put::<Json, _>("derived", records, &users)?;
+        checked_put::<Postcard, _>("derived", records, &users)?;
+        let account = Account { name: user.name.clone(), email: user.email.clone(), id: AccountId(1815) };
+        let accounts = vec![account; users.len()];
+        checked_put::<Json, _>("transparent", records, &accounts)?;
+        checked_put::<Postcard, _>("transparent", records, &accounts)?;
+        checked_put::<Json, _>("tagged", records, &vec![Event::Visit(user.clone()); users.len()])?;
     }
 
     absent_prefix("absent prefix", Some(PrefixFilter::fixed(8)))?;

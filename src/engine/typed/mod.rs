@@ -9,9 +9,10 @@
 //! With the `Json` and `Postcard` codecs, a value that would not read back unchanged is rejected with
 //! [`InvalidArgument`](crate::ErrorKind::InvalidArgument) before anything is written. `Unchecked` turns this off.
 //!
-//! The check knows a value only through its `Serialize` implementation. It ignores `#[serde(skip)]` fields and the
-//! order of elements, and inside a value it cannot tell apart untagged variants that serialize identically. It may
-//! deserialize and drop extra values of your type.
+//! The check knows a value only through serde, so it ignores fields that are never serialized. It cannot tell apart
+//! untagged variants that serialize identically if the enum is directly inside an `Option` or a `Box`, or under `tag` or
+//! `flatten`. It may deserialize and drop copies of a value, and placeholders for tuple elements, so use `Unchecked` if
+//! `Deserialize` or `Drop` has side effects. `docs/library/maps.md` has the details.
 
 mod catalog;
 mod codec;

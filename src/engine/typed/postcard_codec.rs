@@ -39,8 +39,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
     }
 
     fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        postcard::to_io(value, out)?;
-        Ok(())
+        Ok(postcard::serialize_with_flavor(value, Append(out))?)
     }
 
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {
@@ -48,5 +47,32 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
             (value, []) => Ok(value),
             (_, rest) => Err(format!("{} bytes are left over", rest.len()).into()),
         }
+    }
+}
+
+/// Appends to a buffer, faster than `postcard::to_io` does.
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Append<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        // Most lengths and numbers take a single byte, which is not worth a call to `memcpy`.
+        match bytes {
+            [byte] => self.0.push(*byte),
+            _ => self.0.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
     }
 }

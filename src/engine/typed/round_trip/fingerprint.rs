@@ -1,11 +1,18 @@
 //! Compares values by what they serialize: [`Fingerprint`] without allocating, and [`Outline`] to locate a difference.
 //!
 //! Both see more than a format stores, such as `Some`, the width of a number and the name of a struct. They ignore the
-//! order within sequences and maps, because hash tables do not keep it and no format changes it.
+//! order within sequences and maps, because hash tables do not keep it and no format changes it. The [`Schema`] adds
+//! two hints: which variant an untagged enum has, and that order does count in a field that `deserialize_with` reads.
 
+use super::erased::type_id;
 use super::inspect::{Inspected, Inspector, NodeData, NodeKind, inspect};
+use super::known_types::{LISTS, is_one_of};
+use super::schema::{Schema, SchemaKind};
 use crate::base::hash::{Set, hash64, scatter};
 use serde::Serialize;
+use std::any::type_name;
+
+type Hints = Option<&'static Schema>;
 
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct Fingerprint {
@@ -15,9 +22,13 @@ pub(super) struct Fingerprint {
 }
 
 impl Fingerprint {
-    #[inline]
-    pub(super) fn of<T: Serialize + ?Sized>(value: &T, is_human_readable: bool) -> Inspected<Fingerprint> {
-        let mut hasher = NodeHasher { is_human_readable, ..NodeHasher::default() };
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub(super) fn of<T: Serialize + ?Sized>(
+        value: &T,
+        hints: Hints,
+        is_human_readable: bool,
+    ) -> Inspected<Fingerprint> {
+        let mut hasher = NodeHasher::new(value, hints, is_human_readable);
         inspect(value, &mut hasher)?;
         Ok(hasher.fingerprint)
     }
@@ -29,17 +40,44 @@ struct NodeHasher {
     kind: NodeKind,
     /// The hash of a map key whose value comes next.
     key: Option<u64>,
+    hints: Hints,
+    /// The position of the next child.
+    position: usize,
+    untagged_variant: u64,
+    is_ordered: bool,
     is_human_readable: bool,
 }
 
 impl NodeHasher {
-    #[inline]
-    fn add(&mut self, field: &str, child: Fingerprint) {
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn new<T: ?Sized>(value: &T, hints: Hints, is_human_readable: bool) -> NodeHasher {
+        let hints = hints.filter(|schema| schema.has_hints);
+        let mut hasher = NodeHasher { hints, is_human_readable, ..NodeHasher::default() };
+        match hints {
+            Some(Schema { kind: SchemaKind::Untagged, handle: Some(handle), .. }) => {
+                hasher.untagged_variant = handle.variant_id(value).unwrap_or(0);
+            }
+            Some(Schema { kind: SchemaKind::DeserializeWith, .. }) => hasher.is_ordered = keeps_order(type_name::<T>()),
+            _ => {}
+        }
+        hasher
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn child_hints(&mut self, field: &str) -> Hints {
+        let schema = self.hints?;
+        self.position += 1;
+        if self.is_ordered { Some(schema) } else { schema.child(self.position - 1, field) }
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn add<T: ?Sized>(&mut self, field: &str, child: Fingerprint) {
         let Fingerprint { content, structure } = &mut self.fingerprint;
         *structure = structure.wrapping_add(child.structure);
         match (self.kind, self.key.take()) {
-            (NodeKind::Sequence, _) => *content = content.wrapping_add(scatter(child.content)),
-            (NodeKind::Map, None) => self.key = Some(child.content),
+            (NodeKind::Sequence, _) if !self.is_ordered => *content = content.wrapping_add(scatter(child.content)),
+            // Under `flatten`, only its type tells the name of a field from an equal key of a map.
+            (NodeKind::Map, None) => self.key = Some(child.content ^ u64::from(type_id::<T>() == type_id::<str>())),
             (NodeKind::Map, Some(key)) => *content = content.wrapping_add(mix(key, child.content)),
             _ => *content = mix(*content ^ hash64(field.as_bytes(), 0), child.content),
         }
@@ -51,7 +89,7 @@ impl Inspector for NodeHasher {
         self.is_human_readable
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn node(&mut self, kind: NodeKind, data: NodeData<'_>) -> Inspected {
         let data = match data {
             NodeData::Empty => 0,
@@ -59,21 +97,31 @@ impl Inspector for NodeHasher {
             // A type that writes NaN as text or `null` loses only its sign and payload.
             NodeData::Float(float) if float.is_nan() => u64::MAX,
             NodeData::Float(float) => float.to_bits(),
+            NodeData::Text(text) => hash64(text.as_bytes(), 0),
             NodeData::Bytes(bytes) => hash64(bytes, 0),
             NodeData::TypeName(name) => hash64(name.as_bytes(), 0),
-            NodeData::Variant { type_name, index, .. } => mix(hash64(type_name.as_bytes(), 0), index.into()),
+            NodeData::Variant { type_name, index, name } => {
+                self.hints = self.hints.and_then(|schema| schema.child(index as usize, name));
+                mix(hash64(type_name.as_bytes(), 0), index.into())
+            }
         };
         let structure = scatter(kind as u64);
-        self.fingerprint = Fingerprint { content: mix(structure, data), structure };
+        self.fingerprint = Fingerprint { content: mix(structure, data) ^ self.untagged_variant, structure };
         self.kind = kind;
         Ok(())
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn child<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Inspected {
-        self.add(field, Fingerprint::of(value, self.is_human_readable)?);
+        let child = Fingerprint::of(value, self.child_hints(field), self.is_human_readable)?;
+        self.add::<T>(field, child);
         Ok(())
     }
+}
+
+fn keeps_order(type_name: &str) -> bool {
+    let name = type_name.trim_start_matches('&');
+    is_one_of(name, LISTS) || is_one_of(name, &["alloc::string::String", "core::option::Option<"])
 }
 
 #[inline]
@@ -89,8 +137,8 @@ pub(super) struct Outline {
 }
 
 impl Outline {
-    pub(super) fn of<T: Serialize + ?Sized>(value: &T, is_human_readable: bool) -> Inspected<Outline> {
-        let hasher = NodeHasher { is_human_readable, ..NodeHasher::default() };
+    pub(super) fn of<T: Serialize + ?Sized>(value: &T, hints: Hints, is_human_readable: bool) -> Inspected<Outline> {
+        let hasher = NodeHasher::new(value, hints, is_human_readable);
         let mut outline = Outline { field: "", hasher, children: Vec::new() };
         inspect(value, &mut outline)?;
         Ok(outline)
@@ -118,6 +166,8 @@ impl Outline {
         let (before, after) = (written.hasher.kind, read.hasher.kind);
         Some(if before != after {
             format!("`{path}` would read back as {after:?} instead of {before:?}")
+        } else if written.hasher.untagged_variant != read.hasher.untagged_variant {
+            format!("`{path}` would read back as another enum variant")
         } else if written.children.len() != read.children.len() {
             format!("`{path}` would read back with a different number of fields or elements")
         } else {
@@ -158,15 +208,17 @@ impl Inspector for Outline {
     }
 
     fn node(&mut self, kind: NodeKind, mut data: NodeData<'_>) -> Inspected {
-        if let (NodeKind::String, NodeData::Bytes(bytes)) = (kind, data) {
-            data = NodeData::Integer(bytes.iter().map(|byte| u128::from(scatter((*byte).into()))).sum());
+        if let NodeData::Text(text) = data
+            && !self.hasher.is_ordered
+        {
+            data = NodeData::Integer(text.bytes().map(|byte| u128::from(scatter(byte.into()))).sum());
         }
         self.hasher.node(kind, data)
     }
 
     fn child<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Inspected {
-        let child = Outline { field, ..Outline::of(value, self.is_human_readable())? };
-        self.hasher.add(field, child.hasher.fingerprint);
+        let child = Outline { field, ..Outline::of(value, self.hasher.child_hints(field), self.is_human_readable())? };
+        self.hasher.add::<T>(field, child.hasher.fingerprint);
         self.children.push(child);
         Ok(())
     }

@@ -40,6 +40,7 @@ pub(super) enum NodeData<'a> {
     Empty,
     Integer(u128),
     Float(f64),
+    Text(&'a str),
     Bytes(&'a [u8]),
     TypeName(&'static str),
     Variant { type_name: &'static str, index: u32, name: &'static str },
@@ -53,41 +54,52 @@ pub(super) trait Inspector {
 
     /// `field` is empty unless the node is a struct.
     fn child<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Inspected;
+
+    /// Takes the place of `child` for a field that `skip_serializing_if` omits.
+    fn omitted(&mut self, _field: &'static str) -> Inspected {
+        Ok(())
+    }
 }
 
 pub(super) type Inspected<T = ()> = Result<T, InspectError>;
 
-/// Ends a traversal. It has a message if the application's code failed.
-#[derive(Debug, Default)]
-pub(super) struct InspectError(Option<Box<str>>);
+/// Ends a traversal. It has no message, so that results fit in a register.
+#[derive(Debug)]
+pub(super) struct InspectError;
 
 impl Display for InspectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.as_deref().unwrap_or("the type has no fixed schema"))
+        f.write_str("its `Serialize` implementation failed")
     }
 }
 
 impl std::error::Error for InspectError {}
 
 impl ser::Error for InspectError {
-    fn custom<T: Display>(message: T) -> Self {
-        InspectError(Some(message.to_string().into()))
+    fn custom<T: Display>(_: T) -> Self {
+        InspectError
     }
 }
 
 impl serde::de::Error for InspectError {
-    fn custom<T: Display>(message: T) -> Self {
-        ser::Error::custom(message)
+    fn custom<T: Display>(_: T) -> Self {
+        InspectError
     }
 }
 
 /// Ends the traversal unless `condition` holds.
 #[inline]
 pub(super) fn require(condition: bool) -> Inspected {
-    if condition { Ok(()) } else { Err(InspectError::default()) }
+    if condition { Ok(()) } else { stop() }
 }
 
+#[cold]
 #[inline]
+pub(super) fn stop<T>() -> Inspected<T> {
+    Err(InspectError)
+}
+
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub(super) fn inspect<T: Serialize + ?Sized>(value: &T, inspector: &mut impl Inspector) -> Inspected {
     value.serialize(Adapter(inspector))
 }
@@ -95,7 +107,7 @@ pub(super) fn inspect<T: Serialize + ?Sized>(value: &T, inspector: &mut impl Ins
 struct Adapter<'a, I>(&'a mut I);
 
 impl<I: Inspector> Adapter<'_, I> {
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn open(self, kind: NodeKind, data: NodeData<'_>) -> Inspected<Self> {
         self.0.node(kind, data)?;
         Ok(self)
@@ -106,7 +118,7 @@ type Name = &'static str;
 
 macro_rules! leaves {
     ($($method:ident($($argument:ident: $type:ty),*) => $kind:ident, $data:expr;)*) => {$(
-        #[inline]
+        #[cfg_attr(not(debug_assertions), inline(always))]
         fn $method(self, $($argument: $type),*) -> Inspected {
             self.0.node(NodeKind::$kind, $data)
         }
@@ -115,7 +127,7 @@ macro_rules! leaves {
 
 macro_rules! wrappers {
     ($($method:ident($($argument:ident: $type:ty),*) => $kind:ident, $data:expr;)*) => {$(
-        #[inline]
+        #[cfg_attr(not(debug_assertions), inline(always))]
         fn $method<T: Serialize + ?Sized>(self, $($argument: $type,)* value: &T) -> Inspected {
             self.open(NodeKind::$kind, $data)?.0.child("", value)
         }
@@ -124,7 +136,7 @@ macro_rules! wrappers {
 
 macro_rules! containers {
     ($($method:ident($($argument:ident: $type:ty),*) => $kind:ident, $data:expr;)*) => {$(
-        #[inline]
+        #[cfg_attr(not(debug_assertions), inline(always))]
         fn $method(self, $($argument: $type),*) -> Inspected<Self> {
             self.open(NodeKind::$kind, $data)
         }
@@ -157,7 +169,7 @@ impl<I: Inspector> Serializer for Adapter<'_, I> {
         serialize_f32(value: f32) => F32, NodeData::Float(value.into());
         serialize_f64(value: f64) => F64, NodeData::Float(value);
         serialize_char(value: char) => Char, NodeData::Integer(value.into());
-        serialize_str(value: &str) => String, NodeData::Bytes(value.as_bytes());
+        serialize_str(value: &str) => String, NodeData::Text(value);
         serialize_bytes(value: &[u8]) => Bytes, NodeData::Bytes(value);
         serialize_none() => None, NodeData::Empty;
         serialize_unit() => Unit, NodeData::Empty;
@@ -191,17 +203,24 @@ impl<I: Inspector> Serializer for Adapter<'_, I> {
 }
 
 macro_rules! children {
-    ($($trait:ident: $($method:ident($($argument:ident)?) => $field:expr),+;)*) => {$(
+    ($($trait:ident $(with $skip:ident)?: $($method:ident($($argument:ident)?) => $field:expr),+;)*) => {$(
         impl<I: Inspector> ser::$trait for Adapter<'_, I> {
             type Ok = ();
             type Error = InspectError;
 
             $(
-                #[inline(always)]
+                #[cfg_attr(not(debug_assertions), inline(always))]
                 fn $method<T: Serialize + ?Sized>(&mut self, $($argument: Name,)? value: &T) -> Inspected {
                     self.0.child($field, value)
                 }
             )+
+
+            $(
+                #[inline]
+                fn $skip(&mut self, field: Name) -> Inspected {
+                    self.0.omitted(field)
+                }
+            )?
 
             #[inline]
             fn end(self) -> Inspected {
@@ -217,6 +236,6 @@ children! {
     SerializeTupleStruct: serialize_field() => "";
     SerializeTupleVariant: serialize_field() => "";
     SerializeMap: serialize_key() => "", serialize_value() => "";
-    SerializeStruct: serialize_field(field) => field;
-    SerializeStructVariant: serialize_field(field) => field;
+    SerializeStruct with skip_field: serialize_field(field) => field;
+    SerializeStructVariant with skip_field: serialize_field(field) => field;
 }

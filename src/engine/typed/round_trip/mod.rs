@@ -3,15 +3,18 @@
 //! The general method is to decode the new bytes and compare the result with the value. Values need not implement
 //! `PartialEq`, so the comparison uses a [`Fingerprint`] of what each of them passes to a serializer.
 //!
-//! Decoding costs several times as much as encoding, and most types do not need it. If a type consists only of derived
-//! and standard `Deserialize` implementations, it has a [schema](schema::Schema), and a value that matches the schema is
+//! Decoding costs several times as much as encoding, and most types do not need it. The parts of a type with derived
+//! or [well-known](known_types) `Deserialize` implementations have a [`Schema`], and a value that matches the schema is
 //! known to read back. The schema never rejects a value: whatever does not match is decoded and compared.
 //!
 //! **Invariant:** a value is accepted if and only if it reads back equal, as far as its `Serialize` implementation
 //! reveals. **Checked by** `the_data_model_round_trips_or_is_rejected` and `attributes_round_trip_or_are_rejected`.
 
+mod erased;
 mod fingerprint;
 mod inspect;
+mod known_types;
+mod scalar;
 mod schema;
 #[cfg(all(test, feature = "serde-json", feature = "postcard"))]
 mod tests;
@@ -19,12 +22,11 @@ mod trace;
 
 use super::{Codec, CodecError};
 use fingerprint::{Fingerprint, Outline};
+use schema::Schema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::any::type_name;
 use std::fmt::Display;
 use std::marker::PhantomData;
-use std::mem::discriminant;
 
 /// The `Json` or `Postcard` codec without the check that each value reads back unchanged.
 ///
@@ -36,7 +38,8 @@ pub struct Unchecked<C>(PhantomData<C>);
 
 /// What the check needs to know about a serde format.
 pub(super) trait SerdeFormat {
-    /// The answer of the format's [`Serializer::is_human_readable`](serde::Serializer::is_human_readable).
+    /// The answer of the format's [`Serializer::is_human_readable`](serde::Serializer::is_human_readable). If it
+    /// is true, the schema applies the rules of JSON.
     const IS_HUMAN_READABLE: bool;
     /// The usual causes of a rejection, and the remedy.
     const ADVICE: &str;
@@ -53,34 +56,33 @@ where
     let start = out.len();
     Unchecked::<F>::encode(value, out)?;
     let schema = trace::schema_of::<V>();
-    if schema.matches(value, F::IS_HUMAN_READABLE) {
+    if schema.matches::<F>(value) {
         return Ok(());
     }
 
     let copy = Unchecked::<F>::decode(&out[start..]).map_err(|cause| unreadable(&cause, F::ADVICE))?;
-
-    // Two variants of an untagged enum can serialize identically. Those of a `Cow` mean the same.
-    if schema.is_self_describing()
-        && discriminant(value) != discriminant(&copy)
-        && !type_name::<V>().starts_with("alloc::borrow::Cow<")
-    {
-        return Err(format!("it would read back as another enum variant; {}", F::ADVICE).into());
-    }
-
-    let read = Fingerprint::of(&copy, F::IS_HUMAN_READABLE).map_err(|cause| unreadable(&cause, F::ADVICE))?;
-    if read == Fingerprint::of(value, F::IS_HUMAN_READABLE)? {
+    let read =
+        Fingerprint::of(&copy, Some(schema), F::IS_HUMAN_READABLE).map_err(|cause| unreadable(&cause, F::ADVICE))?;
+    if read == Fingerprint::of(value, Some(schema), F::IS_HUMAN_READABLE)? {
+        schema.learn_from::<F>(value);
         return Ok(());
     }
-    examine_mismatch::<V, F>(value, &out[start..], &copy)
+    examine_mismatch::<V, F>(schema, value, &out[start..], &copy)
 }
 
 /// Explains why `value` and `copy` have different fingerprints, unless the reason is harmless.
 #[cold]
-fn examine_mismatch<V: Serialize, F: SerdeFormat>(value: &V, encoded: &[u8], copy: &V) -> Result<(), CodecError>
+fn examine_mismatch<V: Serialize, F: SerdeFormat>(
+    schema: &'static Schema,
+    value: &V,
+    encoded: &[u8],
+    copy: &V,
+) -> Result<(), CodecError>
 where
     Unchecked<F>: Codec<V>,
 {
-    let structure = |value: &V| Fingerprint::of(value, F::IS_HUMAN_READABLE).map(|fingerprint| fingerprint.structure);
+    let structure =
+        |value: &V| Fingerprint::of(value, Some(schema), F::IS_HUMAN_READABLE).map(|fingerprint| fingerprint.structure);
     let (written, read) = (structure(value)?, structure(copy)?);
 
     // A value with a random nonce or a shared counter differs even from itself, so compare only what is stable.
@@ -90,7 +92,11 @@ where
         return Ok(());
     }
 
-    match Outline::of(value, F::IS_HUMAN_READABLE)?.difference(&Outline::of(copy, F::IS_HUMAN_READABLE)?) {
+    match Outline::of(value, Some(schema), F::IS_HUMAN_READABLE)?.difference(&Outline::of(
+        copy,
+        Some(schema),
+        F::IS_HUMAN_READABLE,
+    )?) {
         Some(difference) => Err(format!("{difference}; {}", F::ADVICE).into()),
         None => Ok(()),
     }

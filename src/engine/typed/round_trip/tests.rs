@@ -7,6 +7,7 @@ use proptest::collection::{btree_map, hash_map, hash_set, vec};
 use proptest::option;
 use proptest::prelude::*;
 use serde::{Deserialize, Deserializer, Serializer};
+use std::any::type_name;
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet, VecDeque};
@@ -53,7 +54,6 @@ serde_types! {
         Map(HashMap<i128, Option<f32>>),
     }
 
-    // Recursion leaves this type without a schema, so that the same values also take the general path.
     enum Tree {
         Leaf(Model),
         Bytes(std::ffi::CString),
@@ -69,8 +69,31 @@ serde_types! {
     #[serde(untagged)]
     enum Twins { User(u8), Group(u8) }
     struct Flattened { a: u8, #[serde(flatten)] rest: BTreeMap<String, Model> }
+    #[serde(untagged)]
+    enum Blank { Unset, Cleared }
+    struct Owned { #[serde(skip_serializing_if = "Option::is_none")] note: Option<u8>, opaque: Clamped, owner: Twins }
+    enum Chain<T> { Link(Box<Chain<T>>), Named { next: Box<Chain<T>> }, End(T) }
+    enum Renamed { #[serde(alias = "A", alias = "Z")] First(u8), Second { #[serde(alias = "a")] b: u8 } }
+    struct Reordered {
+        #[serde(deserialize_with = "reverse_list")]
+        list: Vec<u8>,
+        #[serde(deserialize_with = "reverse_text")]
+        text: Option<String>,
+    }
+    struct Shadowed {
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        a: Vec<u8>,
+        #[serde(flatten)]
+        rest: BTreeMap<String, Vec<u8>>,
+    }
     #[serde(transparent)]
-    struct Transparent(Option<u8>);
+    struct Id<T>(T);
+    #[serde(try_from = "String")]
+    struct Label(String);
+    #[serde(from = "i32")]
+    struct Magnitude(i32);
+    #[serde(from = "u16")]
+    struct Widened(u8);
 
     struct Sparse {
         #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -114,6 +137,34 @@ fn advance<S: Serializer>(nonce: &Cell<u8>, serializer: S) -> Result<S::Ok, S::E
 
 fn clamp<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u8, D::Error> {
     Ok(u8::deserialize(deserializer)?.min(1))
+}
+
+fn reverse_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    Ok(Vec::deserialize(deserializer)?.into_iter().rev().collect())
+}
+
+fn reverse_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::<String>::deserialize(deserializer)?.map(|text| text.chars().rev().collect()))
+}
+
+impl TryFrom<String> for Label {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Label, &'static str> {
+        if text.is_empty() { Err("empty") } else { Ok(Label(text.to_lowercase())) }
+    }
+}
+
+impl From<i32> for Magnitude {
+    fn from(number: i32) -> Magnitude {
+        Magnitude(number.abs())
+    }
+}
+
+impl From<u16> for Widened {
+    fn from(number: u16) -> Widened {
+        Widened(number as u8)
+    }
 }
 
 impl TryFrom<Wrapper<u8>> for Even {
@@ -171,8 +222,10 @@ proptest! {
         for model in &models {
             prop_assert!(check(model.clone())[1], "postcard stores the whole data model");
         }
-        check(Tree::Branch(models.into_iter().map(Tree::Leaf).collect()));
-        check(Tree::Bytes(std::ffi::CString::new(bytes).unwrap()));
+        let tree = Tree::Branch(models.into_iter().map(Tree::Leaf).collect());
+        check(tree.clone());
+        // `CString` is opaque, so that the same values are also decoded and compared.
+        check((tree, Tree::Bytes(std::ffi::CString::new(bytes).unwrap())));
     }
 
     #[test]
@@ -189,8 +242,17 @@ proptest! {
         for untagged in numbers.into_iter().chain([Untagged::Short { a }, Untagged::Long { a, b }, Untagged::Null]) {
             check(Some(untagged));
         }
-        check(if a == b { Twins::User(a) } else { Twins::Group(a) });
-        check(Some(Transparent(optional)));
+        let twin = || if a == b { Twins::User(a) } else { Twins::Group(a) };
+        check(twin());
+        check(Some(Owned { note: optional, opaque: Clamped(0), owner: twin() }));
+        check((Aliased { first_field: a, second_field: b }, vec![Twins::User(0), twin()]));
+        check(HashMap::from([(a, Chain::Link(Box::new(Chain::End(twin()))))]));
+        check(Wrapper(if a == b { Blank::Unset } else { Blank::Cleared }));
+        check(Reordered { list: vec![a, b], text: None });
+        check(Reordered { list: vec![], text: Some(format!("{a}{b}")) });
+        check(Shadowed { a: vec![0; a.into()], rest: [(["a", "b", "c"][usize::from(b)].into(), vec![1])].into() });
+        check([Renamed::First(a), Renamed::Second { b }]);
+        check(Some(Id(optional)));
         check(Sparse { required: vec![b; a.into()], optional, surprising });
         check(WriteOnly { a });
         check(ReadOnly { a, b });
@@ -202,7 +264,12 @@ proptest! {
         check(Doubled(a));
         check(Clamped(a));
         check(Some(Even(a)));
-        check(Validated(a));
+        check(Wrapper(Validated(a)));
+        check(vec![Label("a".into()), Label(["a", "B", ""][usize::from(a)].into())]);
+        check(Wrapper(optional.map(|number| Magnitude(i32::from(number) - i32::from(a)))));
+        check(Wrapper(Widened(100 * a)));
+        check([Id(optional), Id(surprising)]);
+        check(Wrapper(Some(Id(optional))));
     }
 
     #[test]
@@ -242,7 +309,7 @@ fn a_rejection_names_the_place_and_the_remedy() {
 #[test]
 fn derived_types_are_not_decoded() {
     fn assert_no_allocations<V: Serialize + DeserializeOwned>(value: V) {
-        assert!(trace::schema_of::<V>().matches(&value, true), "{}", type_name::<V>());
+        assert!(trace::schema_of::<V>().matches::<Json>(&value), "{}", type_name::<V>());
         let mut out = Vec::with_capacity(1 << 20);
         let allocations = allocation_counter::measure(|| {
             Json::encode(&value, &mut out).unwrap();
@@ -251,8 +318,60 @@ fn derived_types_are_not_decoded() {
         assert_eq!(allocations.count_total, 0);
     }
     for len in [1, 1000] {
+        assert_no_allocations((vec![Id(u64::MAX); len], Some(Id(i64::MIN)), Magnitude(1)));
         assert_no_allocations(vec![Model::Map([(1, Some(0.1)), (2, None)].into()); len]);
         assert_no_allocations(vec![Model::Structs(vec![Marker], [Pair('a', true)]); len]);
     }
+    assert_no_allocations((std::time::Duration::MAX, std::time::UNIX_EPOCH, std::net::IpAddr::from([1; 16]), 0.5));
+    assert_no_allocations((
+        Cow::Borrowed("a"),
+        Box::<str>::from("b"),
+        std::num::NonZeroU8::MAX,
+        Box::<[u8]>::from([1]),
+    ));
+    assert_no_allocations((Aliased { first_field: 1, second_field: 2 }, [Renamed::First(1), Renamed::Second { b: 2 }]));
+    assert_no_allocations(Chain::Link(Box::new(Chain::End(Tree::Branch(vec![Tree::Leaf(Model::Unit)])))));
     assert_no_allocations(BTreeMap::from([(1, (BTreeSet::from([2]), VecDeque::from([Cached { id: 1, cache: 2 }])))]));
+}
+
+#[test]
+fn an_omitted_field_is_decoded_only_once() {
+    let value = Wrapper(Sparse { required: vec![1], optional: None, surprising: Some(0) });
+    let schema = trace::schema_of::<Wrapper<Sparse>>();
+    assert!(!schema.matches::<Json>(&value));
+    assert_eq!(check(value.clone()), [true, false]);
+    assert!(schema.matches::<Json>(&value));
+    assert_eq!(check(Wrapper(Sparse { surprising: None, ..value.0 })), [false; 2]);
+}
+
+#[test]
+fn json_trees_and_recursive_types_are_rejected_where_json_loses_them() {
+    use serde_json::{Value, json};
+    let mut tree = json!({"a": [null, true, -1, u64::MAX, 0.1, "b"]});
+    assert!(trace::schema_of::<Value>().matches::<Json>(&tree));
+    assert_eq!(check(Some(Value::Null)), [false; 2]);
+    check(json!({"$serde_json::private::RawValue": "1"}));
+
+    let mut chain = Chain::End(vec![vec![1]]);
+    for depth in 1..130 {
+        (tree, chain) = (Value::Array(vec![tree]), Chain::Named { next: Box::new(chain) });
+        assert_eq!(check(tree.clone()), [depth < 126, false]);
+        assert_eq!(check(chain.clone()), [depth < 63, true]);
+    }
+}
+
+#[test]
+fn tracing_drops_no_values_outside_tuples() {
+    use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+    static DROPS: AtomicU32 = AtomicU32::new(0);
+    serde_types! {
+        enum Guard { Idle, Empty {}, File(String), Nested { all: Vec<Guard>, by_id: BTreeMap<u8, Option<Guard>> } }
+    }
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            DROPS.fetch_add(1, Relaxed);
+        }
+    }
+    let value = Guard::Nested { all: vec![Guard::Idle], by_id: [(1, Some(Guard::File("a".into())))].into() };
+    assert_eq!((rejection::<Json, _>(&value), DROPS.load(Relaxed)), (None, 0));
 }
