@@ -111,7 +111,8 @@ fn measure(stem: String) -> Sheet {
 #[ignore = "needs valgrind: run `.ci/run instructions`"]
 fn instructions() {
     if let Ok(stem) = std::env::var(DUMPS) {
-        measure(stem).hold(&figures_path("instructions"));
+        measure(stem.clone()).hold(&figures_path("instructions"));
+        std::fs::write(Path::new(&stem).with_extension("done"), "").unwrap();
         return;
     }
 
@@ -125,4 +126,5 @@ fn instructions() {
         .status()
         .expect("valgrind is installed");
     assert!(status.success(), "the instructions differ, as printed above");
+    assert!(stem.with_extension("done").exists(), "the inner test did not run: was it renamed?");
 }

@@ -3,6 +3,8 @@
 //! A debug build cannot show that a loop is no longer inlined or vectorized. These tests therefore run the `aikv` that
 //! `RELEASE_AIKV` names under callgrind, and count the instructions of request execution: from command lookup to the
 //! encoded reply, without socket I/O and background threads.
+//!
+//! The server runs with `frozen_clock.c` preloaded, which keeps its timed work out of the count.
 
 use super::commands::{Bench, Target, borrowed};
 use super::figures_path;
@@ -11,25 +13,31 @@ use super::sheet::{Column, Sheet};
 use super::workloads::{self, Workload};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// The allowance covers the thread hand-off after a command that took over a millisecond, which depends on the machine.
-const COLUMNS: &[Column] = &[Column { name: "instructions", factor: 1.4, allowance: 16_000.0 }];
-const COUNTED_FUNCTION: &str = "aidb::server::session::execute::Executor::execute";
-/// Whether this function runs depends on the time since the previous request.
-const EXCLUDED_FUNCTION: &str = "aidb::server::commands::info::sources::Sampled*resample";
-/// Turns off jemalloc's timed work. It trims a thread's cache at most every 10 ms, which is rare in production but
-/// affects most requests under callgrind. One arena keeps the cost independent of which thread runs the request.
-const JEMALLOC_OPTIONS: &str = "tcache_gc_incr_bytes:1000000000000,dirty_decay_ms:-1,narenas:1,abort_conf:true";
+/// The allowance stays below 5% of a `GET`, so that even the cheapest rows cannot grow by 10%.
+const COLUMNS: &[Column] = &[Column { name: "instructions", factor: 1.05, allowance: 200.0 }];
+/// `Executor::execute` as it appears in a mangled symbol, in whichever crate or module.
+const COUNTED_FUNCTION: &str = "8Executor7execute";
+/// The standard library's slow path for formatting floats, which `INFO` takes or not depending on the resident size.
+const EXCLUDED_FROM_INFO: &str = "6dragon12format_exact";
+/// Gives jemalloc large thread caches that are never trimmed, because the cost of flushing and refilling them depends
+/// on what other threads have allocated. One arena keeps the cost independent of which thread runs the request.
+const JEMALLOC_OPTIONS: &str = "tcache_ncached_max:1-4096:2048,\
+    tcache_gc_incr_bytes:1000000000000,dirty_decay_ms:-1,narenas:1,abort_conf:true";
 /// Makes `memcpy` and `memset` use vector loops. Callgrind counts `rep movsb` once per byte, so one extra copy, such as
 /// a `realloc` that has to move, would outweigh the rest of the command.
 const GLIBC_TUNABLES: &str =
     "glibc.cpu.x86_rep_movsb_threshold=0x7fffffffffff:glibc.cpu.x86_rep_stosb_threshold=0x7fffffffffff";
 const STEPS: usize = 2;
-/// Each row is the cheapest of this many rounds, because timers and the allocator add work to some requests.
+/// Each row is the cheapest of this many rounds, because the allocator adds work to some requests.
 const ROUNDS: usize = 3;
+/// The engine's background threads can leave a memtable in a state that costs a few percent more. A workload with a
+/// row above its tolerance is therefore measured on up to this many servers. A regression shows on all of them.
+const SERVERS_MAX: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// The cost of these commands depends on the server's random seed.
 const RANDOMIZED: &[&str] = &["HRANDFIELD", "RANDOMKEY", "SPOP", "SRANDMEMBER", "ZRANDMEMBER"];
@@ -56,6 +64,44 @@ const MEASURED: &[(&str, &Workload, &[usize])] = &[
     ("keyspace", &workloads::KEYSPACE, &[300]),
 ];
 
+/// The binary to measure, and what callgrind needs to run it.
+struct Binary {
+    path: PathBuf,
+    symbols: String,
+    frozen_clock: PathBuf,
+    _dir: TempDir,
+}
+
+impl Binary {
+    fn prepare() -> Binary {
+        let path = std::env::var_os("RELEASE_AIKV").expect("RELEASE_AIKV is not set: run `.ci/run release-costs`");
+        let symbols = output_of(Command::new("nm").arg(&path));
+
+        let dir = tempfile::tempdir().unwrap();
+        let frozen_clock = dir.path().join("frozen_clock.so");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/costs/cost_table/frozen_clock.c");
+        output_of(Command::new("cc").args(["-O2", "-shared", "-fPIC", "-o"]).arg(&frozen_clock).arg(source));
+        Binary { path: path.into(), symbols, frozen_clock, _dir: dir }
+    }
+
+    /// Returns the only symbol of `function`, whatever its hash or codegen unit suffix. Closures do not match.
+    fn symbol(&self, function: &str) -> &str {
+        let is_match = |symbol: &&str| {
+            let Some((_, suffix)) = symbol.split_once(function) else { return false };
+            suffix.is_empty() || suffix.starts_with("17h") || suffix.starts_with(".llvm.")
+        };
+        let matches: Vec<_> = self.symbols.split_whitespace().filter(is_match).collect();
+        assert_eq!(matches.len(), 1, "was {function} renamed, inlined or stripped? It matches {matches:?}");
+        matches[0]
+    }
+}
+
+fn output_of(command: &mut Command) -> String {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
 struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {
@@ -69,6 +115,8 @@ impl Drop for KillOnDrop {
 struct Profiled {
     on_disk: bool,
     connection: BufReader<UnixStream>,
+    /// Polling uses its own connection, because the number of polls varies and would shift the session's random seed.
+    polling: BufReader<UnixStream>,
     reply: Vec<u8>,
     dumps: Dumps,
     _process: KillOnDrop,
@@ -76,38 +124,46 @@ struct Profiled {
 }
 
 impl Profiled {
-    fn start(on_disk: bool) -> Profiled {
-        let binary = std::env::var_os("RELEASE_AIKV").expect("RELEASE_AIKV is not set: run `.ci/run release-costs`");
+    fn start(binary: &Binary, on_disk: bool, excluded: Option<&str>) -> Profiled {
         let dir = tempfile::tempdir().unwrap();
         let stem = dir.path().join("count");
         let socket = dir.path().join("socket");
 
-        let mut command = callgrind(COUNTED_FUNCTION, &stem);
+        let mut command = callgrind(binary.symbol(COUNTED_FUNCTION), &stem);
+        command.args(excluded.map(|function| format!("--toggle-collect={}", binary.symbol(function))));
         command.env("_RJEM_MALLOC_CONF", JEMALLOC_OPTIONS).env("GLIBC_TUNABLES", GLIBC_TUNABLES);
-        command.arg(format!("--toggle-collect={EXCLUDED_FUNCTION}"));
-        command.arg(binary).args(["--engine", if on_disk { "aidb" } else { "memory" }]);
+        command.env("LD_PRELOAD", &binary.frozen_clock).arg("--demangle=no");
+        command.arg(&binary.path).args(["--engine", if on_disk { "aidb" } else { "memory" }]);
         command.args(["--port", "0", "--threads", "1", "--appendfsync", "no", "--scrub-every", "0"]);
         command.args(["--slowlog-log-slower-than", "-1", "--loglevel", "warning"]);
         command.arg("--unixsocket").arg(&socket).arg("--dir").arg(dir.path().join("data"));
         let mut process = KillOnDrop(command.stdout(Stdio::null()).spawn().expect("valgrind is installed"));
 
-        let stream = poll("the server's socket", || {
-            assert_eq!(process.0.try_wait().unwrap(), None, "the server exited");
-            UnixStream::connect(&socket).ok()
+        let [connection, polling] = [(); 2].map(|()| {
+            let stream = poll("the server's socket", || {
+                assert_eq!(process.0.try_wait().unwrap(), None, "the server exited");
+                UnixStream::connect(&socket).ok()
+            });
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+            BufReader::new(stream)
         });
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let connection = BufReader::new(stream);
         let dumps = Dumps::new(stem);
-        let mut server = Profiled { on_disk, connection, reply: Vec::new(), dumps, _process: process, _dir: dir };
+        let mut server =
+            Profiled { on_disk, connection, polling, reply: Vec::new(), dumps, _process: process, _dir: dir };
         server.wait_for_info("loading:0");
+
+        let stats = String::from_utf8_lossy(server.execute(&[b"INFO", b"commandstats"]));
+        assert!(stats.contains(",usec=0,"), "the server reads a clock that frozen_clock.c does not replace: {stats}");
         server
     }
 
     fn wait_for_info(&mut self, wanted: &str) {
+        std::mem::swap(&mut self.connection, &mut self.polling);
         poll(wanted, || {
             let info = String::from_utf8_lossy(self.execute(&[b"INFO", b"everything"]));
             info.lines().any(|line| line == wanted).then_some(())
         });
+        std::mem::swap(&mut self.connection, &mut self.polling);
     }
 
     /// Appends one RESP2 value to `self.reply`.
@@ -182,36 +238,88 @@ fn count(bench: &mut Bench<Profiled>, line: &str, writes: bool) -> u64 {
     least
 }
 
-fn measure(on_disk: bool) -> Sheet {
+/// Measures every line of a workload on a new server.
+fn measure(server: Profiled, name: &str, workload: &'static Workload, size: usize) -> Vec<(String, u64)> {
+    let mut bench = Bench::load(server, workload, size, 0);
+    let mut rows = Vec::new();
+    for (lines, writes) in [(workload.reads, false), (workload.writes, true)] {
+        for line in lines.iter().filter(|line| !RANDOMIZED.iter().any(|command| line.starts_with(command))) {
+            rows.push((format!("{name} {size}: {line}"), count(&mut bench, line, writes)));
+        }
+    }
+    rows
+}
+
+fn sheet_of(rows: &[(String, u64)]) -> Sheet {
     let mut sheet = Sheet::new(COLUMNS);
+    for (name, instructions) in rows {
+        sheet.add(name.clone(), &[*instructions as f64]);
+    }
+    sheet
+}
+
+/// Returns the lowest count of each row, calling `measure` again only while one exceeds its committed figure.
+fn cheapest(committed: &str, measure: impl Fn() -> Vec<(String, u64)>) -> Vec<(String, u64)> {
+    let mut rows = measure();
+    for _ in 1..SERVERS_MAX {
+        if !sheet_of(&rows).differences(committed).iter().any(|difference| difference.starts_with("HIGHER")) {
+            break;
+        }
+        for ((_, least), (_, instructions)) in rows.iter_mut().zip(measure()) {
+            *least = instructions.min(*least);
+        }
+    }
+    rows
+}
+
+fn check(on_disk: bool, figures: &Path) {
+    let binary = Binary::prepare();
+    let committed = std::fs::read_to_string(figures).unwrap_or_default();
+    let mut rows = Vec::new();
     for &(name, workload, sizes) in MEASURED {
         for &size in sizes {
-            let mut bench = Bench::load(Profiled::start(on_disk), workload, size, 0);
-            for (lines, writes) in [(workload.reads, false), (workload.writes, true)] {
-                for line in lines.iter().filter(|line| !RANDOMIZED.iter().any(|command| line.starts_with(command))) {
-                    sheet.add(format!("{name} {size}: {line}"), &[count(&mut bench, line, writes) as f64]);
-                }
-            }
+            rows.extend(cheapest(&committed, || {
+                measure(Profiled::start(&binary, on_disk, None), name, workload, size)
+            }));
         }
     }
 
-    let mut bench = Bench::load(Profiled::start(on_disk), &workloads::KEYSPACE, 300, 0);
+    let server = Profiled::start(&binary, on_disk, Some(EXCLUDED_FROM_INFO));
+    let mut bench = Bench::load(server, &workloads::KEYSPACE, 300, 0);
     for line in SERVER_COMMANDS {
-        sheet.add(format!("server: {line}"), &[count(&mut bench, line, false) as f64]);
+        rows.push((format!("server: {line}"), count(&mut bench, line, false)));
     }
-    sheet
+    sheet_of(&rows).hold(figures);
 }
 
 #[test]
 #[ignore = "needs valgrind and a release build: run `.ci/run release-costs`"]
 fn memory() {
-    measure(false).hold(&figures_path("release/memory"));
+    check(false, &figures_path("release/memory"));
 }
 
 #[test]
 #[ignore = "needs valgrind and a release build: run `.ci/run release-costs`"]
 fn disk() {
-    measure(true).hold(&figures_path("release/disk"));
+    check(true, &figures_path("release/disk"));
+}
+
+#[test]
+fn a_get_that_costs_a_tenth_more_fails() {
+    for file in ["release/memory", "release/disk"] {
+        let committed = std::fs::read_to_string(figures_path(file)).unwrap();
+        let mut sheet = Sheet::new(COLUMNS);
+        let mut gets = 0;
+        for (figure, name) in committed.lines().filter_map(|line| line.split_once(" | ")) {
+            let is_get = name.contains(": GET ");
+            gets += usize::from(is_get);
+            let figure: f64 = figure.trim().parse().unwrap();
+            sheet.add(name.to_owned(), &[if is_get { figure * 1.1 } else { figure }]);
+        }
+
+        assert!(gets > 0, "{file} has no GET");
+        assert_eq!(sheet.differences(&committed).len(), gets, "the tolerance hides a slower GET in {file}");
+    }
 }
 
 #[test]

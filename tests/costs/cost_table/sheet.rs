@@ -47,6 +47,9 @@ impl Sheet {
     /// Fails if the rows differ from those in the file `path`. Rewrites the file instead if the switch is set.
     pub(crate) fn hold(&self, path: &Path) {
         let committed = std::fs::read_to_string(path).unwrap_or_default();
+        if std::env::var_os("AIDB_COST_RATIOS").is_some_and(|value| value == "1") {
+            self.print_ratios(path, &committed);
+        }
         if std::env::var_os("AIDB_REWRITE_GOLDEN").is_some_and(|value| value == "1") {
             std::fs::write(path, self.rewritten(&committed)).expect("the file is written");
             return;
@@ -59,6 +62,19 @@ impl Sheet {
             path.display(),
             differences.join("\n")
         );
+    }
+
+    /// Prints each measured figure as a multiple of the committed one.
+    fn print_ratios(&self, path: &Path, committed: &str) {
+        let file = path.file_stem().unwrap_or_default().display();
+        let committed = self.parse(committed);
+        for (name, measured) in &self.rows {
+            let Some(before) = committed.get(name.as_str()) else { continue };
+            for ((column, before), now) in self.columns.iter().zip(before).zip(measured) {
+                let ratio = if now == before { 1.0 } else { now / before };
+                println!("ratio {ratio:.3} {file}: {name}: {} {before} -> {now}", column.name);
+            }
+        }
     }
 
     /// Describes each row that differs from the text of a file.
