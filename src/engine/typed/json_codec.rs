@@ -18,6 +18,10 @@ impl SerdeFormat for Json {
     const ADVICE: &str = "JSON cannot hold NaN, infinity, `Some(None)` or `Some(())`, and attributes such as `tag`, \
         `untagged`, `flatten` and `skip_serializing_if` can lose data; change the value or its type, or use \
         `Unchecked<Json>` to store it anyway";
+
+    fn feed<'de>(bytes: &'de [u8], seed: impl serde::de::DeserializeSeed<'de>) {
+        drop(seed.deserialize(&mut serde_json::Deserializer::from_slice(bytes)));
+    }
 }
 
 impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {

@@ -11,8 +11,8 @@
 //!
 //! The check knows a value only through serde, so it ignores fields that are never serialized. It cannot tell apart
 //! untagged variants that serialize identically if the enum is directly inside an `Option` or a `Box`, or under `tag` or
-//! `flatten`. It may deserialize and drop copies of a value, and placeholders for tuple elements, so use `Unchecked` if
-//! `Deserialize` or `Drop` has side effects. `docs/library/maps.md` has the details.
+//! `flatten`. It may deserialize and drop copies of a value, so use `Unchecked` if `Deserialize` or `Drop` has side
+//! effects. `docs/library/maps.md` has the details.
 
 mod catalog;
 mod codec;

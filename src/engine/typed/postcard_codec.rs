@@ -17,6 +17,10 @@ impl SerdeFormat for Postcard {
     const IS_HUMAN_READABLE: bool = false;
     const ADVICE: &str = "postcard does not support `tag`, `untagged`, `flatten`, `skip_serializing_if` or skipped \
         variants; change the type, use `Json`, or use `Unchecked<Postcard>` to store the value anyway";
+
+    fn feed<'de>(bytes: &'de [u8], seed: impl serde::de::DeserializeSeed<'de>) {
+        drop(seed.deserialize(&mut postcard::Deserializer::from_bytes(bytes)));
+    }
 }
 
 impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Postcard {

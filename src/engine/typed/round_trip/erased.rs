@@ -2,7 +2,7 @@
 #![expect(unsafe_code, reason = "`Any` needs `'static` and `discriminant` needs `Sized`, and serde promises neither")]
 
 use super::fingerprint::Fingerprint;
-use super::inspect::{Inspected, require};
+use super::inspect::{InspectError, Inspected, require};
 use super::scalar::Scalar;
 use serde::Serialize;
 use serde::de::DeserializeSeed;
@@ -10,33 +10,30 @@ use std::any::TypeId;
 use std::hash::{Hash, Hasher};
 use std::marker::PhantomData;
 
-/// Returns the ID that `T` would have if all its lifetimes were `'static`.
-#[inline(always)]
-pub(super) fn type_id<T: ?Sized>() -> TypeId {
-    trait Identify {
-        fn id(&self) -> TypeId
-        where
-            Self: 'static;
-    }
-    impl<T: ?Sized> Identify for PhantomData<T> {
-        #[inline(always)]
-        fn id(&self) -> TypeId
-        where
-            Self: 'static,
-        {
-            TypeId::of::<T>()
-        }
-    }
-    // SAFETY: only a lifetime changes, on an object that holds no data and whose method returns no reference.
-    unsafe { std::mem::transmute::<&dyn Identify, &(dyn Identify + 'static)>(&PhantomData::<T>) }.id()
+/// Returns another `S` if it is the seed that serde uses for a plain `Deserialize` type.
+pub(super) fn stateless_seed<'de, S: DeserializeSeed<'de>>() -> Option<S> {
+    // SAFETY: `S` is a `PhantomData`, which has no bytes and no invariant.
+    (typeid::of::<S>() == typeid::of::<PhantomData<S::Value>>()).then(|| unsafe { std::mem::zeroed() })
 }
 
 /// Returns a number that differs between the variants of an enum.
 pub(super) fn variant_id<T>(value: &T) -> u64 {
+    hash_bits(std::mem::discriminant(value))
+}
+
+/// Returns the bits of a value that hashes as a single integer.
+#[inline]
+pub(super) fn hash_bits(value: impl Hash) -> u64 {
     struct Bits(u64);
     impl Hasher for Bits {
+        #[inline]
         fn write(&mut self, bytes: &[u8]) {
             self.0 = bytes.iter().fold(self.0, |bits, byte| bits.rotate_left(8) ^ u64::from(*byte));
+        }
+
+        #[inline]
+        fn write_u64(&mut self, bits: u64) {
+            self.0 ^= bits;
         }
 
         fn finish(&self) -> u64 {
@@ -44,7 +41,7 @@ pub(super) fn variant_id<T>(value: &T) -> u64 {
         }
     }
     let mut bits = Bits(0);
-    std::mem::discriminant(value).hash(&mut bits);
+    value.hash(&mut bits);
     bits.finish()
 }
 
@@ -63,32 +60,29 @@ type Pointer = *const ();
 type Callback<'a> = &'a dyn Fn(Pointer) -> Inspected;
 
 impl TypeHandle {
+    /// `S` must be the seed for a `DeserializeOwned` type, or for a field or element of one.
     pub(super) fn new<'de, S: DeserializeSeed<'de>>() -> TypeHandle {
         TypeHandle {
-            id: type_id::<S::Value>(),
-            reference_id: type_id::<&S::Value>(),
+            id: typeid::of::<S::Value>(),
+            reference_id: typeid::of::<&S::Value>(),
             // SAFETY: the caller passes an `S::Value`, whose lifetimes do not affect its discriminant.
             variant_id: |value| variant_id(unsafe { &*value.cast::<S::Value>() }),
             deserialize: |scalar, callback| {
-                require(type_id::<S>() == type_id::<PhantomData<S::Value>>())?;
-                // SAFETY: `S` is a `PhantomData`.
-                let seed: S = unsafe { std::mem::zeroed() };
+                let seed = stateless_seed::<S>().ok_or(InspectError)?;
+                // SAFETY: only a lifetime changes. As part of a `DeserializeOwned` type, `S` accepts input of any
+                // lifetime, and its value cannot borrow from it. The seed has no state that could keep the input.
+                let scalar = unsafe { std::mem::transmute::<&mut Scalar<'_>, &mut Scalar<'de>>(scalar) };
                 let value = seed.deserialize(scalar)?;
                 callback((&raw const value).cast())
             },
         }
     }
 
-    #[inline(always)]
-    pub(super) fn is<T: ?Sized>(&self) -> bool {
-        self.id == type_id::<T>()
-    }
-
     /// Fails unless `T` is the type or a reference to it.
     #[inline(always)]
     fn is_reference<T: ?Sized>(&self) -> Inspected<bool> {
-        let is_reference = self.reference_id == type_id::<T>();
-        require(is_reference || self.is::<T>()).map(|()| is_reference)
+        let is_reference = self.reference_id == typeid::of::<T>();
+        require(is_reference || self.id == typeid::of::<T>()).map(|()| is_reference)
     }
 
     pub(super) fn variant_id<T: ?Sized>(&self, value: &T) -> Inspected<u64> {
@@ -107,7 +101,7 @@ impl TypeHandle {
         (self.deserialize)(scalar, &|value| {
             let pointer = if is_reference { (&raw const value).cast() } else { value };
             // SAFETY: `pointer` points to a `T`, which is `Sized`, so `&T` is thin. The value borrows nothing, because
-            // `Scalar` lends nothing. If `T` is a reference, its `Serialize` only forwards to the value.
+            // its type is owned. If `T` is a reference, its `Serialize` only forwards to the value.
             let copy = unsafe { std::mem::transmute_copy::<Pointer, &T>(&pointer) };
             require(fingerprint(copy)? == fingerprint(original)?)
         })

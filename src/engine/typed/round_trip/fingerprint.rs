@@ -4,7 +4,6 @@
 //! order within sequences and maps, because hash tables do not keep it and no format changes it. The [`Schema`] adds
 //! two hints: which variant an untagged enum has, and that order does count in a field that `deserialize_with` reads.
 
-use super::erased::type_id;
 use super::inspect::{Inspected, Inspector, NodeData, NodeKind, inspect};
 use super::known_types::{LISTS, is_one_of};
 use super::schema::{Schema, SchemaKind};
@@ -19,6 +18,8 @@ pub(super) struct Fingerprint {
     content: u64,
     /// Covers only how many nodes of each kind there are.
     pub(super) structure: u64,
+    /// True if the value uses a part of the schema that is still unknown, so that hints may be missing.
+    pub(super) needs_trace: bool,
 }
 
 impl Fingerprint {
@@ -51,13 +52,15 @@ struct NodeHasher {
 impl NodeHasher {
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn new<T: ?Sized>(value: &T, hints: Hints, is_human_readable: bool) -> NodeHasher {
-        let hints = hints.filter(|schema| schema.has_hints);
+        let hints = hints.filter(|schema| !schema.is_plain());
         let mut hasher = NodeHasher { hints, is_human_readable, ..NodeHasher::default() };
-        match hints {
-            Some(Schema { kind: SchemaKind::Untagged, handle: Some(handle), .. }) => {
-                hasher.untagged_variant = handle.variant_id(value).unwrap_or(0);
+        let Some(schema) = hints else { return hasher };
+        match (schema.kind(), schema.handle.get()) {
+            (None, _) => hasher.fingerprint.needs_trace = true,
+            (Some(SchemaKind::Untagged), Some(handle)) => {
+                hasher.untagged_variant = handle.variant_id(value).unwrap_or(0)
             }
-            Some(Schema { kind: SchemaKind::DeserializeWith, .. }) => hasher.is_ordered = keeps_order(type_name::<T>()),
+            (Some(SchemaKind::DeserializeWith), _) => hasher.is_ordered = keeps_order(type_name::<T>()),
             _ => {}
         }
         hasher
@@ -72,12 +75,15 @@ impl NodeHasher {
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn add<T: ?Sized>(&mut self, field: &str, child: Fingerprint) {
-        let Fingerprint { content, structure } = &mut self.fingerprint;
+        let Fingerprint { content, structure, needs_trace } = &mut self.fingerprint;
+        *needs_trace |= child.needs_trace;
         *structure = structure.wrapping_add(child.structure);
         match (self.kind, self.key.take()) {
             (NodeKind::Sequence, _) if !self.is_ordered => *content = content.wrapping_add(scatter(child.content)),
             // Under `flatten`, only its type tells the name of a field from an equal key of a map.
-            (NodeKind::Map, None) => self.key = Some(child.content ^ u64::from(type_id::<T>() == type_id::<str>())),
+            (NodeKind::Map, None) => {
+                self.key = Some(child.content ^ u64::from(typeid::of::<T>() == typeid::of::<str>()))
+            }
             (NodeKind::Map, Some(key)) => *content = content.wrapping_add(mix(key, child.content)),
             _ => *content = mix(*content ^ hash64(field.as_bytes(), 0), child.content),
         }
@@ -102,11 +108,13 @@ impl Inspector for NodeHasher {
             NodeData::TypeName(name) => hash64(name.as_bytes(), 0),
             NodeData::Variant { type_name, index, name } => {
                 self.hints = self.hints.and_then(|schema| schema.child(index as usize, name));
+                self.fingerprint.needs_trace |= self.hints.is_some_and(|variant| variant.kind().is_none());
                 mix(hash64(type_name.as_bytes(), 0), index.into())
             }
         };
         let structure = scatter(kind as u64);
-        self.fingerprint = Fingerprint { content: mix(structure, data) ^ self.untagged_variant, structure };
+        self.fingerprint =
+            Fingerprint { content: mix(structure, data) ^ self.untagged_variant, structure, ..self.fingerprint };
         self.kind = kind;
         Ok(())
     }

@@ -11,40 +11,31 @@ pub(super) const TUPLES: Names = &["(", "["];
 pub(super) const JSON_TREES: Names = &["serde_json::value::Value", "serde_json::map::Map<"];
 const POINTERS: Names = &["alloc::boxed::Box<", "alloc::sync::Arc<", "alloc::rc::Rc<"];
 
-/// Input from which a placeholder value can be deserialized.
-pub(super) enum Sample {
-    Bool,
-    Number,
-    Numbers(usize),
-    Text(&'static str),
+const LOSSLESS: &[Names] = &[
+    &["bool", "char", "u8", "u16", "u32", "u64", "u128", "usize", "i8", "i16", "i32", "i64", "i128", "isize"],
+    &["str", "alloc::string::String", "alloc::borrow::Cow<'_, str>", "std::path::PathBuf"],
+    &["bytes::bytes::Bytes", "serde_bytes::bytebuf::ByteBuf", "uuid::Uuid"],
+    &["core::net::ip_addr::IpAddr", "core::net::ip_addr::Ipv4Addr", "core::net::ip_addr::Ipv6Addr"],
+    &["core::time::Duration", "std::time::SystemTime", "time::date::Date", "time::offset_date_time::OffsetDateTime"],
+    &["chrono::datetime::DateTime<chrono::offset::utc::Utc>"],
+    &["chrono::naive::datetime::NaiveDateTime", "chrono::naive::date::NaiveDate"],
+];
+
+/// Returns true if every value of the type that can be encoded also reads back, and none is written as `null`.
+pub(super) fn is_lossless(type_name: &str) -> bool {
+    let name = argument_of("core::num::nonzero::NonZero<", type_name).unwrap_or(type_name);
+    LOSSLESS.iter().any(|names| names.contains(&name))
 }
 
-/// Returns a sample if every value of the type that can be encoded also reads back, and none is written as `null`.
-pub(super) fn lossless(type_name: &str) -> Option<Sample> {
-    Some(match argument_of("core::num::nonzero::NonZero<", type_name).unwrap_or(type_name) {
-        "bool" => Sample::Bool,
-        "u8" | "u16" | "u32" | "u64" | "u128" | "usize" => Sample::Number,
-        "i8" | "i16" | "i32" | "i64" | "i128" | "isize" => Sample::Number,
-        "char" => Sample::Text("\0"),
-        "str" | "alloc::string::String" | "alloc::borrow::Cow<'_, str>" | "std::path::PathBuf" => Sample::Text(""),
-        "bytes::bytes::Bytes" | "serde_bytes::bytebuf::ByteBuf" => Sample::Text(""),
-        "core::time::Duration" | "std::time::SystemTime" | "time::date::Date" => Sample::Numbers(2),
-        "core::net::ip_addr::IpAddr" | "core::net::ip_addr::Ipv4Addr" => Sample::Text("0.0.0.0"),
-        "core::net::ip_addr::Ipv6Addr" => Sample::Text("::"),
-        "uuid::Uuid" => Sample::Text("00000000000000000000000000000000"),
-        "chrono::datetime::DateTime<chrono::offset::utc::Utc>" => Sample::Text("1970-01-01T00:00:00Z"),
-        "chrono::naive::datetime::NaiveDateTime" => Sample::Text("1970-01-01T00:00:00"),
-        "chrono::naive::date::NaiveDate" => Sample::Text("1970-01-01"),
-        "time::offset_date_time::OffsetDateTime" => Sample::Numbers(9),
-        _ => return None,
-    })
+pub(super) fn option_content(type_name: &str) -> Option<&str> {
+    argument_of("core::option::Option<", type_name)
 }
 
 pub(super) fn is_one_of(type_name: &str, prefixes: Names) -> bool {
     prefixes.iter().any(|prefix| type_name.starts_with(prefix))
 }
 
-pub(super) fn argument_of<'a>(prefix: &str, type_name: &'a str) -> Option<&'a str> {
+fn argument_of<'a>(prefix: &str, type_name: &'a str) -> Option<&'a str> {
     type_name.strip_prefix(prefix)?.strip_suffix('>')
 }
 

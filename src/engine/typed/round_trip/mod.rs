@@ -5,7 +5,8 @@
 //!
 //! Decoding costs several times as much as encoding, and most types do not need it. The parts of a type with derived
 //! or [well-known](known_types) `Deserialize` implementations have a [`Schema`], and a value that matches the schema is
-//! known to read back. The schema never rejects a value: whatever does not match is decoded and compared.
+//! known to read back. The schema never rejects a value: whatever does not match is decoded and compared. It starts
+//! empty, and grows by [tracing](mod@trace) the first value that uses each part of the type.
 //!
 //! **Invariant:** a value is accepted if and only if it reads back equal, as far as its `Serialize` implementation
 //! reveals. **Checked by** `the_data_model_round_trips_or_is_rejected` and `attributes_round_trip_or_are_rejected`.
@@ -14,6 +15,7 @@ mod erased;
 mod fingerprint;
 mod inspect;
 mod known_types;
+mod matcher;
 mod scalar;
 mod schema;
 #[cfg(all(test, feature = "serde-json", feature = "postcard"))]
@@ -24,7 +26,7 @@ use super::{Codec, CodecError};
 use fingerprint::{Fingerprint, Outline};
 use schema::Schema;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, DeserializeSeed};
 use std::fmt::Display;
 use std::marker::PhantomData;
 
@@ -43,6 +45,9 @@ pub(super) trait SerdeFormat {
     const IS_HUMAN_READABLE: bool;
     /// The usual causes of a rejection, and the remedy.
     const ADVICE: &str;
+
+    /// Runs `seed` on the format's deserializer, and discards the result.
+    fn feed<'de>(bytes: &'de [u8], seed: impl DeserializeSeed<'de>);
 }
 
 /// Appends the encoding of `value` to `out`, and fails unless it reads back unchanged.
@@ -55,15 +60,23 @@ where
 {
     let start = out.len();
     Unchecked::<F>::encode(value, out)?;
-    let schema = trace::schema_of::<V>();
+    let schema = Schema::of(typeid::of::<V>(), F::IS_HUMAN_READABLE);
     if schema.matches::<F>(value) {
         return Ok(());
     }
 
+    let fingerprint = |value: &V| Fingerprint::of(value, Some(schema), F::IS_HUMAN_READABLE);
+    let mut written = fingerprint(value)?;
+    if written.needs_trace {
+        trace::trace::<V, F>(schema, &out[start..]);
+        if schema.matches::<F>(value) {
+            return Ok(());
+        }
+        written = fingerprint(value)?;
+    }
+
     let copy = Unchecked::<F>::decode(&out[start..]).map_err(|cause| unreadable(&cause, F::ADVICE))?;
-    let read =
-        Fingerprint::of(&copy, Some(schema), F::IS_HUMAN_READABLE).map_err(|cause| unreadable(&cause, F::ADVICE))?;
-    if read == Fingerprint::of(value, Some(schema), F::IS_HUMAN_READABLE)? {
+    if written == fingerprint(&copy).map_err(|cause| unreadable(&cause, F::ADVICE))? {
         schema.learn_from::<F>(value);
         return Ok(());
     }

@@ -1,21 +1,26 @@
 //! Checks an opaque field that is stored as one integer or string, such as an ID or a URL, without decoding the rest.
 //!
 //! The scalar is passed straight to the field's `Deserialize`, through the visitor method that the format would call.
+//! This happens only if tracing saw the type ask for exactly this kind of scalar, so that its request cannot fail.
 
 use super::erased::TypeHandle;
 use super::inspect::{InspectError, Inspected, Inspector, NodeData, NodeKind, inspect, require, stop};
+use super::schema::{Schema, SchemaKind};
 use serde::de::Visitor;
 use serde::{Deserializer, Serialize};
 
 /// Succeeds if `value` is a scalar, possibly inside newtypes and options, and reads back unchanged.
 #[inline(never)]
-pub(super) fn replay<T: Serialize + ?Sized>(value: &T, handle: &TypeHandle, is_human_readable: bool) -> Inspected {
-    inspect(value, &mut Replayer { value, handle, options: 0, is_human_readable })
+pub(super) fn replay<T: Serialize + ?Sized>(value: &T, schema: &Schema, is_human_readable: bool) -> Inspected {
+    let handle = schema.handle.get().ok_or(InspectError)?;
+    inspect(value, &mut Replayer { value, handle, schema, options: 0, is_human_readable })
 }
 
 struct Replayer<'a, T: ?Sized> {
     value: &'a T,
     handle: &'a TypeHandle,
+    /// What the type asks for inside the options seen so far.
+    schema: &'a Schema,
     options: usize,
     is_human_readable: bool,
 }
@@ -27,11 +32,17 @@ impl<T: Serialize + ?Sized> Inspector for Replayer<'_, T> {
 
     #[inline]
     fn node(&mut self, kind: NodeKind, data: NodeData<'_>) -> Inspected {
-        let Replayer { value, handle, options, is_human_readable } = *self;
+        let Replayer { value, handle, schema, options, is_human_readable } = *self;
         match (kind, data) {
-            (NodeKind::Some, _) => self.options += 1,
+            (NodeKind::Some, _) => {
+                require(matches!(schema.kind(), Some(SchemaKind::Node(NodeKind::Some) | SchemaKind::OpaqueOption)))?;
+                self.schema = schema.children().first().ok_or(InspectError)?;
+                self.options += 1;
+            }
             (NodeKind::Newtype, NodeData::TypeName(_)) => {}
-            (_, NodeData::Integer(_) | NodeData::Text(_) | NodeData::Bytes(_)) => {
+            // JSON stores bytes as an array.
+            (NodeKind::Bytes, _) if is_human_readable => return stop(),
+            _ if schema.kind() == Some(SchemaKind::OpaqueScalar(kind)) => {
                 let mut scalar = Scalar { kind, data, options, is_human_readable, is_consumed: false };
                 handle.reads_back(&mut scalar, value)?;
                 require(scalar.is_consumed)?;
@@ -56,9 +67,9 @@ pub(super) struct Scalar<'a> {
     is_consumed: bool,
 }
 
-impl Scalar<'_> {
+impl<'a> Scalar<'a> {
     #[inline]
-    fn consume(&mut self, kind: NodeKind) -> Inspected<NodeData<'_>> {
+    fn consume(&mut self, kind: NodeKind) -> Inspected<NodeData<'a>> {
         self.is_consumed = self.kind == kind && self.options == 0;
         require(self.is_consumed).map(|()| self.data)
     }
@@ -77,7 +88,7 @@ macro_rules! integers {
     )*};
 }
 
-impl<'de> Deserializer<'de> for &mut Scalar<'_> {
+impl<'de> Deserializer<'de> for &mut Scalar<'de> {
     type Error = InspectError;
 
     integers! {
@@ -102,7 +113,10 @@ impl<'de> Deserializer<'de> for &mut Scalar<'_> {
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Inspected<V::Value> {
         let NodeData::Text(text) = self.consume(NodeKind::String)? else { return stop() };
-        visitor.visit_str(text)
+        // JSON cannot lend a string that it has to unescape. Without an early exit, the search is vectorized.
+        let is_escaped = self.is_human_readable
+            && text.bytes().fold(false, |found, byte| found | matches!(byte, ..b' ' | b'"' | b'\\'));
+        if is_escaped { visitor.visit_str(text) } else { visitor.visit_borrowed_str(text) }
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Inspected<V::Value> {
@@ -110,10 +124,8 @@ impl<'de> Deserializer<'de> for &mut Scalar<'_> {
     }
 
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Inspected<V::Value> {
-        // JSON stores bytes as an array.
-        require(!self.is_human_readable)?;
         let NodeData::Bytes(bytes) = self.consume(NodeKind::Bytes)? else { return stop() };
-        visitor.visit_bytes(bytes)
+        visitor.visit_borrowed_bytes(bytes)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Inspected<V::Value> {

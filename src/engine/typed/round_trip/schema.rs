@@ -1,102 +1,134 @@
-//! [`Schema`]: the input that a type is known to deserialize without loss, and the test of a value against it.
+//! [`Schema`]: what is known so far about the input that a type deserializes without loss.
 //!
-//! Every field and variant must have the name, position and type that the deserializer expects. For JSON, floats must
-//! also be finite, the nesting shallow, and the content of `Some` not written as `null`.
+//! There is one schema per type and format, which all threads share and [tracing](super::trace) fills in. Each fact is
+//! set once and holds for every value, and a missing fact only causes a decode, so readers need no lock.
 
-use super::SerdeFormat;
-use super::erased::{TypeHandle, type_id};
-use super::inspect::{InspectError, Inspected, Inspector, NodeData, NodeKind, inspect, require, stop};
-use super::scalar;
-use serde::Serialize;
+use super::erased::{TypeHandle, hash_bits};
+use super::inspect::NodeKind;
+use super::known_types::{self, JSON_TREES, LISTS, MAPS, SETS, TUPLES, is_one_of};
+use serde::de::DeserializeSeed;
 use std::any::TypeId;
-use std::marker::PhantomData;
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// `serde_json` parses 127 levels. A visited node adds at most two, and the unvisited ones below it 25 in all.
-const JSON_DEPTH_MAX: u8 = 50;
+/// The deepest nesting of collections that is accepted without a visit.
+const UNVISITED_DEPTH_MAX: usize = 24;
+const BUCKETS: usize = 256;
+
+/// An insert-only hash table.
+static SCHEMAS: [[OnceLock<Box<CachedSchema>>; BUCKETS]; 2] = [const { [const { OnceLock::new() }; BUCKETS] }; 2];
+
+struct CachedSchema {
+    id: TypeId,
+    schema: Schema,
+    next: OnceLock<Box<CachedSchema>>,
+}
 
 /// What a type asks its deserializer for.
-#[derive(Clone, Copy, Default, PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) enum SchemaKind {
-    /// Handled by code whose result may depend on the data. Only a [scalar] that reads back matches.
-    #[default]
+    /// Handled by code whose result may depend on the data. No value matches.
     Opaque,
+    /// Opaque code that asks for a [scalar](super::scalar) of this kind.
+    OpaqueScalar(NodeKind),
+    /// Opaque code that asks for an option, which may hold a scalar.
+    OpaqueOption,
     /// A field with `deserialize_with`. No value matches.
     DeserializeWith,
     /// An untagged enum. No value matches.
     Untagged,
     /// A `serde_json::Value`.
     JsonTree,
-    /// The same as `ancestor`.
-    Recursive,
     /// One of the variants in `children`.
     Enum,
+    /// A set or map, which merges equal keys.
+    Keyed(NodeKind),
     /// A node of this kind, where `Some` stands for any option.
     Node(NodeKind),
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct SchemaShape {
+    pub(super) kind: SchemaKind,
+    /// All uses of a derived type share its children, so a recursive type forms a cycle.
+    pub(super) children: &'static [Schema],
+}
+
+impl SchemaShape {
+    pub(super) fn new(kind: SchemaKind, children: usize) -> SchemaShape {
+        SchemaShape { kind, children: Box::leak((0..children).map(|_| Schema::default()).collect()) }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Schema {
-    pub(super) kind: SchemaKind,
-    /// True for types such as `String` and `Vec<u8>`, whose values all match, whatever `kind` says.
-    pub(super) always_matches: bool,
-    /// The same for postcard, which also stores every float and option.
-    pub(super) always_matches_postcard: bool,
     /// The name of the field or variant, if this is one.
     pub(super) name: &'static str,
     pub(super) aliases: Vec<&'static str>,
-    /// Equal for the names of one field or variant.
-    pub(super) member_id: Option<u64>,
+    /// Identifies the field or variant among its siblings.
+    pub(super) member_id: u64,
     /// Missing for variants and for the content of an option.
-    pub(super) handle: Option<TypeHandle>,
-    /// The name of the type, without any `Box` or `Arc` around it.
-    pub(super) type_name: &'static str,
-    /// The ID of that inner type, if its `Deserialize` is derived.
-    pub(super) derived_id: Option<TypeId>,
-    pub(super) children: Vec<Schema>,
-    pub(super) ancestor: OnceLock<&'static Schema>,
+    pub(super) handle: OnceLock<TypeHandle>,
+    /// Missing until a value has used this part of the type.
+    pub(super) shape: OnceLock<SchemaShape>,
     /// Set once a value that omitted this field has read back from JSON, which shows that its default is omitted too.
     pub(super) may_be_omitted: OnceLock<()>,
-    pub(super) keys_may_collide: bool,
-    /// False if no node in this subtree is `Untagged` or `DeserializeWith`, the kinds that refine a fingerprint.
-    pub(super) has_hints: bool,
-    pub(super) is_traced: bool,
+    /// A hash of the type in `handle`, or zero. Every field of every value is tested against it, with a single load.
+    type_hash: AtomicU64,
+    always_matches: AtomicBool,
+    is_plain: AtomicBool,
 }
 
 impl Schema {
-    /// Returns true if `value` is certain to read back unchanged.
     #[inline]
-    pub(super) fn matches<F: SerdeFormat>(&self, value: &impl Serialize) -> bool {
-        self.needs_no_visit::<F>() || self.visit::<F, _>(value, Context::default()).is_ok()
-    }
-
-    #[inline]
-    fn needs_no_visit<F: SerdeFormat>(&self) -> bool {
-        if F::IS_HUMAN_READABLE { self.always_matches } else { self.always_matches_postcard }
-    }
-
-    /// Remembers the fields that `value` omits. It must have read back unchanged.
-    pub(super) fn learn_from<F: SerdeFormat>(&self, value: &impl Serialize) {
-        if F::IS_HUMAN_READABLE {
-            drop(self.visit::<F, _>(value, Context { is_verified: true, ..Context::default() }));
+    pub(super) fn of(id: TypeId, is_human_readable: bool) -> &'static Schema {
+        let mut slot = &SCHEMAS[usize::from(is_human_readable)][hash_bits(id) as usize % BUCKETS];
+        loop {
+            let entry =
+                slot.get_or_init(|| Box::new(CachedSchema { id, schema: Schema::default(), next: OnceLock::new() }));
+            if entry.id == id {
+                return &entry.schema;
+            }
+            slot = &entry.next;
         }
     }
 
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn visit<F: SerdeFormat, T: Serialize + ?Sized>(&self, value: &T, context: Context) -> Inspected {
-        let (schema, format) = (self.resolved(), PhantomData::<F>);
-        let mut matcher = Matcher { schema, remaining: &[], repeated: &[], context, format };
-        inspect(value, &mut matcher)?;
-        require(matcher.remaining.is_empty())
+    pub(super) fn member(name: &'static str, member_id: u64) -> Schema {
+        Schema { name, member_id, ..Schema::default() }
     }
 
     #[inline]
-    fn resolved(&self) -> &Schema {
-        if self.kind == SchemaKind::Recursive { self.ancestor.get().map_or(self, |schema| schema) } else { self }
+    pub(super) fn kind(&self) -> Option<SchemaKind> {
+        self.shape.get().map(|shape| shape.kind)
+    }
+
+    #[inline]
+    pub(super) fn children(&self) -> &'static [Schema] {
+        self.shape.get().map_or(&[], |shape| shape.children)
+    }
+
+    /// True for types such as `String` and `Vec<u8>`, whose values all match, whatever their kind says.
+    #[inline]
+    pub(super) fn always_matches(&self) -> bool {
+        self.always_matches.load(Acquire)
+    }
+
+    /// True if this subtree is fully traced, and has no `Untagged` or `DeserializeWith` node to refine a fingerprint.
+    #[inline]
+    pub(super) fn is_plain(&self) -> bool {
+        self.is_plain.load(Acquire)
+    }
+
+    /// False if keys of this set or map could become equal, as compound keys do by losing a skipped field.
+    pub(super) fn keeps_keys_distinct(&self) -> bool {
+        self.children().first().is_some_and(|key| {
+            key.always_matches() || key.kind() == Some(SchemaKind::Node(NodeKind::Newtype)) && key.keeps_keys_distinct()
+        })
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn has_name(&self, name: &str) -> bool {
+    pub(super) fn has_name(&self, name: &str) -> bool {
         name == self.name || self.has_alias(name)
     }
 
@@ -106,122 +138,65 @@ impl Schema {
     }
 
     /// Finds a field, variant or element, which is at `position` unless something before it was skipped.
-    pub(super) fn child(&self, position: usize, name: &str) -> Option<&Schema> {
-        let child = match self.kind {
-            SchemaKind::Node(NodeKind::Sequence) => self.children.first(),
-            SchemaKind::Node(NodeKind::Map) => self.children.get(position % 2),
-            _ => self.children.iter().skip(position).chain(&self.children).find(|child| child.has_name(name)),
-        };
-        child.map(Schema::resolved)
-    }
-}
-
-#[cfg_attr(not(debug_assertions), inline(always))]
-fn is_lossless_primitive<F: SerdeFormat, T: ?Sized>() -> bool {
-    macro_rules! is {
-        ($($type:ty),+) => { $(type_id::<T>() == TypeId::of::<$type>())||+ };
-    }
-    is!(bool, u8, u16, u32, u64, i32, i64, String) || !F::IS_HUMAN_READABLE && is!(f32, f64)
-}
-
-/// What a node inherits from its parent. Only JSON needs it.
-#[derive(Clone, Copy, Default)]
-struct Context {
-    depth: u8,
-    is_inside_some: bool,
-    is_verified: bool,
-}
-
-struct Matcher<'a, F> {
-    schema: &'a Schema,
-    /// The children that must still follow.
-    remaining: &'a [Schema],
-    /// The children that may then follow any number of times.
-    repeated: &'a [Schema],
-    context: Context,
-    format: PhantomData<F>,
-}
-
-impl Context {
-    /// Fails if JSON cannot hold the node here, and otherwise becomes the context of its children.
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn enter(&mut self, kind: NodeKind, data: NodeData<'_>) -> Inspected {
-        match (kind, data) {
-            (_, NodeData::Float(float)) => require(float.is_finite())?,
-            // Some features of `serde_json` reserve these keys.
-            (_, NodeData::Text(text)) => require(!text.starts_with("$serde_json::"))?,
-            (_, NodeData::Variant { .. }) => self.is_inside_some = false,
-            (NodeKind::None | NodeKind::Unit, _) => require(!self.is_inside_some)?,
-            (NodeKind::Newtype, _) => {}
-            _ => self.is_inside_some = kind == NodeKind::Some,
-        }
-        self.depth += 1;
-        require(self.depth <= JSON_DEPTH_MAX)
-    }
-}
-
-// Inlining turns the kinds, names and type IDs into constants, which are compared without a call. In a debug
-// build it would only enlarge the stack frames of recursive types.
-impl<F: SerdeFormat> Inspector for Matcher<'_, F> {
-    fn is_human_readable(&self) -> bool {
-        F::IS_HUMAN_READABLE
-    }
-
-    #[cfg_attr(not(debug_assertions), inline(always))]
-    fn node(&mut self, kind: NodeKind, data: NodeData<'_>) -> Inspected {
-        let mut schema = self.schema;
-        if F::IS_HUMAN_READABLE {
-            self.context.enter(kind, data)?;
-            if kind != NodeKind::Struct && schema.kind == SchemaKind::JsonTree {
-                self.repeated = std::slice::from_ref(schema);
-                return Ok(());
-            }
-        }
-        if let NodeData::Variant { index, name, .. } = data {
-            require(schema.kind == SchemaKind::Enum)?;
-            schema = schema.children.get(index as usize).ok_or(InspectError)?;
-            require(schema.has_name(name))?;
-        }
-
+    pub(super) fn child(&self, position: usize, name: &str) -> Option<&'static Schema> {
+        let SchemaShape { kind, children } = *self.shape.get()?;
         match kind {
-            NodeKind::None => return require(schema.kind == SchemaKind::Node(NodeKind::Some)),
-            NodeKind::Sequence | NodeKind::Map if schema.keys_may_collide => return stop(),
-            NodeKind::Some | NodeKind::Sequence | NodeKind::Map => self.repeated = &schema.children,
-            _ => self.remaining = &schema.children,
+            SchemaKind::Keyed(NodeKind::Map) => children.get(position % 2),
+            SchemaKind::Keyed(_) | SchemaKind::Node(NodeKind::Sequence) => children.first(),
+            _ => children.iter().skip(position).chain(children).find(|child| child.has_name(name)),
         }
-        require(schema.kind == SchemaKind::Node(kind))
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn child<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Inspected {
-        // Only standard containers repeat, and their own type fixes that of their elements.
-        let is_element = field.is_empty() && !self.repeated.is_empty();
-        if is_element && self.remaining.is_empty() {
-            self.remaining = self.repeated;
-        }
-        let schema = self.remaining.split_off_first().ok_or(InspectError)?;
-        require(is_element || schema.has_name(field) && schema.handle.as_ref().is_some_and(TypeHandle::is::<T>))?;
-
-        // The first test is a constant, which removes the rest of the code for most fields.
-        if is_lossless_primitive::<F, T>()
-            || schema.needs_no_visit::<F>()
-            || schema.visit::<F, T>(value, self.context).is_ok()
-        {
-            return Ok(());
-        }
-
-        // Tracing does not finish a type that panics on an error, which replay would also cause.
-        require(schema.is_traced)?;
-        scalar::replay(value, schema.handle.as_ref().ok_or(InspectError)?, F::IS_HUMAN_READABLE)
+    pub(super) fn has_type<T: ?Sized>(&self) -> bool {
+        self.type_hash.load(Relaxed) == hash_bits(typeid::of::<T>())
     }
 
-    #[inline]
-    fn omitted(&mut self, field: &'static str) -> Inspected {
-        let schema = self.remaining.split_off_first().ok_or(InspectError)?;
-        require(F::IS_HUMAN_READABLE && schema.has_name(field))?;
-        if self.context.is_verified {
-            schema.may_be_omitted.get_or_init(|| ());
+    pub(super) fn record_type<'de, S: DeserializeSeed<'de>>(&self) {
+        self.handle.get_or_init(|| {
+            self.type_hash.store(hash_bits(typeid::of::<S::Value>()), Relaxed);
+            TypeHandle::new::<S>()
+        });
+    }
+
+    /// Sets the shape, unless it is already known.
+    pub(super) fn record(&self, kind: SchemaKind, children: usize) {
+        self.shape.get_or_init(|| SchemaShape::new(kind, children));
+    }
+
+    /// Records what the name of the type alone reveals.
+    pub(super) fn classify(&self, type_name: &str, is_human_readable: bool) {
+        let kind = match type_name {
+            _ if self.kind().is_some() => return,
+            "f32" => SchemaKind::Node(NodeKind::F32),
+            "f64" => SchemaKind::Node(NodeKind::F64),
+            "()" => SchemaKind::Node(NodeKind::Unit),
+            _ if known_types::is_lossless(type_name) => SchemaKind::Opaque,
+            _ if is_one_of(type_name, JSON_TREES) => SchemaKind::JsonTree,
+            _ if type_name.contains("__DeserializeWith") => SchemaKind::DeserializeWith,
+            _ => return,
+        };
+        self.record(kind, 0);
+        self.summarize(type_name, is_human_readable);
+    }
+
+    /// Derives the properties that depend on the children.
+    pub(super) fn summarize(&self, type_name: &str, is_human_readable: bool) {
+        let Some(&SchemaShape { kind, children }) = self.shape.get() else { return };
+        let is_lossless = match kind {
+            SchemaKind::Untagged | SchemaKind::DeserializeWith => return,
+            SchemaKind::Node(NodeKind::F32 | NodeKind::F64 | NodeKind::Some) => !is_human_readable,
+            _ if children.is_empty() => known_types::is_lossless(type_name),
+            _ => [LISTS, SETS, MAPS, TUPLES].into_iter().any(|names| is_one_of(type_name, names)),
+        };
+        if is_lossless
+            && children.iter().all(Schema::always_matches)
+            && type_name.matches(['<', '[', '(']).count() <= UNVISITED_DEPTH_MAX
+        {
+            self.always_matches.store(true, Release);
         }
-        require(schema.may_be_omitted.get().is_some())
+        if children.iter().all(Schema::is_plain) {
+            self.is_plain.store(true, Release);
+        }
     }
 }

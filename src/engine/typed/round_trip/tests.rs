@@ -12,9 +12,14 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet, VecDeque};
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 fn rejection<C: Codec<V>, V>(value: &V) -> Option<String> {
     C::encode(value, &mut Vec::new()).err().map(|error| error.to_string())
+}
+
+fn schema<V, F: SerdeFormat>() -> &'static Schema {
+    Schema::of(typeid::of::<V>(), F::IS_HUMAN_READABLE)
 }
 
 /// Asserts that `Json` and `Postcard` accept `value` exactly if it reads back equal, and returns whether they do.
@@ -25,8 +30,11 @@ fn check<V: Serialize + DeserializeOwned + PartialEq + Debug>(value: V) -> [bool
         C::encode(value, &mut bytes).is_ok() && C::decode(&bytes).is_ok_and(|copy| copy == *value)
     }
     let expected = [round_trips::<Unchecked<Json>, V>(&value), round_trips::<Unchecked<Postcard>, V>(&value)];
-    let rejections = [rejection::<Json, V>(&value), rejection::<Postcard, V>(&value)];
-    assert_eq!(rejections.each_ref().map(Option::is_none), expected, "{value:?}: {rejections:?}");
+    // The first write may extend the schema, which must not change the verdict.
+    for _ in 0..2 {
+        let rejections = [rejection::<Json, V>(&value), rejection::<Postcard, V>(&value)];
+        assert_eq!(rejections.each_ref().map(Option::is_none), expected, "{value:?}: {rejections:?}");
+    }
     expected
 }
 
@@ -309,7 +317,9 @@ fn a_rejection_names_the_place_and_the_remedy() {
 #[test]
 fn derived_types_are_not_decoded() {
     fn assert_no_allocations<V: Serialize + DeserializeOwned>(value: V) {
-        assert!(trace::schema_of::<V>().matches::<Json>(&value), "{}", type_name::<V>());
+        assert_eq!([rejection::<Json, V>(&value), rejection::<Postcard, V>(&value)], [None, None]);
+        assert!(schema::<V, Json>().matches::<Json>(&value), "{}", type_name::<V>());
+        assert!(schema::<V, Postcard>().matches::<Postcard>(&value), "{}", type_name::<V>());
         let mut out = Vec::with_capacity(1 << 20);
         let allocations = allocation_counter::measure(|| {
             Json::encode(&value, &mut out).unwrap();
@@ -322,6 +332,7 @@ fn derived_types_are_not_decoded() {
         assert_no_allocations(vec![Model::Map([(1, Some(0.1)), (2, None)].into()); len]);
         assert_no_allocations(vec![Model::Structs(vec![Marker], [Pair('a', true)]); len]);
     }
+    assert_no_allocations((BTreeSet::<Cached>::new(), None::<Twins>, Id(Some(1)), [0u8; 0], ()));
     assert_no_allocations((std::time::Duration::MAX, std::time::UNIX_EPOCH, std::net::IpAddr::from([1; 16]), 0.5));
     assert_no_allocations((
         Cow::Borrowed("a"),
@@ -337,7 +348,7 @@ fn derived_types_are_not_decoded() {
 #[test]
 fn an_omitted_field_is_decoded_only_once() {
     let value = Wrapper(Sparse { required: vec![1], optional: None, surprising: Some(0) });
-    let schema = trace::schema_of::<Wrapper<Sparse>>();
+    let schema = schema::<Wrapper<Sparse>, Json>();
     assert!(!schema.matches::<Json>(&value));
     assert_eq!(check(value.clone()), [true, false]);
     assert!(schema.matches::<Json>(&value));
@@ -348,7 +359,8 @@ fn an_omitted_field_is_decoded_only_once() {
 fn json_trees_and_recursive_types_are_rejected_where_json_loses_them() {
     use serde_json::{Value, json};
     let mut tree = json!({"a": [null, true, -1, u64::MAX, 0.1, "b"]});
-    assert!(trace::schema_of::<Value>().matches::<Json>(&tree));
+    check(Value::Null);
+    assert!(schema::<Value, Json>().matches::<Json>(&tree));
     assert_eq!(check(Some(Value::Null)), [false; 2]);
     check(json!({"$serde_json::private::RawValue": "1"}));
 
@@ -361,17 +373,97 @@ fn json_trees_and_recursive_types_are_rejected_where_json_loses_them() {
 }
 
 #[test]
-fn tracing_drops_no_values_outside_tuples() {
-    use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+fn only_copies_of_real_values_are_dropped() {
     static DROPS: AtomicU32 = AtomicU32::new(0);
     serde_types! {
-        enum Guard { Idle, Empty {}, File(String), Nested { all: Vec<Guard>, by_id: BTreeMap<u8, Option<Guard>> } }
+        enum Guard { Idle, File(String) }
     }
     impl Drop for Guard {
         fn drop(&mut self) {
+            assert!(matches!(self, Guard::File(name) if name == "a"));
             DROPS.fetch_add(1, Relaxed);
         }
     }
-    let value = Guard::Nested { all: vec![Guard::Idle], by_id: [(1, Some(Guard::File("a".into())))].into() };
-    assert_eq!((rejection::<Json, _>(&value), DROPS.load(Relaxed)), (None, 0));
+    let value = (Guard::File("a".into()), None::<Guard>, 1);
+    for _ in 0..3 {
+        assert_eq!((rejection::<Json, _>(&value), DROPS.load(Relaxed)), (None, 1));
+    }
+}
+
+#[test]
+fn an_unwrapping_deserialize_never_panics() {
+    // Counts errors as well, in case something catches the panic.
+    static ERRORS: AtomicU32 = AtomicU32::new(0);
+    macro_rules! check_unwrapping {
+        ($written:ty, $read:ty, $convert:expr, $values:expr) => {{
+            #[derive(Clone, Debug, PartialEq, Serialize)]
+            struct Unwrapping($written);
+            impl<'de> Deserialize<'de> for Unwrapping {
+                fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                    let result = <$read>::deserialize(deserializer);
+                    ERRORS.fetch_add(result.is_err().into(), Relaxed);
+                    Ok(Unwrapping(result.map($convert).unwrap()))
+                }
+            }
+            for value in $values.map(Unwrapping) {
+                assert_eq!(check(value.clone()), [true; 2]);
+                assert_eq!(check((value.clone(), vec![value])), [true; 2]);
+            }
+        }};
+    }
+    check_unwrapping!(String, String, |text| text, ["a", "\n"].map(String::from));
+    check_unwrapping!(String, &str, String::from, ["a", ""].map(String::from));
+    check_unwrapping!(u32, u64, |number| number as u32, [0, u32::MAX]);
+    check_unwrapping!(u8, Wrapper<u8>, |wrapper| wrapper.0, [1]);
+    check_unwrapping!(Option<bool>, Option<bool>, |flag| flag, [None, Some(true)]);
+    assert_eq!(ERRORS.load(Relaxed), 0);
+}
+
+#[test]
+fn a_scalar_is_lent_only_where_the_format_lends_it() {
+    #[derive(Debug, PartialEq, Serialize)]
+    struct Borrowing(String);
+    impl<'de> Deserialize<'de> for Borrowing {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            <&str>::deserialize(deserializer).map(|text| Borrowing(text.into()))
+        }
+    }
+    for character in '\0'..='é' {
+        check([Borrowing(character.into())]);
+    }
+}
+
+#[test]
+fn a_value_is_traced_only_if_it_uses_a_new_part_of_its_type() {
+    serde_types! {
+        enum Late { First, Second(Vec<Twins>), Unused(u8) }
+    }
+    for (late, is_accepted) in
+        [(Late::First, true), (Late::Second(vec![]), true), (Late::Second(vec![Twins::Group(1)]), false)]
+    {
+        let value = (Clamped(0), Adjacent::Unit, late);
+        let schema = schema::<(Clamped, Adjacent, Late), Json>();
+        let needs_trace = || Fingerprint::of(&value, Some(schema), true).unwrap().needs_trace;
+        assert!(needs_trace());
+        assert_eq!(rejection::<Json, _>(&value).is_none(), is_accepted);
+        assert!(!needs_trace());
+    }
+}
+
+#[test]
+fn concurrent_writers_learn_one_schema_per_codec() {
+    serde_types! {
+        enum Raced { Float(f32), Owner { twin: Twins }, List(Vec<Raced>) }
+    }
+    let cases = [
+        (Raced::Float(0.5), [true, true]),
+        (Raced::Float(f32::INFINITY), [false, true]),
+        (Raced::Owner { twin: Twins::User(1) }, [true, false]),
+        (Raced::Owner { twin: Twins::Group(1) }, [false, false]),
+    ];
+    std::thread::scope(|scope| {
+        for (value, expected) in cases.iter().cycle().take(16) {
+            scope.spawn(move || assert_eq!(check(Raced::List(vec![value.clone(); 1000])), *expected));
+        }
+    });
 }
