@@ -36,7 +36,7 @@ const STEPS: usize = 2;
 /// Each row is the cheapest of this many rounds, because the allocator adds work to some requests.
 const ROUNDS: usize = 3;
 /// The engine's background threads can leave a memtable in a state that costs a few percent more. A workload with a
-/// row above its tolerance is therefore measured on up to this many servers. A regression shows on all of them.
+/// new or differing row is therefore measured on up to this many servers. A regression shows on all of them.
 const SERVERS_MAX: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// The cost of these commands depends on the server's random seed.
@@ -258,11 +258,12 @@ fn sheet_of(rows: &[(String, u64)]) -> Sheet {
     sheet
 }
 
-/// Returns the lowest count of each row, calling `measure` again only while one exceeds its committed figure.
+/// Returns the lowest count of each row, calling `measure` again only while one is new or out of tolerance.
 fn cheapest(committed: &str, measure: impl Fn() -> Vec<(String, u64)>) -> Vec<(String, u64)> {
     let mut rows = measure();
     for _ in 1..SERVERS_MAX {
-        if !sheet_of(&rows).differences(committed).iter().any(|difference| difference.starts_with("HIGHER")) {
+        // The rows of other workloads count as gone.
+        if sheet_of(&rows).differences(committed).iter().all(|difference| difference.starts_with("gone")) {
             break;
         }
         for ((_, least), (_, instructions)) in rows.iter_mut().zip(measure()) {
