@@ -6,6 +6,7 @@ use aidb::command::format::parse_record_key;
 use aidb::command::{Context, Databases, EngineStore};
 use aidb::env::StdEnv;
 use aidb::{Compression, DB, Options};
+use aidb_command::internal::DatabasesExt;
 use std::path::Path;
 use std::sync::Arc;
 
