@@ -47,6 +47,7 @@ impl ThreadPool {
     }
 
     /// Runs the per-thread setup. Workers also call this on wakeup, because they start before the limit is set.
+    #[inline]
     pub(super) fn prepare_thread(&self) {
         if let Some(limit) = self.limit.get() {
             (limit.prepare_thread)();

@@ -10,16 +10,19 @@ pub(crate) fn put_u16(out: &mut Vec<u8>, value: u16) {
 }
 
 /// Appends `value` as 4 bytes.
+#[inline]
 pub fn put_u32(out: &mut Vec<u8>, value: u32) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
 /// Appends `value` as 8 bytes.
+#[inline]
 pub fn put_u64(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
 /// Appends `value` as 1 to 10 bytes, seven bits each, low bits first, high bit set on all but the last.
+#[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -29,22 +32,26 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 }
 
 /// Appends the length of `bytes` as a varint, then `bytes`.
+#[inline]
 pub fn put_slice(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
 /// Returns the encoded length of `value` under [`put_varint`].
+#[inline]
 pub const fn varint_len(value: u64) -> usize {
     (70 - (value | 1).leading_zeros() as usize) / 7
 }
 
 /// Reads a `u16` at offset `at`. Returns `None` if it is out of bounds.
+#[inline]
 pub fn get_u16(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
 /// Reads a `u32` at offset `at`. Returns `None` if it is out of bounds.
+#[inline]
 pub fn get_u32(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
@@ -74,11 +81,13 @@ impl<'a> Decoder<'a> {
     }
 
     /// Returns the unread bytes.
+    #[inline]
     pub fn rest(&self) -> &'a [u8] {
         &self.bytes[self.at..]
     }
 
     /// Returns true if no bytes remain.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.at == self.bytes.len()
     }
@@ -93,21 +102,25 @@ impl<'a> Decoder<'a> {
     }
 
     /// Reads one byte.
+    #[inline]
     pub fn u8(&mut self) -> Option<u8> {
         Some(self.take(1)?[0])
     }
 
     /// Reads two bytes.
+    #[inline]
     pub fn u16(&mut self) -> Option<u16> {
         Some(u16::from_le_bytes(*self.take(2)?.first_chunk()?))
     }
 
     /// Reads four bytes.
+    #[inline]
     pub fn u32(&mut self) -> Option<u32> {
         Some(u32::from_le_bytes(*self.take(4)?.first_chunk()?))
     }
 
     /// Reads eight bytes.
+    #[inline]
     pub fn u64(&mut self) -> Option<u64> {
         Some(u64::from_le_bytes(*self.take(8)?.first_chunk()?))
     }

@@ -107,16 +107,19 @@ impl MemoryPool {
     }
 
     /// Returns the usage up to which any request may reserve.
+    #[inline]
     pub fn shared_limit(&self) -> usize {
         self.shared_limit.load(Relaxed)
     }
 
     /// Returns the usage up to which the request with priority may reserve.
+    #[inline]
     pub fn hard_limit(&self) -> usize {
         self.hard_limit.load(Relaxed)
     }
 
     /// Returns the sum of all reservations in bytes.
+    #[inline]
     pub fn used(&self) -> usize {
         self.used.load(Relaxed)
     }

@@ -13,6 +13,7 @@ impl Needs {
     }
 
     /// Returns the newest requirement, or `None` if every release can read the data.
+    #[inline]
     pub fn highest(&self) -> Option<Need<'_>> {
         let need = |release: Release| Some(Need { release, feature: self.0[release as usize].get()? });
         Release::ALL.into_iter().rev().find_map(need)

@@ -76,6 +76,7 @@ impl Env for StdEnv {
         &StdDisk
     }
 
+    #[inline]
     fn now(&self) -> Mono {
         Mono(u64::try_from(START.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
@@ -86,6 +87,7 @@ impl Env for StdEnv {
         Mono(uptime.tv_sec as u64 * 1_000_000_000 + uptime.tv_nsec as u64)
     }
 
+    #[inline]
     fn wall(&self) -> Wall {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Wall(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))

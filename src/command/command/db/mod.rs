@@ -244,6 +244,7 @@ pub struct Common {
 
 impl Common {
     /// Returns why write commands are refused.
+    #[inline]
     fn refusal(&self) -> Refusal {
         if self.refuses_writes.load(Ordering::Relaxed) {
             Refusal::Unsaved
@@ -308,6 +309,7 @@ impl State {
         Layout { next_epoch: self.next_epoch, epochs: self.dbs.iter().map(|db| db.epoch).collect() }
     }
 
+    #[inline]
     fn of_epoch(&self, epoch: u32) -> Option<&Db> {
         self.dbs.iter().find(|db| db.epoch == epoch).map(|db| &**db)
     }
@@ -373,6 +375,7 @@ impl Plan {
     /// Removes all requests, and lets subsequent ones take shared locks on keys that they only read. A read can then
     /// also return [`Executed::Unlocked`], for example when it finds an expired key.
     #[doc(hidden)]
+    #[inline]
     pub fn clear_for_shared_reads(&mut self) {
         self.clear();
         self.locks.scope = Scope::SharedReads;

@@ -207,6 +207,7 @@ impl<F> Registered<F> {
 }
 
 /// Hashes a name case-insensitively.
+#[inline]
 fn hash(name: &[u8]) -> usize {
     let state =
         name.iter().fold(name.len() as u32, |state, byte| (state ^ u32::from(byte | 0x20)).wrapping_mul(0x0100_0193));

@@ -74,6 +74,7 @@ impl Value {
     }
 
     /// Converts the value into a vector, copying unless it is the sole owner of its whole allocation.
+    #[inline]
     pub fn into_vec(self) -> Vec<u8> {
         self.into_bytes().into()
     }

@@ -171,6 +171,7 @@ impl DbIterator {
     ///
     /// # Errors
     /// The engine was closed before the iterator was created.
+    #[inline]
     pub fn into_cursor(self) -> Result<Cursor> {
         self.open_cursor()
     }

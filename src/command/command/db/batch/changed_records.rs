@@ -72,6 +72,7 @@ pub(in crate::command::db) struct TouchedKey {
 }
 
 impl TouchedKey {
+    #[inline]
     pub(in crate::command::db) fn key<'w>(&self, keys: &'w [u8]) -> &'w [u8] {
         &keys[self.key_start..self.key_start + self.key_len]
     }

@@ -456,6 +456,7 @@ pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &m
 }
 
 /// Writes a batch with its changes to the [counts](crate::command::db::upkeep::counts).
+#[inline]
 fn write_counts<E: Env>(
     databases: &Databases<E>,
     hint: u32,

@@ -130,6 +130,7 @@ impl InPlace {
     }
 
     /// Checks that the changes fit in a single write batch, because a disk-backed replica may have to replay them.
+    #[inline]
     pub(super) fn check_size(&self) -> Result<()> {
         if self.added_bytes <= BATCH_BYTES_MAX {
             return Ok(());

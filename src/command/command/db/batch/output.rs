@@ -38,6 +38,7 @@ pub(in crate::command::db) struct Tally {
 }
 
 impl BatchOutput {
+    #[inline]
     pub(in crate::command::db) fn reset(&mut self) {
         self.changes.clear();
         self.replies.clear();

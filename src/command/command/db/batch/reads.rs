@@ -18,6 +18,7 @@ pub(in crate::command::db) struct Reads {
 
 impl Reads {
     /// Clears the list and turns tracking on or off.
+    #[inline]
     pub(in crate::command::db) fn reset(&mut self, enabled: bool) {
         self.enabled = enabled;
         self.keys.clear();

@@ -62,6 +62,7 @@ impl Partition {
         self.0 >> ZONE_SHIFT > Zone::Record as u64
     }
 
+    #[inline]
     fn has_slots(self) -> bool {
         SLOT_ZONES.contains(&(self.0 >> ZONE_SHIFT))
     }

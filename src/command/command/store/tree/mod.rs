@@ -43,6 +43,7 @@ pub struct Removed {
 }
 
 impl Removed {
+    #[inline]
     pub(super) fn held_bytes(&self) -> usize {
         self.nodes.iter().map(|node| node.sum().bytes).sum()
     }
@@ -59,6 +60,7 @@ impl Tree {
     }
 
     /// Returns the memory used in bytes, including overhead. Shared nodes are counted once per clone.
+    #[inline]
     pub fn held_bytes(&self) -> usize {
         self.root.sum().bytes
     }

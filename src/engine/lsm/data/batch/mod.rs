@@ -50,11 +50,13 @@ impl WriteBatch {
     }
 
     /// Returns an empty batch with capacity for `bytes` of operations.
+    #[inline]
     pub fn with_capacity(bytes: usize) -> WriteBatch {
         WriteBatch { operations: Vec::with_capacity(bytes), ..WriteBatch::default() }
     }
 
     /// Reserves capacity for `bytes` more bytes of operations.
+    #[inline]
     pub(crate) fn reserve(&mut self, bytes: usize) {
         self.operations.reserve(bytes);
     }
@@ -194,6 +196,7 @@ impl WriteBatch {
     }
 
     /// Fails if an operation was left out of the batch because it exceeded a limit.
+    #[inline]
     pub(crate) fn accepted(&self) -> Result<()> {
         self.first_error.as_ref().map_or(Ok(()), |error| Err(error.clone()))
     }
@@ -276,6 +279,7 @@ impl WriteBatch {
     }
 
     /// Removes all operations but keeps the allocated memory.
+    #[inline]
     pub fn clear(&mut self) {
         self.operations.clear();
         self.count = 0;

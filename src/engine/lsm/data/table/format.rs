@@ -193,6 +193,7 @@ pub(crate) fn head_behind(key: &[u8], skip: usize) -> u64 {
 }
 
 /// Returns the length of the common prefix of `a` and `b`.
+#[inline]
 pub(crate) fn common_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }

@@ -141,6 +141,7 @@ impl Cursor {
     ///
     /// # Panics
     /// If the cursor is not valid.
+    #[inline]
     pub fn key(&self) -> &[u8] {
         assert!(self.valid, "cannot read the key: the cursor is not on an entry");
         match self.direction {
@@ -203,6 +204,7 @@ impl Cursor {
     ///
     /// # Errors
     /// Corruption or an I/O error in a table. Every later call returns the same error.
+    #[inline]
     pub fn seek_to_first(&mut self) -> Result<()> {
         self.seek(&[])
     }
