@@ -54,12 +54,14 @@ fn transactions(dir: &Path, key: &[u8]) -> Result<()> {
     transaction.commit().map(drop)
 }
 
-/// Operations for the `aidb` CLI. Few applications need them, so library-only builds skip them to save compile time.
+/// Operations for the two binaries. Few applications need them, so library-only builds skip them to save compile time.
 #[cfg(feature = "maintenance")]
 fn maintenance(dir: &Path, _: &[u8]) -> Result<()> {
     use crate::{RepairOptions, backup};
     let db = DB::open(dir, Options::default())?;
     let _ = (db.validate_integrity(), db.checkpoint(dir), db.backup(dir));
+    let _ = (db.compact_corrupt_blob_files(), db.drop_damaged(&[], db.snapshot().seq()));
+    db.write_in_order(WriteBatch::new(), &mut || {})?;
     Aof::open(StdEnv, dir, AofConfig::default())?.0.verify()?;
     Aof::open_read_only(StdEnv, dir, AofConfig::default())?.verify()?;
     Aof::verify_read_only(StdEnv, dir, &AofConfig::default())?;

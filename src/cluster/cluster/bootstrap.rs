@@ -61,6 +61,7 @@ impl<E: Env> Bootstrap<E> {
     }
 
     /// Returns the store of a group.
+    #[inline(never)]
     pub fn store(&self, group: usize) -> Arc<dyn Store> {
         Arc::new(GroupStore { engine: self.engine.clone(), generation: Generation::first_of(GroupId::at(group)) })
     }
@@ -74,6 +75,7 @@ impl<E: Env> Bootstrap<E> {
     }
 
     /// Like [`finish`](Self::finish), but starts the log at `first_index` if given, which must be partly random.
+    #[inline(never)]
     pub(crate) fn finish_at(self, member: NodeConfig, first_index: Option<u64>) -> Result<()> {
         self.commit(member, first_index)?;
         self.engine.close()

@@ -63,7 +63,6 @@ impl Place {
     /// Reads the membership from `dir`, or joins the cluster named in the settings. If neither applies, `founders`
     /// supplies the initial node list. `stopping` cancels the wait for a cluster. This blocks, and must be called from
     /// a task.
-    #[inline(never)]
     pub fn find<P: Platform>(
         settings: Arc<dyn NodeSettings>,
         (dir, options, guard): (&NodeDir<P>, &Options, &Guard<P>),
@@ -177,13 +176,22 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Starts the node and its connections, with the `databases` of the first groups.
-    #[inline(never)]
     pub fn start(
         self: &Arc<Self>,
         service: &Arc<impl Service<P> + 'static>,
         databases: Vec<Arc<Databases<P>>>,
     ) -> Result<(), Failure> {
-        assert!(self.service.set(Arc::downgrade(service) as _).is_ok(), "a node starts once");
+        self.start_serving(&(service.clone() as _), databases)
+    }
+
+    /// Generic only over the platform, so that the server reuses the copy that `Replicated` instantiates.
+    #[inline(never)]
+    fn start_serving(
+        self: &Arc<Self>,
+        service: &Arc<dyn Service<P>>,
+        databases: Vec<Arc<Databases<P>>>,
+    ) -> Result<(), Failure> {
+        assert!(self.service.set(Arc::downgrade(service)).is_ok(), "a node starts once");
         let mut watch = HealthWatch::default();
         self.check_health(&mut watch);
         self.announce_state();

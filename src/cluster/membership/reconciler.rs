@@ -358,6 +358,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Returns the latest status of this node and each connected peer.
+    #[inline(never)]
     pub fn reports(&self) -> BTreeMap<NodeId, Status> {
         let status = |node| {
             if node == self.number {
@@ -370,6 +371,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Builds the planner's input from the latest node reports.
+    #[inline(never)]
     pub fn seen(&self, metadata: &ClusterMetadata) -> Seen {
         let reports = self.reports();
         let settled = settled_groups(reports.values(), &self.reconciler.targets_at.lock());

@@ -178,6 +178,7 @@ impl<P: Platform> Recovery<'_, P> {
     }
 
     /// Like [`run`](Self::run), for an application whose data refers to log positions.
+    #[inline(never)]
     pub(crate) fn run_with(self, reseed: Reseed<'_>) -> Result<(), Failure> {
         let setting = self.applicant.settings.program().names().recover;
         if is_recovered(self.dir) {

@@ -94,6 +94,7 @@ fn contacts<P: Platform>(dir: &NodeDir<P>, settings: &dyn NodeSettings) -> Resul
 }
 
 /// Joins the cluster as a new node and quarantines the old node's files. Blocks.
+#[inline(never)]
 pub(super) fn replace<P: Platform>(
     dir: &NodeDir<P>,
     quarantine: &SetAside<P>,

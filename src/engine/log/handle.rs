@@ -149,6 +149,7 @@ impl<E: Env> Log<E> {
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) gives the file and offset of missing or corrupt data. Errors from
     /// `replay` are propagated. A failed open loses nothing and can be retried.
+    #[inline(never)]
     pub fn open(
         env: E,
         dir: &Path,
@@ -392,6 +393,7 @@ impl<E: Env> Log<E> {
     /// # Errors
     /// [`NoSpace`](crate::ErrorKind::NoSpace) if the next segment has no space: nothing has changed.
     /// [`Closed`](crate::ErrorKind::Closed), or as [`sync_to`](Self::sync_to).
+    #[inline(never)]
     pub fn seal(&self) -> Result<Lsn> {
         self.0.roll(|stage| stage.has_content()).map_err(|error| self.0.refuse(error))
     }
@@ -401,6 +403,7 @@ impl<E: Env> Log<E> {
     ///
     /// # Errors
     /// Same as [`seal`](Self::seal).
+    #[inline(never)]
     pub fn roll_ahead(&self) -> Result<()> {
         let rolled = self.0.roll(|stage| stage.has_content() && stage.ends_soon());
         rolled.map(|_| ()).map_err(|error| self.0.refuse(error))
@@ -426,6 +429,7 @@ impl<E: Env> Log<E> {
     ///
     /// # Errors
     /// Fails, and poisons the log, if a directory operation fails.
+    #[inline(never)]
     pub fn truncate_before(&self, lsn: Lsn) -> Result<()> {
         let inner = &*self.0;
         loop {
@@ -593,6 +597,7 @@ impl<E: Env> Log<E> {
     ///
     /// # Errors
     /// Same as [`sync_to`](Self::sync_to).
+    #[inline(never)]
     pub fn close(&self) -> Result<()> {
         let inner = &*self.0;
         let end = {

@@ -116,6 +116,7 @@ impl ScanState {
 }
 
 /// Opens the log in `dir`.
+#[inline(never)]
 pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay: Replay<'_>) -> Result<Recovered<E>> {
     let disk = env.disk();
     disk.create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;

@@ -12,6 +12,7 @@ use crate::planted;
 impl<E: Env> Core<E> {
     /// Enables the format feature `need`, writing a marker if necessary. See
     /// [`Engine::require`](crate::Engine::require).
+    #[inline(never)]
     pub(in crate::lsm) fn require(&self, need: Need<'_>) -> Result<()> {
         self.env.observe(&GateEvent::Needs(need.release));
         if self.gate.admit(&self.dir, need)? { self.write_format_marker(need) } else { Ok(()) }

@@ -214,6 +214,7 @@ impl<E: Env> Scrub<E> {
     }
 
     /// Starts the scrub thread, or wakes it if it is already running.
+    #[inline(never)]
     pub(in crate::lsm) fn start(&self, core: &Arc<Core<E>>) -> Result<()> {
         let mut state = core.state.lock();
         if !core.stopping() && self.changed.set(Condvar::<E>::default()).is_ok() {
@@ -233,6 +234,7 @@ impl<E: Env> Scrub<E> {
     }
 
     /// Verifies `files` on the calling thread, at the maximum scrub rate.
+    #[inline(never)]
     pub(in crate::lsm) fn check_again(&self, core: &Core<E>, files: Vec<DataFile<E>>) {
         for file in files {
             self.check_file(core, &file, BYTES_PER_SECOND_MAX);

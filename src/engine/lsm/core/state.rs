@@ -720,6 +720,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Deletes obsolete files that are no longer in use, then resizes the block cache and measures free disk space.
+    #[inline(never)]
     pub(in crate::lsm) fn purge_obsolete(&self) {
         self.snapshots.forget();
         let (tables, unused, unused_bytes) = {

@@ -42,6 +42,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// An I/O error, or corruption in a table, which needs a [repair](crate::repair) because its keys are unknown.
+    #[inline(never)]
     pub fn find_corrupt_values(&self) -> Result<Vec<CorruptValue>> {
         let mut found = Vec::new();
         for tree in self.all_trees()? {
@@ -71,6 +72,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Durability
     /// The deletes survive a power loss once this returns. After an earlier crash, each key is deleted or still corrupt.
+    #[inline(never)]
     pub fn discard_corrupt_values(&self) -> Result<Vec<CorruptValue>> {
         let mut discarded = Vec::new();
         for tree in self.all_trees()? {
@@ -96,6 +98,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// Same as [`force_compaction`](Self::force_compaction).
+    #[inline(never)]
     pub fn compact_corrupt_blob_files(&self) -> Result<()> {
         for tree in self.all_trees()? {
             ManualCompaction::of_corrupt_blobs(self.core(), &tree)?;

@@ -560,6 +560,7 @@ impl<E: Env> Engine<E> {
 impl<E: Env> Engine<E> {
     /// Commits a non-empty batch with [`Durability::Os`]. May call `ordered` once the batch's WAL position is fixed,
     /// before it becomes visible. `ordered` must not wait for a later commit.
+    #[inline(never)]
     pub(crate) fn write_in_order(&self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo> {
         let commit = PendingCommit { batch: Batch::Small(batch), durability: Durability::Os, check: None };
         self.core().finish_commit(self.core().begin_commit(commit, Some(ordered))?)

@@ -120,6 +120,7 @@ impl<E: Env> Engine<E> {
 
     /// Rereads the corrupt files from disk and clears the flag on those that now verify. Blocks until done.
     #[doc(hidden)]
+    #[inline(never)]
     pub fn check_damage_again(&self) {
         let core = self.core();
         core.scrub.check_again(core, DataFile::damaged(core));
@@ -185,6 +186,7 @@ impl<E: Env> Engine<E> {
     /// Drops tables from the default keyspace without reading them. Their keys must be unused as of commit `replaced`,
     /// which must be [flushed](Self::flush_copy). Returns false while an older snapshot exists.
     #[doc(hidden)]
+    #[inline(never)]
     pub fn drop_damaged(&self, numbers: &[u64], replaced: SeqNum) -> Result<bool> {
         let core = self.core();
         if core.oldest_reader().seq < replaced {

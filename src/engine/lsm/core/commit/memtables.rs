@@ -436,6 +436,7 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Freezes the keyspace's non-empty memtable at `end`, queues it for flushing, and installs a new one.
+    #[inline(never)]
     fn rotate(&mut self, core: &Core<E>, keyspace: u32, end: CommitPosition, mut state: MutexGuard<'_, E, State<E>>) {
         let active = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
         let empty = ActiveMemtable::new(&core.env, core.options.memtable, active.bytes_max);

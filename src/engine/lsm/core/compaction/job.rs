@@ -64,6 +64,7 @@ pub(super) struct CompactionJob<'a, E: Env> {
 impl<'a, E: Env> CompactionJob<'a, E> {
     /// Runs `compaction` and releases its reserved inputs, even if it fails or panics. Returns with the state lock
     /// still held from the release.
+    #[inline(never)]
     pub(super) fn run_reserved(
         core: &'a Core<E>,
         compaction: &Compaction<E>,
