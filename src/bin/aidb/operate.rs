@@ -160,7 +160,7 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     let report = aidb::repair(dir, options).map_err(|error| error.to_string())?;
     print_line(&report.to_string())?;
     if !dry_run {
-        crate::rdb::recount(dir, keys, report.loses_entries())?;
+        crate::rdb::recount(dir, keys, &report)?;
     }
 
     match report.loses_entries() {

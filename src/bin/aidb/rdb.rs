@@ -333,9 +333,10 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     print_line(&format!("last log index of each slot group: {last}"))
 }
 
-/// Recomputes the key counts after a repair, if `dir` is a server's data directory. `has_lost` is true if the repair
-/// lost entries.
-pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), String> {
+/// Recomputes the key counts after a repair, if `dir` is a server's data directory, and lists the keys that may be
+/// incomplete.
+pub(crate) fn recount(dir: &Path, keys: &KeyFile, report: &aidb::RepairReport) -> Result<(), String> {
+    let has_lost = report.loses_entries();
     let options = Options { create_if_missing: false, ..keys.options()? };
     // An application's database may need options that the CLI cannot supply.
     let layout = DB::open_read_only(dir, options.clone()).and_then(|db| db.get(LAYOUT_KEY));
@@ -343,12 +344,18 @@ pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), 
         return Ok(());
     }
 
+    let mut printed = Ok(());
     let recount = || {
         let store = EngineStore::new(DB::open_among_peers(StdEnv, dir, options)?);
         let count = aidb::command::db::recount(&store, has_lost, ReplicationId::random(|| StdEnv.rand_u64()))?;
+        crate::incomplete_keys::find(store.engine(), report, &mut |db, key| {
+            let key = key.escape_ascii();
+            printed = print_line(&format!("key \"{key}\" in database {db} may be incomplete: delete or rewrite it"));
+        })?;
         store.engine().close().map(|()| count)
     };
     let count = recount().map_err(|error| format!("cannot count the keys: {error}; run the repair again"))?;
+    printed?;
     let replicas = if has_lost { "; its next connection to a master or replica will start a full resync" } else { "" };
     print_line(&format!("the server has {count} keys{replicas}"))
 }
