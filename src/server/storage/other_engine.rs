@@ -22,7 +22,11 @@ use crate::server::host::HostEnv;
 /// # Errors
 /// Fails if it would. The message identifies the data and suggests a fix.
 pub(crate) fn check_before_open(config: &Config) -> Result<(), ServerError> {
-    if !defaults_to(config, EngineKind::Aidb) || config.has_data() {
+    if !defaults_to(config, EngineKind::Aidb) {
+        return Ok(());
+    }
+    if config.has_data() {
+        warn_of_memory_engine_files(config);
         return Ok(());
     }
 
@@ -56,6 +60,16 @@ pub(crate) fn check_before_open(config: &Config) -> Result<(), ServerError> {
         tracing::warn!("{problem}");
     }
     Ok(())
+}
+
+/// During a downgrade, an empty settings file selects the memory engine, whose files may then have newer writes.
+fn warn_of_memory_engine_files(config: &Config) {
+    for data_dir in config.candidate_dirs() {
+        let other = Config { engine: EngineKind::Memory, data_dir, ..config.clone() };
+        if config.has_empty_file() && other.has_data() {
+            tracing::warn!(dir = %other.data_dir.display(), "ignoring RDB or AOF files: set `engine` to choose the data");
+        }
+    }
 }
 
 /// Checks that a memory engine that has loaded no keys does not hide the disk engine's.
