@@ -402,11 +402,10 @@ mod tests {
     fn a_stream_makes_no_system_calls_even_across_syncs_and_pauses() {
         use std::os::unix::fs::FileExt;
         const WRITE_BYTES: usize = 1024;
-        let file = tempfile::tempfile().unwrap();
+        // This is on tmpfs, whereas the temporary directory may be on a file system that is never mapped.
+        let file = File::from(rustix::fs::memfd_create("window", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
         file.set_len(FILE_BYTES).unwrap();
-        if !is_mappable(&file) {
-            return;
-        }
+        assert!(is_mappable(&file));
 
         let expected: Vec<u8> = (0..FILE_BYTES / 1024).flat_map(|at| [at as u8 | 1; WRITE_BYTES]).collect();
         let mut window = Window::default();

@@ -36,7 +36,6 @@ impl<T: Clone> Sampled<T> {
         self.resample(now, read)
     }
 
-    #[inline(never)] // The cost table excludes this symbol, because the clock decides whether it runs.
     fn resample(&self, now: Mono, read: impl FnOnce() -> T) -> T {
         let value = read();
         *self.0.lock() = Some((now, value.clone()));
