@@ -128,7 +128,7 @@ fn flushes_are_logged_with_their_client() {
     let log = dir.path().join("log");
     let flags = ["--loglevel", "notice"];
     let mut command = command(&dir.path().join("data"), &flags);
-    let (server, _output) = Process::run(command.stderr(std::fs::File::create(&log).unwrap()));
+    let (server, _output) = Process::run_logging_to(&mut command, std::fs::File::create(&log).unwrap().into());
     let mut client = server.connect();
     client.ask("CLIENT SETNAME cleaner", "+OK\r\n");
     client.ask("FLUSHALL", "+OK\r\n");

@@ -67,7 +67,10 @@ fn sigterm_ends_a_server_that_waits_to_join() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let contact = format!("127.0.0.1:1@{}", silent.local_addr().expect("an address").port());
     let port = crate::cluster::free_addresses()[0].port().to_string();
-    let mut joiner = command(dir.path(), &["--port", &port, "--cluster-join", &contact]).spawn().expect("aikv starts");
+    let mut joiner = command(dir.path(), &["--port", &port, "--cluster-join", &contact])
+        .stderr(std::process::Stdio::null())
+        .spawn()
+        .expect("aikv starts");
     let _connection = silent.accept().expect("it connects");
     assert!(std::process::Command::new("kill").arg(joiner.id().to_string()).status().expect("kill runs").success());
     assert_eq!(joiner.wait().expect("it ends").code(), Some(0), "a join that runs out of time ends with 1");

@@ -237,7 +237,20 @@ impl Process {
 
     /// Like [`start_printing`](Self::start_printing), for any command.
     pub(crate) fn run(command: &mut Command) -> (Process, BufReader<ChildStdout>) {
-        let mut child = command.stdout(Stdio::piped()).spawn().expect("aikv starts");
+        Process::run_logging_to(command, Stdio::piped())
+    }
+
+    /// Like [`run`](Self::run). A piped log joins the test's output, which is shown only if the test fails.
+    pub(crate) fn run_logging_to(command: &mut Command, log: Stdio) -> (Process, BufReader<ChildStdout>) {
+        let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().expect("aikv starts");
+        if let Some(log) = child.stderr.take() {
+            std::thread::spawn(move || {
+                for line in BufReader::new(log).split(b'\n').map_while(Result::ok) {
+                    eprintln!("{}", String::from_utf8_lossy(&line));
+                }
+            });
+        }
+
         let mut output = BufReader::new(child.stdout.take().expect("piped"));
         let mut lines = output.by_ref().lines();
         let address = loop {
