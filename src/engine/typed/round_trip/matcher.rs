@@ -129,6 +129,11 @@ impl<F: SerdeFormat> Inspector for Matcher<'_, F> {
         let schema = self.remaining.split_off_first().ok_or(InspectError)?;
         require(is_element || schema.has_name(field) && schema.has_type::<T>())?;
 
+        // Some features of `serde_json` give certain keys a meaning, so these strings have to be inspected.
+        if F::IS_HUMAN_READABLE && is_element && schema.kind() == Some(SchemaKind::JsonTree) {
+            return schema.visit::<F, T>(value, self.context);
+        }
+
         // The first test is a constant, which removes the rest of the code for most fields.
         if is_lossless_primitive::<F, T>()
             || schema.always_matches()
