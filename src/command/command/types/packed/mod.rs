@@ -72,13 +72,16 @@ pub(super) fn may_hold(encoding: Encoding, bytes: usize, len: usize) -> bool {
 /// `target` is found, and `Err(member count)` otherwise.
 #[inline]
 fn search(payload: &[u8], extra_items: usize, target: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
+    // Compare the last byte first, because members often share a prefix.
+    let last_byte = |item: &[u8]| item.last().copied().unwrap_or(0);
+    let wanted = target.map_or(0, last_byte);
+
     let mut rest = payload;
     let mut count = 0;
     while !rest.is_empty() {
         let at = payload.len() - rest.len();
         let member = take_item(&mut rest).ok_or_else(truncated)?;
-        // Compare the last byte first, because members often share a prefix.
-        if target.is_some_and(|target| member.last() == target.last() && member == target) {
+        if last_byte(member) == wanted && target == Some(member) {
             return Ok(Ok(at));
         }
         for _ in 0..extra_items {
@@ -100,6 +103,7 @@ fn take_item<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     (item, *rest) = match *rest {
         [len @ ..0x80, after @ ..] => after.split_at_checked(usize::from(*len))?,
         long => {
+            std::hint::cold_path();
             let mut decoder = Decoder::new(long);
             (decoder.slice()?, decoder.rest())
         }
