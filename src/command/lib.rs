@@ -3,6 +3,8 @@
 //! This crate is a part of [`aidb`](https://docs.rs/aidb), which re-exports its public API. Depend on that crate
 //! instead, because only its paths are stable.
 
+#![cfg_attr(test, allow(clippy::disallowed_macros, reason = "clippy reports a test's thread-local at crate level"))]
+
 #[doc(hidden)]
 pub mod command;
 #[doc(hidden)]

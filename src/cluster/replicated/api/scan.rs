@@ -36,7 +36,7 @@ impl Hidden {
 
     /// Returns the range that contains `key`, if any.
     pub(crate) fn around(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-        if self.0.len() == 0 {
+        if self.0.is_empty() {
             return None;
         }
         self.range_reaching(&successor(key))

@@ -59,6 +59,11 @@ impl Tree {
         self.root.sum().entries
     }
 
+    /// Returns whether there are no entries.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Returns the memory used in bytes, including overhead. Shared nodes are counted once per clone.
     #[inline]
     pub fn held_bytes(&self) -> usize {
@@ -220,7 +225,7 @@ impl Tree {
             let child = Arc::clone(&child.node);
             self.root = child;
         }
-        if self.len() == 0 {
+        if self.is_empty() {
             self.root = Arc::default();
         }
     }
