@@ -14,13 +14,19 @@ def closure(table: dict[str, list[str]], feature: str) -> set[str]:
     return {feature}.union(*(closure(table, other) for other in table.get(feature, [])))
 
 
+def holds(condition: str, enabled: set[str]) -> bool:
+    """Evaluates a `cfg` condition on Linux."""
+    if "not(" in condition or condition.count("(") > 1:
+        raise SystemExit(f"{__file__} cannot evaluate cfg({condition})")
+    combine = any if condition.startswith("any(") else all
+    return combine(feature in enabled for feature in re.findall(r'feature = "([^"]+)"', condition))
+
+
 def root_names(lib: str, enabled: set[str]) -> set[str]:
     """Returns the names that the crate root `lib` exports on Linux with the `enabled` features."""
     names = set()
     for attributes, module, imports in EXPORT.findall(lib):
-        if re.search(r"#\[cfg\(.*\b(any|not)\(", attributes):
-            raise SystemExit(f"{__file__} cannot evaluate `any` or `not` in {attributes}")
-        if enabled.issuperset(re.findall(r'feature = "([^"]+)"', attributes)):
+        if all(holds(condition, enabled) for condition in re.findall(r"#\[cfg\((.*)\)\]", attributes)):
             names.update(re.findall(r"(\w+)\s*(?:[,}]|$)", module or imports))
     return names
 
