@@ -15,3 +15,15 @@ fn node_list_of(mut config: Config, boxed: Box<Config>, shared: Arc<Config>) -> 
         NodeList::of(&shared),
     ]
 }
+
+fn hidden_types_keep_their_auto_traits() {
+    use aidb::{aof, env, lsm};
+    use std::panic::{RefUnwindSafe, UnwindSafe};
+    fn thread_safe<T: Send + Sync + Unpin>() {}
+    fn unwind_safe<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
+
+    thread_safe::<aof::Log<env::StdEnv>>();
+    unwind_safe::<(aof::Append, aof::Appended, aof::Find, aof::Frame, aof::FrameKind)>();
+    unwind_safe::<(aof::LogOptions, aof::SegmentInfo, env::Underway)>();
+    unwind_safe::<(lsm::DamagedTable, lsm::DiskLimit, lsm::DiskUsage, lsm::GateEvent, lsm::Mark)>();
+}
