@@ -1,11 +1,12 @@
-//! The cost of the trait `Env` on the path of a log append: none.
+//! Measures the overhead of the `Env` trait on the log append path.
 //!
-//! Two versions of the same appender are compared. Each builds a frame header with its two checksums, copies the record into a buffer, and
-//! calls `pwrite`. [`Generic`] works over any `Env`, like the engine, with its simulation hooks. [`ByHand`] uses `std::fs::File` and
-//! `parking_lot` without a trait. `log` is the real log, which also checks, counts, rolls segments and writes zeros ahead.
+//! Two versions of the same appender are compared. Each builds a frame header with its two checksums, copies the record
+//! into a buffer, and calls `pwrite`. [`Generic`] works over any `Env`, like the engine, with its simulation hooks.
+//! [`ByHand`] uses `std::fs::File` and `parking_lot` without a trait. `log` is the real log, which also checks, counts,
+//! rolls segments and writes zeros ahead.
 //!
-//! Run with `cargo bench --bench env_overhead`. The file is in memory where the system supports it, because a device would hide the small
-//! difference.
+//! Run with `cargo bench --bench env_overhead`. The file is in memory where the system supports it, because a device
+//! would hide the small difference.
 #![allow(clippy::disallowed_methods, reason = "compares with the operating system itself")]
 #![allow(missing_docs, reason = "criterion's macros make items without them")]
 
@@ -22,10 +23,10 @@ use std::time::Duration;
 
 const FILE_BYTES: u64 = 16 << 20;
 const PAYLOAD: &[u8] = &[0x5a; 128];
-/// Frames between two writes to the file.
+/// The number of frames per file write.
 const GROUPS: [u64; 2] = [1, 100];
 
-/// The buffer of an appender, and its position in the file.
+/// An appender's buffer and its file position.
 #[derive(Default)]
 struct Stage {
     bytes: Vec<u8>,

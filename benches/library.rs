@@ -111,7 +111,8 @@ fn absent_prefix(name: &str, filter: Option<PrefixFilter>) -> std::io::Result<()
     Ok(compare(&format!("{name} / get, and memtable"), CALLS_PER_ROUND, scans, gets)?)
 }
 
-/// Compares buffered puts of `value`, which has `records` records, with and without the write check. Times are per record.
+/// Compares buffered puts of `value`, which has `records` records, with and without the write check. Times are per
+/// record.
 fn checked_put<C: Codec<V>, V>(name: &str, records: u64, value: &V) -> std::io::Result<()>
 where
     Unchecked<C>: Codec<V>,

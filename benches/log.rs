@@ -1,13 +1,15 @@
-//! The cost of the log compared with the bare system calls. Both are measured in one run, in alternating turns, in one directory.
+//! Compares the log with plain system calls, in alternating rounds in the same directory.
 //!
-//! - **Sync**: one thread appends a record and waits; compared with a `pwrite` of a frame of that size over a file of zeros, and
-//!   `fdatasync`. Goal: a median of at most 1.3 times that.
-//! - **Groups**: 8 and 32 threads append and wait; the figure is the number of records that share a sync. Goal: 0.9 of the threads.
-//! - **Stream**: appends without waiting, and one sync at the end; compared with a `write` of the same bytes, one record at a time, with a
-//!   sync after each segment's worth and at the end. Goals: 2.5 million a second for 64 bytes; 85% of the bare writes for 16 and 64 KiB.
+//! - **Sync**: one thread appends a record and waits; compared with a `pwrite` of a frame of that size over a file of
+//!   zeros, and `fdatasync`. Goal: a median of at most 1.3 times that.
+//! - **Groups**: 8 and 32 threads append and wait; the figure is the number of records that share a sync. Goal: 0.9 of
+//!   the threads.
+//! - **Stream**: appends without waiting, and one sync at the end; compared with a `write` of the same bytes, one
+//!   record at a time, with a sync after each segment's worth and at the end. Goals: 2.5 million a second for 64 bytes;
+//!   85% of the bare writes for 16 and 64 KiB.
 //!
-//! Run with `cargo bench --bench log`; `AIDB_BENCH_DIR` names the directory, which should be on a device. The speed of devices varies, so
-//! turns alternate, and a figure is the median over them.
+//! Run with `cargo bench --bench log`, and set `AIDB_BENCH_DIR` to a directory on a real disk. Disk speed varies over
+//! time, so the two sides alternate and each figure is the median of the rounds.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compares with the operating system itself")]
 
 use aidb::env::StdEnv;
@@ -44,7 +46,7 @@ fn micros(times: &mut [Duration]) -> f64 {
     times[times.len() / 2].as_nanos() as f64 / 1000.0
 }
 
-/// Medians of one turn of synced appends, for the log and the bare loop, in microseconds.
+/// Measures the median latency of synced appends in microseconds, for the log and for plain system calls.
 fn sync(dir: &Path) {
     for bytes in [64, 1024] {
         let record = vec![0x5a; bytes];
@@ -120,7 +122,7 @@ fn groups(dir: &Path) {
     }
 }
 
-/// Seconds to append the records, and until all are durable.
+/// Returns the seconds until all records are appended, and until they are durable.
 fn stream_log(dir: &Path, record: &[u8], count: u64, index: bool, recycle: bool) -> (f64, f64) {
     let log = open(&dir.join("log"), index);
     if recycle {

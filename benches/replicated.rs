@@ -1,13 +1,14 @@
-//! Three nodes of `Replicated` beside three of etcd, on this machine: calls a second, processor time for a call, the time from a put to
-//! its watcher at another node, and the costs of leases, idle watches and locks.
+//! Compares three local `Replicated` nodes with three etcd nodes: throughput, CPU time per call, watch latency across
+//! nodes, and the cost of leases, idle watches and locks.
 //!
 //! ```sh
 //! ETCD=/path/to/etcd cargo bench --bench replicated
 //! ETCD=/path/to/etcd ONLY=leases PORT=5300 cargo bench --bench replicated    # the last table, on 23 ports from 5300 on
 //! ```
 //!
-//! Both sync each write on a majority, and confirm each read by one. Callers are spread over the three nodes, and each waits for its call.
-//! The processor time is that of the three processes. For `Replicated` it includes the callers, and for etcd it does not.
+//! Both systems sync each write on a quorum and confirm each read with one. Callers are spread over the three nodes,
+//! and each has one call in flight. CPU time is summed over the three processes, so it includes the callers for
+//! `Replicated` but not for etcd.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "starts processes, and measures real time")]
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -23,27 +24,29 @@ use aidb::replicated::{Cluster, Replicated};
 const TIME: Duration = Duration::from_secs(4);
 const KEYS: u64 = 1000;
 const VALUE: [u8; 100] = [b'v'; 100];
-/// The callers at each node.
+/// The number of callers per node.
 const CALLERS: [usize; 2] = [1, 32];
-/// The puts for each pair of a writing and a watching node, and the pause before each.
+/// The number of puts for each pair of writing and watching nodes, and the pause before each put.
 const WATCHED_PUTS: usize = 200;
 const WATCH_PAUSE: Duration = Duration::from_millis(10);
-/// The leases, the idle watches and the callers of one lock at each node.
+/// The number of leases, idle watches and lock contenders per node.
 const LEASES: u64 = 3334;
 const IDLE_WATCHES: u64 = 3334;
 const WAITERS: usize = 17;
-/// A lease of `Replicated` with this time is renewed once a second.
+/// `Replicated` renews a lease with this TTL once a second.
 const TTL: Duration = Duration::from_secs(3);
-/// The requests that are sent to a stream of etcd at once.
+/// The number of requests sent to an etcd stream at once.
 const BURST: usize = 100;
 const HOST: &str = "127.0.0.1";
 
-/// Returns a port: 0 to 2 are those of `Replicated`, 10 to 12 those for etcd's clients, and 20 to 22 those of its peers.
+/// Returns a port: 0 to 2 are those of `Replicated`, 10 to 12 those for etcd's clients, and 20 to 22 those of its
+/// peers.
 fn port(number: usize) -> u16 {
     std::env::var("PORT").map_or(23_790, |first| first.parse().unwrap()) + number as u16
 }
 
-/// Lets `callers` threads call for [`TIME`], each with the function that `connect` returns. Returns the number of calls.
+/// Lets `callers` threads call for [`TIME`], each with the function that `connect` returns. Returns the number of
+/// calls.
 fn load<F: FnMut(&[u8])>(callers: usize, connect: impl Fn() -> F + Sync) -> u64 {
     let until = Instant::now() + TIME;
     let caller = |first: u64| {
@@ -78,7 +81,8 @@ fn address(node: usize) -> String {
     format!("{HOST}:{}", port(node))
 }
 
-/// Runs one node. Each line of its input starts a load, and each line of its output has the number of calls, or their times.
+/// Runs one node. Each line of its input starts a load, and each line of its output has the number of calls, or their
+/// times.
 fn node(dir: &str, number: usize) {
     let db = Replicated::open(dir, Cluster::new(address(number), (0..3).map(address)), Options::default()).unwrap();
     db.put("ready", "").unwrap();
@@ -126,7 +130,7 @@ fn node(dir: &str, number: usize) {
 struct Etcd {
     socket: BufReader<TcpStream>,
     stream: u32,
-    /// The bytes of messages that have arrived, and were not taken.
+    /// Received message bytes that have not been consumed yet.
     unread: Vec<u8>,
 }
 
@@ -260,7 +264,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// Returns the next data of the stream; none at its end.
+    /// Returns the stream's next data, or `None` at its end.
     fn receive(&mut self) -> std::io::Result<Option<Vec<u8>>> {
         loop {
             let mut head = [0; 9];
@@ -279,7 +283,7 @@ impl Etcd {
     }
 }
 
-/// Three processes, which end with this.
+/// Three processes, which are killed on drop.
 struct Nodes(Vec<Child>);
 
 impl Nodes {
@@ -309,7 +313,7 @@ impl Nodes {
         self.line(node)
     }
 
-    /// Returns the calls a second of a load, and the microseconds of processor time for each.
+    /// Returns a load's calls per second and CPU microseconds per call.
     fn measure(&mut self, load: impl FnOnce(&mut Nodes) -> u64) -> (f64, f64) {
         let ticks = |child: &Child| -> f64 {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap();
@@ -353,7 +357,7 @@ fn start_etcd(program: &str, dir: &Path) -> Nodes {
     nodes
 }
 
-/// Prints the time from a put to its watcher, over all pairs of two nodes. The systems take turns.
+/// Prints the latency from a put to its watcher over all node pairs, alternating between the systems.
 fn compare_watches(own: &mut Nodes) {
     let mut delays = [Vec::new(), Vec::new()];
     let mut note = |system: usize, puts: String, arrivals: String| {
@@ -401,7 +405,7 @@ fn load_etcd(is_put: bool, callers: usize) -> u64 {
     at_each_node(|node| load(callers, || connect(node))).iter().sum()
 }
 
-/// Prints the rates and the processor times of puts and gets.
+/// Prints the throughput and CPU time of puts and gets.
 fn compare_calls(own: &mut Nodes, etcd: &mut Nodes) {
     println!(
         "| call | callers | calls/s | etcd | ratio | µs of processor | etcd | ratio |\n|---|--:|--:|--:|--:|--:|--:|--:|"
@@ -422,7 +426,7 @@ fn print_row(what: &str, own: f64, peer: f64) {
     println!("| {what} | {own:.2} | {peer:.2} | {:.2} |", own / peer);
 }
 
-/// Prints the time from one holder of a lock to the next, while all others wait.
+/// Prints the lock handoff time under contention.
 fn compare_locks(own: &mut Nodes, etcd: &mut Nodes) {
     let (rate, time) = own.measure(|nodes| nodes.ask_all(&format!("lock {WAITERS}")));
 
@@ -440,7 +444,7 @@ fn compare_locks(own: &mut Nodes, etcd: &mut Nodes) {
     print_row("the same, µs of processor", time, peer_time);
 }
 
-/// Prints the processor time of a renewal, while each lease is renewed once a second.
+/// Prints the CPU time per renewal, with each lease renewed once a second.
 fn compare_renewals(own: &mut Nodes, etcd: &mut Nodes) {
     own.ask_all("grant");
     std::thread::sleep(TTL);
@@ -468,7 +472,7 @@ fn compare_renewals(own: &mut Nodes, etcd: &mut Nodes) {
     print_row("a renewal among 10,000 leases, µs of processor", time, peer_time);
 }
 
-/// Prints the processor time of a put beside watches of other keys, in parts of that without them.
+/// Prints the CPU time of a put with unrelated watches, relative to a put without them.
 fn compare_idle_watches(own: &mut Nodes, etcd: &mut Nodes) {
     let mut put = |own: &mut Nodes| {
         let (_, time) = own.measure(|nodes| nodes.ask_all("put 1"));

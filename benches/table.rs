@@ -37,7 +37,7 @@ fn tag(seq: u64) -> Tag {
     Tag::new(SeqNum(seq), ValueKind::Put)
 }
 
-/// Draws numbers below `bound`, cheaply.
+/// A cheap generator of random numbers below a bound.
 struct Draw(u64);
 
 impl Draw {

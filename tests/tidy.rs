@@ -1,7 +1,8 @@
-//! Inspects the house: layers, openings, sizes, raw codecs, paths named in the docs, corpus files in use.
+//! Checks the repository's structure: layers, module headers, file sizes, raw codecs, paths in the docs and corpus
+//! files.
 //!
-//! Runs under plain `cargo test`. Each rule is a function that returns the list of its offences, so that a failure names
-//! every place at once; [`rules_bite`] feeds each rule a planted offence and expects it to be found.
+//! It runs under plain `cargo test`. Each rule returns all its violations, so that one failure lists every location,
+//! and [`rules_bite`] checks that each rule detects a deliberate violation.
 #![allow(clippy::disallowed_methods, reason = "reads the source tree, not a database")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +17,7 @@ const LOWER_CRATES: &[&str] = &["src/engine", "src/command", "src/cluster"];
 const FILE_LINES_MAX: usize = 1000;
 const OPENING_LINES_MAX: usize = 60;
 const BLOB_BYTES_MAX: u64 = 1 << 20;
-/// Types of one name that other files can see.
+/// The maximum number of non-private types that may share a name.
 const NAMESAKES_MAX: usize = 4;
 
 struct Source {
@@ -69,7 +70,7 @@ fn in_crate(path: &str) -> &str {
     roots.find_map(|dir| path.strip_prefix(dir)?.strip_prefix('/')).unwrap_or_else(|| panic!("{path} is not in src"))
 }
 
-/// Runs `rule` over every source below `dirs` and fails with all its offences.
+/// Runs `rule` over every source below `dirs`, and fails with all its violations.
 fn hold(dirs: &[&str], rule: impl Fn(&Source) -> Vec<String>) {
     assert_none(&sources(dirs).iter().flat_map(rule).collect::<Vec<_>>());
 }
@@ -113,7 +114,7 @@ fn with_crate_paths(line: &str) -> String {
     line.replace("aidb_engine::", "crate::").replace("aidb_command::", "crate::").replace("aidb_cluster::", "crate::")
 }
 
-/// Finds `crate::module` paths that the table does not allow, a layer that an opening calls by another number, and any mention of the
+/// Finds `crate::module` paths that the table forbids, headers with the wrong layer number, and any mention of the
 /// simulator.
 fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
     let module = in_crate(&source.path).split(['/', '.']).next().unwrap_or_default();
@@ -151,7 +152,7 @@ fn layer_rows(document: &str) -> Vec<Vec<&str>> {
     cells.map(|cell| cell.split("`, `").collect()).collect()
 }
 
-/// A module of the server uses only those in the `rows` above its own. The `Server` itself counts as part of `commands`.
+/// A server module may use only those in the `rows` above its own. `Server` itself counts as part of `commands`.
 fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     let path = source.path.trim_start_matches("src/server/");
     if path == "mod.rs" || path.ends_with("tests.rs") {
@@ -160,13 +161,13 @@ fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     inner_layers(source, "server", rows, |_| "commands")
 }
 
-/// A module of the commands uses only those in the `rows` above its own. Aliases for released programs may name any.
+/// A command module may use only those in the `rows` above its own. Compatibility aliases are exempt.
 fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     let path = source.path.trim_start_matches("src/command/command/");
     if path == "mod.rs" || path.contains("test") || path.ends_with("aliases.rs") {
         return Vec::new();
     }
-    // The root passes these names on. All its others need every layer.
+    // The root re-exports these names. Its other items depend on every layer.
     let home = |name: &str| match name {
         "Failure" | "Outcome" | "HAS_HANDLER_BUGS" => "model",
         "Class" | "Command" | "CommandFn" | "Context" | "Ctx" | "Databases" | "Plan" => "db",
@@ -175,7 +176,7 @@ fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     inner_layers(source, "command", rows, home)
 }
 
-/// A layer of the engine uses only those in the `rows` above its own. The names at the engine's root count as handles.
+/// An engine layer may use only those in the `rows` above its own. Names at the engine's root count as handles.
 fn engine_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     let path = source.path.trim_start_matches("src/engine/lsm/");
     if path == "mod.rs" || path.starts_with("tests/") || path.ends_with("tests.rs") {
@@ -220,7 +221,7 @@ fn simulator_layers(source: &Source, rows: &[Vec<&str>], lib: &str) -> Vec<Strin
     offences
 }
 
-/// Finds uses of the own row of `rows`, or of a later one, within the module `top`. `home` names the module of an item at its root.
+/// Finds imports from the same or a later row within the module `top`. `home` maps a root item to its module.
 fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -> &'static str) -> Vec<String> {
     let path = in_crate(&source.path).strip_prefix(&format!("{top}/")).unwrap();
     let root = format!("crate::{top}::");
@@ -273,7 +274,7 @@ fn sizes(source: &Source) -> Vec<String> {
     vec![format!("{}: {lines} lines, at most {FILE_LINES_MAX}", source.path)]
 }
 
-/// Raw byte codecs live in `base/` and `format.rs` files alone; tests may look anywhere.
+/// Raw byte codecs are allowed only in `base/`, `format.rs` files and tests.
 fn raw_codecs(source: &Source) -> Vec<String> {
     let exempt = ["/format.rs", "/tests.rs"].iter().any(|name| source.path.ends_with(name));
     if exempt || source.path.starts_with("src/engine/base/") {
@@ -288,7 +289,7 @@ fn raw_codecs(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// Thread-locals are of the environment that runs on threads of the system; fibers of a simulated world would share them.
+/// Only the OS environment may use thread-locals, because the simulator's fibers would share them.
 fn thread_locals(source: &Source) -> Vec<String> {
     let exempt = source.path == "src/engine/env/std.rs" || source.path.ends_with("tests.rs");
     let lines = source.text.lines().enumerate().filter(|(_, line)| !exempt && !is_comment(line));
@@ -296,13 +297,13 @@ fn thread_locals(source: &Source) -> Vec<String> {
     found.map(|(number, _)| format!("{}:{}: thread-local outside of StdEnv", source.path, number + 1)).collect()
 }
 
-/// The server reaches its host through `host.rs`, so that the simulator can replay it. Unix sockets are of the system alone.
+/// The server must reach its host through `host.rs`, so that the simulator can replay it. Unix sockets are exempt.
 fn around_the_host(source: &Source) -> Vec<String> {
     if source.path.ends_with("tests.rs") || source.path.contains("/tests/") {
         return Vec::new();
     }
 
-    // Generic code names the system as its default.
+    // Generic code may name the real host as a default type parameter.
     let is_generic = !source.path.starts_with("src/server");
     let of_tokio = ["time", "net", "task", "spawn", "runtime", "signal"].map(|part| format!("tokio::{part}"));
     let others = ["StdEnv", "socket2", "watch::", "to_socket_addrs", "blocking_send", "blocking_recv", "blocking_lock"];
@@ -323,7 +324,7 @@ fn around_the_host(source: &Source) -> Vec<String> {
     code().filter_map(offence).collect()
 }
 
-/// A planted bug is a `planted!` statement. Other code only passes the question on, as `.planted(name)`.
+/// A planted bug must be a `planted!` statement. Other code may only forward the query, as `.planted(name)`.
 fn planted_forms(source: &Source) -> Vec<String> {
     let exempt = source.path == "src/engine/env/planted.rs";
     let lines = source.text.lines().enumerate().filter(|(_, line)| !exempt && !is_comment(line));
@@ -347,7 +348,8 @@ fn planted_forms(source: &Source) -> Vec<String> {
     lines.filter_map(offence).collect()
 }
 
-/// Finds `tracing` macros, and imports that could hide one. Their target would be `aidb_engine::..` instead of `aidb::..`.
+/// Finds `tracing` macros, and imports that could hide one. Their target would be `aidb_engine::..` instead of
+/// `aidb::..`.
 fn direct_tracing(source: &Source) -> Vec<String> {
     let is_macro = |rest: &str| rest.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_').starts_with('!');
     let is_direct = |line: &str| {
@@ -381,7 +383,7 @@ fn leftovers(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// One statement has one thought: effects use `for`, conditions use `if`, and one `let` binds a pair at most.
+/// Finds dense statements. Side effects use `for`, conditions use `if`, and a `let` binds at most two values.
 fn dense_statements(source: &Source) -> Vec<String> {
     let mut offences = Vec::new();
     for (number, line) in source.text.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
@@ -420,7 +422,7 @@ fn visible_types(source: &Source) -> Vec<&str> {
     names.map(|rest| rest.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default()).collect()
 }
 
-/// One name has one meaning: a few namesakes in distant modules at most.
+/// Finds type names that too many modules define.
 fn namesakes(sources: &[Source]) -> Vec<String> {
     let mut files: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for source in sources {
@@ -475,7 +477,7 @@ fn broken_links(document: &Source) -> Vec<String> {
     broken.map(|link| format!("{}: the link {link} leads nowhere", document.path)).collect()
 }
 
-/// Returns the rules of the log, stated in `code` as `**R1**`, that no planted bug of `code` breaks; its description ends with the rule.
+/// Returns the log's rules (`**R1**` and so on) that no planted bug cites at the end of its description.
 fn rules_without_bugs(code: &str) -> Vec<String> {
     let number = |line: &str| Some(line.strip_prefix("//! - **R")?.split_once("** ")?.0.to_owned());
     let is_broken = |rule: &String| code.lines().any(|line| line.ends_with(&format!("(R{rule})\"),")));
@@ -578,10 +580,10 @@ fn unchecked_invariants(source: &Source, checkers: &Checkers) -> Vec<String> {
     offences
 }
 
-/// Finds a `format.rs` whose module the fuzz targets, with their `code`, do not import.
+/// Finds a `format.rs` that the fuzz targets' `code` does not import.
 fn unfuzzed(source: &Source, code: &str) -> Vec<String> {
     let module = in_crate(&source.path).strip_suffix("/format.rs");
-    // The layers of the commands and the engine are no part of their public paths.
+    // The command and engine layer names do not appear in public paths.
     let is_public = |part: &&str| !["types", "model", "parts", "data", "handles"].contains(part);
     let public = |module: &str| module.split('/').filter(is_public).collect::<Vec<_>>().join("::");
     let import = module.map(|module| format!("use aidb::{}::format", public(module)));
@@ -687,7 +689,7 @@ fn files_and_functions_are_small() {
 
 #[test]
 fn a_type_name_has_one_meaning() {
-    // Each subcommand of a program has options of its own.
+    // Binaries are exempt, because each subcommand has its own options type.
     let library: Vec<Source> =
         sources(&["src"]).into_iter().filter(|source| !source.path.starts_with("src/bin")).collect();
     assert_none(&namesakes(&library));
@@ -749,7 +751,7 @@ fn features(line: &str) -> Option<(&str, &str)> {
     Some((name, list.split(']').next()?))
 }
 
-/// The library is built there once more, from its own source, and not on every landing.
+/// The madsim suite builds the library from its own manifests, which only the long CI steps compile.
 #[test]
 fn the_suite_under_madsim_has_the_features_of_the_library() {
     let manifest = |path: &str| fs::read_to_string(root().join(path)).unwrap();
@@ -766,13 +768,13 @@ fn the_suite_under_madsim_has_the_features_of_the_library() {
     assert_none(&offences);
 }
 
-/// Version 0.7.0 of `raft` parses protobuf only for a proposed change of the members. See docs/SECURITY.md.
+/// `raft` 0.7.0 parses protobuf only for a proposed membership change. See docs/SECURITY.md.
 #[test]
 fn protobuf_parses_nothing() {
     let lock = fs::read_to_string(root().join("Cargo.lock")).unwrap();
     assert!(lock.contains("name = \"raft\"\nversion = \"0.7.0\""), "find out where this version of raft parses bytes");
 
-    // Without the type of that message, no peer can send one either.
+    // Without that message type, no peer can send one either.
     let ways = ["MsgPropose", "propose_conf_change", "merge_from_bytes", "parse_from_bytes", "protobuf::"];
     hold(&["src"], |source| {
         if source.path.ends_with("tests.rs") {
@@ -823,7 +825,7 @@ fn every_corpus_file_is_used() {
     let code: String =
         sources(&["tests", "sim/tests", "sim/node", "src"]).into_iter().map(|source| source.text).collect();
     let targets = fs::read_to_string(root().join("fuzz/Cargo.toml")).unwrap_or_default();
-    // A search of all code takes long, and most files ask for the same word.
+    // Cache the results, because searching all code is slow and most files need the same word.
     let mut known = BTreeMap::new();
     let mut is_named =
         |word: String| *known.entry(word).or_insert_with_key(|word: &String| code.contains(word.as_str()));
@@ -851,7 +853,7 @@ fn no_large_blobs() {
     for dir in CODE.iter().chain(&["corpus", "docs"]) {
         for path in files(dir) {
             let bytes = fs::metadata(root().join(&path)).unwrap().len();
-            // The data of a release never changes.
+            // Released fixtures never change.
             if bytes > BLOB_BYTES_MAX && !path.starts_with("tests/released/data/") {
                 offences.push(format!("{path}: {bytes} bytes, at most {BLOB_BYTES_MAX}"));
             }

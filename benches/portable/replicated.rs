@@ -1,4 +1,5 @@
-//! Builds `../replicated.rs` on Linux and a placeholder elsewhere, because Cargo cannot limit a benchmark to one platform.
+//! Builds `../replicated.rs` on Linux and a placeholder elsewhere, because Cargo cannot limit a benchmark to one
+//! platform.
 
 #[cfg(target_os = "linux")]
 #[path = "../replicated.rs"]

@@ -2,7 +2,7 @@
 
 use aidb::server::acl::{describe, dry_run, rewrite_file};
 
-/// Reads the first line of `input` as rules, and the second one as a request. Words are separated by blanks.
+/// Parses the first line of `input` as rules and the second as a request. Words are separated by spaces.
 pub fn rules(input: &[u8]) {
     let mut lines = input.splitn(2, |byte| *byte == b'\n');
     let [rules, request] = [lines.next(), lines.next()]
@@ -17,7 +17,7 @@ pub fn rules(input: &[u8]) {
     }
 }
 
-/// Reads `input` as an ACL file. The file that `ACL SAVE` then writes has the same users.
+/// Parses `input` as an ACL file, whose users must round-trip through `ACL SAVE`.
 pub fn file(input: &[u8]) {
     match rewrite_file(input) {
         Ok(saved) => assert_eq!(rewrite_file(&saved), Ok(saved)),

@@ -1,7 +1,7 @@
 //! The segment manifest of a record log. Decoded edits round-trip, and a manifest with arbitrary payloads either opens
 //! with the state that they define or returns an error that names the corrupt file.
 //!
-//! An input of [`manifest`] is the payload of one commit, then others, each after a byte with its length.
+//! The input to [`manifest`] is a sequence of commit payloads with one-byte length prefixes.
 
 use aidb::ErrorKind;
 use aidb::aof::manifest::format::{decode, encode};

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 const ID: ReplicationId = ReplicationId([1; 20]);
 
-/// Reads `input` as the offset of the data, u64, and then as frames: a byte that is 0 for a `Meta` frame, and a slice with the payload.
+/// Reads `input` as the offset of the data, u64, and then as frames: a byte that is 0 for a `Meta` frame, and a slice
+/// with the payload.
 pub fn backlog(input: &[u8]) {
     let env = TestEnv::in_memory();
     let dir = Path::new("/backlog");

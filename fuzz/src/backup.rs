@@ -7,7 +7,8 @@ use aidb::lsm::ops::backup::format::{Manifest, seal};
 use aidb::repository::format::{BackupManifest, frame, frame_with_settings};
 use std::path::Path;
 
-/// Decodes `input` as a manifest and as the payload of one. Then lists, verifies and restores a directory that contains only this manifest.
+/// Decodes `input` as a manifest and as the payload of one. Then lists, verifies and restores a directory that contains
+/// only this manifest.
 pub fn manifest(input: &[u8]) {
     server_manifest(input);
     let sealed = seal(4, input);
@@ -27,7 +28,7 @@ pub fn manifest(input: &[u8]) {
     }
 }
 
-/// Decodes `input` as the manifest of a server's backup, and as the fields of one.
+/// Decodes `input` as a server backup's manifest, and as its fields.
 fn server_manifest(input: &[u8]) {
     let decoded = [input, &frame(input), &frame_with_settings(input)].map(|bytes| BackupManifest::decode(bytes, 1));
     for manifest in decoded.into_iter().flatten() {

@@ -34,7 +34,7 @@ pub fn log(input: &[u8]) {
     assert_eq!(again, input);
 }
 
-/// Decodes `input` as the data of an entry, as a node's applied state, and as the writes of the metadata.
+/// Decodes `input` as entry data, as a node's applied state, and as metadata writes.
 pub fn entry(input: &[u8]) {
     if let Some(writes) = writes(input).collect::<Option<Vec<_>>>()
         && !input.is_empty()
@@ -96,7 +96,8 @@ pub fn message(input: &[u8]) {
     }
 }
 
-/// Decodes `input` as a request between nodes, as a published message, as a greeting, as the users of a cluster, and as a cut.
+/// Decodes `input` as a request between nodes, as a published message, as a greeting, as the users of a cluster, and as
+/// a cut.
 pub fn request(input: &[u8]) {
     if let Some((kind, data)) = decode_request(input) {
         assert_eq!(decode_request(&encode_request(kind, data)), Some((kind, data)));

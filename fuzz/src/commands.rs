@@ -4,7 +4,7 @@ use aidb::persistence::append_only::format::{Found, parse, put_command};
 use aidb::persistence::append_only::manifest::Manifest;
 use std::path::Path;
 
-/// The longest line of a manifest.
+/// The maximum length of a manifest line.
 const LINE_BYTES_MAX: usize = 1024;
 
 /// Reads `input` as a log, and as a manifest.

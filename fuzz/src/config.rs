@@ -43,7 +43,7 @@ fn survives_another_round(config: &Config) {
     assert!(secret.len() < 12 || !shown.contains(secret) || shown.matches(secret).count() == others(config, secret));
 }
 
-/// Counts the other settings that also contain the text of the password.
+/// Counts the other settings whose values also contain the password.
 fn others(config: &Config, secret: &str) -> usize {
     let mut hidden = config.clone();
     hidden.requirepass = Default::default();

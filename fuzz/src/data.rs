@@ -1,7 +1,7 @@
 //! Data commands with arbitrary arguments on in-memory databases. Each must write one reply and leave the records
 //! consistent.
 //!
-//! The parser targets share their databases, and end with the first command if that refuses the input.
+//! The parser targets reuse their databases across inputs, and stop early if the first command rejects the input.
 
 use aidb::command::bloom::format::Chain;
 use aidb::command::db::{Executed, find_command};
@@ -15,7 +15,7 @@ use aidb::replication::{AnnotatedPosition, Annotation, ReplicationId};
 use aidb::resp::{Encoder, Protocol};
 use std::sync::{Arc, LazyLock};
 
-/// Commands for which a large number rightly means hundreds of megabytes.
+/// Commands for which a large argument legitimately allocates hundreds of megabytes.
 const SIZED: [&str; 8] =
     ["bf.reserve", "bf.insert", "setrange", "setbit", "bitfield", "srandmember", "hrandfield", "zrandmember"];
 /// Requests that read and change a key of each type.
@@ -27,7 +27,7 @@ fn open() -> Databases<StdEnv> {
     Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 2).expect("memory takes all")
 }
 
-/// Executes `parse` as a request. Only if that accepts the input, `go_on` uses the keys `k` and `c`, which are deleted afterwards.
+/// Executes the request `parse`. If it succeeds, runs `go_on` and then deletes the keys `k` and `c`.
 fn if_accepted(parse: &[&[u8]], go_on: impl FnOnce(&Databases<StdEnv>)) {
     static SHARED: LazyLock<Mutex<StdEnv, Databases<StdEnv>>> = LazyLock::new(|| Mutex::<StdEnv, _>::new(open()));
     let databases = SHARED.lock();
@@ -43,7 +43,7 @@ fn is_huge(args: &[&[u8]]) -> bool {
     SIZED.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes())) && args.iter().any(has_large_number)
 }
 
-/// Executes one request at `now_ms`, if it names a data command. Returns whether its reply is no error.
+/// Executes one request at `now_ms` if it names a data command, and returns whether it succeeded.
 fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) -> bool {
     let Some((run, spec)) = find_command(args).filter(|_| !is_huge(args)) else { return false };
     let mut plan = Plan::new();
@@ -61,7 +61,7 @@ fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) -> bool {
     }
 }
 
-/// Executes each line of `text` as a request, whose words are separated by blanks. Each takes 100 ms.
+/// Executes each line of `text` as a space-separated request, advancing the clock by 100 ms each time.
 fn execute_lines(databases: &Databases<StdEnv>, text: &[u8]) {
     for (line, now_ms) in text.split(|byte| *byte == b'\n').zip((1_000_000..).step_by(100)) {
         execute(databases, &line.split(|byte| *byte == b' ').collect::<Vec<_>>(), now_ms);
@@ -74,7 +74,7 @@ pub fn arguments(input: &[u8]) {
     execute_lines(&open(), input);
 }
 
-/// Gives `input` its checksum. Then it reads it as libraries of functions, restores it as a key, and uses that key.
+/// Appends a valid checksum to `input`, parses it as function libraries, restores it as a key, and uses that key.
 pub fn restore(input: &[u8]) {
     let mut payload = input.to_vec();
     end_payload(&mut payload);
@@ -85,7 +85,7 @@ pub fn restore(input: &[u8]) {
     });
 }
 
-/// Uses `input` as a HyperLogLog string after the magic; and as a dense one, repeated.
+/// Uses `input` as the body of a HyperLogLog string, and then repeats it to fill a dense one.
 pub fn hyperloglog(input: &[u8]) {
     let databases = open();
     let dense: Vec<u8> =
@@ -113,7 +113,7 @@ pub fn json_document(input: &[u8]) {
 pub fn json_path(input: &[u8]) {
     let document = br#"{"a":[1,2.5,{"a":[true,null]},[[]]],"b":{"a":"x.*","c-d":{}}}"#;
     if_accepted(&[b"json.set", b"k", b"$", document], |databases| {
-        // This command takes a path that matches nothing.
+        // This command accepts a path that matches nothing.
         if !execute(databases, &[b"json.type", b"k", input], 1) {
             return;
         }
@@ -128,7 +128,7 @@ pub fn json_path(input: &[u8]) {
     });
 }
 
-/// Restores `input` as the CBOR of a document.
+/// Restores `input` as a CBOR-encoded document.
 pub fn json_cbor(input: &[u8]) {
     let id = ModuleId::new(b"ReJSON-RL", 4);
     let mut payload = Vec::new();
@@ -142,7 +142,8 @@ pub fn json_cbor(input: &[u8]) {
     });
 }
 
-/// Reads `input` as a page of a document. Then it executes its lines as requests, beside a document `k` in leaves.
+/// Decodes `input` as a document page, then runs its lines as requests against a document `k` that is split into
+/// leaves.
 pub fn json_leaves(input: &[u8]) {
     if let Some(links) = Link::decode_all(&input.to_vec().into()) {
         assert_eq!(Link::decode_all(&Link::encode_all(&links).into()), Some(links));
@@ -165,7 +166,7 @@ pub fn bloom(input: &[u8]) {
     });
 }
 
-/// Reads the lines of `input` as annotations of a command log. Then it applies `input` as the stream of a master.
+/// Parses the lines of `input` as AOF annotations, then applies `input` as a master's replication stream.
 pub fn master(input: &[u8]) {
     let mut annotated = AnnotatedPosition::default();
     for line in input.split_inclusive(|byte| *byte == b'\n') {
@@ -189,7 +190,7 @@ pub fn master(input: &[u8]) {
     let mut rest = input.to_vec();
     while applier.take(&mut rest, &mut |_| Ok(())) == Ok(true) {
         if applier.may_commit() {
-            // A batch with a failed command is not applied, and the replica leaves this stream.
+            // A batch with a failed command is not applied, and the replica disconnects.
             if !applier.commit(&mut |_, _| ()).is_ok_and(|applied| applied.diverged.is_empty()) {
                 break;
             }

@@ -9,7 +9,8 @@ use aidb::command::stream::format as stream;
 use aidb::command::string::format as string;
 use aidb::command::zset::format as zset;
 
-/// Decodes `input` as each kind of element. Its first byte is the length of the store key, and the value follows that key.
+/// Decodes `input` as each kind of element. Its first byte is the length of the store key, and the value follows that
+/// key.
 pub fn element(input: &[u8]) {
     let Some((key, value)) = input.split_first().and_then(|(len, rest)| rest.split_at_checked((*len).into())) else {
         return;

@@ -1,10 +1,9 @@
-//! The engine compared with a map, over a disk that crashes. The input's bytes choose the faults and then every
-//! operation.
+//! Checks the engine against a model map on a crashing disk. The input selects the faults and every operation.
 //!
-//! One client runs in a simulated world, alongside the engine's own threads. The model keeps each state of the database
-//! since the last opening, and marks the promised ones. After a crash the database must equal exactly one state at or
-//! after the last promise. So no promised write is lost, no batch is split, and the survivors form a prefix. While the
-//! engine runs, every answer must match the newest state.
+//! One client runs in a simulated world alongside the engine's threads. The model keeps every database state since the
+//! last open, and tracks which are guaranteed to be durable. After a crash, the database must equal the last durable
+//! state or a later one, which means that no durable write is lost, no batch is split, and the surviving writes form a
+//! prefix. While the engine runs, every read must match the newest state.
 //!
 //! Used by the target `engine_ops`, and by `sim/tests/it/fuzz_seeds.rs` for its seeds.
 //!
@@ -13,7 +12,7 @@
 //! | 0 | seed of the world |
 //! | 1 | options: memtable, block, level sizes, compression, threads |
 //! | 2 | rates: crashes in a run; failing writes and syncs; short reads |
-//! | 3..5 | the place of the first power loss, and its kind |
+//! | 3..5 | when the first power loss happens, and its kind |
 //! | 5.. | operations, one byte each, followed by its arguments; see [`Client::step`] |
 
 use aidb::lsm::{Compression, Durability, Engine, Options, WriteBatch, WriteOptions};
@@ -34,13 +33,13 @@ type State = BTreeMap<Vec<u8>, Vec<u8>>;
 /// The possible contents of the database.
 #[derive(Default)]
 struct Model {
-    /// Every state since the last opening, oldest first; the last one may belong to a write that did not return.
+    /// Every state since the last open, oldest first. The last may belong to a write that did not return.
     states: Vec<State>,
     /// The newest state whose write returned.
     acknowledged: usize,
     /// The oldest state that may be found after a process crash, and after a power loss.
     oldest_allowed: [usize; 2],
-    /// Whether power was lost since the last opening.
+    /// Whether power was lost since the last open.
     power_lost: bool,
     /// The client's position in the input.
     at: usize,
@@ -68,7 +67,7 @@ impl Model {
         }
     }
 
-    /// Checks the content after an opening, and restarts the model from it.
+    /// Checks the recovered contents and resets the model to them.
     fn recovered(&mut self, found: State) -> Result<(), String> {
         let oldest = self.oldest_allowed[usize::from(self.power_lost)];
         if !self.states[oldest..].contains(&found) {
@@ -86,7 +85,7 @@ impl Model {
 /// Runs all operations of `input`.
 ///
 /// # Panics
-/// If the engine broke a promise, panicked, or failed to reopen.
+/// If the engine violates a guarantee, panics, or fails to reopen.
 pub fn operations(input: &[u8]) {
     operations_with(input, None);
 }
@@ -94,7 +93,7 @@ pub fn operations(input: &[u8]) {
 /// Runs `input` with the planted bug `bug` switched on.
 ///
 /// # Panics
-/// If the engine broke a promise, panicked, or failed to reopen.
+/// If the engine violates a guarantee, panics, or fails to reopen.
 pub fn operations_with(input: &[u8], bug: Option<&str>) {
     let Some((head, rest)) = input.split_first_chunk::<HEAD_BYTES>() else { return };
     let config = WorldConfig { planted: bug.map(str::to_owned).into_iter().collect(), ..world(head) };
@@ -118,7 +117,7 @@ pub fn operations_with(input: &[u8], bug: Option<&str>) {
                     env.violation("model", message);
                 }
             });
-            // Data of a failed sync may leave the page cache, as after a power loss.
+            // After a failed sync, the page cache may drop the data, as in a power loss.
             let unwritten = |event: &FaultEvent| matches!(event.fault, Fault::SyncFail { .. } | Fault::NoSpace { .. });
             let failed = harness.fired().iter().any(unwritten);
             match exit {
@@ -176,7 +175,7 @@ fn options(byte: u8) -> Options {
     }
 }
 
-/// The client of one incarnation. An `Err` of its methods is a broken promise.
+/// The client for one incarnation. Its methods return `Err` if a guarantee is violated.
 struct Client {
     env: SimEnv,
     model: Rc<RefCell<Model>>,

@@ -11,7 +11,7 @@ use aidb::lsm::ttl::format as ttl;
 use aidb::{Durability, Engine, KeyRing, Options, RepairOptions};
 use std::path::{Path, PathBuf};
 
-/// Decodes `input` as a file `COLD` after its checksum, a key header, a value that expires, the records of a frame, and a file of keys.
+/// Decodes `input` as a checksummed `COLD` file, a key header, a value with a TTL, a frame's records, and a key file.
 pub fn small(input: &[u8]) {
     let cold = [format!("AIDB-COLD-1 {:08x} ", crc32(&[], &[input])).as_bytes(), input, b"\n"].concat();
     if let Ok(mark) = Mark::decode(&cold) {
@@ -36,10 +36,10 @@ fn value(key: u8) -> Vec<u8> {
     vec![key; 12 * usize::from(key)]
 }
 
-/// Damages a closed engine, then reads it, repairs it, and reads it again. No read may return other data than was written.
+/// Corrupts a closed engine, then reads it, repairs it, and reads it again. Reads must never return wrong data.
 ///
-/// The first byte of `input` turns encryption on. Each five further bytes choose a file, an offset in it, and a change: a byte to flip
-/// bits with, and whether the file is cut there or removed.
+/// The first byte of `input` enables encryption. Each following group of five bytes selects a file, an offset, a mask
+/// of bits to flip, and whether to truncate or remove the file.
 pub fn damaged(input: &[u8]) {
     let Some((flags, changes)) = input.split_first() else { return };
     let env = TestEnv::in_memory();

@@ -4,7 +4,8 @@ use aidb::base::coding::get_u64;
 use aidb::log::index::STEP_BYTES;
 use aidb::log::index::format::{ENTRY_BYTES, FOOTER_FIXED_BYTES, Footer, footer_frame_bytes, footer_start};
 
-/// Decodes `input` as the payload of a FOOTER, and its end as the end of a segment. The first 8 bytes are the segment's base LSN.
+/// Decodes `input` as the payload of a FOOTER, and its end as the end of a segment. The first 8 bytes are the segment's
+/// base LSN.
 pub fn footer(input: &[u8]) {
     let Some((base, payload)) = input.split_first_chunk::<8>() else { return };
     let base_lsn = get_u64(base, 0).unwrap_or(0) / 2 / 8 * 8;

@@ -127,7 +127,7 @@ fn open_twice(env: &TestEnv, dir: &Path, options: &LogOptions) {
     let parts: &[&[u8]] = &[b"one ", b"more"];
     let append = Append { kind: FrameKind::Data, count: 2, first_id: Some(9), tag: 7, parts };
     let start = log.end();
-    // A log at the end of its range of positions may refuse the append.
+    // A log that has run out of positions may reject the append.
     let Ok(Appended { end, first_id, .. }) = log.append(&append) else { return };
     log.sync_to(end).expect("a disk without faults");
     frames.push((start, end, append.kind, append.count, first_id, append.tag, parts.concat()));

@@ -118,7 +118,7 @@ fn parts(bytes: &[u8]) {
     }
 }
 
-/// Reads the whole image in every way; `None` if a read refuses the object with an error that names it.
+/// Reads the whole image through every access path. Returns `None` if a read fails with an error that names the object.
 fn read(bytes: Vec<u8>) -> Option<Vec<u8>> {
     let length = bytes.len() as u64;
     let opened = ObjectReader::open(Arc::new(OneObject(bytes)), KEY, length, Some(&ring()));

@@ -5,7 +5,7 @@ use aidb::replication::psync::{Greeting, Handshake, Outcome};
 
 const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 
-/// Passes `answers` in parts of `part` bytes. Returns the bytes that belong to the handshake, and its end if it has one.
+/// Feeds `answers` in chunks of `part` bytes. Returns the number of bytes consumed, and the outcome if there is one.
 fn shake(answers: &[u8], known: bool, part: usize) -> (usize, Option<Result<Outcome, String>>, Vec<u8>) {
     let known = known.then(|| (ID.to_owned(), 91));
     let mut handshake = Handshake::new(Greeting { password: "secret".to_owned(), known, ..Greeting::default() });
@@ -29,7 +29,7 @@ fn shake(answers: &[u8], known: bool, part: usize) -> (usize, Option<Result<Outc
     (start, None, sent)
 }
 
-/// Checks one input. Its first byte chooses whether the replica knows a part of the stream.
+/// Checks one input, whose first byte selects whether the replica asks for a partial resync.
 pub fn handshake(input: &[u8]) {
     let Some((choice, answers)) = input.split_first() else { return };
     let known = choice & 1 == 1;

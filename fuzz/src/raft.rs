@@ -27,14 +27,14 @@ impl Net for Sent {
     }
 }
 
-/// Opens a node of a cluster for its store. Its own Raft never runs.
+/// Opens a cluster node only to use its store, without running Raft.
 fn open_store(env: &TestEnv) -> cluster::Node<TestEnv> {
     let options = Options { memtable_bytes: 64 << 10, background_threads: 1, ..Options::default() };
     let net = Arc::new(Sent::default());
     cluster::Node::open(env.clone(), Path::new("/node"), options, 1, CONFIG, net).expect("a new node")
 }
 
-/// Takes the slices of `input` as the parts of a snapshot. The store switches to a snapshot whose parts it has all taken.
+/// Feeds the slices of `input` to the store as snapshot chunks, and installs the snapshot if all are accepted.
 pub fn snapshot_part(input: &[u8]) {
     let node = open_store(&TestEnv::in_memory());
     let mut decoder = Decoder::new(input);
@@ -52,7 +52,8 @@ pub fn snapshot_part(input: &[u8]) {
     }
 }
 
-/// Reads a message of node 2, 3 or 4: a byte for each number, slices for context and data, and a count of entries, each a term and a slice.
+/// Decodes a message from node 2, 3 or 4: one byte per number, slices for the context and data, and a counted list of
+/// entries, each with a term and a slice.
 fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
     let [kind, from, refuses, numbers @ ..]: [u8; 10] = decoder.take(10)?.try_into().ok()?;
     let [term, index, log_term, commit, commit_term, refusal_hint, snapshot_min] = numbers.map(u64::from);
@@ -80,7 +81,7 @@ fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
     })
 }
 
-/// Passes the messages of `input` to node 1 of a new cluster of three, one in each tick.
+/// Delivers the messages in `input`, one per tick, to node 1 of a new three-node cluster.
 pub fn node(input: &[u8]) {
     let env = TestEnv::in_memory();
     let dir = Path::new("/raft");

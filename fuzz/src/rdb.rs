@@ -50,7 +50,7 @@ fn sections(input: &[u8]) {
     let _ = read_front(&mut file, &mut Nothing);
 }
 
-/// Returns the pieces of a payload as text, and writes them to a new payload. `None` if it is malformed.
+/// Returns a payload's items as text along with a re-encoded payload, or `None` if it is malformed.
 fn through(payload: &[u8], kind: Kind) -> Option<(Vec<String>, Vec<u8>)> {
     let mut len = 0;
     let mut first_expiry = None;
@@ -77,7 +77,7 @@ fn through(payload: &[u8], kind: Kind) -> Option<(Vec<String>, Vec<u8>)> {
         Ok(())
     })
     .ok()
-    // The writer would merge two consumers without a name. It never gets them, since the database refuses the second one.
+    // The writer would merge two unnamed consumers, but never sees them because the database rejects the second.
     .filter(|_| !has_it_twice)?;
     let mut again = Vec::new();
     let mut body = Body::of_payload(&mut again, Shape { kind, len, first_expiry });

@@ -28,7 +28,7 @@ pub fn call(input: &[u8]) {
     let _ = (attached(input), lease_of(input));
 }
 
-/// Decodes the operation or the look-up within a request.
+/// Decodes the operation or lookup inside a request.
 fn content(request: Request<'_>) {
     let resent = |session: u64, request: Vec<u8>| [Attempt::head(1, session, 1), request].concat();
 

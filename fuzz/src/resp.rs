@@ -25,7 +25,7 @@ pub fn request(input: &[u8]) {
     }
 }
 
-/// Parses at most one request a call, like a session with a limit on its pending commands.
+/// Parses at most one request per call, like a session that limits its pending commands.
 fn one_at_a_time(input: &[u8], limits: Limits) -> Vec<Vec<Vec<u8>>> {
     let mut parser = Parser::new(limits);
     let mut buffer = input.to_vec();

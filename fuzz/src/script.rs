@@ -3,7 +3,7 @@
 
 use super::server::ask;
 
-/// Decodes `ARGV[1]` by the function `decode`. A value that it then encodes must be decoded again.
+/// Decodes `ARGV[1]` with `decode`. If the value can be encoded again, the result must decode too.
 const ROUND_TRIP: &str = "local is_read, value = pcall(decode, ARGV[1]) \
                           if not is_read then return 0 end \
                           local is_written, again = pcall(encode, value) \
@@ -26,7 +26,7 @@ pub fn msgpack(input: &[u8]) {
     eval(&format!("local decode, encode = cmsgpack.unpack, cmsgpack.pack {ROUND_TRIP}"), &[input]);
 }
 
-/// Uses the first line of `input` as a format of `struct`, and the rest as its data.
+/// Uses the first line of `input` as a `struct` format string, and the rest as its data.
 pub fn structs(input: &[u8]) {
     let mut parts = input.splitn(2, |byte| *byte == b'\n');
     let script = "local format, data = ARGV[1], ARGV[2] \

@@ -1,4 +1,4 @@
-//! Tables: block, filter, index and footer from any bytes, and a whole table assembled from any parts.
+//! Decodes arbitrary bytes as a table's block, filter, index and footer, and assembles whole tables from such parts.
 //!
 //! An input of [`table`] is the number of data blocks, followed by parts, each after its length: the payloads, the
 //! filter, the index (or nothing, for one that fits the blocks) and the properties. Then come the numbers of the footer
@@ -33,7 +33,7 @@ pub fn block(input: &[u8]) {
         damaged_payload(&sealed, input);
     }
     let Ok(block) = Block::decode(input) else { return };
-    // A checksum would normally catch this damage: answers may be wrong, but must arrive.
+    // A checksum would normally catch this corruption, so lookups may return wrong results, but must terminate.
     let probes = [&input[..input.len().min(8)], input.get(8..20).unwrap_or_default(), b"", b"\xff"];
     for key in probes {
         let _ = block.get(key, hash64(key, 0), Tag::seek(SeqNum::MAX));
@@ -48,7 +48,7 @@ pub fn block(input: &[u8]) {
     }
 }
 
-/// Unpacks a payload with a correct seal and damaged bytes.
+/// Unpacks a corrupt payload that has a valid checksum.
 fn damaged_payload(sealed: &[u8], raw: &[u8]) {
     let mut damaged = sealed[..sealed.len() - 4].to_vec();
     for at in (0..damaged.len()).step_by(damaged.len() / 4 + 1) {
@@ -182,7 +182,7 @@ fn assemble(input: &[u8]) -> Option<Vec<u8>> {
         let last = block.and_then(|block| block.read(block.len() - 1, &mut key).ok());
         let tag = last.map_or(Tag::new(SeqNum(number as u64), ValueKind::Put), |(tag, _)| tag);
         if separator >= key {
-            // A builder accepts separators only in order, and damaged blocks may have none.
+            // The builder requires ascending separators, which corrupt blocks may not provide.
             key = [&separator[..], b"\0"].concat();
         }
         own_index.add(&key, tag, file.len() as u64);
@@ -229,7 +229,8 @@ fn assemble(input: &[u8]) -> Option<Vec<u8>> {
     Some(file)
 }
 
-/// Decodes `input` as range tombstones. Opens the table assembled from the parts in `input`, and `input` itself as a table.
+/// Decodes `input` as range tombstones. Opens the table assembled from the parts in `input`, and `input` itself as a
+/// table.
 pub fn table(input: &[u8]) {
     ranges(input);
     for file in assemble(input).into_iter().chain([input.to_vec()]) {
@@ -243,7 +244,7 @@ pub fn table(input: &[u8]) {
     }
 }
 
-/// Reads a table in every way. If it verifies, its answers must also be right.
+/// Reads a table through every access path. If it passes verification, the results must also be correct.
 fn walk(table: &Arc<Table<TestEnv>>) {
     let verified = table.verify();
     if let Ok(info) = &verified {

@@ -3,7 +3,7 @@
 use super::scratch::Scratch;
 use aidb::server::{ClusterSecrets, PeerIdentities, rewrite_joining};
 
-/// Reads `input` as the file `MEMBER`, as a request to join, and as a file of secrets.
+/// Parses `input` as a `MEMBER` file, a join request and a secret file.
 pub fn cluster(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     // Reading drops a carriage return at the end of a line.
@@ -15,7 +15,8 @@ pub fn cluster(input: &[u8]) {
     }
 }
 
-/// Reads `input` as the file `NODES`, and what follows its first zero byte as `STARTS`. A node that starts on them can start again.
+/// Splits `input` at its first zero byte into the `NODES` and `STARTS` files. A node that accepts them must be able to
+/// restart.
 pub fn node_files(input: &[u8]) {
     let mut parts = input.splitn(2, |byte| *byte == 0);
     let dir = Scratch::with("node", &["NODES", "STARTS"].map(|name| (name, parts.next().unwrap_or_default())));

@@ -16,7 +16,8 @@ fn pem(label: &str, der: &[u8]) -> String {
     text + &format!("\n-----END {label}-----\n")
 }
 
-/// Reads slices of `input` as a private key and as certificates, in DER. The rest is the end of their one PEM file.
+/// Builds a PEM file from `input`, whose slices are a DER private key and certificates. The remainder is appended as
+/// is.
 pub fn files(input: &[u8]) {
     let mut decoder = Decoder::new(input);
     let mut file = Vec::new();

@@ -10,8 +10,8 @@ use std::path::Path;
 
 const FILE_NO: u64 = 9;
 
-/// Decodes `input` as a reference, and as a value file: unchanged, and between a valid header and footer. Then writes its keys and values
-/// to a file and reads them.
+/// Decodes `input` as a blob reference and as a blob file, both as is and wrapped in a valid header and footer. Then
+/// round-trips its keys and values through a new file.
 pub fn file(input: &[u8]) {
     if let Ok(reference) = Reference::decode(input) {
         let mut again = Vec::new();
@@ -30,7 +30,7 @@ pub fn file(input: &[u8]) {
     written(input);
 }
 
-/// Reads a file in every way. Each record that the file lists must be found by its reference.
+/// Reads a file through every access path. Each record that it lists must be found by its reference.
 fn walk(bytes: Vec<u8>, file_no: u64) {
     let env = TestEnv::in_memory();
     let path = Path::new("/values");

@@ -2,7 +2,7 @@
 
 use aidb::lsm::batch::format::{LogRecords, put_operation, record_header};
 
-/// Decodes `input` as the payload of a frame, in the form that commit groups share.
+/// Decodes `input` as the frame payload of a commit group.
 pub fn batch(input: &[u8]) {
     let mut end = 0;
     for record in LogRecords::new(input) {

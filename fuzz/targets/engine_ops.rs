@@ -1,7 +1,7 @@
 //! See `fuzz/src/engine.rs`: the engine compared with a map, over a crashing disk.
 //!
-//! The address sanitizer does not fully support fibers. It would keep a shadow stack for each, and report a leak for a fiber that is killed
-//! in the middle of a destructor.
+//! The address sanitizer does not fully support fibers. It would keep a shadow stack for each, and report a leak for a
+//! fiber that is killed in the middle of a destructor.
 #![no_main]
 
 #[path = "../src/engine.rs"]
@@ -11,8 +11,8 @@ use std::ffi::c_char;
 
 /// The address sanitizer reads this when the process starts.
 ///
-/// A run allocates often and frees soon, so long stack records and a large quarantine cost more time than they are worth. To see whole
-/// allocation stacks in a report, run its input with `ASAN_OPTIONS=malloc_context_size=30`.
+/// A run allocates often and frees soon, so long stack records and a large quarantine cost more time than they are
+/// worth. To see whole allocation stacks in a report, run its input with `ASAN_OPTIONS=malloc_context_size=30`.
 #[unsafe(no_mangle)]
 pub extern "C" fn __asan_default_options() -> *const c_char {
     c"detect_stack_use_after_return=0:detect_leaks=0:malloc_context_size=2:quarantine_size_mb=16".as_ptr()

@@ -26,7 +26,7 @@ pub(crate) struct Scenario<N> {
     pub(crate) play: Play<N>,
 }
 
-/// Runs a scenario and stops the server; returns the story.
+/// Runs a scenario, stops the server and returns the event trace.
 pub(crate) async fn play<N: Network>(network: N, play: Play<N>) -> String {
     let stage = Stage::new(network);
     play(stage.clone()).await;
@@ -36,7 +36,7 @@ pub(crate) async fn play<N: Network>(network: N, play: Play<N>) -> String {
     stage.story()
 }
 
-/// Runs every scenario with `seeds` seeds, and the first seed twice, with the same result.
+/// Runs every scenario with `seeds` seeds, and repeats the first seed to check determinism.
 pub(crate) fn hold<N: Network>(run: impl Fn(&Scenario<N>, u64) -> Result<String, String>, seeds: u64) {
     for scenario in all::<N>() {
         for seed in 0..seeds {
@@ -195,7 +195,7 @@ async fn messages_reach_who_is_busy<N: Network>(stage: Stage<N>) {
     };
     tokio::join!(sending, listening);
 
-    // The key arrives only after all messages, so its reply cannot have brought them along.
+    // Push only after all messages have arrived, so that the reply cannot be what flushed them.
     sender.ask("RPUSH queue x", "1").await;
     listener.expect("queue x").await;
 }

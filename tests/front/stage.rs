@@ -1,6 +1,6 @@
-//! The basis of the scenarios: a simulated network, and clients with expected replies.
+//! The scenario harness: a simulated network, and clients that check their replies.
 //!
-//! The clients' observations go into a story with the simulated time, so that two runs can be compared.
+//! The clients record what they see in a trace with simulated timestamps, so that two runs can be compared.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use aidb::server::config::Config;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The longest wait, in simulated time. A longer one counts as endless.
+/// The timeout in simulated time, after which a wait counts as a hang.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A simulated network with one server on it.
@@ -24,14 +24,14 @@ pub(crate) trait Network: Copy + 'static {
     /// Planted bugs that cannot appear on this network.
     const CANNOT_SHOW: &'static [&'static str] = &[];
 
-    /// Creates the socket of the server, on its host.
+    /// Binds the server's listener on its host.
     async fn bind(self) -> std::io::Result<Self::Listener>;
 
     /// Connects to the server.
     async fn connect(self) -> std::io::Result<Self::Stream>;
 }
 
-/// The settings of the server in every scenario: only sessions, without files.
+/// The server configuration for all scenarios, which uses no files.
 pub(crate) fn config() -> Config {
     let mut config = Config::default();
     for (name, value) in
@@ -66,7 +66,7 @@ impl<N: Network> Stage<N> {
             loop {
                 match self.network.connect().await {
                     Ok(stream) => return stream,
-                    // The server does not listen yet.
+                    // The server is not listening yet.
                     Err(_) => sleep(Duration::from_millis(10)).await,
                 }
             }
@@ -86,7 +86,7 @@ impl<N: Network> Stage<N> {
         self.until(admin, "CLIENT LIST", |list| list.matches("id=").count() == count).await;
     }
 
-    /// Repeats a request until the reply fits.
+    /// Repeats a request until the reply matches.
     pub(crate) async fn until(&self, admin: &mut Client<N>, line: &str, fits: impl Fn(&str) -> bool) {
         let mut last = String::new();
         let asking = async {
@@ -144,7 +144,7 @@ impl<N: Network> Client<N> {
         assert_eq!(self.reply().await.as_deref(), Some(expected), "client {}", self.number);
     }
 
-    /// Reads a reply as words: texts and numbers unchanged, `-` for null.
+    /// Reads a reply as words, with strings and numbers unchanged and `-` for null.
     async fn read(&mut self) -> Option<String> {
         let mut words = Vec::new();
         let mut missing = 1;

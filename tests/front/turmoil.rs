@@ -1,7 +1,8 @@
 //! Sessions of the server on a simulated network with delays, resets, and peers that fall silent or do not read.
 //!
-//! `turmoil` runs the real code on its own sockets and clock, with one thread and one seed. The scenarios of sessions also run in
-//! `madsim/`, which shuffles the order of tasks. A failure names its seed; `play` with that seed repeats the failure.
+//! `turmoil` runs the real code on its own sockets and clock, with one thread and one seed. The scenarios of sessions
+//! also run in `madsim/`, which shuffles the order of tasks. A failure names its seed; `play` with that seed repeats
+//! the failure.
 #![cfg(test)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
@@ -25,7 +26,7 @@ use turmoil::net::{TcpListener, TcpStream};
 const PORT: u16 = 6379;
 /// The number of unread writes after which the next one blocks.
 const UNREAD_MAX: usize = 4;
-/// Seeds of each scenario.
+/// The number of seeds per scenario.
 const SEEDS: u64 = 8;
 /// The number of seeds within which a planted bug must appear.
 const SEEDS_PLANTED: u64 = 20;
@@ -61,7 +62,7 @@ impl Network for Turmoil {
     }
 }
 
-/// Runs a scenario; returns its story, or the failure.
+/// Runs a scenario and returns its event trace, or the failure.
 fn play(scenario: &Scenario<Turmoil>, seed: u64) -> Result<String, String> {
     let mut simulation = turmoil::Builder::new()
         .rng_seed(seed)

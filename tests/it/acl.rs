@@ -15,7 +15,7 @@ use crate::random_requests::Draw;
 use crate::support::{InProcess, Process, Raw, command, until_blocked};
 use crate::test_scale::scaled;
 
-/// Parts of rules. Each user gets a few of them.
+/// Rule fragments, a few of which are given to each user.
 const RULES: &[&str] = &[
     "+@all",
     "-@all",
@@ -71,7 +71,7 @@ fn ask(connection: &mut Connection, words: &[&str]) -> String {
     reply.map_or_else(|error| format!("error {error}"), |value| shown(&value))
 }
 
-/// Returns whether another verdict is intended.
+/// Returns whether a difference from Redis' verdict is intentional.
 fn is_meant(request: &[String], expected: &str) -> bool {
     match request[0].as_str() {
         // 7.2 has WITHSCORE.
@@ -83,7 +83,7 @@ fn is_meant(request: &[String], expected: &str) -> bool {
             let streams = request.iter().position(|word| word.eq_ignore_ascii_case("streams"));
             streams.is_none_or(|at| (request.len() - at).is_multiple_of(2))
         }
-        // There, `*` does not match the empty key.
+        // In Redis, `*` does not match the empty key.
         _ => expected.contains("the '' key"),
     }
 }

@@ -10,9 +10,9 @@ use crate::cluster::until;
 use crate::support::{Process, Raw};
 
 const NODES: usize = 3;
-/// From the port for clients to that of the node itself.
+/// The offset from a node's client port to its administration port.
 const NODE_PORT: u16 = 20_000;
-/// Only a failing test waits this long.
+/// A timeout that only a failing test reaches.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The port at which the next test starts its search.
 static NEXT_PORT: AtomicU16 = AtomicU16::new(7500);
@@ -54,7 +54,7 @@ impl Nodes {
         self.running[at].as_ref().expect("it runs").connect()
     }
 
-    /// Connects to the port where a node answers for itself.
+    /// Connects to a node's administration port.
     fn connect_to_node(&self, at: usize) -> Raw {
         Raw::connect(([127, 0, 0, 1], self.ports[at] + NODE_PORT).into())
     }
@@ -130,7 +130,7 @@ fn clients_find_the_next_leader_at_the_same_address() {
     }
 
     let mut blocked = nodes.connect(survivor);
-    // A client that has reached no leader yet would wait at the next one.
+    // A client that has not reached any leader yet would simply wait for the next one.
     blocked.ask("PING", "+PONG\r\n");
     blocked.send("BLPOP queue 0\r\n");
     let mut listener = nodes.connect(survivor);
@@ -152,14 +152,14 @@ fn clients_find_the_next_leader_at_the_same_address() {
     raw.ask("SET a 1", "+OK\r\n");
     listener.expect("*3\r\n$7\r\nmessage\r\n$16\r\n__keyspace@0__:a\r\n$3\r\nset\r\n");
 
-    // The lead stays where it is when the node returns.
+    // Leadership does not move back when the node returns.
     nodes.revive(leader);
     let mut back = nodes.connect(leader);
     back.ask("GET kept", "$1\r\n1\r\n");
     raw.ask("SET kept 2", "+OK\r\n");
     back.ask("GET kept", "$1\r\n2\r\n");
 
-    // Without a majority, a new client waits and then hears of it.
+    // Without a quorum, a new client waits and then gets an error.
     for at in (0..NODES).filter(|at| *at != leader) {
         nodes.running[at].take().expect("it runs").kill();
     }

@@ -336,7 +336,7 @@ fn tail_shows_the_last_records_or_some_from_a_position_on() {
     assert_eq!(aof(&["tail", &log, "-n", "1", "--from-id", "1"], b"").code, Some(2));
     assert!(refused(&["tail", "/no/such/directory"], b"").contains("/no/such/directory"));
 
-    // The damage must be in a sealed segment. In the newest one it may look like an unfinished write.
+    // Corrupt a sealed segment, because corruption in the active one can look like a torn write.
     let (_other, log) = scratch();
     good(&["append", &log, "--segment-bytes", "16384"], &lines(300));
     flip(&segments(&log)[0], 4096 + 40 + 1);
@@ -367,7 +367,7 @@ fn tail_follows_a_running_append() {
         input.write_all(line).expect("it reads");
     }
 
-    // They end by themselves while the writer is still open.
+    // They exit on their own while the writer is still open.
     for tail in [written, durable] {
         let done = finish(tail);
         assert_eq!((done.code, done.err.as_str()), (Some(0), ""));

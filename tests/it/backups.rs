@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 const LIBRARY: &str = "#!lua name=app\nredis.register_function('one', function() return 1 end)";
-/// One write of each kind of thing that a backup has.
+/// One write for each kind of data that a backup contains.
 const WRITES: [&[&str]; 4] = [
     &["SET", "a", "then"],
     &["RPUSH", "b", "x", "y"],
@@ -39,7 +39,7 @@ pub(crate) fn tool(words: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
-/// Restores a backup, and serves it as the tool advises.
+/// Restores a backup and starts a server with the flags that the CLI prints.
 fn check_restored(target: &str, flags: &[&str]) {
     let dir = tempfile::tempdir().unwrap();
     let restore = [&["restore", target, dir.path().to_str().unwrap()], flags].concat();
@@ -143,7 +143,7 @@ fn a_server_notices_another_one_at_its_target() {
     for server in &servers {
         server.connect().ask("BACKUP", "+OK\r\n");
     }
-    // A short period makes it read the target soon.
+    // A short interval makes the server read the target soon.
     servers[0].connect().ask("CONFIG SET backup-every 1s", "+OK\r\n");
     until(|| fs::read_to_string(log).unwrap().contains("another server has written").then_some(()));
 }
@@ -187,7 +187,7 @@ fn wrong_targets_and_unfinished_restores_are_refused_at_the_start() {
     assert!(refusal(dir.path(), &["--engine", "memory"]).contains("restore again"));
 }
 
-/// The tar file has an encrypted backup of three nodes, and one of a server in memory, each after [`WRITES`].
+/// The archive holds an encrypted three-node cluster backup and a memory engine backup, both taken after [`WRITES`].
 #[test]
 fn backups_of_the_first_format_are_restored() {
     let dir = tempfile::tempdir().unwrap();

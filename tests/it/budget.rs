@@ -37,7 +37,7 @@ fn the_budget_follows_maxmemory_and_holds_the_ends_of_lists() {
 
     assert!(figure(&mut client, "aidb_memory_collection_bytes") > 1 << 20);
 
-    // Less than the least budget counts as that.
+    // A budget below the minimum is raised to it.
     client.ask("CONFIG SET maxmemory 1mb", "+OK\r\n");
     assert_eq!(figure(&mut client, "aidb_memory_budget_bytes"), 4 << 20);
     assert!(figure(&mut client, "aidb_memory_collection_bytes") <= (4 << 20) / 6);

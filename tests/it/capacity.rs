@@ -71,7 +71,8 @@ fn check_file(dir: &Path) {
     assert_eq!(text(&mut raw, "HGET hash field"), "1");
 }
 
-/// Introduces the first three servers to each other, and then the fourth. The connections are those from before.
+/// Introduces the first three servers to each other, and then the fourth. Returns connections opened before they
+/// joined.
 fn create(servers: &Servers) -> Vec<Raw> {
     let mut tools: Vec<Raw> = servers.nodes.iter().map(Process::connect).collect();
     assert!(text(&mut tools[0], "INFO cluster").contains("cluster_enabled:1"));
@@ -91,7 +92,7 @@ fn create(servers: &Servers) -> Vec<Raw> {
 
     let info = text(&mut tools[1], "CLUSTER INFO");
     assert!(info.contains("aidb_cluster_copies:3\r\n") && info.contains("aidb_cluster_groups_here:32\r\n"), "{info}");
-    // This figure follows the reports of health, which come a moment later.
+    // This field is derived from health reports, which arrive slightly later.
     until(|| text(&mut tools[1], "CLUSTER INFO").contains("aidb_cluster_copies_missing:0\r\n").then_some(()));
     settle(&mut tools[..3], 32);
     assert_eq!(tools[0].line_after("GET key"), "", "a client from before has to connect again");
@@ -111,7 +112,7 @@ fn create(servers: &Servers) -> Vec<Raw> {
 }
 
 fn share_functions(nodes: &mut [Raw]) {
-    // Clients of Redis Cluster send each change to all nodes.
+    // Redis Cluster clients send each change to all nodes.
     for raw in nodes.iter_mut() {
         raw.ask(LOAD, "$3\r\nlib\r\n");
     }
@@ -144,14 +145,14 @@ fn four_nodes_share_data_with_replication_factor_three() {
     servers.check_keys();
     share_functions(&mut nodes);
 
-    // No node has all groups, and each saves all keys.
+    // No node hosts every group, yet any node can save all keys.
     nodes[3].ask("SAVE", "+OK\r\n");
     let restored = servers.path("restored");
     std::fs::create_dir(&restored).expect("a directory");
     std::fs::rename(servers.path(3).join("dump.rdb"), restored.join("dump.rdb")).expect("it was saved");
     check_file(&restored);
 
-    // Stopped nodes have all keys together.
+    // Together, the stopped nodes' directories contain all keys.
     for node in servers.nodes.drain(..) {
         node.kill();
     }
@@ -162,7 +163,7 @@ fn four_nodes_share_data_with_replication_factor_three() {
     std::fs::rename(servers.path("dump.rdb"), restored.join("dump.rdb")).expect("it was exported");
     check_file(&restored);
 
-    // One node does not come back. The others get its copies, and then survive another death.
+    // One node stays down. The others rebuild its replicas and then survive another failure.
     servers.nodes = (0..3).map(|at| servers.node(at)).collect();
     let mut nodes: Vec<Raw> = servers.nodes.iter().map(Process::connect).collect();
     until(|| text(&mut nodes[0], "CLUSTER INFO").contains("copies are made anew in 30 min").then_some(()));
@@ -176,7 +177,7 @@ fn four_nodes_share_data_with_replication_factor_three() {
     until(|| client.ask(&["FCALL", "get", "1", "key:7"]).then_some(()));
     assert_eq!(client.reply, "7\r\n");
 
-    // Leases and settings need a majority of the meta group, in which the node that stayed away has no vote now.
+    // Leases and settings need a quorum of the meta group, in which the missing node no longer votes.
     until(|| (nodes[1].line_after("CONFIG SET cluster-replace-after 0") == "+OK\r\n").then_some(()));
 
     // That node comes back, and serves again.

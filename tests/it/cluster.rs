@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crate::support::{Process, Raw, command, image, request, until_blocked};
 
 const NODES: usize = 3;
-/// The first and last slot of the part that each node leads when all nodes run.
+/// The slot range that each node leads when all nodes are up.
 const PARTS: [(u16, u16); NODES] = [(0, 5631), (5632, 11263), (11264, 16383)];
 const KILLS: usize = 6;
 const WRITERS: usize = 4;
@@ -22,7 +22,7 @@ const READERS: usize = 2;
 pub(crate) const KEYS_PER_WRITER: u64 = 25;
 /// The minimum number of acknowledged writes between two kills.
 const ROUND_WRITES_MIN: u64 = 300;
-/// Only a failing test waits this long.
+/// A timeout that only a failing test reaches.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Nodes with one address each, some of which may be dead.
@@ -31,14 +31,14 @@ pub(crate) struct Cluster {
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) nodes: Vec<Option<Process>>,
     flags: Vec<String>,
-    /// The data with which the first node begins the cluster.
+    /// The data from which the first node bootstraps the cluster.
     load: Option<PathBuf>,
 }
 
 /// The port at which the next test starts its search.
 static NEXT_PORT: AtomicU16 = AtomicU16::new(7200);
 
-/// Finds free ports for clients and for the links.
+/// Finds free client and cluster bus ports.
 pub(crate) fn free_addresses() -> Vec<SocketAddr> {
     let is_free = |port: u16| [port, port + 10_000].iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
     let mut next = || NEXT_PORT.fetch_add(NODES as u16, Ordering::Relaxed);
@@ -87,7 +87,7 @@ impl Cluster {
         self.nodes[at].as_ref().expect("it runs")
     }
 
-    /// Waits until each node leads its own part of the slots, and all nodes know it. Each has its votes by then, so one may fail.
+    /// Waits until all nodes agree that each leads its own slot range. All of them can vote by then, so one may fail.
     pub(crate) fn settle(&self) {
         let leads = |nodes: &str, address: &SocketAddr, (first, last): (u16, u16)| {
             let name = format!(" {address}@");
@@ -175,10 +175,11 @@ impl<'c> Client<'c> {
         self.reply.ends_with('\n').then_some(())
     }
 
-    /// Returns true if a request was executed. Otherwise its result is unknown, and the next request goes to another node if necessary.
+    /// Returns true if a request was executed. Otherwise its result is unknown, and the next request goes to another
+    /// node if necessary.
     pub(crate) fn ask(&mut self, args: &[&str]) -> bool {
         if self.connection.is_none() {
-            // Clients that retry at once would take the processor from the election.
+            // Retrying immediately would starve the election of CPU time.
             thread::sleep(Duration::from_millis(10));
             self.next += 1;
             if self.connect(self.addresses[self.next % self.addresses.len()]).is_none() {
@@ -206,10 +207,10 @@ impl<'c> Client<'c> {
     }
 }
 
-/// For each key the last acknowledged number.
+/// The last acknowledged number for each key.
 pub(crate) type Acknowledged = Vec<AtomicU64>;
 
-/// Writes growing numbers to its own keys.
+/// Writes increasing numbers to this client's keys.
 pub(crate) fn write(
     addresses: &[SocketAddr],
     writer: usize,
@@ -263,7 +264,7 @@ fn killing_the_leader_loses_no_acknowledged_write() {
     let stop = AtomicBool::new(false);
     let more = |writes: u64| {
         let before = total.load(Ordering::Relaxed);
-        // The patience is for each write, so that a slow machine passes.
+        // The timeout applies to each write, so that the test passes on a slow machine.
         for seen in before..before + writes {
             until(|| (total.load(Ordering::Relaxed) > seen).then_some(()));
         }
@@ -355,7 +356,7 @@ fn a_node_that_missed_log_compaction_catches_up() {
         assert!(bytes < LOG_BYTES_MAX, "node {} has a log of {bytes} bytes", at + 1);
     }
 
-    // From now on a majority needs the node that was away.
+    // From here on, a quorum needs the node that was down.
     cluster.revive(away);
     cluster.kill_leader();
     for number in 2 * KEYS..3 * KEYS {
@@ -379,11 +380,11 @@ fn a_node_that_lost_its_directory_rejoins_and_catches_up() {
     let lost = cluster.kill_leader();
     std::fs::remove_dir_all(cluster.dir.path().join(lost.to_string())).expect("it is there");
     cluster.revive(lost);
-    // It knows best whether it has all data.
+    // Ask the node itself whether it has caught up.
     let mut raw = cluster.node(lost).connect();
     until(|| crate::membership::leads(&mut raw, addresses[lost]));
 
-    // From now on a majority needs it.
+    // From here on, a quorum needs this node.
     cluster.nodes[(lost + 1) % NODES].take().expect("it runs").kill();
     for number in 0..KEYS {
         until(|| client.ask(&["GET", &format!("key:{number}")]).then_some(()));
@@ -551,7 +552,7 @@ fn a_blocked_client_is_redirected_when_its_slot_moves() {
     stays.expect(format!("*2\r\n${}\r\n{own}\r\n$1\r\nx\r\n", own.len()));
 }
 
-/// Sets keys in all parts.
+/// Sets keys in every node's slot range.
 fn fill(addresses: &[SocketAddr], keys: usize, value: &str) {
     let mut client = Client::new(addresses);
     for key in 0..keys {
@@ -588,7 +589,7 @@ fn a_stale_data_directory_rolls_back_no_writes() {
     cluster.revive(2);
     cluster.settle();
 
-    // The second node has seen the later state of the third one, and misses the writes that the other two acknowledge.
+    // The second node has seen the third one's newer state, and now misses writes that the other two acknowledge.
     cluster.nodes[1].take().expect("it runs").terminate();
     fill(&addresses, KEYS, "new");
     cluster.nodes[0].take().expect("it runs").terminate();
@@ -600,7 +601,7 @@ fn a_stale_data_directory_rolls_back_no_writes() {
     let told = refusal(&own, &["--port", &addresses[2].port().to_string(), "--cluster-nodes", &list]);
     assert!(told.contains("older copy") && told.contains("empty --dir"), "{told}");
 
-    // With an empty directory it receives all data.
+    // With an empty directory, the node resyncs all data.
     std::fs::remove_dir_all(&own).expect("it is there");
     cluster.revive(0);
     cluster.revive(2);
@@ -620,7 +621,7 @@ fn all_data_can_be_exported_from_one_node() {
     fill(&cluster.addresses, KEYS, "value");
     cluster.settle();
 
-    // One node ends cleanly, another one does not.
+    // One node shuts down cleanly, and another does not.
     cluster.nodes[0].take().expect("it runs").terminate();
     cluster.nodes.iter_mut().filter_map(Option::take).for_each(Process::kill);
     for (at, below) in [(0, ""), (1, "cluster")] {
@@ -674,7 +675,7 @@ fn a_cluster_bootstraps_from_a_single_servers_data() {
     for source in [single.clone(), single.join("dump.rdb")] {
         let mut cluster = Cluster::load(Some(source), &[]);
         cluster.settle();
-        // Each of the others has everything, also without the first node.
+        // The other nodes have all the data even without the first.
         let first = cluster.nodes[0].take().expect("it runs");
         first.kill();
         let addresses = cluster.addresses.clone();
@@ -687,7 +688,7 @@ fn a_cluster_bootstraps_from_a_single_servers_data() {
         until(|| client.ask(&["LPOP", "list"]).then_some(()));
         assert_eq!(client.reply, "a\r\n");
         until(|| (cluster.node(1).connect().line_after("FUNCTION LIST") == "*1\r\n").then_some(()));
-        // With the same command line, the node goes on with the cluster.
+        // Restarted with the same command line, the node rejoins the cluster.
         cluster.revive(0);
         cluster.settle();
         until(|| client.ask(&["LLEN", "list"]).then_some(()));

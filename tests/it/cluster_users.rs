@@ -21,12 +21,12 @@ fn log_in(node: &Process, password: &str) -> Raw {
     raw
 }
 
-/// Repeats a change until the nodes have a majority that takes it.
+/// Retries a change until a quorum accepts it.
 fn change(admin: &mut Raw, line: &str) {
     until(|| (admin.line_after(line) == OK).then_some(()));
 }
 
-/// Waits until all running nodes let a user in with a password, or none does. A reply waits a second at most for slow nodes.
+/// Waits until all running nodes accept a login, or all reject it. A change waits at most a second for slow nodes.
 fn until_all(cluster: &Cluster, (user, password): (&str, &str), are_let_in: bool) {
     until(|| cluster.nodes.iter().flatten().all(|node| lets_in(node, user, password) == are_let_in).then_some(()));
 }
@@ -54,7 +54,7 @@ fn a_user_change_on_one_node_applies_to_all() {
     assert!(admins[1].line_after("ACL SETUSER \"\" on").contains("must be one word each"));
     assert!(!lets_in(cluster.node(1), "app", "third"));
 
-    // Changes at the same time do not undo each other.
+    // Concurrent changes do not overwrite each other.
     thread::scope(|scope| {
         for (number, admin) in admins.iter_mut().enumerate() {
             scope.spawn(move || admin.ask(&format!("ACL SETUSER user{number} on >secret"), OK));
@@ -79,7 +79,7 @@ fn a_restart_never_restores_an_old_password() {
     change(&mut log_in(cluster.node(0), "leaked"), "ACL SETUSER default resetpass >new");
     until_all(&cluster, ("default", "new"), true);
 
-    // Without a majority the file of the node is all that it has.
+    // Without a quorum, the node has only its local user file.
     for node in &mut cluster.nodes {
         node.take().expect("it runs").kill();
     }
@@ -87,12 +87,12 @@ fn a_restart_never_restores_an_old_password() {
     assert!(!lets_in(cluster.node(1), "default", "leaked") && lets_in(cluster.node(1), "default", "new"));
     cluster.revive(0);
 
-    // A node that was away learns of a change.
+    // A node that was down picks up the change.
     change(&mut log_in(cluster.node(0), "new"), "ACL SETUSER late on >secret");
     cluster.revive(2);
     until_all(&cluster, ("late", "secret"), true);
 
-    // Only the current password adds a node.
+    // Joining requires the current password.
     let port = free_addresses()[0].port().to_string();
     let first = cluster.addresses[0].to_string();
     let dir = cluster.dir.path().join("fourth");

@@ -1,4 +1,4 @@
-//! The server's description of its commands, compared with that of a real Redis.
+//! Compares the server's command metadata with that of a real Redis.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeMap;
@@ -47,12 +47,12 @@ const NEWER: &[(&str, &str)] = &[
     ("xnack", "8.8"),
 ];
 
-/// Returns whether Redis 7.0 lacks a command. Those with a dot belong to modules of Redis 8.
+/// Returns whether Redis 7.0 lacks a command. Names with a dot belong to Redis 8 modules.
 pub(crate) fn is_newer(name: &str) -> bool {
     name.contains('.') || NEWER.iter().any(|(newer, _)| *newer == name)
 }
 
-/// Known only to a Redis that runs as a Sentinel, and only to `aikv`.
+/// Commands that exist only in Redis Sentinel or only in `aikv`.
 const OTHERS: [&str; 4] = ["sentinel", "backup", "compact", "corruption"];
 
 /// Intended differences from Redis 7.0.
@@ -209,8 +209,8 @@ fn field<'v>(map: &'v [(Value, Value)], name: &str) -> Option<&'v Value> {
     map.iter().find(|(key, _)| shown(key) == name).map(|(_, value)| value)
 }
 
-/// Adds the arguments in the reply of `COMMAND DOCS`, without the parts that versions name differently: groups, and the version that added
-/// them.
+/// Adds the arguments in the reply of `COMMAND DOCS`, without the parts that versions name differently: groups, and the
+/// version that added them.
 fn arguments(docs: &Value, found: &mut BTreeMap<String, String>) {
     fn outline(list: &Value) -> String {
         let one = |argument: &Value| {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Flips a bit in the first file in `dir` whose name has `part`.
+/// Flips a bit in the first file in `dir` whose name contains `part`.
 fn flip(dir: &Path, part: &str) -> PathBuf {
     let paths = || std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let path = paths().filter(|path| path.file_name().unwrap().to_string_lossy().contains(part)).min().unwrap();
@@ -45,7 +45,7 @@ fn a_scrub_finds_corruption_and_rewrites_the_manifest() {
     assert_eq!(db.statistics().flushes, 1, "the log is sound");
     db.close().unwrap();
 
-    // No pass is due, and the damage is still known.
+    // The corruption is remembered even though no scrub is due.
     let db = open(1 << 20);
     assert_eq!(until(|| db.damage().pop()).damaged_file(), Some(&*table));
     let error = db.get("key").unwrap_err();

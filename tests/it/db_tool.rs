@@ -101,7 +101,7 @@ fn inspecting_a_live_database_changes_nothing() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().to_str().expect("text");
     let db = database(scratch.path());
-    // The writer may still finish its own work, which is finite; a change caused by the tool would recur each time.
+    // The writer's background work may still change files but eventually stops, whereas the CLI would do so every time.
     let unchanged = (0..20).any(|_| {
         let before = image(scratch.path());
         look_everywhere(dir);
@@ -112,7 +112,7 @@ fn inspecting_a_live_database_changes_nothing() {
     db.close().expect("closed");
 }
 
-/// Reads the database in `dir` in every way.
+/// Runs every read-only subcommand on the database in `dir`.
 fn look_everywhere(dir: &str) {
     assert_eq!(aidb(&["get", dir, "user:007"]).expect("found"), "value 7\n\n");
     assert_eq!(aidb(&["get", dir, "user:last"]).expect("found"), "in the log\n");
@@ -290,7 +290,7 @@ fn dump_handles_every_file_and_skips_corruption() {
     let two = aidb(&["dump", &text(&table), "--limit", "2"]).expect("sound");
     assert_eq!(two.lines().filter(|line| line.contains("\tPut\t")).count(), 2);
 
-    // One block is lost, the others are not; they are found even without the index.
+    // Only one block is lost, because the others can be found without the index.
     let entries = |text: &str| text.lines().filter(|line| line.contains("\tPut\t")).count();
     damage(&table, 3);
     assert!(dump(&table).expect_err("damaged").contains("is damaged"));

@@ -1,4 +1,4 @@
-//! Random data commands, sent to this server and to a real one. Replies and values must be equal.
+//! Sends random data commands to `aikv` and to Redis, and compares their replies and data.
 //!
 //! The long test sends 5,000 requests, or 100,000 with the environment variable `AIDB_TEST_WHOLE` set; `AIDB_TEST_SEED`
 //! selects another seed. `.ci/run redis8` sends 40,000 to Redis 8.8, with its later commands and options; JSON and
@@ -19,7 +19,7 @@ use crate::random_requests::Draw;
 use crate::support::{InProcess, require_redis};
 use crate::test_scale::scaled;
 
-/// The groups to draw from.
+/// The command groups to generate requests from.
 const GROUPS: &[&str] =
     &["string", "bitmap", "hyperloglog", "list", "set", "sorted-set", "geo", "hash", "stream", "generic", "json", "bf"];
 
@@ -36,7 +36,7 @@ const UNFORESEEN: &[&str] = &[
     "scan",
     "sscan",
     "zscan",
-    // Text for people, and results that depend on the clock.
+    // Human-readable text, and results that depend on the clock.
     "json.debug|help",
     "json.debug|memory",
     "object|help",
@@ -57,7 +57,7 @@ const UNFORESEEN: &[&str] = &[
     "restore",
 ];
 
-/// Commands whose replies depend on the times of requests, and the milliseconds in their unit.
+/// Commands with time-dependent replies, and each reply's unit in milliseconds.
 const TIMES: &[(&str, i64)] = &[
     ("ttl", 1000),
     ("expiretime", 1000),
@@ -151,7 +151,8 @@ fn state(connection: &mut Connection) -> BTreeSet<String> {
     found
 }
 
-/// Returns whether two texts differ at most in the format of numbers: 7.2 writes the shortest form of scores, and ours never contain -0.
+/// Returns whether two texts differ at most in the format of numbers: 7.2 writes the shortest form of scores, and ours
+/// never contain -0.
 fn same_numbers(theirs: &str, ours: &str) -> bool {
     let parts = |text: &str| -> Vec<String> {
         text.split([' ', '[', ']', '(', ')', '"', '\'', '\\']).map(str::to_owned).collect()
@@ -170,7 +171,8 @@ fn near(theirs: &str, ours: &str, most: i64) -> bool {
     theirs.clone().count() == ours.clone().count() && theirs.zip(ours).all(same)
 }
 
-/// Returns whether replies are equal. Times may differ by the `lag` between the servers, both when they were set and when they are read.
+/// Returns whether replies are equal. Times may differ by the `lag` between the servers, both when they were set and
+/// when they are read.
 fn agree(spec: &Spec, theirs: &str, ours: &str, lag: Duration) -> bool {
     let most_ms = 2 * (lag.as_millis() as i64 + 1);
     let has_scores = matches!(spec.group.name, "sorted-set" | "geo");
@@ -179,13 +181,13 @@ fn agree(spec: &Spec, theirs: &str, ours: &str, lag: Duration) -> bool {
         || TIMES.iter().any(|(command, unit)| *command == spec.name && near(theirs, ours, most_ms / unit + 1))
 }
 
-/// Returns whether a request takes a range of a sorted set by name.
+/// Returns whether a request selects a lexicographic range of a sorted set.
 pub(crate) fn is_by_name(request: &[String]) -> bool {
     request[0].ends_with("bylex") || request[0] == "zlexcount" || request.iter().any(|word| word == "BYLEX")
 }
 
-/// Returns whether Redis leaves the result open. It defines no order by name among different scores, among a set's members, among elements
-/// with equal sort texts, or among positions at equal distance, of which a command may request only some.
+/// Returns whether Redis leaves the result unspecified. That applies to lexicographic ranges over different scores, and
+/// to the order of set members, of elements with equal sort keys, and of equidistant positions.
 fn is_open(theirs: &mut Connection, request: &[String]) -> bool {
     if is_by_name(request) {
         return true;
@@ -223,7 +225,7 @@ struct Pair {
     theirs: Connection,
     ours: Connection,
     differences: &'static [Difference],
-    /// The requests that fill both servers at each beginning.
+    /// The requests that populate both servers after each reset.
     filling: &'static str,
     /// The longest time that both servers took for a request.
     lag: Duration,
@@ -241,7 +243,7 @@ impl Pair {
             }
         }
 
-        // The filling sets times to live, one server after the other.
+        // The setup requests set TTLs on one server after the other.
         if !self.filling.is_empty() {
             self.lag = self.lag.max(began.elapsed());
         }
@@ -251,7 +253,8 @@ impl Pair {
     fn compare(&mut self, spec: &Spec, request: &[String]) -> bool {
         let any_order = spec.tips.contains(&"nondeterministic_output_order");
         if spec.name.ends_with("expire") {
-            // `GT` and `LT` compare with the last deadline, so neither server may still be in the millisecond that set it.
+            // `GT` and `LT` compare with the last deadline, so neither server may still be in the millisecond that set
+            // it.
             std::thread::sleep(Duration::from_millis(1));
         }
 
@@ -264,7 +267,7 @@ impl Pair {
         }
         if is_meant(self.differences, spec.name, &theirs, &ours) {
             self.meant += 1;
-            // With an option of Valkey, only this server has written.
+            // Redis rejects Valkey's options, so only `aikv` has written.
             return spec.name != "hsetex";
         }
 

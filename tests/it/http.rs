@@ -1,4 +1,4 @@
-//! The HTTP port: metrics, health checks, the page, and its limits.
+//! The HTTP port: metrics, health checks, the status page and request limits.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use crate::cluster::{Cluster, until};

@@ -32,7 +32,7 @@ fn value(number: u64) -> String {
     format!("{number}:{}", format!("{number:08x}").repeat(1 + (number % 20) as usize))
 }
 
-/// Writes growing numbers until the connection breaks, reporting each acknowledgement.
+/// Writes increasing numbers until the connection breaks, reporting each acknowledgement.
 fn load(connection: usize, address: SocketAddr, ledger: &mut Ledger, acknowledged: &Sender<()>) {
     let Ok(mut stream) = TcpStream::connect(address) else { return };
     stream.set_nodelay(true).expect("no delay");

@@ -17,7 +17,7 @@ use crate::replica::{DATABASES, Writer, content, info};
 const LIBRARY: &str = "#!lua name=first\nredis.register_function('one', function() return 1 end)";
 const LATER_LIBRARY: &str = "#!lua name=later\nredis.register_function('two', function() return 2 end)";
 
-/// Starts a master that sends copies at once, and keeps the whole stream.
+/// Starts a master that begins full resyncs immediately and keeps the whole stream in its backlog.
 fn master() -> (Redis, Connection) {
     let master = Redis::start();
     let mut client = connect(master.address, "resp3");
@@ -46,7 +46,7 @@ fn order(cluster: &Cluster, host: &str, port: &str) {
     assert_eq!(until(|| try_ask(node, &["REPLICAOF", host, port])), Value::Okay);
 }
 
-/// Waits until each node has all commands of the master for the slots that it leads.
+/// Waits until each node has applied all of the master's commands for the slots that it leads.
 fn catch_up(cluster: &Cluster, master: &mut Connection) {
     let offset: u64 = info(master, "replication", "master_repl_offset").parse().expect("a number");
     let has_all = |node: &SocketAddr| {
@@ -101,7 +101,7 @@ fn redis_migrates_into_a_sharded_cluster_while_a_leader_dies() {
     catch_up(&cluster, &mut master);
     let expected = content(&mut master, 1);
 
-    // The stream stops by name at a command that no slot can take.
+    // Replication stops at a cross-slot command, and the error names it.
     ask(&mut master, &["RENAME", "a", "b"]).expect("one server takes it");
     until(|| {
         figure(cluster.addresses[0], "master_link_error").filter(|why| why.contains("'rename' has keys in several"))
@@ -133,7 +133,7 @@ fn redis_migrates_into_one_group_while_each_node_dies() {
     catch_up(&cluster, &mut master);
     let copies = info(&mut master, "stats", "sync_full");
 
-    // The leader stays until it dies, so one of these kills meets it.
+    // Leadership moves only when the leader dies, so one of these kills hits it.
     for node in 0..cluster.nodes.len() {
         writer.write(200);
         cluster.nodes[node].take().expect("it runs").kill();

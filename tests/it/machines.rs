@@ -1,7 +1,7 @@
 //! Emulates several machines with Linux namespaces. Each has its own network, `/etc`, `/var/lib` and `/usr/local/bin`.
 //!
-//! A shell holds the namespaces of a machine, and ends when its input does. This leaves nothing behind, however the
-//! test ends.
+//! A shell keeps each machine's namespaces alive and exits when its stdin closes, so nothing leaks however the test
+//! ends.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::fs::{File, Permissions};
@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Only a failing test waits this long.
+/// A timeout that only a failing test reaches.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 const PROGRAMS: &[&str] = &["ip", "unshare", "nsenter", "setpriv", "useradd", "redis-cli"];
 
-/// Makes a new machine: its directory, the program `aikv`, and the lines of `/etc/hosts`.
+/// Sets up a machine, given its directory, the `aikv` binary and the contents of `/etc/hosts`.
 const BOOT: &str = r#"
 mkdir -p "$1/etc" "$1/lib" "$1/bin"
 for file in ld.so.cache login.defs; do ! [ -e "/etc/$file" ] || cp "/etc/$file" "$1/etc"; done
@@ -77,21 +77,21 @@ fn require_namespaces() {
     run(Command::new("unshare").args(["--net", "--mount", "true"]));
 }
 
-/// A network with machines. The thread of the test is in it, at 10.0.0.100.
+/// A network of machines, in which the test thread has the address 10.0.0.100.
 pub(crate) struct Network {
     _switch: Holder,
     dir: tempfile::TempDir,
 }
 
 impl Network {
-    /// Runs a test in a network of its own.
+    /// Runs a test in its own network namespace.
     pub(crate) fn with(test: fn(&Network)) {
         require_namespaces();
         let script =
             "ip link set lo up; ip link add lan type bridge; ip addr add 10.0.0.100/24 dev lan; ip link set lan up";
         let switch = Holder::start(&["--net"], script, &[]);
 
-        // A thread of its own, as the one that runs the test may run others.
+        // Use a new thread, because the harness may reuse this one for other tests.
         let run = move || {
             let network = File::open(format!("/proc/{}/ns/net", switch.pid())).expect("it runs");
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).expect("root may");
@@ -109,7 +109,7 @@ impl Network {
     }
 }
 
-/// A machine with at most one service, which ends with it.
+/// A machine with at most one service, which is killed on drop.
 pub(crate) struct Machine {
     pub(crate) name: String,
     pub(crate) address: String,
@@ -170,14 +170,14 @@ impl Machine {
         assert!(told[..count].starts_with(b"READY=1\n"), "{}", String::from_utf8_lossy(&told[..count]));
     }
 
-    /// Ends the service with SIGKILL.
+    /// Kills the service with SIGKILL.
     pub(crate) fn kill(&mut self) {
         let mut service = self.service.take().expect("it runs");
         service.kill().expect("it runs");
         service.wait().expect("it ends");
     }
 
-    /// Cuts the connection to another machine alone, or mends it: packets go to a network card that does not exist.
+    /// Starts or heals a partition from one other machine, by sending its packets to a nonexistent network card.
     pub(crate) fn part_from(&self, other: &Machine, is_parted: bool) {
         let line = |machine: &Machine, address: &str| match is_parted {
             true => machine.run(&format!("ip neigh replace {address} lladdr 02:00:00:00:00:99 nud permanent dev eth0")),
@@ -187,7 +187,7 @@ impl Machine {
         line(other, &self.address);
     }
 
-    /// Pulls the cable out, or puts it in.
+    /// Connects the machine to the network or disconnects it.
     pub(crate) fn connect(&self, is_connected: bool) {
         run(Command::new("ip").args(["link", "set", &self.name, if is_connected { "up" } else { "down" }]));
     }

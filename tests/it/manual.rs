@@ -11,20 +11,20 @@ use redis::Connection;
 use crate::machines::{Machine, Network, PATIENCE};
 
 const DEPLOYING: &str = include_str!("../../docs/cluster/deploying.md");
-/// The page from which it takes two steps.
+/// The page that the deployment guide refers to for two of its steps.
 const SERVICE: &str = include_str!("../../docs/server/systemd.md");
 const PASSWORD: &str = "PASSWORD";
 /// How long the application waits for an answer before it tries the next machine.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
-/// Returns the command of the page that begins with `start`.
+/// Returns the page's inline command that begins with `start`.
 #[track_caller]
 fn command(start: &str) -> &'static str {
     let mut spans = DEPLOYING.split('`').skip(1).step_by(2);
     spans.find(|span| span.starts_with(start)).unwrap_or_else(|| panic!("the manual has no command `{start}..`"))
 }
 
-/// Returns the block of lines after the words `intro` of a page.
+/// Returns the code block that follows `intro` on a page.
 #[track_caller]
 fn block(page: &str, intro: &str) -> String {
     let (_, behind) = page.split_once(intro).unwrap_or_else(|| panic!("the manual does not say {intro:?}"));
@@ -55,7 +55,7 @@ fn unit() -> String {
     block(SERVICE, "Write `/etc/systemd/system/aikv.service`")
 }
 
-/// Waits until each machine says that the cluster is whole, in the reply to the manual's own command.
+/// Waits until the manual's status command reports a complete cluster on every machine.
 #[track_caller]
 fn until_whole(machines: &[Machine]) {
     let began = Instant::now();
@@ -71,7 +71,7 @@ fn until_whole(machines: &[Machine]) {
     }
 }
 
-/// Returns the index of the machine that leads.
+/// Returns the index of the leader.
 fn leader(machines: &[Machine]) -> usize {
     let ask = format!("redis-cli -p 26379 -a {PASSWORD} SENTINEL get-master-addr-by-name mymaster");
     let told = machines[0].run(&ask);
@@ -79,7 +79,7 @@ fn leader(machines: &[Machine]) -> usize {
     machines.iter().position(leads).unwrap_or_else(|| panic!("nobody leads: {told}"))
 }
 
-/// A program that knows one Redis with one or more addresses, and counts acknowledged writes.
+/// An application that treats the addresses as a single Redis server, and tracks acknowledged writes.
 struct Application {
     addresses: Vec<String>,
     connection: Option<Connection>,
@@ -88,7 +88,7 @@ struct Application {
 }
 
 impl Application {
-    /// Creates one whose keys have the numbers behind `tried`.
+    /// Creates an application whose keys are the numbers after `tried`.
     fn new(machines: &[Machine], tried: u64) -> Application {
         let addresses = machines.iter().map(|machine| machine.address.clone()).collect();
         Application { addresses, connection: None, tried, acknowledged: Vec::new() }
@@ -133,7 +133,8 @@ impl Application {
     }
 }
 
-/// Changes the secret in the three steps of the manual. After each step another machine connects anew to the others.
+/// Rotates the secret in the manual's three steps, restarting a different machine after each so that it has to
+/// reconnect.
 fn change_secret(machines: &mut [Machine; 3], application: &mut Application) {
     let steps = ["1. Add the new line below the old one", "2. Move it above the old one", "3. Remove the old line"];
     assert!(steps.iter().all(|step| DEPLOYING.contains(step)), "the manual changes the secret in another way");

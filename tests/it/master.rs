@@ -48,7 +48,7 @@ fn redis_replica_matches_a_memory_master_after_random_commands() {
     is_copied_by_redis("memory", scaled(200, 1000) as usize);
 }
 
-/// One copy suffices: the backlog on disk has the bytes that a replica lacks when its master is killed.
+/// One full resync must suffice, because the on-disk backlog survives when the master is killed.
 fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
     const KILLS: usize = 4;
     let redis = Redis::start();
@@ -143,7 +143,7 @@ fn too_few_replicas_refuse_transactions_and_scripts_that_may_write() {
     client.ask("MULTI\r\nEVAL \"#!lua\\nreturn 1\" 0\r\nDISCARD", &format!("+OK\r\n-{REFUSAL}+OK\r\n"));
 }
 
-/// A replica that has received its copy, and acknowledges only on command.
+/// A replica that has completed its full resync, and acknowledges only when the test tells it to.
 struct MockReplica {
     link: Raw,
     observer: Connection,

@@ -58,7 +58,7 @@ fn nodes_join_leave_and_are_replaced_under_load() {
         until(|| leads(&mut raw, fourth));
         more();
 
-        // The directory of a node that is removed serves nobody any more.
+        // A removed node cannot start on its old directory.
         let first = name(cluster.node(0));
         raw.ask(&format!("CLUSTER FORGET {first}"), "+OK\r\n");
         let gone = cluster.nodes[0].take().expect("it runs").wait();
@@ -68,7 +68,7 @@ fn nodes_join_leave_and_are_replaced_under_load() {
         assert_eq!(refused, "-ERR only two nodes would be left, too few to survive a node failure: add one first\r\n");
         more();
 
-        // Its usual command line with an empty directory replaces a dead node.
+        // Replace a dead node by running its usual command line on an empty directory.
         let old = cluster.dir.path().join("2");
         cluster.nodes[2].take().expect("it runs").kill();
         std::fs::rename(&old, cluster.dir.path().join("old")).expect("it is there");
@@ -102,7 +102,7 @@ fn found(cluster: &Cluster) {
     until(|| client.ask(&["SET", "kept", "1"]).then_some(()));
 }
 
-/// Waits until all running nodes are connected and have all copies.
+/// Waits until all running nodes are connected and no replica is missing.
 fn until_whole(cluster: &Cluster) {
     let fields = ["cluster_state:ok", "aidb_cluster_nodes_connected:3", "aidb_cluster_copies_missing:0"];
     for node in cluster.nodes.iter().flatten() {
@@ -151,7 +151,7 @@ fn nodes_return_under_other_addresses() {
     start(&mut cluster, 2, moved[2]);
     until_whole(&cluster);
 
-    // When all have moved, they need a hint.
+    // If all addresses change at once, the nodes need a hint to find each other.
     let moved = free_addresses();
     for at in 0..3 {
         stop(&mut cluster, at);

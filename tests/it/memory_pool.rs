@@ -165,8 +165,8 @@ fn output_that_outgrows_the_container_is_rejected() {
     assert!((0..400).all(|_| client.bulk().unwrap() == value.as_bytes()));
     assert!(client.line_after("SRANDMEMBER set -5000").starts_with("-OOM"));
 
-    // The allocator rounds these values up by as much as a quarter, which Lua does not count. Lua hashes only some bytes
-    // of a string, so each one repeats its number to avoid collisions.
+    // The allocator rounds these values up by as much as a quarter, which Lua does not count. Lua hashes only some
+    // bytes of a string, so each one repeats its number to avoid collisions.
     for value in ["{unpack(all, 1, 513)}", "('%07d'):format(at):rep(16)"] {
         let runaway = format!("local all = {{}} for at = 1, 1e9 do all[at] = {value} end");
         client.send(request(&["EVAL", &runaway, "0"]));

@@ -35,7 +35,7 @@ fn replica_of(master: &InProcess, settings: &[(&str, &str)]) -> (InProcess, Raw)
     (replica, client)
 }
 
-/// Overwrites one key with so many megabytes.
+/// Overwrites one key until `megabytes` have been written.
 fn write_megabytes(client: &mut Raw, megabytes: usize) {
     let set = request(&["SET", "large", &"v".repeat(1 << 20)]);
     for _ in 0..megabytes {
@@ -181,7 +181,7 @@ fn the_backlog_on_disk_follows_its_setting_whatever_a_replica_needs() {
     });
 }
 
-/// Poses as the master of `replica`, and answers its handshake with a full copy that begins with these bytes.
+/// Acts as the master of `replica`, and answers its handshake with a full resync that starts with `bytes`.
 fn announce_copy(replica: &InProcess, bytes: &[u8]) -> Raw {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     follow(replica.address(), listener.local_addr().expect("an address"));
@@ -225,7 +225,7 @@ fn a_replica_may_delete_its_data_before_a_full_resync() {
     let client = &mut replica.connect();
     client.ask("SET old 1", "+OK\r\n");
 
-    // This master never sends the rest of its copy.
+    // This master never sends the rest of its snapshot.
     let _link = announce_copy(&replica, b"$1000\r\nREDIS");
     until("no keys", || !text(client, "INFO keyspace").contains("db0"));
     assert!(client.line_after("GET old").starts_with("-LOADING"));

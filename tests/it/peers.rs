@@ -23,27 +23,27 @@ use crate::support::InProcess;
 const PEERS: [&str; 3] = ["REDIS", "REDIS8", "VALKEY9"];
 const REQUESTS_PER_ROUND: usize = 120;
 
-/// The groups of commands that rounds draw from in turn; an empty name stands for all.
+/// The command groups that successive rounds focus on. An empty name means all groups.
 const FOCUS: &[&str] = &["", "string", "hash", "stream", "", "sorted-set", "stream", "bitmap"];
 
-/// Requests that begin each round, so that few commands meet an empty key.
+/// Requests that start each round, so that most commands find an existing key.
 pub(crate) const FILLING: &str = "SET s1 a;SET s2 1;SET b1 abc;RPUSH l1 a b c 1 2;RPUSH l2 3 1;SADD t1 a b 1;SADD t2 b c;ZADD z1 1 a 2 b 3 c;\
     ZADD z2 5 b;HSET h1 a 1 b 2 c x;HSET h2 a 1 1 2;HEXPIRE h2 1000 FIELDS 1 a;PFADD p1 a b;GEOADD g1 13.4 38.1 a 15.1 37.5 b;\
     XADD x1 1-0 a 1;XADD x1 1-1 a 2;XADD x1 2-0 a 3;XADD x1 2-1 a 4;XADD x1 3-0 a 5;XADD x1 4-0 a 6;XGROUP CREATE x1 g 0;\
     XGROUP CREATE x1 h 1-1;XREADGROUP GROUP g alice COUNT 4 STREAMS x1 >;XREADGROUP GROUP h bob COUNT 1 STREAMS x1 >;\
     XADD x2 1-0 a 1;XADD x2 2-0 a 2;XGROUP CREATE x2 g 0";
 
-/// Forms that are not drawn. A server refuses those that it lacks.
+/// Variants that the generator does not produce. A server rejects those that it does not support.
 const RARE: &str = "XADD x3 LIMIT 10 MAXLEN ~ 0 * a 1;XADD x3 * a 2;XTRIM x3 LIMIT 5 MINID ~ 99999999999999;\
     XADD x4 IDMP p 1 * a 1;XADD x4 IDMP p 1 * a 1;XADD x4 MAXLEN 5 IDMPAUTO p * a 2;XCFGSET x4 IDMP-MAXSIZE 10;\
     HSET h3 a 1 b 2;HEXPIRE h3 100000 FIELDS 1 a;HEXPIRE h3 200000 XX GT FIELDS 2 a b;HEXPIRE h3 300000 FIELDS 2 a b NX;\
     HINCRBY h3 a 1;HINCRBYFLOAT h3 a 0.5;HGETDEL h3 ANY 1 b;SET s3 1 IFNE 2 NX;\
     XADD x5 1-1 a 1;XGROUP CREATE x5 g 0;XCLAIM x5 g alice 0 1-1 FORCE;PFADD p3 a;PFDEBUG TODENSE p3";
 
-/// Write commands of the peers that are no data commands of `aikv`, by the beginning of their names. All others are drawn.
+/// Name prefixes of the peers' write commands that are not `aikv` data commands. All others are generated.
 const NOT_DRAWN: &[&str] = &["function|", "migrate", "restore-asking", "ar", "v", "trimslots", "cluster|"];
 
-/// Writes that `aikv` lacks, each with the name that its error has.
+/// Writes that `aikv` does not support, each with the name that its error mentions.
 const LACKING: &[(&str, &str)] = &[
     ("ARSET new 0 a", "arset"),
     ("ARMSET new 0 a", "armset"),
@@ -53,7 +53,7 @@ const LACKING: &[(&str, &str)] = &[
     ("GEOSEARCHSTORE new g1 BYPOLYGON 3 10 30 20 30 15 45", "geosearchstore"),
 ];
 
-/// Starts the server that an environment variable names. It sends copies at once.
+/// Starts the server that an environment variable names, with no delay before a full resync.
 pub(crate) fn start(variable: &str) -> Redis {
     let program =
         std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} names no server: see `.ci/run servers`"));
@@ -77,7 +77,7 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Waits until a replica has all that its master has written.
+/// Waits until a replica has caught up with its master.
 fn catch_up(master: &mut Connection, replica: SocketAddr) {
     let replica = &mut connect(replica, "resp3");
     until("the replica does not catch up", || {
@@ -88,7 +88,7 @@ fn catch_up(master: &mut Connection, replica: SocketAddr) {
     });
 }
 
-/// Lists the keys with their values and times, the times of fields, and the state of each consumer group.
+/// Lists the keys with their values, key and field expiry times, and consumer group state.
 fn facts(server: SocketAddr) -> BTreeSet<String> {
     let connection = &mut connect(server, "resp3");
     let mut found = content(connection, DATABASES);
@@ -131,7 +131,7 @@ fn expect_same(theirs: SocketAddr, ours: SocketAddr, requests: &[String]) {
     assert!(theirs == ours, "after\n{}\nonly there: {there:#?}\nonly here: {here:#?}", requests.join("\n"));
 }
 
-/// Sends drawn writes to a master, round by round.
+/// Sends rounds of random writes to a master.
 struct Rounds {
     master: Connection,
     draw: Draw,
@@ -142,7 +142,7 @@ struct Rounds {
 }
 
 impl Rounds {
-    /// Draws the write commands of `aikv` that are `wanted`.
+    /// Creates a generator for the `aikv` write commands that `wanted` selects.
     fn new(master: SocketAddr, wanted: impl Fn(&str) -> bool) -> Rounds {
         let registry = Registry::<CommandFn>::new(COMMANDS);
         let all = registry.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
@@ -214,7 +214,7 @@ fn write_commands(server: SocketAddr) -> BTreeSet<String> {
     items(&names).iter().map(|name| shown(name).to_lowercase()).collect()
 }
 
-/// Some writes do not reach the replicas of the peer itself, so one of those has the expected data.
+/// A peer does not replicate some writes even to its own replicas, so one of those provides the expected data.
 #[test]
 #[ignore = "needs REDIS, REDIS8 and VALKEY9"]
 fn aikv_follows_each_peer() {
@@ -251,7 +251,7 @@ fn each_peer_follows_aikv() {
     for peer in PEERS.into_iter().map(start) {
         let aikv = InProcess::start(&[]);
         let known = write_commands(peer.address);
-        // These have no older form, in which `aikv` could send them.
+        // These have no older equivalent that `aikv` could send instead.
         let is_new = |name: &str| name == "xnack" || name.contains('.');
         let mut rounds = Rounds::new(aikv.address(), |name| !is_new(name) || known.contains(name));
         let mut requests = rounds.next();
@@ -286,7 +286,7 @@ fn append_only_files_of_each_peer_load() {
         follow(twin.address, peer.address);
         catch_up(&mut rounds.master, twin.address);
 
-        // The log has the base alone at first, and then commands too.
+        // The AOF first has only its base file, and later commands too.
         for more_rounds in [0, 4] {
             let requests: Vec<String> = (0..more_rounds).flat_map(|_| rounds.next()).collect();
             catch_up(&mut rounds.master, twin.address);

@@ -63,7 +63,7 @@ fn settings_in_a_pipe_are_read_or_refused() {
 #[test]
 fn sigterm_ends_a_server_that_waits_to_join() {
     let dir = tempfile::tempdir().expect("a directory");
-    // This node takes the connection, and never answers.
+    // This node accepts the connection but never replies.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let contact = format!("127.0.0.1:1@{}", silent.local_addr().expect("an address").port());
     let port = crate::cluster::free_addresses()[0].port().to_string();
@@ -122,7 +122,7 @@ fn sigterm_shuts_down_cleanly_and_keeps_the_data() {
     assert_eq!(server.wait(), Some(0));
 }
 
-/// The successor of a server has its data by then, and would lack the write.
+/// By then the server's successor has copied its data, and would miss the write.
 #[test]
 fn shutdown_executes_no_suspended_write() {
     let dir = tempfile::tempdir().expect("a directory");

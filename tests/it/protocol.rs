@@ -1,4 +1,4 @@
-//! The wire: pipelines, hostile input, authentication, RESP3, inline commands, limits.
+//! Wire protocol tests: pipelines, hostile input, authentication, RESP3, inline commands and limits.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use crate::support::{InProcess, request};

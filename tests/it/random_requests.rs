@@ -6,7 +6,7 @@
 use aidb::command::registry::syntax::{Argument, Kind, parse};
 use aidb::command::registry::{BLOCKING, Group, Spec};
 
-/// Keys, each with the group of its most frequent commands.
+/// Keys, each with the command group that uses it most.
 const KEYS: &[(&str, &str)] = &[
     ("string", "s1"),
     ("string", "s2"),
@@ -28,7 +28,7 @@ const KEYS: &[(&str, &str)] = &[
     ("stream", "x2"),
 ];
 
-/// The keys of the modules. Other commands leave them alone, since the servers of most tests lack these types.
+/// Keys for module types. Other commands avoid them, because most tests' servers lack these types.
 const MODULE_KEYS: &[(&str, &str)] = &[("json", "j1"), ("json", "j2"), ("bf", "f1"), ("bf", "f2")];
 
 const WORDS: &[&str] = &["a", "b", "c", "d", "e", "1", "2", "3", "10", "1.5", "", "abc", "a longer one, with spaces"];
@@ -53,10 +53,10 @@ fn remove_later_options(arguments: &mut Vec<Argument>) {
     });
 }
 
-/// The random generator; the same seed draws the same requests.
+/// A request generator, which is deterministic for a given seed.
 pub(crate) struct Draw {
     state: u64,
-    /// Whether requests have options of later servers, and options in any order.
+    /// Whether to generate options from newer servers, and in any order.
     is_free: bool,
 }
 
@@ -90,7 +90,7 @@ impl Draw {
         if own.is_empty() || self.one_in(12) { KEYS[self.below(KEYS.len())].1 } else { self.of(&own) }
     }
 
-    /// Draws a request that makes a value so large that its encoding changes.
+    /// Generates a request that grows a value enough to change its encoding.
     pub(crate) fn large(&mut self) -> Vec<String> {
         const LARGE: &[(&str, &str)] = &[
             ("rpush", "l1"),
@@ -126,7 +126,7 @@ impl Draw {
         words
     }
 
-    /// Draws a request to a command.
+    /// Generates a request for a command.
     pub(crate) fn request(&mut self, spec: &Spec) -> Vec<String> {
         let mut words: Vec<String> = spec.name.split('|').map(str::to_owned).collect();
         let named = words.len();
@@ -152,7 +152,7 @@ impl Draw {
             }
         }
 
-        // Otherwise the clock would decide about ids.
+        // Otherwise the IDs would depend on the clock.
         if spec.name == "xadd" {
             for word in words.iter_mut().filter(|word| *word == "*") {
                 *word = "6-*".to_owned();
@@ -162,7 +162,7 @@ impl Draw {
     }
 
     fn sequence(&mut self, spec: &Spec, arguments: &[Argument], words: &mut Vec<String>) {
-        // The count is known only after the following arguments are drawn.
+        // The count is known only after the following arguments have been generated.
         let mut number_at = None;
         for argument in arguments {
             if argument.optional && !self.one_in(3) {
@@ -202,7 +202,7 @@ impl Draw {
         words.push(word.to_owned());
     }
 
-    /// Draws an argument that only stream commands have.
+    /// Generates an argument that is specific to stream commands.
     fn of_stream(&mut self, spec: &Spec, name: &str) -> Option<&'static str> {
         Some(match name {
             "id" if spec.name == "xadd" => self.of(&["1-*", "2-*", "3-*", "4-*", "5-*", "3-1", "7"]),

@@ -10,7 +10,7 @@ use crate::support::{Process, Raw, command, eventually, request};
 
 const MEMORY: &[&str] = &["--engine", "memory", "--save", "3600 1000"];
 
-/// Runs the tool; returns its exit code and its whole output.
+/// Runs the `aidb` CLI and returns its exit code and output.
 fn aidb(words: &[&OsStr]) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_aidb")).args(words).output().expect("aidb runs");
     let said = String::from_utf8(output.stdout).expect("text") + &String::from_utf8_lossy(&output.stderr);
@@ -74,7 +74,7 @@ fn a_failed_save_keeps_the_data_and_refuses_writes() {
     let mut client = server.connect();
     client.ask("SET key value", "+OK\r\n");
 
-    // A directory with this name prevents the file.
+    // A directory with this name keeps the file from being written.
     let scratch = dir.path().join("dump.rdb");
     std::fs::create_dir_all(scratch.join("taken")).expect("made");
     server.signal("TERM");
@@ -209,7 +209,7 @@ fn an_import_fails_on_unsupported_data_unless_skipping_is_allowed() {
 fn a_refused_import_takes_no_space() {
     let scratch = tempfile::tempdir().expect("a directory");
     let [file, disk] = ["cut.rdb", "disk"].map(|name| scratch.path().join(name));
-    // A key with 8 MiB of incompressible data, in a file without an end.
+    // A truncated file with an 8 MiB incompressible value.
     let mut rdb = b"REDIS0010\x00\x01k\x80\x00\x80\x00\x00".to_vec();
     let numbers = (0..1_u64 << 20).map(|number| aidb::base::hash::hash64(&number.to_le_bytes(), 0));
     rdb.extend(numbers.flat_map(u64::to_le_bytes));

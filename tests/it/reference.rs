@@ -82,7 +82,8 @@ fn syntax(argument: &Fields) -> String {
     if has("optional") { format!("[{all}]") } else { all }
 }
 
-/// Adds a row for each command to its group. A command with subcommands has only their rows, unless it has arguments too.
+/// Adds a row for each command to its group. A command with subcommands has only their rows, unless it has arguments
+/// too.
 fn add_rows(commands: BTreeMap<String, Fields>, groups: &mut BTreeMap<String, String>) {
     for (name, command) in commands {
         let subcommands = field::<BTreeMap<_, _>>(&command, "subcommands");

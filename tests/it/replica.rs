@@ -18,10 +18,10 @@ use crate::random_requests::Draw;
 use crate::support::{InProcess, Process, eventually};
 use crate::test_scale::scaled;
 
-/// Only a failing test waits this long.
+/// A timeout that only a failing test reaches.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const DATABASES: usize = 2;
-/// The flags of a server with its data in memory and an append-only file.
+/// Flags for the memory engine with an append-only file.
 pub(crate) const LOGGED: &[&str] = &["--engine", "memory", "--appendonly", "yes"];
 
 /// Commands that the master refuses in this test, or that need other servers.
@@ -94,7 +94,7 @@ pub(crate) struct Writer {
     registry: Registry<aidb::command::CommandFn>,
     /// Commands that the replica does not know are not sent.
     has_newer: bool,
-    /// Redis defines no range of names among different scores, so such ranges are not sent.
+    /// Lexicographic ranges over different scores are unspecified in Redis, so they are not sent.
     is_beside_redis: bool,
 }
 
@@ -118,7 +118,7 @@ impl Writer {
         Writer { is_beside_redis: true, ..self }
     }
 
-    /// Goes on with another master.
+    /// Switches to another master.
     pub(crate) fn with(self, master: SocketAddr) -> Writer {
         Writer { connection: connect(master, "resp3"), ..self }
     }
@@ -175,7 +175,7 @@ fn copies_random_commands(engine: &str) {
     let replica = InProcess::start(&[("engine", engine), ("dir", dir.path().to_str().expect("text"))]);
     let mut writer = Writer::new(master.address, 7).beside_redis();
 
-    // No pause before a copy, in which other replicas could join.
+    // Start a full resync without waiting for other replicas to join it.
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("a setting");
     let requests = scaled(300, 1000) as usize;
     writer.write(2 * requests);
@@ -204,7 +204,7 @@ fn memory_replica_matches_redis_after_random_commands() {
     copies_random_commands("memory");
 }
 
-/// One full copy must suffice: after a crash the replica goes on behind its data.
+/// One full resync must suffice, because the replica resumes from its stored offset after a crash.
 fn killed_replica_goes_on(flags: &[&str]) {
     let kills = scaled(2, 8);
     let master = Redis::start();

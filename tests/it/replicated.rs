@@ -1,5 +1,4 @@
-//! `Replicated` on real sockets and disks: its calls, its operations, and the errors of bad use. The simulator tests
-//! its faults.
+//! Tests `Replicated` calls, administration and misuse errors on real sockets and disks. The simulator covers faults.
 #![allow(clippy::disallowed_methods, reason = "real directories and threads")]
 
 use std::io::{BufRead, BufReader, Write};
@@ -13,7 +12,7 @@ use aidb::{DB, Error, ErrorKind, Options, Result, WriteBatch};
 const PATIENCE: Duration = Duration::from_secs(60);
 const SECRET: &str = "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n";
 
-/// The directories and addresses of some nodes. The first three are on the list.
+/// Node directories and addresses. The first three nodes are the initial members.
 struct Site {
     dir: tempfile::TempDir,
     addresses: Vec<String>,
@@ -30,7 +29,7 @@ fn count(data: &mut Data, key: &[u8]) -> Result<Vec<u8>> {
 }
 
 impl Site {
-    /// Each test has a loopback address of its own, so that no other one takes a port while its node is down.
+    /// Each test has its own loopback address, so that no other test takes a port while its node is down.
     fn new(number: u8) -> Site {
         let host = format!("127.{}.{}.{number}", 1 + std::process::id() / 250 % 250, 1 + std::process::id() % 250);
         Site { dir: tempfile::tempdir().unwrap(), addresses: (1..=5).map(|node| format!("{host}:700{node}")).collect() }
@@ -110,7 +109,7 @@ fn every_node_accepts_every_call() {
         nodes.iter().all(|db| keys(&db.snapshot().unwrap()) == ["m", "pear"] && keys(&db.local()) == ["m", "pear"])
     );
 
-    // More calls than one attempt takes. Closing waits for them.
+    // Queue more calls than fit in one attempt. Closing waits for all of them.
     let db = nodes.pop().unwrap();
     let late = db.to_async();
     let begun = (0..600).map(|number| db.to_async().put("last", number.to_string()));
@@ -221,7 +220,7 @@ fn nodes_join_are_replaced_and_leave() {
     gone.close().unwrap();
     all_vote(&nodes[0], 3);
 
-    // The second of the first nodes loses its disk.
+    // The second initial node loses its disk.
     nodes.remove(0).close().unwrap();
     let empty = site.open("empty", site.cluster(1)).unwrap();
     assert_eq!(empty.snapshot().unwrap().get("apple").unwrap().unwrap(), b"red");
@@ -357,7 +356,7 @@ fn a_backup_removes_no_foreign_file() {
     db.backup(site.path("backup")).unwrap();
 }
 
-/// A node of `examples/replicated.rs` in a process of its own, which is killed when this is dropped.
+/// A child process that runs `examples/replicated.rs`, and is killed on drop.
 struct ExampleNode(Child);
 
 impl ExampleNode {
@@ -422,7 +421,7 @@ fn rolling_upgrade_from_an_earlier_release() {
 
 #[test]
 fn a_directory_of_an_earlier_release_keeps_its_keys_and_replies() {
-    // The example `replicated` has left it, as one node that was killed after two guests.
+    // The fixture comes from a single node of the `replicated` example, which was killed after two guests.
     let site = Site::new(15);
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/formats/v7/replicated.tar.gz");
     assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(site.path("")).status().unwrap().success());

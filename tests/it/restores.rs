@@ -13,7 +13,7 @@ use std::path::Path;
 const OK: &str = "+OK\r\n";
 const IF_EMPTY: &str = "--backup-restore-if-empty yes";
 
-/// The directory of a server, and its target.
+/// A server's data directory and backup target.
 struct Site {
     root: tempfile::TempDir,
     dir: String,

@@ -489,7 +489,7 @@ fn a_blocked_consumer_claims_entries_that_become_idle_or_are_returned() {
         waiter.expect(format!(":{deliveries}\r\n+PONG\r\n"));
     }
 
-    // The timeout holds although the request is repeated.
+    // The original timeout still applies when the request is retried.
     waiter.ask("XACK s g 1\r\nXREADGROUP GROUP g d BLOCK 250 CLAIM 1 STREAMS s >", ":1\r\n*-1\r\n");
 }
 

@@ -1,4 +1,4 @@
-//! A `redis.conf` in the format of Redis: process settings, and settings that are written back.
+//! Tests `redis.conf` files: process settings, and rewriting the configuration.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::io::{Read, Write};

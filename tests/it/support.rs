@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use aidb::server::Server;
 use aidb::server::config::Config;
 
-/// The longest wait: only a failing test takes this long.
+/// A timeout that only a failing test reaches.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Waits until `is_true`. It pauses between its looks, so that it leaves the processor to the servers.
+/// Polls until `is_true`, sleeping in between to leave the CPU to the servers.
 #[track_caller]
 pub(crate) fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     let began = Instant::now();
@@ -42,7 +42,7 @@ pub(crate) fn parse_version(text: &str) -> Option<(u32, u32)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-/// A server in this process, over memory unless the settings say otherwise.
+/// An in-process server, which uses the memory engine unless the settings say otherwise.
 pub(crate) struct InProcess {
     runtime: Option<tokio::runtime::Runtime>,
     pub(crate) server: Arc<Server>,
@@ -136,7 +136,7 @@ impl Raw {
         got
     }
 
-    /// Reads one line, with its end.
+    /// Reads one line, including its terminator.
     pub(crate) fn line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {
@@ -180,7 +180,7 @@ impl Raw {
     /// Reads until the server closes the connection, and returns the received text.
     pub(crate) fn rest(&mut self) -> String {
         let mut bytes = Vec::new();
-        // A reset is an end too: the server closed the connection while unread input was on its way.
+        // A reset also counts, because the server may close the connection with input still unread.
         let read = self.stream.read_to_end(&mut bytes);
         assert!(!read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "the connection stays open");
         String::from_utf8_lossy(&bytes).into_owned()
@@ -199,10 +199,10 @@ pub(crate) fn until_blocked(client: &mut Raw, count: usize) {
 }
 
 pub(crate) fn free_port() -> SocketAddr {
-    // Below the ports that the system assigns, so that no other socket gets it meanwhile.
+    // Stay below the ephemeral range, so that the system does not assign the port to another socket.
     static NEXT: AtomicU16 = AtomicU16::new(9300);
     let next = || SocketAddr::from(([127, 0, 0, 1], NEXT.fetch_add(1, Ordering::Relaxed)));
-    // It does not listen to find out: a child that another test forks would keep that socket for a moment.
+    // Probe by connecting, because a child forked by another test would briefly inherit a listening socket.
     std::iter::repeat_with(next).take(100).find(|address| TcpStream::connect(address).is_err()).expect("a free port")
 }
 
@@ -215,7 +215,7 @@ pub(crate) fn request(arguments: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// The program `aikv` as a separate process, killed when dropped.
+/// An `aikv` child process, which is killed on drop.
 pub(crate) struct Process {
     child: Child,
     pub(crate) address: SocketAddr,
@@ -266,7 +266,7 @@ impl Process {
         Raw::connect(self.address)
     }
 
-    /// Ends it with SIGKILL.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(mut self) {
         self.child.kill().expect("it runs");
         self.child.wait().expect("it ends");
@@ -284,7 +284,7 @@ impl Process {
         assert!(sent.expect("kill runs").success());
     }
 
-    /// Waits for its end and returns its exit code.
+    /// Waits for the process to exit and returns its exit code.
     pub(crate) fn wait(mut self) -> Option<i32> {
         self.child.wait().expect("it ends").code()
     }

@@ -12,7 +12,7 @@ use crate::support::{InProcess, Raw, eventually, free_port, require_redis};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Describes the certificate `name` for this machine, which has so many days left.
+/// Returns the parameters for a local certificate `name` that expires in `days`.
 fn leaf(name: &str, days: u32) -> CertificateParams {
     let now = date_time_ymd(1970, 1, 1) + SystemTime::UNIX_EPOCH.elapsed().expect("it is later");
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("an address");
@@ -32,7 +32,7 @@ fn authority(name: &str) -> CertificateParams {
 struct Files(tempfile::TempDir);
 
 impl Files {
-    /// Makes the CA `ca`, and certificates `server` and `client` of it.
+    /// Creates the CA `ca`, and uses it to sign the `server` and `client` certificates.
     fn new() -> Files {
         require_redis("redis-cli");
         let probe = Command::new("redis-cli").args(["--tls", "--version"]).output().unwrap();
@@ -63,13 +63,13 @@ impl Files {
         key
     }
 
-    /// Makes a certificate that signs itself.
+    /// Creates a self-signed certificate.
     fn own_ca(&self, name: &str) {
         let certificate = authority(name).self_signed(&self.new_key(name)).expect("signed");
         self.write(&format!("{name}.crt"), &certificate.pem());
     }
 
-    /// Makes a certificate of a CA.
+    /// Creates a certificate signed by `ca`.
     fn certificate(&self, name: &str, ca: &str, params: &CertificateParams) {
         let ca_key = std::fs::read_to_string(self.path(&format!("{ca}.key"))).expect("the CA exists");
         let issuer = Issuer::new(authority(ca), KeyPair::from_pem(&ca_key).expect("a key"));
@@ -183,7 +183,8 @@ fn a_replica_over_tls_announces_its_tls_port() {
     }
 }
 
-/// The server's certificate has version 1, which newer tools no longer write. It is valid for a century, and its key is no secret.
+/// An X.509 version 1 server certificate, which newer tools cannot create. It is valid for a century, and has a test
+/// key.
 const VERSION_1: [(&str, &str); 3] = [
     ("ca.crt", include_str!("tls_version_1/ca.crt")),
     ("server.crt", include_str!("tls_version_1/server.crt")),
@@ -220,7 +221,7 @@ fn one_self_signed_certificate_serves_clients_and_replicas() {
     let files = Files::new();
     std::fs::rename(files.path("ca.crt"), files.path("first.crt")).expect("renamed");
     std::fs::rename(files.path("ca.key"), files.path("first.key")).expect("renamed");
-    // It has the same name as the first one, and another key.
+    // This CA has the same name as the first, but a different key.
     files.own_ca("ca");
     let certificate = files.text("ca.crt");
     let key = files.text("ca.key");
@@ -305,7 +306,7 @@ fn unusable_files_are_refused_with_a_remedy() {
     expired.not_after -= DAY;
     files.certificate("expired", "ca", &expired);
 
-    // The label says that a key has a password.
+    // The PEM label marks the key as encrypted.
     files.write("locked.key", &files.new_key("locked").serialize_pem().replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY"));
     files.write("names", "no PEM");
     let server = InProcess::start(&[]);

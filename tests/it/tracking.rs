@@ -7,7 +7,7 @@ use crate::support::{InProcess, Raw, until_blocked};
 
 const OK: &str = "+OK\r\n";
 
-/// The message that keys have changed, as a RESP3 client receives it.
+/// Returns the RESP3 invalidation message for `keys`.
 fn invalid(keys: &[&str]) -> String {
     let names: String = keys.iter().map(|key| format!("${}\r\n{key}\r\n", key.len())).collect();
     format!(">2\r\n$10\r\ninvalidate\r\n*{}\r\n{names}", keys.len())
@@ -21,7 +21,7 @@ fn connect(server: &InProcess) -> Raw {
     client
 }
 
-/// Returns the number of a client.
+/// Returns the client's ID.
 fn id(client: &mut Raw) -> String {
     client.line_after("CLIENT ID").trim_start_matches(':').trim_end().to_owned()
 }

@@ -4,9 +4,9 @@
 //! | a line | must |
 //! |---|---|
 //! | `command # prints: words` | print these words. Like a client, the test repeats it while a cluster has no leader |
-//! | `command # until it prints: words` | print them in the end |
-//! | `server &` | come to answer on its port |
-//! | `kill -9 $!`, `redis-cli SHUTDOWN` | end the server |
+//! | `command # until it prints: words` | eventually print them |
+//! | `server &` | start accepting connections |
+//! | `kill -9 $!`, `redis-cli SHUTDOWN` | stop the server |
 //! | any other | exit with 0 |
 //!
 //! Each port of a page is replaced by a free one, and so is the default port.
@@ -20,16 +20,16 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 
 const DEFAULT_PORT: u16 = 6379;
-/// The ports that pages may name, for clients.
+/// The client ports that pages may use.
 const PORTS: [u16; 7] = [DEFAULT_PORT, 6380, 7000, 7001, 7002, 7003, 7004];
-/// A node also listens this far above its port: for other nodes, and for itself.
+/// The offsets of a node's client, cluster bus and administration ports.
 const OFFSETS: [u16; 3] = [0, 10_000, 20_000];
 
 /// The port at which the next page starts its search.
 static NEXT_PORT: AtomicU16 = AtomicU16::new(7700);
 
-/// The functions of a page's script. Only a failing test reaches the time limits: a debug build on a crowded machine takes over a minute to
-/// copy 32 groups.
+/// Shell functions for each page's script. The timeouts are generous because a debug build on a busy machine takes over
+/// a minute to copy 32 groups.
 const PRELUDE: &str = r#"
 set -eu
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait' EXIT
@@ -51,11 +51,11 @@ accepts() { kill -0 "${servers[$1]}" || exit 1; (: <>"/dev/tcp/127.0.0.1/$1") 2>
 has_ended() { ! kill -0 "$1" 2>/dev/null; }
 "#;
 
-/// The free port that stands for each port of a page.
+/// Maps each port on a page to a free one.
 struct Ports(BTreeMap<u16, u16>);
 
 impl Ports {
-    /// Returns the port that stands for `number`, if that is a port of a page.
+    /// Returns the replacement for `number`, if it is one of the pages' ports.
     fn free_for(&mut self, number: u16) -> Option<u16> {
         let offset = OFFSETS.into_iter().find(|offset| PORTS.contains(&number.wrapping_sub(*offset)))?;
         let is_free = |port: &u16| OFFSETS.iter().all(|offset| TcpListener::bind(("127.0.0.1", port + offset)).is_ok());
@@ -95,7 +95,7 @@ fn script(lines: &[&str]) -> String {
     let mut ports = Ports(BTreeMap::new());
     let default = ports.free_for(DEFAULT_PORT).expect("it is a port");
     let mut script = format!("DEFAULT_PORT={default}\n{PRELUDE}");
-    // The port in the last file of settings that the page has written.
+    // The port in the last configuration file that the page wrote.
     let mut in_file = None;
     for line in lines.iter().map(|line| ports.replace_in(line)) {
         in_file = port_after("=", &line).filter(|_| line.starts_with("port ")).or(in_file);
@@ -123,7 +123,7 @@ fn script(lines: &[&str]) -> String {
     script
 }
 
-/// Runs a script with the programs of this build. Returns its output if it fails.
+/// Runs a script with this build's binaries, and returns its output if it fails.
 fn failure_of(script: &str) -> Option<String> {
     let dir = tempfile::tempdir().expect("a directory");
     let work = dir.path().join("work");

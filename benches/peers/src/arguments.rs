@@ -1,8 +1,8 @@
-//! Options of the form `--name value`, read one after another.
+//! Parses `--name value` options.
 
 use crate::Result;
 
-/// The unread words of a command line.
+/// The remaining command-line arguments.
 pub struct Arguments<'a> {
     rest: std::slice::Iter<'a, &'a str>,
     last: &'a str,
@@ -10,7 +10,7 @@ pub struct Arguments<'a> {
 }
 
 impl<'a> Arguments<'a> {
-    /// Starts to read `words`; errors include `usage`.
+    /// Creates a parser whose errors include `usage`.
     pub fn new(words: &'a [&'a str], usage: &'static str) -> Arguments<'a> {
         Arguments { rest: words.iter(), last: "", usage }
     }
@@ -31,7 +31,7 @@ impl<'a> Arguments<'a> {
         self.value()?.parse().map_err(|_| self.wrong())
     }
 
-    /// Returns the parts of the value between commas.
+    /// Parses the value as a comma-separated list.
     pub fn list<T>(&mut self, parse: impl FnMut(&str) -> Option<T>) -> Result<Vec<T>> {
         self.value()?.split(',').map(parse).collect::<Option<_>>().ok_or_else(|| self.wrong())
     }

@@ -1,6 +1,6 @@
 //! Child processes that measure one cell each, and their directory.
 //!
-//! A separate process isolates the system's peak memory, processor time and written bytes.
+//! A separate process isolates each system's peak memory, CPU time and bytes written.
 
 use crate::Result;
 use crate::figures::Figures;
@@ -8,7 +8,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A directory of this run, which is always removed at its end.
+/// A scratch directory that is removed at the end of the run.
 pub struct Scratch(PathBuf);
 
 impl Scratch {

@@ -1,8 +1,8 @@
-//! The figures of a child, medians, goals, and the format of numbers in the tables.
+//! A child's results, their medians, goals, and number formatting.
 
 use std::collections::BTreeMap;
 
-/// The head of a table of [`Goal`]s.
+/// The header of a table of [`Goal`]s.
 pub const GOALS_HEAD: &str = "| goal | bound | here | |\n|---|--:|--:|---|";
 
 /// The result of one run, or the median of several: numbers by name.

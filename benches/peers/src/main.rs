@@ -1,12 +1,13 @@
-//! `peers`: compares this repository's log with other logs, and its engine with other engines, in one run on one machine.
+//! `peers`: compares this repository's log with other logs, and its engine with other engines, in one run on one
+//! machine.
 //!
 //! ```text
 //! cargo run --release -- log [OPTION..]                      see log/mod.rs
 //! cargo run --release --features engines -- db [OPTION..]    see db/mod.rs
 //! ```
 //!
-//! The parent plans and reports. A child process, which is this program again ([`children`]), measures each cell of a table and prints
-//! `name value` lines ([`figures`]).
+//! The parent plans and reports. A child process, which is this program again ([`children`]), measures each cell of a
+//! table and prints `name value` lines ([`figures`]).
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "measures other programs, outside the engine")]
 
 mod arguments;

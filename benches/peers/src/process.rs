@@ -1,4 +1,4 @@
-//! The cost of this process so far: memory, processor time, bytes written; and the size of a directory.
+//! Measures this process's memory, CPU time and bytes written, and the size of a directory.
 
 use crate::Result;
 use rustix::time::{ClockId, clock_gettime};
@@ -26,7 +26,7 @@ pub fn forget_peak() -> Result<()> {
     std::fs::write("/proc/self/clear_refs", RESET_PEAK).map_err(|error| format!("clear_refs: {error}"))
 }
 
-/// Returns the processor time of all threads.
+/// Returns the CPU time of all threads.
 pub fn cpu() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
@@ -37,8 +37,8 @@ pub fn written_bytes() -> Result<u64> {
     number(&read("/proc/self/io")?, "write_bytes:")
 }
 
-/// Waits until the process has neither computed nor written for 1.5 seconds, for at most two minutes. So an engine's idle work is not part
-/// of the measurement.
+/// Waits up to two minutes for the process to be idle for 1.5 seconds. Work that an engine starts only after a longer
+/// idle period is therefore not measured.
 pub fn wait_until_quiet() -> Result<()> {
     const POLL: Duration = Duration::from_millis(50);
     const POLLS: u32 = 30;

@@ -1,4 +1,4 @@
-//! The scenarios under every order of tasks: a lost wake-up would leave a client waiting forever.
+//! Runs the scenarios under random task orderings, in which a lost wakeup would leave a client waiting forever.
 //!
 //! madsim uses the seed to choose the next ready task and the latency of each message. A failure names its seed.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
@@ -23,7 +23,7 @@ use stage::{Network, config};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 const SERVER: &str = "10.0.0.1:6379";
-/// Seeds of each scenario.
+/// The number of seeds per scenario.
 const SEEDS: u64 = 20;
 
 #[derive(Clone, Copy)]
@@ -84,10 +84,10 @@ impl Network for Madsim {
     }
 }
 
-/// Runs a scenario; returns its story, or the failure.
+/// Runs a scenario and returns its event trace, or the failure.
 fn play(scenario: &Scenario<Madsim>, seed: u64) -> Result<String, String> {
     let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
-    // The thread that syncs runs all the time and waits for work.
+    // The sync thread is a real thread that stays alive waiting for work.
     runtime.set_allow_system_thread(true);
     runtime.set_time_limit(Duration::from_secs(600));
     let server = runtime.create_node().name("server").ip([10, 0, 0, 1].into()).build();
@@ -100,7 +100,7 @@ fn play(scenario: &Scenario<Madsim>, seed: u64) -> Result<String, String> {
                 let server = Server::start_on(config(), vec![listener]).expect("the server starts");
                 server.stopped().await;
             });
-            // Clients of a scenario share their story, so they stay on one thread.
+            // A scenario's clients share one trace, so they must stay on one thread.
             let playing = clients.spawn(async move { madsim::task::spawn_local(scenarios::play(Madsim, play)).await });
             let story = playing.await.expect("the clients go on to their end").expect("so does the scenario");
             serving.await.expect("the server ends");

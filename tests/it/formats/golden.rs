@@ -351,8 +351,7 @@ fn log_record_of_a_batch() {
 
 // --- a whole database ---------------------------------------------------------------------------------------------------
 
-/// Files of the golden databases: of `corpus/formats/v1/database`, with a MANIFEST of version 1, and of `v2/database`,
-/// `v3/database` and `v4/database`.
+/// The files of the golden databases in `corpus/formats/v1/database` to `v4/database`, one per MANIFEST version.
 const DATABASE_FILES: &[&str] =
     &["000002.sst", "CURRENT", "MANIFEST-000001", "wal/00000000000000000001.log", "wal/00000000000000000002.spare"];
 

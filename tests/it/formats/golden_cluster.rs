@@ -32,7 +32,7 @@ fn records() -> Vec<Line> {
     let both = [&record[..], &entries].concat();
     let mut change = Vec::new();
 
-    // The second replica of node 4 learns.
+    // Node 4's second replica is a learner.
     put_entries(&mut change, GroupId(1), 3, &[entry(8, b"\0members\x01\x02\x04\0\x01\0\0\0\0\0")]);
     let joint = [(ReplicaId(1), 5), (ReplicaId(2), 4), (ReplicaId::new(NodeId(4), 1), 1)];
     let members = Members::from_roles(joint, 299).unwrap();
@@ -117,7 +117,8 @@ fn messages(entries: &[Entry]) -> Vec<Line> {
     ]
 }
 
-/// Returns the metadata of four nodes as the writes of one entry. A copy of group 1 moves from the third node, which leaves, to the fourth.
+/// Returns a four-node cluster's metadata as one entry's writes. A replica of group 1 is moving from the departing
+/// third node to the fourth.
 fn metadata_entry() -> Vec<u8> {
     let name = |node: u64| format!("{node:040}");
     let address = |node: u64| format!("db{node}:6379");

@@ -1,5 +1,5 @@
-//! Golden records and elements of the feature `edited-collections`: counted collections, detached ones with each stage
-//! of patches, and a short string in a wide piece. Also those of `patched-strings`.
+//! Golden records and elements for the `edited-collections` and `patched-strings` features: counted collections,
+//! detached ones at each patch stage, and a short string in a wide chunk.
 
 use super::golden::same_as;
 use super::{corpus, rewriting};

@@ -1,5 +1,5 @@
-//! The golden files of encryption: a table, a MANIFEST that lists it, and the log of a backup. Their environment has
-//! fixed random numbers, so that they are written again to the same bytes.
+//! Golden files for encryption: a table, a MANIFEST that lists it, and a backup's log. The environment's random numbers
+//! are fixed, so that the files are reproducible.
 
 use super::golden::{manifest_edits, same_as, v4};
 use super::rewriting;

@@ -1,4 +1,4 @@
-//! Golden bytes of a JSON document in leaves: the store keys and values of its record, its page and its leaves.
+//! Golden store keys and values for a JSON document that is split into a record, a page and leaves.
 
 use super::golden::same_as;
 use super::{corpus, rewriting};

@@ -81,7 +81,7 @@ fn open(dir: &Path, compatible_with: Option<Release>) -> Replicated {
     Replicated::open(dir, cluster, Options { compatible_with, ..Options::default() }).unwrap()
 }
 
-/// Leaves a directory whose leases nobody has revoked.
+/// Writes a directory that still has live leases.
 fn write_directory(archive: &Path) {
     let dir = tempfile::tempdir().unwrap();
     let db = open(dir.path(), Some(Release::V0_2_0));

@@ -191,7 +191,7 @@ fn archived_objects() {
     }
     let rotated = KeyRing::new(9, [(2, [2; 32]), (9, [9; 32])]).unwrap();
     for (name, level, keyed) in OBJECTS {
-        // zstd may compress to other bytes in another version, but must always read the old ones.
+        // Another zstd version may produce different bytes, but must still read the old ones.
         if level.is_none() {
             same(name, &written(&object_image(), level, keyed.then(ring).as_ref()));
         }

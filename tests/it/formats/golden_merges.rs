@@ -17,7 +17,7 @@ const TABLE: &str = "formats/v6/table_merges.sst";
 const RECORD: &str = "formats/v6/wal_batch_merges";
 const EDIT: &str = "formats/v6/version_edit_clock";
 
-/// Each value begins with a time of 8 bytes.
+/// Each value starts with an 8-byte timestamp.
 const ENTRIES: [(&[u8], u64, ValueKind, &[u8]); 4] = [
     (b"counter", 9, ValueKind::TimedMerge, b"\x07\0\0\0\0\0\0\0one"),
     (b"counter", 8, ValueKind::Expired, b"\x06\0\0\0\0\0\0\0"),

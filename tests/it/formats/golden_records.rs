@@ -24,7 +24,7 @@ fn v5(name: &str) -> PathBuf {
     corpus("formats/v5").join(name)
 }
 
-/// The headers that the release wrote too, then those of the current version only.
+/// The headers shared with release 0.1.0, followed by those that only the current version writes.
 fn headers() -> Vec<(&'static str, Header)> {
     let split = |kind| Header { split: Some((9, 1 << 20)), ..Header::new(kind) }.with_payload_offset();
     vec![
@@ -168,7 +168,8 @@ fn zset_lines() -> [String; 7] {
     ]
 }
 
-/// The parts of streams: the payload of the record, then keys and values of an entry, a group, a consumer and a pending entry.
+/// The parts of streams: the payload of the record, then keys and values of an entry, a group, a consumer and a pending
+/// entry.
 fn stream_lines() -> [String; 11] {
     let id = |ms, seq| Id { ms, seq };
     let payload =

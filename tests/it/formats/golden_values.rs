@@ -66,7 +66,7 @@ fn written_edit() -> Vec<u8> {
     bytes
 }
 
-/// Writes every golden value file.
+/// Writes every golden blob file.
 pub(crate) fn write_all() {
     fs::create_dir_all(v4("")).unwrap();
     for name in FILES {

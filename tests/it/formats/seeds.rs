@@ -202,7 +202,7 @@ fn backup_without_tables() -> Vec<u8> {
     manifest.encode(4, None)[HEADER_BYTES..].to_vec()
 }
 
-/// Value files, references, and entries from which a value file is written.
+/// Blob files, blob references, and entries from which to write a blob file.
 fn value_seeds() {
     for name in super::golden_values::FILES {
         let file = fs::read(super::golden_values::v4(name)).unwrap();
@@ -225,7 +225,8 @@ fn record_seeds() {
     }
 }
 
-/// Sections of files, whose first byte and the bytes after the key also form a value; and a value that only the writer creates.
+/// Sections of files, whose first byte and the bytes after the key also form a value; and a value that only the writer
+/// creates.
 fn rdb_seeds() {
     for (name, bytes) in [
         ("string", &b"\x00\x05\xc3\x05\x05\x01ab\x20\x01"[..]),

@@ -1,9 +1,10 @@
-//! The S3 archive of the log against real servers.
+//! Tests the record log's S3 archive against real servers.
 //!
-//! [`server`] is an S3 server over a directory, in this process. [`proxy`] is in front of a server and injects faults on request.
-//! [`target`] is one or the other, or the server in `AIDB_S3_ENDPOINT`, which `moto.sh` uses. `tests/storage.rs` tests the storage alone,
-//! `tests/objects.rs` archived segments in it, and `tests/store.rs` the log on top. `tests/secrets.rs` searches all output for keys.
-//! `tests/tool.rs` tests the tool and the example. `src/bin/soak` is the long run with kills.
+//! [`server`] is an in-process S3 server backed by a directory, and [`proxy`] injects faults in front of a server.
+//! [`target`] selects that server or the one in `AIDB_S3_ENDPOINT`, which `moto.sh` uses. `tests/storage.rs` tests the
+//! storage alone, `tests/objects.rs` archived segments, and `tests/store.rs` the whole log. `tests/secrets.rs` searches
+//! all output for credentials, `tests/tool.rs` tests the CLI and the example, and `src/bin/soak` is a soak test that
+//! kills the writer.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of the real world")]
 
 pub mod proxy;

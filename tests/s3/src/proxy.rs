@@ -1,7 +1,8 @@
 //! [`Proxy`]: an HTTP proxy that injects faults on request.
 //!
-//! Each request is compared with the faults in the order in which they were planted. The first fault that matches and has uses left
-//! applies. Requests are completed even if the client has disconnected, so that a put can take effect late.
+//! Each request is compared with the faults in the order in which they were planted. The first fault that matches and
+//! has uses left applies. Requests are completed even if the client has disconnected, so that a put can take effect
+//! late.
 
 use bytes::Bytes;
 use http_body_util::combinators::BoxBody;
@@ -34,17 +35,17 @@ pub enum Action {
     Delay(Duration),
     /// Let the server execute it, and answer after this time.
     DoThenDelay(Duration),
-    /// Cut the body of the answer after this many bytes.
+    /// Truncate the response body after this many bytes.
     CutBody(usize),
 }
 
-/// A planted fault.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
     /// The method that it matches.
     pub method: &'static str,
-    /// The text that path and query must contain, or one of the words after them: `if-none-match` for a conditional put, `unsummed` for a
-    /// request without a checksum of its body.
+    /// The text that path and query must contain, or one of the words after them: `if-none-match` for a conditional
+    /// put, `unsummed` for a request without a checksum of its body.
     pub contains: &'static str,
     /// The number of uses.
     pub times: usize,
@@ -77,7 +78,7 @@ impl Proxy {
         Proxy { address, state, runtime: Some(runtime) }
     }
 
-    /// Plants a fault.
+    /// Adds a fault.
     pub fn plant(&self, method: &'static str, contains: &'static str, times: usize, action: Action) {
         self.state.lock().unwrap().faults.push(Fault { method, contains, times, action });
     }

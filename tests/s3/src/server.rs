@@ -1,7 +1,8 @@
 //! An S3 server over a directory, on a free port of 127.0.0.1: [`Server`].
 //!
-//! It is `s3s-fs` with two changes. Conditional puts run one after another, because their check and their write are two steps. A request is
-//! read completely before it is answered, because an early answer is lost when a connection with unread bytes is closed.
+//! It is `s3s-fs` with two changes. Conditional puts run one after another, because their check and their write are two
+//! steps. A request is read completely before it is answered, because an early answer is lost when a connection with
+//! unread bytes is closed.
 
 use http_body_util::BodyExt;
 use hyper::Request;

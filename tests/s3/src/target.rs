@@ -1,8 +1,8 @@
 //! [`Target`]: the server that a test uses.
 //!
-//! By default it is a server in this process, over a temporary directory. `AIDB_S3_ENDPOINT` (`http://host:port`) selects another one, with
-//! the bucket and keys in `AIDB_S3_BUCKET`, `AIDB_S3_ACCESS_KEY` and `AIDB_S3_SECRET_KEY`. In both cases the proxy is in front. Every
-//! target has its own prefix, so that tests can share a bucket.
+//! By default it is a server in this process, over a temporary directory. `AIDB_S3_ENDPOINT` (`http://host:port`)
+//! selects another one, with the bucket and keys in `AIDB_S3_BUCKET`, `AIDB_S3_ACCESS_KEY` and `AIDB_S3_SECRET_KEY`. In
+//! both cases the proxy is in front. Every target has its own prefix, so that tests can share a bucket.
 
 use crate::proxy::Proxy;
 use crate::server::{ACCESS_KEY, SECRET_KEY, Server};

@@ -1,4 +1,4 @@
-//! Archived segments as objects in S3: compressed, encrypted, or both; uploaded whole and in parts; read in pieces.
+//! Archived segments in S3: compression, encryption, single and multipart uploads, and ranged reads.
 #![allow(clippy::disallowed_methods, reason = "tests of the real world")]
 
 use aidb::log::KeyRing;

@@ -192,7 +192,7 @@ fn a_missing_bucket_is_no_missing_object() {
     let missing = S3Config { bucket: "no-such-bucket".into(), ..target.config().build().unwrap() };
     let storage = S3ArchiveStorage::new(missing).unwrap();
     if target.is_own() {
-        // The server in this process creates missing buckets; this is the answer of others.
+        // The in-process server creates missing buckets, so inject the response that others give.
         target.proxy.plant("PUT", "", 9, Action::Answer(404, "NoSuchBucket"));
         target.proxy.plant("GET", "", 9, Action::Answer(404, "NoSuchBucket"));
     }

@@ -1,4 +1,4 @@
-//! One cell, in a separate process: loads a store, runs one workload, and prints its cost and the remaining files.
+//! Measures one table cell in a child process: loads a store, runs a workload, and prints its cost and disk usage.
 
 use super::client::Target;
 use super::data::{Ledger, Values};
@@ -16,23 +16,23 @@ use std::path::Path;
 pub struct Run {
     /// The workload.
     pub workload: Workload,
-    /// Entries of the database.
+    /// The number of entries in the database.
     pub num: u64,
-    /// Bytes of a value.
+    /// The value size.
     pub value_bytes: usize,
-    /// Bytes of the block cache.
+    /// The block cache size.
     pub cache_bytes: usize,
-    /// Milliseconds of a synced fill.
+    /// The duration of a synced fill in milliseconds.
     pub ms: u64,
 }
 
 impl Run {
-    /// Returns the bytes of an entry.
+    /// Returns the entry size.
     pub fn entry_bytes(&self) -> u64 {
         (KEY_BYTES + self.value_bytes) as u64
     }
 
-    /// Returns the bytes of the cache: a quarter of the data for workloads that test a small cache.
+    /// Returns the cache size, which is a quarter of the data for workloads that test a small cache.
     fn cache_bytes(&self) -> usize {
         match self.workload {
             Workload::ReadRandomCold => (self.num * self.entry_bytes() / 4) as usize,
@@ -40,19 +40,19 @@ impl Run {
         }
     }
 
-    /// Returns the number of leading keys that a workload with a sufficient cache reads.
+    /// Returns the number of keys that a fully cached workload reads, starting from the first.
     pub fn hot_keys(&self) -> u64 {
         (self.cache_bytes as u64 / 2 / self.entry_bytes()).clamp(1, self.num)
     }
 }
 
-/// Measures a system and prints it.
+/// Measures a system and prints the results.
 pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
     let settings = Settings { dir, cache_bytes: run.cache_bytes(), sync: run.workload.syncs() };
     let store = system.open(&settings)?;
     let inserts = if run.workload == Workload::Ycsb('e') { run.workload.operations(run.num) } else { 0 };
     let mut values = Values::new(run.value_bytes as u32, 42);
-    // Comparing all bytes would take a quarter of a fast scan, and level the ratios. So one value in 16 is compared.
+    // Verifying every value would take a quarter of a fast scan and flatten the ratios, so verify one in 16.
     values.unchecked_bits = 15;
     let (values, ledger) = (&values, &Ledger::new(run.num + inserts));
     let target = Target { store: &*store, key_bytes: KEY_BYTES as u32, values, ledger, generation: 2 };
@@ -66,7 +66,7 @@ pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
             process::wait_until_quiet()?;
             work.warm()?;
         }
-        // Flush pending writes of the load, which do not belong to the workload.
+        // Flush the load's dirty pages, so that they do not count toward the workload.
         rustix::fs::sync();
     }
     process::forget_peak()?;

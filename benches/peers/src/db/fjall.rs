@@ -1,8 +1,9 @@
 //! fjall 3.
 //!
-//! Set for the comparison: block cache, filters of 10 bits and LZ4 on every level. By default level 0 has larger filters, and levels 0 and
-//! 1 are not compressed. Its defaults remain for memtables of 64 MiB, blocks of 4 KiB, and one worker thread a core. By default each write
-//! reaches the operating system before it returns. In the synced fills each write is a batch with `PersistMode::SyncData`.
+//! The comparison sets the block cache size, 10-bit filters and LZ4 on every level, whereas by default L0 has larger
+//! filters and L0 and L1 are uncompressed. It keeps the defaults of 64 MiB memtables, 4 KiB blocks, one worker thread
+//! per core, and passing each write to the operating system before it returns. In the synced fills, each write is a
+//! batch with `PersistMode::SyncData`.
 
 use super::data::Batch;
 use super::store::{Reader, Scan, Store};

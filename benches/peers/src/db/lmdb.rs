@@ -1,9 +1,10 @@
-//! LMDB 0.9, by heed 0.22: a copy-on-write B-tree in a memory map. It has no log, filters, compression, or cache of its own.
+//! LMDB 0.9 through heed 0.22: a memory-mapped, copy-on-write B-tree with no log, filters, compression or cache.
 //!
-//! The page cache holds its whole file, whatever cache size the others get, and the resident part of the map counts as its memory. Each
-//! write or batch is a transaction with `MDB_NOSYNC`, which its documentation gives for writes that need not survive; the synced fills do
-//! not use it. Unsynced data is made durable once when the store settles. Read transactions are not tied to threads (`MDB_NOTLS`), since
-//! the same thread writes. A reader keeps its transaction until the next commit.
+//! The page cache holds its whole file, whatever cache size the others get, and the resident part of the map counts as
+//! its memory. Each write or batch is a transaction with `MDB_NOSYNC`, which its documentation gives for writes that
+//! need not survive; the synced fills do not use it. Unsynced data is made durable once when the store settles. Read
+//! transactions are not tied to threads (`MDB_NOTLS`), since the same thread writes. A reader keeps its transaction
+//! until the next commit.
 
 use super::data::Batch;
 use super::store::{Reader, Scan, Store};
@@ -31,7 +32,7 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     options.map_size(MAP_BYTES);
     if !settings.sync {
-        // SAFETY: a crash of the system may damage the file, which does not outlive the measurement.
+        // SAFETY: a system crash may corrupt the file, but it is discarded after the measurement.
         unsafe { options.flags(EnvFlags::NO_SYNC) };
     }
     // SAFETY: the directory is this process's own, so no one else changes the mapped file.

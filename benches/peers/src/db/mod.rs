@@ -1,22 +1,23 @@
 //! `peers db`: this repository's engine compared with RocksDB, fjall, redb and LMDB.
 //!
-//! Each cell of the table (system, workload) is a child process with its own directory. Systems alternate within a workload, and workloads
-//! within a round, so that a change of the machine affects all alike. Figures are those of the round with the median rate; ratios are the
-//! median of the rounds' ratios. All systems have the same settings: 64 MiB memtables, blocks of 4 KiB, filters of 10 bits, LZ4, one block
-//! cache size, and a log that is synced only in the synced fills. The opening of each system's file lists its other settings: `ours`,
-//! `rocks`, `fjall`, `redb`, `lmdb`.
+//! Each table cell (system, workload) runs in a child process with its own directory. Systems alternate within a
+//! workload, and workloads within a round, so that changes in machine load affect all of them equally. Figures come
+//! from the round with the median rate, and ratios are the median of the per-round ratios. All systems use 64 MiB
+//! memtables, 4 KiB blocks, 10-bit filters, LZ4 and the same block cache size, and sync their log only in the synced
+//! fills. The `ours`, `rocks`, `fjall`, `redb` and `lmdb` modules document their other settings.
 //!
-//! [`workload`] describes the workloads. Except for the fills, a workload uses a database that its child has loaded in random order and
-//! settled. Before a read workload, the child reads an entry of each block. `readrandom-fresh` begins without both. Only the workload is
-//! timed. Amplification is counted after the store has settled, and then the entries must be those that were written. Data, operations and
-//! the check of every answer are those of `aidb bench`; a wrong answer fails the cell.
+//! [`workload`] describes the workloads. Except for the fills, each starts from a database that was loaded in random
+//! order and has finished compacting. Read workloads also warm the cache with one entry from each block, although
+//! `readrandom-fresh` neither waits nor warms. Only the workload itself is timed. Once compactions have finished again,
+//! the child measures amplification and verifies the contents. The data, operations and result checks are shared with
+//! `aidb bench`, and a wrong result fails the cell.
 //!
 //! | figure | meaning |
 //! |---|---|
-//! | CPU us/op | processor time of the process, background threads included, while the clock runs |
-//! | space | bytes of all files, settled, over bytes of the keys and values in them |
-//! | write | bytes the process wrote to files (`/proc/self/io`), settled, over bytes of keys and values it was given |
-//! | memory | peak of the resident set from the workload's start until it has settled |
+//! | CPU us/op | process CPU time during the workload, including background threads |
+//! | space | total file size after compactions, divided by the size of the live keys and values |
+//! | write | bytes written to files (`/proc/self/io`), divided by the size of the keys and values put |
+//! | memory | peak resident size from the start of the workload until compactions have finished |
 //!
 //! Without the feature `engines` only this repository's engine can be measured.
 
@@ -110,8 +111,8 @@ pub fn compare(words: &[&str]) -> Result<()> {
     run::run(&plan)
 }
 
-/// Measures one cell in this process and prints it; `numbers` are entries, bytes of a value, bytes of the cache and
-/// milliseconds of a synced fill.
+/// Measures one cell in this process and prints the results. `numbers` holds the entry count, value size, cache size
+/// and synced fill duration in milliseconds.
 pub fn measure(name: &str, workload: &str, numbers: [&str; 4], dir: &Path) -> Result<()> {
     let system = System::parse(name).ok_or(format!("no system {name}"))?;
     let workload = Workload::parse(workload).ok_or(format!("no workload {workload}"))?;

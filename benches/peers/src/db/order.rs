@@ -1,8 +1,8 @@
-//! The orders in which workloads take keys.
+//! Key distributions for the workloads.
 
 use super::data::Random;
 
-/// The numbers below a bound, each once, in a pseudorandom order.
+/// A pseudorandom permutation of the numbers below a bound.
 pub struct Shuffle {
     num: u64,
     bits: u32,
@@ -31,7 +31,7 @@ impl Shuffle {
     }
 }
 
-/// YCSB's scrambled zipfian draw (constant 0.99): a few keys are requested often, and they are spread over all keys.
+/// YCSB's scrambled Zipfian distribution (constant 0.99), whose hot keys are spread over the whole key range.
 pub struct Zipf {
     num: u64,
     zeta: f64,
@@ -41,7 +41,7 @@ pub struct Zipf {
 impl Zipf {
     const THETA: f64 = 0.99;
 
-    /// Draws from the numbers below `num`, at least 2.
+    /// Creates a distribution over the numbers below `num`, which must be at least 2.
     pub fn new(num: u64) -> Zipf {
         let zeta = |count: u64| (1..=count).map(|rank| (rank as f64).powf(-Zipf::THETA)).sum::<f64>();
         let all = zeta(num);
@@ -49,7 +49,7 @@ impl Zipf {
         Zipf { num, zeta: all, eta }
     }
 
-    /// Draws a number.
+    /// Returns a random sample.
     pub fn draw(&self, random: &mut Random) -> u64 {
         let unit = (random.next() >> 11) as f64 / (1u64 << 53) as f64;
         let scaled = unit * self.zeta;

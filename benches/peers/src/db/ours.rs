@@ -1,8 +1,8 @@
 //! This repository's engine, `aidb::DB`.
 //!
-//! Set for the comparison: block cache, filters of 10 bits (default: 15), durability `Os` (default: `Sync`), which the synced fills keep at
-//! the default. Its defaults are memtables of 64 MiB, LZ4 on every level, blocks of 4 KiB and two background threads. A get borrows its
-//! value from the block or memtable, or copies a short one. A scan is a cursor.
+//! The comparison sets the block cache size, 10-bit filters instead of 15, and `Durability::Os` except in the synced
+//! fills. It keeps the defaults of 64 MiB memtables, LZ4 on every level, 4 KiB blocks and two background threads. A get
+//! borrows its value from the block or memtable unless it is short, and scans use a cursor.
 
 use super::store::{Aidb, text};
 use super::system::{BLOCK_BYTES, FILTER_BITS, MEMTABLE_BYTES, Settings, Subject};

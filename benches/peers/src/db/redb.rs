@@ -1,8 +1,8 @@
 //! redb 4, a copy-on-write B-tree in one file. It has no log, filters, or compression.
 //!
-//! Set for the comparison: a cache of the same size. Each write or batch is a transaction with `Durability::None`, which its documentation
-//! gives for writes that need not survive; the synced fills use `Immediate`. One `Immediate` commit makes unsynced data durable when the
-//! store settles. A reader keeps its read transaction until the next commit.
+//! The comparison sets the cache size. Each write or batch is a transaction with `Durability::None`, or `Immediate` in
+//! the synced fills, and a final `Immediate` commit makes everything durable. A reader keeps its read transaction until
+//! the next commit.
 
 use super::data::Batch;
 use super::store::{Reader, Scan, Store};

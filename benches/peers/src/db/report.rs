@@ -1,4 +1,4 @@
-//! The tables, in Markdown: rates with ratios, processor time, latencies, amplification, memory, and the goals.
+//! Prints Markdown tables of throughput, CPU time, latency, amplification, memory and goals.
 
 use super::run::Plan;
 use super::system::{KEY_BYTES, System};
@@ -62,7 +62,8 @@ impl Results {
         self.cells.get(&(workload, system)).is_some_and(|rounds| rounds.iter().any(Result::is_err))
     }
 
-    /// Returns the median over the rounds of this engine's rate, divided by the best rate of `others` in the same round.
+    /// Returns the median over the rounds of this engine's rate, divided by the best rate of `others` in the same
+    /// round.
     fn ratio(&self, workload: Workload, others: &[System], rate: Rate) -> Option<f64> {
         let of = |system: System, round: usize| rate(self.cells.get(&(workload, system))?.get(round)?.as_ref().ok()?);
         let rounds = self.cells.get(&(workload, System::Aidb))?.len();
@@ -245,11 +246,11 @@ fn rate_goals(plan: &Plan, results: &Results) {
     }
 }
 
-/// Three times RocksDB, or the machine's maximum rate of syncs with one record of every thread in each.
+/// The goal is three times RocksDB's rate, or the disk's limit with one record from every thread in each sync.
 fn sync_goal(results: &Results) {
     const THREADS: usize = 32;
     const LIMIT_PART: f64 = 0.9;
-    // If the result exceeds the limit by more than this, the loop that measured the limit had to wait for a processor.
+    // A result this far above the limit means that the loop that measured the limit was starved of CPU time.
     const LIMIT_PART_MAX: f64 = 1.25;
     let workload = Workload::FillSync(THREADS);
     let ratio = results.ratio(workload, &[System::Rocksdb], main_rate);

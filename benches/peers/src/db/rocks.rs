@@ -1,9 +1,10 @@
-//! RocksDB 10.4, by the crate `rocksdb` 0.24, built for the processor it runs on; or the library in `ROCKSDB_LIB_DIR`.
+//! RocksDB 10.4 through the `rocksdb` crate 0.24, built for the host CPU, or the library in `ROCKSDB_LIB_DIR`.
 //!
-//! Set for the comparison: block cache (LRU), full Bloom filters of 10 bits, LZ4 on every level, memtables of 64 MiB, blocks of 4 KiB; the
-//! WAL is on, with `sync` in the synced fills only. As its tuning guide advises: newest table format, dynamic level sizes, files synced
-//! every 1 MiB while they are written. It has two background jobs and two memtables, which is its default and this engine's. Index and
-//! filters are stored outside the cache, which is its default and faster. Reads are pinned, and scans use raw iterators.
+//! The comparison sets an LRU block cache, full 10-bit Bloom filters, LZ4 on every level, 64 MiB memtables and 4 KiB
+//! blocks. The WAL is enabled, with `sync` only in the synced fills. Following the tuning guide, it uses the newest
+//! table format and dynamic level sizes, and syncs files every 1 MiB while writing them. It keeps the defaults of two
+//! background jobs and two memtables, which match AiDb's, and of holding indexes and filters outside the cache, which
+//! is faster. Reads are pinned, and scans use raw iterators.
 
 use super::data::Batch;
 use super::store::{Reader, Scan, Store};

@@ -14,13 +14,13 @@ use std::time::Instant;
 pub struct Plan {
     /// How often each cell runs.
     pub rounds: usize,
-    /// Entries of the database.
+    /// The number of entries in the database.
     pub num: u64,
-    /// Bytes of a value.
+    /// The value size.
     pub value_bytes: usize,
-    /// Bytes of the block cache.
+    /// The block cache size.
     pub cache_bytes: usize,
-    /// Milliseconds of a synced fill.
+    /// The duration of a synced fill in milliseconds.
     pub ms: u64,
     /// The compared systems.
     pub systems: Vec<System>,

@@ -1,7 +1,7 @@
 //! The list of engines, and their common settings.
 //!
-//! The child process that measures a store opens it, empty. The opening of each system's file lists its settings. Systems other than this
-//! repository's exist only with the feature `engines`.
+//! Each child process opens an empty store, with the settings documented in that system's module. Systems other than
+//! AiDb require the `engines` feature.
 
 use super::store::Store;
 use super::{fjall, lmdb, ours, redb, rocks};
@@ -13,27 +13,27 @@ use std::path::Path;
 pub struct Settings<'a> {
     /// An empty directory.
     pub dir: &'a Path,
-    /// Bytes of the block cache.
+    /// The block cache size.
     pub cache_bytes: usize,
     /// Whether each write survives a power loss before it returns. Otherwise it survives only a process crash.
     pub sync: bool,
 }
 
-/// Bytes of a key.
+/// The key size.
 pub const KEY_BYTES: usize = 16;
-/// Bytes of a memtable, for all systems.
+/// The memtable size for all systems.
 pub const MEMTABLE_BYTES: usize = 64 << 20;
-/// Bytes of a block, for all systems.
+/// The block size for all systems.
 pub const BLOCK_BYTES: usize = 4 << 10;
-/// Filter bits for each key, for all systems.
+/// Filter bits per key for all systems.
 pub const FILTER_BITS: u8 = 10;
 
-/// A store, with the calls around a workload.
+/// A store, plus the calls needed before and after a workload.
 pub trait Subject: Store {
     /// Flushes the data in memory and waits for the compactions that the system reports as due.
     fn settle(&self) -> Result<()>;
 
-    /// Returns the part of lookups for absent keys that a filter answered, if the system reports it.
+    /// Returns the fraction of absent-key lookups that a filter answered, if the system reports it.
     fn filter_part(&self) -> Option<f64> {
         None
     }
@@ -53,12 +53,12 @@ pub enum System {
     Fjall,
     /// redb.
     Redb,
-    /// LMDB, by heed.
+    /// LMDB, through heed.
     Lmdb,
 }
 
 impl System {
-    /// All of them, in the order of the tables.
+    /// All systems, in table order.
     pub const ALL: [System; 5] = [System::Aidb, System::Rocksdb, System::Fjall, System::Redb, System::Lmdb];
 
     /// Returns the name in tables and on the command line.

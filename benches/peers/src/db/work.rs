@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const BATCH: u32 = 100;
 const SEEK_ENTRIES: u64 = 11;
 const SCAN_MAX: u64 = 100;
-/// The number of entries of a long scan between two readings of the clock.
+/// The number of entries per latency sample in a long scan.
 const SCAN_SAMPLE: u64 = 1000;
 
 /// The inputs of a workload.
@@ -29,13 +29,13 @@ pub struct Work<'a> {
 
 /// The cost of a workload.
 pub struct Measured {
-    /// The sum of its threads. If the workload writes, only written bytes count.
+    /// The total over all threads. If the workload writes, only written bytes count.
     pub outcome: Outcome,
     /// Its duration.
     pub seconds: f64,
-    /// The processor time of the process meanwhile.
+    /// The process's CPU time during the workload.
     pub cpu: Duration,
-    /// Operations a second of its other part, if there is one.
+    /// Operations per second of the workload's secondary part, if it has one.
     pub beside: Option<f64>,
 }
 
@@ -152,7 +152,8 @@ impl Work<'_> {
         })
     }
 
-    /// A, B and C mix reads with updates. In F an update reads first. E mixes short scans with inserts after the last key.
+    /// A, B and C mix reads with updates. In F an update reads first. E mixes short scans with inserts after the last
+    /// key.
     fn ycsb(&self, mix: char, operations: u64) -> Result<Measured> {
         let writes_percent = match mix {
             'a' | 'f' => 50,

@@ -3,13 +3,13 @@
 /// One workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Workload {
-    /// Puts in the order of the keys.
+    /// Puts in key order.
     FillSeq,
     /// This many threads put every key once, in a pseudorandom order.
     FillRandom(u32),
-    /// One thread does so at [`PACE`], to compare the latencies of systems that do the same work in the same time.
+    /// A single-threaded random fill at [`PACE`], which compares latencies under equal load.
     FillPaced,
-    /// This many threads do so in batches of 100.
+    /// A random fill by this many threads, in batches of 100.
     FillBatch(u32),
     /// This many threads put random keys, each durable before the next.
     FillSync(usize),
@@ -19,7 +19,7 @@ pub enum Workload {
     ReadRandom,
     /// Reads random keys of the whole database, with a cache for a quarter of them.
     ReadRandomCold,
-    /// Reads random keys of the whole database at once after its load, while the cache is empty and compactions run.
+    /// Reads random keys right after the load, while the cache is empty and compactions are running.
     ReadRandomFresh,
     /// Reads absent keys that sort between existing ones.
     ReadMissing,
@@ -42,11 +42,11 @@ pub enum Workload {
 /// Puts per second of the paced fill.
 pub const PACE: u64 = 50_000;
 
-/// Threads of the synced fills.
+/// Thread counts for the synced fills.
 pub const SYNC_THREADS: [usize; 3] = [1, 8, 32];
 
 impl Workload {
-    /// All of them, in the order of the tables.
+    /// All workloads, in table order.
     pub fn all() -> Vec<Workload> {
         use Workload::*;
         let mut all = vec![FillSeq, FillRandom(1), FillRandom(2), FillRandom(8), FillPaced];
@@ -100,8 +100,8 @@ impl Workload {
         matches!(self, Workload::FillSync(_))
     }
 
-    /// Returns whether it writes enough for a meaningful amplification. Synced fills do not: the system counts the whole folio, of 4 to 64
-    /// KiB, each time a part of it is written.
+    /// Returns whether it writes enough for a meaningful amplification. Synced fills do not: the system counts the
+    /// whole folio, of 4 to 64 KiB, each time a part of it is written.
     pub fn writes(self) -> bool {
         (self.fills() && !matches!(self, Workload::FillSync(_)))
             || matches!(self, Workload::Overwrite | Workload::DeletesThenScan | Workload::Ycsb('a' | 'f'))

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// The parameters and the duration of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
-    /// Bytes of a record.
+    /// The record size.
     pub bytes: usize,
     /// The duration of the measurement.
     pub time: Duration,
@@ -30,11 +30,11 @@ pub struct Measured {
     pub records: u64,
     /// The time.
     pub seconds: f64,
-    /// Nanoseconds of each synced append.
+    /// The latency of each synced append in nanoseconds.
     pub latencies: Vec<u64>,
-    /// Records appended in all, warm-up included.
+    /// The total number of records appended, including the warm-up.
     pub total: u64,
-    /// Data syncs in all.
+    /// The total number of data syncs.
     pub syncs: Option<u64>,
 }
 
@@ -109,13 +109,13 @@ impl Records {
     }
 }
 
-/// Measures a system and prints it.
+/// Measures a system and prints the results.
 pub fn system(system: System, mode: Mode, run: &Run, dir: &Path) -> Result<()> {
     if mode == Mode::Read {
         return super::ours::read(dir, run).map(|mut measured| measured.print());
     }
     let subject = system.open(dir, mode)?;
-    // Flush pending writes of the opening, which do not belong to the workload.
+    // Flush the pages that opening the log dirtied, so that they do not count toward the workload.
     rustix::fs::sync();
     let before = subject.syncs();
     let mut measured = match mode {

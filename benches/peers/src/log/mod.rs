@@ -1,11 +1,11 @@
 //! `peers log`: this repository's log compared with okaywal, raft-engine and walrus-rust.
 //!
-//! Each cell of the table (system, workload, record size) runs for `--ms` in a child process with its own directory. Systems alternate
-//! within a cell, and cells within a round, so that a change of the machine affects all alike. The figures are medians over the rounds; the
-//! ratios matter most. After the first round's runs the log is opened again and its records are counted. A full run (3 rounds of 600 ms a
-//! cell, 3 s for a stream) takes about 10 minutes, `--quick` one.
+//! Each table cell (system, workload, record size) runs for `--ms` in a child process with its own directory. Systems
+//! alternate within a cell, and cells within a round, so that changes in machine load affect all of them equally.
+//! Figures are medians over the rounds. In the first round, each log is also reopened to count its records. A full run
+//! (3 rounds of 600 ms per cell, or 3 s for a stream) takes about 10 minutes, and `--quick` about one.
 //!
-//! The opening of each system's file describes how it syncs: `ours`, `okay`, `raft`, `walrus`. `raw` has the machine's own loops.
+//! The `ours`, `okay`, `raft` and `walrus` modules document how each system syncs, and `raw` has the baselines.
 
 mod child;
 mod okay;

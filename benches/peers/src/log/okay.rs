@@ -1,8 +1,8 @@
 //! okaywal 0.3: an entry is a list of chunks, committed with one `fdatasync` that serves all threads waiting for one.
 //!
-//! Best mode: segments of 64 MiB that are filled with zeros ahead, as its documentation advises, and a buffer of 64 KiB. A checkpoint frees
-//! every full segment for reuse, so that no space is allocated once two segments exist. It keeps less data than the others, which is to its
-//! advantage.
+//! Best mode: segments of 64 MiB that are filled with zeros ahead, as its documentation advises, and a buffer of 64
+//! KiB. A checkpoint frees every full segment for reuse, so that no space is allocated once two segments exist. It
+//! keeps less data than the others, which is to its advantage.
 
 use super::subject::Subject;
 use crate::Result;

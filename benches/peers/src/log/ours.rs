@@ -1,9 +1,9 @@
 //! This repository's log, `aidb::aof::Aof`.
 //!
-//! A synced append waits on its own thread, which joins the group commit: one `fdatasync` serves all waiting threads. A group of records is
-//! one batch if it is at most 1 MiB. Otherwise its records are appended one by one, and the thread waits for the last one. Both wait
-//! themselves, so the strategy is one that adds no sync of its own. Async is `FlushStrategy::Async`, which syncs every 8 MiB in the
-//! background; the peers never sync.
+//! A synced append waits on its own thread, which joins the group commit: one `fdatasync` serves all waiting threads. A
+//! group of records is one batch if it is at most 1 MiB. Otherwise its records are appended one by one, and the thread
+//! waits for the last one. Both wait themselves, so the strategy is one that adds no sync of its own. Async is
+//! `FlushStrategy::Async`, which syncs every 8 MiB in the background; the peers never sync.
 
 use super::child::{Measured, Records, Run};
 use super::subject::{Mode, Subject};

@@ -1,7 +1,8 @@
-//! raft-engine 0.4: batches of entries of Raft groups; writers queue, and a leader writes for all of them and calls `fdatasync`.
+//! raft-engine 0.4: batches of entries of Raft groups; writers queue, and a leader writes for all of them and calls
+//! `fdatasync`.
 //!
-//! Best mode: one Raft group for each thread (their indexes are contiguous), one `LogBatch` for a group of records, no compression (the
-//! records are random), and old files are reused if there are any.
+//! Best mode: one Raft group for each thread (their indexes are contiguous), one `LogBatch` for a group of records, no
+//! compression (the records are random), and old files are reused if there are any.
 
 use super::subject::Subject;
 use crate::Result;

@@ -1,4 +1,4 @@
-//! The limits of the machine: the loops to which the goals refer.
+//! Baseline loops of plain system calls, which show the machine's limits and define the goals.
 //!
 //! Each writes the same random records as the logs, without headers, checksums, or order between threads.
 
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 /// The loops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Raw {
-    /// A record of each appender in one write over a file of zeros, then `fdatasync`. This equals a log with perfect group commit that
-    /// reuses dropped segments.
+    /// A record of each appender in one write over a file of zeros, then `fdatasync`. This equals a log with perfect
+    /// group commit that reuses dropped segments.
     Sync,
     /// One record after another to the end of a growing file, never synced.
     Write,

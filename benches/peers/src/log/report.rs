@@ -1,4 +1,5 @@
-//! The tables, in Markdown: rates with ratios, latencies and syncs, memory, the goals, and the predecessor's figures beside ours.
+//! The tables, in Markdown: rates with ratios, latencies and syncs, memory, the goals, and the predecessor's figures
+//! beside ours.
 
 use super::run::Plan;
 use super::subject::{Mode, System};
@@ -13,7 +14,7 @@ pub struct Cell {
     pub subject: String,
     /// The workload.
     pub mode: String,
-    /// Bytes of a record.
+    /// The record size.
     pub bytes: usize,
 }
 
@@ -109,7 +110,7 @@ fn stored(bytes: usize) -> usize {
     (40 + length + bytes).next_multiple_of(8)
 }
 
-/// Returns the rate of a cursor as a part of the page cache's rate, in bytes of the file.
+/// Returns a cursor's throughput in file bytes, as a fraction of reading the page cache directly.
 fn read_part(medians: &Medians, bytes: usize) -> Option<f64> {
     let of = |subject: &str| rate(medians, subject, Mode::Read, bytes);
     Some(of("aidb")? * stored(bytes) as f64 / (of("raw-read")? * bytes as f64))

@@ -20,7 +20,7 @@ pub struct Plan {
     pub systems: Vec<System>,
     /// The workloads.
     pub modes: Vec<Mode>,
-    /// Bytes of a record.
+    /// The record sizes.
     pub sizes: Vec<usize>,
     /// The parent of the temporary directories.
     pub dir: PathBuf,

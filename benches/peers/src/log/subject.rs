@@ -1,7 +1,7 @@
 //! The interface of every compared log, [`Subject`], and the list of logs.
 //!
-//! The child process that measures a subject opens it. Its three ways to append are the three durabilities of the table. Each system uses
-//! the mode that its own documentation recommends for it.
+//! The child process that measures a subject opens it. Its three ways to append are the three durabilities of the
+//! table. Each system uses the mode that its own documentation recommends for it.
 
 use super::{okay, ours, raft, walrus};
 use crate::Result;
@@ -44,7 +44,7 @@ pub enum System {
 }
 
 impl System {
-    /// All of them, in the order of the tables.
+    /// All systems, in table order.
     pub const ALL: [System; 4] = [System::Aidb, System::Okaywal, System::RaftEngine, System::Walrus];
 
     /// Returns the name in tables and on the command line.

@@ -1,8 +1,9 @@
 //! walrus-rust 0.2: topics in blocks of a 1 GB sparse file, each append its own write; batches through io_uring.
 //!
-//! Best mode: one topic for each thread, since a topic is locked during a sync; so there is no order between topics. Sync is
-//! `FsyncSchedule::SyncEach`: the file is opened with `O_SYNC`, and `fsync` follows. Batches are atomic and synced with one `fsync` under
-//! every schedule; they are faster without `O_SYNC`, which `NoFsync` omits. Async is `NoFsync`.
+//! Best mode: one topic for each thread, since a topic is locked during a sync; so there is no order between topics.
+//! Sync is `FsyncSchedule::SyncEach`: the file is opened with `O_SYNC`, and `fsync` follows. Batches are atomic and
+//! synced with one `fsync` under every schedule; they are faster without `O_SYNC`, which `NoFsync` omits. Async is
+//! `NoFsync`.
 
 use super::subject::{Mode, Subject};
 use crate::Result;

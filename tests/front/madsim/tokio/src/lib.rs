@@ -1,7 +1,7 @@
 //! The parts of tokio that the server uses, with the executor and the clock of madsim.
 //!
-//! Channels, locks and macros are tokio's own, because they need no runtime. Sockets, signals and runtimes exist only for compilation:
-//! scenarios use sockets of madsim, and no code starts a runtime.
+//! Channels, locks and macros are tokio's own, because they need no runtime. Sockets, signals and runtimes exist only
+//! for compilation: scenarios use sockets of madsim, and no code starts a runtime.
 
 #[cfg(not(madsim))]
 compile_error!(
@@ -30,7 +30,7 @@ pub mod task {
 pub mod time {
     pub use madsim::time::{Duration, Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
-    /// The timeout came first.
+    /// The timeout elapsed.
     #[derive(Debug)]
     pub struct Elapsed;
 

@@ -15,7 +15,7 @@ struct Batch {
 /// The parent's record of the log.
 #[derive(Default)]
 pub(crate) struct Book {
-    /// By the id of the first record.
+    /// Keyed by the first record's ID.
     acknowledged: BTreeMap<u64, Batch>,
     /// Sequence numbers of appends with an unknown outcome.
     skipped: BTreeSet<Author>,
@@ -112,7 +112,7 @@ impl Book {
         Ok(1)
     }
 
-    /// Checks that only expired records are missing at the old end, and none at the new one.
+    /// Checks that only expired records are missing from the start of the log, and none from its end.
     fn compare_ends(&mut self, found: &Found, next: u64, now: u64, ttl: u64) -> Result<(), String> {
         let (first, end) = if found.records == 0 { (next, next) } else { (found.first, found.first + found.records) };
         if end != next {

@@ -1,8 +1,8 @@
 //! The process that is killed: appenders and readers over one open log.
 //!
-//! It prints lines, each with one write: `O` opened; `A` acknowledged; `S` a sequence number that may be missing; `M` the metrics; `F`
-//! their sums; `T` the duration of flushes; `R` the counts of the readers; `N` an error of background work that an append returned; `V` a
-//! violation; `C` closed. It stops when its input ends.
+//! It prints lines, each with one write: `O` opened; `A` acknowledged; `S` a sequence number that may be missing; `M`
+//! the metrics; `F` their sums; `T` the duration of flushes; `R` the counts of the readers; `N` an error of background
+//! work that an append returned; `V` a violation; `C` closed. It stops when its input ends.
 
 use crate::meter::Meter;
 use crate::options::Options;
@@ -113,7 +113,7 @@ impl Child<'_> {
         say(format_args!("T {}", meter.times()));
     }
 
-    /// Appends in every way until it is stopped.
+    /// Appends through every API until it is stopped.
     fn append_all(&self, writer: u32) {
         let round = self.options.round;
         let mut dice = Dice::new(self.options.seed ^ (u64::from(round) << 20) ^ (u64::from(writer) << 50));
@@ -183,7 +183,7 @@ impl Child<'_> {
         Ok(())
     }
 
-    /// Follows the log and checks its records.
+    /// Tails the log and checks its records.
     fn follow(&self, reader: u32) {
         let visibility = if reader.is_multiple_of(2) { Visibility::Durable } else { Visibility::Written };
         let mut from = if reader < 2 { CursorStart::TailMinus(100) } else { CursorStart::First };

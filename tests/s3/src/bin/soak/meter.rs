@@ -1,7 +1,7 @@
 //! [`Meter`]: checks every second that the log's counters are plausible.
 //!
-//! Counters never decrease, add up, and match the acknowledgements of this process. Every acknowledged record was flushed. At the end, when
-//! no operation is running, each appended record was acknowledged or refused.
+//! Counters never decrease, add up, and match the acknowledgements of this process. Every acknowledged record was
+//! flushed. At the end, when no operation is running, each appended record was acknowledged or refused.
 
 use aidb::aof::{Aof, PerformanceMetrics};
 use aidb::log::FlushControllerMetrics;
@@ -105,8 +105,8 @@ impl Meter {
         wrong
     }
 
-    /// Returns the numbers that are summed over all processes: flushes, by forced, batched, periodic, roll; records; bytes; nanoseconds;
-    /// segments archived, attempts abandoned, objects deleted; cache hits, misses.
+    /// Returns the numbers that are summed over all processes: flushes, by forced, batched, periodic, roll; records;
+    /// bytes; nanoseconds; segments archived, attempts abandoned, objects deleted; cache hits, misses.
     pub(crate) fn numbers(&self) -> [u64; NUMBERS] {
         let (flushes, rest) = (&self.flushes, &self.rest);
         [

@@ -1,4 +1,5 @@
-//! The parent process: it serves S3, starts and kills children, records acknowledgements, and reads the whole log after each kill.
+//! The parent process: it serves S3, starts and kills children, records acknowledgements, and reads the whole log after
+//! each kill.
 
 use crate::book::{Book, Found};
 use crate::meter::{NUMBERS, sum_line};
@@ -165,7 +166,7 @@ fn live(options: &Options, round: u32, life: Duration, kill: bool, told: &Arc<Mu
         std::thread::spawn(move || {
             let mut lines = std::io::BufReader::new(output);
             let mut line = String::new();
-            // If the last line has no end, the kill interrupted it.
+            // An unterminated last line was interrupted by the kill.
             while lines.read_line(&mut line).is_ok_and(|bytes| bytes > 0) && line.ends_with('\n') {
                 told.lock().expect("no holder panics").line(line.trim_end());
                 line.clear();
@@ -216,7 +217,7 @@ fn read_all(options: &Options, told: &Mutex<Told>) -> Result<Found, String> {
     Ok(found)
 }
 
-/// Plants a fault about every second until stopped; returns the number of faults.
+/// Injects about one fault per second until stopped, and returns the number of faults.
 fn break_things(proxy: &Proxy, stop: &AtomicBool, seed: u64) -> u64 {
     let mut dice = Dice::new(seed ^ 0xFA17);
     let mut planted = 0;

@@ -63,7 +63,7 @@ pub(crate) fn check(record: &[u8]) -> Result<(u32, Author), String> {
     Ok((sum, Author { writer: number(4), round: number(8), sequence }))
 }
 
-/// A random generator with a seed.
+/// A seeded random number generator.
 pub(crate) struct Dice(u64);
 
 impl Dice {
