@@ -6,7 +6,7 @@
 //!
 //! `KEYS` is 1,000,000 by default. Each key has 16 bytes and a value of 100, half of which compresses. `DIR` is the directory of the
 //! database, which remains afterwards. It must not contain a database yet; by default it is `aidb-large-load` in the temporary directory,
-//! created anew. The expected value follows from the key alone, so the program stores no record of its writes.
+//! created from scratch. The expected value follows from the key alone, so the program stores no record of its writes.
 #![allow(clippy::disallowed_methods, reason = "measures with the clock and reads its own memory, outside the engine")]
 
 use aidb::{DB, Durability, Options, WriteBatch, WriteOptions};

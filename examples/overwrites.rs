@@ -13,7 +13,7 @@ use std::path::Path;
 
 const VALUE_BYTES: usize = 1000;
 const BATCH_KEYS: u64 = 100;
-/// The space is measured, and the scans run, after so many batches.
+/// The space is measured, and the scans run, after this many batches.
 const BATCHES_PER_SAMPLE: u64 = 20;
 const SCANS_PER_SAMPLE: u64 = 10;
 const SCAN_KEYS: usize = 10;

@@ -1,33 +1,37 @@
-//! The engine in a minute: open, write, read, batch, scan, snapshot. Run with `cargo run --example quick_start`.
+//! Typed maps in a minute: open, write, read, transact and scan. Run it with `cargo run --example quick_start`.
+//!
+//! This is the README's API in its blocking form, which needs no cargo feature or other crate. In async code, call
+//! `open_async` and await each call. To store your own structs, enable `serde-json` and use `MapDef<u64, User, Json>`.
 
-use aidb::{DB, Options, WriteBatch};
+use aidb::{DB, MapDef};
+
+const USERS: MapDef<u64, String> = MapDef::new("users");
+const VISITS: MapDef<u64, u32> = MapDef::new("visits");
 
 fn main() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-quick-start");
-    let db = DB::open(&dir, Options::default())?;
+    let db = DB::builder(&dir).open()?;
+    let users = db.map(USERS)?;
+    let visits = db.map(VISITS)?;
 
-    // A write is durable when it returns.
-    db.put("apple", "red")?;
-    assert_eq!(db.get("apple")?.unwrap(), b"red");
+    // A write is on disk when it returns.
+    users.put(&7, "Ada")?;
+    users.put(&3, "Grace")?;
+    assert_eq!(users.get(&7)?.as_deref(), Some("Ada"));
 
-    // The operations of a batch take effect together.
-    let mut batch = WriteBatch::new();
-    batch.put("banana", "yellow");
-    batch.put("cherry", "dark red");
-    batch.delete("apple");
-    db.write(batch)?;
+    // Use a transaction when a write depends on a read.
+    let count = db.try_transact(|tx| {
+        let count = tx.map(&visits).get(&7)?.unwrap_or(0) + 1;
+        tx.map(&visits).put(&7, &count)?;
+        Ok::<_, aidb::Error>(count)
+    })?;
 
-    // A snapshot keeps showing the content from the moment it was taken.
-    let snapshot = db.snapshot();
-    db.put("banana", "brown")?;
-    assert_eq!(snapshot.get("banana")?.unwrap(), b"yellow");
-
-    for entry in db.iter() {
-        let entry = entry?;
-        println!("{} = {}", String::from_utf8_lossy(&entry.key), String::from_utf8_lossy(&entry.value));
+    // Scans return entries in key order.
+    for entry in users.iter() {
+        let (id, name) = entry?;
+        println!("{id}: {name}");
     }
 
-    db.close()?;
-    println!("The database stays in {}.", dir.display());
-    Ok(())
+    println!("This is Ada's visit number {count}. The database stays in {}.", dir.display());
+    db.close()
 }

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! `WORDS` is a text file, by default Debian's largest word list. `DIR` is the directory of the database. It must not contain a database
-//! yet; by default it is `aidb-word-list` in the temporary directory, created anew. Each line becomes a key, and its line number the value;
+//! yet; by default it is `aidb-word-list` in the temporary directory, created from scratch. Each line becomes a key, and its line number the value;
 //! of equal lines the last one counts.
 #![allow(clippy::disallowed_methods, reason = "reads a word list and the clock, outside the engine")]
 
