@@ -95,6 +95,7 @@ fn corrupt_keys_of_every_type_are_found_and_deleted() {
         assert_eq!(listed(client, "CORRUPTION KEYS"), keys);
         compact(client, 1);
         until_info(client, "aidb_health:damaged");
+        until_info(client, "CORRUPTION DISCARD");
         if uses_del {
             client.ask(&format!("SELECT 3\r\nDEL {}", keys.join(" ")), "+OK\r\n:7\r\n");
             compact(client, 2);
@@ -110,24 +111,6 @@ fn corrupt_keys_of_every_type_are_found_and_deleted() {
         assert_eq!(databases.size(3), (1, 0));
         assert_eq!(databases.check().unwrap(), Vec::<String>::new());
     }
-}
-
-#[test]
-fn a_repair_names_the_keys_that_lost_elements() {
-    let dir = tempfile::tempdir().unwrap();
-    let server = Process::start(dir.path(), &FLAGS);
-    let client = &mut server.connect();
-    client.ask("SELECT 3", "+OK\r\n");
-    store(client, &["HSET", "hash", "small", "1", "large", &doomed()], ":2\r\n");
-    store(client, &["MSET", "string", &doomed(), "intact", &"x".repeat(20_000)], "+OK\r\n");
-    compact(client, 1);
-    assert_eq!(server.terminate(), Some(0));
-    corrupt(dir.path());
-
-    let repair = std::process::Command::new(env!("CARGO_BIN_EXE_aidb")).arg("repair").arg(dir.path()).output().unwrap();
-    let report = String::from_utf8(repair.stdout).unwrap();
-    let is_named = |key| report.contains(&format!("key \"{key}\" in database 3 may be incomplete"));
-    assert_eq!(["hash", "string", "intact"].map(is_named), [true, true, false], "{report}");
 }
 
 #[test]

@@ -47,6 +47,7 @@ mod rdb;
 mod real_client;
 mod reference;
 mod released;
+mod repaired_keys;
 mod replica;
 #[cfg(target_os = "linux")]
 mod replicated;

@@ -10,7 +10,6 @@ mod bench;
 mod commit;
 mod directory;
 mod dump;
-mod incomplete_keys;
 mod inspect;
 mod keys;
 #[cfg(feature = "manuals")]

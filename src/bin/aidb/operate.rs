@@ -7,6 +7,7 @@ use crate::permissions;
 use crate::repository;
 use aidb::env::StdEnv;
 use aidb::{ColdStorage, DB, ErrorKind, KeyspaceOptions, Options, RepairOptions, backup};
+use aidb_command::internal::repair_directory;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
@@ -157,13 +158,10 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
         return repair_node(dir, options);
     }
 
-    let report = aidb::repair(dir, options).map_err(|error| error.to_string())?;
-    print_line(&report.to_string())?;
-    if !dry_run {
-        crate::rdb::recount(dir, keys, &report)?;
-    }
-
-    match report.loses_entries() {
+    let has_lost = repair_directory(&StdEnv, dir, options, &mut |finding| {
+        print_line(&finding.to_string()).map_err(|error| aidb::Error::invalid_argument(format_args!("{error}")))
+    });
+    match has_lost.map_err(|error| error.to_string())? {
         true => Err(format!("entries of {} are lost", dir.display())),
         false => Ok(()),
     }

@@ -7,16 +7,15 @@ use crate::output::print_stderr;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 use aidb::cluster;
 use aidb::command::db::DatabaseSnapshot;
-use aidb::command::db::format::LAYOUT_KEY;
 use aidb::command::dump::{self, Saved};
 use aidb::command::module_settings::{BloomDefaults, ForeignTypes, LeftOut, ModuleSettings};
 use aidb::command::slot::SLOTS;
 use aidb::command::{Context, Databases, EngineStore, Replayer};
 use aidb::env::{Disk, Env, StdEnv, write_file_atomic};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
-use aidb::replication::ReplicationId;
 use aidb::repository::restore::restore_mark;
 use aidb::{DB, Options, Release};
+use aidb_command::internal::check_repair_finished;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -79,6 +78,7 @@ impl Data {
             return Err(format!("{dir} has no server data: set --data-dir to the server's data directory"));
         }
 
+        check_repair_finished(&StdEnv, &self.data_dir).map_err(|error| error.to_string())?;
         let options = Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
         // An import may need partitioned indexes to stay within its memory budget.
         let opened = if create {
@@ -331,33 +331,6 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let last = last.collect::<Vec<_>>().join(" ");
     print_line(&format!("{file}: exported {} keys from {source}, {} bytes", saved.keys, saved.bytes))?;
     print_line(&format!("last log index of each slot group: {last}"))
-}
-
-/// Recomputes the key counts after a repair, if `dir` is a server's data directory, and lists the keys that may be
-/// incomplete.
-pub(crate) fn recount(dir: &Path, keys: &KeyFile, report: &aidb::RepairReport) -> Result<(), String> {
-    let has_lost = report.loses_entries();
-    let options = Options { create_if_missing: false, ..keys.options()? };
-    // An application's database may need options that the CLI cannot supply.
-    let layout = DB::open_read_only(dir, options.clone()).and_then(|db| db.get(LAYOUT_KEY));
-    if !layout.is_ok_and(|layout| layout.is_some()) {
-        return Ok(());
-    }
-
-    let mut printed = Ok(());
-    let recount = || {
-        let store = EngineStore::new(DB::open_among_peers(StdEnv, dir, options)?);
-        let count = aidb::command::db::recount(&store, has_lost, ReplicationId::random(|| StdEnv.rand_u64()))?;
-        crate::incomplete_keys::find(store.engine(), report, &mut |db, key| {
-            let key = key.escape_ascii();
-            printed = print_line(&format!("key \"{key}\" in database {db} may be incomplete: delete or rewrite it"));
-        })?;
-        store.engine().close().map(|()| count)
-    };
-    let count = recount().map_err(|error| format!("cannot count the keys: {error}; run the repair again"))?;
-    printed?;
-    let replicas = if has_lost { "; its next connection to a master or replica will start a full resync" } else { "" };
-    print_line(&format!("the server has {count} keys{replicas}"))
 }
 
 /// Writes the snapshots to a single RDB file.

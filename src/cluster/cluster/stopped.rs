@@ -40,7 +40,7 @@ pub struct Stopped<E: Env> {
     cluster: Option<u64>,
     lacks_past: bool,
     /// Whether a repair has dropped entries from the node's tables.
-    is_lossy: bool,
+    pub(crate) is_lossy: bool,
 }
 
 /// One group's replica.

@@ -44,7 +44,7 @@ use crate::planted;
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Latch;
-use aidb_command::internal::recount_copy;
+use aidb_command::internal::{recount_copy, repair_copy};
 use aidb_engine::internal::logging;
 
 pub(super) const RECOVERED: &str = "RECOVERED";
@@ -222,10 +222,12 @@ impl<P: Platform> Recovery<'_, P> {
         self.check_no_majority(&former, &*meta)?;
         let copies = self.latest_copies(&nodes)?;
 
+        let is_lossy = nodes.iter().any(|node| node.is_lossy);
         let new = sibling_dir(dir, ".recovering");
         // Check again, because the other nodes may have come back during the copy.
-        let filled =
-            self.fill(&new, &copies, &*meta, &former, reseed).and_then(|()| self.check_no_majority(&former, &*meta));
+        let filled = self
+            .fill(&new, &copies, is_lossy, &*meta, &former, reseed)
+            .and_then(|()| self.check_no_majority(&former, &*meta));
         if filled.is_err() {
             // Ignore the result: the first error is the one to report.
             let _ = new.clear(&[]);
@@ -327,6 +329,7 @@ impl<P: Platform> Recovery<'_, P> {
         &self,
         new: &NodeDir<P>,
         copies: &[LatestCopy],
+        is_lossy: bool,
         meta: &dyn Store,
         former: &ClusterMetadata,
         reseed: Reseed<'_>,
@@ -347,6 +350,9 @@ impl<P: Platform> Recovery<'_, P> {
             let new_store = bootstrap.store(group);
             copy(&**store, &*new_store, is_obsolete).map_err(|error| self.with_remedy(error))?;
             first_index = first_index.max(reseed(&*new_store, *last)?);
+            if is_server && is_lossy {
+                repair_copy(&*new_store)?;
+            }
             if is_server {
                 // Recount, because `aidb repair` may have dropped some of the survivor's keys.
                 recount_copy(&env, &*new_store)?;

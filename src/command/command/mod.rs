@@ -14,11 +14,13 @@
 //! | `types` | strings, lists and the other types, each with its format and its commands |
 //! | `keyspace` | the commands on keys of any type |
 //! | `transfer` | `DUMP`, RDB files, command logs and replication from a master |
+//! | `repair` | restores consistency after an engine repair has dropped entries |
 
 pub mod db;
 mod keyspace;
 mod model;
 pub mod registry;
+pub(crate) mod repair;
 pub mod store;
 mod transfer;
 mod types;

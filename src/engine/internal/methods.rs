@@ -98,6 +98,7 @@ expose! {
         fn warm<'k>(self: &Self, keys: impl Iterator<Item = &'k [u8]>);
         fn with_pinned_files<R>(self: &Self, copy: impl FnOnce(&PinnedFiles<'_, E>) -> Result<R>) -> Result<R>;
         fn write_in_order(self: &Self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo>;
+        fn written_at(self: &Self, key: &[u8]) -> Result<SeqNum>;
 
         // Used by the cluster.
         fn allow_overdraft(self: &Self);

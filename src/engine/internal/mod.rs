@@ -14,9 +14,9 @@ pub use crate::base::sort::SharedSort;
 pub use crate::base::sorted_map::SortedMap;
 pub use crate::env::disk::{insist, write_beside};
 pub use crate::env::wait_hook::set_read_hook;
-pub use crate::lsm::corruption::is_corrupt_blob;
+pub use crate::lsm::corruption::{REMEDY_DISCARD, is_corrupt_blob};
 pub use crate::lsm::db_iter::bounds::Bounds;
-pub use crate::lsm::file_names::{INCOMPLETE, is_of_engine};
+pub use crate::lsm::file_names::{INCOMPLETE, LOST_DIR, is_of_engine};
 pub use crate::lsm::gate::{unless_full, writes_marks};
 pub use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};
 pub use methods::*;
@@ -49,4 +49,17 @@ pub fn put_u16(out: &mut Vec<u8>, value: u16) {
 
 pub const fn release_of_protocol(protocol: u32) -> crate::Release {
     crate::Release::of_protocol(protocol)
+}
+
+pub fn repair_dir<E: crate::env::Env>(
+    env: &E,
+    path: &std::path::Path,
+    options: crate::lsm::RepairOptions,
+    before_changes: &mut dyn FnMut(&crate::lsm::RepairReport) -> crate::Result<()>,
+) -> crate::Result<crate::lsm::RepairReport> {
+    crate::lsm::ops::repair::repair_dir(env, path, options, before_changes)
+}
+
+pub fn lost_seqs(lost: &crate::lsm::Lost) -> Option<(crate::SeqNum, crate::SeqNum)> {
+    lost.seqs
 }

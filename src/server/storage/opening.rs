@@ -20,6 +20,7 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::os::system_memory;
+use aidb_command::internal::check_repair_finished;
 
 /// Reads the encryption keys, if a key file is configured.
 pub(crate) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, ServerError> {
@@ -83,6 +84,7 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
         options.wal_segment_bytes = options.wal_segment_bytes.min(limit.wal_segment_bytes());
     }
 
+    check_repair_finished(&env, dir).map_err(|error| open_error(config, &error))?;
     let aside = SetAside::of(HostEnv, dir, &options);
     let open = || Engine::open_with_disk_limit(HostEnv, dir, options.clone(), config.disk_limit());
     let opened = aside.finish_return().and_then(|()| match config.value(setting::REPLICAOF) {

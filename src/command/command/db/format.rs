@@ -40,7 +40,7 @@ const LAYOUT_VERSION: u8 = 2;
 const LAYOUT_VERSION_WITH_DEAD: u8 = 1;
 
 /// Returns the store key that marks the elements of an unfinished copy.
-pub(super) fn copy_key(epoch: u32, id: u64) -> Vec<u8> {
+pub(in crate::command) fn copy_key(epoch: u32, id: u64) -> Vec<u8> {
     [COPY_PREFIX, &epoch.to_be_bytes(), &id.to_be_bytes()].concat()
 }
 
@@ -51,7 +51,7 @@ pub(super) fn parse_copy_key(key: &[u8]) -> Option<(u32, u64)> {
 }
 
 /// Returns the key range of all copy markers.
-pub(super) fn copy_keys() -> (Vec<u8>, Vec<u8>) {
+pub(in crate::command) fn copy_keys() -> (Vec<u8>, Vec<u8>) {
     (COPY_PREFIX.to_vec(), copy_key(u32::MAX, u64::MAX))
 }
 

@@ -746,7 +746,11 @@ impl StoredState {
         }
 
         let mut writes = WriteBatch::new();
-        for epoch in orphaned_epochs(store, &layout)? {
+        // Elements may survive a repair that loses the layout and all records. New collections would reuse their ids.
+        let is_new =
+            stored.is_none() && store.walk(&[Zone::Record as u8], &[Zone::Element as u8], false)?.key().is_none();
+        let no_databases = Layout::default();
+        for epoch in orphaned_epochs(store, if is_new { &no_databases } else { &layout })? {
             delete_epoch(&mut writes, epoch);
         }
 
@@ -775,7 +779,7 @@ impl StoredState {
 
 /// Lists orphaned epochs, which have data but no database because the process exited during a flush or load. Excludes
 /// the epoch reserved for [replication](crate::replication::position) records.
-fn orphaned_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
+pub(super) fn orphaned_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
     let mut orphaned = Vec::new();
     for zone in [Zone::Record, Zone::Element, Zone::Expiry, Zone::Fields] {
         let low = vec![zone as u8];

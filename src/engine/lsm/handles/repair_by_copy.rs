@@ -160,6 +160,20 @@ impl<E: Env> Engine<E> {
             .collect()
     }
 
+    /// Returns the sequence number of the newest entry for `key` in the default keyspace, or 0 if there is none.
+    pub(crate) fn written_at(&self, key: &[u8]) -> Result<SeqNum> {
+        let current = self.core().tree.current();
+        if let Some((tag, _)) = current.memtables().find_map(|memtable| memtable.get(key, SeqNum::MAX)) {
+            return Ok(tag.seq());
+        }
+        for (_, table) in current.version.tables().filter(|(_, table)| table.info().covers(key)) {
+            if let Some((tag, _)) = table.get(key, SeqNum::MAX)? {
+                return Ok(tag.seq());
+            }
+        }
+        Ok(SeqNum(0))
+    }
+
     /// Returns the largest key in any table, even if it has been deleted. Does no I/O.
     pub(crate) fn last_stored_key(&self) -> Option<Vec<u8>> {
         self.core().tree.current().version.tables().map(|(_, table)| &table.info().largest.0).max().cloned()

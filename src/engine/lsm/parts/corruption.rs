@@ -21,7 +21,8 @@ use std::sync::{Arc, OnceLock};
 /// Recovery advice for corruption when no replica exists.
 #[doc(hidden)]
 pub const WAY_OUT: &str = "restore a backup, or stop the program and run `aidb repair`, which keeps all readable data";
-const REMEDY_DISCARD: &str = "restore a backup, or delete the affected keys with `DB::discard_corrupt_values` \
+/// Recovery advice for corrupt values in blob files.
+pub const REMEDY_DISCARD: &str = "restore a backup, or delete the affected keys with `DB::discard_corrupt_values` \
     or the server's CORRUPTION DISCARD, or else run `aidb repair`";
 const REMEDY_RESYNC: &str = "the repair fetches a healthy copy from another server";
 /// Recovery advice for a master that has replicas.

@@ -23,7 +23,7 @@ pub const INCOMPLETE: &str = "INCOMPLETE";
 /// Marks a directory with an unfinished repair. It must not be opened before a repair has completed.
 pub(in crate::lsm) const REPAIRING: &str = "REPAIRING";
 /// The directory for files quarantined by repairs.
-pub(in crate::lsm) const LOST_DIR: &str = "lost";
+pub const LOST_DIR: &str = "lost";
 /// Marker file for a node whose tables lost entries in a repair. It moves with the tables.
 pub const LOSSY: &str = "LOSSY";
 

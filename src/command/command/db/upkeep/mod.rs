@@ -50,6 +50,8 @@ pub(in crate::command) struct Upkeep {
     pub(in crate::command) delete_expired: fn(&mut Ctx<'_>, id: u64, size: u64),
     /// Removes up to `limit` expired fields. Returns the number removed.
     pub(in crate::command) remove_due_fields: fn(&mut Ctx<'_>, key: &[u8], limit: usize) -> Result<usize, Failure>,
+    /// Returns whether a split value's size is in bytes, and its missing chunks read as zeros.
+    pub(in crate::command) may_be_sparse: fn(&StoredValue<'_>) -> bool,
     /// Reports any invariants that a value violates.
     pub(in crate::command) check: fn(&StoredValue<'_>, &mut Report<'_>) -> Result<()>,
 }
@@ -67,6 +69,7 @@ impl Upkeep {
         },
         delete_expired: |ctx, id, _| ctx.delete_collection(id),
         remove_due_fields: |_, _, _| Ok(0),
+        may_be_sparse: |_| false,
         check: |_, _| Ok(()),
     };
 }

@@ -34,6 +34,7 @@ pub(super) const TYPE: ValueType = ValueType {
     upkeep: Upkeep {
         feature: Some(FEATURE),
         delete_elements: |ctx, id, bytes| ctx.delete_members(id, bytes / format::PIECE_BYTES),
+        may_be_sparse: |_| true,
         check: filter::check,
         ..Upkeep::PLAIN
     },

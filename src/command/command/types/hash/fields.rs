@@ -124,7 +124,7 @@ pub(super) fn reply_all(ctx: &mut Ctx<'_>, args: &[&[u8]], fields: bool, values:
     }
 
     let Some(hash) = hash else { return Ok(()) };
-    hash.reply_all(ctx, out, move |field, value, out| {
+    hash.reply_all(ctx, len as u64, out, move |field, value, out| {
         if fields {
             out.bulk(field);
         }

@@ -53,7 +53,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     }
 
     if reply_count == len {
-        return hash.reply_all(ctx, out, encode_field);
+        return hash.reply_all(ctx, len, out, encode_field);
     }
     let mut picked = Sorter::new(ctx, args[1], RowOrder::UNSORTED);
     hash.pick_distinct(ctx, &mut rng, reply_count, &mut |name, cell| {

@@ -28,6 +28,7 @@ pub(super) const UPKEEP: Upkeep = Upkeep {
         Some(_) => ctx.put_record(key, header, payload),
         None => (string::UPKEEP.put)(ctx, key, header, payload),
     },
+    may_be_sparse: |value| Parts::of(value.header, value.payload).is_none(),
     check,
     ..string::UPKEEP
 };

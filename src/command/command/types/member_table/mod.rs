@@ -545,7 +545,7 @@ impl<'k> Table<'k> {
         }
         let mut walk = ctx.elements(&low, &high, false)?;
         while walk.next()?.is_some() {
-            size -= 1;
+            size = size.checked_sub(1).ok_or_else(walk::wrong_length)?;
         }
         Ok(size)
     }

@@ -7,8 +7,9 @@
 
 use super::Table;
 use super::format::{self, Cell, SORT_KEY_AT};
+use super::walk::wrong_length;
 use super::{Found, element};
-use crate::command::db::{Ctx, damaged};
+use crate::command::db::Ctx;
 use crate::command::{Failure, Outcome};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -104,7 +105,7 @@ impl Table<'_> {
             taken = true;
             ControlFlow::Break(())
         })?;
-        if taken { Ok(()) } else { Err(damaged("a hash or set has fewer members than its recorded length").into()) }
+        if taken { Ok(()) } else { Err(wrong_length()) }
     }
 
     /// Returns whether `count` random picks are cheaper than a full scan.
@@ -150,7 +151,8 @@ impl Table<'_> {
             }
             unseen -= u64::from(unseen > 0);
             ControlFlow::Continue(())
-        })
+        })?;
+        if wanted == 0 { Ok(()) } else { Err(wrong_length()) }
     }
 
     /// Visits `count` random members, sampled with replacement. A table with at most `count` members is first read into
@@ -185,6 +187,9 @@ impl Table<'_> {
             if reservation.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         reservation?;
+        if all.len() == 0 {
+            return Err(wrong_length());
+        }
         for _ in 0..count {
             let at = rng.below(all.len() as u64 / 2) as usize * 2;
             take(all.get(at), all.get(at + 1))?;

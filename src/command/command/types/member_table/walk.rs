@@ -2,7 +2,7 @@
 
 use super::format::{self, Cell, SORT_KEY_AT};
 use super::{PackedMember, Table, element, is_shown};
-use crate::command::db::{Ctx, ElementCursor, Merged};
+use crate::command::db::{Ctx, ElementCursor, Merged, StepBudget, damaged};
 use crate::command::model::format::{Encoding, Kind};
 use crate::command::model::number::parse_integer;
 use crate::command::types::{member, packed};
@@ -51,10 +51,12 @@ impl Table<'_> {
         Ok(next)
     }
 
-    /// Completes a reply by passing each member and its value to `encode`.
+    /// Completes a reply by passing each member and its value to `encode`. Fails unless there are `len` members, as
+    /// announced in the reply's header, because the client would wait for the missing ones.
     pub(in crate::command) fn reply_all(
         &self,
         ctx: &Ctx<'_>,
+        len: u64,
         out: &mut Encoder,
         encode: impl Fn(&[u8], &[u8], &mut Encoder) + Send + Sync + 'static,
     ) -> Outcome {
@@ -67,19 +69,24 @@ impl Table<'_> {
 
         let kind = self.header.kind;
         let hidden_until = self.hidden_until;
-        let encode = move |raw: &[u8], stored: &[u8], out: &mut Encoder| {
-            let (member, cell) = element(kind, &raw[SORT_KEY_AT..], stored)?;
-            if is_shown(&cell, hidden_until) {
-                encode(member, cell.value, out);
-            }
-            Ok(())
-        };
         let (low, high) = member_keys(ctx, id, 0, None);
         let mut cursor = ElementCursor::new(low, high, false, u64::MAX);
-        if cursor.visit(ctx, ctx.step_budget(), |raw, stored| encode(raw, stored, out))? {
+        let mut encoded = 0;
+        let mut write_chunk = move |ctx: &Ctx<'_>, budget: StepBudget, out: &mut Encoder| {
+            let is_complete = cursor.visit(ctx, budget, |raw, stored| {
+                let (member, cell) = element(kind, &raw[SORT_KEY_AT..], stored)?;
+                if is_shown(&cell, hidden_until) {
+                    encode(member, cell.value, out);
+                    encoded += 1;
+                }
+                Ok(())
+            })?;
+            if encoded > len || is_complete && encoded < len { Err(wrong_length()) } else { Ok(is_complete) }
+        };
+        if write_chunk(ctx, ctx.step_budget(), out)? {
             return Ok(());
         }
-        cursor.reply_rest(ctx, out, encode)
+        ctx.reply_rest(Some(id), 0, out, move |ctx, budget, out| write_chunk(ctx, budget, out))
     }
 
     /// Returns an exclusive upper hash bound for one scan call if many tombstones follow `from`, to limit the work per
@@ -145,6 +152,11 @@ impl Table<'_> {
         debug_assert!(self.header.kind == Kind::Set && self.header.split.is_none());
         packed::items(self.packed.bytes())
     }
+}
+
+#[cold]
+pub(super) fn wrong_length() -> Failure {
+    damaged("a hash or set does not have its recorded length: delete the key, or run `aidb repair`").into()
 }
 
 /// Returns the store key range for members with hashes in `from..end`.

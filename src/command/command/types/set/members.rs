@@ -94,7 +94,8 @@ pub(super) fn scard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
 
 pub(super) fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let set = Set::open(ctx, args[1])?;
-    out.set(set.as_ref().map_or(Ok(0), |set| set.len())? as usize);
+    let len = set.as_ref().map_or(Ok(0), |set| set.len())?;
+    out.set(len as usize);
     let Some(set) = set else { return Ok(()) };
-    set.reply_all(ctx, out, |member, _, out| out.bulk(member))
+    set.reply_all(ctx, len, out, |member, _, out| out.bulk(member))
 }

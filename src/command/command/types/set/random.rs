@@ -107,7 +107,7 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
     let len = set.len()?;
     out.array(requested.min(len) as usize);
     if requested >= len {
-        return set.reply_all(ctx, out, |member, _, out| out.bulk(member));
+        return set.reply_all(ctx, len, out, |member, _, out| out.bulk(member));
     }
     let mut picked = Sorter::new(ctx, args[1], RowOrder::UNSORTED);
     set.pick_several(ctx, &mut rng, requested, &mut |member| picked.push(SortRow::new(0.0, member)))?;

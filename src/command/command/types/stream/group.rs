@@ -222,7 +222,7 @@ impl<'g> Group<'g> {
         let (low, high) = self.keys.consumers(self.head.number);
         let mut walk = ctx.elements(&low, &high, false)?;
         for _ in 0..self.head.consumers {
-            let Some((raw, value)) = walk.next()? else { break };
+            let (raw, value) = walk.next()?.ok_or_else(|| damaged("a group has fewer consumers than recorded"))?;
             let (name, consumer) = Consumer::parse(raw, value).ok_or_else(|| damaged("malformed consumer"))?;
             each(name, &consumer)?;
         }
@@ -421,7 +421,7 @@ pub(super) fn walk_groups(ctx: &Ctx<'_>, stream: &Stream<'_>, each: &mut dyn FnM
     let (low, high) = stream.keys.groups();
     let mut walk = ctx.elements(&low, &high, false)?;
     for _ in 0..stream.head.groups {
-        let Some((raw, value)) = walk.next()? else { break };
+        let (raw, value) = walk.next()?.ok_or_else(|| damaged("a stream has fewer groups than recorded"))?;
         let parsed = format::Group::parse(raw, value);
         let (name, head) = parsed.ok_or_else(|| damaged("malformed consumer group"))?;
         each(&Group::with(stream, name, head))?;

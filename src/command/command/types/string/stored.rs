@@ -20,6 +20,7 @@ pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
     put,
     put_apart,
     gather,
+    may_be_sparse: |_| true,
     delete_elements: |ctx, id, len| {
         delete_pieces(ctx, id, len);
         Ok(())
@@ -139,14 +140,22 @@ fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
         return Ok(());
     };
 
+    let mut stored_bytes = 0;
     value.visit_elements(|raw, chunk| {
+        stored_bytes += chunk.len() as u64;
         let capacity = layout.stride() as u64;
         let start = parse_number(raw).map_or(len, |number| u64::from(number) * PIECE_BYTES as u64);
         let fits = (1..=capacity.min(len.saturating_sub(start))).contains(&(chunk.len() as u64));
         if !fits || !start.is_multiple_of(capacity) {
             report(format!("invalid chunk for a string of {len} bytes: {raw:?}"));
         }
-    })
+    })?;
+
+    // Wide chunks are written together, and an edit splits them unless the string is detached.
+    if layout == ChunkLayout::Wide && len > WHOLE_BYTES_MAX as u64 && stored_bytes != len {
+        report(format!("wide chunks of {stored_bytes} bytes for a string of {len} bytes"));
+    }
+    Ok(())
 }
 
 impl Ctx<'_> {

@@ -53,6 +53,17 @@ impl Zset<'_, '_> {
         Ok(is_complete)
     }
 
+    /// Visits the entry at `rank`, which must exist.
+    pub(super) fn visit_rank(&mut self, rank: u64, mut visit: impl FnMut(f64, &[u8])) -> Outcome {
+        let mut is_found = false;
+        self.visit(Span::ranks(rank, 1, false), &mut |score, name| {
+            is_found = true;
+            visit(score, name);
+            ControlFlow::Continue(())
+        })?;
+        if is_found { Ok(()) } else { Err(missing_entries()) }
+    }
+
     /// Returns the ascending ranks of the entries in `span`.
     fn ranks_of(&mut self, span: Span<'_>) -> Result<Range<u64>, Failure> {
         let low = self.count_before(span.low)?;
@@ -73,6 +84,12 @@ impl Zset<'_, '_> {
         let start = out.len();
         let skipped = span.skip;
         let is_complete = self.visit_step(&mut span, self.ctx.step_budget(), |score, name| encode(score, name, out))?;
+        let has_ended_early =
+            is_complete && span.limit > 0 && matches!(self.body, Body::Pages(_, len) if span.skip < len);
+        if has_ended_early && span.low == Span::ALL.low && span.high == Span::ALL.high {
+            return Err(missing_entries());
+        }
+
         let rest = if is_complete { 0..0 } else { self.ranks_of(span)? };
         let left = rest.end - rest.start;
         out.before(start, |out| header((span.skip - skipped + left) as usize, out));

@@ -53,15 +53,14 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
 
     let len = zset.len();
     let Some(count) = count else {
-        return zset.walk(Span::ranks(rng.below(len), 1, false), &mut |_, name| out.bulk(name));
+        return zset.visit_rank(rng.below(len), |_, name| out.bulk(name));
     };
     let requested = count.unsigned_abs();
     if count < 0 {
         out.array(entries_len(requested as usize, with_scores, out.protocol));
         let start = out.len();
         for _ in 0..requested {
-            let span = Span::ranks(rng.below(len), 1, false);
-            zset.walk(span, &mut |score, name| reply_entry(score, name, with_scores, out))?;
+            zset.visit_rank(rng.below(len), |score, name| reply_entry(score, name, with_scores, out))?;
             check_reply(zset.ctx, out.len() - start)?;
         }
         return Ok(());
@@ -84,7 +83,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
     } else {
         zset.ctx.collected().hold(requested as usize * 2 * size_of::<u64>())?;
         for rank in sample_distinct(&mut rng, requested, len) {
-            zset.walk(Span::ranks(rank, 1, false), &mut |score, name| picked.push(SortRow::new(score, name)))?;
+            zset.visit_rank(rank, |score, name| picked.push(SortRow::new(score, name)))?;
         }
     }
     out.array(entries_len(picked.len() as usize, with_scores, out.protocol));

@@ -92,11 +92,17 @@ pub fn repair(path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairRe
 /// # Errors
 /// Same as [`repair`].
 pub fn repair_in<E: Env>(env: &E, path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairReport> {
-    repair_dir(env, path.as_ref(), options)
+    repair_dir(env, path.as_ref(), options, &mut |_| Ok(()))
 }
 
+/// Runs a repair, and passes its findings to `before_changes` before it modifies any file.
 #[inline(never)]
-fn repair_dir<E: Env>(env: &E, path: &Path, options: RepairOptions) -> Result<RepairReport> {
+pub(crate) fn repair_dir<E: Env>(
+    env: &E,
+    path: &Path,
+    options: RepairOptions,
+    before_changes: &mut dyn FnMut(&RepairReport) -> Result<()>,
+) -> Result<RepairReport> {
     let RepairOptions { dry_run, options } = options;
     options.validate()?;
     let options = Options { create_if_missing: false, error_if_exists: false, ..options }.within_budget();
@@ -105,6 +111,7 @@ fn repair_dir<E: Env>(env: &E, path: &Path, options: RepairOptions) -> Result<Re
     let findings = RepairScan::at(env, &dirs, &options, &mut report)?;
     report.needed = findings.needs_repair();
     if report.needed && !dry_run {
+        before_changes(&report)?;
         write::write(env, dirs, &options, findings, &mut report)?;
         env.reached("lsm.repair");
     }

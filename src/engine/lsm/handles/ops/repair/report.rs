@@ -22,6 +22,8 @@ pub struct Lost {
     /// The lost keys lie between these two. If a whole table is missing, these are its first and last key. `None`
     /// stands for either end of the file.
     pub keys: (Option<Vec<u8>>, Option<Vec<u8>>),
+    /// The inclusive range of the lost entries' sequence numbers, if it is known.
+    pub(crate) seqs: Option<(SeqNum, SeqNum)>,
 }
 
 /// The result of [`repair`](super::repair).

@@ -294,13 +294,14 @@ impl RepairScan {
             }
 
             match salvage.properties() {
-                None => report.notes.push(format!(
+                None if !has_blocks => report.notes.push(format!("{number:06}.sst has no readable entries")),
+                None if listed_in.is_none() => report.notes.push(format!(
                     "{number:06}.sst does not record its keyspace: its entries go to the default keyspace"
                 )),
                 Some(_) if listed_in.is_none() && recorded.is_none() => {
                     without_keyspace.push(format!("{number:06}.sst"))
                 }
-                Some(_) => {}
+                _ => {}
             }
 
             let in_manifest = listed_seq(state, *number);
@@ -515,6 +516,7 @@ fn check_table<E: Env>(
                 bytes,
                 what,
                 keys,
+                seqs: info.map(|info| (info.seq_min, info.seq_max)),
                 loses_entries: true,
                 ..Lost::default()
             });
@@ -540,13 +542,22 @@ fn check_table<E: Env>(
     };
     let mut salvage = Salvage::open(env, path, number, keys)?;
     salvage.blocks(&mut |_, _| Ok(()))?;
+    let salvaged_info = salvage.info();
+    let info = info.or(salvaged_info.as_ref());
     let problems = salvage.problems().iter().map(|problem| Lost {
         file: path.to_path_buf(),
         offset: problem.offset,
         bytes: problem.bytes,
         what: problem.what.clone(),
         loses_entries: problem.loses_entries,
-        keys: (problem.after.clone(), problem.before.clone()),
+        keys: match info {
+            Some(info) if problem.loses_entries => (
+                Some(problem.after.as_ref().unwrap_or(&info.smallest.0).clone()),
+                Some(problem.before.as_ref().unwrap_or(&info.largest.0).clone()),
+            ),
+            _ => (problem.after.clone(), problem.before.clone()),
+        },
+        seqs: info.map(|info| (info.seq_min, info.seq_max)),
     });
 
     let before = report.lost.len();

@@ -116,6 +116,7 @@ impl<E: Env> SalvageBlobs<E> {
             what: format!("the value of a key: {error}"),
             loses_entries: true,
             keys: (Some(key.to_vec()), Some(key.to_vec())),
+            seqs: Some((tag.seq(), tag.seq())),
         }
     }
 
