@@ -1,13 +1,17 @@
-//! Test campaigns: seed swarms, exhaustive crash injection, determinism checks and planted-bug searches.
+//! Test campaigns: seed swarms, fault enumeration, determinism checks and planted-bug searches.
 //!
 //! Runs share no state, so they execute in parallel with one world per OS thread. Unless a time limit cuts it short, a
 //! campaign's result depends only on its seeds and not on the thread count.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "drives worlds from the outside")]
 
+pub(crate) mod enumerator;
+mod raft_protocol;
+
 use crate::case::Case;
 use crate::profile::{Profile, Run};
 use crate::shrink::finished;
-use crate::{At, Fault, FaultEvent, FaultPlan, Loss, LossMode, Outcome};
+use crate::{Fault, FaultConfig, FaultEvent, LossMode, Outcome};
+use enumerator::{EnumReport, EnumStage, Enumerator};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Mutex;
@@ -33,6 +37,12 @@ impl Default for Campaign {
     fn default() -> Campaign {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from);
         Campaign { jobs, time_max: None, planted: BTreeSet::new(), failures_max: 1, part: None }
+    }
+}
+
+impl Campaign {
+    fn is_over(&self, totals: &Totals) -> bool {
+        self.time_max.is_some_and(|max| totals.took > max) || totals.failures.len() >= self.failures_max.max(1)
     }
 }
 
@@ -152,31 +162,33 @@ pub struct Progress {
     pub elapsed: Duration,
 }
 
-/// Runs `make_case(i)` for each `i` in `0..total`, calling `progress` about twice a second.
+/// Adds `run_one(i)` to `totals` for each `i` in `0..total`, calling `progress` about twice a second.
 fn run_all(
     campaign: &Campaign,
     total: u64,
-    profile: Profile,
-    make_case: &(dyn Fn(u64) -> Case + Sync),
+    run_one: &(dyn Fn(u64) -> (Case, Run) + Sync),
+    totals: &mut Totals,
     progress: &mut dyn FnMut(Progress),
-) -> Totals {
+) {
     let start = Instant::now();
+    let took_before = totals.took;
+    let elapsed = || took_before + start.elapsed();
+    let runs_end = totals.runs.saturating_add(total);
     let next = AtomicU64::new(0);
-    let totals = Mutex::new(Totals::default());
+    let stop = AtomicBool::new(campaign.is_over(totals));
+    let totals = Mutex::new(totals);
     let locked = || totals.lock().expect("lock poisoned");
-    let stop = AtomicBool::new(false);
     let work = || {
         while !stop.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);
             if number >= total {
                 break;
             }
-            let case = make_case(number);
-            let run = profile.run(&case);
+            let (case, run) = run_one(number);
             let mut totals = locked();
             totals.add(&case, &run);
-            let timed_out = campaign.time_max.is_some_and(|max| start.elapsed() > max);
-            stop.fetch_or(timed_out || totals.failures.len() >= campaign.failures_max.max(1), Ordering::Relaxed);
+            totals.took = elapsed();
+            stop.fetch_or(campaign.is_over(&totals), Ordering::Relaxed);
         }
     };
 
@@ -191,7 +203,7 @@ fn run_all(
                 let done = totals.runs;
                 let failures = totals.failures.len() as u64;
                 drop(totals);
-                progress(Progress { done, of: total, failures, elapsed: start.elapsed() });
+                progress(Progress { done, of: runs_end, failures, elapsed: elapsed() });
             }
         }
 
@@ -200,16 +212,21 @@ fn run_all(
         }
     });
 
-    let mut totals = std::mem::take(&mut *locked());
+    let mut totals = locked();
     totals.failures.sort_by_key(|case| case.world.seed);
-    totals.took = start.elapsed();
-    totals
+    totals.took = elapsed();
 }
 
 /// Runs each seed once.
 pub fn swarm(campaign: &Campaign, profile: Profile, seeds: Range<u64>, progress: &mut dyn FnMut(Progress)) -> Totals {
-    let make_case = |number| profile.case(seeds.start + number, &campaign.planted);
-    run_all(campaign, seeds.end.saturating_sub(seeds.start), profile, &make_case, progress)
+    let run_one = |number| {
+        let case = profile.case(seeds.start + number, &campaign.planted);
+        let run = profile.run(&case);
+        (case, run)
+    };
+    let mut totals = Totals::default();
+    run_all(campaign, seeds.end.saturating_sub(seeds.start), &run_one, &mut totals, progress);
+    totals
 }
 
 /// Test helper that runs each seed once and expects it to pass.
@@ -236,14 +253,15 @@ pub fn replay_line(case: &Case) -> String {
     line
 }
 
-/// The results of [`enumerate`]. The run counts include any that [`Campaign::part`] skipped.
+/// The results of [`enumerate`]. The run counts include any that [`Campaign::part`] skipped, and `single` and
+/// `failing` also include those that were skipped as redundant. [`Totals::runs`] counts the executed ones.
 #[derive(Clone, Debug, Default)]
 pub struct Enumeration {
     /// Number of mutating disk operations in the fault-free run.
     pub ios: u64,
     /// Runs with one crash.
     pub single: u64,
-    /// Runs with a second crash during the recovery from the first.
+    /// Runs with a second fault during or after the recovery from the first.
     pub double: u64,
     /// Runs in which one operation fails instead: a failed sync, a failed write, or a full disk.
     pub failing: u64,
@@ -251,21 +269,9 @@ pub struct Enumeration {
     pub totals: Totals,
 }
 
-/// The crashes that are tried before and after each disk operation.
-const CRASHES: [Option<LossMode>; 6] = [
-    None,
-    Some(LossMode::All),
-    Some(LossMode::Prefix),
-    Some(LossMode::Sectors),
-    Some(LossMode::Garbage),
-    Some(LossMode::Nothing),
-];
-/// The second crash is injected within this many disk operations of the first.
-const RECOVERY_IOS: u64 = 48;
-
-/// Injects every kind of crash before and after each mutating disk operation in the workload of `seed`. For `double` of
-/// these crash points, also injects a second crash at each operation during recovery. Finally, fails each operation in
-/// turn.
+/// Injects every kind of crash before and after each mutating disk operation in the workload of `seed`, and fails each
+/// operation in turn. Then follows up to `double` faults that meet unsynced changes with a second fault, at each distinct
+/// state during and after their recovery.
 pub fn enumerate(
     campaign: &Campaign,
     profile: Profile,
@@ -273,71 +279,33 @@ pub fn enumerate(
     double: u64,
     progress: &mut dyn FnMut(Progress),
 ) -> Enumeration {
-    let mut fault_free = profile.case(seed, &campaign.planted);
-    fault_free.world.plan = FaultPlan::Explicit(Vec::new());
-    let grows_in_order = fault_free.world.faults.grows_in_order;
-    fault_free.world.faults = crate::FaultConfig { grows_in_order, ..crate::FaultConfig::default() };
-    let baseline = profile.run(&fault_free);
-    let ios = baseline.outcome.mutating_ios;
-    if baseline.outcome.violation.is_some() {
-        let totals = Totals { runs: 1, failures: vec![finished(&fault_free, &baseline)], ..Totals::default() };
-        return Enumeration { ios, totals, ..Enumeration::default() };
+    /// A process crash and five kinds of power loss, before and after the operation.
+    const CRASHES_PER_IO: u64 = 12;
+    const ERRORS_PER_IO: u64 = 3;
+
+    let mut case = profile.case(seed, &campaign.planted);
+    case.world.faults = FaultConfig { grows_in_order: case.world.faults.grows_in_order, ..FaultConfig::default() };
+    let stages: &[EnumStage] =
+        if double == 0 { &[EnumStage::Singles] } else { &[EnumStage::Singles, EnumStage::Pairs] };
+    let mut enumerator = Enumerator {
+        campaign,
+        stages,
+        first_faults_max: double,
+        per_class: 1,
+        progress,
+        report: EnumReport::default(),
+    };
+    enumerator.enumerate(&case);
+
+    let EnumReport { ios, singles, pairs, totals, .. } = enumerator.report;
+    let covered = if singles.planned == 0 { 0 } else { ios };
+    Enumeration {
+        ios,
+        single: covered * CRASHES_PER_IO,
+        double: pairs.planned,
+        failing: covered * ERRORS_PER_IO,
+        totals,
     }
-
-    let variants = CRASHES.len() as u64 * 2;
-    let crash = |io: u64, variant: u64, salt: u64| {
-        let after = variant % 2 == 1;
-        match CRASHES[(variant / 2) as usize] {
-            None => FaultEvent::process_crash(io, after),
-            Some(mode) => FaultEvent::power_loss(io, after, Loss { mode, salt: crate::roll(seed, "enum", salt) }),
-        }
-    };
-
-    let with_faults = |events: Vec<FaultEvent>| {
-        let mut case = fault_free.clone();
-        case.world.plan = FaultPlan::Explicit(events);
-        case
-    };
-    let single = ios * variants;
-    let points = double.min(ios);
-    let doubles = points * RECOVERY_IOS * 2;
-    let failing = ios * 3;
-    let make_case = |number: u64| {
-        if number < single {
-            return with_faults(vec![crash(number / variants, number % variants, number)]);
-        }
-        if number >= single + doubles {
-            let io = (number - single - doubles) / 3;
-            let salt = crate::roll(seed, "enum fail", number);
-            let faults = [
-                Fault::SyncFail { no_space: salt.is_multiple_of(4), salt },
-                Fault::WriteFail { salt },
-                Fault::NoSpace { ios: 1 + salt % 8, salt },
-            ];
-            let fault = faults[(number % 3) as usize];
-            return with_faults(vec![FaultEvent { at: At::Io(io), fault }]);
-        }
-
-        let number = number - single;
-        let point = number / (RECOVERY_IOS * 2);
-        let offset = number % (RECOVERY_IOS * 2) / 2;
-        let first = point * ios / points.max(1);
-        let variants = (
-            crate::roll(seed, "enum first", number) % variants,
-            crate::roll(seed, "enum second", number / 2) % variants,
-        );
-        let second = (variants.1 & !1) | (number % 2);
-        with_faults(vec![crash(first, variants.0, number), crash(first + 1 + offset, second, number ^ 1 << 40)])
-    };
-
-    let all = 0..single + doubles + failing;
-    let selected: Vec<u64> = match campaign.part {
-        None => all.collect(),
-        Some(part) => crate::test_scale::sampled(all, part).collect(),
-    };
-    let make_case = |at: u64| make_case(selected[at as usize]);
-    let totals = run_all(campaign, selected.len() as u64, profile, &make_case, progress);
-    Enumeration { ios, single, double: doubles, failing, totals }
 }
 
 /// Identifies a run. Two runs with equal fingerprints are considered identical.

@@ -91,6 +91,7 @@ pub mod check;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod cli;
+mod enumeration;
 mod fault;
 #[cfg(feature = "profiles")]
 pub mod profile;

@@ -125,9 +125,14 @@ impl Faults {
         self.send(link, now_ns, nodes, |_| None)
     }
 
+    /// Returns the number of frames sent on `link` so far, which is the index of the next one.
+    pub(crate) fn frames_sent(&self, link: (u8, u8)) -> u64 {
+        self.links.sent.get(&link).copied().unwrap_or(0)
+    }
+
     /// Returns the sender crash, if any, that is scheduled for the next frame on `link`. The caller must fire it.
     pub(crate) fn sender_crash(&self, link @ (from, to): (u8, u8)) -> Option<(At, Fault)> {
-        let n = self.links.sent.get(&link).copied().unwrap_or(0);
+        let n = self.frames_sent(link);
         let at = At::Frame { from, to, n };
         Some((at, self.crash_at(at, self.sites.crash ^ (u64::from(from) << 8 | u64::from(to)) << 40, n)?))
     }

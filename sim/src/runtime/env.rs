@@ -348,9 +348,9 @@ impl Env for SimEnv {
     }
 
     fn observe(&self, event: &dyn std::any::Any) {
-        if let Caller::Fiber(world, _) = caller()
-            && let Some(observer) = world.observer.get()
-        {
+        let Caller::Fiber(world, me) = caller() else { return };
+        world.survey_event(me, event);
+        if let Some(observer) = world.observer.get() {
             observer(event);
         }
     }

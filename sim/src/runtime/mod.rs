@@ -15,6 +15,7 @@ pub(crate) mod net;
 pub(crate) mod nodes;
 pub(crate) mod scheduler;
 pub(crate) mod server_program;
+pub(crate) mod survey;
 pub(crate) mod sync;
 pub(crate) mod tasks;
 pub(crate) mod watchdog;

@@ -99,6 +99,7 @@ impl SimNet {
             let arrivals = if to == self.address {
                 vec![0]
             } else {
+                world.survey_frame(core, (self.address, to), Some(&bytes));
                 core.faults.frame((self.address, to), core.now_ns, network.nodes)
             };
             core.trace_faults();

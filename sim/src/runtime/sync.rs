@@ -81,6 +81,7 @@ impl Lock {
         }
     }
 
+    #[track_caller]
     fn lock(&self, mode: Mode) {
         let (world, me) = match caller() {
             Caller::Fiber(world, me) => (world, me),
@@ -92,6 +93,7 @@ impl Lock {
                 panic!("the test body cannot wait for a lock that a simulated thread holds")
             }
         };
+        world.survey_call_site(me);
         world.switch_point(me);
         let lock = get_or_assign_id(&self.id, &world);
         let must_yield_to_writer = || {
@@ -114,6 +116,7 @@ impl Lock {
         world.core.borrow_mut().event(mode.events().0, u64::from(lock), waited);
     }
 
+    #[track_caller]
     fn try_lock(&self, mode: Mode) -> bool {
         match caller() {
             Caller::Dying => {
@@ -123,6 +126,7 @@ impl Lock {
             Caller::Task(_) => refuse_blocking(),
             Caller::Outside | Caller::Body(_) => self.try_acquire(mode, BODY),
             Caller::Fiber(world, me) => {
+                world.survey_call_site(me);
                 world.switch_point(me);
                 let lock = get_or_assign_id(&self.id, &world);
                 let acquired = self.try_acquire(mode, me + 1);
@@ -170,10 +174,12 @@ unsafe impl lock_api::RawMutex for SimRawMutex {
     const INIT: SimRawMutex = SimRawMutex(Lock::new());
     type GuardMarker = lock_api::GuardNoSend;
 
+    #[track_caller]
     fn lock(&self) {
         self.0.lock(Mode::Mutex);
     }
 
+    #[track_caller]
     fn try_lock(&self) -> bool {
         self.0.try_lock(Mode::Mutex)
     }
@@ -197,10 +203,12 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
     const INIT: SimRawRwLock = SimRawRwLock(Lock::new());
     type GuardMarker = lock_api::GuardNoSend;
 
+    #[track_caller]
     fn lock_shared(&self) {
         self.0.lock(Mode::Read);
     }
 
+    #[track_caller]
     fn try_lock_shared(&self) -> bool {
         self.0.try_lock(Mode::Read)
     }
@@ -209,10 +217,12 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
         self.0.unlock(Mode::Read);
     }
 
+    #[track_caller]
     fn lock_exclusive(&self) {
         self.0.lock(Mode::Write);
     }
 
+    #[track_caller]
     fn try_lock_exclusive(&self) -> bool {
         self.0.try_lock(Mode::Write)
     }
@@ -233,6 +243,7 @@ pub struct SimCondvar {
 }
 
 impl SimCondvar {
+    #[track_caller]
     fn wait_until<T>(&self, guard: &mut lock_api::MutexGuard<'_, SimRawMutex, T>, timeout: Option<Duration>) -> bool {
         let (world, me) = match caller() {
             Caller::Dying => return true,
@@ -241,6 +252,7 @@ impl SimCondvar {
             Caller::Body(_) => panic!("only a simulated thread can wait for a condition variable"),
             Caller::Fiber(world, me) => (world, me),
         };
+        world.survey_call_site(me);
         let condvar = get_or_assign_id(&self.id, &world);
         let timeout_ns = timeout.map(|timeout| u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         let spurious = {
@@ -267,8 +279,10 @@ impl SimCondvar {
         timed_out
     }
 
+    #[track_caller]
     fn wake(&self, all: bool) {
         let Some((world, me)) = blocking_fiber() else { return };
+        world.survey_call_site(me);
         let condvar = get_or_assign_id(&self.id, &world);
         {
             let mut core = world.core.borrow_mut();
@@ -281,18 +295,22 @@ impl SimCondvar {
 }
 
 impl EnvCondvar<SimRawMutex> for SimCondvar {
+    #[track_caller]
     fn wait<T>(&self, guard: &mut lock_api::MutexGuard<'_, SimRawMutex, T>) {
         self.wait_until(guard, None);
     }
 
+    #[track_caller]
     fn wait_for<T>(&self, guard: &mut lock_api::MutexGuard<'_, SimRawMutex, T>, timeout: Duration) -> bool {
         self.wait_until(guard, Some(timeout))
     }
 
+    #[track_caller]
     fn notify_one(&self) {
         self.wake(false);
     }
 
+    #[track_caller]
     fn notify_all(&self) {
         self.wake(true);
     }

@@ -21,6 +21,7 @@ use crate::runtime::fiber::{self, Fiber, FiberStatus};
 use crate::runtime::harness::Exit;
 use crate::runtime::net::Network;
 use crate::runtime::scheduler::{Core, Process, Reason, State, Stop};
+use crate::runtime::survey::Surveys;
 use crate::runtime::tasks::{TaskMode, Tasks};
 use crate::runtime::watchdog::Heartbeat;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -55,6 +56,7 @@ pub(crate) struct World {
     pub(crate) observer: OnceCell<Observer>,
     pub(crate) tasks: Tasks,
     pub(crate) interceptor: Cell<Option<Interceptor>>,
+    pub(crate) surveys: Surveys,
     killing: Cell<bool>,
     panicking: Cell<bool>,
     /// The fibers inside [`catch_panic`]. Those that have panicked are also in `unwinding`.
@@ -231,6 +233,7 @@ impl World {
             planted: config.planted.iter().cloned().collect(),
             seed: config.seed,
             heartbeat: Heartbeat::for_new_world(config.seed),
+            surveys: Surveys::for_new_world(),
             ..World::default()
         }
     }
@@ -318,6 +321,7 @@ impl World {
                 drop(core);
                 return self.delay_fiber(me, ns, reason);
             }
+            self.survey_switch_point(&core, me);
             let switch = core.step(me, yields).is_some();
             (switch, core.stop.is_some() || core.out_of_steps())
         };

@@ -18,6 +18,7 @@ mod cost_table;
 mod delayed_thread_scenarios;
 mod encryption_scenarios;
 mod engine;
+mod enumeration;
 mod filter_scenarios;
 mod follow_scenarios;
 mod full_disk_scenarios;

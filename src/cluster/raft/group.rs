@@ -404,6 +404,7 @@ impl<E: Env> GroupDriver<E> {
         let lead = self.core.lead().map(LeaderTerm);
         if self.lead != lead {
             self.change_leadership(lead);
+            self.group.env.observe(&lead);
         }
 
         let group = &self.group;

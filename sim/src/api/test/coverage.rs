@@ -22,7 +22,8 @@ pub(crate) fn note_escape(what: impl FnOnce() -> String) {
 /// Totals over the runs of one test.
 #[derive(Default)]
 pub(super) struct Coverage {
-    seeds: u64,
+    pub(super) seeds: u64,
+    runs: u64,
     disk_ops: u64,
     crashes: u64,
     power_losses: u64,
@@ -41,7 +42,7 @@ impl Coverage {
     }
 
     pub(super) fn add(&mut self, outcome: &Outcome) {
-        self.seeds += 1;
+        self.runs += 1;
         self.disk_ops += outcome.disk_ops;
         self.hash = mix(mix(self.hash, outcome.hash), outcome.state_hash);
         for event in &outcome.fired {
@@ -79,11 +80,12 @@ impl Drop for Coverage {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Coverage { seeds, crashes, power_losses, disk_faults, network_faults, other_faults, hash, .. } = self;
+        let Coverage { seeds, runs, crashes, power_losses, disk_faults, network_faults, other_faults, hash, .. } = self;
+        let runs = if runs == seeds { String::new() } else { format!(" in {runs} runs") };
         write!(
             f,
-            "{seeds} seeds passed with {crashes} process crashes, {power_losses} power losses, {disk_faults} disk faults, \
-             {network_faults} network faults and {other_faults} others (hash {hash:016x})"
+            "{seeds} seeds passed{runs} with {crashes} process crashes, {power_losses} power losses, \
+             {disk_faults} disk faults, {network_faults} network faults and {other_faults} others (hash {hash:016x})"
         )
     }
 }

@@ -3,6 +3,7 @@
 
 mod coverage;
 mod crashes;
+mod fault_pairs;
 mod nodes;
 
 #[cfg(all(feature = "turmoil", tokio_unstable))]
@@ -86,6 +87,7 @@ pub fn test(seeds: Range<u64>) -> Test {
         faults: None,
         planted: BTreeSet::new(),
         checks_each_crash: true,
+        enumerates_pairs: false,
         shrink_runs: SHRINK_RUNS,
         is_service_test: false,
     }
@@ -98,6 +100,7 @@ pub struct Test {
     pub(crate) faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
     planted: BTreeSet<String>,
     checks_each_crash: bool,
+    enumerates_pairs: bool,
     shrink_runs: u64,
     /// A service test must use the simulated disk, and its faults may be moved while shrinking.
     pub(crate) is_service_test: bool,
@@ -132,6 +135,17 @@ impl Test {
     /// Use this if the program is allowed to leave partial data behind because its caller retries after a crash.
     pub fn only_at_the_end(mut self) -> Test {
         self.checks_each_crash = false;
+        self
+    }
+
+    /// Also enumerates two disk faults in a row for each seed, wherever the disk holds unsynced changes.
+    ///
+    /// This finds a recovery that trusts data which is only in the page cache, because a process crash or a failed sync
+    /// is followed by a power loss during and after the restart. The pairs consist of crashes, power losses, failed
+    /// writes and syncs, and full disks, whatever rates [`faults`](Self::faults) sets. A program with a database
+    /// takes thousands of runs per seed, so keep it short and use few seeds.
+    pub fn fault_pairs(mut self) -> Test {
+        self.enumerates_pairs = true;
         self
     }
 
@@ -200,9 +214,17 @@ impl Test {
 
         let mut coverage = Coverage::start();
         let failure = seeds.map(world).find_map(|world| {
-            let outcome = run(&world);
-            coverage.add(&outcome);
-            outcome.violation.map(|violation| (world, outcome.fired.len(), violation))
+            coverage.seeds += 1;
+            let mut check = |world: WorldConfig| {
+                let outcome = run(&world);
+                coverage.add(&outcome);
+                outcome.violation.map_or(Ok(()), |violation| Err(Box::new((world, outcome.fired.len(), violation))))
+            };
+            let mut result = check(world.clone());
+            if result.is_ok() && self.enumerates_pairs {
+                result = fault_pairs::check_all(&world, &mut check);
+            }
+            result.err().map(|failure| *failure)
         });
         if let Err(problem) = coverage.check(name, self.is_service_test && failure.is_none()) {
             let first =

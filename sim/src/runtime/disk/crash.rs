@@ -83,6 +83,15 @@ fn apply_ordered_append(durable: &mut Vec<u8>, change: &Change, is_partial: bool
     true
 }
 
+/// Returns whether the pages of a sync that fails with `salt` leave the page cache at the next restart.
+pub(crate) fn failed_sync_evicts(salt: u64) -> bool {
+    evicts(&mut Salted::new(salt))
+}
+
+fn evicts(salted: &mut Salted) -> bool {
+    salted.below(2) == 0
+}
+
 impl DiskState {
     /// Simulates a power loss, and returns how many pending changes may have survived, fully or in part.
     pub(crate) fn lose_power(&mut self, loss: Loss) -> u64 {
@@ -158,7 +167,7 @@ impl DiskState {
         self.losses += 1;
         self.has_failed_sync = true;
         let mut salted = Salted::new(salt);
-        let evict = salted.below(2) == 0;
+        let evict = evicts(&mut salted);
         let in_order = self.grows_in_order;
         match &mut self.nodes[inode as usize] {
             Node::File(file) => {

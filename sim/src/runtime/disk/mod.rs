@@ -28,17 +28,21 @@ mod state;
 mod targeted_faults;
 #[cfg(test)]
 mod tests;
+mod unsynced;
 
+pub(crate) use crash::failed_sync_evicts;
 pub(crate) use intercept::Interceptor;
 pub(crate) use state::DiskState;
 pub use state::FileContent;
 pub(crate) use targeted_faults::DATA_DIR;
 pub use targeted_faults::{Harm, Spell};
+pub(crate) use unsynced::Unsynced;
 
 use crate::base::trace::{Event, mix};
 use crate::fault::{At, Fault};
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::runtime::scheduler::{Process, Reason};
+use crate::runtime::survey::DiskOp;
 use crate::runtime::tasks::refuse_blocking;
 use crate::runtime::world::{Caller, World, caller, outside_error};
 use aidb::base::hash::hash64;
@@ -181,13 +185,16 @@ impl World {
 }
 
 /// Runs a mutating operation that takes effect entirely after its latency.
-fn mutate<T>(process: Process, effect: impl FnOnce(&World, &Mutation) -> io::Result<T>) -> io::Result<T> {
-    mutate_in_two_steps(process, |_, _| Ok(()), |world, (), mutation| effect(world, mutation))
+#[track_caller]
+fn mutate<T>(process: Process, op: DiskOp, effect: impl FnOnce(&World, &Mutation) -> io::Result<T>) -> io::Result<T> {
+    mutate_in_two_steps(process, op, |_, _| Ok(()), |world, (), mutation| effect(world, mutation))
 }
 
 /// Runs a mutating operation, calling `begin` before its latency and `effect` afterwards.
+#[track_caller]
 fn mutate_in_two_steps<T, B>(
     process: Process,
+    op: DiskOp,
     begin: impl FnOnce(&World, Option<u32>) -> io::Result<B>,
     effect: impl FnOnce(&World, B, &Mutation) -> io::Result<T>,
 ) -> io::Result<T> {
@@ -203,16 +210,21 @@ fn mutate_in_two_steps<T, B>(
             if !world.core.borrow().runs(process) {
                 return Err(process_dead_error());
             }
+            world.survey_call_site(me);
             world.switch_point(me);
             world.yield_to_interceptor(process.node, me);
             let (io, crash) = world.core.borrow_mut().faults.begin_io();
             let prepared = world.trace_result(begin(&world, Some(me)))?;
             world.begin_op(me);
+            let point = world.begin_disk_point(process, io, op);
             if let Some(fault) = crash.filter(|fault| !fault.crashes_after_operation()) {
                 world.crash_now(At::Io(io), fault);
             }
 
             let result = world.trace_result(effect(&world, prepared, &Mutation { process, io: Some(io) }));
+            if let Some(point) = point {
+                world.end_disk_point(point);
+            }
             if let Some(fault) = crash {
                 world.crash_now(At::Io(io), fault);
             }
@@ -230,6 +242,7 @@ fn yield_during_sync(world: &World, me: Option<u32>) {
 }
 
 /// Runs a read-only operation. `effect` receives the operation index, or `None` if called from the test body.
+#[track_caller]
 fn read_only_op<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) -> io::Result<T>) -> io::Result<T> {
     match caller() {
         Caller::Outside => Err(outside_error()),
@@ -240,6 +253,7 @@ fn read_only_op<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) ->
             if !world.core.borrow().runs(process) {
                 return Err(process_dead_error());
             }
+            world.survey_call_site(me);
             world.switch_point(me);
             let op = world.begin_op(me);
             let result = world.trace_result(effect(&world, Some(op)));
@@ -259,6 +273,7 @@ impl SimDisk {
     }
 
     /// Applies a directory mutation, which may fail on a full disk if `needs_space` is set.
+    #[track_caller]
     fn change(
         &self,
         event: Event,
@@ -266,7 +281,8 @@ impl SimDisk {
         needs_space: bool,
         change: impl FnOnce(&mut DiskState) -> io::Result<u32>,
     ) -> io::Result<u32> {
-        mutate(self.process, |world, mutation| {
+        let op = if needs_space { DiskOp::Create } else { DiskOp::Infallible };
+        mutate(self.process, op, |world, mutation| {
             if needs_space && mutation.no_space(world).is_some_and(|salt| salt.is_multiple_of(2)) {
                 return Err(no_space());
             }
@@ -285,6 +301,7 @@ impl Disk for SimDisk {
     type File = SimFile;
     type DirLock = SimDirLock;
 
+    #[track_caller]
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<SimFile> {
         if mode == OpenMode::CreateNew {
             let inode = self.change(Event::Open, (path, None), true, |disk| disk.create(path))?;
@@ -299,14 +316,17 @@ impl Disk for SimDisk {
         })
     }
 
+    #[track_caller]
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.change(Event::Rename, (from, Some(to)), false, |disk| disk.rename(from, to)).map(drop)
     }
 
+    #[track_caller]
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.change(Event::Link, (from, Some(to)), true, |disk| disk.link(from, to)).map(drop)
     }
 
+    #[track_caller]
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.change(Event::Remove, (path, None), false, |disk| disk.remove(path)).map(drop)
     }
@@ -320,6 +340,7 @@ impl Disk for SimDisk {
         })
     }
 
+    #[track_caller]
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut missing = Vec::new();
         for ancestor in dir.ancestors() {
@@ -346,9 +367,11 @@ impl Disk for SimDisk {
         Ok(())
     }
 
+    #[track_caller]
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         mutate_in_two_steps(
             self.process,
+            DiskOp::Sync,
             |world, me| {
                 let prepared = world.disk(self.process).borrow_mut().begin_sync_dir(dir)?;
                 yield_during_sync(world, me);
@@ -358,6 +381,7 @@ impl Disk for SimDisk {
         )
     }
 
+    #[track_caller]
     fn lock_dir(&self, dir: &Path) -> io::Result<SimDirLock> {
         let inode = self.change(Event::LockDir, (dir, None), false, |disk| disk.lock_dir(dir))?;
         Ok(SimDirLock { inode, process: self.process })
@@ -433,11 +457,12 @@ impl SimFile {
 }
 
 impl DiskFile for SimFile {
+    #[track_caller]
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         if !self.writable {
             return Err(io::Error::from_raw_os_error(EBADF));
         }
-        mutate(self.process, |world, mutation| {
+        mutate(self.process, DiskOp::Write, |world, mutation| {
             world.delay_by(Spell::WritesCrawl, self.process, self.inode);
             let (written_len, error) = self.writable_bytes(world, bytes.len() as u64, offset, mutation);
             let written = &bytes[..written_len as usize];
@@ -450,6 +475,7 @@ impl DiskFile for SimFile {
         })
     }
 
+    #[track_caller]
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         read_only_op(self.process, |world, op| {
             world.delay_by(Spell::ReadsHang, self.process, self.inode);
@@ -498,13 +524,16 @@ impl DiskFile for SimFile {
         })
     }
 
+    #[track_caller]
     fn sync(&self, _kind: SyncKind) -> io::Result<()> {
         self.sync_before(u64::MAX)
     }
 
+    #[track_caller]
     fn sync_before(&self, end: u64) -> io::Result<()> {
         mutate_in_two_steps(
             self.process,
+            DiskOp::Sync,
             |world, me| {
                 let prepared = world.disk(self.process).borrow_mut().begin_sync(self.inode);
                 world.delay_sync(self.process, me);
@@ -515,11 +544,12 @@ impl DiskFile for SimFile {
         )
     }
 
+    #[track_caller]
     fn truncate(&self, bytes: u64) -> io::Result<()> {
         if !self.writable {
             return Err(io::Error::from_raw_os_error(EBADF));
         }
-        mutate(self.process, |world, mutation| {
+        mutate(self.process, DiskOp::Write, |world, mutation| {
             let len = world.disk(self.process).borrow().file_bytes(self.inode);
             // Extending a file is all-or-nothing.
             if bytes > len

@@ -50,6 +50,17 @@ pub(super) struct FileNode {
     pub(super) read_bytes: u64,
 }
 
+impl FileNode {
+    /// Returns the contents that a successful sync would leave on the disk.
+    pub(super) fn after_sync(&self) -> Vec<u8> {
+        let mut image = self.durable.clone();
+        for pending in &self.pending {
+            pending.change.apply(&mut image);
+        }
+        image
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct DirNode {
     pub(super) cached: BTreeMap<OsString, u32>,
@@ -143,10 +154,7 @@ impl DiskState {
             file.handles = 0;
             if std::mem::take(&mut file.evict) {
                 let old_len = file.cached.len() as u64;
-                file.cached.clone_from(&file.durable);
-                for pending in &file.pending {
-                    pending.change.apply(&mut file.cached);
-                }
+                file.cached = file.after_sync();
                 self.used = self.used - old_len + file.cached.len() as u64;
             }
         }

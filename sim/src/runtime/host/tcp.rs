@@ -164,6 +164,7 @@ impl Tcp {
     fn arrival(&self, world: &World, (from, to): (u8, u8)) -> Option<u64> {
         let core = &mut *world.core.borrow_mut();
         let address = |node| if node == OUTSIDE { CLIENTS } else { node };
+        world.survey_frame(core, (address(from), address(to)), None);
         let delay_ns = core.faults.segment((address(from), address(to)), core.now_ns, world.machines.borrow().nodes);
         core.trace_faults();
         Some((core.now_ns + delay_ns?).max(self.cuts.get(&(from, to)).copied().unwrap_or(0)) + LATENCY_NS_MIN)
