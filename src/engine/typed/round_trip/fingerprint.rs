@@ -16,8 +16,6 @@ type Hints = Option<&'static Schema>;
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct Fingerprint {
     content: u64,
-    /// Covers only how many nodes of each kind there are.
-    pub(super) structure: u64,
     /// True if the value uses a part of the schema that is still unknown, so that hints may be missing.
     pub(super) needs_trace: bool,
 }
@@ -75,9 +73,8 @@ impl NodeHasher {
 
     #[cfg_attr(not(debug_assertions), inline(always))]
     fn add<T: ?Sized>(&mut self, field: &str, child: Fingerprint) {
-        let Fingerprint { content, structure, needs_trace } = &mut self.fingerprint;
+        let Fingerprint { content, needs_trace } = &mut self.fingerprint;
         *needs_trace |= child.needs_trace;
-        *structure = structure.wrapping_add(child.structure);
         match (self.kind, self.key.take()) {
             (NodeKind::Sequence, _) if !self.is_ordered => *content = content.wrapping_add(scatter(child.content)),
             // Under `flatten`, only its type tells the name of a field from an equal key of a map.
@@ -112,9 +109,7 @@ impl Inspector for NodeHasher {
                 mix(hash64(type_name.as_bytes(), 0), index.into())
             }
         };
-        let structure = scatter(kind as u64);
-        self.fingerprint =
-            Fingerprint { content: mix(structure, data) ^ self.untagged_variant, structure, ..self.fingerprint };
+        self.fingerprint.content = mix(scatter(kind as u64), data) ^ self.untagged_variant;
         self.kind = kind;
         Ok(())
     }
@@ -133,7 +128,7 @@ fn keeps_order(type_name: &str) -> bool {
 }
 
 #[inline]
-fn mix(state: u64, word: u64) -> u64 {
+pub(super) fn mix(state: u64, word: u64) -> u64 {
     scatter(state.rotate_left(23) ^ word)
 }
 
@@ -150,6 +145,13 @@ impl Outline {
         let mut outline = Outline { field: "", hasher, children: Vec::new() };
         inspect(value, &mut outline)?;
         Ok(outline)
+    }
+
+    /// Hashes a node without its children.
+    pub(super) fn hash_node(kind: NodeKind, data: NodeData<'_>) -> Inspected<u64> {
+        let mut outline = Outline { field: "", hasher: NodeHasher::default(), children: Vec::new() };
+        outline.node(kind, data)?;
+        Ok(outline.content())
     }
 
     /// Describes a place where `copy` differs. It shows no data, because errors end up in logs.

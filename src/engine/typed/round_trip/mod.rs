@@ -18,6 +18,7 @@ mod known_types;
 mod matcher;
 mod scalar;
 mod schema;
+mod stable_fields;
 #[cfg(all(test, feature = "serde-json", feature = "postcard"))]
 mod tests;
 mod trace;
@@ -27,6 +28,7 @@ use fingerprint::{Fingerprint, Outline};
 use schema::Schema;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, DeserializeSeed};
+use stable_fields::Fields;
 use std::fmt::Display;
 use std::marker::PhantomData;
 
@@ -94,22 +96,20 @@ fn examine_mismatch<V: Serialize, F: SerdeFormat>(
 where
     Unchecked<F>: Codec<V>,
 {
-    let structure =
-        |value: &V| Fingerprint::of(value, Some(schema), F::IS_HUMAN_READABLE).map(|fingerprint| fingerprint.structure);
-    let (written, read) = (structure(value)?, structure(copy)?);
+    let encode = || {
+        let mut bytes = Vec::new();
+        Unchecked::<F>::encode(value, &mut bytes).map(|()| bytes)
+    };
 
-    // A value with a random nonce or a shared counter differs even from itself, so compare only what is stable.
-    let mut again = Vec::new();
-    Unchecked::<F>::encode(value, &mut again)?;
-    if again != encoded && (read == written || read != structure(&Unchecked::<F>::decode(&again)?)?) {
-        return Ok(());
-    }
-
-    match Outline::of(value, Some(schema), F::IS_HUMAN_READABLE)?.difference(&Outline::of(
-        copy,
-        Some(schema),
-        F::IS_HUMAN_READABLE,
-    )?) {
+    // A value with a random nonce or a shared counter differs even from itself.
+    let difference = if encode()? == encoded {
+        let outline = |value: &V| Outline::of(value, Some(schema), F::IS_HUMAN_READABLE);
+        outline(value)?.difference(&outline(copy)?)
+    } else {
+        let fields = |value: &V| Fields::of(value, F::IS_HUMAN_READABLE);
+        stable_fields::difference(fields(copy)?, &|| fields(value), &|| fields(&Unchecked::<F>::decode(&encode()?)?))?
+    };
+    match difference {
         Some(difference) => Err(format!("{difference}; {}", F::ADVICE).into()),
         None => Ok(()),
     }

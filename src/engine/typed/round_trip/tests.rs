@@ -304,6 +304,21 @@ fn harmless_differences_are_accepted() {
 }
 
 #[test]
+fn fields_beside_a_nonce_are_compared() {
+    serde_types! {
+        struct Sealed { nonce: Salted, level: Clamped }
+    }
+    let sealed = |level| Sealed { nonce: Salted(Cell::new(0), None), level: Clamped(level) };
+    for len in [1, 100] {
+        let mut value = HashMap::from([(1, vec![sealed(1); len]), (2, vec![sealed(0)])]);
+        assert_eq!(rejection::<Json, _>(&value), None);
+
+        value.entry(1).or_default().push(sealed(2));
+        assert!(rejection::<Json, _>(&value).unwrap().starts_with("the field `level` would read back"));
+    }
+}
+
+#[test]
 fn a_rejection_names_the_place_and_the_remedy() {
     for len in [0, 10, 10_000] {
         let mut models = vec![Model::Floats { single: 0.0, double: None }; len];
