@@ -90,7 +90,7 @@ const LONG_INPUT_BYTES: usize = 64 << 10;
 /// Serves the connection `io` until either side closes it.
 pub(crate) async fn serve<IO>(server: Arc<Server>, registration: Registration, io: IO)
 where
-    IO: AsyncRead + AsyncWrite + Unpin,
+    IO: AsyncRead + AsyncWrite + Send + Unpin,
 {
     let mut session = Session::new(server, registration.client.clone());
     session.state.out.allow_deferring();

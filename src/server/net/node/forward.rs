@@ -69,7 +69,7 @@ pub(super) const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try
 /// Serves a new client on the leader in a single-group cluster, and locally otherwise.
 pub(crate) async fn serve_client<IO>(server: Arc<Server>, registration: Registration, io: IO)
 where
-    IO: AsyncRead + AsyncWrite + Send + Unpin,
+    IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let Some(cluster) = server.cluster.clone() else { return session::serve(server, registration, io).await };
     let client = registration.client.clone();
@@ -79,18 +79,16 @@ where
         return session::serve(server, registration, io).await;
     }
     // Box this large future so that it does not increase the size of every session task.
-    Box::pin(serve_at_leader(server, cluster, registration, io, route.has_tls)).await;
+    Box::pin(serve_at_leader(server, cluster, registration, Box::new(io), route.has_tls)).await;
 }
 
-async fn serve_at_leader<IO>(
+async fn serve_at_leader(
     server: Arc<Server>,
     cluster: Arc<Cluster>,
     registration: Registration,
-    io: IO,
+    io: Wire,
     has_tls: bool,
-) where
-    IO: AsyncRead + AsyncWrite + Send + Unpin,
-{
+) {
     let client = registration.client.clone();
     let Some((first, mut io)) = first_bytes(&client, io).await else { return };
     let Some(local) = local_with_user(&client) else { return };
@@ -256,7 +254,7 @@ async fn serve_for_term<IO>(
     io: IO,
     from: Option<NodeId>,
 ) where
-    IO: AsyncRead + AsyncWrite + Unpin,
+    IO: AsyncRead + AsyncWrite + Send + Unpin,
 {
     let client = registration.client.clone();
     let session = session::serve(server, registration, io);

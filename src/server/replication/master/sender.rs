@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
 use super::replicas::{ReplicaLink, ReplicaOptions, SyncPhase};
@@ -57,15 +57,19 @@ pub(crate) struct SyncRequest {
     pub(crate) is_sync: bool,
 }
 
+// Trait objects, so that this file is not compiled again for every kind of connection.
+type ReadHalf<'a> = &'a mut (dyn AsyncRead + Send + Unpin);
+type WriteHalf<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
+
 /// Serves a replica until either side closes the connection. `input` holds any bytes already read from it.
-pub(crate) async fn serve<IO: AsyncRead + AsyncWrite>(
+pub(crate) async fn serve(
     replication: &Arc<Replication>,
     client: &Arc<Client>,
     principal: &Principal,
     options: &ReplicaOptions,
     request: SyncRequest,
     input: Vec<u8>,
-    (reader, writer): (&mut ReadHalf<IO>, &mut WriteHalf<IO>),
+    (reader, writer): (ReadHalf<'_>, WriteHalf<'_>),
 ) {
     let registration = replication.replicas.add(client.clone(), options);
     let link = &registration.link;
@@ -101,10 +105,10 @@ async fn wait_for_termination(client: &Client, principal: &Principal, request: S
 }
 
 /// Processes acknowledgements until the connection ends, and returns why it ended.
-async fn receive_acks<IO: AsyncRead>(
+async fn receive_acks(
     replication: &Replication,
     link: &ReplicaLink,
-    reader: &mut ReadHalf<IO>,
+    reader: ReadHalf<'_>,
     mut input: Vec<u8>,
 ) -> String {
     let mut parser = Parser::new(Limits::default());
@@ -152,15 +156,15 @@ async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 
 }
 
 /// The sending half of a replica connection.
-struct Sender<'s, IO> {
+struct Sender<'s> {
     replication: &'s Arc<Replication>,
     client: &'s Client,
     link: &'s ReplicaLink,
     options: &'s ReplicaOptions,
-    writer: &'s mut WriteHalf<IO>,
+    writer: WriteHalf<'s>,
 }
 
-impl<IO: AsyncWrite> Sender<'_, IO> {
+impl Sender<'_> {
     /// Resyncs the replica, then streams to it until the stream ends.
     async fn run(&mut self, request: SyncRequest) -> Result<(), ServerError> {
         let databases = self.replication.backend.databases().clone();
