@@ -66,8 +66,8 @@
 //! | `s3` | no | `aof::archive::s3`, which archives the record log to S3 |
 //!
 //! # Stability
-//! Every released public path keeps compiling. Items hidden from this documentation exist for the simulator and the
-//! fuzz targets, and those added after 0.1.0 may change in any release.
+//! Every released public path keeps compiling. That includes the items hidden from this documentation, which exist for
+//! the simulator and the fuzz targets and are not meant for applications.
 
 #[cfg(feature = "server")]
 pub mod server;
