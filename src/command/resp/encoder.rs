@@ -96,6 +96,11 @@ impl Encoder {
         self.out.extend_from_slice(reply);
     }
 
+    /// Makes room for `len` bytes and their framing, so that writing them in parts does not move the buffer.
+    pub(crate) fn reserve(&mut self, len: usize) {
+        self.out.reserve(len + 32);
+    }
+
     /// Inserts a header before the bytes written since `start`, for headers with numbers that are known only
     /// afterwards.
     pub fn before(&mut self, start: usize, head: impl FnOnce(&mut Encoder)) {
@@ -158,7 +163,7 @@ impl Encoder {
     /// # Panics
     /// If the parts do not add up to the declared length.
     pub fn bulk_in_parts<E>(&mut self, len: usize, write: impl FnOnce(&mut Encoder) -> Result<(), E>) -> Result<(), E> {
-        self.out.reserve(len + 32);
+        self.reserve(len);
         self.length(b'$', len);
         let start = self.out.len();
         write(self)?;

@@ -191,6 +191,9 @@ impl FigureList {
             match &figure.value {
                 FigureValue::Integer(digit @ 0..=9) => text.push(char::from(b'0' + *digit as u8)),
                 FigureValue::Text(value) => text.push_str(value),
+                FigureValue::Integer(wide) if let Ok(narrow) = u64::try_from(*wide) => {
+                    write!(text, "{narrow}").expect("writing to a String cannot fail");
+                }
                 value => write!(text, "{value}").expect("writing to a String cannot fail"),
             }
             text.push_str("\r\n");

@@ -183,7 +183,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
     /// The super-version is loaded first, because a compaction could otherwise drop entries that are visible at the
     /// chosen sequence number. If an ingest happens in between, the super-version would have later commits but not the
     /// ingested tables, so the load is retried.
-    #[inline]
+    #[inline(always)]
     fn load_latest<C>(&self, load: impl Fn() -> C) -> (C, SeqNum) {
         let TreeReader { core, tree, .. } = *self;
         loop {

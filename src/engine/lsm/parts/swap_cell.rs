@@ -63,7 +63,7 @@ impl<E: Env, T> SwapCell<E, T> {
     }
 
     /// Borrows the current value. The guard should only be held briefly.
-    #[inline]
+    #[inline(always)]
     pub(in crate::lsm) fn load(&self, env: &E) -> SwapGuard<'_, E, T> {
         match self.slots[env.lane() % SLOTS].0.try_lock() {
             Some(mut slot) => {

@@ -53,7 +53,7 @@ pub struct Cell<'a> {
 }
 
 /// Appends a member's sort key: its hash followed by its name.
-#[inline]
+#[inline(always)]
 pub fn put_sort_key(raw: &mut Vec<u8>, member: &[u8]) {
     raw.extend_from_slice(&member::hash(member).to_be_bytes());
     member::put(raw, member);

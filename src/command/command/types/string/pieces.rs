@@ -46,7 +46,7 @@ impl<'o> Text<'o> {
     }
 
     /// Like [`of`](Self::of), but for any type that is stored as a string.
-    #[inline]
+    #[inline(always)]
     pub(in crate::command) fn of_kind(object: &'o Object<'_>, kind: Kind) -> Result<Text<'o>, Failure> {
         match object.header().split {
             _ if object.header().kind != kind => Err(Failure::WRONG_TYPE),
@@ -166,6 +166,7 @@ impl Pieces {
         let mut at = from;
         let mut write_chunk = move |ctx: &Ctx<'_>, budget: StepBudget, out: &mut Encoder| {
             let end = to.min(at + budget.bytes() as u64);
+            out.reserve((end - at) as usize);
             pieces.read(ctx, at, end, &mut |bytes| out.raw(bytes))?;
             at = end;
             if at == to {
