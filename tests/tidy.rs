@@ -586,6 +586,9 @@ fn unfuzzed(source: &Source, code: &str) -> Vec<String> {
     // The command and engine layer names do not appear in public paths.
     let is_public = |part: &&str| !["types", "model", "parts", "data", "handles"].contains(part);
     let public = |module: &str| module.split('/').filter(is_public).collect::<Vec<_>>().join("::");
+    // A format that no release has made public is reached through its crate's `internal` module.
+    let internal = |module: &str| format!("::internal::{}_format;", module.rsplit('/').next().unwrap_or(module));
+    let module = module.filter(|module| !code.contains(&internal(module)));
     let import = module.map(|module| format!("use aidb::{}::format", public(module)));
     let missing = import.filter(|import| !code.contains(import));
     missing.map(|import| format!("{}: no fuzz target has `{import}`", source.path)).into_iter().collect()

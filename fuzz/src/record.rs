@@ -1,8 +1,10 @@
-//! Key records, store keys, counters, and layout and replication records: decoded records encode to the same bytes.
+//! Key records, store keys, counters, layouts, replication records and repair journals: each encodes to the same bytes.
 
+use aidb::base::hash::hash64;
 use aidb::command::db::format::{Layout, decode_counts, encode_counts};
 use aidb::command::format::{Header, parse_expiry_key, parse_record_key, put_expiry_key, put_record_key};
 use aidb::replication::{History, StreamPosition};
+use aidb_command::internal::repair_format;
 
 /// Decodes `input` as each kind of record.
 pub fn record(input: &[u8]) {
@@ -23,6 +25,11 @@ pub fn record(input: &[u8]) {
     }
     if let Some(history) = History::decode(input) {
         assert_eq!(history.encode(), input);
+    }
+    for journal in [input, &[input, &hash64(input, 0).to_le_bytes()].concat()] {
+        if let Some(losses) = repair_format::decode(journal) {
+            assert_eq!(repair_format::encode(&losses), journal);
+        }
     }
     let epoch = |bytes: &[u8]| bytes[1..5].iter().fold(0u32, |epoch, byte| epoch << 8 | u32::from(*byte));
     if let Some((position, key)) = parse_record_key(input) {

@@ -8,7 +8,9 @@ use crate::command::{self, Context, Databases, Plan, db};
 use crate::env::Env;
 use crate::{Engine, Result};
 
-pub use crate::command::repair::{Finding, check_repair_finished, repair_copy, repair_directory};
+pub use crate::command::repair::{
+    Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
+};
 pub use crate::command::store::fixed::FixedStore;
 pub use crate::command::store::tree::Tree;
 

@@ -24,7 +24,7 @@ fn prefix_of(raw: &[u8]) -> Prefix {
 
 /// Inclusive bounds on some lost entries. Both sequence numbers are 0 if they are unknown.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Loss {
+pub struct Loss {
     pub(super) first: Prefix,
     pub(super) last: Prefix,
     pub(super) oldest: SeqNum,

@@ -10,7 +10,7 @@
 //! **Invariant:** no server opens a directory that has a journal, and every step can be repeated. **Checked by**
 //! `an_interrupted_repair_keeps_the_server_from_starting`.
 
-mod journal;
+pub mod format;
 mod layout;
 mod losses;
 mod sweep;
@@ -89,12 +89,12 @@ type OnFinding<'a> = &'a mut dyn FnMut(Finding<'_>) -> Result<()>;
 pub fn repair_directory<E: Env>(env: &E, dir: &Path, options: RepairOptions, notify: OnFinding<'_>) -> Result<bool> {
     let journal = dir.join(JOURNAL);
     let mut losses = match read_file(env.disk(), &journal) {
-        Ok(bytes) => journal::decode(&bytes).unwrap_or_else(|| vec![Loss::UNKNOWN]),
+        Ok(bytes) => format::decode(&bytes).unwrap_or_else(|| vec![Loss::UNKNOWN]),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(error) => return Err(Error::io("read", &journal, error)),
     };
     let write_journal = |losses: &[Loss]| {
-        write_file_atomic(env.disk(), &journal, &journal::encode(losses))
+        write_file_atomic(env.disk(), &journal, &format::encode(losses))
             .map_err(|error| Error::io("write", &journal, error))
     };
 

@@ -12,7 +12,8 @@ use crate::base::coding::{Decoder, put_u64};
 use crate::base::hash::hash64;
 use crate::base::key::SeqNum;
 
-pub(super) fn encode(losses: &[Loss]) -> Vec<u8> {
+/// Returns the contents of the file.
+pub fn encode(losses: &[Loss]) -> Vec<u8> {
     let mut out = Vec::new();
     for loss in losses {
         out.extend_from_slice(&loss.first);
@@ -26,7 +27,7 @@ pub(super) fn encode(losses: &[Loss]) -> Vec<u8> {
 }
 
 /// Returns `None` if the journal is corrupt.
-pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Loss>> {
+pub fn decode(bytes: &[u8]) -> Option<Vec<Loss>> {
     let (body, checksum) = bytes.split_last_chunk::<8>()?;
     if hash64(body, 0) != Decoder::new(checksum).u64()? {
         return None;
