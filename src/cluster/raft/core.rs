@@ -24,6 +24,8 @@
 //! | stops acknowledging entries while it requests a snapshot | [`repair`] uses its own request |
 //! | panics if it cannot read an entry | the follower gets a snapshot, or [`RaftCore::check_log`] stops the node |
 //! | resends entries after every heartbeat reply | [`backlog`] holds them back while the link is busy |
+//! | resends acknowledged entries after a delayed rejection | [`rejections`] bounds the hint by the match index |
+//! | loads all unapplied entries before an election | [`RaftStorage`] returns them without their data |
 //! | lets an empty replica vote for any candidate | [`RecoveringReplica`] ignores elections (D13) |
 //!
 //! **Invariants:** no message is sent before the state it depends on is durable (D1). The one exception is that a
@@ -46,6 +48,7 @@
 mod backlog;
 mod changes;
 mod ready;
+mod rejections;
 mod repair;
 mod retention;
 mod storage;
@@ -449,6 +452,10 @@ impl<E: Env> RaftCore<E> {
             // A replica that applies no entries cannot lead.
             MessageKind::TimeoutNow if self.is_paused() => return Ok(()),
             MessageKind::PreVote => self.defer_to_candidate(&message),
+            MessageKind::AppendEntriesReply if message.refuses => {
+                let Some(bounded) = self.bound_rejection(message) else { return Ok(()) };
+                message = bounded;
+            }
             _ => {}
         }
 
@@ -456,6 +463,7 @@ impl<E: Env> RaftCore<E> {
         let index = message.index;
         let is_acknowledgement = message.kind == MessageKind::AppendEntriesReply && !message.refuses;
         deliver(&mut self.node, message_to_proto(message));
+        debug_assert!(!self.resends_acknowledged(sender), "the next index of {sender} must exceed its match index");
 
         // raft-rs misses the end of a snapshot if the follower had acknowledged its index before.
         if is_acknowledgement && self.offered(sender).is_some_and(|offered| offered <= index) {

@@ -35,6 +35,17 @@ impl<E: Env> RaftStorage<E> {
         RaftStorage { log, members, applied, lacks_data, failure: OnceCell::new() }
     }
 
+    /// Returns an entry's index, term and type, which needs no disk read.
+    ///
+    /// raft-rs 0.7.0 reads without a size limit only during an election, to look for a membership change among all
+    /// unapplied entries (tikv/raft-rs, pull request 530). Returning just the changes would be unsafe, because after a
+    /// short result it skips the entries that are not durable yet.
+    fn entry_without_data(&self, index: u64) -> ::raft::Result<proto::Entry> {
+        let is_change = self.log.entries().next_change(index - 1) == Some(index);
+        let entry_type = if is_change { proto::EntryType::EntryConfChangeV2 } else { proto::EntryType::EntryNormal };
+        Ok(proto::Entry { entry_type, index, term: self.term(index)?, ..Default::default() })
+    }
+
     /// Creates a raft-rs node on top of this storage.
     pub(super) fn start(self, replica: ReplicaId) -> Result<RawNode<RaftStorage<E>>> {
         let config = Config {
@@ -74,7 +85,12 @@ impl<E: Env> Storage for RaftStorage<E> {
         bytes_max: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> ::raft::Result<Vec<proto::Entry>> {
-        match self.log.read(low, high, bytes_max.into().unwrap_or(u64::MAX)) {
+        let Some(bytes_max) = bytes_max.into() else {
+            assert!(!context.can_async(), "entries for a follower must have a size limit");
+            return (low..high).map(|index| self.entry_without_data(index)).collect();
+        };
+
+        match self.log.read(low, high, bytes_max) {
             Ok(entries) => Ok(entries.into_iter().map(entry_to_proto).collect()),
             // These entries are for a follower, which can get a snapshot instead.
             Err(_) if context.can_async() && low <= self.applied => Err(::raft::Error::Store(StorageError::Compacted)),

@@ -508,3 +508,91 @@ fn sole_voter_sends_nothing_until_its_vote_is_durable() {
     node.end(ready, lsn, &mut |message| sent.push(message));
     assert!(sent.iter().any(|message| message.kind == MessageKind::AppendEntries));
 }
+
+#[test]
+fn a_delayed_rejection_resends_no_acknowledged_entry() {
+    let rejection = |index, refusal_hint, log_term| Message {
+        index,
+        refusal_hint,
+        log_term,
+        refuses: true,
+        ..message(MessageKind::AppendEntriesReply, 2)
+    };
+    // Node 2 acknowledges entry 5, and then misses entry 6.
+    let probing = || {
+        let mut node = elected();
+        confirm(&mut node);
+        node.propose(vec![1]);
+        node.propose(vec![2]);
+        node.step(rejection(6, 5, 2)).unwrap();
+        settle(&mut node);
+        node
+    };
+
+    for (index, hint, log_term) in [(5, 2, 1), (6, 2, 0), (6, 6, 1)] {
+        let [mut guarded, mut unguarded] = [probing(), probing()];
+        for node in [&mut guarded, &mut unguarded] {
+            // After a snapshot, probing may start beyond the match index.
+            node.node.raft.mut_prs().get_mut(2).unwrap().next_idx = index + 1;
+        }
+
+        guarded.step(rejection(index, hint, log_term)).unwrap();
+        guarded.step(message(MessageKind::HeartbeatReply, 2)).unwrap();
+        let (sent, _) = settle(&mut guarded);
+        assert_eq!(sent.iter().flat_map(|message| &message.entries).map(|entry| entry.mark.index).min(), Some(6));
+
+        unguarded.node.step(message_to_proto(rejection(index, hint, log_term))).unwrap();
+        assert!(unguarded.resends_acknowledged(ReplicaId(2)), "raft-rs goes back without the guard");
+    }
+}
+
+/// Appends and commits entries on behalf of node 2.
+fn append_committed(node: &mut TestNode, payloads: Vec<Bytes>) {
+    let index = node.last();
+    let log_term = node.term_at(index).unwrap();
+    let commit = index + payloads.len() as u64;
+    let entry = |(index, data)| Entry { mark: EntryId { index, term: 2 }, data };
+    let entries = (index + 1..).zip(payloads).map(entry).collect();
+    node.step(Message { index, log_term, commit, entries, ..message(MessageKind::AppendEntries, 2) }).unwrap();
+}
+
+/// Writes the log but applies nothing, like a follower in a write stall.
+fn persist(TestNode { log, core }: &mut TestNode) {
+    while core.has_work() {
+        let mut frame = Vec::new();
+        let ready = core.begin(&mut frame, &mut drop);
+        core.end(ready, log.write(&frame).unwrap(), &mut drop);
+    }
+}
+
+#[test]
+fn an_election_loads_no_unapplied_data() {
+    for count in [1, 30, 1000] {
+        let mut node = core(0);
+        append_committed(&mut node, vec![Bytes::from_static(&[1; 100]); count]);
+        persist(&mut node);
+
+        // This is the read that precedes a campaign.
+        let context = ::raft::GetEntriesContext::empty(false);
+        let unapplied = node.node.raft.raft_log.slice(node.applied_to() + 1, node.last() + 1, None, context).unwrap();
+        assert_eq!(unapplied.len(), count);
+        assert!(unapplied.iter().all(|entry| entry.data.is_empty()));
+
+        node.step(message(MessageKind::TimeoutNow, 2)).unwrap();
+        assert_eq!(node.node.raft.state, StateRole::Candidate);
+    }
+}
+
+#[test]
+fn an_unapplied_membership_change_prevents_an_election() {
+    for is_durable in [false, true] {
+        let mut node = core(3);
+        append_committed(&mut node, vec![MemberChange::learner(ReplicaId(4)).encode().into()]);
+        if is_durable {
+            persist(&mut node);
+        }
+
+        node.step(message(MessageKind::TimeoutNow, 2)).unwrap();
+        assert_eq!(node.node.raft.state, StateRole::Follower, "durable: {is_durable}");
+    }
+}
