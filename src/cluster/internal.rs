@@ -1,9 +1,15 @@
-//! What the server uses beyond the released API.
+//! What the server and the simulator use beyond the released API.
 //!
 //! `aidb` does not re-export this module, so its contents may change in any release.
 
 use crate::cluster::Node;
 use crate::env::Env;
+#[cfg(feature = "replicated")]
+use crate::{
+    base::Result,
+    lsm::WriteBatch,
+    raft::{GroupId, LeaderTerm, RepairOrder},
+};
 
 #[cfg(feature = "replicated")]
 pub use crate::membership::aliases::ServerConfig;
@@ -17,4 +23,33 @@ pub fn halt<E: Env>(node: &Node<E>) {
 #[cfg(feature = "replicated")]
 pub fn farewell(members: &crate::membership::node_list::NodeList, node: crate::env::NodeId) -> Option<String> {
     members.farewell(node)
+}
+
+/// Stages `writes` in a group.
+///
+/// # Errors
+/// Fails if `node` no longer leads in term `lead`, or the cluster is out of disk space.
+#[cfg(feature = "replicated")]
+pub fn write_under<E: Env>(node: &Node<E>, group: usize, lead: LeaderTerm, writes: &mut WriteBatch) -> Result<()> {
+    node.store(group).write_under(lead, writes)
+}
+
+/// Requests one attempt to transfer a group's leadership away from `node`.
+#[cfg(feature = "replicated")]
+pub fn transfer_leader<E: Env>(node: &Node<E>, group: usize, lead: LeaderTerm) {
+    node.raft().hand_over(GroupId::at(group), lead);
+}
+
+/// Reports a group's current data as corrupt, so that the replica requests a snapshot. With `discards`, it drops the
+/// data instead, and requests the snapshot after the next call.
+#[cfg(feature = "replicated")]
+pub fn report_corrupt<E: Env>(node: &Node<E>, group: usize, discards: bool) {
+    let order = if discards { RepairOrder::Discard } else { RepairOrder::Copy };
+    node.raft().set_damaged(GroupId::at(group), Some(node.store(group).generation()), order);
+}
+
+/// Reports that a corrupt replica cannot supply a snapshot on its own.
+#[cfg(feature = "replicated")]
+pub fn report_unreadable<E: Env>(node: &Node<E>, group: usize) {
+    node.raft().set_unreadable(GroupId::at(group));
 }

@@ -44,6 +44,7 @@
 //! | promises | `promise.rs` | `broken-promise` |
 //! | replies | `confirmed.rs` | `unproved-reply`, `unsaved-reply` |
 //! | replicas | `replicas.rs` | `two-leaders`, `replicas-apart` |
+//! | versions | `versions.rs`, `profile/cluster/raft/inspect.rs` | `not-linearizable`, `replicas-apart`, `unbounded` |
 //! | snapshot chunks | `snapshot_chunks.rs` | `part-out-of-turn` |
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
 //! | database self-checks | `profile/cluster/process.rs` | `databases-apart` |
@@ -90,6 +91,8 @@ pub(crate) mod server;
 pub(crate) mod text;
 pub mod txn_history;
 pub mod value;
+#[cfg(target_os = "linux")]
+pub(crate) mod versions;
 
 /// Per-run counters for the summary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

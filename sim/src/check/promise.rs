@@ -63,6 +63,11 @@ impl Durable {
         durable
     }
 
+    /// Returns the group's last state.
+    pub(crate) fn state(&self, group: GroupId) -> Option<State> {
+        self.states.get(&group).copied()
+    }
+
     fn replay(&mut self, payload: &[u8]) {
         for (group, record) in decode(payload).expect("nodes write valid frames") {
             if let Record::State(state) = record {
@@ -159,13 +164,41 @@ impl Durable {
     }
 }
 
+/// Keeps a [`Durable`] current for one process, without replaying the whole log each time.
+#[derive(Default)]
+pub(crate) struct DurableCache {
+    durable: Durable,
+    /// The headers of the replayed files.
+    headers: Vec<u8>,
+    /// The log position after the last replayed frame.
+    end: u64,
+}
+
+impl DurableCache {
+    /// Replays the new frames in `files`, or all of them if a segment was created or deleted.
+    pub(crate) fn update(&mut self, files: &[&[u8]]) -> &Durable {
+        let headers = files.iter().filter_map(|file| file.get(..HEADER_BYTES)).collect::<Vec<_>>().concat();
+        if headers != self.headers {
+            *self = DurableCache { headers, ..DurableCache::default() };
+        }
+        self.end = each_frame_from(self.end, files.iter().copied(), |payload| self.durable.replay(payload));
+        &self.durable
+    }
+}
+
 /// Calls `visit` with each data frame's payload in the log `files`, oldest first.
-pub(super) fn each_frame<'f>(files: impl Iterator<Item = &'f [u8]>, mut visit: impl FnMut(&'f [u8])) {
+pub(super) fn each_frame<'f>(files: impl Iterator<Item = &'f [u8]>, visit: impl FnMut(&'f [u8])) {
+    each_frame_from(0, files, visit);
+}
+
+/// Like [`each_frame`], from the frame boundary at log position `from`. Returns the position after the last frame.
+fn each_frame_from<'f>(from: u64, files: impl Iterator<Item = &'f [u8]>, mut visit: impl FnMut(&'f [u8])) -> u64 {
+    let mut end = from;
     let header = |file: &'f [u8]| Some((SegmentHeader::decode(file).ok()?, file));
     let mut segments: Vec<_> = files.filter_map(header).collect();
     segments.sort_by_key(|(header, _)| header.segment_no);
     for (header, file) in segments {
-        let mut at = HEADER_BYTES;
+        let mut at = HEADER_BYTES + from.saturating_sub(header.base_lsn) as usize;
         while let Some(frame) = file.get(at..) {
             let location = header.location(header.base_lsn + (at - HEADER_BYTES) as u64);
             let Ok(found) = FrameHeader::decode(frame, &location) else { break };
@@ -175,8 +208,10 @@ pub(super) fn each_frame<'f>(files: impl Iterator<Item = &'f [u8]>, mut visit: i
                 visit(payload);
             }
             at += found.frame_bytes() as usize;
+            end = header.base_lsn + (at - HEADER_BYTES) as u64;
         }
     }
+    end
 }
 
 /// The latest terms in which nodes made promises to others, on their current disks and on lost ones.

@@ -183,7 +183,11 @@ impl FromStr for Profile {
     fn from_str(name: &str) -> Result<Profile, String> {
         Profile::ALL.iter().copied().find(|profile| profile.name() == name).ok_or_else(|| {
             let names: Vec<_> = Profile::ALL.iter().map(|profile| profile.name()).collect();
-            let hint = if name == "replicated" { ". Only `sweep` takes this name for a part of `cluster`" } else { "" };
+            let hint = if matches!(name, "raft" | "replicated") {
+                ". Only `sweep` takes this name for a part of `cluster`"
+            } else {
+                ""
+            };
             format!("there is no profile '{name}'; available: {}{hint}", names.join(", "))
         })
     }

@@ -185,7 +185,8 @@ impl<E: Env> NodeLog<E> {
         keys: Option<KeyRing>,
         base: Option<EntryId>,
     ) -> Result<(NodeLog<E>, Vec<GroupLog<E>>)> {
-        let segment_bytes = log_config.segment_bytes();
+        // A simulation shrinks the segments, so that a few writes are enough to truncate the log.
+        let segment_bytes = log_config.segment_bytes() / env.limit("raft.segment_divisor", 1);
         let options = LogOptions { segment_bytes, keys, ..LogOptions::default() };
         let mut replays = Replays::new(env, &log_config, dir);
         let (log, _) = Log::open(env.clone(), dir, options.clone(), &mut |frame| match frame.kind {

@@ -14,6 +14,7 @@ use crate::Violation;
 use crate::campaign::replay_line;
 use crate::case::Case;
 use crate::check::checker;
+use crate::profile::cluster::raft;
 use crate::profile::{Profile, replicated};
 use crate::shrink::Size;
 use clap::Args;
@@ -68,8 +69,8 @@ pub(crate) struct Command {
     worker: bool,
 }
 
-/// A `--profile` value, such as `engine` or `engine:200..900`. The name `replicated` selects the `cluster` seeds that
-/// run a replicated map.
+/// A `--profile` value, such as `engine` or `engine:200..900`. The names `raft` and `replicated` select parts of the
+/// `cluster` seeds.
 #[derive(Clone, Debug)]
 pub(super) struct ProfileSeeds {
     profile: Profile,
@@ -81,6 +82,10 @@ pub(super) struct ProfileSeeds {
 impl ProfileSeeds {
     fn of(profile: Profile) -> ProfileSeeds {
         ProfileSeeds { profile, first_seed: 0, seeds: None }
+    }
+
+    fn raft() -> ProfileSeeds {
+        ProfileSeeds { first_seed: raft::SEEDS.start, ..ProfileSeeds::of(Profile::Cluster) }
     }
 
     fn replicated() -> ProfileSeeds {
@@ -99,7 +104,11 @@ impl FromStr for ProfileSeeds {
 
     fn from_str(text: &str) -> Result<ProfileSeeds, String> {
         let (name, range) = text.split_once(':').map_or((text, None), |(name, range)| (name, Some(range)));
-        let selection = if name == "replicated" { ProfileSeeds::replicated() } else { ProfileSeeds::of(name.parse()?) };
+        let selection = match name {
+            "raft" => ProfileSeeds::raft(),
+            "replicated" => ProfileSeeds::replicated(),
+            _ => ProfileSeeds::of(name.parse()?),
+        };
         Ok(ProfileSeeds { seeds: range.map(seeds).transpose()?, ..selection })
     }
 }
@@ -118,7 +127,8 @@ impl Command {
         let selections: Vec<(Profile, Range<u64>)> = match &self.profile[..] {
             [] => {
                 let runnable = Profile::ALL.iter().filter(|profile| profile.can_run() && !profile.is_part());
-                let all = runnable.copied().map(ProfileSeeds::of).chain([ProfileSeeds::replicated()]);
+                let all =
+                    runnable.copied().map(ProfileSeeds::of).chain([ProfileSeeds::raft(), ProfileSeeds::replicated()]);
                 all.map(|selection| selection.resolve(&self.seeds)).collect()
             }
             selections => selections.iter().map(|selection| selection.resolve(&self.seeds)).collect(),
@@ -207,8 +217,11 @@ impl Command {
 
         println!();
         for (at, progress) in plan.profiles.iter().enumerate() {
-            let is_replicated = progress.profile == Profile::Cluster && progress.seeds.start >= replicated::FIRST_SEED;
-            let name = if is_replicated { "replicated" } else { progress.profile.name() };
+            let name = match progress.profile {
+                Profile::Cluster if raft::SEEDS.contains(&progress.seeds.start) => "raft",
+                Profile::Cluster if progress.seeds.start >= replicated::FIRST_SEED => "replicated",
+                profile => profile.name(),
+            };
             println!("{name:8} {:>8} seeds, {} violations", progress.done, progress.violations);
 
             // Coverage is tracked per profile, so print it only once if a profile has several seed ranges.

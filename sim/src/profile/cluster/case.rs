@@ -73,7 +73,7 @@ pub struct Workload {
     /// The chance, in percent, that a node starts with an empty disk. Applies only if all other nodes have their data.
     #[serde(default)]
     pub new_disk_percent: u8,
-    /// How long clients wait for a reply.
+    /// How long clients wait for a reply. 0 selects the membership and snapshot workload that `sweep` calls `raft`.
     pub patience_ms: u32,
     /// The longest time that a crashed node stays down.
     pub away_ms_max: u32,
@@ -93,6 +93,11 @@ impl Workload {
     /// Returns whether the workload tests a replicated map.
     pub(crate) fn is_of_map(&self) -> bool {
         self.groups == 0
+    }
+
+    /// Returns whether the workload belongs to the `raft` part of the profile.
+    pub(crate) fn is_of_raft(&self) -> bool {
+        self.patience_ms == 0 && !self.is_of_map()
     }
 
     /// Returns whether the workload has membership changes or backups, which require complete servers.
@@ -139,6 +144,7 @@ impl Work for Workload {
         if self.is_of_map() {
             return format!("{} nodes of a replicated map", self.nodes);
         }
-        format!("{} nodes, {} groups", self.nodes, self.groups)
+        let membership = if self.is_of_raft() { " with changing members" } else { "" };
+        format!("{} nodes, {} groups{membership}", self.nodes, self.groups)
     }
 }

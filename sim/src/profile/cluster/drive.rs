@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The driver fiber's network address. Clients use the addresses above it.
-const DRIVER_ADDRESS: u8 = 100;
+pub(super) const DRIVER_ADDRESS: u8 = 100;
 /// Time limit for a cluster to respond and converge after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Client request timeout after the last fault.

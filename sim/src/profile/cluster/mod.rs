@@ -8,7 +8,8 @@
 //!
 //! Seeds starting at [`FIRST_SEED`](replicated::FIRST_SEED) test a [replicated map](replicated).
 //!
-//! Membership changes and backups are server operations, so the [`node`](super::node) profile generates them.
+//! The seeds from 900,000,000,000,000 up to those test membership changes and snapshots, and `sweep` calls them `raft`.
+//! Backups are server operations, so the [`node`](super::node) profile generates them.
 //!
 //! | file | holds |
 //! |---|---|
@@ -18,6 +19,7 @@
 //! | `process.rs` | one process of a node |
 //! | `client.rs` | one client |
 //! | `drive.rs` | the run |
+//! | `raft/` | the membership and snapshot workload |
 //!
 //! **Limits:** no at-rest corruption is injected. Like the cluster itself, this profile runs only on Linux.
 
@@ -29,6 +31,7 @@ mod drive;
 mod generate;
 #[cfg(target_os = "linux")]
 mod process;
+pub(crate) mod raft;
 pub(super) mod requests;
 
 #[cfg(target_os = "linux")]
@@ -42,6 +45,9 @@ use std::collections::BTreeSet;
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     if seed >= replicated::FIRST_SEED || planted.iter().any(|bug| replicated::PLANTED.contains(&bug.as_str())) {
         return replicated::case(seed, planted);
+    }
+    if raft::SEEDS.contains(&seed) || planted.iter().any(|bug| raft::PLANTED.contains(&bug.as_str())) {
+        return raft::case(seed, planted);
     }
     Case::new(generate::world(seed, planted), Workload::Cluster(generate::workload(seed)))
 }
@@ -62,6 +68,10 @@ pub fn run(case: &Case) -> Run {
         return replicated::run(&case.world, workload);
     }
     #[cfg(target_os = "linux")]
+    if workload.is_of_raft() {
+        return raft::run(&case.world, workload);
+    }
+    #[cfg(target_os = "linux")]
     return drive::run(&case.world, workload);
     #[cfg(not(target_os = "linux"))]
     panic!("cannot run {} nodes: clusters require Linux", workload.nodes);
@@ -69,20 +79,16 @@ pub fn run(case: &Case) -> Run {
 
 /// Planted bugs that are left to `aidb`'s own tests, because they require a failing device, a precisely timed crash
 /// during a snapshot or membership change, a delayed rejection, or a lost replica that votes again.
-const BUGS_COVERED_BY_TESTS: [&str; 10] = [
+const BUGS_COVERED_BY_TESTS: [&str; 6] = [
     "cluster_load_not_flushed",
-    "raft_change_before_known",
     "raft_empty_replica_votes",
-    "raft_life_named_early",
-    "raft_member_commit_not_synced",
     "raft_members_apart_from_applied",
     "raft_restored_replica_abstains",
     "raft_snapshot_awaited_for_ever",
     "raft_sync_error_ignored",
-    "raft_tombstone_not_synced",
 ];
 
-/// Planted bugs that are left to the `node` profile, because they require a membership change or a backup.
+/// Planted bugs that the `node` profile must detect, because they require a membership change or a backup.
 pub(super) const BY_SERVERS: [&str; 6] = [
     "cluster_copy_dropped_early",
     "cluster_leader_opens_once",
@@ -114,7 +120,9 @@ pub(super) fn all_planted_bugs() -> Vec<(&'static str, &'static str)> {
 /// Returns the planted bugs that this profile must detect.
 pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
     let mut bugs = all_planted_bugs();
-    bugs.retain(|(bug, _)| !BUGS_COVERED_BY_TESTS.contains(bug) && !BY_SERVERS.contains(bug));
+    bugs.retain(|(bug, _)| {
+        raft::PLANTED.contains(bug) || !(BUGS_COVERED_BY_TESTS.contains(bug) || BY_SERVERS.contains(bug))
+    });
     #[cfg(target_os = "linux")]
     bugs.extend(aidb::replicated::PLANTED_BUGS.iter().filter(|(bug, _)| replicated::PLANTED.contains(bug)));
     bugs

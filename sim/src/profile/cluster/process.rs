@@ -9,7 +9,7 @@ use super::shared::{Shared, disk};
 use crate::SimEnv;
 use crate::check::confirmed::{Acknowledged, LastWrite};
 use crate::check::linear::Call;
-use crate::check::promise::{Durable, Lost};
+use crate::check::promise::{Durable, DurableCache, Lost};
 use crate::check::replicas::Replicas;
 use crate::check::snapshot_chunks::ChunkRequests;
 use crate::runtime::net::SimNet;
@@ -109,16 +109,7 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<Nod
     let net = SimNet::new(number, nodes);
     let options = Options { memtable_bytes, block_cache_bytes: 64 << 10, background_threads: 1, ..Options::default() };
     let config = NodeConfig { number: NodeId(number.into()), nodes: nodes.into(), lanes: WORKERS, log_bytes };
-    let promises = shared.promises.clone();
-    let acknowledged = shared.acknowledged.clone();
-    let transport = CheckedTransport {
-        env: env.clone(),
-        promises,
-        acknowledged,
-        chunk_requests: Mutex::default(),
-        net,
-        log: dir.join("raft"),
-    };
+    let transport = CheckedTransport::new(env, shared, net, dir);
     let node = Arc::new(Node::open(env.clone(), dir, options, groups, config, Arc::new(transport))?);
 
     // These nodes have no cluster metadata to read the version from, so set it directly.
@@ -335,20 +326,40 @@ impl PendingReply {
 }
 
 /// A transport that checks each outgoing message against the node's durable state.
-struct CheckedTransport {
+pub(super) struct CheckedTransport {
     env: SimEnv,
     promises: Arc<Lost>,
     acknowledged: Arc<Acknowledged>,
-    /// Never held across an `Env` call, which could switch fibers.
+    /// Neither lock is held across an `Env` call, which could switch fibers.
+    durable: Mutex<DurableCache>,
     chunk_requests: Mutex<ChunkRequests>,
     net: SimNet,
     log: PathBuf,
 }
 
+impl CheckedTransport {
+    pub(super) fn new(env: &SimEnv, shared: &Shared, net: SimNet, dir: &Path) -> CheckedTransport {
+        CheckedTransport {
+            env: env.clone(),
+            promises: shared.promises.clone(),
+            acknowledged: shared.acknowledged.clone(),
+            durable: Mutex::default(),
+            chunk_requests: Mutex::default(),
+            net,
+            log: dir.join("raft"),
+        }
+    }
+
+    /// Returns the part of the node's log that survives a power loss.
+    pub(super) fn durable(&self) -> Durable {
+        let mut cache = self.durable.lock().expect("the checker does not panic");
+        self.env.durable_log_of(self.env.process().node, &self.log, |files| cache.update(files).clone())
+    }
+}
+
 impl Net for CheckedTransport {
     fn send(&self, to: NodeId, message: Bytes) {
-        let node = self.env.process().node;
-        let durable = self.env.durable_log_of(node, &self.log, |files| Durable::read(files.iter().copied()));
+        let durable = self.durable();
         if let Err(what) = durable.is_sound() {
             self.env.violation("broken-promise", what);
         }

@@ -1,0 +1,167 @@
+//! Checks events on the thread that causes them, and injects crashes and reads at the stages of a snapshot.
+//!
+//! **Invariants:**
+//! - A replica applies a membership change only once its durable commit index covers it.
+//! - A confirmed request is current, applied locally, and backed by a majority.
+//!
+//! **Tripped by** `raft_member_commit_not_synced`, `raft_reply_before_commit` and `raft_read_without_proof`.
+
+use super::data;
+use super::process::Process;
+use super::shared::{Shared, enforce};
+use crate::SimEnv;
+use crate::check::versions::Version;
+use crate::fault::Loss;
+use aidb::env::{Env, NodeId};
+use aidb::raft::members::MemberEvent;
+use aidb::raft::{GroupId, LeaderTerm, Members};
+use std::any::Any;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A point at which a node can be crashed or cut off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    SnapshotOffered,
+    ChunkStored,
+    SnapshotReceived,
+    MembersApplied,
+    JointStateLeft,
+    ReplicaRenewed,
+    LogTruncated,
+}
+
+impl Stage {
+    pub(super) const ALL: [Stage; 7] = [
+        Stage::SnapshotOffered,
+        Stage::ChunkStored,
+        Stage::SnapshotReceived,
+        Stage::MembersApplied,
+        Stage::JointStateLeft,
+        Stage::ReplicaRenewed,
+        Stage::LogTruncated,
+    ];
+}
+
+/// A crash that waits for a [`Stage`].
+pub(super) struct ArmedCrash {
+    pub(super) delay: Duration,
+    /// The node to crash, if not the one that reaches the stage.
+    pub(super) victim: Option<u8>,
+    pub(super) loss: Option<Loss>,
+}
+
+/// A request that its leader has confirmed.
+pub(super) struct Confirmed {
+    pub(super) group: usize,
+    pub(super) lead: LeaderTerm,
+    /// The version that the request read or wrote.
+    pub(super) version: Version,
+    /// The logical time, the committed version and the membership when the request arrived.
+    pub(super) arrived: u64,
+    pub(super) committed: Version,
+    pub(super) members: Members,
+    /// The revision of the target that the leader had reached, if any.
+    pub(super) settled: Option<u64>,
+}
+
+pub(super) fn on_event(shared: &Shared, event: &dyn Any) {
+    let process = || shared.process(SimEnv::RUNNING.process().node);
+    if let Some(mark) = event.downcast_ref::<&str>() {
+        let stage = match *mark {
+            "raft.snapshot_offered" => Stage::SnapshotOffered,
+            "raft.snapshot_part_stored" => Stage::ChunkStored,
+            "raft.log_cut" => Stage::LogTruncated,
+            _ => return,
+        };
+        reach(shared, stage);
+    } else if let Some((group, event)) = event.downcast_ref::<(GroupId, MemberEvent)>()
+        && let Some(process) = process()
+    {
+        on_member_event(&process, group.index(), event);
+    } else if let Some(confirmed) = event.downcast_ref::<Confirmed>()
+        && let Some(process) = process()
+    {
+        on_confirmed(&process, confirmed);
+    }
+}
+
+fn on_member_event(process: &Rc<Process>, group: usize, event: &MemberEvent) {
+    let Process { env, shared, number, .. } = &**process;
+    env.tell(|| format!("group {group}: {event:?}"));
+    match event {
+        MemberEvent::Restored(replica) => {
+            shared.replicas(group, |replicas| replicas.has_data(*replica));
+            if env.below(2) == 0 {
+                process.spawn(move |process| process.inspect_install(group));
+            }
+            reach(shared, Stage::SnapshotReceived);
+        }
+        MemberEvent::Applied(members) => {
+            let index = members.changed_at();
+            let leaves_joint_state = shared.group(group, |group| group.record_members(members));
+            enforce("empty-voter", shared.replicas(group, |replicas| replicas.applied(members)));
+            if !shared.knows_committed(*number, group, index) {
+                let what = format!("node {number} applies membership change {index}, but could forget its commit");
+                env.violation("broken-promise", what);
+            }
+            reach(shared, if leaves_joint_state { Stage::JointStateLeft } else { Stage::MembersApplied });
+        }
+        MemberEvent::Renewed(replica) => {
+            enforce("copy-dropped", shared.replicas(group, |replicas| replicas.runs(*replica)));
+            reach(shared, Stage::ReplicaRenewed);
+        }
+    }
+}
+
+fn on_confirmed(process: &Process, confirmed: &Confirmed) {
+    let Process { env, shared, number, node, .. } = process;
+    let Confirmed { group, lead, version, arrived, committed, ref members, settled } = *confirmed;
+    shared.cluster.with(|state| state.counts.operations += 1);
+    enforce("not-linearizable", shared.group(group, |group| group.versions.commit(version)));
+    if version < committed {
+        env.violation("not-linearizable", format!("node {number} serves version {version} after version {committed}"));
+    }
+
+    if node.holds(group, lead) && shared.group(group, |group| group.changed_at) == members.changed_at() {
+        let incoming: Vec<u8> = members.voters().map(|voter| voter.node().0 as u8).collect();
+        let outgoing: Vec<u8> = members.former_voters().map(|voter| voter.node().0 as u8).collect();
+        for voters in [incoming, outgoing].iter().filter(|voters| !voters.is_empty()) {
+            let leader = (NodeId((*number).into()), lead.0);
+            enforce("unproved-reply", shared.cluster.acknowledged.proves(group, leader, arrived, voters));
+        }
+        if let Some(revision) = settled {
+            shared.group(group, |group| group.placement.settle(revision));
+        }
+    }
+
+    match data::version_of(&*node.store(group).applied_data()) {
+        Ok(applied) if applied < version => {
+            env.violation("unsaved-reply", format!("node {number} confirms version {version} before applying it"))
+        }
+        Ok(_) => {}
+        Err(error) => shared.cluster.record_error(format!("reading node {number}"), &error),
+    }
+}
+
+/// Triggers the faults that wait for `stage`.
+fn reach(shared: &Shared, stage: Stage) {
+    let env = SimEnv::RUNNING;
+    let node = env.process().node;
+    shared.with(|state| {
+        if let Some((_, victim)) = state.lags_at.take_if(|(awaited, _)| *awaited == stage) {
+            state.lagging = Some(victim.unwrap_or(node));
+        }
+    });
+
+    let armed = shared.with(|state| state.crashes.extract_if(.., |(awaited, _)| *awaited == stage).next());
+    let Some((_, ArmedCrash { delay, victim, loss })) = armed else { return };
+    let victim = victim.unwrap_or(node);
+    if delay.is_zero() {
+        return env.crash_nodes(Some(victim), loss);
+    }
+    SimEnv::RUNNING.spawn_local("crash", move || {
+        env.sleep(delay);
+        env.crash_nodes(Some(victim), loss);
+    });
+}

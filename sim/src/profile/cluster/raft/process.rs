@@ -1,0 +1,308 @@
+//! A node process. Its main thread receives frames and follows the placements, and each request gets its own thread.
+
+use super::data;
+use super::observe::Confirmed;
+use super::shared::{INITIAL_NODES, Shared, enforce};
+use crate::base::chooser::Salted;
+use crate::check::versions::Version;
+use crate::profile::cluster::process::{CheckedTransport, encode};
+use crate::profile::cluster::shared::disk;
+use crate::runtime::net::SimNet;
+use crate::{SimEnv, SimJoin, roll};
+use aidb::cluster::Node;
+use aidb::command::store::Store;
+use aidb::env::{Env, EnvJoin, Mutex, NodeId};
+use aidb::lsm::{Options, WriteBatch};
+use aidb::raft::{Confirmation, Generation, LeaderTerm, NodeConfig};
+use aidb::{Error, Result};
+use aidb_cluster::internal;
+use serde::{Deserialize, Serialize};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest time for which a node does not look at the placements.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A lagging node receives this many of the frames that it missed later, mixed in with newer ones.
+const DELAYED_FRAMES_MAX: usize = 3;
+/// The time that a replica gets to discard its data, which it does on a tick.
+const DISCARD_TIME: Duration = Duration::from_millis(200);
+
+/// A message to a node that does not come from a peer. There are no responses, because the node checks the outcome.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    Write { group: usize, salt: u64, ballast_bytes: u32 },
+    Read { group: usize, salt: u64 },
+    Inspect { group: usize },
+    TransferLeader { group: usize },
+    Resync { group: usize, is_unreadable: bool },
+    Discard { group: usize },
+    PeerExited(u8),
+    Close,
+}
+
+impl Request {
+    pub(super) fn send(self, net: SimNet, node: u8) {
+        SimEnv::RUNNING.tell(|| format!("to node {node}: {self:?}"));
+        net.post(node, encode(&self));
+    }
+}
+
+/// State shared by a node's threads.
+pub(super) struct Process {
+    pub(super) env: SimEnv,
+    pub(super) shared: Rc<Shared>,
+    pub(super) number: u8,
+    pub(super) node: Arc<Node<SimEnv>>,
+    pub(super) transport: Arc<CheckedTransport>,
+    pub(super) groups: Vec<LocalGroup>,
+    /// The threads to join before the node closes, or `None` once it is closing.
+    sessions: RefCell<Option<Vec<SimJoin>>>,
+}
+
+pub(super) struct LocalGroup {
+    /// Serializes requests, as the key locks of a database would.
+    lock: Mutex<SimEnv, ()>,
+    /// The revision of the last target given to the node, and of the last one that it reached as leader.
+    revision: Cell<u64>,
+    settled: Cell<u64>,
+    generation: Cell<Generation>,
+    pub(super) replaced: Cell<Option<Generation>>,
+}
+
+/// Runs node `number` until it is closed or cannot continue.
+pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
+    let net = SimNet::new(number, shared.cluster.workload.nodes);
+    let process = match open(env, shared, number, net) {
+        Ok(process) => Rc::new(process),
+        Err(error) => return shared.cluster.record_error(format!("opening node {number}"), &error),
+    };
+    shared.with(|state| state.processes[usize::from(number)] = Rc::downgrade(&process));
+    shared.cluster.with(|state| state.counts.recoveries += 1);
+    process.record(process.inspect_recovery());
+
+    process.follow_placements();
+    let started = process.node.start(Vec::new(), || ());
+    process.record(started.map_err(|error| Error::io("start threads of", &disk(0), error)));
+    process.serve(net);
+
+    for session in process.sessions.take().unwrap_or_default() {
+        session.join();
+    }
+    for group in shared.groups() {
+        process.record(process.inspect(group));
+    }
+    if shared.cluster.with(|state| state.is_over) {
+        // All nodes are closing, so none could take over leadership.
+        internal::halt(&process.node);
+    }
+    let closed = process.node.close();
+    process.record(process.node.failure().map_or(closed, Err));
+}
+
+fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Process> {
+    let workload = &shared.cluster.workload;
+    let memtable_bytes = workload.memtable_bytes;
+    let options = Options { memtable_bytes, block_cache_bytes: 64 << 10, background_threads: 1, ..Options::default() };
+    let config = NodeConfig {
+        number: NodeId(number.into()),
+        nodes: if number <= INITIAL_NODES { INITIAL_NODES.into() } else { 0 },
+        lanes: if roll(shared.seed, "workers", 0).is_multiple_of(4) { 2 } else { 1 },
+        log_bytes: workload.log_bytes,
+    };
+    let transport = Arc::new(CheckedTransport::new(env, &shared.cluster, net, &disk(0)));
+    let node = Arc::new(Node::open(env.clone(), &disk(0), options, shared.groups().len(), config, transport.clone())?);
+
+    let group = |group| LocalGroup {
+        lock: Mutex::<SimEnv, _>::new(()),
+        revision: Cell::new(0),
+        settled: Cell::new(0),
+        generation: Cell::new(node.store(group).generation()),
+        replaced: Cell::new(None),
+    };
+    let groups = shared.groups().map(group).collect();
+    Ok(Process {
+        env: env.clone(),
+        shared: shared.clone(),
+        number,
+        node,
+        transport,
+        groups,
+        sessions: Some(Vec::new()).into(),
+    })
+}
+
+impl Process {
+    fn serve(self: &Rc<Self>, net: SimNet) {
+        let mut delayed = Vec::new();
+        while !self.node.has_ended() && !self.shared.cluster.with(|state| state.is_over) {
+            let frame = net.wait(Some(POLL_INTERVAL));
+            self.follow_placements();
+            let Some(frame) = frame else { continue };
+
+            if frame.from > self.shared.cluster.workload.nodes {
+                match serde_json::from_slice(&frame.bytes).expect("clients send valid frames") {
+                    Request::Close => return,
+                    request => self.spawn(move |process| process.execute(request)),
+                }
+            } else if self.shared.with(|state| state.lagging) == Some(self.number) {
+                delayed.push(frame.bytes);
+                delayed.truncate(DELAYED_FRAMES_MAX);
+            } else {
+                self.receive(&frame.bytes);
+                if !delayed.is_empty() && self.env.below(3) == 0 {
+                    self.receive(&delayed.remove(0));
+                }
+            }
+        }
+    }
+
+    fn receive(&self, frame: &[u8]) {
+        if !self.node.receive(frame) {
+            self.env.violation("strange-frame", format!("node {} failed to decode a frame", self.number));
+        }
+    }
+
+    /// Runs `work` on a new thread, unless the node is closing.
+    pub(super) fn spawn(self: &Rc<Self>, work: impl FnOnce(&Process) -> Result<()> + 'static) {
+        let process = self.clone();
+        let session = self.env.spawn_local("session", move || {
+            if process.sessions.borrow().is_some() {
+                process.record(work(&process));
+            }
+        });
+        if let Some(sessions) = &mut *self.sessions.borrow_mut() {
+            sessions.push(session);
+        }
+    }
+
+    fn record(&self, outcome: Result<()>) {
+        if let Err(error) = outcome {
+            self.shared.cluster.record_error(format!("node {}", self.number), &error);
+        }
+    }
+
+    /// Passes new targets and replica IDs to the node, and checks what it has done about the earlier ones.
+    fn follow_placements(self: &Rc<Self>) {
+        for (group, local) in self.groups.iter().enumerate() {
+            let (revision, replica) =
+                self.shared.group(group, |group| (group.placement.revision, group.placement.replica(self.number)));
+            if local.revision.get() != revision {
+                self.node.set_target(group, self.shared.group(group, |group| group.placement.target()));
+                local.revision.set(revision);
+            }
+            self.node.renew(group, replica);
+
+            if self.node.settled(group) && local.settled.replace(revision) != revision {
+                self.check_settled(group);
+            }
+
+            let generation = self.node.store(group).generation();
+            let previous = local.generation.replace(generation);
+            if previous != generation {
+                self.spawn(move |process| process.inspect_switch(group, previous));
+            }
+        }
+    }
+
+    /// Checks that a majority of a settled group's voters durably know its membership.
+    fn check_settled(&self, group: usize) {
+        let members = self.node.members(group);
+        let index = members.changed_at();
+        let informed = members.voters().filter(|voter| self.shared.knows_committed(voter.node().0 as u8, group, index));
+        let is_latest = self.shared.group(group, |group| group.changed_at) == index;
+        if is_latest && informed.count() <= members.voters().count() / 2 {
+            let what = format!("node {} settles on membership change {index} before a majority knows it", self.number);
+            self.env.violation("broken-promise", what);
+        }
+    }
+
+    fn execute(&self, request: Request) -> Result<()> {
+        match request {
+            Request::Write { group, salt, ballast_bytes } => {
+                self.as_leader(group, &|lead| self.write(group, lead, salt, ballast_bytes))?;
+            }
+            Request::Read { group, salt } => self.as_leader(group, &|lead| self.read(group, lead, salt))?,
+            Request::Inspect { group } => self.inspect(group)?,
+            Request::TransferLeader { group } => {
+                internal::transfer_leader(&self.node, group, self.node.lead(group).unwrap_or_default());
+            }
+            // Only a replica that has data can find it corrupt.
+            Request::Resync { group, .. } | Request::Discard { group } if self.node.progress(group).0 <= 1 => {}
+            Request::Resync { group, is_unreadable } => {
+                internal::report_corrupt(&self.node, group, false);
+                if is_unreadable {
+                    internal::report_unreadable(&self.node, group);
+                }
+            }
+            Request::Discard { group } => {
+                internal::report_corrupt(&self.node, group, true);
+                self.env.sleep(DISCARD_TIME);
+                internal::report_corrupt(&self.node, group, false);
+            }
+            Request::PeerExited(peer) => self.node.node_ended(NodeId(peer.into())),
+            Request::Close => unreachable!("the main thread closes the node"),
+        }
+        Ok(())
+    }
+
+    /// If this node leads, runs `work` and requests confirmation of the version that it returns.
+    fn as_leader(&self, group: usize, work: &dyn Fn(LeaderTerm) -> Result<Version>) -> Result<()> {
+        let Some((lead, pin)) = self.node.pin_lead(group) else { return Ok(()) };
+        enforce("two-leaders", self.shared.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
+        let arrived = self.shared.cluster.acknowledged.tick();
+        let committed = self.shared.group(group, |group| group.versions.committed());
+        let members = self.node.members(group);
+        let settled = self.node.settled(group).then_some(self.groups[group].revision.get());
+
+        let guard = self.groups[group].lock.lock();
+        let version = match work(lead) {
+            Ok(version) => version,
+            Err(_) if !self.node.holds(group, lead) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        drop(guard);
+
+        // The callback must be `Send`, so it reaches the checkers as an event.
+        let confirmed = Confirmed { group, lead, version, arrived, committed, members, settled };
+        let on_confirmed = move |outcome| {
+            drop(pin);
+            if outcome == Confirmation::Reached {
+                SimEnv::RUNNING.observe(&confirmed);
+            }
+        };
+        self.node.ask(group, lead, Box::new(on_confirmed));
+        Ok(())
+    }
+
+    fn write(&self, group: usize, lead: LeaderTerm, salt: u64, ballast_bytes: u32) -> Result<Version> {
+        let parent = data::version_of(&**self.node.store(group))?;
+        let mut batch = WriteBatch::new();
+        let change = |version, content: &mut [Version]| {
+            batch = data::change(&mut Salted::new(salt), version, content, ballast_bytes);
+        };
+        let version = self.shared.group(group, |group| group.versions.derive(parent, change));
+        internal::write_under(&self.node, group, lead, &mut batch)?;
+        Ok(version)
+    }
+
+    fn read(&self, group: usize, lead: LeaderTerm, salt: u64) -> Result<Version> {
+        let mut random = Salted::new(salt);
+        let live: Arc<dyn Store> = self.node.store(group).clone();
+        let store = if random.one_in(3) { live.freeze()? } else { live };
+        let keys = self.shared.keys;
+        let middle = random.below(keys as u64) as usize;
+        let (from, to) = random.pick(&[(0, keys), (0, middle + 1), (middle, keys)]);
+
+        let version = data::version_of(&*store)?;
+        let content = self.shared.group(group, |group| group.versions.content(version));
+        if let Some(difference) = data::difference(&*store, &content, from..to, random.one_in(2))?
+            && self.node.holds(group, lead)
+        {
+            self.env
+                .violation("wrong-read", format!("node {} serves version {version}, but {difference}", self.number));
+        }
+        Ok(version)
+    }
+}
