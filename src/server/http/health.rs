@@ -79,6 +79,8 @@ pub(super) fn serves_all(server: &Server) -> Verdict {
     serves_reads(server)?;
     is_alive(server)?;
     let state = server.health().state;
+    let is_at_maxdisk = state == HealthState::Full && server.backend.databases().exceeds_maxdisk();
+    unless(is_at_maxdisk && !server.backend.refuses_writes(), "writes are refused by maxdisk")?;
     unless(!state.is_ready(), describe(state))?;
 
     // In a cluster, the disks of other nodes may be full.
