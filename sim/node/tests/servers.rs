@@ -24,6 +24,15 @@ fn no_seed_violates_anything() {
     }
 }
 
+/// Generating a case also fails if a setting has neither values nor an exclusion.
+#[test]
+#[ignore = "long: run with --ignored"]
+fn one_block_of_seeds_has_every_pair_of_settings_and_faults() {
+    let arguments = ["combinations", "--pairs", "--profile", "node"];
+    let output = std::process::Command::new(env!("CARGO_BIN_EXE_sim-node")).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
 #[test]
 fn the_same_seed_is_the_same_run() {
     aidb_sim_node::install();
@@ -454,23 +463,16 @@ fn nothing_is_evicted_from_disk_without_maxdisk() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored"]
-fn evictions_from_disk_reach_a_replica_and_survive_a_crash() {
-    let flags = ["maxdisk 8mb", "maxmemory-policy allkeys-lru", "compression none", "notify-keyspace-events Ee"];
-    let step = |id: u32| {
-        let action = match id {
-            36 => Action::Stop(Stop::Kill, Some(0)),
-            _ => Action::Send((0..16).map(|key| format!("SETRANGE cached{id}.{key} 16000 x")).collect()),
-        };
-        Step::Client { id, client: 0, op: Op { pause_ms: 30, node: 1, action } }
-    };
+fn readiness_names_maxdisk_when_nothing_can_be_evicted() {
+    let flags = ["maxdisk 1100kb", "maxmemory 100mb", "compression none", "http-port 9121"];
+    let fill = Action::Send(vec!["SETRANGE large 70000 x".to_owned(), "COMPACT".to_owned()]);
+    let steps = steps_of([Action::Ballast(70_000), fill, Action::Stop(Stop::Terminate, Some(0))]);
+    let mut case = case_without_faults(0, Topology::Single, &flags, steps, &[]);
+    case.world.record_trace = true;
 
-    for seed in 0..scaled(1, 10) {
-        let case = case_without_faults(seed, Topology::Replicas(2), &flags, (0..48).map(step).collect(), &[]);
-        let outcome = Profile::Node.run(&case).outcome;
-        assert_eq!(outcome.violation, None);
-        assert!(outcome.marks.contains("cmd.evicted"));
-    }
+    let outcome = Profile::Node.run(&case).outcome;
+    assert_eq!(outcome.violation, None);
+    assert!(outcome.trace.iter().any(|event| event.note.contains("writes are refused by maxdisk")));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! usage error.
 
 mod check;
+mod combinations;
 mod delegate;
 mod diff;
 mod enumerate;
@@ -46,6 +47,7 @@ enum Command {
     Sweep(sweep::Command),
     Enum(enumerate::Command),
     Check(check::Command),
+    Combinations(combinations::Command),
     Meta(meta::Command),
     Min(min::Command),
     Replay(replay::Command),
@@ -152,6 +154,7 @@ pub fn main() -> ExitCode {
         Command::Sweep(command) => command.run(),
         Command::Enum(command) => command.run(),
         Command::Check(command) => command.run(),
+        Command::Combinations(command) => command.run(),
         Command::Meta(command) => command.run(),
         Command::Min(command) => command.run(),
         Command::Replay(command) => command.run(),

@@ -3,6 +3,7 @@
 //! Each focus gets one seed in ten. Four are common to the profiles that use this file, and a profile may add its own.
 
 use super::steps::Work;
+use super::table::Combination;
 use crate::{FaultConfig, Rate, Schedule, WorldConfig, roll};
 use std::collections::BTreeSet;
 
@@ -47,12 +48,17 @@ enum FailureKind {
 
 const FAILURES: [FailureKind; 3] = [FailureKind::Sync, FailureKind::Write, FailureKind::NoSpace];
 
-/// Builds the world configuration for `seed`, with a random subset of faults and the `planted` bugs enabled.
-pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
-    let world = WorldConfig::swarm(seed);
+/// Builds the world configuration with the faults of `combination` and the `planted` bugs enabled.
+pub(super) fn world(combination: &Combination, planted: &BTreeSet<String>) -> WorldConfig {
+    let world = WorldConfig { faults: combination.faults(), ..WorldConfig::calm(combination.seed) };
     // Timers keep firing while a disk stalls, so minutes of stalls cost millions of steps.
     let steps_max = if world.faults.stall == Rate(0) { STEPS_MAX } else { 4 * STEPS_MAX };
     WorldConfig { planted: planted.clone(), steps_max, ..world }
+}
+
+/// Returns whether `seed` has no focus, in a profile that adds `own` focuses to the four common ones.
+pub(super) fn is_mixed(seed: u64, own: usize) -> bool {
+    (roll(seed, "focus", 0) % SHARES as u64) as usize >= 4 + own
 }
 
 /// Picks a focus for `seed` from the common ones and the profile's `own`. A common focus is applied to the world and

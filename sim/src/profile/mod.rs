@@ -7,6 +7,7 @@
 //! | file | shared by all profiles |
 //! |---|---|
 //! | `steps.rs` | client steps, barriers and the `Work` trait |
+//! | `table/` | the features, options and faults of each seed |
 //! | `focus.rs` | focused seeds |
 //! | `shared.rs` | state that survives a process: plan, progress, recorded errors; `Subject`, which a profile implements |
 //! | `drive.rs` | the run: starts, crashes, the final open |
@@ -27,6 +28,7 @@ pub mod replica;
 pub mod replicated;
 mod shared;
 pub mod steps;
+pub(crate) mod table;
 pub mod txn;
 mod walk;
 

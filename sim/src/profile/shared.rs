@@ -170,6 +170,14 @@ impl<S: Subject> Shared<S> {
         });
     }
 
+    /// Records a violation unless `call` returned what the model expects.
+    pub(super) fn expect<T: PartialEq + std::fmt::Debug>(&self, call: &str, found: T, expected: T) {
+        if found != expected {
+            let (found, expected) = (format!("{found:?}"), format!("{expected:?}"));
+            self.fail("wrong-report", format!("{call}: expected {expected:.300}, but found {found:.300}"));
+        }
+    }
+
     pub(super) fn failed(&self) -> bool {
         self.with(|state| state.violation.is_some())
     }

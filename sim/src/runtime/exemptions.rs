@@ -3,6 +3,18 @@
 //! The world records the faults it injects, and operators record their own actions. Each rule specifies the causes that
 //! suspend it, the nodes it covers and the interval in which it must hold; an exemption applies only if it matches all
 //! three. Sweeps report how often each rule was applied or skipped, which exposes rules that are rarely checked.
+//!
+//! | Cause | Duration | Tolerated on that node |
+//! |---|---|---|
+//! | Disk error or corrupt file | until restart | storage errors, an error exit, late syncs |
+//! | Hung disk or paused machine | while it lasts | late syncs and redirects, except the final sync before an exit with status 0 |
+//! | Crash or power loss | until restart | lost replies, loss of writes that were not promised to be durable |
+//! | Replaced directory, `DEBUG RELOAD NOSAVE` | until the other data is loaded | loss of later writes |
+//! | Uncoordinated role change | until all nodes are healthy | lost writes, on all nodes |
+//! | Partition, reset or network delay | while it lasts | lost replies, on all nodes |
+//!
+//! In a cluster, a fault on any node allows lost replies for ten more seconds, but never a lost write. Because cluster
+//! time cannot go backward, an abrupt fault also widens the clock tolerance for the rest of the run.
 
 use crate::Fault;
 use crate::host::world;

@@ -47,3 +47,22 @@ fn planted_bugs_are_found() {
     let names = if is_whole() { &[][..] } else { &names };
     assert_found(Profile::Engine, names, 4_000);
 }
+
+#[test]
+fn typed_maps_pass_with_every_codec() {
+    for seed in [5, 11, 17] {
+        assert!(campaign::check(Profile::Engine, seed..seed + 1).recoveries > 0);
+    }
+}
+
+#[test]
+fn one_block_of_seeds_has_every_pair_and_a_few_seeds_do_not() {
+    for (profile, seeds, is_complete) in
+        [("engine", "600", true), ("txn", "600", true), ("aof", "600", true), ("aof", "30", false)]
+    {
+        let arguments = ["combinations", "--pairs", "--profile", profile, "--seeds", seeds];
+        let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!((output.status.success(), text.contains("missing: ")), (is_complete, !is_complete), "{text}");
+    }
+}

@@ -5,6 +5,7 @@
 mod aof;
 mod aof_scenarios;
 mod aof_store_scenarios;
+mod api_coverage;
 mod backup_scenarios;
 mod blob_scenarios;
 mod bounds;
@@ -40,4 +41,3 @@ mod space;
 mod step_scenarios;
 mod support;
 mod txn;
-mod typed_scenarios;

@@ -34,9 +34,11 @@ use std::time::Duration;
 
 use crate::aof::archive::location;
 use crate::command::eviction::{By, Frequency, MaxMemory, Policy};
+use crate::env::Env;
 use crate::lsm::DiskLimit;
 use crate::membership::address::{ListedNode, parse_nodes};
 use crate::server::error::ServerError;
+use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
 use crate::server::user::history::PasswordHistory;
 use crate::server::user::rules::RuleContext;
@@ -561,7 +563,7 @@ impl Config {
         }
 
         let maxdisk = self.value(setting::MAXDISK);
-        if (1..DiskLimit::BYTES_MIN).contains(&maxdisk) {
+        if (1..HostEnv.limit("server.maxdisk_bytes_min", DiskLimit::BYTES_MIN)).contains(&maxdisk) {
             return Err(format!("maxdisk: must be at least {}mb, or 0 for no limit", DiskLimit::BYTES_MIN >> 20));
         }
         if maxdisk > 0 && self.is_in_cluster() {

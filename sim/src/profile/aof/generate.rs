@@ -6,6 +6,7 @@ use super::case::{AofOptions, Bound, End, Follower, LogPosition, ManifestOutcome
 use crate::base::chooser::Salted;
 use crate::check::aof_record::RECORD_BYTES_MIN;
 use crate::profile::steps;
+use crate::profile::table::Combination;
 
 /// The kinds of operations.
 #[derive(Clone, Copy)]
@@ -81,8 +82,7 @@ enum Retention {
     ByBoth,
 }
 
-const RETENTIONS: [(Retention, u64); 4] =
-    [(Retention::Unlimited, 2), (Retention::ByAge, 1), (Retention::ByBytes, 1), (Retention::ByBoth, 1)];
+const RETENTIONS: [Retention; 4] = [Retention::Unlimited, Retention::ByAge, Retention::ByBytes, Retention::ByBoth];
 
 /// The kinds of [`Bound`].
 #[derive(Clone, Copy)]
@@ -126,19 +126,19 @@ struct Mix {
 }
 
 /// Builds the workload for `seed`.
-pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
-    let mut random = Salted::new(seed ^ 0x616f_665f_6c6f_6164);
-    let options = options(&mut random);
-    let mix = mix(&mut random, options.segment_bytes);
-    let clients = [1, 1, 2, 3, 4][random.below(5) as usize];
+pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
+    let mut random = Salted::new(combination.seed ^ 0x616f_665f_6c6f_6164);
+    let options = options(&mut random, combination);
+    let mix = mix(&mut random, combination, options.segment_bytes);
+    let clients = combination.get("clients");
     let count = 10 + random.below(steps_max);
-    let reopen_one_in = [8, 25, 100, u64::MAX][random.below(4) as usize];
+    let reopen_one_in = combination.get("reopen_one_in");
     let readers = if clients > 1 { random.below(clients) } else { 0 };
-    let tamper_one_in = [4, 12, u64::MAX, u64::MAX][random.below(4) as usize];
+    let tamper_one_in = combination.get("tamper_one_in");
     let end = |random: &mut Salted| end(random, tamper_one_in);
     let op = |random: &mut Salted, client| op(random, &mix, client < readers);
     let steps = steps::generate(&mut random, 1..count as u32 + 1, clients, reopen_one_in, end, op);
-    let followers = (0..[0, 0, 1, 2][random.below(4) as usize]).map(|_| Follower {
+    let followers = (0..combination.get("followers")).map(|_| Follower {
         from: position(&mut random, &mix),
         written: random.below(100) < mix.written_percent,
         pause_us: if random.below(2) == 0 { 0 } else { 1 << random.below(16) },
@@ -154,8 +154,8 @@ fn end(random: &mut Salted, tamper_one_in: u64) -> End {
     End { close: random.below(3) != 0, power_loss: random.below(2) == 0, manifest }
 }
 
-fn options(random: &mut Salted) -> AofOptions {
-    let strategy = match random.pick(&STRATEGIES) {
+fn options(random: &mut Salted, combination: &Combination) -> AofOptions {
+    let strategy = match combination.select("flush_strategy", &STRATEGIES) {
         StrategyKind::Sync => Strategy::Sync,
         StrategyKind::Async => Strategy::Async,
         StrategyKind::Batched => Strategy::Batched(random.pick(&[1, 3, 20, 1000])),
@@ -163,9 +163,9 @@ fn options(random: &mut Salted) -> AofOptions {
         StrategyKind::Both => Strategy::Both { records: random.pick(&[2, 10, 1000]), ms: random.pick(&[1, 50, 500]) },
     };
 
-    let segment_bytes = random.pick(&[8 << 10, 8 << 10, 12 << 10, 32 << 10]);
-    let archive = random.pick(&[false, true, true]);
-    let (retention_age_us, retention_bytes) = match random.choose(&RETENTIONS) {
+    let segment_bytes = combination.get("segment_bytes");
+    let archive = combination.has("archive");
+    let (retention_age_us, retention_bytes) = match combination.select("retention", &RETENTIONS) {
         Retention::Unlimited => (None, None),
         Retention::ByAge => (Some(random.pick(&[1_000, 1_000_000, 3_600_000_000])), None),
         Retention::ByBytes => (None, Some(random.pick(&[1, 8 << 10, 24 << 10, 100 << 10]))),
@@ -175,25 +175,25 @@ fn options(random: &mut Salted) -> AofOptions {
     AofOptions {
         segment_bytes,
         strategy,
-        buffer_bytes: random.pick(&[0, 500, 1 << 20]),
-        pending_bytes_max: random.pick(&[4096, 16 << 10, 64 << 20]),
-        unarchived_segments_max: random.pick(&[0, 0, 1, 4]),
-        preallocate: random.pick(&[false, true]),
-        spare_segments: random.pick(&[0, 1, 2]),
-        open_segments_max: random.pick(&[1, 2, 64]),
-        readers_max: random.pick(&[2, 64, 64]),
+        buffer_bytes: combination.get("buffer_bytes") as usize,
+        pending_bytes_max: combination.get("pending_bytes_max"),
+        unarchived_segments_max: combination.get("unarchived_segments_max") as usize,
+        preallocate: combination.has("preallocate"),
+        spare_segments: combination.get("spare_segments") as usize,
+        open_segments_max: combination.get("open_segments_max") as usize,
+        readers_max: combination.get("readers_max") as usize,
         retention_age_us,
         retention_bytes,
-        compression_level: random.pick(&[None, Some(1), Some(3)]),
-        key: random.pick(&[0, 0, 1]),
+        compression_level: combination.has("compression_level").then(|| combination.get("compression_level") as i32),
+        key: combination.get("key") as u32,
         archive,
-        local_segments: random.pick(&[0, 1, 3]),
-        cache_bytes: random.pick(&[0, 64 << 10, 1 << 20]),
-        background_us: random.pick(&[5_000, 20_000, 1_000_000]),
+        local_segments: combination.get("local_segments") as usize,
+        cache_bytes: combination.get("cache_bytes") as usize,
+        background_us: combination.get("background_us"),
     }
 }
 
-fn mix(random: &mut Salted, segment_bytes: u64) -> Mix {
+fn mix(random: &mut Salted, combination: &Combination, segment_bytes: u64) -> Mix {
     // The two plain appends keep their weights.
     let mut ops = OPS.to_vec();
     steps::vary(random, &mut ops[2..]);
@@ -201,11 +201,11 @@ fn mix(random: &mut Salted, segment_bytes: u64) -> Mix {
     Mix {
         ops,
         waits: random.choose(&WAIT_MIXES),
-        bytes_max: random.pick(&[20, 120, 600, segment_bytes / 3]),
-        has_huge_records: random.one_in(12),
+        bytes_max: combination.select("record_size", &[20, 120, 600, segment_bytes / 3]),
+        has_huge_records: combination.has("huge_records"),
         batch_max: 2 + random.below(8),
-        written_percent: random.pick(&[0, 20, 100]),
-        lookback_max: random.pick(&[3, 20, 200]),
+        written_percent: combination.get("written_percent"),
+        lookback_max: combination.get("lookback_max"),
     }
 }
 

@@ -11,11 +11,13 @@
 //! | `generate.rs` | from a seed to a workload |
 //! | `process.rs` | the process under test |
 //! | `client.rs` | one client |
+//! | `accessors.rs` | what the log reports about itself |
 //! | `reader.rs` | cursors, followers, read-only instances |
 //! | `leftover_files.rs` | the remaining files after the last close |
 //! | `corruption.rs` | deliberate corruption that verification must detect |
 //! | `shared.rs` | profile-specific state that survives restarts |
 
+mod accessors;
 pub mod case;
 mod client;
 mod corruption;
@@ -29,7 +31,8 @@ mod shared;
 #[doc(hidden)]
 pub use crate::check::aof_record as record;
 
-use super::focus::{Focus, focus, one_of, world};
+use super::focus::{Focus, focus, is_mixed, one_of, world};
+use super::table::{Table, rows};
 use super::{Run, Workload, drive};
 use crate::case::Case;
 use crate::{Fault, FaultConfig, FaultEvent, Harness, Rate, WorldConfig, roll};
@@ -46,12 +49,21 @@ enum AofFocus {
     Expiry,
 }
 
+const FOCUSES: [AofFocus; 2] = [AofFocus::Archive, AofFocus::Expiry];
+
+pub(super) const TABLE: Table = Table {
+    name: "aof",
+    rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::AOF].concat(),
+    is_mixed: |seed| is_mixed(seed, FOCUSES.len()),
+};
+
 /// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
-    let mut world = world(seed, planted);
-    let mut workload = generate::workload(seed, 100);
-    archive_faults(&mut world.faults, seed);
-    match focus(seed, &[AofFocus::Archive, AofFocus::Expiry], &mut world, &mut workload) {
+    let combination = TABLE.combination(seed);
+    let mut world = world(&combination, planted);
+    let mut workload = generate::workload(&combination, 100);
+
+    match focus(seed, &FOCUSES, &mut world, &mut workload) {
         Focus::Own(AofFocus::Archive) => focus_on_archive(seed, &mut world, &mut workload),
         Focus::Own(AofFocus::Expiry) => focus_on_expiry(seed, &mut world, &mut workload),
         _ => {}
@@ -95,31 +107,6 @@ fn latencies_only(faults: &FaultConfig) -> FaultConfig {
         remote_latency_ns_max: faults.remote_latency_ns_max,
         ..FaultConfig::default()
     }
-}
-
-/// Enables a random subset of archive faults. One seed in three gets none.
-fn archive_faults(faults: &mut FaultConfig, seed: u64) {
-    let mut site = 0;
-    let mut random_below = |n: u64| {
-        site += 1;
-        roll(seed, "archive swarm", site) % n
-    };
-    faults.remote_latency_ns_max = [0, 0, 100_000, 50_000_000][random_below(4) as usize];
-    if random_below(3) == 0 {
-        return;
-    }
-
-    let mut maybe_rate = |one_in: u64, rates: [u32; 3]| {
-        if random_below(one_in) == 0 { Rate::one_in(rates[random_below(3) as usize]) } else { Rate(0) }
-    };
-    faults.remote_fail = maybe_rate(3, [2, 6, 30]);
-    faults.remote_lost = maybe_rate(3, [3, 10, 30]);
-    faults.remote_late = maybe_rate(3, [2, 6, 30]);
-    faults.remote_conflict = maybe_rate(4, [2, 6, 30]);
-    faults.remote_damaged = maybe_rate(4, [2, 6, 30]);
-    faults.remote_gone = maybe_rate(16, [10, 40, 200]);
-    faults.remote_rot = maybe_rate(16, [10, 40, 200]);
-    faults.remote_stall = maybe_rate(6, [10, 50, 200]);
 }
 
 /// Runs a case.

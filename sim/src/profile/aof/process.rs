@@ -4,7 +4,7 @@ use super::case::{End, Follower, Workload};
 use super::client::Client;
 use super::reader::{self, Reading};
 use super::shared::{Own, Shared, State, latest, retained};
-use super::{Subject, corruption, leftover_files};
+use super::{Subject, accessors, corruption, leftover_files};
 use crate::check::aof_history::{History, Stop, Time};
 use crate::check::aof_record::Stamp;
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
@@ -96,6 +96,7 @@ impl common::Subject for Subject {
         }
 
         check_final_append(shared, &aof);
+        accessors::check_appends(shared, &aof);
         shared.verify(&aof, "in the final open");
         // Give the background thread time to apply the retention policy.
         let due = leftover_files::due(env, shared, &aof);
@@ -144,7 +145,9 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Aof<SimEnv>> {
     shared.with(|state| state.write_failed_at = None);
     shared.retry(env, "open", is_permanent, || {
         shared.with(|state| state.own.openings += 1);
-        Aof::open(env.clone(), DIR, config(shared)).map(|(aof, _)| aof)
+        let (aof, report) = Aof::open(env.clone(), DIR, config(shared))?;
+        accessors::check_recovered(shared, &aof, &report);
+        Ok(aof)
     })
 }
 

@@ -10,6 +10,7 @@ use super::{Shared, backups, read_only};
 use crate::SimEnv;
 use crate::check::history::{Promise, Sight};
 use crate::check::value::{KeyId, Keys, Stamp, StepId, encode};
+use crate::profile::database::Database;
 use crate::profile::walk::{Walker, bounds};
 use aidb::env::Env;
 use aidb::lsm::{Snapshot, Value, WriteOptions};
@@ -198,14 +199,14 @@ fn ttls_of(writes: &[Write]) -> impl Iterator<Item = (KeyId, u64)> {
 }
 
 /// Records lower bounds on the expiry times, just before `writes` are committed.
-pub(super) fn note_ttls_started(shared: &Shared, id: StepId, writes: &[Write]) {
+pub(super) fn note_ttls_started(shared: &super::common::Shared<impl Database>, id: StepId, writes: &[Write]) {
     for (key, ttl) in ttls_of(writes) {
         shared.with(|state| state.history.fading.expires(key, id, ttl));
     }
 }
 
 /// Records upper bounds on the expiry times, once the commit has returned.
-pub(super) fn note_ttls_committed(shared: &Shared, id: StepId, writes: &[Write]) {
+pub(super) fn note_ttls_committed(shared: &super::common::Shared<impl Database>, id: StepId, writes: &[Write]) {
     for (key, ttl) in ttls_of(writes) {
         shared.with(|state| state.history.fading.committed(key, id, ttl));
     }

@@ -10,6 +10,7 @@ use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
 use crate::profile::steps;
 use crate::profile::steps::Work;
+use crate::profile::table::Combination;
 
 /// A value size that exceeds the WAL buffer.
 const HUGE_BYTES: u32 = 270_000;
@@ -106,35 +107,33 @@ struct Mix {
 }
 
 /// Builds the workload for `seed`.
-pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
-    let mut random = Salted::new(seed ^ 0x776f_726b_6c6f_6164);
+pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
+    let mut random = Salted::new(combination.seed ^ 0x776f_726b_6c6f_6164);
     let key_shape = KeyShape::generate(&mut random);
-    let keys = [4, 12, 40, 40, 120, 300][random.below(6) as usize];
-    let options = options(&mut random, seed);
-    let mix = mix(&mut random, keys, options.memtable_bytes as u64);
-    let clients = [1, 1, 2, 3, 4][random.below(5) as usize];
+    let keys = combination.get("keys");
+    let options = options(combination);
+    let mix = mix(&mut random, combination, keys, options.memtable_bytes as u64);
+    let clients = combination.get("clients");
     let count = 10 + random.below(steps_max);
-    let reopen_one_in = [10, 40, 200, u64::MAX][random.below(4) as usize];
+    let reopen_one_in = combination.get("reopen_one_in");
     let readers = if clients > 1 { random.below(clients) } else { 0 };
     let op = |random: &mut Salted, client| op(random, &mix, client < readers);
     let steps = steps::generate(&mut random, 0..count as u32, clients, reopen_one_in, End::generate, op);
     let mut workload = Workload { options, key_shape, keys: keys as KeyId, steps };
-    make_chunks(&mut workload, seed);
-    make_merges(&mut workload, seed);
-    delete_ranges(&mut workload.steps, &mix, seed);
-    make_multi_gets(&mut workload.steps, &mix, seed);
+    make_chunks(&mut workload, combination);
+    make_merges(&mut workload, combination);
+    delete_ranges(&mut workload.steps, &mix, combination);
+    make_multi_gets(&mut workload.steps, &mix, combination);
     workload
 }
 
-/// In a quarter of the workloads with blob files, turns some writes into runs of chunks with adjacent keys.
-fn make_chunks(workload: &mut Workload, seed: u64) {
-    let mut random = Salted::new(seed ^ 0x63_6875_6e6b);
-    if workload.options.separated == 0 || !random.one_in(4) {
+/// Turns some writes into runs of chunks with adjacent keys.
+fn make_chunks(workload: &mut Workload, combination: &Combination) {
+    let mut random = Salted::new(combination.seed ^ 0x63_6875_6e6b);
+    if !combination.has("chunks") {
         return;
     }
 
-    // Writes to a second keyspace would take every other sequence number.
-    workload.options.twin_memtable_bytes = 0;
     for op in steps::ops_mut(&mut workload.steps) {
         if let Op::Write { writes, .. } = op
             && random.one_in(3)
@@ -151,9 +150,9 @@ fn writes_mut(steps: &mut [Step]) -> impl Iterator<Item = &mut Write> {
 }
 
 /// In half of the workloads, turns gets and scans into multi-gets.
-fn make_multi_gets(steps: &mut [Step], mix: &Mix, seed: u64) {
-    let mut random = Salted::new(seed ^ 0x6d61_6e79);
-    let percent = [0, 0, 40, 100][random.below(4) as usize];
+fn make_multi_gets(steps: &mut [Step], mix: &Mix, combination: &Combination) {
+    let mut random = Salted::new(combination.seed ^ 0x6d61_6e79);
+    let percent = combination.get("multi_get_percent");
     for op in steps::ops_mut(steps) {
         if let Op::Get { snapshot, .. } | Op::Scan { snapshot, .. } = *op
             && random.below(100) < percent
@@ -166,9 +165,9 @@ fn make_multi_gets(steps: &mut [Step], mix: &Mix, seed: u64) {
 }
 
 /// Turns some puts into merges, in half of the workloads.
-fn make_merges(workload: &mut Workload, seed: u64) {
-    let mut random = Salted::new(seed ^ 0x006d_6572_6765);
-    let percent = [0, 0, 0, 15, 50, 85][random.below(6) as usize];
+fn make_merges(workload: &mut Workload, combination: &Combination) {
+    let mut random = Salted::new(combination.seed ^ 0x006d_6572_6765);
+    let percent = combination.get("merge_percent");
     for write in writes_mut(&mut workload.steps) {
         // Keep operands short, because a key that only receives merges accumulates all of them.
         if let Some(bytes) = &mut write.bytes
@@ -181,9 +180,9 @@ fn make_merges(workload: &mut Workload, seed: u64) {
 }
 
 /// In half of the workloads, turns deletes, and sometimes other writes, into range deletes.
-fn delete_ranges(steps: &mut [Step], mix: &Mix, seed: u64) {
-    let mut random = Salted::new(seed ^ 0x7261_6e67_6573);
-    if random.below(2) == 0 {
+fn delete_ranges(steps: &mut [Step], mix: &Mix, combination: &Combination) {
+    let mut random = Salted::new(combination.seed ^ 0x7261_6e67_6573);
+    if !combination.has("range_deletes") {
         return;
     }
     let delete_percent = [30, 100][random.below(2) as usize];
@@ -211,9 +210,9 @@ fn range(random: &mut Salted, mix: &Mix) -> Write {
 
 /// Adds a few ingests and range compactions to half of the workloads, and many of one kind to some. If `stacked` is
 /// set, adds many overlapping ingests to fill several levels, and compacts level 0 after every flush.
-pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
-    let mut random = Salted::new(seed ^ 0x696e_6765_7374);
-    if random.below(2) != 0 && !stacked {
+pub(super) fn make_ingests(workload: &mut Workload, combination: &Combination, stacked: bool) {
+    let mut random = Salted::new(combination.seed ^ 0x696e_6765_7374);
+    if !combination.has("ingests") && !stacked {
         return;
     }
 
@@ -234,10 +233,6 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
     let keys = u64::from(workload.keys);
     let max_extra_bytes = [8, 100, 600][random.below(3) as usize];
     let every = [1, 1, 2, 7][random.below(4) as usize];
-    if sole_op == Some(RangeOp::Ingest) && random.below(2) == 0 {
-        // Ingests require a single keyspace.
-        workload.options.twin_memtable_bytes = 0;
-    }
 
     let ops = (0..=extra_ops).map(|_| {
         let key = random.below(keys) as KeyId;
@@ -302,9 +297,9 @@ pub(super) fn scatter_as(
 }
 
 /// Adds a few checkpoints, backups and read-only views to half of the workloads, and many of one kind to some.
-pub(super) fn make_copies(workload: &mut Workload, seed: u64) {
-    let mut random = Salted::new(seed ^ 0x636f_7069_6573);
-    if random.below(2) != 0 {
+pub(super) fn make_copies(workload: &mut Workload, combination: &Combination) {
+    let mut random = Salted::new(combination.seed ^ 0x636f_7069_6573);
+    if !combination.has("copies") {
         return;
     }
 
@@ -320,8 +315,8 @@ pub(super) fn make_copies(workload: &mut Workload, seed: u64) {
 }
 
 /// Adds verifications to half of the workloads, to catch files left by failed work before the next open removes them.
-pub(super) fn verify_often(workload: &mut Workload, seed: u64) {
-    let mut random = Salted::new(seed ^ 0x7665_7269_6679);
+pub(super) fn verify_often(workload: &mut Workload, combination: &Combination) {
+    let mut random = Salted::new(combination.seed ^ 0x7665_7269_6679);
     if random.one_in(2) {
         let count = 4 + random.below(12);
         scatter(workload, &mut random, vec![Op::Verify; count as usize]);
@@ -330,8 +325,8 @@ pub(super) fn verify_often(workload: &mut Workload, seed: u64) {
 
 /// In half of the workloads, keeps all data in the last log segment as consecutive synced commits, so that corruption
 /// hits there.
-pub(super) fn stay_in_log(workload: &mut Workload, seed: u64) {
-    let mut random = Salted::new(seed ^ 0x7374_6179);
+pub(super) fn stay_in_log(workload: &mut Workload, combination: &Combination) {
+    let mut random = Salted::new(combination.seed ^ 0x7374_6179);
     if random.below(2) == 0 {
         return;
     }
@@ -360,15 +355,15 @@ pub(super) fn use_unsynced_writes(workload: &mut Workload) {
     }
 }
 
-/// In a third of the workloads, adds TTLs to writes on every third key or on all keys. A sixth of the remaining
-/// workloads get a compaction filter instead.
+/// Adds TTLs to writes on every third key or on all keys, and a compaction filter, if the seed has them. The filter
+/// excludes a mirror keyspace, which would be compacted and therefore filtered at different times.
 ///
 /// Returns whether TTLs were added. The timing of expiry and compaction depends on more than the
 /// workload, so two runs with different options may give different answers.
-pub(super) fn add_expiry_or_filter(workload: &mut Workload, seed: u64) -> bool {
-    let mut random = Salted::new(seed ^ 0x6661_6465);
-    let expire = random.below(3) == 0;
-    let filter = random.below(6) == 0;
+pub(super) fn add_expiry_or_filter(workload: &mut Workload, combination: &Combination) -> bool {
+    let mut random = Salted::new(combination.seed ^ 0x6661_6465);
+    let expire = combination.has("ttl");
+    let filter = combination.get("mirror_or_filter") == 3;
     let max_ttl_log2 = 8 + random.below(16);
     let stride = [1, 3, 3][random.below(3) as usize];
     for write in writes_mut(&mut workload.steps) {
@@ -377,13 +372,11 @@ pub(super) fn add_expiry_or_filter(workload: &mut Workload, seed: u64) -> bool {
             write.merge = false;
             write.ttl_us = if random.one_in(4) { None } else { Some(1 << random.below(max_ttl_log2)) };
         }
-        write.merge &= expire || !filter;
+        write.merge &= !filter;
     }
 
-    if !expire && filter {
-        // Disable the mirror keyspace, which would be compacted and therefore filtered at different times.
+    if filter {
         workload.options.filter = true;
-        workload.options.twin_memtable_bytes = 0;
         read_through_snapshots(workload, &mut random);
     }
     expire
@@ -404,61 +397,58 @@ fn read_through_snapshots(workload: &mut Workload, random: &mut Salted) {
     }
 }
 
-fn newer_options(random: &mut Salted) -> EngineOptions {
-    let mut pick = |choices: &[u64]| choices[random.below(choices.len() as u64) as usize];
+/// Returns the engine options of a seed.
+pub(in crate::profile) fn options(combination: &Combination) -> EngineOptions {
+    let l0_compaction_files = combination.get("l0_compaction_files") as usize;
     EngineOptions {
-        twin_memtable_bytes: pick(&[0, 0, 4 << 10, 64 << 10]) as usize,
-        wal_bytes_max: pick(&[16 << 10, 1 << 30]),
-        memtable: pick(&[0, 1, 1, 1, 1, 1, 1, 1, 1, 1]) as u8,
-        cold: pick(&[0, 0, 1, 2]) as u8,
-        background_bytes_per_second: pick(&[0, 0, 0, 64 << 10, 1 << 20]),
-        tiered: pick(&[0, 0, 0, 1, 2]) as u8,
-        encryption: pick(&[0, 0, 1, 2, 3]) as u8,
-        separated: pick(&[0, 0, 32, 100, 300]) as usize,
-        listener: pick(&[0, 1]) == 1,
-        memory_bytes: pick(&[0, 4 << 20]) as usize,
-        ..EngineOptions::default()
-    }
-}
-
-/// Generates random options. Newer options use a separate stream derived from `seed`.
-pub(in crate::profile) fn options(random: &mut Salted, seed: u64) -> EngineOptions {
-    let mut pick = |choices: &[u64]| choices[random.below(choices.len() as u64) as usize];
-    let l0_compaction_files = pick(&[1, 2, 4]) as usize;
-    EngineOptions {
-        memtable_bytes: pick(&[4 << 10, 4 << 10, 6 << 10, 16 << 10]) as usize,
-        immutable_memtables_max: pick(&[1, 2, 2, 4]) as usize,
-        block_bytes: pick(&[64, 128, 256, 1024, 4096]) as usize,
-        block_cache_bytes: pick(&[0, 4 << 10, 1 << 20]) as usize,
-        compression: pick(&[0, 1, 2, 3, 4]) as u8,
-        filter_bits_per_key: pick(&[0, 4, 15]) as u8,
+        memtable_bytes: combination.get("memtable_bytes") as usize,
+        immutable_memtables_max: combination.get("immutable_memtables_max") as usize,
+        block_bytes: combination.get("block_bytes") as usize,
+        block_cache_bytes: combination.get("block_cache_bytes") as usize,
+        compression: combination.get("compression") as u8,
+        filter_bits_per_key: combination.get("filter_bits_per_key") as u8,
         l0_compaction_files,
-        l0_stall_files: l0_compaction_files + pick(&[1, 3, 20]) as usize,
-        level_bytes_base: pick(&[4 << 10, 8 << 10, 64 << 10]),
-        level_size_multiplier: pick(&[2, 4, 10]),
-        levels_max: pick(&[2, 3, 3, 7]) as usize,
-        table_bytes: pick(&[4 << 10, 8 << 10, 32 << 10]),
-        wal_segment_bytes: pick(&[8 << 10, 8 << 10, 12 << 10, 64 << 10]),
-        manifest_bytes_max: pick(&[1 << 10, 4 << 10, 1 << 20]),
-        background_threads: pick(&[1, 1, 2]) as usize,
-        ..newer_options(&mut Salted::new(seed ^ 0x7477_696e))
+        l0_stall_files: l0_compaction_files + combination.get("l0_stall_margin") as usize,
+        level_bytes_base: combination.get("level_bytes_base"),
+        level_size_multiplier: combination.get("level_size_multiplier"),
+        levels_max: combination.get("levels_max") as usize,
+        table_bytes: combination.get("table_bytes"),
+        wal_segment_bytes: combination.get("wal_segment_bytes"),
+        manifest_bytes_max: combination.get("manifest_bytes_max"),
+        background_threads: combination.get("background_threads") as usize,
+        wal_bytes_max: combination.get("wal_bytes_max"),
+        memtable: combination.get("memtable") as u8,
+        cold: combination.get("cold") as u8,
+        background_bytes_per_second: combination.get("background_bytes_per_second"),
+        tiered: combination.get("tiered") as u8,
+        encryption: combination.get("encryption") as u8,
+        separated: combination.get("separated") as usize,
+        listener: combination.get("listener") == 1,
+        memory_bytes: combination.get("memory_bytes") as usize,
+        twin_memtable_bytes: combination.select("mirror_or_filter", &[0, 4 << 10, 64 << 10, 0]),
+        filter: false,
     }
 }
 
-fn mix(random: &mut Salted, keys: u64, memtable_bytes: u64) -> Mix {
+/// Returns the weights of the durability levels.
+pub(in crate::profile) fn durability_weights(combination: &Combination) -> [u64; 3] {
+    combination.select("durability", &[[0, 0, 1], [0, 1, 0], [0, 1, 1], [1, 0, 1], [1, 1, 1]])
+}
+
+fn mix(random: &mut Salted, combination: &Combination, keys: u64, memtable_bytes: u64) -> Mix {
     // Puts keep their weight.
     let mut ops = OPS.to_vec();
     steps::vary(random, &mut ops[1..]);
 
-    let levels = [[0, 0, 1], [0, 1, 0], [0, 1, 1], [1, 0, 1], [1, 1, 1]][random.below(5) as usize];
-    let value_bytes_max = [20, 120, 120, 600, memtable_bytes / 2][random.below(5) as usize];
+    let levels = durability_weights(combination);
+    let value_bytes_max = combination.select("value_size", &[20, 120, 600, memtable_bytes / 2]);
     Mix {
         ops,
         levels,
         keys,
         hot_keys: 1 + random.below(keys),
         value_bytes_max,
-        has_huge_values: random.below(25) == 0,
+        has_huge_values: combination.has("huge_values"),
         batch_max: 2 + random.below(10),
         delete_percent: [0, 10, 50][random.below(3) as usize],
     }

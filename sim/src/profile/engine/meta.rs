@@ -23,6 +23,7 @@ use crate::check::history::Ending;
 use crate::check::value::VALUE_BYTES_MIN;
 use crate::profile::drive;
 use crate::profile::steps::Work;
+use crate::profile::table::Combination;
 use crate::shrinker::parts;
 use crate::{Violation, WorldConfig};
 use std::collections::BTreeSet;
@@ -82,8 +83,8 @@ pub fn check(seed: u64, sets: u64, planted: &BTreeSet<String>) -> Option<Differe
     let log = log(seed);
     let baseline = answers(seed, planted, &log);
     let mut random = Salted::new(seed ^ 0x6d65_7461);
-    (0..sets).find_map(|set| {
-        let generated = generate::options(&mut random, seed ^ set);
+    (0..sets).find_map(|_| {
+        let generated = generate::options(&Combination::random((super::TABLE.rows)(), random.bits()));
         let twin_memtable_bytes = match log.options.twin_memtable_bytes {
             0 => 0,
             _ => generated.twin_memtable_bytes.max(TWIN_BYTES_MIN),
@@ -97,8 +98,9 @@ pub fn check(seed: u64, sets: u64, planted: &BTreeSet<String>) -> Option<Differe
 
 /// Builds the operation log for `seed`: the profile's usual workload, but with one client and only clean closes.
 fn log(seed: u64) -> Workload {
-    let mut log = generate::workload(seed, 120);
-    generate::make_ingests(&mut log, seed, false);
+    let combination = super::TABLE.combination(seed);
+    let mut log = generate::workload(&combination, 120);
+    generate::make_ingests(&mut log, &combination, false);
     log.options = baseline(seed % 2 == 1);
     for step in &mut log.steps {
         match step {

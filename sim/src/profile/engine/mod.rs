@@ -16,8 +16,12 @@
 //! | `trials.rs` | single-client tests of merge expiry, flush rate limits and space reclamation |
 //! | `background_jobs.rs` | deadlines for background jobs in an idle engine |
 //! | `race_windows.rs` | writes and power losses in the middle of background jobs |
+//! | `typed/` | the same steps and checkers on a typed map |
+//! | `accessors.rs`, `api_trial.rs` | every read call after a recovery; the calls and options that steps cannot express |
 //! | `meta.rs` | one log under many options |
 
+mod accessors;
+mod api_trial;
 mod async_client;
 mod background_jobs;
 mod backups;
@@ -33,13 +37,15 @@ mod race_windows;
 mod read_only;
 mod repair;
 mod trials;
+mod typed;
 
 /// Keeps the module path used by earlier releases.
 #[doc(hidden)]
 pub use crate::check::value;
 
 use super::database::DatabaseState;
-use super::focus::{Focus, focus, one_of, world};
+use super::focus::{Focus, focus, is_mixed, one_of, world};
+use super::table::{Table, rows};
 use super::{Run, Workload, drive, shared as common};
 use crate::case::Case;
 use crate::{Rate, roll};
@@ -84,13 +90,20 @@ enum EngineFocus {
 const FOCUSES: [EngineFocus; 3] =
     [EngineFocus::StackedIngests, EngineFocus::WatchedIngests, EngineFocus::ProcessCrashes];
 
+pub(super) const TABLE: Table = Table {
+    name: "engine",
+    rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::ENGINE_OPTIONS, rows::ENGINE].concat(),
+    is_mixed: |seed| is_mixed(seed, FOCUSES.len()) && !typed::has_turn(seed),
+};
+
 /// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
-    let mut world = world(seed, planted);
-    let mut workload = generate::workload(seed, 120);
+    let combination = TABLE.combination(seed);
+    let mut world = world(&combination, planted);
+    let mut workload = generate::workload(&combination, 120);
     match focus(seed, &FOCUSES, &mut world, &mut workload) {
-        Focus::DamageAtRest => generate::stay_in_log(&mut workload, seed),
-        Focus::Own(EngineFocus::StackedIngests) => generate::make_ingests(&mut workload, seed, true),
+        Focus::DamageAtRest => generate::stay_in_log(&mut workload, &combination),
+        Focus::Own(EngineFocus::StackedIngests) => generate::make_ingests(&mut workload, &combination, true),
         Focus::Own(EngineFocus::WatchedIngests) => generate::watch_ingests(&mut workload),
         Focus::Own(EngineFocus::ProcessCrashes) => {
             world.faults.crash = one_of(seed, [20, 60]);
@@ -98,27 +111,38 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
             world.faults.crash_power_percent = 0;
             generate::use_unsynced_writes(&mut workload);
         }
-        _ => generate::make_ingests(&mut workload, seed, false),
+        _ => generate::make_ingests(&mut workload, &combination, false),
     }
 
-    generate::make_copies(&mut workload, seed);
-    if generate::add_expiry_or_filter(&mut workload, seed) && roll(seed, "fading", 0).is_multiple_of(2) {
+    generate::make_copies(&mut workload, &combination);
+    let has_clock_steps =
+        combination.has("wall_step") || (!(TABLE.is_mixed)(seed) && roll(seed, "fading", 0).is_multiple_of(2));
+    if generate::add_expiry_or_filter(&mut workload, &combination) && has_clock_steps {
         world.faults.wall_step = Rate::one_in([2, 5, 20][roll(seed, "fading", 1) as usize % 3]);
         world.faults.wall_step_us_max = [20_000, 1_000_000, 60_000_000][roll(seed, "fading", 2) as usize % 3];
     }
 
     let faults = &world.faults;
     if [faults.write_fail, faults.sync_fail, faults.no_space].iter().any(|rate| *rate != Rate(0)) {
-        generate::verify_often(&mut workload, seed);
+        generate::verify_often(&mut workload, &combination);
     }
-    prefixes::add_scans(&mut workload, seed);
-    async_client::convert_clients(&mut workload, seed);
+    prefixes::add_scans(&mut workload, &combination);
+    async_client::convert_clients(&mut workload, &combination);
+    if combination.has("accessors") {
+        accessors::enable(&mut workload, seed);
+    }
+    if typed::has_turn(seed) {
+        typed::enable(&mut workload, seed);
+    }
     Case::new(world, Workload::Engine(workload))
 }
 
 /// Runs a case.
 pub fn run(case: &Case) -> Run {
     let Workload::Engine(workload) = &case.workload else { panic!("unexpected workload for profile {}", case.profile) };
+    if let Some(run) = typed::run(&case.world, workload) {
+        return run;
+    }
     drive::run::<Subject>(&case.world, workload)
 }
 

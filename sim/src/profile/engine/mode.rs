@@ -18,6 +18,14 @@ pub(super) enum StepMode {
     Async = 2,
     /// Calls `AsyncDb`, and may drop the future before it completes.
     Cancelled = 3,
+    /// Makes the run check all accessors after each recovery, and end with the trial in `api_trial.rs`.
+    Accessors = 4,
+    /// Makes all steps use a typed map with the `Plain` codec.
+    PlainMap = 5,
+    /// Makes all steps use a typed map with the `Json` codec.
+    JsonMap = 6,
+    /// Makes all steps use a typed map with the `Postcard` codec.
+    PostcardMap = 7,
 }
 
 impl StepMode {
@@ -26,6 +34,10 @@ impl StepMode {
             1 => StepMode::PrefixFiltered,
             2 => StepMode::Async,
             3 => StepMode::Cancelled,
+            4 => StepMode::Accessors,
+            5 => StepMode::PlainMap,
+            6 => StepMode::JsonMap,
+            7 => StepMode::PostcardMap,
             _ => StepMode::Blocking,
         }
     }

@@ -7,13 +7,14 @@ use super::generate::{scatter_as, walk};
 use super::mode::StepMode;
 use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape};
+use crate::profile::table::Combination;
 use aidb::PrefixFilter;
 
 /// Enables prefix filters in a third of the workloads, with narrow scans and with flushes that give them tables to
 /// skip.
-pub(super) fn add_scans(workload: &mut Workload, seed: u64) {
-    let mut random = Salted::new(seed ^ 0x7072_6566_6978);
-    if !random.one_in(3) {
+pub(super) fn add_scans(workload: &mut Workload, combination: &Combination) {
+    let mut random = Salted::new(combination.seed ^ 0x7072_6566_6978);
+    if !combination.has("prefix_filters") {
         return;
     }
 

@@ -5,7 +5,10 @@
 use super::case::Workload;
 use super::client::Client;
 use super::mirrored_db::{CHUNK_BYTES, Change, Opened};
-use super::{Own, Shared, State, Subject, async_client, background_jobs, backups, common, meta, race_windows, trials};
+use super::{
+    Own, Shared, State, Subject, accessors, api_trial, async_client, background_jobs, backups, common, meta,
+    race_windows, trials,
+};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::value::Keys;
@@ -79,6 +82,7 @@ impl common::Subject for Subject {
         if shared.with(|state| state.own.answers.is_none()) {
             trials::run(env, shared);
             background_jobs::check(env, shared);
+            api_trial::run(env, shared);
         }
     }
 
@@ -153,6 +157,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
 fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     let Some(content) = shared.read_all(env, |backward| read_keyspaces(shared, opened, backward)) else { return false };
     backups::check_all(env, shared);
+    accessors::check_recovered(shared, opened);
     if shared.failed() {
         return false;
     }

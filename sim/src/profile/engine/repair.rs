@@ -83,7 +83,7 @@ pub(super) fn is_changed(shared: &Shared, step: StepId) -> bool {
 
 /// Corrupts, repairs and checks the checkpoint of `step` in `dir`, or resumes an interrupted repair test.
 pub(super) fn check(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
-    if values_can_vanish(shared) {
+    if values_can_vanish(&shared.plan().workload) {
         return;
     }
     for _ in 0..ATTEMPTS {
@@ -105,7 +105,7 @@ pub(super) fn check(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
 
 /// Returns whether a fault caused additional corruption or permanent read errors, which the reported losses do not
 /// cover.
-fn has_injected_corruption() -> bool {
+pub(super) fn has_injected_corruption() -> bool {
     crate::runtime::env::is_damaged() || crate::runtime::env::has_bad_sectors()
 }
 
@@ -115,8 +115,7 @@ fn failed_reads(env: &SimEnv) -> usize {
 }
 
 /// Returns whether values can expire or be filtered out, which would invalidate a before-and-after comparison.
-fn values_can_vanish(shared: &Shared) -> bool {
-    let workload = &shared.plan().workload;
+pub(super) fn values_can_vanish(workload: &super::case::Workload) -> bool {
     let expires = |step: &super::case::Step| match step {
         Step::Client { op: Op::Write { writes, .. }, .. } => writes.iter().any(|write| write.ttl_us.is_some()),
         _ => false,

@@ -186,14 +186,15 @@ impl Client {
         self.ask_probe(node, "/readyz")
     }
 
-    /// Queries the HTTP probe at `path`. Being unready because of the run's `maxmemory` limit counts as success.
+    /// Queries the HTTP probe at `path`. Being unready because of the run's size limit counts as success.
     pub(super) fn ask_probe(&mut self, node: u8, path: &str) -> Result<(), String> {
         let response = self.http_get(node, path);
         let text = response.lines().last().unwrap_or_default();
         self.tell(node, || format!("gets from {path}: {text}"));
 
-        let is_limited = self.shared.workload().flags.iter().any(|flag| flag.text.starts_with("maxmemory "));
-        let is_full = is_limited && UNREADY_BY_MAXMEMORY.matches(text);
+        let is_set = |name| self.shared.workload().flags.iter().any(|flag| flag.name() == name);
+        let is_full = (is_set("maxmemory") && UNREADY_BY_MAXMEMORY.matches(text))
+            || (is_set("maxdisk") && text == "writes are refused by maxdisk");
         if response.starts_with("HTTP/1.1 200") || is_full {
             return Ok(());
         }

@@ -262,7 +262,7 @@ impl ConversationBuilder<'_> {
                 vec![self.subscription(is_subscribe)]
             }
             Topic::Upkeep if self.generator.random.one_in(3) => {
-                vec![format!("config set {}", settings::generate(&mut self.generator.random, true))]
+                vec![format!("config set {}", settings::generate(&mut self.generator.random))]
             }
             Topic::Upkeep if self.generator.random.one_in(2) => {
                 vec![self.generator.random.pick(&MAINTENANCE_COMMANDS).to_owned()]

@@ -44,7 +44,7 @@ impl Client {
                 Drill::Save => self.retry_until_ok(|client| client.save(node, false)),
                 Drill::Rewrite => self.check_aof_rewrite(node),
                 Drill::Setting => {
-                    let generated = settings::generate(&mut random, true);
+                    let generated = settings::generate(&mut random);
                     let name = generated.split(' ').next().unwrap_or_default();
                     self.retry_until_ok(|client| client.reapply_setting(node, name));
                 }

@@ -24,9 +24,11 @@ use crate::check::linear::Call;
 use crate::check::server::DATABASES;
 use crate::profile::Profile;
 use crate::profile::engine::case::End;
-use crate::{Fault, FaultConfig, Rate, Schedule, WorldConfig};
+use crate::profile::table::{Combination, Table, rows};
+use crate::{Fault, FaultConfig, Rate, Schedule, WorldConfig, roll};
 use std::collections::BTreeSet;
 
+const SALT: u64 = 0x6e6f_6465;
 /// A run with more steps counts as a livelock.
 const STEPS_MAX: u64 = 100_000_000;
 /// Maximum disk stall, chosen to outlast an election.
@@ -37,12 +39,10 @@ const MEMBERSHIP_CHANGE_TRIPS: u64 = 8;
 /// time.
 const CLUSTER_ONE_IN: u64 = 16;
 const REPLICAS_ONE_IN: u64 = 3;
-/// Inverse probability that a non-production seed has a background writer.
-const PULSE_ONE_IN: u64 = 24;
+
 /// One in this many clusters starts mid-upgrade. They are chosen in rotation and have no focus.
 const UPGRADE_ONE_IN: u64 = 4;
-/// Inverse probability that the servers stay able to downgrade to an earlier release.
-const COMPATIBLE_ONE_IN: u64 = 10;
+
 /// Number of focused requests per conversation (a step that sends generated requests to one node) in a focused seed.
 const FOCUSED_PER_TALK: u64 = 16;
 /// The range of node numbers in steps, which divides evenly among up to six nodes.
@@ -56,8 +56,6 @@ const IN_MEMORY_WITH_BOTH: &[&str] = &["engine memory", "appendonly yes", "save 
 const IN_MEMORY_WITH_SNAPSHOTS: &[&str] = &["engine memory", "save 1 1"];
 const ON_DISK: &[&str] = &[];
 const COMPATIBLE_FLAGS: [&str; 3] = ["compatible-with 0.2.0", "compatible-with 0.1.1", "compatible-with 0.1.0"];
-const EVICTION_POLICIES: [&str; 7] =
-    ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-random", "volatile-ttl", "noeviction"];
 
 /// A topology without its node and group counts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -125,8 +123,32 @@ const TARGET_STATES: [(TargetState, u64); 4] = [
     (TargetState::Healthy, 4),
 ];
 
+pub(in crate::profile) const TABLE: Table =
+    Table { name: "node", rows: || [rows::FAULTS, rows::NODE, &settings::rows()].concat(), is_mixed };
+
+/// Returns whether `seed` runs standalone servers under all its faults, without a focus or scenario.
+fn is_mixed(seed: u64) -> bool {
+    let kind = TopologyKind::of(Profile::Node, seed);
+    kind != TopologyKind::Cluster
+        && staging::of(Profile::Node, seed).is_none()
+        && production::turn_of(seed).is_none()
+        && focus_of(kind, seed, &mut Salted::new(seed ^ SALT)).is_none()
+        && !has_gentle_turn(seed)
+        && !has_calm_turn(seed, false)
+}
+
+fn has_gentle_turn(seed: u64) -> bool {
+    roll(seed, "gentle", 0).is_multiple_of(4)
+}
+
+/// Returns whether only operators and targeted faults disturb the run.
+fn has_calm_turn(seed: u64, is_focused: bool) -> bool {
+    roll(seed, "calm", 0).is_multiple_of(if is_focused { 2 } else { 4 })
+}
+
 /// Makes the random choices for one seed.
 struct Generator {
+    combination: Combination,
     random: Salted,
     topology: Topology,
     is_gentle: bool,
@@ -153,7 +175,7 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
 
     let is_cluster = generator.topology.is_cluster();
     let needs_backups = generator.focus.is_some_and(|focus| focus.has_backups);
-    if needs_backups || generator.one_in(if is_cluster { 3 } else { 6 }) {
+    if needs_backups || generator.combination.has("backups") || (is_cluster && generator.one_in(5)) {
         generator.add_backups(&mut workload);
     }
     if let Some(staging) = staging::of(profile, seed) {
@@ -167,7 +189,7 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
         if is_mixed && generator.one_in(if is_cluster { 2 } else { 16 }) {
             super::disks::add_faults(&mut workload, &mut generator.random);
         }
-        if generator.one_in(PULSE_ONE_IN) {
+        if generator.combination.has("background_writer") {
             production::add_pulse(&mut workload);
         }
         if matches!(generator.topology, Topology::Replicas(_)) && generator.one_in(4) {
@@ -231,8 +253,9 @@ fn total_weight<T>(table: &[(T, u64)]) -> u64 {
 
 impl Generator {
     fn new(profile: Profile, seed: u64) -> Generator {
-        let mut random = Salted::new(seed ^ 0x6e6f_6465);
+        let mut random = Salted::new(seed ^ SALT);
         let kind = TopologyKind::of(profile, seed);
+        let combination = TABLE.combination(seed);
         let failover_turn = failover::turn_of(profile, seed);
         let staging = staging::of(profile, seed);
         let is_production = staging.is_some() || production::turn_of(seed).is_some() || failover_turn.is_some();
@@ -251,7 +274,7 @@ impl Generator {
             // Every fourth run of each scenario has additional faults.
             (Some(turn), _) => turn / IN_PRODUCTION.len() as u64 % 4 != 3,
             (None, Some(focus)) => focus.is_gentle,
-            (None, None) => failover_turn.map_or_else(|| random.one_in(4), |turn| turn.is_multiple_of(2)),
+            (None, None) => failover_turn.map_or_else(|| has_gentle_turn(seed), |turn| turn.is_multiple_of(2)),
         };
 
         let is_multi_group = topology.is_cluster() && !topology.has_one_group();
@@ -263,7 +286,7 @@ impl Generator {
 
         let latency_ns_max = random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]);
         let mut topics = topics(&mut random, topology);
-        if random.one_in(8) {
+        if combination.has("cache") {
             topics.push(Topic::Ballast);
         }
         let rotates_topics = random.one_in(2);
@@ -273,6 +296,7 @@ impl Generator {
         let old_nodes = if is_upgraded { old_nodes(&mut random, topology) } else { Vec::new() };
 
         Generator {
+            combination,
             random,
             topology,
             is_gentle,
@@ -333,7 +357,7 @@ impl Generator {
 
         Workload {
             topology: self.topology,
-            has_names: self.one_in(5),
+            has_names: self.combination.has("host_names"),
             old_nodes: self.old_nodes.clone(),
             flags: self.flags(isolates_node),
             segment_bytes_max: self.segment_bytes_max(),
@@ -371,7 +395,7 @@ impl Generator {
     }
 
     fn segment_bytes_max(&mut self) -> Option<u32> {
-        if !self.one_in(4) {
+        if !self.combination.has("short_writes") {
             return None;
         }
         let sends_much = self.topics.contains(&Topic::Ballast) || self.topology.is_cluster();
@@ -393,7 +417,7 @@ impl Generator {
         }
 
         let is_cluster = self.topology.is_cluster();
-        let count = if self.is_gentle { 0 } else { self.one_of(&[0, 4, 12]) };
+        let count = if self.is_gentle { 0 } else { self.combination.get("targeted_faults") as usize };
         let mut strikes = Vec::new();
         for marks in MARKS_IN_TURN.into_iter().cycle().take(count) {
             strikes.push(self.strike(marks));
@@ -829,15 +853,17 @@ impl Generator {
 
     /// Generates the settings. `isolates_node` is true if an operator isolates a node during the run.
     fn flags(&mut self, isolates_node: bool) -> Vec<Flag> {
-        let mut flags = vec![Flag::for_all(self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]))];
-        if self.focus.is_some() || !self.one_in(2) {
+        let mut flags = vec![Flag::for_all(
+            self.combination.select("large_memtables", &["memtable-bytes 65536", "memtable-bytes 1048576"]),
+        )];
+        if self.focus.is_some() || self.combination.has("notify-keyspace-events") {
             flags.push(Flag::for_all("notify-keyspace-events EA"));
         }
-        for _ in 0..self.one_of(&[0, 4, 12]) {
-            flags.push(Flag::for_all(&settings::generate(&mut self.random, false)));
+        for setting in settings::generate_enabled(&mut self.random, &self.combination) {
+            flags.push(Flag::for_all(&setting));
         }
         flags.extend(self.one_of(&[None, None, None, Some("tracking-table-max-keys 1")]).map(Flag::for_all));
-        if self.one_in(COMPATIBLE_ONE_IN) || self.allows_downgrade() {
+        if self.combination.has("compatible-with") || self.allows_downgrade() {
             flags.push(Flag::for_all(self.one_of(&COMPATIBLE_FLAGS)));
         }
 
@@ -853,7 +879,7 @@ impl Generator {
         }
         flags.extend(self.server_flags(isolates_node).into_iter().map(Flag::for_all));
         for node in 1..=self.topology.nodes() {
-            flags.extend(self.per_node_flags().into_iter().map(|text| Flag { node: Some(node), text }));
+            flags.extend(self.per_node_flags(node).into_iter().map(|text| Flag { node: Some(node), text }));
         }
         flags
     }
@@ -873,8 +899,9 @@ impl Generator {
     /// Generates the settings shared by all standalone servers.
     fn server_flags(&mut self, isolates_node: bool) -> Vec<&'static str> {
         let mut flags = Vec::new();
-        let always = Some("appendfsync always");
-        flags.extend(self.one_of(&[None, None, Some("appendfsync no"), always, always]));
+        flags.extend(
+            self.combination.select("appendfsync", &[None, Some("appendfsync no"), Some("appendfsync always")]),
+        );
         if self.one_in(2) {
             flags.extend(["repl-timeout 5", "repl-ping-replica-period 1"]);
         } else {
@@ -894,21 +921,24 @@ impl Generator {
     }
 
     /// Generates the settings for one standalone server.
-    fn per_node_flags(&mut self) -> Vec<String> {
-        let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4) && !self.allows_downgrade();
-        let storage = if self.allows_downgrade() {
-            ON_DISK
-        } else if is_cache {
-            self.one_of(&[IN_MEMORY_WITH_LOG, IN_MEMORY_WITH_BOTH])
-        } else {
-            self.one_of(&[IN_MEMORY_WITH_LOG, IN_MEMORY_WITH_BOTH, IN_MEMORY_WITH_SNAPSHOTS, ON_DISK, ON_DISK])
+    fn per_node_flags(&mut self, node: u8) -> Vec<String> {
+        let is_cache = self.combination.get("cache") == 2 && (node == 1 || !self.one_in(4)) && !self.allows_downgrade();
+        let storages = [
+            IN_MEMORY_WITH_LOG,
+            IN_MEMORY_WITH_BOTH,
+            if is_cache { IN_MEMORY_WITH_BOTH } else { IN_MEMORY_WITH_SNAPSHOTS },
+            ON_DISK,
+            ON_DISK,
+        ];
+        let storage = match node {
+            _ if self.allows_downgrade() => ON_DISK,
+            1 => self.combination.select("persistence", &storages),
+            _ => self.one_of(&storages),
         };
-        let mut flags: Vec<String> = storage.iter().copied().map(str::to_owned).collect();
 
+        let mut flags: Vec<String> = storage.iter().copied().map(str::to_owned).collect();
         if is_cache {
-            let policy = self.one_of(&EVICTION_POLICIES);
-            flags.push(format!("maxmemory {}kb", self.one_of(&[150, 300, 600])));
-            flags.push(format!("maxmemory-policy {policy}"));
+            flags.extend(settings::generate_cache(&mut self.random, storage == ON_DISK));
         }
 
         let backlogs: [&[&str]; 4] =
@@ -921,8 +951,8 @@ impl Generator {
     }
 
     fn faults(&mut self, seed: u64) -> FaultConfig {
-        let is_calm = self.is_gentle || self.one_in(if self.focus.is_some() { 2 } else { 4 });
-        let faults = if is_calm { self.delays() } else { self.all_faults(seed) };
+        let is_calm = self.is_gentle || has_calm_turn(seed, self.focus.is_some());
+        let faults = if is_calm { self.delays() } else { self.all_faults() };
 
         // An append-only file has no checksums, so its disk keeps a prefix of the appended bytes.
         let grows_in_order = !self.topology.is_cluster();
@@ -937,25 +967,18 @@ impl Generator {
             // Threads on a busy machine are sometimes delayed, which grants no exemption.
             behind: self.rate(&[0, 300, 300, 1000]),
             behind_ns_max: 2 * self.latency_ns_max + 2_000_000,
-            low_limits: self.one_in(2),
+            low_limits: self.combination.has("low_limits"),
             ..FaultConfig::default()
         }
     }
 
-    fn all_faults(&mut self, seed: u64) -> FaultConfig {
-        let faults = FaultConfig::survivable(seed);
+    fn all_faults(&mut self) -> FaultConfig {
+        let faults = self.combination.faults();
         FaultConfig {
             // Startup alone takes hundreds of operations.
-            crash: self.rate(&[0, 0, 200, 1000, 3000]),
-            frame_lost: self.rate(&[0, 0, 300, 3000]),
-            frame_late: self.rate(&[0, 0, 300]),
-            cut: self.rate(&[0, 0, 4, 10]),
-            slow: self.rate(&[0, 0, 10]),
-            pause: self.rate(&[0, 0, 4, 15]),
-            clock: self.rate(&[0, 0, 3]),
-            behind: self.rate(&[0, 0, 20_000, 1000]),
+            crash: self.combination.rate("crash", &[200, 1000, 3000, 3000]),
+            behind: self.combination.rate("behind", &[1000, 20_000]),
             // Only operators make larger clock steps, so that their effect on leases is known.
-            wall_step: Rate(0),
             wall_step_us_max: faults.wall_step_us_max.min(10_000_000),
             wall_drift_ppm: faults.wall_drift_ppm.clamp(-200, 200),
             stall_ns_max: faults.stall_ns_max.min(STALL_NS_MAX),

@@ -97,6 +97,9 @@ mod supervisor;
 #[doc(hidden)]
 pub use crate::runtime::server_program::Program;
 
+#[cfg(feature = "cli")]
+pub(super) use generate::TABLE;
+
 use super::{Profile, Run, Workload, cluster};
 use crate::case::Case;
 use crate::runtime::exemptions::RuleCounts;

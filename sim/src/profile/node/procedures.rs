@@ -23,7 +23,8 @@ use aidb::env::Env;
 use std::time::Duration;
 
 /// Settings that allow a server to lose data without a fault, or that start backups and restores of their own.
-const UNSUITABLE_SETTINGS: [&str; 4] = ["maxmemory", "shutdown-on-sigterm", "backup-every", "backup-restore-if-empty"];
+const UNSUITABLE_SETTINGS: [&str; 5] =
+    ["maxdisk", "maxmemory", "shutdown-on-sigterm", "backup-every", "backup-restore-if-empty"];
 /// Roughly the number of disk writes in a recovery or restore.
 const INTERRUPTION_WRITES_MAX: u64 = 120;
 

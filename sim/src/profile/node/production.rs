@@ -27,7 +27,8 @@ const BEYOND_GARBAGE: u8 = 100;
 pub(super) const BEYOND_BUDGET: u8 = 150;
 const REMOVALS: [Removal; 4] = [Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire];
 /// The settings that configure an in-memory server.
-pub(super) const IN_MEMORY_SETTINGS: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxmemory-policy"];
+pub(super) const IN_MEMORY_SETTINGS: [&str; 6] =
+    ["engine", "maxdisk", "appendonly", "save", "maxmemory", "maxmemory-policy"];
 
 /// The kinds of [`Trouble`].
 #[derive(Clone, Copy)]

@@ -7,6 +7,7 @@
 use super::Program;
 use super::metadata::TUNED;
 use crate::base::chooser::Salted;
+use crate::profile::table::{Combination, Row, rows::one_in};
 use std::sync::OnceLock;
 
 const SET_BY_SUPERVISOR: &str = "the supervisor sets it for the topology";
@@ -71,7 +72,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("masterauth-file", NO_LOGIN),
     ("masteruser", NO_LOGIN),
     ("maxclients", "its low values lock the operator out; a client sets high ones"),
-    ("maxdisk", "generated runs write less than its minimum; a scenario covers it"),
+    ("maxdisk", SET_BY_GENERATOR),
     ("maxmemory", SET_BY_GENERATOR),
     ("maxmemory-policy", SET_BY_GENERATOR),
     ("min-replicas-max-lag", SET_BY_GENERATOR),
@@ -166,6 +167,9 @@ const VALUES: &[(&str, &[&str])] = &[
     ("shutdown-timeout", &["0", "1", "10"]),
 ];
 
+const EVICTION_POLICIES: [&str; 7] =
+    ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-random", "volatile-ttl", "noeviction"];
+
 /// A setting that runs may randomize.
 struct Setting {
     name: &'static str,
@@ -222,14 +226,42 @@ fn candidates() -> &'static [Setting] {
     })
 }
 
-/// Picks a setting and value that are valid in any run. With `live`, it is also valid for `CONFIG SET`.
-pub(super) fn generate(random: &mut Salted, live: bool) -> String {
-    let suits = |setting: &&Setting| setting.need.is_none() && (setting.is_live || !live);
-    let suitable: Vec<&Setting> = candidates().iter().filter(suits).collect();
-    random.pick(&suitable).generate(random)
+/// Picks a setting and value that are valid for `CONFIG SET` in any run.
+pub(super) fn generate(random: &mut Salted) -> String {
+    let live: Vec<&Setting> = unconditional().filter(|setting| setting.is_live).collect();
+    random.pick(&live).generate(random)
 }
 
 /// Picks a value for each setting with this `need`.
 pub(super) fn generate_all_with(random: &mut Salted, need: Need) -> Vec<String> {
     candidates().iter().filter(|setting| setting.need == Some(need)).map(|setting| setting.generate(random)).collect()
+}
+
+fn unconditional() -> impl Iterator<Item = &'static Setting> {
+    candidates().iter().filter(|setting| setting.need.is_none())
+}
+
+/// Returns a row of the combination table for each setting that is valid in any run.
+pub(super) fn rows() -> Vec<Row> {
+    unconditional().map(|setting| (setting.name, one_in(20))).collect()
+}
+
+/// Picks a value for each setting that `combination` enables.
+pub(super) fn generate_enabled(random: &mut Salted, combination: &Combination) -> Vec<String> {
+    unconditional().filter(|setting| combination.has(setting.name)).map(|setting| setting.generate(random)).collect()
+}
+
+/// Picks a size limit and an eviction policy.
+pub(super) fn generate_cache(random: &mut Salted, is_on_disk: bool) -> Vec<String> {
+    let mut flags = Vec::new();
+    if is_on_disk {
+        // A little over 1 MiB of the limit is set aside for garbage, which leaves 40 to 240 KiB for data.
+        flags.push(format!("maxdisk {}kb", random.pick(&[1100, 1150, 1300])));
+        // The checkers recognize a cache by `maxmemory`, and the generated values would compress to nothing.
+        flags.extend(["maxmemory 100mb", "compression none"].map(str::to_owned));
+    } else {
+        flags.push(format!("maxmemory {}kb", random.pick(&[150, 300, 600])));
+    }
+    flags.push(format!("maxmemory-policy {}", random.pick(&EVICTION_POLICIES)));
+    flags
 }

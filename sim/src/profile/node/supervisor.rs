@@ -102,7 +102,7 @@ fn set_limits(shared: &Shared, node: u8) {
     let mut machines = world.machines.borrow_mut();
     let limits = &mut machines.get(node).limits;
 
-    limits.extend([LUA_BYTES, PROCESS_ID]);
+    limits.extend([LUA_BYTES, PROCESS_ID, ("server.maxdisk_bytes_min", 1 << 20)]);
     if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
         limits.insert("cluster_groups", groups.into());
     }

@@ -5,8 +5,9 @@ use super::counter::Way;
 use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape, VALUE_BYTES_MIN};
 use crate::profile::engine::case::{End, Level, Scan, Write};
-use crate::profile::engine::generate::{options, walk};
+use crate::profile::engine::generate::{durability_weights, options, walk};
 use crate::profile::steps;
+use crate::profile::table::Combination;
 
 /// The kinds of client operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -82,27 +83,27 @@ struct Mix {
 }
 
 /// Builds the workload for `seed`, with at least 10 and fewer than `10 + steps_max` steps.
-pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
-    let mut random = Salted::new(seed ^ 0x74_7861_6374);
+pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
+    let mut random = Salted::new(combination.seed ^ 0x74_7861_6374);
     let key_shape = KeyShape::generate(&mut random);
-    let keys = [6, 9, 16, 16, 30, 60][random.below(6) as usize];
-    let options = options(&mut random, seed);
-    let mix = mix(&mut random, keys);
-    let clients = [1, 2, 2, 3, 3, 4, 6][random.below(7) as usize];
+    let keys = combination.get("keys");
+    let options = options(combination);
+    let mix = mix(&mut random, combination, keys);
+    let clients = combination.get("clients");
     let count = 10 + random.below(steps_max);
-    let reopen_one_in = [15, 60, u64::MAX, u64::MAX][random.below(4) as usize];
+    let reopen_one_in = combination.get("reopen_one_in");
     let mut steps =
         steps::generate(&mut random, 0..count as u32, clients, reopen_one_in, End::generate, |random, _| {
             op(random, &mix)
         });
-    add_counter_increments(seed, &mut steps);
+    add_counter_increments(combination, &mut steps);
     Workload { options, key_shape, keys: keys as KeyId, steps }
 }
 
 /// For a quarter of the seeds, replaces some operations with counter increments.
-fn add_counter_increments(seed: u64, steps: &mut [Step]) {
-    let mut random = Salted::new(seed ^ 0x0063_6f75_6e74_6572);
-    if random.below(4) != 0 {
+fn add_counter_increments(combination: &Combination, steps: &mut [Step]) {
+    let mut random = Salted::new(combination.seed ^ 0x0063_6f75_6e74_6572);
+    if !combination.has("counter") {
         return;
     }
 
@@ -118,7 +119,7 @@ fn add_counter_increments(seed: u64, steps: &mut [Step]) {
     }
 }
 
-fn mix(random: &mut Salted, keys: u64) -> Mix {
+fn mix(random: &mut Salted, combination: &Combination, keys: u64) -> Mix {
     let mut ops = OPS.to_vec();
     let mut acts = ACTS.to_vec();
     steps::vary(random, &mut ops);
@@ -127,18 +128,18 @@ fn mix(random: &mut Salted, keys: u64) -> Mix {
     raise_weight(&mut ops, OpKind::Transaction, 20);
     raise_weight(&mut acts, ActKind::Move, 1);
 
-    let levels = [[0, 0, 1], [0, 1, 0], [0, 1, 1], [1, 0, 1], [1, 1, 1]][random.below(5) as usize];
+    let levels = durability_weights(combination);
     Mix {
         ops,
         acts,
         levels,
         keys,
-        acts_max: [2, 3, 5, 9][random.below(4) as usize],
-        bytes_max: [20, 120, 600, 2_000][random.below(4) as usize],
-        tries_max: [1, 3, 6][random.below(3) as usize],
-        commit_percent: [70, 90, 100][random.below(3) as usize],
-        pessimistic_percent: [0, 30, 50, 100, 100][random.below(5) as usize],
-        timeout_us: [0, 200, 20_000, 1_000_000, 1_000_000][random.below(5) as usize],
+        acts_max: combination.get("acts_max"),
+        bytes_max: combination.get("value_bytes_max"),
+        tries_max: combination.get("tries_max"),
+        commit_percent: combination.get("commit_percent"),
+        pessimistic_percent: combination.get("pessimistic_percent"),
+        timeout_us: combination.get("timeout_us") as u32,
     }
 }
 

@@ -24,7 +24,8 @@ mod opened;
 mod process;
 
 use super::database::DatabaseState;
-use super::focus::{focus, world};
+use super::focus::{focus, is_mixed, world};
+use super::table::{Table, rows};
 use super::{Run, Workload, drive, shared as common};
 use crate::case::Case;
 use crate::check::bank::Amounts;
@@ -54,10 +55,17 @@ struct Own {
     counted: CounterHistory,
 }
 
+pub(super) const TABLE: Table = Table {
+    name: "txn",
+    rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::ENGINE_OPTIONS, rows::TXN].concat(),
+    is_mixed: |seed| is_mixed(seed, 0),
+};
+
 /// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
-    let mut world = world(seed, planted);
-    let mut workload = generate::workload(seed, 60);
+    let combination = TABLE.combination(seed);
+    let mut world = world(&combination, planted);
+    let mut workload = generate::workload(&combination, 60);
     let own_focuses: [(); 0] = [];
     focus(seed, &own_focuses, &mut world, &mut workload);
     Case::new(world, Workload::Txn(workload))

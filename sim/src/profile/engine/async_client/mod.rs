@@ -20,6 +20,7 @@ use crate::base::chooser::Salted;
 use crate::check::history::Promise;
 use crate::check::value::StepId;
 use crate::host::block_on;
+use crate::profile::table::Combination;
 use aidb::async_db::AsyncSnapshot;
 use aidb::env::Env;
 use aidb::{AsyncDb, AsyncKeyspace};
@@ -29,9 +30,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 /// Moves some or all clients to the async API in a quarter of the workloads, and cancels some of their steps.
-pub(super) fn convert_clients(workload: &mut Workload, seed: u64) {
-    let mut random = Salted::new(seed ^ 0x0061_7379_6e63);
-    if !random.one_in(4) {
+pub(super) fn convert_clients(workload: &mut Workload, combination: &Combination) {
+    let mut random = Salted::new(combination.seed ^ 0x0061_7379_6e63);
+    if !combination.has("async_clients") {
         return;
     }
 

@@ -51,7 +51,7 @@ fn all_settings(audit: &mut Audit<'_>) -> AuditResult<BTreeMap<String, String>> 
 pub(super) fn check_settings(audit: &mut Audit<'_>) -> AuditResult {
     let before = all_settings(audit)?;
     for _ in 0..6 {
-        let change = settings::generate(&mut audit.random, true);
+        let change = settings::generate(&mut audit.random);
         let (name, value) = change.split_once(' ').expect("a setting has a value");
         let previous = before.get(name).ok_or_else(|| format!("CONFIG GET omits a setting; {name}"))?;
         let query = format!("config get {name}");

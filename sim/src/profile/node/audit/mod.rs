@@ -58,7 +58,7 @@ pub(super) const AUDITS: [AuditRule; 11] = [
 ];
 
 /// Overrides the generated settings that would close an audit's connections or reject its writes.
-const NEUTRAL_SETTINGS: &str = "timeout 0 maxmemory 0 busy-reply-threshold 5000";
+const NEUTRAL_SETTINGS: &str = "timeout 0 maxmemory 0 maxdisk 0 busy-reply-threshold 5000";
 
 fn is_single(topology: Topology) -> bool {
     topology == Topology::Single

@@ -1,0 +1,201 @@
+//! Runs an engine workload on a typed map, under the same faults, durability oracle and versioned model.
+//!
+//! Any step is valid: merges and ingests become puts, and checkpoints, backups and read-only views become scans.
+//!
+//! **Invariants**, beyond those of the engine:
+//! - Keys and values read back exactly, and keys sort like the tuples that they encode.
+//! - A lossy value is rejected, and leaves the rest of its batch or transaction intact.
+//! - A map that holds data cannot be opened with other types, whether after a crash or a repair.
+
+mod client;
+mod schema;
+
+use super::case::{Op, Workload};
+use super::generate::scatter_as;
+use super::mode::StepMode;
+use super::repair::{has_injected_corruption, values_can_vanish};
+use super::trials::may_lack_space;
+use crate::base::chooser::Salted;
+use crate::check::durability::Content;
+use crate::check::history::{History, Time};
+use crate::check::value::Keys;
+use crate::host::block_on;
+use crate::profile::database::{DIR, Database, DatabaseState, state_hash};
+use crate::profile::shared::{self, State, Subject};
+use crate::profile::{Run, drive};
+use crate::{Harness, SimEnv, Violation, WorldConfig};
+use aidb::env::{Disk, Env};
+use aidb::lsm::repair_in;
+use aidb::{AsyncDb, DB, Engine, ErrorKind, Json, MapDef, Options, Plain, Postcard, RepairOptions, Result};
+use client::{MapClient, TypedClient};
+use std::path::Path;
+use std::rc::Rc;
+
+const MAP_NAME: &str = "typed";
+const MODES: [StepMode; 3] = [StepMode::PlainMap, StepMode::JsonMap, StepMode::PostcardMap];
+const TYPED_ONE_IN: u64 = 6;
+
+type Shared = shared::Shared<TypedMap>;
+
+/// Returns whether `seed` uses a typed map.
+pub(super) fn has_turn(seed: u64) -> bool {
+    seed % TYPED_ONE_IN == TYPED_ONE_IN - 1
+}
+
+/// Adds the step that selects a codec.
+pub(super) fn enable(workload: &mut Workload, seed: u64) {
+    let mode = MODES[(seed / TYPED_ONE_IN % MODES.len() as u64) as usize];
+    scatter_as(mode, workload, &mut Salted::new(seed), [Op::Verify]);
+}
+
+/// Runs the workload if it selects a codec.
+pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Option<Run> {
+    MODES.iter().any(|mode| mode.occurs_in(workload)).then(|| drive::run::<TypedMap>(world, workload))
+}
+
+/// Marker type for a typed map as the system under test.
+enum TypedMap {}
+
+impl Subject for TypedMap {
+    type Workload = Workload;
+    type History = History;
+    type Fixed = Keys;
+    type Own = DatabaseState;
+
+    const NAME: &'static str = "typed map";
+    const OPENINGS_MAX: u32 = 4;
+
+    fn begin(workload: &Workload) -> (Keys, History, DatabaseState) {
+        (workload.keys(), History::default(), DatabaseState::default())
+    }
+
+    fn tick(history: &mut History) -> Time {
+        history.tick()
+    }
+
+    fn on_error(state: &mut State<Self>, error: &aidb::Error) {
+        state.own.on_error(&mut state.history, error);
+    }
+
+    fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
+        let Some(opened) = recover(env, shared) else { return true };
+        shared.run_clients(
+            env,
+            || (Rc::clone(&opened.client), None),
+            |(client, held), id, op| client.step(id, op, held),
+        );
+        shared.failed() || shared.end_opening(|close| opened.shut_down(shared, close))
+    }
+
+    fn same_process(state: &State<Self>) -> bool {
+        state.history.commits.len().is_multiple_of(2)
+    }
+
+    fn finish(env: &SimEnv, shared: &Shared) {
+        let Some(opened) = recover(env, shared) else { return };
+        shared.finish(&opened.engine, opened.client.delete_first_key());
+        if !has_injected_corruption()
+            && !may_lack_space(env)
+            && let Err(error) = opened.check_repair(env, shared)
+        {
+            shared.record_side_error(|| "the repair of a typed map".into(), &error);
+        }
+        opened.shut_down(shared, true);
+    }
+
+    fn survived(state: &mut State<Self>, harness: &Harness) -> Option<Violation> {
+        state.own.survived(harness)
+    }
+
+    fn check_files(harness: &mut Harness, shared: &Shared) {
+        shared.scrub(harness);
+    }
+
+    fn state_hash(state: &State<Self>) -> u64 {
+        state_hash(&state.history)
+    }
+}
+
+impl Database for TypedMap {
+    fn kept(own: &mut DatabaseState) -> &mut DatabaseState {
+        own
+    }
+}
+
+/// Opens the map and checks its contents.
+fn recover(env: &SimEnv, shared: &Shared) -> Option<OpenMap> {
+    let (opening, had_data) = shared.with(|state| (state.counts.recoveries, !state.history.base.is_empty()));
+    let options = shared.plan().workload.options.opened(opening, env.incarnation());
+    let opened = shared.open(env, || OpenMap::open(env, shared, DIR, &options, had_data))?;
+
+    let content = shared.read_all(env, |backward| opened.client.read_all(backward).map(Some));
+    let verify = |content: Content| shared.verify_recovery(content, opened.engine.visible_seq().0, |_, _| Ok(()));
+    if content.is_some_and(verify) {
+        return Some(opened);
+    }
+    opened.shut_down(shared, false);
+    None
+}
+
+struct OpenMap {
+    db: AsyncDb<SimEnv>,
+    engine: Engine<SimEnv>,
+    client: Rc<dyn MapClient>,
+}
+
+impl OpenMap {
+    fn open(env: &SimEnv, shared: &Shared, dir: &str, options: &Options, is_registered: bool) -> Result<OpenMap> {
+        let options = Options { compaction_filter: None, ..options.clone() };
+        let db = block_on(DB::builder(dir).options(options).open_async_in(env.clone()))?;
+        let engine = block_on(db.run(|engine| Ok(engine.clone())))?;
+
+        if is_registered && !has_injected_corruption() {
+            // These types would decode the data, so only the catalog can refuse them.
+            match engine.map(MapDef::<(u16, String, Option<bool>, Vec<u8>, [u16; 1]), Vec<u8>>::new(MAP_NAME)) {
+                Ok(_) => shared.fail("lost-write", "the catalog has forgotten the types of a map".into()),
+                Err(error) if *error.kind() == ErrorKind::InvalidArgument => {}
+                Err(error) => return Err(error),
+            }
+        }
+
+        let client = match MODES.iter().find(|mode| mode.occurs_in(&shared.plan().workload)) {
+            Some(StepMode::JsonMap) => TypedClient::<Json>::open(shared, &db, &engine),
+            Some(StepMode::PostcardMap) => TypedClient::<Postcard>::open(shared, &db, &engine),
+            _ => TypedClient::<Plain>::open(shared, &db, &engine),
+        }?;
+        Ok(OpenMap { db, engine, client })
+    }
+
+    /// Repairs a checkpoint that has lost its `CURRENT` file, which must cost neither entries nor types.
+    fn check_repair(&self, env: &SimEnv, shared: &Shared) -> Result<()> {
+        const COPY: &str = "/typed-copy";
+        let workload = &shared.plan().workload;
+        let options = Options { compaction_filter: None, ..workload.options.options(env.incarnation()) };
+        block_on(self.db.checkpoint(COPY))?;
+        env.disk().remove(&Path::new(COPY).join("CURRENT")).expect("the faults have stopped");
+        let report = repair_in(env, COPY, RepairOptions { dry_run: false, options: options.clone() })?;
+        shared.expect("a repair is needed", report.needed, true);
+        shared.expect("the repair loses entries", report.loses_entries(), false);
+
+        let content = self.client.read_copy(&Engine::open_read_only_in(env.clone(), COPY, options.clone())?)?;
+        if !values_can_vanish(workload) {
+            shared.expect("the repaired map", content, self.client.read_all(false)?);
+        }
+
+        let db = OpenMap::open(env, shared, COPY, &options, true)?.db;
+        shared.expect("keyspaces", block_on(db.keyspaces())?, vec![MAP_NAME.to_owned()]);
+        shared.expect("drop_keyspace", block_on(db.drop_keyspace(MAP_NAME))?, true);
+        shared.expect("find_keyspace", block_on(db.find_keyspace(MAP_NAME))?.is_some(), false);
+        let reused = block_on(db.map(MapDef::<u64, String>::new(MAP_NAME)))?;
+        block_on(reused.put(&1, "text"))?;
+        shared.expect("a recreated map", block_on(reused.last())?, Some((1, "text".to_owned())));
+        shared.expect("its raw entry", block_on(reused.raw().get(1u64.to_be_bytes()))?.as_deref(), Some(&b"text"[..]));
+        shared.expect("approximate_len", block_on(reused.approximate_len())?, 1);
+        shared.expect("approximate_bytes", block_on(reused.approximate_bytes(2u64..))?, 0);
+        block_on(db.close())
+    }
+
+    fn shut_down(self, shared: &Shared, close: bool) {
+        shared.leave_with(self.engine, |_| close.then(|| block_on(self.db.close())));
+    }
+}
