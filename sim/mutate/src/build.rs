@@ -1,4 +1,4 @@
-//! Builds the simulator from the instrumented copy, dropping mutants whose switches do not compile.
+//! Builds the simulator or the tests from the instrumented copy, dropping mutants whose switches do not compile.
 //!
 //! A switch is the runtime check that enables one mutant. It can break the build by hiding from the compiler that a
 //! call never returns or that a branch moves a value. Such a build fails before code generation, and cargo caches the
@@ -6,7 +6,8 @@
 
 use crate::copy::Sources;
 use crate::places::Site;
-use crate::store::{Draw, Mutant, Store};
+use crate::simulator::Simulator;
+use crate::store::{Draw, Mutant, Store, TestBinary};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -15,10 +16,23 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// One line of cargo's JSON output.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct CargoLine {
     message: Option<Diagnostic>,
     executable: Option<PathBuf>,
+    manifest_path: PathBuf,
+    target: serde_json::Value,
+    profile: serde_json::Value,
+}
+
+impl CargoLine {
+    fn into_test_binary(self) -> Option<TestBinary> {
+        let package = self.manifest_path.parent()?.to_owned();
+        let dir = package.file_name()?.to_str()?.replace("copy", "root");
+        let name = format!("{dir}.{}.{}", self.target["kind"][0].as_str()?, self.target["name"].as_str()?);
+        (self.profile["test"] == true).then_some(TestBinary { name, path: self.executable?, package })
+    }
 }
 
 #[derive(Deserialize)]
@@ -49,17 +63,21 @@ impl Diagnostic {
     }
 }
 
-/// Builds the simulator with the mutants in `draw`, and saves the first `draw.count` of them that compile.
+/// Builds the mutants in `draw`, and saves the first `draw.count` of them that compile.
 pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
-    let sources = Sources::read(root, store.dir())?;
+    let mut sources = Sources::read(root, store.dir())?;
+    if !draw.uses_tests {
+        sources.skip_precompiled();
+    }
     store.remove_build(&draw)?;
+    draw.binaries.clear();
 
-    let executable = loop {
+    let mut executables = loop {
         // Save before each attempt, so that an interrupted build resumes with the remaining sites.
         store.save_draw(&draw)?;
         sources.write(&store.copy(), &draw.mutants)?;
         match compile(store, &draw)? {
-            Ok(executable) => break executable,
+            Ok(executables) => break executables,
             Err(errors) => drop_suspects(&mut draw.mutants, &errors)?,
         }
     };
@@ -67,34 +85,57 @@ pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
     // The surplus mutants stay compiled into the binary, but are never enabled.
     draw.mutants.truncate(draw.count);
     draw.count = draw.mutants.len();
-    store.save_draw(&draw)?;
-    store.save_program(&draw, &executable)?;
-    println!("{} mutants of {} places are in {}", draw.count, draw.places, store.program(&draw).display());
+    if draw.uses_tests {
+        draw.binaries = executables.into_iter().filter_map(CargoLine::into_test_binary).collect();
+        draw.binaries.sort_by(|a, b| a.name.cmp(&b.name));
+        store.save_draw(&draw)?;
+    } else {
+        let executable = executables.pop().and_then(|line| line.executable).context("cargo produced no executable")?;
+        if draw.profiles.is_empty() {
+            draw.profiles = Simulator::new(&executable).describe()?.profiles;
+        }
+        store.save_draw(&draw)?;
+        store.save_program(&draw, &executable)?;
+    }
+    println!("{} mutants of {} places are built in {store}", draw.count, draw.places);
     Ok(())
 }
 
-/// Returns the executable's path, or the compiler errors.
-fn compile(store: &Store, draw: &Draw) -> Result<Result<PathBuf, Vec<Diagnostic>>> {
+/// Returns a cargo command that works on the instrumented copy.
+pub fn cargo(store: &Store, subcommand: &str) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["build", "--message-format=json", "--package", &format!("aidb-{}", draw.program_name())]);
     // A target directory from the environment would mix mutants into the user's own builds.
-    cargo.arg("--target-dir").arg(store.dir().join("target"));
+    cargo.arg(subcommand).arg("--target-dir").arg(store.dir().join("target")).current_dir(store.copy());
+    cargo
+}
+
+/// Returns the lines that announce executables, or the compiler errors.
+fn compile(store: &Store, draw: &Draw) -> Result<Result<Vec<CargoLine>, Vec<Diagnostic>>> {
+    let mut cargo = cargo(store, if draw.uses_tests { "test" } else { "build" });
+    if draw.uses_tests {
+        cargo.args(["--no-run", "--workspace"]);
+    } else {
+        cargo.args(["--package", &format!("aidb-{}", draw.program_name())]);
+    }
     if !draw.is_debug {
         cargo.arg("--profile=sim");
     }
-    cargo.current_dir(store.copy()).stderr(Stdio::inherit());
+    cargo.arg("--message-format=json").stderr(Stdio::inherit());
     let output = cargo.output().context("cannot start cargo")?;
 
-    let mut executable = None;
+    let mut executables = Vec::new();
     let mut errors = Vec::new();
     for line in String::from_utf8_lossy(&output.stdout).lines() {
         let line: CargoLine = serde_json::from_str(line).with_context(|| format!("unexpected cargo output: {line}"))?;
-        executable = line.executable.or(executable);
-        errors.extend(line.message.filter(|message| message.level == "error"));
+        if line.executable.is_some() {
+            executables.push(line);
+        } else {
+            errors.extend(line.message.filter(|message| message.level == "error"));
+        }
     }
 
     if output.status.success() {
-        return Ok(Ok(executable.context("cargo produced no executable")?));
+        return Ok(Ok(executables));
     }
     ensure!(!errors.is_empty(), "cargo failed; fix the error and run `cargo mutate build`");
     Ok(Err(errors))

@@ -1,12 +1,12 @@
-//! Evaluates `#[cfg]` attributes for the simulator's build configuration.
+//! Evaluates `#[cfg]` attributes for a default build on Linux.
 
 use syn::punctuated::Punctuated;
 use syn::{Attribute, Expr, ExprLit, Lit, Meta, Token};
 
-/// The `aidb` features enabled by `sim/Cargo.toml` and `sim/node/Cargo.toml`.
-const FEATURES: [&str; 6] = ["cluster", "command", "json", "replicated", "runtime", "zstd"];
+/// The features that a default build lacks.
+const DISABLED_FEATURES: [&str; 3] = ["manuals", "s3", "testing"];
 
-/// Returns whether the simulator compiles code that has these attributes.
+/// Returns whether a default build compiles code that has these attributes.
 pub fn is_compiled(attributes: &[Attribute]) -> bool {
     let mut conditions = attributes.iter().filter(|attribute| attribute.path().is_ident("cfg"));
     conditions.all(|attribute| attribute.parse_args().is_ok_and(|condition| evaluate(&condition)))
@@ -19,7 +19,7 @@ fn evaluate(condition: &Meta) -> bool {
         Meta::NameValue(pair) => {
             let Expr::Lit(ExprLit { lit: Lit::Str(value), .. }) = &pair.value else { return false };
             match name.as_str() {
-                "feature" => FEATURES.contains(&value.value().as_str()),
+                "feature" => !DISABLED_FEATURES.contains(&value.value().as_str()),
                 "target_os" => value.value() == "linux",
                 "target_arch" => value.value() == std::env::consts::ARCH,
                 _ => false,

@@ -43,6 +43,13 @@ impl Sources {
         Ok(Sources(files))
     }
 
+    /// Leaves out the engine's instantiation for the real environment, which a simulator would compile for nothing.
+    pub fn skip_precompiled(&mut self) {
+        for (_, content) in self.0.iter_mut().filter(|(file, _)| file == "src/engine/precompiled.rs") {
+            content.clear();
+        }
+    }
+
     /// Mirrors these files into `copy`, inserting a switch for each of `mutants`.
     pub fn write(&self, copy: &Path, mutants: &[Mutant]) -> Result<()> {
         let mut written = BTreeSet::new();
@@ -70,7 +77,7 @@ impl Sources {
     }
 }
 
-fn write_if_changed(path: &Path, content: &[u8]) -> Result<()> {
+pub fn write_if_changed(path: &Path, content: &[u8]) -> Result<()> {
     if fs::read(path).is_ok_and(|existing| existing == content) {
         return Ok(());
     }
@@ -90,11 +97,13 @@ enum Side {
 fn with_switches(source: &[u8], mutants: &[&Mutant]) -> Vec<u8> {
     let mut insertions = Vec::new();
     for Mutant { number, place } in mutants {
-        let is_on = format!("crate::mutant::is_on({number})");
+        let library = if place.file.starts_with("src/bin/") { "aidb" } else { "crate" };
+        let is_on = format!("{library}::mutant::is_on({number})");
         let (before, after) = match place.change {
             Change::NeverTrue => ("(".to_owned(), format!(") && !{is_on}")),
             Change::AlwaysTrue => ("(".to_owned(), format!(") || {is_on}")),
             Change::NeverMatches => (String::new(), format!(" && !{is_on}")),
+            Change::Probe => (String::new(), format!(" crate::mutant::enter({number});")),
             Change::CallLeftOut => (format!("if !{is_on} {{ "), " }".to_owned()),
         };
         insertions.push((place.bytes.start, Side::Start, before));

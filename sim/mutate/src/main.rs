@@ -1,32 +1,39 @@
-//! `cargo mutate`: mutation testing, which measures the fraction of random code changes that the simulator detects.
+//! `cargo mutate` and `cargo search`, which both drive an instrumented build of a copy of the repository.
 //!
 //! `draw` samples mutation sites, guards each mutation with a runtime switch in a copy of the repository, and builds
-//! one simulator that contains them all. `run` starts with a survey: a baseline pass that records which seeds reach
-//! each site. It then reruns those seeds with one mutant enabled at a time.
+//! one simulator that contains them all. `run` starts with a survey: a baseline pass that records which cases reach
+//! each site. It then reruns those cases with one mutant enabled at a time.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `places.rs`, `cfg.rs` | finding mutation sites in the code that the simulator compiles |
+//! | `places.rs`, `cfg.rs` | finding mutation sites and functions |
 //! | `copy.rs`, `switches.rs` | the instrumented copy, and the runtime support that is added to it |
 //! | `build.rs` | the build, which drops sites that do not compile |
 //! | `simulator.rs` | a simulator child process, with time and memory limits |
-//! | `trials.rs` | the survey, and testing each mutant |
+//! | `trials.rs`, `suite.rs`, `hits.rs` | surveying and testing mutants, with the simulator or the test suite |
+//! | `recipe.rs` | mutating cases |
+//! | `coverage.rs`, `search/` | the coverage-guided search |
 //! | `store.rs`, `report.rs` | storing and printing the results |
 //!
-//! **Limits:** Linux only, because CPU time is read from `/proc`.
+//! **Limits:** Linux only, because processes are monitored through `/proc`.
 
 mod build;
 mod cfg;
 mod copy;
+mod coverage;
+mod hits;
 mod places;
+mod recipe;
 mod report;
+mod search;
 mod simulator;
 mod store;
+mod suite;
 mod trials;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -39,7 +46,7 @@ use store::{Draw, Mutant, PROFILES, Store, Verdict};
 #[derive(Parser)]
 #[command(bin_name = "cargo mutate")]
 struct Cli {
-    /// Directory for the instrumented source, build output and results [default: target/mutation]
+    /// Directory for the instrumented source, build output and results [default: target/mutation or target/search]
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -54,8 +61,22 @@ enum Command {
     Build,
     /// Try the mutants that have no verdict yet, and print the report; repeat it to resume
     Run(RunOptions),
-    /// Print the kill rate per module, the survivors, and the sites that no seed reaches
+    /// Print the kill rate per module, the survivors, and the sites that no case reaches
     Report,
+    /// Search for violations, guided by coverage, and list the functions that remain unreached
+    ///
+    /// Continues from the stored corpus. Ctrl-C stops the search and prints its report. See docs/testing/search.md.
+    #[command(hide = true)]
+    Search(search::SearchOptions),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Scope {
+    All,
+    /// log, lsm, aof, typed, async_db, raft and cluster
+    Core,
+    /// Everything outside the core
+    Rest,
 }
 
 #[derive(Args)]
@@ -66,8 +87,14 @@ struct DrawOptions {
     /// The number of mutants
     #[arg(long, default_value = "300")]
     count: NonZeroUsize,
-    /// Simulator profiles to run
-    #[arg(long, value_name = "NAME", value_delimiter = ',', default_values = PROFILES)]
+    /// The code to mutate
+    #[arg(long, value_enum, default_value = "all")]
+    scope: Scope,
+    /// Test the mutants with the test suite instead of the simulator, in a debug build
+    #[arg(long, conflicts_with = "profile")]
+    tests: bool,
+    /// Simulator profiles to run [default: all]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(PROFILES))]
     profile: Vec<String>,
     /// Mutate only files with these path prefixes, such as src/cluster/raft,src/engine/log [default: all]
@@ -88,27 +115,44 @@ struct RunOptions {
     /// Rerun all mutants that have not been killed
     #[arg(long, conflicts_with = "numbers")]
     survivors: bool,
-    /// CPU seconds for each mutant
+    /// CPU seconds for each mutant; with a higher value, survivors continue where they stopped
     #[arg(long, value_parser = seconds, default_value = "4")]
     seconds: Duration,
-    /// CPU seconds per profile for the baseline coverage survey, which runs once per build
-    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "40")]
+    /// Minimum CPU seconds per profile for the survey, which adds fresh seeds if the corpus takes less
+    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "10")]
     survey: Duration,
+    /// Survey the recipes in this file [default: the committed corpus]
+    #[arg(long, value_name = "FILE")]
+    corpus: Option<PathBuf>,
+    /// After `draw --tests`: do not survey tests whose binary or name contains one of these
+    #[arg(long, value_name = "TEXT", value_delimiter = ',')]
+    skip: Vec<String>,
+    /// After `draw --tests`: also survey ignored tests whose binary or name contains one of these
+    #[arg(long, value_name = "TEXT", value_delimiter = ',')]
+    ignored: Vec<String>,
     /// Number of parallel runs [default: one per core]
     #[arg(long, short)]
     jobs: Option<NonZeroUsize>,
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    match text.parse() {
+    let units = [("s", 1.0), ("m", 60.0), ("h", 3600.0)];
+    let with_unit = units.iter().find_map(|(suffix, unit)| Some((text.strip_suffix(suffix)?, *unit)));
+    let (number, unit) = with_unit.unwrap_or((text, 1.0));
+    match number.parse().map(|number: f64| number * unit) {
         Ok(seconds) if (0.01..=1e6).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
-        _ => Err("write a number of seconds from 0.01 to 1000000, such as 4 or 0.5".to_owned()),
+        _ => Err("write a number of seconds from 0.01 to 1000000, such as 4 or 0.5, or a time such as 10m".to_owned()),
     }
+}
+
+fn jobs(requested: Option<NonZeroUsize>) -> usize {
+    requested.or_else(|| std::thread::available_parallelism().ok()).map_or(1, usize::from)
 }
 
 fn main() -> ExitCode {
     match execute(Cli::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             eprintln!("error: {error:#}");
             ExitCode::from(2)
@@ -116,27 +160,31 @@ fn main() -> ExitCode {
     }
 }
 
-fn execute(cli: Cli) -> Result<()> {
-    ensure!(cfg!(target_os = "linux"), "mutation needs Linux, where it reads CPU times from /proc");
+/// Returns false if a search found a violation.
+fn execute(cli: Cli) -> Result<bool> {
+    ensure!(cfg!(target_os = "linux"), "this command needs Linux, where it monitors processes through /proc");
     let root = copy::repository_root()?;
-    let store = Store::open(&cli.dir.unwrap_or_else(|| root.join("target/mutation")))?;
+    let default_dir = if matches!(cli.command, Command::Search(_)) { "target/search" } else { "target/mutation" };
+    let store = Store::open(&cli.dir.unwrap_or_else(|| root.join(default_dir)))?;
 
     match cli.command {
         Command::Draw(options) => {
             let _lock = store.lock()?;
-            draw(&root, &store, options)
+            draw(&root, &store, options)?;
         }
         Command::Build => {
             let _lock = store.lock()?;
-            rebuild(&root, &store)
+            rebuild(&root, &store)?;
         }
         Command::Run(options) => {
             let _lock = store.lock()?;
-            run(&store, &options)?;
-            report::print(&store)
+            run(&root, &store, &options)?;
+            report::print(&store)?;
         }
-        Command::Report => report::print(&store),
+        Command::Report => report::print(&store)?,
+        Command::Search(options) => return search::execute(&root, &store, options),
     }
+    Ok(true)
 }
 
 fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
@@ -148,11 +196,21 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
         seed: options.seed,
         count: options.count.get(),
         profiles: PROFILES.map(str::to_owned).into_iter().filter(|name| options.profile.contains(name)).collect(),
-        is_debug: options.debug,
+        uses_tests: options.tests,
+        binaries: Vec::new(),
+        is_debug: options.debug || options.tests,
         places: 0,
         mutants: Vec::new(),
     };
-    let mut places = places::find_sites(root, draw.has_server())?;
+    let mut places = places::find_sites(root)?;
+    places.retain(|place| match place.module() {
+        "bin" => draw.uses_tests,
+        "server" => draw.has_server(),
+        _ => true,
+    });
+    if options.scope != Scope::All {
+        places.retain(|place| places::is_core(&place.file) == (options.scope == Scope::Core));
+    }
     if !options.only.is_empty() {
         places.retain(|place| options.only.iter().any(|path| place.file.starts_with(path)));
     }
@@ -172,7 +230,7 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
 /// Rebuilds the saved mutants at their current source locations.
 fn rebuild(root: &Path, store: &Store) -> Result<()> {
     let mut draw = store.draw()?;
-    let places = places::find_sites(root, draw.has_server())?;
+    let places = places::find_sites(root)?;
 
     for Mutant { number, place } in std::mem::take(&mut draw.mutants) {
         match places.iter().find(|current| current.is_same_as(&place)) {
@@ -183,9 +241,10 @@ fn rebuild(root: &Path, store: &Store) -> Result<()> {
     build::build(root, store, draw)
 }
 
-fn run(store: &Store, options: &RunOptions) -> Result<()> {
+fn run(root: &Path, store: &Store, options: &RunOptions) -> Result<()> {
     let draw = store.draw()?;
-    ensure!(store.program(&draw).exists(), "the build of this draw is incomplete; run `cargo mutate build`");
+    let is_built = if draw.uses_tests { !draw.binaries.is_empty() } else { store.program(&draw).exists() };
+    ensure!(is_built, "the build of this draw is incomplete; run `cargo mutate build`");
     for number in &options.numbers {
         let mutant = draw.mutants.iter().find(|mutant| mutant.number == *number);
         mutant.with_context(|| format!("there is no mutant {number}; `cargo mutate report` lists the survivors"))?;
@@ -193,21 +252,33 @@ fn run(store: &Store, options: &RunOptions) -> Result<()> {
 
     let mut pending = Vec::new();
     for mutant in &draw.mutants {
-        let should_run = match store.verdict(mutant.number)? {
+        let verdict = store.verdict(mutant.number)?;
+        let should_run = match verdict {
             _ if !options.numbers.is_empty() => options.numbers.contains(&mutant.number),
             None => true,
             Some(Verdict::Killed { .. }) => false,
-            Some(_) => options.survivors,
+            Some(Verdict::Survived { cost, .. }) => options.survivors || cost < options.seconds,
+            Some(Verdict::NotReached) => options.survivors,
         };
         if should_run {
-            pending.push(mutant);
+            let starts_over = options.survivors || !options.numbers.is_empty();
+            pending.push((mutant, if starts_over { None } else { verdict }));
         }
     }
 
-    let jobs = options.jobs.or_else(|| std::thread::available_parallelism().ok()).map_or(1, usize::from);
-    let surveys = trials::survey_all(store, &draw, options.survey, jobs)?;
-    trials::in_parallel(&pending, jobs, |mutant| {
-        let verdict = trials::try_mutant(store, &draw, &surveys, mutant.number, options.seconds)?;
+    let jobs = jobs(options.jobs);
+    let surveys = if draw.uses_tests {
+        suite::survey_all(store, &draw, options)?
+    } else {
+        let corpus = recipe::read(&options.corpus.clone().unwrap_or_else(|| root.join(recipe::COMMITTED)))?;
+        trials::survey_all(store, &draw, &corpus, options.survey, jobs)?
+    };
+    trials::in_parallel(&pending, jobs, |(mutant, earlier)| {
+        let verdict = if draw.uses_tests {
+            suite::try_mutant(&draw, &surveys, mutant, options.seconds, earlier.clone())?
+        } else {
+            trials::try_mutant(store, &draw, &surveys, mutant.number, options.seconds, earlier.clone())?
+        };
         store.save_verdict(mutant.number, &verdict)?;
         println!("{:>4} {}:{}: {verdict}", mutant.number, mutant.place.file, mutant.place.lines.start());
         Ok(())

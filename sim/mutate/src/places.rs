@@ -1,6 +1,6 @@
-//! Finds mutation sites: `if` conditions, match guards and call statements.
+//! Finds mutation sites: `if` conditions, match guards and call statements. Also finds the functions to probe.
 //!
-//! The search follows `mod` items from the crate roots. It skips code that the simulator replaces or does not compile,
+//! The search follows `mod` items from the crate roots. It skips code that the simulator replaces, non-default features,
 //! code that runs at compile time, and the hooks that report to the simulator. Macro arguments are not parsed, so there
 //! are no sites inside `planted!`, assertions, log statements or `select!`.
 
@@ -18,9 +18,22 @@ use syn::{BinOp, Block, Expr, Ident, Pat, Signature, Stmt};
 /// The directories of the crates below `aidb`.
 const CRATES: [&str; 3] = ["src/cluster", "src/command", "src/engine"];
 
+/// The modules that the simulator is mainly responsible for.
+const CORE: [&str; 7] = [
+    "src/engine/log",
+    "src/engine/lsm",
+    "src/engine/aof",
+    "src/engine/typed",
+    "src/engine/async_db",
+    "src/cluster/raft",
+    "src/cluster/cluster",
+];
+
 /// Modules that are not mutated: OS wrappers, which the simulator replaces, and support code for builds, tests and
 /// checkers.
-const SKIPPED_MODULES: [&str; 13] = [
+const SKIPPED_MODULES: [&str; 15] = [
+    "src/bin/aidb/commit",
+    "src/engine/base/test_scale",
     "src/command/command/db/batch/observed",
     "src/engine/env/condvar",
     "src/engine/env/disks",
@@ -63,6 +76,8 @@ pub enum Change {
     /// Forces a `let` condition to be false. It cannot be forced to be true, because it binds variables.
     NeverMatches,
     CallLeftOut,
+    /// Only records that a function was entered.
+    Probe,
 }
 
 /// A source location and a mutation that can be applied there.
@@ -107,6 +122,7 @@ impl fmt::Display for Site {
             Change::NeverTrue | Change::NeverMatches => "never true",
             Change::AlwaysTrue => "always true",
             Change::CallLeftOut => "left out",
+            Change::Probe => "probed",
         };
         let excerpt: String = self.code.chars().take(EXCERPT_CHARS_MAX).collect();
         let ellipsis = if excerpt.len() < self.code.len() { " .." } else { "" };
@@ -114,21 +130,34 @@ impl fmt::Display for Site {
     }
 }
 
-/// Returns the library's mutation sites, plus the server's if `has_server` is set, in a fixed order.
-pub fn find_sites(root: &Path, has_server: bool) -> Result<Vec<Site>> {
-    // Each entry is a file to scan and the directory that holds its submodules.
-    let mut files = Vec::from_iter(CRATES.iter().chain(&["src"]).map(|&dir| (format!("{dir}/lib.rs"), dir.to_owned())));
-    files.retain(|(file, _)| root.join(file).exists());
-    if has_server {
-        // The server is compiled by `sim-node` rather than through a library feature, so add it as a separate root.
-        files.push(("src/server/mod.rs".to_owned(), "src/server".to_owned()));
-    }
+pub fn is_core(path: &str) -> bool {
+    CORE.iter().any(|module| Path::new(path).starts_with(module))
+}
 
-    let mut places = Vec::new();
+/// Returns the mutation sites of the libraries, the server and the binaries, in a fixed order.
+pub fn find_sites(root: &Path) -> Result<Vec<Site>> {
+    let libraries = CRATES.iter().chain(&["src"]).map(|dir| (*dir, "lib.rs"));
+    let binaries = ["src/bin/aidb", "src/bin/aikv"].map(|dir| (dir, "main.rs"));
+    Ok(scan_modules(root, libraries.chain(binaries))?.places)
+}
+
+/// Returns a probe site for each function in the core, except for `const fn`.
+pub fn find_core_functions(root: &Path) -> Result<Vec<Site>> {
+    Ok(scan_modules(root, CORE.into_iter().map(|dir| (dir, "mod.rs")))?.functions)
+}
+
+/// Scans the modules with the given directories and file names, and their submodules.
+fn scan_modules(root: &Path, modules: impl Iterator<Item = (&'static str, &'static str)>) -> Result<FileScan> {
+    // Each entry is a file to scan and the directory that holds its submodules.
+    let mut files = Vec::from_iter(modules.map(|(dir, name)| (format!("{dir}/{name}"), dir.to_owned())));
+    files.retain(|(file, _)| root.join(file).exists());
+
+    let mut all = FileScan::default();
     while let Some((file, dir)) = files.pop() {
         let source = std::fs::read_to_string(root.join(&file)).with_context(|| format!("cannot read {file}"))?;
         let found = scan_file(&file, &source)?;
-        places.extend(found.places);
+        all.places.extend(found.places);
+        all.functions.extend(found.functions);
 
         for name in found.modules {
             let module = format!("{dir}/{name}");
@@ -140,13 +169,14 @@ pub fn find_sites(root: &Path, has_server: bool) -> Result<Vec<Site>> {
             files.push((file, module));
         }
     }
-    Ok(places)
+    Ok(all)
 }
 
 /// The mutation sites and submodules found in one file.
 #[derive(Default)]
 pub struct FileScan {
     pub places: Vec<Site>,
+    functions: Vec<Site>,
     /// Out-of-line submodules, as paths relative to this file's module directory.
     modules: Vec<String>,
 }
@@ -194,8 +224,9 @@ impl SiteVisitor<'_> {
             code: words.join(" "),
             twins_before: 0,
         };
-        site.twins_before = self.found.places.iter().filter(|earlier| earlier.has_same_mutation(&site)).count();
-        self.found.places.push(site);
+        let sites = if change == Change::Probe { &mut self.found.functions } else { &mut self.found.places };
+        site.twins_before = sites.iter().filter(|earlier| earlier.has_same_mutation(&site)).count();
+        sites.push(site);
     }
 
     fn add_condition(&mut self, condition: &Expr) {
@@ -225,7 +256,10 @@ impl SiteVisitor<'_> {
 
         let lines = signature.ident.span().start().line..=body.brace_token.span.close().end().line;
         let scope = Scope { name, lines, is_const: signature.constness.is_some() };
-        self.with_scope(Some(scope), |visitor| visitor.visit_block(body));
+        self.with_scope(Some(scope), |visitor| {
+            visitor.add(body.brace_token.span.open(), Change::Probe);
+            visitor.visit_block(body);
+        });
     }
 
     /// Visits a `const` or `static` initializer. Only the closures inside it can contain sites.
@@ -425,6 +459,14 @@ mod tests {
     }
 
     #[test]
+    fn finds_functions_in_every_core_module() {
+        let functions = find_core_functions(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")).unwrap();
+        for module in CORE {
+            assert!(functions.iter().any(|site| site.file.starts_with(module)), "{module}");
+        }
+    }
+
+    #[test]
     fn finds_sites_in_const_closures() {
         assert_eq!(describe_sites("const ALL: [F; 1] = [|| { a(); }];"), ["a.rs:1 in ALL, left out: a();"]);
     }
@@ -441,12 +483,12 @@ mod tests {
     #[test]
     fn finds_sites_in_every_layer_but_not_in_tests() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let places = find_sites(&root, true).unwrap();
+        let places = find_sites(&root).unwrap();
 
-        for module in ["log", "lsm", "raft", "command", "replicated", "server"] {
+        for module in ["log", "lsm", "raft", "command", "replicated", "server", "bin"] {
             assert!(places.iter().any(|site| site.module() == module), "{module}");
         }
-        let is_excluded = |file: &str| ["tests", "test_", "src/bin", "/s3/"].iter().any(|part| file.contains(part));
+        let is_excluded = |file: &str| ["tests", "test_", "/s3/"].iter().any(|part| file.contains(part));
         assert_eq!(places.iter().map(|site| &site.file).find(|file| is_excluded(file)), None);
     }
 }

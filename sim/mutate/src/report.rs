@@ -82,12 +82,12 @@ fn print_cpu_time(store: &Store, draw: &Draw, verdicts: &[(&Mutant, Verdict)]) -
     let build = if draw.is_debug { "a debug build" } else { "an optimised build" };
     println!("\nseed {}: {} mutants of {} places, in {build}", draw.seed, draw.count, draw.places);
 
-    for profile in &draw.profiles {
-        let Some(survey) = store.survey(profile)? else { continue };
+    for name in draw.profiles.iter().chain(draw.binaries.iter().map(|binary| &binary.name)) {
+        let Some(survey) = store.survey(name)? else { continue };
         let seconds = survey.cost.as_secs_f64();
-        println!("survey of {profile}: {} seeds in {seconds:.0} processor seconds", survey.passed.len());
-        for (seed, reason) in &survey.failed {
-            println!("  left out, since it fails without a mutant: {profile} {seed}: {reason}");
+        println!("survey of {name}: {} cases in {seconds:.0} CPU seconds", survey.passed.len());
+        for (case, reason) in &survey.failed {
+            println!("  left out, since it fails without a mutant: {case}: {reason}");
         }
     }
 
@@ -96,7 +96,7 @@ fn print_cpu_time(store: &Store, draw: &Draw, verdicts: &[(&Mutant, Verdict)]) -
         Verdict::NotReached => Duration::ZERO,
     };
     let cost: Duration = verdicts.iter().map(|(_, verdict)| cost_of(verdict)).sum();
-    println!("trials: {:.0} processor seconds", cost.as_secs_f64());
+    println!("trials: {:.0} CPU seconds", cost.as_secs_f64());
     if verdicts.len() < draw.count {
         println!("{} mutants have no verdict yet; `cargo mutate run` resumes", draw.count - verdicts.len());
     }

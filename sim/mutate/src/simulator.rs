@@ -1,14 +1,17 @@
-//! Runs seeds in a `sim trials` child process, with time and memory limits.
+//! Runs recipes in a `sim trials` child process, with time and memory limits.
 //!
 //! Time limits are measured in CPU time, so that machine load does not affect verdicts.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 /// How often to check a run against its limits.
@@ -17,26 +20,102 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_POLLS_MAX: u32 = 3000;
 /// The memory limit, which keeps a mutant that allocates forever from exhausting the machine.
 const RESIDENT_KIB_MAX: u64 = 3 << 20;
-/// The unit of CPU times in `/proc`.
-const TICK: Duration = Duration::from_millis(10);
+/// The CPU time after which any run counts as hung.
+pub const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 /// SIGHUP, SIGINT and SIGTERM, which come from the user and not from a mutant.
 const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
-/// Maximum length of the violation text in a verdict.
-const REASON_CHARS_MAX: usize = 160;
+/// The simulator's exit code for an invalid request.
+const USAGE_ERROR: i32 = 2;
 
-/// How a run ended.
-pub enum RunOutcome {
-    Passed {
-        hash: String,
-    },
-    /// The run hit a violation, crashed or hung. The process must not be reused.
-    Failed {
-        why: String,
-    },
+/// Makes every run end with an error once it is set.
+pub static STOPPED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+
+/// What a simulator binary contains.
+#[derive(Serialize, Deserialize)]
+pub struct Description {
+    /// The profiles that together cover everything.
+    pub profiles: Vec<String>,
+    /// Pairs of a planted bug and a profile that can find it, with the cheaper profiles first.
+    pub bugs: Vec<(String, String)>,
+    /// The checker rules that a long search must apply.
+    pub rules: Vec<String>,
+    /// Each instrumented function's relative address and number of edges.
+    pub functions: Vec<(i64, usize)>,
 }
 
-/// A running `sim trials` child process.
+/// What a run reveals about its case.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Details {
+    /// The number of disk operations at which a fault may be added.
+    pub ios: u64,
+    /// The number of switch points at which a thread may be delayed.
+    pub switch_points: u64,
+    /// The disk operations at which faults were injected.
+    pub fault_ios: Vec<u64>,
+    /// The checker rules that were applied.
+    #[serde(skip_serializing)]
+    pub rules: Vec<String>,
+    #[serde(skip_serializing)]
+    signature: Option<String>,
+}
+
+/// How a request ended.
+pub enum RunOutcome {
+    /// For a recipe, the result is the run's event hash.
+    Passed { result: String, details: Details },
+    /// The run hit a violation, crashed or hung. Only a violation has a signature.
+    Failed { why: String, signature: Option<String> },
+}
+
+/// A `sim trials` child process, which starts on demand and is replaced after each failure.
 pub struct Simulator {
+    command: Command,
+    process: Option<Process>,
+}
+
+impl Simulator {
+    pub fn new(program: &Path) -> Simulator {
+        let mut command = Command::new(program);
+        command.args(["trials", "--details"]).env_remove("AIDB_MUTANT").env_remove("AIDB_MUTANT_HITS");
+        command.env("RUST_BACKTRACE", "0").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        Simulator { command, process: None }
+    }
+
+    pub fn arg(mut self, argument: impl AsRef<OsStr>) -> Simulator {
+        self.command.arg(argument);
+        self
+    }
+
+    pub fn env(mut self, variable: &str, value: impl AsRef<OsStr>) -> Simulator {
+        self.command.env(variable, value);
+        self
+    }
+
+    pub fn describe(&mut self) -> Result<Description> {
+        match self.run("describe", RUN_TIMEOUT)?.0 {
+            RunOutcome::Passed { result, .. } => Ok(serde_json::from_str(&result)?),
+            RunOutcome::Failed { why, .. } => bail!("the simulator {why}"),
+        }
+    }
+
+    /// Runs a request for at most `limit`. Returns the outcome and the CPU time used.
+    pub fn run(&mut self, request: &str, limit: Duration) -> Result<(RunOutcome, Duration)> {
+        let mut process = self.process.take().map_or_else(|| Process::start(&mut self.command), Ok)?;
+        let before = process.cpu_time;
+        // Ignore write errors, because a dead child is detected by EOF on its stdout.
+        let _ = process.requests.write_all(format!("{request}\n").as_bytes());
+        let outcome = process.wait_for_outcome(before + limit).with_context(|| format!("cannot run '{request}'"))?;
+
+        let cost = process.cpu_time - before;
+        if matches!(outcome, RunOutcome::Passed { .. }) {
+            self.process = Some(process);
+        }
+        Ok((outcome, cost))
+    }
+}
+
+struct Process {
     child: Child,
     requests: ChildStdin,
     responses: Receiver<String>,
@@ -44,59 +123,49 @@ pub struct Simulator {
     cpu_time: Duration,
 }
 
-impl Simulator {
-    /// Starts `program` with one of the environment variables that `switches.rs` reads.
-    pub fn start(program: &Path, variable: &str, value: impl AsRef<OsStr>) -> Result<Simulator> {
-        let mut command = Command::new(program);
-        command.arg("trials").env_remove("AIDB_MUTANT").env_remove("AIDB_MUTANT_HITS").env(variable, value);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
-
+impl Process {
+    fn start(command: &mut Command) -> Result<Process> {
+        let mut child = command.spawn().with_context(|| format!("cannot start {}", command.get_program().display()))?;
         let requests = child.stdin.take().expect("piped");
         let output = BufReader::new(child.stdout.take().expect("piped"));
+
         let (sender, responses) = channel();
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
                 let _ = sender.send(line);
             }
         });
-        Ok(Simulator { child, requests, responses, cpu_time: Duration::ZERO })
-    }
-
-    /// Runs a seed for at most `limit`. Returns the outcome and the CPU time used.
-    pub fn run(&mut self, profile: &str, seed: u64, limit: Duration) -> Result<(RunOutcome, Duration)> {
-        let before = self.cpu_time;
-        // Ignore write errors, because a dead child is detected by EOF on its stdout.
-        let _ = self.requests.write_all(format!("{profile} {seed}\n").as_bytes());
-        let outcome = self.wait_for_outcome(before + limit)?;
-        Ok((outcome, self.cpu_time - before))
+        Ok(Process { child, requests, responses, cpu_time: Duration::ZERO })
     }
 
     fn wait_for_outcome(&mut self, cpu_time_max: Duration) -> Result<RunOutcome> {
-        let failed = |why: &str| Ok(RunOutcome::Failed { why: why.chars().take(REASON_CHARS_MAX).collect() });
+        let failed = |why: &str, signature| Ok(RunOutcome::Failed { why: why.to_owned(), signature });
+        let mut details = Details::default();
         let mut idle_polls = 0;
         loop {
             let response = self.responses.recv_timeout(POLL_INTERVAL);
-            let cpu_time = self.read_cpu_time()?;
+            ensure!(!STOPPED.load(Ordering::Relaxed), "interrupted");
+            let cpu_time = self.read_cpu_time().unwrap_or(self.cpu_time);
             idle_polls = if cpu_time == self.cpu_time { idle_polls + 1 } else { 0 };
             self.cpu_time = cpu_time;
 
             match response {
                 Ok(line) => match line.split_once(' ') {
-                    Some(("passed", hash)) => return Ok(RunOutcome::Passed { hash: hash.to_owned() }),
-                    Some(("failed", why)) => return failed(why),
+                    Some(("details", json)) => details = serde_json::from_str(json)?,
+                    Some(("passed", result)) => return Ok(RunOutcome::Passed { result: result.to_owned(), details }),
+                    Some(("failed", why)) => return failed(why, details.signature),
                     // Any other line was printed by the code under test.
                     _ => {}
                 },
-                Err(RecvTimeoutError::Disconnected) => return failed(&self.describe_death()?),
+                Err(RecvTimeoutError::Disconnected) => return failed(&self.describe_death()?, None),
                 Err(RecvTimeoutError::Timeout) => {}
             }
 
             if cpu_time > cpu_time_max || idle_polls > IDLE_POLLS_MAX {
-                return failed("hangs");
+                return failed("hangs", None);
             }
-            if self.read_resident_kib()? > RESIDENT_KIB_MAX {
-                return failed("exhausts the memory");
+            if exceeds_memory_limit(&std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?) {
+                return failed("exhausts the memory", None);
             }
         }
     }
@@ -104,35 +173,43 @@ impl Simulator {
     fn describe_death(&mut self) -> Result<String> {
         let status = self.child.wait().context("cannot wait for the simulator")?;
         if status.signal().is_some_and(|signal| STOP_SIGNALS.contains(&signal)) {
-            bail!("the simulator was stopped ({status}); `cargo mutate run` resumes");
+            // Ctrl-C also signals this process, whose handler may not have run yet.
+            std::thread::sleep(POLL_INTERVAL);
+            bail!("the simulator was stopped ({status}); repeat the command to resume");
         }
+        ensure!(status.code() != Some(USAGE_ERROR), "the simulator rejects it; pass it to `sim trace` to see why");
         Ok(format!("crashes ({status})"))
     }
 
-    fn read_proc(&self, name: &str) -> Result<String> {
-        let path = format!("/proc/{}/{name}", self.child.id());
-        std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
-    }
-
-    fn read_cpu_time(&self) -> Result<Duration> {
-        let stat = self.read_proc("stat")?;
-        // `utime` and `stime` are the 12th and 13th fields after the process name, which may itself contain spaces.
-        let (_, fields) = stat.rsplit_once(") ").context("/proc/PID/stat has no name")?;
-        let ticks: Result<u32, _> = fields.split(' ').skip(11).take(2).map(str::parse::<u32>).sum();
-        Ok(TICK * ticks.context("/proc/PID/stat has no times")?)
-    }
-
-    /// Returns the child's resident set size, or 0 if it has exited.
-    fn read_resident_kib(&self) -> Result<u64> {
-        let status = self.read_proc("status")?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        Ok(line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0))
+    /// May return `None` once the child has exited.
+    fn read_cpu_time(&self) -> Option<Duration> {
+        let mut clock = 0;
+        // SAFETY: the pointer is valid for the call.
+        let error = unsafe { libc::clock_getcpuclockid(self.child.id().cast_signed(), &mut clock) };
+        if error == 0 { read_clock(clock) } else { None }
     }
 }
 
-impl Drop for Simulator {
+impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Returns whether the process with this `/proc/PID/status` uses too much memory.
+pub fn exceeds_memory_limit(status: &str) -> bool {
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    line.and_then(|line| line.split_whitespace().next()?.parse().ok()) > Some(RESIDENT_KIB_MAX)
+}
+
+pub fn thread_cpu_time() -> Duration {
+    read_clock(libc::CLOCK_THREAD_CPUTIME_ID).expect("every thread has a CPU clock")
+}
+
+fn read_clock(clock: libc::clockid_t) -> Option<Duration> {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the pointer is valid for the call.
+    let error = unsafe { libc::clock_gettime(clock, &mut time) };
+    (error == 0).then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }

@@ -5,10 +5,12 @@
 //! | `draw.json` | the sampling options and the sampled mutants |
 //! | `copy`, `target` | the instrumented repository and its build output |
 //! | `sim-node` or `sim` | the simulator binary, once the build has finished |
-//! | `surveys/PROFILE.json` | a profile's seeds, and the mutants that each reaches |
+//! | `surveys/NAME.json` | a profile's cases or a binary's tests, and the mutants that each reaches |
 //! | `verdicts/NUMBER.json` | a mutant's latest verdict |
+//! | `build.json`, `journal.jsonl`, `planted` | the build, corpus and measurements of `cargo search` |
 
 use crate::places::Site;
+use crate::simulator::Details;
 use anyhow::{Context, Result, ensure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -19,7 +21,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 /// The profile names, as accepted by `sim sweep`.
-pub const PROFILES: [&str; 8] = ["engine", "aof", "txn", "cluster", "replicated", "redis", "replica", "node"];
+pub const PROFILES: [&str; 9] = ["engine", "aof", "txn", "cluster", "replicated", "raft", "redis", "replica", "node"];
 const SERVER_PROFILES: [&str; 3] = ["redis", "replica", "node"];
 /// The file that marks a directory as a results directory. The running command holds a lock on it.
 const LOCK: &str = "mutation.lock";
@@ -30,7 +32,11 @@ pub struct Draw {
     /// The number of mutants to test. Until the first build finishes, `mutants` also contains replacements for those
     /// that fail to compile.
     pub count: usize,
+    /// The simulator profiles. If empty, the build selects all of them.
     pub profiles: Vec<String>,
+    /// Whether the test suite is used instead of the simulator, and its binaries once they are built.
+    pub uses_tests: bool,
+    pub binaries: Vec<TestBinary>,
     pub is_debug: bool,
     /// The total number of sites that the mutants were sampled from.
     pub places: usize,
@@ -39,7 +45,7 @@ pub struct Draw {
 
 impl Draw {
     pub fn has_server(&self) -> bool {
-        self.profiles.iter().any(|profile| SERVER_PROFILES.contains(&profile.as_str()))
+        self.profiles.is_empty() || self.profiles.iter().any(|profile| SERVER_PROFILES.contains(&profile.as_str()))
     }
 
     pub fn program_name(&self) -> &'static str {
@@ -53,51 +59,87 @@ pub struct Mutant {
     pub place: Site,
 }
 
-/// A profile's baseline runs, with no mutant enabled.
+#[derive(Serialize, Deserialize)]
+pub struct TestBinary {
+    /// The package directory and the target, such as `sim.test.it`.
+    pub name: String,
+    pub path: PathBuf,
+    pub package: PathBuf,
+}
+
+/// The baseline runs of a profile or test binary, with no mutant enabled.
 #[derive(Serialize, Deserialize)]
 pub struct Survey {
-    pub profile: String,
-    pub passed: Vec<SurveyedSeed>,
-    /// The seeds that fail without a mutant, and why. They are not used to test mutants.
-    pub failed: Vec<(u64, String)>,
+    pub name: String,
+    pub passed: Vec<SurveyedCase>,
+    /// The cases that fail without a mutant, and why. They are not used to test mutants.
+    pub failed: Vec<(String, String)>,
     pub cost: Duration,
 }
 
-#[derive(Serialize, Deserialize)]
-pub struct SurveyedSeed {
-    pub seed: u64,
-    /// The run's event hash.
+impl Survey {
+    pub fn new(name: &str) -> Survey {
+        Survey { name: name.to_owned(), passed: Vec::new(), failed: Vec::new(), cost: Duration::ZERO }
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.passed.iter().any(|case| case.name == name) || self.failed.iter().any(|(failed, _)| failed == name)
+    }
+
+    pub fn reaching(&self, mutant: usize) -> impl Iterator<Item = &SurveyedCase> {
+        self.passed.iter().filter(move |case| case.reached.binary_search(&mutant).is_ok())
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SurveyedCase {
+    /// A recipe, or the name of a test.
+    pub name: String,
+    /// The event hash of a simulator run.
     pub hash: String,
     pub cost: Duration,
+    pub details: Details,
     /// The mutants that would change this run, in ascending order.
     pub reached: Vec<usize>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub enum Verdict {
     Killed {
-        profile: String,
-        seed: u64,
+        by: String,
         why: String,
         cost: Duration,
     },
     Survived {
-        /// The number of surveyed seeds that reach the mutant.
-        seeds: usize,
+        /// The number of surveyed cases that reach the mutant.
+        cases: usize,
         runs: usize,
-        /// The number of runs whose events differ from those in the survey (the baseline pass without mutants).
-        changed_runs: usize,
+        /// The number of simulator runs whose events differ from those in the survey.
+        changed_runs: Option<usize>,
         cost: Duration,
     },
     NotReached,
 }
 
+impl Verdict {
+    /// Returns the runs, changed runs and CPU time from which a mutant's trial continues.
+    pub fn progress(earlier: Option<Verdict>) -> (usize, usize, Duration) {
+        match earlier {
+            Some(Verdict::Survived { runs, changed_runs, cost, .. }) => (runs, changed_runs.unwrap_or(0), cost),
+            _ => (0, 0, Duration::ZERO),
+        }
+    }
+}
+
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Verdict::Killed { profile, seed, why, .. } => write!(f, "killed by {profile} {seed}: {why}"),
-            Verdict::Survived { seeds, runs, changed_runs, .. } => {
-                write!(f, "survived {runs} of {seeds} seeds, and changed the events of {changed_runs}")
+            Verdict::Killed { by, why, .. } => write!(f, "killed by {by}: {why}"),
+            Verdict::Survived { cases, runs, changed_runs: None, cost } => {
+                write!(f, "survived {runs} of {cases} tests in {cost:.1?}")
+            }
+            Verdict::Survived { cases, runs, changed_runs: Some(changed), cost } => {
+                write!(f, "survived {runs} runs in {cost:.1?}; {cases} cases reach it, and it changed {changed}")
             }
             Verdict::NotReached => f.write_str("not reached"),
         }
@@ -157,12 +199,12 @@ impl Store {
         self.write("draw.json", draw)
     }
 
-    pub fn survey(&self, profile: &str) -> Result<Option<Survey>> {
-        self.read(&format!("surveys/{profile}.json"))
+    pub fn survey(&self, name: &str) -> Result<Option<Survey>> {
+        self.read(&format!("surveys/{name}.json"))
     }
 
     pub fn save_survey(&self, survey: &Survey) -> Result<()> {
-        self.write(&format!("surveys/{}.json", survey.profile), survey)
+        self.write(&format!("surveys/{}.json", survey.name), survey)
     }
 
     pub fn verdict(&self, number: usize) -> Result<Option<Verdict>> {
@@ -187,7 +229,7 @@ impl Store {
         remove(&self.dir.join("surveys"))
     }
 
-    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+    pub fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let path = self.dir.join(name);
         let bytes = match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -196,14 +238,14 @@ impl Store {
         serde_json::from_slice(&bytes).map(Some).with_context(|| format!("{} is damaged; delete it", path.display()))
     }
 
-    fn write(&self, name: &str, value: &impl Serialize) -> Result<()> {
+    pub fn write(&self, name: &str, value: &impl Serialize) -> Result<()> {
         let bytes = serde_json::to_vec(value)?;
         write_atomically(&self.dir.join(name), |temporary| fs::write(temporary, bytes))
     }
 }
 
 /// Calls `fill` to write a temporary file, and then renames it to `path`.
-fn write_atomically(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
+pub fn write_atomically(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
     let context = || format!("cannot write {}", path.display());
     let temporary = path.with_extension("new");
     fs::create_dir_all(path.parent().expect("a stored file has a parent directory")).with_context(context)?;

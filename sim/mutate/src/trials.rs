@@ -1,30 +1,29 @@
-//! Surveys which seeds reach each mutant, then runs each mutant on those seeds.
+//! Surveys which cases reach each mutant, then runs each mutant on those cases and on mutations of them.
 //!
-//! A seed reaches a mutant if enabling it would change the run's control flow. For example, a condition that the mutant
+//! A case reaches a mutant if enabling it would change the run's control flow. For example, a condition that the mutant
 //! forces to false must have been true at least once. Because runs are deterministic, the mutant cannot affect any
-//! other seed.
+//! other case.
 //!
-//! **Limit:** code that runs once per process, such as lazy table initialization, counts as reached by only one seed
+//! **Limit:** code that runs once per process, such as lazy table initialization, counts as reached by only one case
 //! per profile.
 
-use crate::simulator::{RunOutcome, Simulator};
-use crate::store::{Draw, PROFILES, Store, Survey, SurveyedSeed, Verdict};
+use crate::hits::HitsFile;
+use crate::recipe;
+use crate::simulator::{RUN_TIMEOUT, RunOutcome, Simulator};
+use crate::store::{Draw, Store, Survey, SurveyedCase, Verdict};
 use anyhow::{Context, Result, ensure};
-use std::collections::VecDeque;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The timeout for one survey run, which matches the sweep's.
-const SURVEY_RUN_TIMEOUT: Duration = Duration::from_secs(180);
-/// The survey gives up on a profile if this many seeds fail before one passes.
+/// The survey gives up on a profile if this many cases fail before one passes.
 const FIRST_FAILURES_MAX: usize = 20;
-/// Profile `node` includes the `redis` and `replica` runs. To avoid duplicates, each profile gets a disjoint range of
-/// seeds of this length.
-const SEEDS_PER_PROFILE: u64 = 1_000_000;
-/// A mutant hangs if a run takes this many times as long as in the survey, plus the mutant's whole time budget.
-const SLOWDOWN_MAX: u32 = 10;
+/// A mutant hangs if a run takes this many times as long as without it, plus a grace period.
+pub const SLOWDOWN_MAX: u32 = 10;
+const GRACE_MAX: Duration = Duration::from_secs(4);
+/// Maximum length of the violation text in a verdict.
+const REASON_CHARS_MAX: usize = 160;
+/// One run in this many is a mutation for as long as surveyed cases remain.
+const MUTATION_ONE_IN: usize = 3;
 
 /// Calls `work` on each item, using `jobs` threads. No new items are started after an error.
 pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Result<()> + Sync) -> Result<()> {
@@ -45,105 +44,124 @@ pub fn in_parallel<T: Sync>(items: &[T], jobs: usize, work: impl Fn(&T) -> Resul
     })
 }
 
-/// Returns every profile's survey, first running any missing ones for `budget` each.
-pub fn survey_all(store: &Store, draw: &Draw, budget: Duration, jobs: usize) -> Result<Vec<Survey>> {
+/// Returns every profile's survey. A missing one runs the `corpus`, and then fresh seeds until it has used `budget`.
+pub fn survey_all(store: &Store, draw: &Draw, corpus: &[String], budget: Duration, jobs: usize) -> Result<Vec<Survey>> {
     in_parallel(&draw.profiles, jobs, |profile| {
         if store.survey(profile)?.is_none() {
-            let survey = survey(store, draw, profile, budget)?;
+            let survey = survey(store, draw, profile, corpus, budget)?;
             store.save_survey(&survey)?;
-            println!("surveyed {} seeds of {profile}", survey.passed.len() + survey.failed.len());
+            println!("surveyed {} cases of {profile}", survey.passed.len() + survey.failed.len());
         }
         Ok(())
     })?;
     draw.profiles.iter().map(|profile| store.survey(profile)?.context("a survey has vanished")).collect()
 }
 
-fn survey(store: &Store, draw: &Draw, profile: &str, budget: Duration) -> Result<Survey> {
-    let hits_path = store.dir().join(format!("{profile}.hits"));
-    let hits_file = File::options().read(true).write(true).create(true).truncate(true).open(&hits_path);
-    let hits_file = hits_file.with_context(|| format!("cannot write {}", hits_path.display()))?;
-    let number_max = draw.mutants.iter().map(|mutant| mutant.number).max().unwrap_or(0);
-    let mut hits = vec![0; number_max + 1];
-    hits_file.write_all_at(&hits, 0)?;
+fn survey(store: &Store, draw: &Draw, profile: &str, corpus: &[String], budget: Duration) -> Result<Survey> {
+    let hits = HitsFile::create(store, draw)?;
+    let mut simulator = Simulator::new(&store.program(draw)).env("AIDB_MUTANT_HITS", &hits.path);
+    let mut survey = Survey::new(profile);
+    let mut stored = corpus.iter().filter(|recipe| recipe::profile(recipe) == profile).cloned();
+    let mut fresh = (0..).map(|seed: u64| format!("{profile} {seed}"));
 
-    let start = || Simulator::start(&store.program(draw), "AIDB_MUTANT_HITS", &hits_path);
-    let mut simulator = start()?;
-    let mut survey =
-        Survey { profile: profile.to_owned(), passed: Vec::new(), failed: Vec::new(), cost: Duration::ZERO };
-    let first_seed = PROFILES.iter().take_while(|name| **name != profile).count() as u64 * SEEDS_PER_PROFILE;
-
-    for seed in first_seed..first_seed + SEEDS_PER_PROFILE {
-        let (outcome, cost) = simulator.run(profile, seed, SURVEY_RUN_TIMEOUT)?;
-        match outcome {
-            RunOutcome::Passed { hash } => {
-                hits_file.read_exact_at(&mut hits, 0)?;
-                let reached = (0..hits.len()).filter(|number| hits[*number] != 0).collect();
-                survey.passed.push(SurveyedSeed { seed, hash, cost, reached });
-            }
-            RunOutcome::Failed { why } => {
-                let may_continue = !survey.passed.is_empty() || survey.failed.len() < FIRST_FAILURES_MAX;
-                ensure!(
-                    may_continue,
-                    "all seeds of {profile} fail without a mutant; fix that first. Seed {seed}: {why}"
-                );
-                survey.failed.push((seed, why));
-                simulator = start()?;
-            }
-        }
-        hits.fill(0);
-        hits_file.write_all_at(&hits, 0)?;
-
+    while let Some(name) = stored.next().or_else(|| if survey.cost < budget { fresh.next() } else { None }) {
+        let (outcome, cost) = simulator.run(&name, RUN_TIMEOUT)?;
+        let reached = hits.take()?;
         survey.cost += cost;
-        if survey.cost >= budget {
-            break;
+
+        match outcome {
+            RunOutcome::Passed { result: hash, details } => {
+                survey.passed.push(SurveyedCase { name, hash, cost, details, reached });
+            }
+            RunOutcome::Failed { why, .. } => {
+                let may_continue = !survey.passed.is_empty() || survey.failed.len() < FIRST_FAILURES_MAX;
+                ensure!(may_continue, "all cases of {profile} fail without a mutant; fix that first. {name}: {why}");
+                survey.failed.push((name, why));
+            }
         }
     }
-
-    std::fs::remove_file(&hits_path)?;
     Ok(survey)
 }
 
-/// One profile's seeds that have not been run against the mutant yet.
-struct Queue<'a> {
-    profile: &'a str,
-    seeds: VecDeque<&'a SurveyedSeed>,
-    cost: Duration,
+/// Returns the cases that reach a mutant, cheapest first, interleaved so that the profiles get equal time.
+fn reaching_cases(surveys: &[Survey], number: usize) -> Vec<SurveyedCase> {
+    let mut timeline = Vec::new();
+    for survey in surveys {
+        let mut cases: Vec<_> = survey.reaching(number).collect();
+        cases.sort_by_key(|case| case.cost);
+        let mut end = Duration::ZERO;
+        for case in cases {
+            end += case.cost;
+            timeline.push((end, case));
+        }
+    }
+    timeline.sort_by_key(|(end, _)| *end);
+    timeline.into_iter().map(|(_, case)| case.clone()).collect()
 }
 
-/// Runs the seeds that reach a mutant until one fails or `budget` is spent. The budget is split evenly between
-/// profiles.
-pub fn try_mutant(store: &Store, draw: &Draw, surveys: &[Survey], number: usize, budget: Duration) -> Result<Verdict> {
-    let mut queues = Vec::new();
-    for survey in surveys {
-        let seeds = survey.passed.iter().filter(|seed| seed.reached.binary_search(&number).is_ok()).collect();
-        queues.push(Queue { profile: &survey.profile, seeds, cost: Duration::ZERO });
-    }
-    let seeds = queues.iter().map(|queue| queue.seeds.len()).sum();
-    if seeds == 0 {
+/// Runs the cases that reach a mutant, and mutations of them, until one fails or `budget` is spent. Continues after an
+/// `earlier` verdict.
+pub fn try_mutant(
+    store: &Store,
+    draw: &Draw,
+    surveys: &[Survey],
+    number: usize,
+    budget: Duration,
+    earlier: Option<Verdict>,
+) -> Result<Verdict> {
+    // Mutations that still reach the mutant join the pool, behind the surveyed cases.
+    let mut pool = reaching_cases(surveys, number);
+    let cases = pool.len();
+    if cases == 0 {
         return Ok(Verdict::NotReached);
     }
 
-    let mut simulator = Simulator::start(&store.program(draw), "AIDB_MUTANT", number.to_string())?;
-    let mut runs = 0;
-    let mut changed_runs = 0;
-    let mut cost = Duration::ZERO;
-    while cost < budget {
-        let non_empty = queues.iter_mut().filter(|queue| !queue.seeds.is_empty());
-        let Some(queue) = non_empty.min_by_key(|queue| queue.cost) else { break };
-        let surveyed = queue.seeds.pop_front().expect("the queue is not empty");
+    let program = store.program(draw);
+    let hits = HitsFile::create(store, draw)?;
+    let mut simulator =
+        Simulator::new(&program).env("AIDB_MUTANT", number.to_string()).env("AIDB_MUTANT_HITS", &hits.path);
+    let (mut runs, mut changed_runs, mut cost) = Verdict::progress(earlier);
+    let mut random = fastrand::Rng::with_seed(crate::coverage::hash((draw.seed, number, runs)));
 
-        let limit = budget + surveyed.cost * SLOWDOWN_MAX;
-        let (outcome, run_cost) = simulator.run(queue.profile, surveyed.seed, limit)?;
+    while cost < budget {
+        let replayed = runs - runs / MUTATION_ONE_IN;
         runs += 1;
+        let is_mutation = replayed >= cases || runs.is_multiple_of(MUTATION_ONE_IN);
+        let (parent, name) = if is_mutation {
+            let candidates = if replayed < cases { replayed } else { pool.len() };
+            let [first, second] = [(); 2].map(|()| &pool[random.usize(..candidates)]);
+            let parent = std::cmp::min_by_key(first, second, |case| case.cost);
+            (parent, recipe::mutate(&parent.name, &parent.details, &mut random))
+        } else {
+            (&pool[replayed], pool[replayed].name.clone())
+        };
+
+        let limit = budget.min(GRACE_MAX) + parent.cost * SLOWDOWN_MAX;
+        let (outcome, run_cost) = simulator.run(&name, limit)?;
+        let reached = hits.take()?;
         cost += run_cost;
-        queue.cost += run_cost;
 
         match outcome {
-            RunOutcome::Passed { hash } => changed_runs += usize::from(hash != surveyed.hash),
-            RunOutcome::Failed { why } => {
-                return Ok(Verdict::Killed { profile: queue.profile.to_owned(), seed: surveyed.seed, why, cost });
+            RunOutcome::Passed { result: hash, .. } if !is_mutation => changed_runs += usize::from(hash != parent.hash),
+            RunOutcome::Passed { result: hash, details } if reached.contains(&number) => {
+                pool.push(SurveyedCase { name, hash, cost: run_cost, details, reached });
+            }
+            RunOutcome::Passed { .. } => {}
+            RunOutcome::Failed { why, .. } => {
+                // A mutation was not surveyed, so it may be slow or fail even without the mutant.
+                let baseline_limit = if run_cost > limit { limit / SLOWDOWN_MAX } else { limit };
+                if is_mutation
+                    && let RunOutcome::Failed { why, signature } =
+                        Simulator::new(&program).run(&name, baseline_limit)?.0
+                {
+                    if signature.is_some() {
+                        println!("'{name}' also fails without a mutant: {why}");
+                    }
+                    continue;
+                }
+                return Ok(Verdict::Killed { by: name, why: why.chars().take(REASON_CHARS_MAX).collect(), cost });
             }
         }
     }
-    Ok(Verdict::Survived { seeds, runs, changed_runs, cost })
+    Ok(Verdict::Survived { cases, runs, changed_runs: Some(changed_runs), cost })
 }

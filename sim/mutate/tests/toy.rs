@@ -49,7 +49,7 @@ pub fn work(seed: u64, log: &mut Vec<u64>, notes: &mut Vec<u64>) {
 const SIMULATOR: &str = r#"
 fn main() {
     for line in std::io::stdin().lines() {
-        let seed: u64 = line.unwrap().split_once(' ').unwrap().1.parse().unwrap();
+        let seed: u64 = line.unwrap().split(' ').nth(1).unwrap().parse().unwrap();
         let mut log = Vec::new();
         let mut notes = Vec::new();
         aidb::toy::work(seed, &mut log, &mut notes);
@@ -66,6 +66,7 @@ fn toy() -> tempfile::TempDir {
     let files = [
         ("Cargo.toml", WORKSPACE),
         (".gitignore", "/target"),
+        ("corpus/sim/search/corpus.recipes", "engine 0\nengine 1\n"),
         ("src/lib.rs", "pub mod toy;"),
         ("src/toy.rs", PRODUCT),
         ("sim/Cargo.toml", SIMULATOR_MANIFEST),
@@ -92,7 +93,13 @@ fn mutate(root: &Path, arguments: &str) -> Result<String, String> {
 
 #[track_caller]
 fn assert_contains_all(text: &str, parts: &[&str]) {
-    let words: Vec<&str> = text.split_whitespace().collect();
+    let mut words: Vec<&str> = text.split_whitespace().collect();
+    // The cheapest seed kills a mutant, and which one that is varies.
+    for at in 2..words.len() {
+        if words[at - 2..at] == ["by", "engine"] {
+            words[at] = "N:";
+        }
+    }
     for part in parts {
         assert!(words.join(" ").contains(part), "'{part}' is not in:\n{text}");
     }
@@ -106,11 +113,11 @@ fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
     assert_contains_all(&draw_output, &["since it does not compile", "src/toy.rs:12 in work", "5 mutants of 6 places"]);
     assert_eq!(fs::read_to_string(root.join("src/toy.rs")).unwrap(), PRODUCT);
 
-    let report = mutate(root, "run --survey 0.1 --seconds 0.3").unwrap();
+    let report = mutate(root, "run --survey 0.01 --seconds 0.1").unwrap();
     let verdicts = [
-        "src/toy.rs:2: killed by engine 0: lost-write",
-        "src/toy.rs:6: killed by engine 0: hangs",
-        "src/toy.rs:9: killed by engine 0: crashes",
+        "src/toy.rs:2: killed by engine N: lost-write",
+        "src/toy.rs:6: killed by engine N: hangs",
+        "src/toy.rs:9: killed by engine N: crashes",
         "src/toy.rs:3 in work, left out: notes.push(seed); survived",
         "src/toy.rs:15: not reached",
         "toy 5 3 1 1 60% 75%",
@@ -119,7 +126,7 @@ fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
     assert_contains_all(&report, &verdicts);
 
     // A second run has nothing left to do, and a new draw refuses to delete the results without `--replace`.
-    assert_eq!(mutate(root, "run").unwrap(), mutate(root, "report").unwrap());
+    assert_eq!(mutate(root, "run --seconds 0.1").unwrap(), mutate(root, "report").unwrap());
     assert_contains_all(&mutate(root, "draw --profile engine").unwrap_err(), &["--replace"]);
     assert_contains_all(&mutate(root, "run 99").unwrap_err(), &["there is no mutant 99"]);
 
@@ -130,7 +137,44 @@ fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
     fs::write(root.join("sim/src/main.rs"), SIMULATOR.replace("log == [seed]", "log == notes")).unwrap();
     mutate(root, "build").unwrap();
     let report = mutate(root, &format!("run {number} --survey 0.1")).unwrap();
-    assert_contains_all(&report, &[&format!("{number} src/toy.rs:4: killed by engine 0"), "all 5 4 0 1 80% 100%"]);
+    assert_contains_all(&report, &[&format!("{number} src/toy.rs:4: killed by engine N:"), "all 5 4 0 1 80% 100%"]);
+}
+
+#[test]
+fn a_mutated_case_kills_a_mutant_that_the_corpus_only_reaches() {
+    let toy = toy();
+    let root = toy.path();
+    let simulator = SIMULATOR.replace("line.unwrap()", "line.as_ref().unwrap()");
+    let simulator = simulator.replace("log == [seed]", r#"(notes == [seed] || !line.unwrap().contains("world="))"#);
+    fs::write(root.join("sim/src/main.rs"), simulator).unwrap();
+
+    mutate(root, "draw --profile engine").unwrap();
+    let report = mutate(root, "run --survey 0.01 --seconds 0.1").unwrap();
+    assert_contains_all(&report, &["src/toy.rs:3: killed by engine", "world="]);
+}
+
+#[test]
+fn a_mutant_runs_only_the_passing_tests_that_reach_it() {
+    let toy = toy();
+    let root = toy.path();
+    let tests = "pub mod toy;
+        #[cfg(test)] mod tests {
+            fn log() -> Vec<u64> { let mut log = Vec::new(); crate::toy::work(1, &mut log, &mut Vec::new()); log }
+            #[test] fn logs() { assert_eq!(log(), [1]); }
+            #[test] fn broken() { assert_eq!(log(), [2]); }
+            #[test] fn unrelated() {}
+        }";
+    fs::write(root.join("src/lib.rs"), tests).unwrap();
+    fs::write(root.join("src/toy.rs"), PRODUCT.replace("waiting.pop();", "waiting = Vec::new();")).unwrap();
+
+    mutate(root, "draw --tests --scope rest").unwrap();
+    let verdicts = [
+        "src/toy.rs:2: killed by root.lib.aidb tests::logs: fails",
+        "src/toy.rs:3: survived 1 of 1 tests",
+        "src/toy.rs:15: not reached",
+        "fails without a mutant: tests::broken",
+    ];
+    assert_contains_all(&mutate(root, "run").unwrap(), &verdicts);
 }
 
 #[test]
@@ -153,6 +197,7 @@ fn usage_errors_suggest_a_fix() {
         ("run", "cargo mutate draw"),
         ("run --seconds 0", "such as 4"),
         ("draw --profile engine --only src/none", "--only"),
+        ("search report", "run `cargo search`"),
         ("draw --dir src", "has other files"),
     ];
     for (arguments, advice) in cases {

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Shrink a failing case: faults, operations, clients, magnitudes, preemptions
 #[derive(Args)]
 pub(crate) struct Command {
-    /// A .simcase file, or a seed
+    /// A .simcase file, a seed, or a quoted recipe from `cargo search`
     case: String,
     /// Where to write the shrunk case [default: FILE with .min.simcase, or ./failures/]
     #[arg(long, short)]
@@ -36,7 +36,8 @@ impl Command {
         }
 
         let path = self.output.unwrap_or_else(|| {
-            let name = self.case.strip_suffix(".simcase").map_or(format!("failures/seed-{}", self.case), str::to_owned);
+            let name =
+                self.case.strip_suffix(".simcase").map_or(format!("failures/seed-{}", case.world.seed), str::to_owned);
             format!("{name}.min.simcase").into()
         });
         shrunk.write(&path)?;

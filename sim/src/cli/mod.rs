@@ -11,6 +11,7 @@ mod enumerate;
 mod meta;
 mod min;
 mod mutants;
+mod recipe;
 mod replay;
 mod run;
 mod swarm;
@@ -226,11 +227,12 @@ fn clear_progress() {
     }
 }
 
-/// Returns the case for `text`, which is either a seed or the path to a `.simcase` file.
+/// Returns the case for `text`, which is a seed, a recipe or the path to a `.simcase` file.
 fn load_case(text: &str, common: &Common) -> Result<Case, String> {
     match text.parse::<u64>() {
         Ok(seed) => Ok(common.profile.case(seed, &common.planted()?)),
         Err(_) if text.ends_with(".simcase") => Case::read(text.as_ref()),
+        Err(_) if text.contains(' ') => text.parse::<recipe::Recipe>()?.checked_case(&common.planted),
         Err(_) => Err(format!("'{text}' is neither a seed nor a .simcase file")),
     }
 }

@@ -40,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// Violations that differ only in numbers, names and operations count as one. The first case of each is shrunk. Ctrl-C
 /// and SIGTERM stop a sweep early: it prints its findings and the command that resumes it. Fails if there was a
-/// violation, or if a long sweep of `node` with --time never applied some rule.
+/// violation. `cargo search` adds coverage guidance.
 #[derive(Args)]
 pub(crate) struct Command {
     /// Profiles to run, with equal time each; NAME:A..B sets a profile's seed range [default: all]
@@ -113,6 +113,12 @@ impl FromStr for ProfileSeeds {
     }
 }
 
+/// Returns the `--profile` values that together cover everything that this binary can run.
+pub(super) fn default_profiles() -> Vec<&'static str> {
+    let runnable = Profile::ALL.iter().filter(|profile| profile.can_run() && !profile.is_part());
+    runnable.map(|profile| profile.name()).chain(["raft", "replicated"]).collect()
+}
+
 /// Parses `A..B`, or the open-ended range `A..`.
 fn seeds(text: &str) -> Result<Range<u64>, String> {
     let closed = if text.ends_with("..") { format!("{text}{}", u64::MAX) } else { text.to_owned() };
@@ -124,19 +130,14 @@ impl Command {
         if self.worker {
             return worker::serve().map(|()| true);
         }
-        let selections: Vec<(Profile, Range<u64>)> = match &self.profile[..] {
-            [] => {
-                let runnable = Profile::ALL.iter().filter(|profile| profile.can_run() && !profile.is_part());
-                let all =
-                    runnable.copied().map(ProfileSeeds::of).chain([ProfileSeeds::raft(), ProfileSeeds::replicated()]);
-                all.map(|selection| selection.resolve(&self.seeds)).collect()
-            }
-            selections => selections.iter().map(|selection| selection.resolve(&self.seeds)).collect(),
+        let profiles = match &self.profile[..] {
+            [] => default_profiles().into_iter().map(str::parse).collect::<Result<_, _>>()?,
+            profiles => profiles.to_vec(),
         };
+        let selections: Vec<_> = profiles.iter().map(|selection| selection.resolve(&self.seeds)).collect();
         let names = names(&selections);
         let known: Vec<_> = selections.iter().flat_map(|(profile, _)| profile.planted_bugs()).collect();
-        let mut plan = Plan::new(selections, self.shrink);
-        plan.favors_rare_rules = self.time.is_some();
+        let plan = Plan::new(selections, self.shrink);
         let sweep = Arc::new(Sweep {
             planted: planted(&self.planted, &known)?,
             shrink: self.shrink,
@@ -174,7 +175,7 @@ impl Command {
             return Err(message.clone());
         }
         self.report(&plan, &sweep.planted, start.elapsed());
-        let is_clean = plan.findings.is_empty() && !plan.has_missed_rules();
+        let is_clean = plan.findings.is_empty();
 
         // Never unlock, or the threads would report the killed workers.
         std::mem::forget(plan);
@@ -249,7 +250,7 @@ impl Command {
         }
 
         for rule in plan.unapplied_rules() {
-            println!("{}never applied: {rule}", if plan.has_missed_rules() { "FAILED: " } else { "" });
+            println!("never applied: {rule}");
         }
         let seconds = elapsed.as_secs_f64();
         println!("{} distinct violations in {seconds:.0} s", plan.findings.len());

@@ -3,14 +3,11 @@
 //! **Invariants:** each seed is assigned once, in order. The profiles get equal shares of the time, however long their
 //! runs take. Shrinking takes at most half of the time while there are seeds to run. Violations are grouped by
 //! signature (their kind and message without run-specific details), and one case per group is shrunk.
-//!
-//! A timed sweep spends up to a quarter of the `node` profile's time on seeds aimed at its least applied rules.
 
 use crate::Violation;
 use crate::case::Case;
 use crate::profile::Profile;
-use crate::profile::node::rules::{RARE_RULES, required_rules};
-use crate::profile::node::staging::aimed_seed;
+use crate::profile::node::rules::required_rules;
 use crate::runtime::exemptions::RuleCounts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -18,8 +15,6 @@ use std::time::Duration;
 
 /// Maximum number of seeds stored per finding. The rest are only counted.
 const OTHER_SEEDS_MAX: usize = 8;
-/// After this many `node` runs, a rule that was never applied fails the sweep.
-const RUNS_FOR_ALL_RULES: u64 = 1000;
 
 /// Tracks progress through one profile's seed range.
 #[derive(Debug, Default)]
@@ -31,29 +26,6 @@ pub(super) struct ProfileProgress {
     pub(super) done: u64,
     pub(super) violations: u64,
     spent: Duration,
-    /// The aimed seed that is running, if any, and the time spent on such seeds.
-    aimed: Option<u64>,
-    spent_aiming: Duration,
-    /// The number of aimed runs for each entry in [`RARE_RULES`].
-    aimed_runs: [u64; RARE_RULES.len()],
-}
-
-impl ProfileProgress {
-    /// Assigns a seed that is aimed at the least applied rule, if one is due.
-    fn aim(&mut self, coverage: &Coverage) -> Option<u64> {
-        if self.profile != Profile::Node || self.aimed.is_some() || 4 * self.spent_aiming >= self.spent {
-            return None;
-        }
-        // Count the attempts too, so that an unreachable rule does not take all the time.
-        let exercise = |index: &usize| {
-            let applied = RARE_RULES[*index].rules.iter().map(|rule| coverage.applied(rule)).min();
-            applied.unwrap_or(0) + self.aimed_runs[*index]
-        };
-        let index = (0..RARE_RULES.len()).min_by_key(exercise)?;
-        self.aimed_runs[index] += 1;
-        self.aimed = Some(aimed_seed(index, self.seeds.start.wrapping_add(self.aimed_runs[index])));
-        self.aimed
-    }
 }
 
 /// Operations executed and checked, coverage points reached, and rules applied.
@@ -120,8 +92,6 @@ pub(super) struct Plan {
     shrink_time: Duration,
     /// Whether new seeds may still be assigned.
     pub(super) accepts_new_runs: bool,
-    /// Whether to add aimed seeds to the requested ones.
-    pub(super) favors_rare_rules: bool,
 }
 
 impl Plan {
@@ -152,11 +122,6 @@ impl Plan {
         }
 
         let progress = progress?;
-        if self.favors_rare_rules
-            && let Some(seed) = progress.aim(self.coverage.entry(progress.profile).or_default())
-        {
-            return Some(Job::Run(Trial { profile: progress.profile, seed }));
-        }
         let seed = progress.seeds.next()?;
         progress.running.insert(seed);
         Some(Job::Run(Trial { profile: progress.profile, seed }))
@@ -170,14 +135,10 @@ impl Plan {
         failure: Option<(Violation, ShrinkState)>,
     ) -> Option<&Finding> {
         let is_running = |progress: &&mut ProfileProgress| {
-            progress.profile == trial.profile
-                && (progress.running.contains(&trial.seed) || progress.aimed == Some(trial.seed))
+            progress.profile == trial.profile && progress.running.contains(&trial.seed)
         };
         let progress = self.profiles.iter_mut().find(is_running).expect("the trial is running");
-        if !progress.running.remove(&trial.seed) {
-            progress.aimed = None;
-            progress.spent_aiming += elapsed;
-        }
+        progress.running.remove(&trial.seed);
         progress.done += 1;
         progress.spent += elapsed;
         let (violation, shrink_state) = failure?;
@@ -206,25 +167,12 @@ impl Plan {
         required_rules().filter(|rule| coverage.applied(rule) == 0).collect()
     }
 
-    /// Returns whether a rule was never applied, although the sweep was long enough to reach them all.
-    pub(super) fn has_missed_rules(&self) -> bool {
-        let node_ranges = self.profiles.iter().filter(|progress| progress.profile == Profile::Node);
-        let runs: u64 = node_ranges.map(|progress| progress.done).sum();
-        // Many rules need a cluster, which needs Linux.
-        cfg!(target_os = "linux")
-            && self.favors_rare_rules
-            && runs >= RUNS_FOR_ALL_RULES
-            && !self.unapplied_rules().is_empty()
-    }
-
     /// Returns whether all work is done and every worker is idle.
     pub(super) fn is_finished(&self) -> bool {
         let needs_shrinking =
             |finding: &Finding| matches!(finding.shrink_state, ShrinkState::Waiting | ShrinkState::Running);
         let has_work = |progress: &ProfileProgress| {
-            !progress.running.is_empty()
-                || progress.aimed.is_some()
-                || (self.accepts_new_runs && !progress.seeds.is_empty())
+            !progress.running.is_empty() || (self.accepts_new_runs && !progress.seeds.is_empty())
         };
         !self.findings.iter().any(needs_shrinking) && !self.profiles.iter().any(has_work)
     }
@@ -271,33 +219,6 @@ mod tests {
         let done: Vec<u64> = plan.profiles.iter().map(|progress| progress.done).collect();
         assert_eq!(done, [200, 20]);
         assert_eq!(plan.remaining_seeds(), [(Profile::Engine, 200..1000), (Profile::Cluster, 25..1000)]);
-    }
-
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn favors_an_unapplied_rule_and_fails_without_it() {
-        let mut plan = Plan { favors_rare_rules: true, ..Plan::new([(Profile::Node, 0..10_000)], SECOND) };
-        let missing = RARE_RULES[3].rules[0];
-        let apply = |plan: &mut Plan, rule: &str| {
-            plan.coverage.entry(Profile::Node).or_default().rules.entry(rule.into()).or_default().applied = 1000;
-        };
-        for rule in required_rules().filter(|rule| *rule != missing) {
-            apply(&mut plan, rule);
-        }
-
-        let mut aimed = BTreeSet::new();
-        for _ in 0..RUNS_FOR_ALL_RULES {
-            assert!(!plan.has_missed_rules());
-            let trial = run(&mut plan);
-            aimed.extend((trial.seed >= 10_000).then_some(trial.seed));
-            plan.record_run(trial, SECOND, None);
-        }
-        assert_eq!(aimed.len() as u64, RUNS_FOR_ALL_RULES / 4);
-        assert!(aimed.iter().all(|seed| seed % 100 == 3));
-        assert!(plan.has_missed_rules() && plan.unapplied_rules() == [missing]);
-
-        apply(&mut plan, missing);
-        assert!(!plan.has_missed_rules());
     }
 
     #[test]

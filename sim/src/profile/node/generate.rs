@@ -178,8 +178,8 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     if needs_backups || generator.combination.has("backups") || (is_cluster && generator.one_in(5)) {
         generator.add_backups(&mut workload);
     }
-    if let Some(staging) = staging::of(profile, seed) {
-        staging.apply(&mut workload, &mut generator.random);
+    if staging::of(profile, seed).is_some() {
+        super::procedures::stage(&mut workload, &mut generator.random);
     } else if let Some(turn) = production::turn_of(seed) {
         production::stage(&mut workload, turn / IN_PRODUCTION.len() as u64, &mut generator.random);
     } else if let Some(turn) = failover::turn_of(profile, seed) {
@@ -265,6 +265,9 @@ impl Generator {
             TopologyKind::Single => Topology::Single,
             TopologyKind::Replicas => Topology::Replicas(random.pick(&[2, 2, 3])),
             TopologyKind::Cluster if failover_turn.is_some() => Topology::Cluster { nodes: 3, groups: 1 },
+            TopologyKind::Cluster if is_production && production::has_spare_nodes(seed) => {
+                Topology::Cluster { nodes: 5, groups: 1 }
+            }
             TopologyKind::Cluster if is_production => Topology::Cluster { nodes: 3, groups: random.pick(&[1, 1, 2]) },
             TopologyKind::Cluster => cluster(&mut random, focus),
         };

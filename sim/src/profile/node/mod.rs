@@ -12,7 +12,7 @@
 //! | `case.rs` | the workload as plain data |
 //! | `releases.rs` | nodes of earlier releases, and their checker |
 //! | `generate.rs`, `kinds.rs`, `focus.rs` | case generation; step weights for mixed and focused seeds |
-//! | `staging.rs`, `rules.rs` | seeds with a fixed topology and scenario; the rules that a sweep must reach |
+//! | `staging.rs`, `rules.rs` | seeds for operator procedures; the rules that a search must reach |
 //! | `production.rs` | seeds that reproduce production conditions |
 //! | `request_generator.rs`, `aging.rs`, `settings.rs` | random requests; aging workloads; random settings |
 //! | `conversation.rs`, `commands.rs` | pipelines of generated requests; requests with unchecked replies |
@@ -86,12 +86,11 @@ mod production;
 mod releases;
 mod request_generator;
 mod restores;
-#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the sweep command reads the rule names"))]
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the command line reads the rule names"))]
 pub(crate) mod rules;
 mod settings;
 mod shared;
-#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the sweep command picks aimed seeds"))]
-pub(crate) mod staging;
+mod staging;
 mod supervisor;
 
 #[doc(hidden)]

@@ -184,8 +184,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
 fn probe_suspect(shared: &Shared) {
     let suspects = shared.with(|state| std::mem::take(&mut state.model.suspects));
     let Some(&suspect) = suspects.last() else { return };
-    // A power loss would exempt the rule that a seed is aimed at.
-    if shared.with(|state| state.is_healing || state.probes >= PROBES_MAX) || super::staging::is_aimed(world().seed()) {
+    if shared.with(|state| state.is_healing || state.probes >= PROBES_MAX) {
         return;
     }
 

@@ -24,11 +24,10 @@ const SEEDS_PER_TURN: u64 = 10;
 const REMAINDER: u64 = 4;
 /// Churn sizes in pages, which exceed the garbage allowance and the minimum memory budget respectively.
 const BEYOND_GARBAGE: u8 = 100;
-pub(super) const BEYOND_BUDGET: u8 = 150;
+const BEYOND_BUDGET: u8 = 150;
 const REMOVALS: [Removal; 4] = [Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire];
 /// The settings that configure an in-memory server.
-pub(super) const IN_MEMORY_SETTINGS: [&str; 6] =
-    ["engine", "maxdisk", "appendonly", "save", "maxmemory", "maxmemory-policy"];
+const IN_MEMORY_SETTINGS: [&str; 6] = ["engine", "maxdisk", "appendonly", "save", "maxmemory", "maxmemory-policy"];
 
 /// The kinds of [`Trouble`].
 #[derive(Clone, Copy)]
@@ -114,6 +113,11 @@ pub(super) fn turn_of(seed: u64) -> Option<u64> {
     (seed % SEEDS_PER_TURN == REMAINDER).then_some(seed / SEEDS_PER_TURN)
 }
 
+/// Returns whether a production-scenario cluster has more than three nodes.
+pub(super) fn has_spare_nodes(seed: u64) -> bool {
+    crate::roll(seed, "spare nodes", 0).is_multiple_of(4)
+}
+
 /// Picks a fault scenario for a topology.
 pub(super) fn generate(topology: Topology, random: &mut Salted) -> Trouble {
     let kind = random.pick(kinds(topology));
@@ -147,11 +151,9 @@ fn generate_for(kind: TroubleKind, random: &mut Salted) -> Trouble {
 pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     let kinds = kinds(workload.topology);
     let trouble = generate_for(kinds[turn as usize % kinds.len()], random);
-    stage_trouble(workload, trouble, random);
-}
-
-/// Replaces the operator steps with one scenario.
-pub(super) fn stage_trouble(workload: &mut Workload, trouble: Trouble, random: &mut Salted) {
+    if trouble == Trouble::ScaleDown {
+        workload.flags.extend(["cluster-copies 3", "cluster-replace-after 1000"].map(Flag::for_all));
+    }
     workload.flags.extend(SMALL_ENGINE.map(Flag::for_all));
     workload.flags.push(Flag::for_all(HTTP_FLAG));
     add_flags(workload, trouble, random);

@@ -1,0 +1,125 @@
+//! `cargo search`: a coverage-guided search for violations, which continues from a stored corpus.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `corpus.rs`, `journal.rs` | the kept cases, in memory and on disk |
+//! | `scheduler.rs` | the choice of the next case |
+//! | `sweep.rs` | the search itself, and its violations |
+//! | `planted.rs` | the time to find planted bugs, with and without guidance |
+//!
+//! libFuzzer is not used, because it would count the edges of the checkers, ignore which faults preceded an edge, and
+//! exit at the first violation or hang. Its cost model also does not suit runs that last from milliseconds to minutes.
+
+mod corpus;
+mod journal;
+mod planted;
+mod scheduler;
+mod sweep;
+
+use crate::coverage::{Instrumented, PROBES};
+use crate::store::Store;
+use crate::{recipe, seconds};
+use anyhow::{Result, ensure};
+use clap::{Args, Subcommand};
+use corpus::Corpus;
+use journal::Journal;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+#[derive(Args)]
+#[command(bin_name = "cargo search", args_conflicts_with_subcommands = true)]
+pub struct SearchOptions {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    sweep: sweep::SweepOptions,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// List the core functions that the search has not reached so far
+    Report,
+    /// Write a small corpus that reaches the same functions and rules, and most of the edges
+    Minimize {
+        /// CPU seconds that a replay may take, unless the functions and rules need more
+        #[arg(long, value_parser = seconds, default_value = "200")]
+        seconds: Duration,
+        /// Where to write it [default: the committed corpus]
+        #[arg(long, short)]
+        output: Option<PathBuf>,
+    },
+    /// Compare the CPU time to find planted bugs with and without guidance; repeat it to resume
+    Planted(planted::PlantedOptions),
+}
+
+/// Runs the command, and returns whether it found nothing wrong.
+pub fn execute(root: &Path, store: &Store, options: SearchOptions) -> Result<bool> {
+    match options.command {
+        None => {
+            let _lock = store.lock()?;
+            return sweep::run(root, store, &options.sweep);
+        }
+        Some(Command::Planted(options)) => {
+            let _lock = store.lock()?;
+            planted::run(root, store, &options)?;
+        }
+        Some(Command::Report) => {
+            let built = Instrumented::load(store)?;
+            print_coverage(&built, &Journal::open(store, &built)?.1.corpus);
+        }
+        Some(Command::Minimize { seconds, output }) => minimize(root, store, seconds, output)?,
+    }
+    Ok(true)
+}
+
+fn minimize(root: &Path, store: &Store, budget: Duration, output: Option<PathBuf>) -> Result<()> {
+    let (_, stored) = Journal::open(store, &Instrumented::load(store)?)?;
+    let committed = root.join(recipe::COMMITTED);
+    let has_run = |recipe: &String| stored.passed.contains(recipe) || stored.failed.contains(recipe);
+    ensure!(
+        recipe::read(&committed)?.iter().all(has_run),
+        "the search has not replayed the whole committed corpus; run `cargo search --replay` first"
+    );
+
+    let mut entries = stored.corpus.minimize(budget);
+    // `cargo test` replays only the first case of a profile.
+    entries.sort_by_key(|entry| (recipe::profile(&entry.recipe), entry.cost));
+    let text: String = entries.iter().flat_map(|entry| [&entry.recipe, "\n"]).collect();
+    let path = output.unwrap_or(committed);
+    crate::store::write_atomically(&path, |temporary| std::fs::write(temporary, text))?;
+
+    let cost: Duration = entries.iter().map(|entry| entry.cost).sum();
+    let total = stored.corpus.entries.len();
+    println!("wrote {} of {total} cases to {}; they take {cost:.0?} of CPU time", entries.len(), path.display());
+    Ok(())
+}
+
+fn print_coverage(built: &Instrumented, corpus: &Corpus) {
+    let mut unreached: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut modules: BTreeMap<&str, Vec<bool>> = BTreeMap::new();
+    for probe in &built.probes {
+        let place = &probe.place;
+        let is_reached = corpus.has_reached(probe.number);
+        modules.entry(place.module()).or_default().push(is_reached);
+        if !is_reached {
+            let name = format!("{}:{}", place.function, place.function_lines.start());
+            unreached.entry(&place.file).or_default().push(name);
+        }
+    }
+
+    println!("\nunreached functions:");
+    for (file, functions) in unreached {
+        println!("  {file}: {}", functions.join(" "));
+    }
+
+    println!("\nmodule     functions  reached   share");
+    let core = modules.values().flatten().copied().collect();
+    for (module, functions) in modules.into_iter().chain([("core", core)]) {
+        let reached = functions.iter().filter(|is_reached| **is_reached).count();
+        let percent = 100.0 * reached as f64 / functions.len() as f64;
+        println!("{module:10} {:>9} {reached:>8} {percent:>6.1}%", functions.len());
+    }
+    let edges = built.is_product[PROBES..].iter().filter(|is_product| **is_product).count();
+    println!("{} cases reach {} of the product's {edges} edges", corpus.entries.len(), corpus.edges());
+}
