@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The first follower to install the snapshot is healthy again, takes over leadership, and repairs the others in the
-//! usual way. Lagging and new replicas receive the same snapshot.
+//! usual way. Lagging and new replicas receive the same snapshot, but one that joins after the anchor must wait for the
+//! attempt to end.
 //!
 //! **Invariant:** all parts of a snapshot are taken at the same index, and no range is omitted. **Tripped by**
 //! `repair_skips_unreadable_range`.
@@ -19,6 +20,7 @@
 use super::GroupDriver;
 use super::repair::RepairOrder;
 use crate::env::Env;
+use crate::raft::members::Members;
 use crate::raft::types::{Entry, EntryId, ReplicaId};
 use crate::raft::wire::format::Fitness;
 use std::sync::atomic::Ordering::Relaxed;
@@ -41,6 +43,8 @@ pub(super) struct Splice {
     proposed: Option<EntryId>,
     /// When the replica reached its anchor.
     held_at: u64,
+    /// The membership at the anchor.
+    members: Members,
     /// When a snapshot transfer last used the anchor.
     used_at: u64,
     /// The earliest time for the next attempt.
@@ -69,6 +73,7 @@ impl<E: Env> GroupDriver<E> {
         self.group.snapshots.hold_anchor(anchor.index);
         self.core.set_anchor(Some(anchor));
         self.splice.proposed = None;
+        self.splice.members = self.core.members().clone();
         self.splice.held_at = self.splice.ticks;
         self.splice.used_at = self.splice.ticks;
 
@@ -137,7 +142,8 @@ impl<E: Env> GroupDriver<E> {
             if can_install && !snapshots.is_offered(follower) {
                 self.offer_to(follower, anchor);
             }
-            if snapshots.is_offered(follower) {
+            // A replica rejects a snapshot that does not list it, so its retries must not keep the anchor alive.
+            if snapshots.is_offered(follower) && self.splice.members.contains(follower) {
                 self.splice.used_at = now;
             }
         }
