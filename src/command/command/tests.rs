@@ -301,9 +301,14 @@ fn replay(client: &mut Client, script: &str) -> String {
     out
 }
 
+/// `testdata` links to the corpus, so that Cargo packages the scripts. A Windows checkout may lack the link.
+fn scripts_dir() -> PathBuf {
+    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    root.join(if root.join("testdata").is_dir() { "testdata" } else { "../../corpus/scripts" })
+}
+
 fn scripts() -> Vec<(PathBuf, String)> {
-    let dir = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/scripts"));
-    let mut scripts: Vec<_> = std::fs::read_dir(dir)
+    let mut scripts: Vec<_> = std::fs::read_dir(scripts_dir())
         .expect("scripts are part of the source")
         .map(|entry| entry.expect("a readable directory").path())
         .filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("command_")))

@@ -7,6 +7,8 @@ pub mod coding;
 pub mod error;
 pub(crate) mod export_guard;
 pub mod exposition;
+#[cfg(test)]
+pub(crate) mod fixtures;
 pub mod hash;
 pub mod health;
 pub mod key;

@@ -2,6 +2,7 @@
 
 use super::format::decode_exact;
 use super::*;
+use crate::base::fixtures::read_golden;
 use crate::{DB, Error, ErrorKind, KeyspaceOptions, Readable, Release, Result, TransactionOptions, WriteBatch};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -35,7 +36,8 @@ fn encodings_match_the_golden_bytes() {
         line("a\0é".to_owned()),
         line((vec![0, 1, 2, 255], [0u8, 1])),
     ];
-    assert_eq!(Vec::from_iter(include_str!("../../../corpus/formats/v9/typed_keys.txt").lines()), lines);
+    let golden = String::from_utf8(read_golden("typed_keys.txt")).unwrap();
+    assert_eq!(Vec::from_iter(golden.lines()), lines);
 
     let (db, names) = open();
     names.put(&1, "a\0").unwrap();

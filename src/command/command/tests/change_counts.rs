@@ -18,9 +18,7 @@ fn counted(client: &Client, protocol: Protocol, request: &str) -> u64 {
 
 #[test]
 fn commands_count_as_in_redis() {
-    let script =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/scripts/change_counts.txt"))
-            .unwrap();
+    let script = std::fs::read_to_string(scripts_dir().join("change_counts.txt")).unwrap();
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let dir = tempfile::tempdir().unwrap();
         for client in [memory(), engine(&dir)] {

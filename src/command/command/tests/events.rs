@@ -34,7 +34,7 @@ fn events_for(client: &mut Client, request: &str) -> String {
 
 #[test]
 fn events_and_changes_match_redis() {
-    let script = include_str!("../../../../corpus/scripts/events.txt");
+    let script = std::fs::read_to_string(scripts_dir().join("events.txt")).unwrap();
     let mut client = memory();
     client.databases.record_all_events(true);
     let mut mismatches = Vec::new();

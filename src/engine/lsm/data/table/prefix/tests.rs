@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::KeyRing;
+use crate::base::fixtures::{golden_path, read_golden};
 use crate::base::key::ValueKind;
 use crate::log::test_env::TestEnv;
 use crate::lsm::data::table::format::{decode_prefix_filter, put_prefix_filter};
@@ -90,13 +91,12 @@ fn golden_tables_are_written_and_read() {
     for (name, filter, users, whole_bytes_max) in
         [("table_prefix_fixed.sst", FIXED, 20, usize::MAX), ("table_prefix_delimited.sst", DELIMITED, 500, 0)]
     {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/formats/v9").join(name);
         let written = write(filter, users, whole_bytes_max, options());
         if std::env::var_os("AIDB_REWRITE_GOLDEN").is_some_and(|value| value == "1") {
-            std::fs::write(&path, &written).unwrap();
+            std::fs::write(golden_path(name), &written).unwrap();
         }
 
-        let golden = std::fs::read(path).unwrap();
+        let golden = read_golden(name);
         assert!(golden == written, "{name} differs from what is written");
         let table = open(golden, None);
         assert_eq!(table.prefix_filter(), Some(filter));

@@ -1,0 +1,14 @@
+//! Locates the golden files of the unit tests.
+#![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
+
+use std::path::{Path, PathBuf};
+
+/// `testdata` links to the corpus, so that Cargo packages these files. A Windows checkout may lack the link.
+pub(crate) fn golden_path(name: &str) -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    root.join(if root.join("testdata").is_dir() { "testdata" } else { "../../corpus/formats/v9" }).join(name)
+}
+
+pub(crate) fn read_golden(name: &str) -> Vec<u8> {
+    std::fs::read(golden_path(name)).expect("the golden file exists")
+}
