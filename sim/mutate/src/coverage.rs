@@ -73,7 +73,7 @@ impl Instrumented {
 
     /// Returns the most recent build.
     pub fn load(store: &Store) -> Result<Instrumented> {
-        store.read("build.json")?.with_context(|| format!("{store} has no search; run `cargo search`"))
+        store.read("build.json")?.with_context(|| format!("{store} has no search; run `cargo explore`"))
     }
 
     /// Reads the product's hits from a worker's file, and adds one for each of the applied `rules`.

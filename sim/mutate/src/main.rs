@@ -1,4 +1,4 @@
-//! `cargo mutate` and `cargo search`, which both drive an instrumented build of a copy of the repository.
+//! `cargo mutate` and `cargo explore`, which both drive an instrumented build of a copy of the repository.
 //!
 //! `draw` samples mutation sites, guards each mutation with a runtime switch in a copy of the repository, and builds
 //! one simulator that contains them all. `run` starts with a survey: a baseline pass that records which cases reach

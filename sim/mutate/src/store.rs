@@ -7,7 +7,7 @@
 //! | `sim-node` or `sim` | the simulator binary, once the build has finished |
 //! | `surveys/NAME.json` | a profile's cases or a binary's tests, and the mutants that each reaches |
 //! | `verdicts/NUMBER.json` | a mutant's latest verdict |
-//! | `build.json`, `journal.jsonl`, `planted` | the build, corpus and measurements of `cargo search` |
+//! | `build.json`, `journal.jsonl`, `planted` | the build, corpus and measurements of `cargo explore` |
 
 use crate::places::Site;
 use crate::simulator::Details;

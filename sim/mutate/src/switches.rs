@@ -46,7 +46,7 @@ pub fn is_on(number: usize) -> bool {
     *ENABLED_MUTANT == Some(number)
 }
 
-/// Records that a function was entered. Only the build for `cargo search` calls this, and defines the array.
+/// Records that a function was entered. Only the build for `cargo explore` calls this, and defines the array.
 #[inline(always)]
 pub fn enter(probe: usize) {
     unsafe extern "C" {

@@ -197,7 +197,7 @@ fn usage_errors_suggest_a_fix() {
         ("run", "cargo mutate draw"),
         ("run --seconds 0", "such as 4"),
         ("draw --profile engine --only src/none", "--only"),
-        ("search report", "run `cargo search`"),
+        ("search report", "run `cargo explore`"),
         ("draw --dir src", "has other files"),
     ];
     for (arguments, advice) in cases {

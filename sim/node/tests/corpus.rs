@@ -1,4 +1,4 @@
-//! Replays the corpus of `cargo search` in a build without instrumentation.
+//! Replays the corpus of `cargo explore` in a build without instrumentation.
 
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! `sim trials`: the worker process of `cargo search` and `cargo mutate`.
+//! `sim trials`: the worker process of `cargo explore` and `cargo mutate`.
 //!
 //! Requests and responses are single lines.
 //!

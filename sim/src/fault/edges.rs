@@ -1,12 +1,12 @@
 //! Collects the edges that a run reaches, along with the classes of fault that preceded each.
 //!
-//! `cargo search` builds with SanitizerCoverage and `--cfg aidb_edges`. Any other build has no counters and exports no
+//! `cargo explore` builds with SanitizerCoverage and `--cfg aidb_edges`. Any other build has no counters and exports no
 //! symbols, so that it can still be linked with libFuzzer. The counters are global, so a collecting process must run
 //! one world at a time.
 //!
 //! A *hit* is `index << 8 | mask`. The first [`PROBES`] indices are function probes, and the rest are edges. Bit 0 of
 //! the mask is always set, and the other bits are fault classes.
-#![allow(unexpected_cfgs, reason = "only `cargo search` sets `aidb_edges`")]
+#![allow(unexpected_cfgs, reason = "only `cargo explore` sets `aidb_edges`")]
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only `sim trials` collects edges"))]
 
 use super::Fault;

@@ -1,4 +1,4 @@
-//! `cargo search`: a coverage-guided search for violations, which continues from a stored corpus.
+//! `cargo explore`: a coverage-guided search for violations, which continues from a stored corpus.
 //!
 //! | file | holds |
 //! |---|---|
@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[derive(Args)]
-#[command(bin_name = "cargo search", args_conflicts_with_subcommands = true)]
+#[command(bin_name = "cargo explore", args_conflicts_with_subcommands = true)]
 pub struct SearchOptions {
     #[command(subcommand)]
     command: Option<Command>,
@@ -79,7 +79,7 @@ fn minimize(root: &Path, store: &Store, budget: Duration, output: Option<PathBuf
     let has_run = |recipe: &String| stored.passed.contains(recipe) || stored.failed.contains(recipe);
     ensure!(
         recipe::read(&committed)?.iter().all(has_run),
-        "the search has not replayed the whole committed corpus; run `cargo search --replay` first"
+        "the search has not replayed the whole committed corpus; run `cargo explore --replay` first"
     );
 
     let mut entries = stored.corpus.minimize(budget);
