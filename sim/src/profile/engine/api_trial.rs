@@ -23,6 +23,7 @@ use std::time::Duration;
 const DIR: &str = "/api";
 const KEYSPACE: &str = "second";
 const ROUNDS: u32 = 4;
+const OPERAND_TIME_BYTES: u64 = 8;
 const TTL: Duration = Duration::from_secs(1 << 30);
 
 pub(super) fn run(env: &SimEnv, shared: &Shared) {
@@ -33,7 +34,7 @@ pub(super) fn run(env: &SimEnv, shared: &Shared) {
 
     let random = Salted::new(roll(world().seed(), "api trial", 0));
     let options = Options { compaction_filter: None, ..workload.options.options(env.incarnation()) };
-    let mut trial = ApiTrial { env, shared, options, random, model: Model::new() };
+    let mut trial = ApiTrial { env, shared, options, random, model: Model::new(), merges: 0 };
     if let Err(error) = trial.session().and_then(|()| trial.session()).and_then(|()| trial.without_wal()) {
         env.violation("error-without-cause", format!("the API trial failed on a healthy disk: {error}"));
     }
@@ -45,6 +46,7 @@ struct ApiTrial<'a> {
     options: Options,
     random: Salted,
     model: Model,
+    merges: u64,
 }
 
 impl ApiTrial<'_> {
@@ -140,6 +142,7 @@ impl ApiTrial<'_> {
             1 => {
                 engine.merge(key, &value)?;
                 keyspace.merge(key, &value)?;
+                self.merges += 1;
                 merged
             }
             2 => {
@@ -149,6 +152,7 @@ impl ApiTrial<'_> {
                     self.shared.expect("a transaction's own merge", txn.get(key)?.as_deref(), Some(&merged[..]));
                     txn.merge_in(keyspace, key, &value)
                 })?;
+                self.merges += 1;
                 merged
             }
             3 => {
@@ -245,8 +249,13 @@ impl ApiTrial<'_> {
         shared.expect("the size estimates are positive", sizes.map(|bytes| bytes > 0), [keys > 0; 3]);
         shared.expect("Keyspace::levels", keyspace.levels().iter().any(|level| level.files > 0), keys > 0);
 
+        // A compaction leaves operands unmerged once they exceed this limit, which some runs lower.
+        let largest = self.model.values().map(Vec::len).max().unwrap_or(0) as u64;
+        let operand_bytes_max = largest + self.merges * OPERAND_TIME_BYTES;
+        let unmerged_max = if operand_bytes_max > self.env.limit("lsm.merge_run", 64 << 20) { self.merges } else { 0 };
         let report = engine.validate_integrity()?;
-        shared.expect("the integrity report", (report.is_sound(), report.entries), (true, 2 * keys));
+        let entries = report.entries.clamp(2 * keys, 2 * (keys + unmerged_max));
+        shared.expect("the integrity report", (report.is_sound(), report.entries), (true, entries));
         Ok(())
     }
 
