@@ -4,6 +4,8 @@
 //! No figure is a time, so the machine may be busy. `docs/testing/costs.md` explains the columns, and how to rewrite
 //! the files.
 
+#[cfg(target_os = "linux")]
+mod code_size;
 mod commands;
 mod instructions;
 mod library;

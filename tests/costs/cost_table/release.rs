@@ -96,7 +96,7 @@ impl Binary {
     }
 }
 
-fn output_of(command: &mut Command) -> String {
+pub(super) fn output_of(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
