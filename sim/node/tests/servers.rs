@@ -463,6 +463,26 @@ fn nothing_is_evicted_from_disk_without_maxdisk() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
+fn evictions_from_disk_reach_a_replica_and_survive_a_crash() {
+    let flags = ["maxdisk 8mb", "maxmemory-policy allkeys-lru", "compression none", "notify-keyspace-events Ee"];
+    let step = |id: u32| {
+        let action = match id {
+            36 => Action::Stop(Stop::Kill, Some(0)),
+            _ => Action::Send((0..16).map(|key| format!("SETRANGE cached{id}.{key} 16000 x")).collect()),
+        };
+        Step::Client { id, client: 0, op: Op { pause_ms: 30, node: 1, action } }
+    };
+
+    for seed in 0..scaled(1, 10) {
+        let case = case_without_faults(seed, Topology::Replicas(2), &flags, (0..48).map(step).collect(), &[]);
+        let outcome = Profile::Node.run(&case).outcome;
+        assert_eq!(outcome.violation, None);
+        assert!(outcome.marks.contains("cmd.evicted"));
+    }
+}
+
+#[test]
 fn readiness_names_maxdisk_when_nothing_can_be_evicted() {
     let flags = ["maxdisk 1100kb", "maxmemory 100mb", "compression none", "http-port 9121"];
     let fill = Action::Send(vec!["SETRANGE large 70000 x".to_owned(), "COMPACT".to_owned()]);
