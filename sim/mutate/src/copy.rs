@@ -33,11 +33,13 @@ impl Sources {
     pub fn read(root: &Path, store_dir: &Path) -> Result<Sources> {
         let listed = git(root, &["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
         let mut files = Vec::new();
-        for file in listed.split_terminator('\0') {
-            let path = root.join(file);
-            // Git also lists files whose deletion is not staged.
-            if path.is_file() && !path.starts_with(store_dir) {
-                files.push((file.to_owned(), fs::read(path).with_context(|| format!("cannot read {file}"))?));
+        // Git also lists files whose deletion is not staged, and links to directories, whose contents are copied.
+        let paths = listed.split_terminator('\0').map(|file| root.join(file));
+        for entry in paths.filter(|path| path.exists() && !path.starts_with(store_dir)).flat_map(walkdir::WalkDir::new) {
+            let path = entry?.into_path();
+            if path.is_file() {
+                let file = path.strip_prefix(root)?.to_string_lossy().into_owned();
+                files.push((file, fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?));
             }
         }
         Ok(Sources(files))
