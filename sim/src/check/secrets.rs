@@ -17,6 +17,13 @@ use aidb::lsm::manifest::format::key_header;
 use aidb::lsm::table::format::{FOOTER_BYTES, Footer};
 use std::collections::BTreeMap;
 
+/// Returns whether logging these values would reveal one of the profiles' keys, each of which repeats a single byte.
+pub(crate) fn prints_key(values: &[&dyn std::fmt::Debug]) -> bool {
+    let text = format!("{values:?}");
+    let notations = |byte: u8| [format!("{byte}, "), format!("{byte:02x}"), format!("\\x{byte:02x}")];
+    (1..=3).flat_map(notations).any(|notation| text.contains(&notation.repeat(31)))
+}
+
 /// Checks that the database files in `dir` have distinct salts and, if `always_encrypted` is set, that none of the
 /// `files` contains plaintext.
 ///

@@ -18,13 +18,8 @@ const OPTION_TYPES: &str =
 /// Names, and the reason why no library workload uses them.
 const EXCLUDED_CALLS: &[(&str, &str)] = &[
     ("builder_in_memory open_in_memory open_async restore", "they use the real environment"),
-    (
-        "throughput cost compression_level encryption archive build",
-        "they only fill in an `AofConfig`, whose fields have rows",
-    ),
     ("validate", "every open calls it"),
     ("scrub_status", "the server calls it for `INFO`"),
-    ("into_stream", "polling it needs `futures-core`, on which the simulator does not depend"),
 ];
 
 /// Options without a row of the same name, and where they are varied or why they are not.

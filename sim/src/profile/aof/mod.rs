@@ -12,12 +12,14 @@
 //! | `process.rs` | the process under test |
 //! | `client.rs` | one client |
 //! | `accessors.rs` | what the log reports about itself |
+//! | `api_trial.rs` | the calls and options that steps cannot express |
 //! | `reader.rs` | cursors, followers, read-only instances |
 //! | `leftover_files.rs` | the remaining files after the last close |
 //! | `corruption.rs` | deliberate corruption that verification must detect |
 //! | `shared.rs` | profile-specific state that survives restarts |
 
 mod accessors;
+mod api_trial;
 pub mod case;
 mod client;
 mod corruption;
@@ -31,30 +33,21 @@ mod shared;
 #[doc(hidden)]
 pub use crate::check::aof_record as record;
 
-use super::focus::{Focus, focus, is_mixed, one_of, world};
+use super::focus::{focus, is_mixed, world};
 use super::table::{Table, rows};
 use super::{Run, Workload, drive};
 use crate::case::Case;
-use crate::{Fault, FaultConfig, FaultEvent, Harness, Rate, WorldConfig, roll};
+use crate::{Fault, FaultEvent, Harness};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use case::ManifestOutcome;
 use shared::Shared;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Focused scenarios specific to this profile.
-#[derive(Clone, Copy)]
-enum AofFocus {
-    Archive,
-    Expiry,
-}
-
-const FOCUSES: [AofFocus; 2] = [AofFocus::Archive, AofFocus::Expiry];
-
 pub(super) const TABLE: Table = Table {
     name: "aof",
     rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::AOF].concat(),
-    is_mixed: |seed| is_mixed(seed, FOCUSES.len()),
+    is_mixed: |seed| is_mixed(seed, 0),
 };
 
 /// Builds the case for `seed`.
@@ -63,50 +56,10 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(&combination, planted);
     let mut workload = generate::workload(&combination, 100);
 
-    match focus(seed, &FOCUSES, &mut world, &mut workload) {
-        Focus::Own(AofFocus::Archive) => focus_on_archive(seed, &mut world, &mut workload),
-        Focus::Own(AofFocus::Expiry) => focus_on_expiry(seed, &mut world, &mut workload),
-        _ => {}
-    }
+    focus::<_, ()>(seed, &[], &mut world, &mut workload);
     // Cap stalls at 1,000 background intervals, or the background thread's wakeups would dominate the run.
     world.faults.stall_ns_max = world.faults.stall_ns_max.min(workload.options.background_us * 1_000_000);
     Case::new(world, Workload::Aof(workload))
-}
-
-/// Enables crashes and one frequent kind of archive fault.
-fn focus_on_archive(seed: u64, world: &mut WorldConfig, workload: &mut case::Workload) {
-    let faults = &mut world.faults;
-    *faults =
-        FaultConfig { crash: Rate::one_in(100), crashes_max: 6, crash_power_percent: 50, ..latencies_only(faults) };
-    let rate = one_of(seed, [1, 2, 4]);
-    let kinds = [
-        &mut faults.remote_fail,
-        &mut faults.remote_lost,
-        &mut faults.remote_late,
-        &mut faults.remote_conflict,
-        &mut faults.remote_damaged,
-    ];
-    let kind = roll(seed, "focus", 2) as usize % kinds.len();
-    *kinds.into_iter().nth(kind).expect("the index is in range") = rate;
-    workload.options.archive = true;
-}
-
-/// Enables age-based retention and makes the wall clock jump in both directions.
-fn focus_on_expiry(seed: u64, world: &mut WorldConfig, workload: &mut case::Workload) {
-    let faults = &mut world.faults;
-    *faults = FaultConfig { latency_ns_max: faults.latency_ns_max, ..FaultConfig::default() };
-    faults.wall_step = one_of(seed, [2, 5, 20]);
-    faults.wall_step_us_max = [10_000_000, 86_400_000_000][roll(seed, "focus", 2) as usize % 2];
-    workload.options.retention_age_us = Some([1_000, 1_000_000][roll(seed, "focus", 3) as usize % 2]);
-}
-
-/// Keeps the latencies in `faults` and disables everything else.
-fn latencies_only(faults: &FaultConfig) -> FaultConfig {
-    FaultConfig {
-        latency_ns_max: faults.latency_ns_max,
-        remote_latency_ns_max: faults.remote_latency_ns_max,
-        ..FaultConfig::default()
-    }
 }
 
 /// Runs a case.

@@ -4,7 +4,7 @@ use super::case::{End, Follower, Workload};
 use super::client::Client;
 use super::reader::{self, Reading};
 use super::shared::{Own, Shared, State, latest, retained};
-use super::{Subject, accessors, corruption, leftover_files};
+use super::{Subject, accessors, api_trial, corruption, leftover_files};
 use crate::check::aof_history::{History, Stop, Time};
 use crate::check::aof_record::Stamp;
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
@@ -106,6 +106,7 @@ impl common::Subject for Subject {
         if shut_down(shared, &aof, true) {
             leftover_files::check_no_strays(env, shared);
             corruption::check_detected(env, shared, &aof);
+            api_trial::run(env, shared);
         }
     }
 

@@ -92,6 +92,8 @@ impl Expected<'_> {
             statistics.sstable_count,
             statistics.levels.iter().map(|level| level.files).sum(),
         );
+        let text = statistics.to_string();
+        self.shared.expect("a printed ratio is undefined", text.contains("NaN") || text.contains("inf"), false);
         self.shared.expect("flushed_seq is visible", engine.flushed_seq() <= engine.visible_seq(), true);
         Ok(())
     }
@@ -138,6 +140,16 @@ impl Expected<'_> {
         let keys: Vec<_> = iter().keys().rev().collect::<Result<_>>()?;
         self.shared.expect("keys", keys, self.model.keys().rev().cloned().collect());
 
+        let (mut front, mut back) = (iter(), iter());
+        front.seek(self.key)?;
+        self.scan("seek", front, &|other| other >= self.key)?;
+        back.seek_for_prev(self.key)?;
+        self.scan("seek_for_prev", back, &|other| other <= self.key)?;
+        let mut started = iter();
+        started.next().transpose()?;
+        let rest: Vec<_> = started.keys().collect::<Result<_>>()?;
+        self.shared.expect("keys after next", rest, self.model.keys().skip(1).cloned().collect());
+
         let mut cursor = iter().into_cursor()?;
         cursor.seek_to_last()?;
         let last = cursor.valid().then(|| cursor.value_owned()).transpose()?;
@@ -160,6 +172,15 @@ impl Expected<'_> {
 
     fn ends(&self, first: Option<Entry>, last: Option<Entry>, is_empty: bool) {
         let owned = |(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone());
+        if let (Some(Entry { value: one, .. }), Some(Entry { value: other, .. })) = (&first, &last) {
+            let order = one[..].cmp(&other[..]);
+            self.shared.expect(
+                "values compare as bytes",
+                (one < other, *one == other[..]),
+                (order.is_lt(), order.is_eq()),
+            );
+            self.shared.expect("a value as Bytes", &bytes::Bytes::from(one.clone())[..], one);
+        }
         self.shared.expect("first", first.map(pair), self.model.first_key_value().map(owned));
         self.shared.expect("last", last.map(pair), self.model.last_key_value().map(owned));
         self.shared.expect("is_empty", is_empty, self.model.is_empty());

@@ -5,11 +5,12 @@
 //!
 //! **Invariant:** every result and report matches the model, and a corrupt blob costs exactly the keys that are listed.
 
-use super::Shared;
 use super::accessors::{Expected, Model};
 use super::mode::StepMode;
 use super::trials::may_lack_space;
+use super::{Shared, merge_trial, serde_trial};
 use crate::base::chooser::Salted;
+use crate::check::secrets;
 use crate::host::world;
 use crate::{SimEnv, roll};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
@@ -35,7 +36,7 @@ pub(super) fn run(env: &SimEnv, shared: &Shared) {
     let random = Salted::new(roll(world().seed(), "api trial", 0));
     let options = Options { compaction_filter: None, ..workload.options.options(env.incarnation()) };
     let mut trial = ApiTrial { env, shared, options, random, model: Model::new(), merges: 0 };
-    if let Err(error) = trial.session().and_then(|()| trial.session()).and_then(|()| trial.without_wal()) {
+    if let Err(error) = trial.session().and_then(|()| trial.session()).and_then(|()| trial.special_database()) {
         env.violation("error-without-cause", format!("the API trial failed on a healthy disk: {error}"));
     }
 }
@@ -80,6 +81,12 @@ impl ApiTrial<'_> {
         let expected = Expected { shared: self.shared, model: &self.model, key: &key };
         expected.engine(&engine)?;
         expected.keyspace(&engine, &keyspace)?;
+        let txn = engine.transaction(TransactionOptions::default());
+        let readers = (engine.snapshot(), engine.iter(), txn, &view);
+        let prints_key = secrets::prints_key(&[&self.builder(), &engine, &keyspace, &readers, &engine.statistics()]);
+        self.shared.expect("a key is printed", prints_key, false);
+        drop(readers);
+
         let seq = engine.visible_seq();
         engine.close()?;
         let exclusive =
@@ -95,6 +102,87 @@ impl ApiTrial<'_> {
         expected.read_only(&view)
     }
 
+    /// Runs one of the tests that need a database of their own.
+    fn special_database(&mut self) -> Result<()> {
+        self.without_wal()?;
+        match self.random.below(8) {
+            0..3 => merge_trial::run(self.env, self.shared, &self.options, &mut self.random),
+            3..5 => serde_trial::run(self.env, self.shared, &self.options, &mut self.random),
+            5 => self.sample_len(),
+            _ => self.delete_corrupt_block(),
+        }
+    }
+
+    /// Checks the key count of a database that is large enough to be sampled.
+    fn sample_len(&mut self) -> Result<()> {
+        const KEYS: u16 = 1200;
+        let engine = Engine::open_in(self.env.clone(), "/sampled", Options { block_bytes: 64, ..Options::default() })?;
+        engine.ingest((0..KEYS).map(|key| (key.to_be_bytes(), "value")))?;
+        let deleted = self.random.pick(&[1, 300, KEYS]);
+        engine.delete_range(&[0, 0][..]..&deleted.to_be_bytes()[..])?;
+
+        let mut batch = WriteBatch::new();
+        let changed = self.random.pick(&[1, 200]);
+        for key in KEYS - changed..KEYS + changed {
+            batch.put(key.to_be_bytes(), "overwritten");
+            if key % 3 == 0 {
+                batch.delete(key.to_be_bytes())
+            } else {
+                batch.put(key.to_be_bytes(), "")
+            };
+        }
+        engine.write(batch)?;
+        if self.random.one_in(2) {
+            engine.flush()?;
+        }
+
+        // Four standard errors.
+        let (exact, estimate) = (engine.iter().count() as u64, engine.approximate_len()?);
+        let error_max = u64::from(KEYS + 2 * changed) / 8;
+        self.shared.expect(
+            "approximate_len",
+            estimate,
+            estimate.clamp(exact.saturating_sub(error_max), exact + error_max),
+        );
+        engine.close()
+    }
+
+    /// Checks that a corrupt block stops compactions only until a range delete covers it.
+    fn delete_corrupt_block(&mut self) -> Result<()> {
+        const CORRUPT_DIR: &str = "/corrupt-block";
+        let options = Options {
+            block_bytes: 64,
+            block_cache_bytes: 0,
+            l0_compaction_files: 2,
+            l0_stall_files: 3,
+            ..Options::default()
+        };
+        let engine = Engine::open_in(self.env.clone(), CORRUPT_DIR, options)?;
+        engine.ingest((0..9u8).map(|key| ([key], self.incompressible(500))))?;
+        self.corrupt_newest(CORRUPT_DIR, "sst").expect("the faults have stopped");
+
+        engine.put([0], "")?;
+        engine.put([8], "")?;
+        let compacted = engine.force_compaction();
+        self.shared.expect("compacting a corrupt block", compacted.is_err_and(|error| error.is_corruption()), true);
+        for _ in 0..self.random.pick(&[0, 8]) {
+            if let Err(error) = engine.put([0], "").and_then(|()| engine.flush()) {
+                self.shared.expect("a full L0 reports the corruption", error.is_corruption(), true);
+            }
+        }
+
+        engine.delete_range(&[2][..]..&[7][..])?;
+        engine.force_compaction()?;
+        let keys: Vec<_> = engine.iter().keys().collect::<Result<_>>()?;
+        self.shared.expect("the keys around a deleted block", keys.concat(), vec![0, 1, 7, 8]);
+        self.shared.expect("the integrity report", engine.validate_integrity()?.to_string().ends_with("sound"), true);
+        engine.close()
+    }
+
+    fn incompressible(&mut self, bytes: usize) -> Vec<u8> {
+        (0..bytes / 8).flat_map(|_| self.random.bits().to_le_bytes()).collect()
+    }
+
     /// Checks that a flush and a close persist the writes of a database without a WAL, which has only one keyspace.
     fn without_wal(&self) -> Result<()> {
         let open = || {
@@ -105,6 +193,11 @@ impl ApiTrial<'_> {
             )
         };
         let engine = open()?;
+        self.shared.expect(
+            "a keyspace without a WAL",
+            engine.keyspace(KEYSPACE, KeyspaceOptions::default()).is_ok(),
+            false,
+        );
         engine.put("deleted", "")?;
         engine.flush()?;
         self.shared.expect("flushed_seq", engine.flushed_seq(), engine.visible_seq());
@@ -215,6 +308,7 @@ impl ApiTrial<'_> {
                     (true, false),
                 );
                 shared.expect("a dropped keyspace rejects writes", dropped.put("key", "").is_err(), true);
+                shared.expect("a dropped keyspace rejects reads", dropped.get("key").is_err(), true);
             }
             3 => {
                 let limit = DiskLimit::new(self.random.pick(&[0, DiskLimit::BYTES_MIN]));
@@ -233,6 +327,10 @@ impl ApiTrial<'_> {
                 let mut txn = engine.transaction(TransactionOptions { bytes_max: 1000, ..Default::default() });
                 let accepted = [txn.put("small", "").is_ok(), txn.put("large", [0; 1000]).is_ok()];
                 shared.expect("a transaction's bytes_max", accepted, [true, false]);
+                let mut batch = WriteBatch::new();
+                batch.put("small", "");
+                batch.put(vec![0; 1 << 20], "");
+                shared.expect("a batch with an oversized key", engine.write(batch).is_ok(), false);
                 keyspace.force_compaction()?;
             }
         }
@@ -247,6 +345,7 @@ impl ApiTrial<'_> {
         shared.expect("approximate_len", [engine.approximate_len()?, keyspace.approximate_len()?], [keys; 2]);
         let sizes = [engine.approximate_bytes(..)?, keyspace.approximate_bytes(..)?, engine.disk_usage().live_bytes];
         shared.expect("the size estimates are positive", sizes.map(|bytes| bytes > 0), [keys > 0; 3]);
+        shared.expect("Keyspace::statistics", keyspace.statistics().disk_bytes > 0, keys > 0);
         shared.expect("Keyspace::levels", keyspace.levels().iter().any(|level| level.files > 0), keys > 0);
 
         // A compaction leaves operands unmerged once they exceed this limit, which some runs lower.
@@ -264,14 +363,14 @@ impl ApiTrial<'_> {
         let shared = self.shared;
         let options = KeyspaceOptions { separated_value_bytes_min: Some(32), ..KeyspaceOptions::default() };
         let blobs = engine.keyspace("blobs", options)?;
-        let value: Vec<u8> = (0..400).flat_map(|_| self.random.bits().to_le_bytes()).collect();
+        let value = self.incompressible(3200);
         engine.force_compaction()?;
         let mut batch = WriteBatch::new();
         batch.put_in(&blobs, "intact", &value[..100]);
         batch.put_in(&blobs, "lost", &value);
         engine.write(batch)?;
         blobs.force_compaction()?;
-        self.corrupt_newest_blob_file().expect("the faults have stopped");
+        self.corrupt_newest(DIR, "val").expect("the faults have stopped");
 
         let names = |values: Vec<aidb::lsm::CorruptValue>| {
             Vec::from_iter(values.into_iter().map(|value| (value.keyspace, value.key)))
@@ -290,10 +389,10 @@ impl ApiTrial<'_> {
         engine.drop_keyspace("blobs").map(drop)
     }
 
-    fn corrupt_newest_blob_file(&self) -> std::io::Result<()> {
-        let paths = self.env.disk().list(DIR.as_ref())?.into_iter().map(|entry| Path::new(DIR).join(entry.name));
-        let newest = paths.filter(|path| path.extension().is_some_and(|extension| extension == "val")).max();
-        let file = self.env.disk().open(&newest.expect("the values were separated"), OpenMode::ReadWrite)?;
+    fn corrupt_newest(&self, dir: &str, extension: &str) -> std::io::Result<()> {
+        let paths = self.env.disk().list(dir.as_ref())?.into_iter().map(|entry| Path::new(dir).join(entry.name));
+        let newest = paths.filter(|path| path.extension().is_some_and(|found| found == extension)).max();
+        let file = self.env.disk().open(&newest.expect("such a file was written"), OpenMode::ReadWrite)?;
         file.write_at(b"corrupted", file.len()? / 2)
     }
 }

@@ -18,6 +18,8 @@
 //! | `race_windows.rs` | writes and power losses in the middle of background jobs |
 //! | `typed/` | the same steps and checkers on a typed map |
 //! | `accessors.rs`, `api_trial.rs` | every read call after a recovery; the calls and options that steps cannot express |
+//! | `merge_trial.rs`, `serde_trial.rs` | the built-in merge operators; the write check of typed maps |
+//! | `operator_trial.rs` | interrupted repairs and quarantines, and wrong cold directories |
 //! | `meta.rs` | one log under many options |
 
 mod accessors;
@@ -28,20 +30,24 @@ mod backups;
 pub mod case;
 mod client;
 pub(super) mod generate;
+mod merge_trial;
 pub mod meta;
 mod mirrored_db;
 mod mode;
+mod operator_trial;
 mod prefixes;
 mod process;
 mod race_windows;
 mod read_only;
 mod repair;
+mod serde_trial;
 mod trials;
 mod typed;
 
 /// Keeps the module path used by earlier releases.
 #[doc(hidden)]
 pub use crate::check::value;
+pub(super) use trials::may_lack_space;
 
 use super::database::DatabaseState;
 use super::focus::{Focus, focus, is_mixed, one_of, world};

@@ -123,7 +123,7 @@ pub(super) fn run(env: &SimEnv, shared: &Shared) {
 }
 
 /// Returns whether the disk is small or has been full, in which case the engine silently relaxes some guarantees.
-pub(super) fn may_lack_space(env: &SimEnv) -> bool {
+pub(in crate::profile) fn may_lack_space(env: &SimEnv) -> bool {
     let was_full = env.fired().iter().any(|event| matches!(event.fault, Fault::NoSpace { .. }));
     was_full || env.disk().free_space(Path::new("/")).unwrap_or(0) < FREE_BYTES_MIN
 }

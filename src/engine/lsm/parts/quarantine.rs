@@ -2,8 +2,7 @@
 //! copy has replaced them.
 //!
 //! **Invariant:** a database that a crash left partially moved cannot be opened, because the MANIFEST is moved first
-//! and `CURRENT` last. **No checker:** no test crashes at every rename. `disks_heal_beside_crashes_and_partitions` only
-//! hits them by chance.
+//! and `CURRENT` last. **Checked by** `sim/src/profile/engine/operator_trial.rs`.
 //!
 //! A quarantined database that turns out to be usable is [restored](SetAside::bring_back). An empty marker file in its
 //! directory makes this crash-safe: `CHOSEN` while its replacement is being deleted, then `RETURNING` while its files

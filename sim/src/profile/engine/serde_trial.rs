@@ -1,0 +1,135 @@
+//! Stores values whose serde attributes hide their structure from the write check.
+//!
+//! **Invariant:** a value that would read back unchanged is accepted, and any other leaves the map as it was.
+
+use super::Shared;
+use crate::SimEnv;
+use crate::base::chooser::Salted;
+use aidb::{Engine, Json, MapDef, Options, Result};
+use serde::{Deserialize, Serialize, Serializer};
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+const PUTS: u32 = 16;
+const DOCUMENTS: MapDef<u8, Document, Json> = MapDef::new("documents");
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Document {
+    Dynamic(serde_json::Value),
+    Tagged(Tagged),
+    Untagged(Untagged),
+    Flattened {
+        #[serde(alias = "title")]
+        name: String,
+        #[serde(flatten)]
+        rest: BTreeMap<String, String>,
+    },
+    Aliased {
+        #[serde(alias = "old", default, skip_serializing_if = "Option::is_none")]
+        new: Option<Wrapped>,
+        marker: Marker,
+    },
+    Hosts(BTreeMap<Ipv4Addr, BTreeSet<u16>>),
+    Custom(Lowercase),
+    Ratio(Option<f64>),
+    Sealed(Nonce, Box<Document>),
+    List(Vec<Document>),
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "type")]
+enum Tagged {
+    Narrow { number: u64 },
+    Wide { number: u128 },
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Untagged {
+    Short { x: u8 },
+    Long { x: u8, y: u8 },
+    Text(String),
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Wrapped(Option<u8>);
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Marker;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "String")]
+struct Lowercase(String);
+
+impl From<String> for Lowercase {
+    fn from(text: String) -> Lowercase {
+        Lowercase(text.to_lowercase())
+    }
+}
+
+/// Serializes differently each time, and is not part of the value.
+#[derive(Debug, Deserialize)]
+struct Nonce(Cell<u64>);
+
+impl Serialize for Nonce {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(self.0.replace(self.0.get() + 1))
+    }
+}
+
+impl PartialEq for Nonce {
+    fn eq(&self, _: &Nonce) -> bool {
+        true
+    }
+}
+
+fn document(random: &mut Salted) -> Document {
+    let text = random.pick(&["", "name", "title", "Ada"]).to_owned();
+    let number = random.bits();
+    let x = number as u8;
+    match random.below(13) {
+        0 => Document::Dynamic(serde_json::json!({ text: [number, null, 0.1] })),
+        1 => Document::Tagged(Tagged::Narrow { number }),
+        2 => Document::Tagged(Tagged::Wide { number: number.into() }),
+        3 => Document::Untagged(Untagged::Short { x }),
+        4 => Document::Untagged(Untagged::Long { x, y: 1 }),
+        5 => Document::Untagged(Untagged::Text(text)),
+        6 => Document::Flattened { name: text.clone(), rest: BTreeMap::from([(text, String::new())]) },
+        7 => Document::Aliased { new: random.pick(&[None, Some(None), Some(Some(x))]).map(Wrapped), marker: Marker },
+        8 => Document::Hosts((0..x % 3).map(|host| (Ipv4Addr::new(10, 0, x, host), [80, 443].into())).collect()),
+        9 => Document::Custom(Lowercase(text)),
+        10 => Document::Ratio(random.pick(&[None, Some(number as f64 / 7.0), Some(f64::INFINITY)])),
+        11 => Document::Sealed(Nonce(Cell::new(0)), Box::new(document(random))),
+        _ => Document::List((0..x % 3).map(|_| document(random)).collect()),
+    }
+}
+
+pub(super) fn run(env: &SimEnv, shared: &Shared, options: &Options, random: &mut Salted) -> Result<()> {
+    let engine = Engine::open_in(env.clone(), "/documents", options.clone())?;
+    let map = engine.map(DOCUMENTS)?;
+    let mut stored = None;
+    for _ in 0..PUTS {
+        let document = document(random);
+        let copy = serde_json::to_vec(&document).and_then(|bytes| serde_json::from_slice::<Document>(&bytes));
+        let reads_back = copy.is_ok_and(|copy| copy == document);
+
+        let put = map.put(&7, &document);
+        shared.expect(&format!("storing {document:?} ({put:?})"), put.is_ok(), reads_back);
+        if reads_back {
+            stored = Some(document);
+        }
+        shared.expect("the stored document", &map.get(&7)?, &stored);
+    }
+
+    engine.force_compaction()?;
+    let sizes = (map.approximate_len()?, map.approximate_bytes(..)? > 0);
+    shared.expect("the sizes of a map", sizes, (stored.is_some().into(), stored.is_some()));
+    map.raw().put([7], "{")?;
+    shared.expect(
+        "a decode error names its key",
+        map.get(&7).is_err_and(|error| error.to_string().contains('7')),
+        true,
+    );
+    engine.close()
+}
