@@ -47,7 +47,9 @@ fn engine<E: Env>(env: E, dir: &Path, key: &[u8]) -> Result<()> {
 }
 
 fn transactions(dir: &Path, key: &[u8]) -> Result<()> {
-    let mut transaction = DB::open(dir, Options::default())?.transaction(TransactionOptions::default());
+    let db = DB::open(dir, Options::default())?;
+    db.transact(TransactionOptions::default(), |_| Ok(()))?;
+    let mut transaction = db.transaction(TransactionOptions::default());
     let _ = (transaction.get(key), transaction.get_for_update(key), transaction.iter());
     transaction.put(key, key)?;
     transaction.merge(key, key)?;

@@ -147,13 +147,27 @@ impl<E: Env> AsyncDb<E> {
     /// [write](super#cancellation).
     pub async fn try_transact<T: Send + 'static, X: From<Error> + Send + 'static>(
         &self,
+        body: impl FnMut(&mut Transaction<E>) -> Result<T, X> + Send + 'static,
+    ) -> Result<T, X> {
+        self.try_transact_with(TransactionOptions::default(), body).await
+    }
+
+    /// Like [`try_transact`](Self::try_transact), with `options`.
+    ///
+    /// A pessimistic transaction occupies a worker thread while it waits for a lock. It locks keys only in its first
+    /// attempt, because other async writes wait during a retry anyway.
+    pub async fn try_transact_with<T: Send + 'static, X: From<Error> + Send + 'static>(
+        &self,
+        options: TransactionOptions,
         mut body: impl FnMut(&mut Transaction<E>) -> Result<T, X> + Send + 'static,
     ) -> Result<T, X> {
-        let options = TransactionOptions::default();
         let writes = Arc::clone(&self.engine.writes);
         let mut body = move |transaction: &mut Transaction<E>| writes.rejecting_jobs(|| body(transaction));
         let (attempt, mut body) =
             self.engine.call(move |db| Ok((TxnAttempt::run(db, options, &mut body)?, body))).await?;
+
+        // A retry must not wait for a lock, whose holder may be behind it in the write queue.
+        let options = TransactionOptions { pessimistic: false, ..options };
 
         // `body` may own the last other handle, whose destructor waits for the write queue. So that this cannot happen
         // inside the queue, the job keeps a handle and passes it on with its result.

@@ -32,6 +32,14 @@ impl<E: Env> Transaction<E> {
     ) -> MapView<K, V, C, Scoped<'a, &'a mut Self, E>> {
         map.as_ref().within(self)
     }
+
+    /// Like [`map`](Self::map), but only for reading, so that views of several maps can exist at once.
+    pub fn view<'a, K: 'a, V: 'a, C: 'a>(
+        &'a self,
+        map: &'a impl AsRef<Map<K, V, C, E>>,
+    ) -> MapView<K, V, C, Scoped<'a, &'a Self, E>> {
+        map.as_ref().within(self)
+    }
 }
 
 impl WriteBatch {

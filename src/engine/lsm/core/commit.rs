@@ -40,6 +40,7 @@ pub(in crate::lsm) use leader::Leader;
 pub(in crate::lsm) use memtables::LeaderMemtable;
 pub(super) use queue::CommitQueue;
 
+use super::isolation::reservations::Committer;
 use super::isolation::validation::Validation;
 use super::pipeline::follower_inserts;
 use super::state::Core;
@@ -129,7 +130,7 @@ impl<E: Env> Core<E> {
     ) -> Result<VisibleCommit> {
         let durability = commit.durability;
         let started = self.timings.begin_commit(&self.env);
-        let info = self.make_visible(commit, on_logged)?;
+        let info = self.make_visible(commit, None, on_logged)?;
         Ok(VisibleCommit { info, durability, started })
     }
 
@@ -154,6 +155,7 @@ impl<E: Env> Core<E> {
     pub(in crate::lsm) fn make_visible(
         &self,
         mut commit: PendingCommit<E>,
+        committer: Option<&mut Committer<'_, E>>,
         on_logged: Option<&mut dyn FnMut()>,
     ) -> Result<CommitInfo> {
         commit.batch.check(&self.identity)?;
@@ -186,6 +188,9 @@ impl<E: Env> Core<E> {
         }
 
         let mut queue = self.queue.lock();
+        if !queue.reservations.is_empty() {
+            self.wait_for_reservations(&mut queue, &commit.batch, committer);
+        }
         if !is_timed && !commit.batch.merged().is_empty() && self.clock.is_used() {
             // The engine's first value with a TTL may have been queued since the check above. These operands could be
             // merged onto it, so they need a timestamp after all.

@@ -833,6 +833,7 @@ impl<E: Env> Parts<'_, E> {
             snapshots: SnapshotRegistry::new(),
             locks,
             checking: AtomicU64::new(0),
+            reservations_changed: Condvar::<E>::default(),
             visible: AtomicU64::new(last_seq.0),
             clock: self.clock,
             next_file: AtomicU64::new(next_file),

@@ -87,6 +87,10 @@ pub struct Statistics {
     pub write_operations: u64,
     /// Bytes of committed operations.
     pub write_bytes: u64,
+    /// Transaction commits that failed with a conflict, including those that were retried.
+    pub transaction_conflicts: u64,
+    /// Transaction attempts that made other writers wait, after repeated conflicts.
+    pub transaction_reservations: u64,
     /// Writes slowed down because of compaction debt.
     pub stall_delays: u64,
     /// Total time that writes were delayed.
@@ -307,6 +311,8 @@ impl Statistics {
         text.counter("write_operations_total", "Operations committed.", self.write_operations);
         text.counter("write_bytes_total", "Bytes of committed operations.", self.write_bytes);
         text.gauge("write_amplification", "Bytes written to the disk per committed byte.", self.write_amplification());
+        text.counter("transaction_conflicts_total", "Transaction commits that conflicted.", self.transaction_conflicts);
+        text.counter("transaction_reservations_total", "Retries that reserved keys.", self.transaction_reservations);
         text.counter("stall_delays_total", "Commit groups delayed by write throttling.", self.stall_delays);
         text.counter("stall_stops_total", "Commit groups blocked by a write stall.", self.stall_stops);
 
@@ -423,6 +429,8 @@ impl<E: Env> Core<E> {
             write_batches: counters.write_batches.get(),
             write_operations: counters.write_operations.get(),
             write_bytes: counters.write_bytes.get(),
+            transaction_conflicts: counters.transaction_conflicts.get(),
+            transaction_reservations: counters.transaction_reservations.get(),
             stall_delays: counters.stall_delays.get(),
             stall_delay_time: Duration::from_nanos(counters.stall_delay_nanos.get()),
             stall_stops: counters.stall_stops.get(),

@@ -127,20 +127,26 @@ impl<E: Env> Readable for Scoped<'_, &Snapshot<E>, E> {
     }
 }
 
-impl<E: Env> Readable for Scoped<'_, &mut Transaction<E>, E> {
-    fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
-        self.scope.get_in(self.keyspace, key)
-    }
+macro_rules! readable_transactions {
+    ($($scope:ty),*) => {$(
+        impl<E: Env> Readable for Scoped<'_, $scope, E> {
+            fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+                self.scope.get_in(self.keyspace, key)
+            }
 
-    fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        self.scope.contains_key_in(self.keyspace, key)
-    }
+            fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+                self.scope.contains_key_in(self.keyspace, key)
+            }
 
-    fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
-        self.scope.ttl_in(self.keyspace, key)
-    }
+            fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
+                self.scope.ttl_in(self.keyspace, key)
+            }
 
-    fn range(&self, range: impl ByteRange) -> DbIterator {
-        self.scope.range_in::<&[u8]>(self.keyspace, range.byte_bounds())
-    }
+            fn range(&self, range: impl ByteRange) -> DbIterator {
+                self.scope.range_in::<&[u8]>(self.keyspace, range.byte_bounds())
+            }
+        }
+    )*};
 }
+
+readable_transactions!(&Transaction<E>, &mut Transaction<E>);

@@ -54,6 +54,8 @@ pub(in crate::lsm) struct Counters {
     pub(in crate::lsm) write_batches: Counter,
     pub(in crate::lsm) write_operations: Counter,
     pub(in crate::lsm) write_bytes: Counter,
+    pub(in crate::lsm) transaction_conflicts: Counter,
+    pub(in crate::lsm) transaction_reservations: Counter,
     pub(in crate::lsm) stall_delays: Counter,
     pub(in crate::lsm) stall_delay_nanos: Counter,
     pub(in crate::lsm) stall_stops: Counter,

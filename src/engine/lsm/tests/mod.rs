@@ -38,6 +38,7 @@ mod ttl;
 mod txn;
 mod txn_locks;
 mod txn_retry;
+mod txn_starvation;
 mod values;
 
 use super::{DB, Options};

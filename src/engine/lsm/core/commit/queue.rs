@@ -8,6 +8,7 @@ use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::log::Lsn;
+use crate::lsm::core::isolation::reservations::Reservations;
 use crate::lsm::core::pipeline::Ticket;
 use crate::lsm::data::batch::WriteBatch;
 use std::collections::VecDeque;
@@ -18,11 +19,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(in crate::lsm) struct CommitQueue<E: Env> {
     has_leader: bool,
     waiting: VecDeque<Arc<Waiter<E>>>,
+    pub(in crate::lsm) reservations: Reservations<E>,
 }
 
 impl<E: Env> Default for CommitQueue<E> {
     fn default() -> CommitQueue<E> {
-        CommitQueue { has_leader: false, waiting: VecDeque::new() }
+        CommitQueue { has_leader: false, waiting: VecDeque::new(), reservations: Reservations::new() }
     }
 }
 

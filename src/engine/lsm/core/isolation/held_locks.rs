@@ -109,6 +109,10 @@ impl<E: Env> HeldLocks<E> {
         read.filter_map(|(key, seq)| self.trees.get(&key.keyspace).map(|tree| (tree, key.key.as_slice(), seq)))
     }
 
+    pub(in crate::lsm) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     /// Returns the length of the undo log.
     pub(in crate::lsm) fn len(&self) -> usize {
         self.undo_log.len()

@@ -5,11 +5,13 @@
 //! | `read_set` | the keys and ranges that a transaction has read |
 //! | `validation`, `recent_commits` | conflict detection; the newest commits |
 //! | `locks`, `held_locks` | the engine's lock table, and the locks held by one transaction |
+//! | `reservations` | holding up the writers that starve a transaction |
 
 pub(in crate::lsm) mod held_locks;
 pub(in crate::lsm) mod locks;
 pub(in crate::lsm) mod read_set;
 pub(in crate::lsm) mod recent_commits;
+pub(in crate::lsm) mod reservations;
 pub(in crate::lsm) mod validation;
 
 use crate::base::Error;

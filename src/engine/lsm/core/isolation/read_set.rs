@@ -232,6 +232,34 @@ impl<E: Env> ReadSet<E> {
         self.add(tree, key, Edge::Through(key));
     }
 
+    /// Adds all reads of `other`, without checking the memory limit.
+    pub(in crate::lsm) fn extend(&mut self, other: &ReadSet<E>) {
+        for (tree, ranges) in other.trees.values() {
+            for (low, edge) in ranges.iter() {
+                self.add(tree, low, edge);
+            }
+        }
+    }
+
+    /// Widens the set to all keys of the keyspaces that it touches.
+    pub(in crate::lsm) fn cover_keyspaces(&mut self) {
+        self.bytes = 0;
+        for (_, ranges) in self.trees.values_mut() {
+            *ranges = Ranges::default();
+            ranges.cover(&[], Edge::End);
+            self.bytes += ranges.bytes;
+        }
+    }
+
+    /// Returns true if a key is in both sets.
+    pub(in crate::lsm) fn overlaps(&self, other: &ReadSet<E>) -> bool {
+        let (smaller, larger) = if self.bytes <= other.bytes { (self, other) } else { (other, self) };
+        smaller.trees.values().any(|(tree, ranges)| {
+            let Some((_, others)) = larger.trees.get(&tree.id) else { return false };
+            ranges.iter().any(|(low, edge)| others.first_between(low, edge).is_some())
+        })
+    }
+
     fn add(&mut self, tree: &Arc<Tree<E>>, low: &[u8], edge: Edge<'_>) {
         let (_, ranges) = self.trees.entry(tree.id).or_insert_with(|| (Arc::clone(tree), Ranges::default()));
         self.bytes -= ranges.bytes;

@@ -144,7 +144,7 @@ impl<E: Env> Validation<E> {
         match written.find_map(|written| self.reads.find(written)) {
             Some((key, tree)) => {
                 core.env.reached(coverage_point);
-                Err(conflict(key, tree))
+                Err(conflict(core, key, tree))
             }
             None => Ok(()),
         }
@@ -163,7 +163,7 @@ impl<E: Env> ChangeScan<'_, E> {
     fn check_key(&self, key: &[u8]) -> Result<()> {
         if self.newest(key)? > self.since {
             self.core.env.reached("txn.conflict_key");
-            return Err(conflict(key, self.tree));
+            return Err(conflict(self.core, key, self.tree));
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ impl<E: Env> ChangeScan<'_, E> {
         planted!(self.core.env, "txn_range_deletes_unchecked" => let is_deleted = false);
         if is_deleted {
             self.core.env.reached("txn.conflict_range");
-            return Err(conflict(low, self.tree));
+            return Err(conflict(self.core, low, self.tree));
         }
 
         let mut iter = self.newer_entries(low, edge);
@@ -184,7 +184,7 @@ impl<E: Env> ChangeScan<'_, E> {
         while iter.valid() && edge.holds(iter.key()) {
             if iter.tag().seq() > self.since {
                 self.core.env.reached("txn.conflict_range");
-                return Err(conflict(iter.key(), self.tree));
+                return Err(conflict(self.core, iter.key(), self.tree));
             }
             iter.next()?;
         }
@@ -247,6 +247,8 @@ impl<E: Env> ChangeScan<'_, E> {
     }
 }
 
-fn conflict<E: Env>(key: &[u8], tree: &Tree<E>) -> Error {
+/// Counts a conflict, and returns its error.
+fn conflict<E: Env>(core: &Core<E>, key: &[u8], tree: &Tree<E>) -> Error {
+    core.counters.transaction_conflicts.add(1);
     Error::conflict(format_args!("{} was read by this transaction and modified by another", describe_key(key, tree)))
 }

@@ -70,6 +70,10 @@ impl Statistics {
             "stalls: {} slowed by {:?}, {} stopped for {:?}",
             self.stall_delays, self.stall_delay_time, self.stall_stops, self.stall_stop_time
         )?;
+        if self.transaction_conflicts > 0 {
+            let Statistics { transaction_conflicts: conflicts, transaction_reservations: reservations, .. } = self;
+            writeln!(f, "transactions: {conflicts} conflicts, {reservations} retries with reserved keys")?;
+        }
         writeln!(f, "flushes: {}, {:.2} MiB", self.flushes, self.flush_bytes as f64 / MIB)?;
         writeln!(
             f,

@@ -78,6 +78,8 @@ pub struct ReadOnly<E: Env = StdEnv> {
     keyspace: u32,
     /// If set, commits after this sequence number are hidden.
     until: Option<SeqNum>,
+    /// The scan that a snapshot reads instead of the latest one.
+    pinned: Option<Arc<ScanState<E>>>,
 }
 
 struct Inner<E: Env> {
@@ -143,7 +145,7 @@ impl<E: Env> ScanState<E> {
 
 impl<E: Env> Clone for ReadOnly<E> {
     fn clone(&self) -> ReadOnly<E> {
-        ReadOnly { inner: Arc::clone(&self.inner), ..*self }
+        ReadOnly { inner: Arc::clone(&self.inner), pinned: self.pinned.clone(), ..*self }
     }
 }
 
@@ -210,7 +212,7 @@ impl<E: Env> Engine<E> {
             env,
         };
         inner.env.reached("lsm.read_only");
-        Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE, until: None })
+        Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE, until: None, pinned: None })
     }
 }
 
@@ -221,9 +223,13 @@ impl<E: Env> ReadOnly<E> {
     /// be lower than before, because unsynced commits are lost.
     ///
     /// # Errors
-    /// Same as [`Engine::open_read_only`]. The view then keeps its previous state.
+    /// Same as [`Engine::open_read_only`]. The view then keeps its previous state. A [`snapshot`](Self::snapshot)
+    /// cannot be refreshed.
     #[inline(never)]
     pub fn refresh(&self) -> Result<SeqNum> {
+        if self.pinned.is_some() {
+            return Err(Error::invalid_argument("a snapshot cannot be refreshed; refresh the view that it came from"));
+        }
         let Inner { env, dir, options, declarations, cache, .. } = &*self.inner;
         let mut last_end = self.inner.resume_point.lock();
         let known = self.seen();
@@ -237,6 +243,12 @@ impl<E: Env> ReadOnly<E> {
         let before = std::mem::replace(&mut *self.inner.seen.write(), Arc::new(seen));
         drop(before);
         Ok(seq)
+    }
+
+    /// Returns a view that keeps showing the current state when this one is [refreshed](Self::refresh). So do the
+    /// keyspaces and maps that are opened from it.
+    pub fn snapshot(&self) -> ReadOnly<E> {
+        ReadOnly { pinned: Some(self.seen()), ..self.clone() }
     }
 
     /// Returns a view at `seq`, which must belong to a snapshot that was held while these files were written.
@@ -267,7 +279,7 @@ impl<E: Env> ReadOnly<E> {
     }
 
     fn seen(&self) -> Arc<ScanState<E>> {
-        Arc::clone(&self.inner.seen.read())
+        self.pinned.clone().unwrap_or_else(|| Arc::clone(&self.inner.seen.read()))
     }
 
     /// Returns the memtables and tables of the keyspace, with the read point.

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `write_set` | buffered writes indexed by key, and savepoints |
 //! | `write_view`, `own_hints` | buffered writes as iterators see them, and hints for skipping deleted keys |
-//! | `retry`, `try_transact` | automatic retry on conflict, and atomic single-key updates |
+//! | `retry`, `try_transact`, `attempts` | automatic retry on conflict, and atomic single-key updates |
 //!
 //! Conflict detection and locking are in `core::isolation`.
 //!
@@ -27,6 +27,7 @@
 //! Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981); for ranges FoundationDB's
 //! resolver.
 
+mod attempts;
 mod own_hints;
 mod retry;
 mod try_transact;
@@ -49,6 +50,7 @@ use crate::lsm::core::isolation::held_locks::{HeldLocks, LOCK_BYTES};
 use crate::lsm::core::isolation::locks::Mode;
 use crate::lsm::core::isolation::read_set::{self, ReadSet, Recorded};
 use crate::lsm::core::isolation::recent_commits::Checking;
+use crate::lsm::core::isolation::reservations::Committer;
 use crate::lsm::core::isolation::validation::Validation;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
@@ -105,6 +107,9 @@ pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
     ("txn_upgrade_ignores_readers", "a shared lock becomes exclusive although others hold it shared"),
     ("txn_validation_skipped", "transactions commit without validation"),
 ];
+
+/// The step that follows a visible commit.
+type SyncCommit<E> = fn(&Core<E>, CommitInfo, Durability) -> Result<()>;
 
 /// Options for [`Engine::transaction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -553,7 +558,11 @@ impl<E: Env> Transaction<E> {
     /// Same as [`Engine::write_opt`].
     #[inline(never)]
     pub fn commit_with(self, durability: Durability) -> Result<CommitInfo> {
-        self.commit_then(durability, Core::make_durable)
+        self.commit_then(
+            durability,
+            Committer { locks: None, reservation: None, is_retried: false },
+            Core::make_durable,
+        )
     }
 
     /// Makes the writes visible, if there are any, and then calls `sync` without holding a lock.
@@ -561,7 +570,8 @@ impl<E: Env> Transaction<E> {
     fn commit_then(
         self,
         durability: Durability,
-        sync: fn(&Core<E>, CommitInfo, Durability) -> Result<()>,
+        mut committer: Committer<'_, E>,
+        sync: SyncCommit<E>,
     ) -> Result<CommitInfo> {
         let Transaction { engine, snapshot, writes, reads, held_locks, .. } = self;
         let core = engine.own();
@@ -585,16 +595,12 @@ impl<E: Env> Transaction<E> {
             return Ok(CommitInfo { seq, lsn: core.log.end() });
         }
 
-        let batch = writes.into_batch(&core.identity)?;
-        planted!(core.env, "txn_lock_released_early" => {
-            drop(held_locks);
-            let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
-            drop((checking, snapshot));
-            return sync(core, info, durability).map(|()| info);
-        });
+        let commit = PendingCommit { batch: Batch::Small(writes.into_batch(&core.identity)?), durability, check };
+        committer.locks = held_locks;
+        planted!(core.env, "txn_lock_released_early" => committer.locks = None);
 
-        let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
-        drop((checking, held_locks, snapshot));
+        let info = core.make_visible(commit, Some(&mut committer), None)?;
+        drop((checking, committer, snapshot));
         sync(core, info, durability)?;
         core.env.reached("txn.commit");
         Ok(info)

@@ -1,26 +1,15 @@
 //! Automatic retry on conflict, for closures ([`Engine::transact`]) and atomic single-key updates.
 //!
-//! Runs on the caller's thread, with randomized exponential backoff so that the same transactions do not collide again.
+//! Runs on the caller's thread. [`Attempts`] decides what happens between two attempts.
 
+use super::attempts::Attempts;
 use super::{Transaction, TransactionOptions};
 use crate::base::{ErrorKind, Result};
 use crate::env::Env;
+use crate::lsm::core::state::Core;
 use crate::lsm::handles::db::Engine;
 use crate::lsm::handles::keyspace::Keyspace;
 use crate::lsm::parts::value::Value;
-use std::time::Duration;
-
-/// Maximum number of attempts in [`Engine::transact`].
-pub(super) const ATTEMPTS_MAX: u32 = 20;
-/// Maximum backoff after the first attempt. It doubles with each further attempt, up to `BACKOFF_MAX`.
-const BACKOFF_MIN: Duration = Duration::from_micros(100);
-const BACKOFF_MAX: Duration = Duration::from_millis(20);
-
-/// Backs off after a conflict. `attempt` starts at 1.
-pub(super) fn back_off<E: Env>(env: &E, attempt: u32) {
-    let max_delay = BACKOFF_MIN.saturating_mul(1 << (attempt - 1).min(16)).min(BACKOFF_MAX);
-    env.sleep(Duration::from_nanos(env.rand_u64() % (1 + max_delay.as_nanos() as u64)));
-}
 
 impl<E: Env> Engine<E> {
     /// Runs `body` in a transaction and commits it. After a conflict `body` runs again in a new transaction, up to 20
@@ -59,11 +48,11 @@ impl<E: Env> Engine<E> {
         options: TransactionOptions,
         mut body: impl FnMut(&mut Transaction<E>) -> Result<T>,
     ) -> Result<T> {
-        let mut attempt = 1;
+        let mut attempts = Attempts::new(self.core());
         loop {
             let mut transaction = self.transaction(options);
             let (retryable, result) = match body(&mut transaction) {
-                Ok(result) => (ErrorKind::Conflict, transaction.commit().map(|_| result)),
+                Ok(result) => (ErrorKind::Conflict, attempts.commit(transaction, Core::make_durable).map(|_| result)),
                 Err(error) => {
                     // Release the locks before backing off, because other transactions are waiting for them.
                     drop(transaction);
@@ -72,10 +61,9 @@ impl<E: Env> Engine<E> {
             };
 
             match result {
-                Err(error) if *error.kind() == retryable && attempt < ATTEMPTS_MAX => back_off(self.env(), attempt),
+                Err(error) if *error.kind() == retryable && attempts.has_more() => attempts.prepare_retry(),
                 result => return result,
             }
-            attempt += 1;
         }
     }
 
@@ -149,7 +137,7 @@ impl<E: Env> Engine<E> {
         key: &[u8],
         mut decide: impl FnMut(Option<&[u8]>) -> Option<Option<V>>,
     ) -> Result<(Option<Value>, bool)> {
-        let mut attempt = 1;
+        let mut attempts = Attempts::new(self.core());
         loop {
             let mut transaction = self.transaction(TransactionOptions::default());
             let previous = match keyspace {
@@ -165,11 +153,10 @@ impl<E: Env> Engine<E> {
                 (None, Some(keyspace)) => transaction.delete_in(keyspace, key)?,
             }
 
-            match transaction.commit() {
-                Err(error) if *error.kind() == ErrorKind::Conflict => back_off(self.env(), attempt),
+            match attempts.commit(transaction, Core::make_durable) {
+                Err(error) if *error.kind() == ErrorKind::Conflict => attempts.prepare_retry(),
                 committed => return committed.map(|_| (previous, true)),
             }
-            attempt = attempt.saturating_add(1);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! It has three steps, which the async API runs on different threads: run the closure, commit (running the closure
 //! again after a conflict), and wait for the sync.
 
-use super::retry::{ATTEMPTS_MAX, back_off};
+use super::attempts::Attempts;
 use super::{Transaction, TransactionOptions};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
@@ -30,6 +30,8 @@ impl<E: Env> Engine<E> {
     ///
     /// After a conflict `body` runs again, up to 20 times in all, so it should have no side effects outside the
     /// transaction. Its error type can be your own; if the compiler cannot infer it, write `Ok::<_, aidb::Error>(..)`.
+    ///
+    /// After four conflicts, writes to the keys that `body` read wait while it runs again, so that it does not starve.
     ///
     /// ```
     /// # use aidb_engine as aidb;
@@ -101,21 +103,20 @@ impl<E: Env, T, X> TxnAttempt<E, T, X> {
         options: TransactionOptions,
         body: &mut impl FnMut(&mut Transaction<E>) -> Result<T, X>,
     ) -> Result<TxnOutcome<T, X>> {
-        for retries in 0..ATTEMPTS_MAX - 1 {
-            match self.commit_once(engine) {
-                Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Deadlock) => {}
+        // The first retry is immediate, because an async transaction holds up the write queue here.
+        let mut attempts = Attempts::new(engine.core()).with_immediate_retry();
+        loop {
+            match self.commit_once(engine, &mut attempts) {
+                Err(error)
+                    if attempts.has_more() && matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Deadlock) => {}
                 done => return done,
             }
-            // The first retry is immediate, because an async transaction holds up the write queue here.
-            if retries > 0 {
-                back_off(engine.env(), retries);
-            }
+            attempts.prepare_retry();
             self = TxnAttempt::run(engine, options, body)?;
         }
-        self.commit_once(engine)
     }
 
-    fn commit_once(self, engine: &Engine<E>) -> Result<TxnOutcome<T, X>> {
+    fn commit_once(self, engine: &Engine<E>, attempts: &mut Attempts<'_, E>) -> Result<TxnOutcome<T, X>> {
         let TxnAttempt { transaction, outcome } = self;
         if let Some(deadlock) = transaction.deadlock {
             return Err(deadlock);
@@ -123,7 +124,7 @@ impl<E: Env, T, X> TxnAttempt<E, T, X> {
 
         let core = engine.core();
         let end = match outcome {
-            Ok(_) => transaction.commit_then(core.options.durability, |_, _, _| Ok(()))?,
+            Ok(_) => attempts.commit(transaction, |_, _, _| Ok(()))?,
             Err(_) => CommitInfo { seq: transaction.seq(), lsn: core.log.end() },
         };
         Ok(TxnOutcome { end, outcome })

@@ -1,0 +1,217 @@
+//! [`Reservations`] keep a transaction that conflicts repeatedly from starving.
+//!
+//! Before its next attempt, such a transaction reserves the keys that it read. Commits that write one of them wait
+//! until the attempt has ended, and all others proceed. Validation is unchanged, so isolation never depends on this.
+//!
+//! - Reservations are stored under the commit queue's lock. A commit is therefore either queued before a reservation
+//!   starts, and then visible to the attempt, or it sees the reservation.
+//! - Overlapping reservations take turns, oldest first. Commits that one of them held up go before the next.
+//! - A transaction that has a reservation waits only for older ones, so they cannot form a cycle.
+//! - The application can still form one, because a closure may wait for a writer. Each reservation therefore has a
+//!   deadline, at which a waiter revokes it.
+//!
+//! **Invariant:** a reservation delays a commit for a bounded time, and never fails a plain write. **Checked by**
+//! `a_closure_can_wait_for_a_conflicting_writer`.
+
+use super::held_locks::HeldLocks;
+use super::read_set::ReadSet;
+use super::recent_commits::WrittenKeys;
+use crate::env::{Env, EnvCondvar, Mono, MutexGuard};
+use crate::lsm::core::commit::CommitQueue;
+use crate::lsm::core::state::Core;
+use crate::lsm::data::batch::WriteBatch;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// The keys that one attempt reserves.
+pub(in crate::lsm) struct ReservedKeys<E: Env> {
+    /// The transaction's number. Lower ones are older.
+    number: u64,
+    keys: ReadSet<E>,
+    is_revoked: AtomicBool,
+}
+
+impl<E: Env> ReservedKeys<E> {
+    pub(in crate::lsm) fn new(number: u64, keys: ReadSet<E>) -> Arc<Self> {
+        Arc::new(ReservedKeys { number, keys, is_revoked: AtomicBool::new(false) })
+    }
+
+    pub(in crate::lsm) fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Relaxed)
+    }
+
+    fn is_written_by(&self, batch: &WriteBatch) -> bool {
+        batch.iter().any(|operation| self.keys.find(WrittenKeys::by(&operation)).is_some())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    Queued,
+    Active { deadline: Mono },
+    Ended,
+}
+
+struct Slot<E: Env> {
+    reserved: Arc<ReservedKeys<E>>,
+    phase: Phase,
+    waiting_commits: usize,
+}
+
+/// The reservations of an engine.
+pub(in crate::lsm) struct Reservations<E: Env>(Vec<Slot<E>>);
+
+impl<E: Env> Reservations<E> {
+    pub(in crate::lsm) fn new() -> Self {
+        Reservations(Vec::new())
+    }
+
+    pub(in crate::lsm) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn find(&mut self, reserved: &Arc<ReservedKeys<E>>) -> Option<&mut Slot<E>> {
+        self.0.iter_mut().find(|slot| Arc::ptr_eq(&slot.reserved, reserved))
+    }
+
+    /// Returns a reservation that has to end before `reserved` can start.
+    fn ahead_of(&self, reserved: &ReservedKeys<E>) -> Option<&Slot<E>> {
+        let is_ahead = |slot: &&Slot<E>| slot.phase != Phase::Queued || slot.reserved.number < reserved.number;
+        self.0.iter().filter(is_ahead).find(|slot| slot.reserved.keys.overlaps(&reserved.keys))
+    }
+
+    /// Returns an active reservation with a number below `before` that holds up `batch`.
+    fn blocking(&mut self, batch: &WriteBatch, before: u64) -> Option<&mut Slot<E>> {
+        let mut active = self.0.iter_mut().filter(|slot| matches!(slot.phase, Phase::Active { .. }));
+        active.find(|slot| slot.reserved.number < before && slot.reserved.is_written_by(batch))
+    }
+
+    /// Ends `reserved`, and removes it unless commits have yet to wake up from it.
+    fn end(&mut self, core: &Core<E>, reserved: &Arc<ReservedKeys<E>>) {
+        if let Some(slot) = self.find(reserved) {
+            slot.phase = Phase::Ended;
+        }
+        self.0.retain(|slot| slot.phase != Phase::Ended || slot.waiting_commits > 0);
+        core.reservations_changed.notify_all();
+    }
+}
+
+/// Ends a reservation when it is dropped, which must happen on the thread that acquired it.
+pub(in crate::lsm) struct ReservationGuard<'a, E: Env> {
+    core: &'a Core<E>,
+    reserved: Arc<ReservedKeys<E>>,
+    previous_mark: usize,
+}
+
+impl<E: Env> Drop for ReservationGuard<'_, E> {
+    fn drop(&mut self) {
+        self.core.env.mark_thread(self.previous_mark);
+        self.core.queue.lock().reservations.end(self.core, &self.reserved);
+    }
+}
+
+/// What a transaction holds until its commit is visible.
+pub(in crate::lsm) struct Committer<'a, E: Env> {
+    pub(in crate::lsm) locks: Option<HeldLocks<E>>,
+    pub(in crate::lsm) reservation: Option<ReservationGuard<'a, E>>,
+    /// Whether a conflict leads to another attempt, instead of being returned to the application.
+    pub(in crate::lsm) is_retried: bool,
+}
+
+impl<E: Env> Committer<'_, E> {
+    /// Makes sure that a wait does not cause lock timeouts in other transactions. Returns how long it may last.
+    fn prepare_to_wait(&mut self) -> Option<Duration> {
+        if self.is_retried {
+            // Validation also covers locked reads, so this risks only a conflict.
+            self.locks = None;
+        }
+        self.locks.as_ref().map(|locks| locks.timeout() / 2)
+    }
+}
+
+impl<E: Env> Core<E> {
+    /// Waits for its turn, and reserves the keys for at most `duration`. All earlier commits are then visible.
+    pub(in crate::lsm) fn reserve(
+        &self,
+        reserved: Arc<ReservedKeys<E>>,
+        duration: Duration,
+    ) -> ReservationGuard<'_, E> {
+        let guard = ReservationGuard { core: self, reserved, previous_mark: self.env.thread_mark() };
+        let reserved = &guard.reserved;
+        let mut queue = self.queue.lock();
+        queue.reservations.0.push(Slot { reserved: Arc::clone(reserved), phase: Phase::Queued, waiting_commits: 0 });
+        while let Some(ahead) = queue.reservations.ahead_of(reserved) {
+            if let Phase::Active { .. } = ahead.phase {
+                let ahead = Arc::clone(&ahead.reserved);
+                self.wait_for_end(&mut queue, &ahead, None);
+            } else {
+                self.reservations_changed.wait(&mut queue);
+            }
+        }
+
+        let deadline = self.env.now().after(duration);
+        queue.reservations.find(reserved).expect("queued above").phase = Phase::Active { deadline };
+        drop(queue);
+        // Queued reservations have to learn the deadline.
+        self.reservations_changed.notify_all();
+
+        if guard.previous_mark == 0 {
+            self.env.mark_thread(self.reserving_mark());
+        }
+        self.counters.transaction_reservations.add(1);
+        self.run_as_leader(|_| ());
+        guard
+    }
+
+    /// Waits until `batch` may join the commit queue.
+    #[cold]
+    #[inline(never)]
+    pub(in crate::lsm) fn wait_for_reservations(
+        &self,
+        queue: &mut MutexGuard<'_, E, CommitQueue<E>>,
+        batch: &WriteBatch,
+        mut committer: Option<&mut Committer<'_, E>>,
+    ) {
+        let before = match committer.as_ref().and_then(|committer| committer.reservation.as_ref()) {
+            Some(own) => own.reserved.number,
+            // A closure that writes outside its transaction would be waiting for itself.
+            None if self.env.thread_mark() == self.reserving_mark() => return,
+            None => self.locks.number(),
+        };
+
+        let arrived = self.env.now();
+        while let Some(slot) = queue.reservations.blocking(batch, before) {
+            slot.waiting_commits += 1;
+            let reserved = Arc::clone(&slot.reserved);
+            let wait_max = committer.as_mut().and_then(|committer| committer.prepare_to_wait());
+            self.wait_for_end(queue, &reserved, wait_max.map(|wait| arrived.after(wait)));
+
+            queue.reservations.find(&reserved).expect("kept while commits wait").waiting_commits -= 1;
+            queue.reservations.end(self, &reserved);
+        }
+    }
+
+    /// Waits while `reserved` is active. Revokes it at its deadline or at `limit`, whichever comes first.
+    fn wait_for_end(
+        &self,
+        queue: &mut MutexGuard<'_, E, CommitQueue<E>>,
+        reserved: &Arc<ReservedKeys<E>>,
+        limit: Option<Mono>,
+    ) {
+        while let Some(Phase::Active { deadline }) = queue.reservations.find(reserved).map(|slot| slot.phase) {
+            let remaining = limit.map_or(deadline, |limit| limit.min(deadline)).since(self.env.now());
+            if remaining.is_zero() {
+                reserved.is_revoked.store(true, Ordering::Relaxed);
+                queue.reservations.end(self, reserved);
+            } else {
+                self.reservations_changed.wait_for(queue, remaining);
+            }
+        }
+    }
+
+    /// Returns the tag of threads that hold a reservation in this engine.
+    fn reserving_mark(&self) -> usize {
+        Arc::as_ptr(&self.identity).addr()
+    }
+}
