@@ -74,7 +74,7 @@ pub mod server;
 
 // The `internal` modules of these crates are never re-exported, so that they do not become released API.
 #[doc(inline)]
-pub use aidb_engine::{aof, async_db, env, lsm, typed};
+pub use aidb_engine::{aof, async_db, buggify, env, lsm, sometimes, typed};
 #[cfg(feature = "async")]
 #[doc(inline)]
 pub use aidb_engine::{async_aof, storage_engine};

@@ -11,6 +11,7 @@
 //! | to | see |
 //! |---|---|
 //! | test a tokio service under crashes, disk faults and partitions | `Test::services` (feature `turmoil`) |
+//! | test code that uses `std::time`, `HashMap`, UUIDs or `select!` | `Test::hermetic` (feature `hermetic`) |
 //! | test a program under crashes and disk faults | [`test`](test()) |
 //! | test a program on several nodes, under partitions too | [`Test::nodes`] |
 //! | view a run in a browser | [`page`](page()) |
@@ -117,6 +118,8 @@ pub use api::scenario as story;
 #[cfg(feature = "turmoil")]
 pub use api::services::{Sim, SimResult};
 pub use api::test::{NodesTest, SimNode, Test, test};
+#[cfg(feature = "turmoil")]
+pub use api::{fs, jobs::spawn_blocking};
 pub use base::chooser::{Chooser, ChooserConfig, Draw, Explorer, Stream, roll};
 pub use base::test_scale;
 pub use base::trace::{Event, TraceEvent};

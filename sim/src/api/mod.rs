@@ -1,7 +1,13 @@
 //! The public API for testing applications: crash tests, multi-node tests, tokio services and hand-written scenarios.
 
+#[cfg(feature = "turmoil")]
+pub mod fs;
+#[cfg(feature = "hermetic")]
+mod hermetic;
 #[cfg(feature = "axum")]
 pub mod http;
+#[cfg(feature = "turmoil")]
+pub(crate) mod jobs;
 #[cfg(all(feature = "replicated", target_os = "linux"))]
 pub(crate) mod replicated_map;
 pub mod scenario;

@@ -348,6 +348,11 @@ impl Env for SimEnv {
     }
 
     fn observe(&self, event: &dyn std::any::Any) {
+        if let Some(job) = event.downcast_ref()
+            && let Some(world) = live_world()
+        {
+            return world.track_job(self.process().node, *job);
+        }
         let Caller::Fiber(world, me) = caller() else { return };
         world.survey_event(me, event);
         if let Some(observer) = world.observer.get() {

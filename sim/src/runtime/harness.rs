@@ -209,6 +209,7 @@ pub fn run(config: &WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
 /// Like [`run`], in a world that has a node for each of `names`.
 pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnOnce(&mut Harness)) -> Outcome {
     install_panic_hook();
+    crate::runtime::probes::HOOKS.install();
     let world = Rc::new(World::new(config, names.len().max(NODES_MAX)));
     world.core.borrow_mut().names = names;
     let guard = world::enter(&world);
@@ -241,7 +242,7 @@ pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnO
         incarnations: core.incarnations,
         crashes: core.faults.crashes,
         violation,
-        marks: core.marks.iter().map(|mark| (*mark).to_owned()).collect(),
+        marks: core.marks.iter().map(|mark| (*mark).to_owned()).chain(core.probes.marks()).collect(),
         fired: std::mem::take(&mut core.faults.fired),
         damage: std::mem::take(&mut main_disk.borrow_mut().damage),
         switches: std::mem::take(&mut core.switches),

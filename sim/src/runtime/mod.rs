@@ -4,6 +4,7 @@
 //! that state through [`env`](mod@env).
 
 pub(crate) mod archive;
+pub(crate) mod call_sites;
 pub(crate) mod config;
 pub(crate) mod disk;
 pub(crate) mod env;
@@ -13,6 +14,7 @@ pub(crate) mod harness;
 pub mod host;
 pub(crate) mod net;
 pub(crate) mod nodes;
+pub(crate) mod probes;
 pub(crate) mod scheduler;
 pub(crate) mod server_program;
 pub(crate) mod survey;

@@ -10,10 +10,13 @@
 use crate::base::chooser::{Chooser, Stream, roll, roll_at};
 use crate::base::trace::{Event, Trace};
 use crate::fault::Faults;
+use crate::runtime::call_sites::CallSites;
 use crate::runtime::config::{Schedule, Switch, WorldConfig};
 use crate::runtime::exemptions::Exemptions;
 use crate::runtime::fiber::Fiber;
+use crate::runtime::probes::Probes;
 use aidb::base::hash::Map;
+use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
@@ -72,7 +75,7 @@ pub(crate) enum State {
 
 /// Identifies a process by its node and incarnation number. Each process start is a new incarnation, counted from 1
 /// across all nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Process {
     /// 0 if there is only one node, and for fibers outside the nodes.
     pub(crate) node: u8,
@@ -166,6 +169,8 @@ pub(crate) struct Core {
     /// The latest expiry clock reading since the database was opened, and the uptime at which it was taken.
     pub(crate) expiry_read: Option<(u64, u64)>,
     pub(crate) marks: BTreeSet<&'static str>,
+    pub(crate) probes: Probes,
+    pub(crate) call_sites: CallSites,
     /// The number of processes started.
     pub(crate) incarnations: u64,
     /// Each node's latest incarnation number, or 0 if it was never started.
@@ -176,6 +181,11 @@ pub(crate) struct Core {
     pub(crate) names: Vec<String>,
     buggify_calls: Map<&'static str, u64>,
     faults_traced: usize,
+}
+
+/// Returns the date at which a run starts, in microseconds since 1970.
+pub(crate) fn wall_start_us(seed: u64) -> u64 {
+    1_700_000_000_000_000 + roll(seed, "wall", 0) % 100_000_000_000_000
 }
 
 impl Core {
@@ -206,7 +216,7 @@ impl Core {
             policy,
             record_switches: config.record_switches,
             writers_first: roll(seed, "writers first", 0) & 1 == 0,
-            wall_start_us: 1_700_000_000_000_000 + roll(seed, "wall", 0) % 100_000_000_000_000,
+            wall_start_us: wall_start_us(seed),
             ..Core::default()
         }
     }
@@ -234,7 +244,7 @@ impl Core {
         while let Some(fired) = self.faults.fired.get(self.faults_traced).copied() {
             self.faults_traced += 1;
             let node = self.current.map_or(0, |fiber| self.threads[fiber as usize].node);
-            let text = || fired.describe(node, &self.names);
+            let text = || fired.describe(node, &self.names) + &self.call_sites.locate(&fired, node, self.current);
             self.trace.add(self.now_ns, self.current, Event::Fault, (self.faults_traced as u64, fired.hash()), text);
 
             // Only multi-node runs use exemptions.

@@ -5,13 +5,14 @@
 //! the OS thread sleeps for [`IDLE_POLLS_MAX`] polls without taking a step, the watchdog reports the cause and
 //! terminates the process.
 //!
-//! Long computations do not trigger it, because the thread is not asleep. The watchdog is active only on Linux.
+//! A thread that computes for as long may merely be slow, so it only earns a warning. The watchdog is active only on
+//! Linux, and hermetic tests have their own.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "looks at a world from the outside")]
 
 use std::cell::RefCell;
 use std::io::Write;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -32,11 +33,33 @@ pub(crate) struct Heartbeat {
     seed: AtomicU64,
     steps: AtomicU64,
     running: AtomicU32,
+    is_unwatched: AtomicBool,
     /// Simulated thread names, indexed by thread number.
     names: Mutex<Vec<String>>,
 }
 
+/// Runs slow work of the simulator's own, which must not be taken for a hang.
+pub(crate) fn unwatched<R>(work: impl FnOnce() -> R) -> R {
+    let Some(heartbeat) = HEARTBEAT.with_borrow(Option::clone) else { return work() };
+    heartbeat.is_unwatched.store(true, Relaxed);
+    let result = work();
+    heartbeat.step();
+    heartbeat.is_unwatched.store(false, Relaxed);
+    result
+}
+
 impl Heartbeat {
+    /// Makes the worlds on this OS thread report to this heartbeat.
+    pub(crate) fn install(self: &Arc<Self>) {
+        HEARTBEAT.set(Some(Arc::clone(self)));
+    }
+
+    /// Returns whether the simulation has moved on since the call that set `last_steps`.
+    pub(crate) fn has_advanced(&self, last_steps: &mut u64) -> bool {
+        let steps = self.steps.load(Relaxed);
+        std::mem::replace(last_steps, steps) != steps || self.is_unwatched.load(Relaxed)
+    }
+
     /// Prepares this OS thread's heartbeat for a new world. Returns `None` if the thread has no watchdog.
     pub(crate) fn for_new_world(seed: u64) -> Option<Arc<Heartbeat>> {
         let heartbeat = HEARTBEAT.with(|heartbeat| heartbeat.borrow().clone())?;
@@ -57,6 +80,15 @@ impl Heartbeat {
     #[inline]
     pub(crate) fn step(&self) {
         self.steps.store(self.steps.load(Relaxed).wrapping_add(1), Relaxed);
+    }
+
+    fn warn_of_spin(&self, test: &str) {
+        let _ = writeln!(
+            std::io::stderr(),
+            "warning: {test} seems to spin with seed {}: simulated time has stood still for ten seconds. A \
+             `hermetic()` test would stop the run and report its host and faults.",
+            self.seed.load(Relaxed)
+        );
     }
 
     fn report_hang(&self, test: &str) {
@@ -90,16 +122,20 @@ impl Watchdog {
         let stat_path = PathBuf::from("/proc").join(thread).join("stat");
         let heartbeat = Arc::new(Heartbeat::default());
         let test = test.to_owned();
-        HEARTBEAT.with(|slot| *slot.borrow_mut() = Some(Arc::clone(&heartbeat)));
+        heartbeat.install();
         let (stop_tx, stop_rx) = channel();
         std::thread::spawn(move || {
             let mut idle_polls = 0;
+            let mut busy_polls = 0;
             let mut last_steps = 0;
             while stop_rx.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let steps = heartbeat.steps.load(Relaxed);
+                let has_advanced = heartbeat.has_advanced(&mut last_steps);
                 let is_idle = std::fs::read_to_string(&stat_path).is_ok_and(|stat| is_sleeping(&stat));
-                idle_polls = if is_idle && steps == last_steps { idle_polls + 1 } else { 0 };
-                last_steps = steps;
+                idle_polls = if is_idle && !has_advanced { idle_polls + 1 } else { 0 };
+                busy_polls = if has_advanced { 0 } else { busy_polls + u32::from(!is_idle) };
+                if !is_idle && busy_polls == IDLE_POLLS_MAX {
+                    heartbeat.warn_of_spin(&test);
+                }
                 if idle_polls >= IDLE_POLLS_MAX {
                     heartbeat.report_hang(&test);
                     std::process::exit(TEST_FAILURE_EXIT_CODE);
@@ -117,6 +153,6 @@ impl Drop for Watchdog {
 }
 
 /// Returns whether a `/proc` stat line shows a sleeping thread. The state letter follows the parenthesized name.
-fn is_sleeping(stat: &str) -> bool {
+pub(crate) fn is_sleeping(stat: &str) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('S'))
 }

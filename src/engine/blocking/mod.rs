@@ -19,6 +19,7 @@ pub(crate) mod tests;
 
 pub(crate) use coop::{YieldBudget, poll_again, yield_now};
 pub(crate) use deferred::Deferred;
+pub use queue::JobEvent;
 pub(crate) use queue::{JobFuture, JobQueue, OnCancel};
 
 use crate::base::Result;

@@ -41,6 +41,17 @@ pub(crate) enum OnCancel {
     RunIfRoom,
 }
 
+/// Tells the simulator, through [`Env::observe`], whose calls a worker is running. An ID is unique among queued jobs.
+#[derive(Clone, Copy)]
+pub enum JobEvent {
+    /// The caller has queued a job.
+    Submitted(usize),
+    /// The calling thread has started a job.
+    Started(usize),
+    /// The calling thread has finished all of its jobs.
+    Finished,
+}
+
 type ApplyStep = Box<dyn FnOnce() -> FinishStep + Send>;
 type FinishStep = Box<dyn FnOnce() -> ReplyStep>;
 type ReplyStep = Box<dyn FnOnce()>;
@@ -151,6 +162,7 @@ impl<E: Env> JobQueue<E> {
     }
 
     fn push(self: &Arc<Self>, job: QueuedJob) -> u64 {
+        self.env.observe(&JobEvent::Submitted((&raw const *job.apply).addr()));
         let mut waiting = self.waiting.lock();
         let id = waiting.next_id;
         waiting.next_id += 1;
@@ -201,8 +213,12 @@ impl<E: Env> JobQueue<E> {
     fn run_group(&self, end: u64) -> bool {
         let running = self.running.as_ref().map(|running| running.lock());
         let group = self.take_group(end, if running.is_some() { GROUP_BYTES_MAX } else { 1 });
+        for apply in &group {
+            self.env.observe(&JobEvent::Started((&raw const **apply).addr()));
+        }
         let applied: Vec<FinishStep> = group.into_iter().map(|apply| apply()).collect();
         let finished: Vec<ReplyStep> = applied.into_iter().map(|finish| finish()).collect();
+        self.env.observe(&JobEvent::Finished);
 
         // An unclaimed result may own the last handle, whose destructor takes this lock.
         drop(running);

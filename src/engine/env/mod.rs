@@ -27,6 +27,7 @@ mod net;
 mod planted;
 mod pool;
 mod prefault;
+pub(crate) mod probes;
 mod std;
 mod sync;
 #[cfg_attr(unix, path = "unix.rs")]

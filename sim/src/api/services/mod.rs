@@ -11,6 +11,7 @@ mod state;
 
 #[cfg(feature = "axum")]
 pub(crate) use state::check_name;
+pub(crate) use state::{is_client, polled_node};
 
 use crate::report::page;
 use crate::{FaultConfig, Loss, SimEnv, Test, host, roll};
@@ -69,7 +70,7 @@ impl Test {
     pub fn services(mut self, setup: impl Fn(Sim)) {
         self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_services));
         self.is_service_test = true;
-        let _logs = logs::capture();
+        let _logs = logs::capture(self.is_hermetic());
         self.search(&|config| driver::run(config, || setup(Sim(()))), page::nodes::VIEW);
     }
 }

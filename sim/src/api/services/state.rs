@@ -207,3 +207,13 @@ pub(crate) fn describe_panic(message: &str) -> String {
     };
     format!("{}{message}{hint}", name.unwrap_or_default())
 }
+
+/// Like [`State::current_node`], but it works anywhere, even in a signal handler.
+pub(crate) fn polled_node() -> Option<u8> {
+    STATE.try_with(|state| state.try_borrow().ok()?.as_ref()?.current_node()).ok()?
+}
+
+pub(crate) fn is_client(node: u8) -> bool {
+    node > 0
+        && STATE.with_borrow(|state| state.as_ref().is_some_and(|state| !state.nodes[usize::from(node) - 1].is_host))
+}

@@ -1,13 +1,17 @@
 //! Tracks what a test really exercised, so that a test which bypasses the simulator cannot pass silently.
 
 use crate::base::trace::mix;
+use crate::runtime::probes::{SATISFIED, UNSATISFIED};
 use crate::{At, Fault, Outcome};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::Write;
 
 const REMEDY: &str = "Open the store in the environment that the test passes in: \
     `DB::builder(path).open_in(env)`, or `open_async_in(env)` in a service.";
+
+pub(crate) const WARNING: &str = "warning: ";
 
 thread_local! {
     /// The first way in which the test on this thread left the simulation.
@@ -17,6 +21,11 @@ thread_local! {
 /// Records that the running test did something outside the simulation. `what` continues "the test ...".
 pub(crate) fn note_escape(what: impl FnOnce() -> String) {
     ESCAPE.with_borrow_mut(|escape| _ = escape.get_or_insert_with(what));
+}
+
+/// Prints a one-line warning. The test harness would swallow `eprintln!` if the test passes.
+pub(crate) fn warn(text: &str) {
+    let _ = std::io::stderr().write_all(format!("{WARNING}{text}\n").as_bytes());
 }
 
 /// Totals over the runs of one test.
@@ -31,6 +40,8 @@ pub(super) struct Coverage {
     network_faults: u64,
     other_faults: u64,
     hash: u64,
+    /// The label of each `sometimes!` that was reached, and in how many runs it was true.
+    conditions: Vec<(String, u64)>,
 }
 
 impl Coverage {
@@ -45,6 +56,10 @@ impl Coverage {
         self.runs += 1;
         self.disk_ops += outcome.disk_ops;
         self.hash = mix(mix(self.hash, outcome.hash), outcome.state_hash);
+        for mark in &outcome.marks {
+            let Some(label) = mark.strip_prefix(SATISFIED).or_else(|| mark.strip_prefix(UNSATISFIED)) else { continue };
+            *self.runs_satisfying(label) += u64::from(mark.starts_with(SATISFIED));
+        }
         for event in &outcome.fired {
             match (event.at, event.fault) {
                 (_, Fault::Crash { power: false, .. }) => self.crashes += 1,
@@ -56,6 +71,30 @@ impl Coverage {
         }
     }
 
+    fn runs_satisfying(&mut self, label: &str) -> &mut u64 {
+        let index = self.conditions.iter().position(|(known, _)| known == label).unwrap_or(self.conditions.len());
+        if index == self.conditions.len() {
+            self.conditions.push((label.to_owned(), 0));
+        }
+        &mut self.conditions[index].1
+    }
+
+    /// Describes the `sometimes!` conditions that were reached or `required`, but never true.
+    pub(super) fn missed(&mut self, required: &BTreeSet<String>, optional: &BTreeSet<String>) -> Option<String> {
+        for label in required {
+            self.runs_satisfying(label);
+        }
+        let missed = self.conditions.iter().filter(|(label, runs)| *runs == 0 && !optional.contains(label));
+        let labels: Vec<&String> = missed.map(|(label, _)| label).collect();
+        (!labels.is_empty()).then(|| {
+            format!(
+                "sometimes! was never true in {} seeds: {labels:?}\n  Add seeds or extend the workload. If this test \
+                 is not meant to get there, call `may_miss` with the label.",
+                self.seeds
+            )
+        })
+    }
+
     /// Fails if no fault could reach the test's data, and warns if only part of it was simulated.
     pub(super) fn check(&self, test: &str, needs_disk: bool) -> Result<(), String> {
         const UNUSED: &str = "never used the simulated disk, so no fault could reach its data";
@@ -63,8 +102,7 @@ impl Coverage {
             (Some(escape), 0) => Err(format!("the test {escape} and {UNUSED}.\n  {REMEDY}")),
             (None, 0) if needs_disk && self.seeds > 0 => Err(format!("the test {UNUSED}.\n  {REMEDY}")),
             (Some(escape), _) => {
-                // The test harness would swallow `eprintln!` if the test passes.
-                let _ = writeln!(std::io::stderr(), "warning: {test} {escape}, which simulated faults do not reach");
+                warn(&format!("{test} {escape}, which simulated faults do not reach"));
                 Ok(())
             }
             (None, _) => Ok(()),
@@ -86,6 +124,10 @@ impl fmt::Display for Coverage {
             f,
             "{seeds} seeds passed{runs} with {crashes} process crashes, {power_losses} power losses, \
              {disk_faults} disk faults, {network_faults} network faults and {other_faults} others (hash {hash:016x})"
-        )
+        )?;
+        for (label, runs) in &self.conditions {
+            write!(f, "\n  {label}: in {runs} runs")?;
+        }
+        Ok(())
     }
 }

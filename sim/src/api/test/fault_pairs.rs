@@ -1,25 +1,32 @@
 //! Runs a test's program under enumerated pairs of disk faults. See [`Test::fault_pairs`](super::Test::fault_pairs).
 
-use crate::WorldConfig;
+use super::runner::Runner;
 use crate::enumeration::disk::FaultPairs;
 use crate::enumeration::{Planner, with_only};
-use crate::runtime::survey::DiskSurvey;
+use crate::{Outcome, WorldConfig};
 
-/// Calls `check` with `world` under no fault, each first fault and each pair, until it fails.
-pub(super) fn check_all<E>(world: &WorldConfig, check: &mut dyn FnMut(WorldConfig) -> Result<(), E>) -> Result<(), E> {
-    let (result, points) = DiskSurvey::record(None, || check(with_only(world, &[])));
-    result?;
+/// Runs `world` under no fault, each first fault and each pair, until `check` rejects an outcome.
+pub(super) fn check_all<E>(
+    runner: &dyn Runner,
+    world: &WorldConfig,
+    check: &mut dyn FnMut(WorldConfig, Outcome) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut survey = |world, first_fault| {
+        let (outcome, points) = runner.survey(&world, first_fault);
+        check(world, outcome).map(|()| points)
+    };
+    let points = survey(with_only(world, &[]), None)?;
 
     let mut planner = Planner::new(world.seed, 1);
     let mut pairs = FaultPairs::default();
     for first in planner.first_faults(&points) {
-        let (result, points) = DiskSurvey::record(Some(first.point), || check(with_only(world, &[first.event])));
-        result?;
+        let points = survey(with_only(world, &[first.event]), Some(first.point))?;
         planner.pairs(&first, &points, &mut pairs);
     }
 
-    for pair in pairs.on_leftovers.iter().chain(&pairs.others) {
-        check(with_only(world, pair))?;
+    let worlds = pairs.on_leftovers.iter().chain(&pairs.others).map(|pair| with_only(world, pair));
+    for (world, outcome) in runner.run_all(Box::new(worlds)) {
+        check(world, outcome)?;
     }
     Ok(())
 }

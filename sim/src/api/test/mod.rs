@@ -1,10 +1,11 @@
 //! [`test`]: crash testing for applications that store data. Crashes the application at random points under many seeds
 //! and checks that no acknowledged data is lost. See [`test`] for the phases of a run.
 
-mod coverage;
+pub(crate) mod coverage;
 mod crashes;
 mod fault_pairs;
 mod nodes;
+pub(crate) mod runner;
 
 #[cfg(all(feature = "turmoil", tokio_unstable))]
 pub(crate) use coverage::note_escape;
@@ -18,20 +19,30 @@ use crate::runtime::watchdog::Watchdog;
 use crate::runtime::world::was_called_from_outside;
 use crate::shrinker::{Bounds, Shrinker, Trial};
 use crate::story::process;
-use crate::{Event, Exit, FaultConfig, Harness, Outcome, REPLAY, Schedule, SimEnv, Violation, WorldConfig, roll};
+use crate::{
+    Event, Exit, FaultConfig, FaultPlan, Harness, Outcome, REPLAY, Schedule, SimEnv, Violation, WorldConfig, roll,
+};
 use coverage::Coverage;
 use crashes::CrashSnapshots;
+use runner::{InProcess, Isolation, RunFn, Runner};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 use std::ops::Range;
+use std::panic::Location;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Fault injection stops once the program has been started this many times.
 const STARTS_MAX: u32 = 40;
 /// The default limit on runs spent shrinking a failure.
 const SHRINK_RUNS: u64 = 1_000;
+/// Limits the shrinking of a hang, because each attempt has to be timed out.
+const HANG_SHRINK_TIME: Duration = Duration::from_secs(60);
+/// A hermetic test repeats at most one seed in this many, and at most [`REPEATS_MAX`] in total.
+const REPEAT_ONE_IN: u64 = 32;
+const REPEATS_MAX: u64 = 8;
 /// The format version for saved failures.
 const FORMAT: u32 = 1;
 
@@ -90,13 +101,16 @@ pub fn test(seeds: Range<u64>) -> Test {
         enumerates_pairs: false,
         shrink_runs: SHRINK_RUNS,
         is_service_test: false,
+        isolation: Isolation { search: None, allows_escapes: false, hang_timeout: Duration::from_secs(10) },
+        required: BTreeSet::new(),
+        optional: BTreeSet::new(),
     }
 }
 
 /// A crash test, created by [`test`](test()).
 #[must_use = "a test does nothing until it is run"]
 pub struct Test {
-    seeds: Range<u64>,
+    pub(crate) seeds: Range<u64>,
     pub(crate) faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
     planted: BTreeSet<String>,
     checks_each_crash: bool,
@@ -104,6 +118,10 @@ pub struct Test {
     shrink_runs: u64,
     /// A service test must use the simulated disk, and its faults may be moved while shrinking.
     pub(crate) is_service_test: bool,
+    pub(crate) isolation: Isolation,
+    /// The `sometimes!` labels that must be reached, and those that may stay false.
+    required: BTreeSet<String>,
+    optional: BTreeSet<String>,
 }
 
 /// A program or its check. Errors are returned as text, because their values may belong to killed fibers.
@@ -149,6 +167,22 @@ impl Test {
         self
     }
 
+    /// Fails the test unless the [`aidb::sometimes!`] with this label is true in some run, even if no run reaches it.
+    pub fn must_reach(mut self, label: impl Into<String>) -> Test {
+        self.required.insert(label.into());
+        self
+    }
+
+    /// Lets the test pass even if the [`aidb::sometimes!`] with this label is never true.
+    pub fn may_miss(mut self, label: impl Into<String>) -> Test {
+        self.optional.insert(label.into());
+        self
+    }
+
+    pub(crate) fn is_hermetic(&self) -> bool {
+        self.isolation.search.is_some()
+    }
+
     /// For each seed, runs `program` until it is done and then runs `check`. Both receive the test state, which
     /// survives crashes, so use it to record what the program has acknowledged.
     ///
@@ -177,16 +211,32 @@ impl Test {
 
     /// Runs the seeds, and panics with the first failure.
     #[track_caller]
-    pub(crate) fn search(&self, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) {
-        let name = std::thread::current().name().unwrap_or("test").to_owned();
-        let _watchdog = Watchdog::begin(&name);
-        if let Some(failure) = self.first_failure(&name, run, view) {
+    pub(crate) fn search(&self, run: RunFn<'_>, view: View) {
+        let name = test_name();
+        let failure = if let Some(search) = self.isolation.search {
+            search(self, &name, Location::caller(), run, view)
+        } else {
+            let _watchdog = Watchdog::begin(&name);
+            if self.is_service_test {
+                eprintln!("{NOT_HERMETIC}");
+            }
+            self.first_failure(&name, self.seeds.clone(), &InProcess(run), view)
+        };
+        if let Some(failure) = failure {
             panic!("{failure}");
         }
     }
 
     /// Returns a description of the first failure.
-    fn first_failure(&self, name: &str, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) -> Option<String> {
+    pub(crate) fn first_failure(
+        &self,
+        name: &str,
+        seeds: Range<u64>,
+        runner: &dyn Runner,
+        view: View,
+    ) -> Option<String> {
+        let run = &|world: &WorldConfig| runner.run(world);
+        let hint = self.nondeterminism_hint();
         let world = |seed| WorldConfig {
             faults: self.faults.as_ref().map_or_else(|| FaultConfig::survivable(seed), |faults| faults(seed)),
             planted: self.planted.clone(),
@@ -194,7 +244,7 @@ impl Test {
         };
         let replay = std::env::var(REPLAY).ok();
         let seeds = match replay.as_deref().map(|text| (text, text.parse())) {
-            None => self.seeds.clone(),
+            None => seeds,
             Some((_, Ok(seed))) => seed..seed + 1,
             Some((file, Err(_))) => {
                 let saved = SavedFailure::read(Path::new(file)).unwrap_or_else(|message| panic!("{REPLAY}: {message}"));
@@ -202,27 +252,35 @@ impl Test {
                 let outcome = trial.run();
                 if outcome.violation.is_none() {
                     if trial.run().hash != outcome.hash {
-                        return Some(format!("{file} cannot be replayed\n{NONDETERMINISM_HINT}"));
+                        return Some(format!("{file} cannot be replayed\n{hint}"));
                     }
                     eprintln!(
                         "{file} no longer fails. Changed code can shift the faults, so run all seeds to confirm a fix."
                     );
                 }
-                return outcome.violation.is_some().then(|| report(name, &trial.finished(&outcome), None, view));
+                return outcome.violation.is_some().then(|| report(name, &trial.finished(&outcome), None, view, hint));
             }
         };
 
         let mut coverage = Coverage::start();
-        let failure = seeds.map(world).find_map(|world| {
+        let repeat_every = REPEAT_ONE_IN.max(seeds.end.saturating_sub(seeds.start).div_ceil(REPEATS_MAX));
+        // Other tests may count their runs, so only hermetic ones are repeated.
+        let mut repeats = self.is_hermetic();
+        let failure = runner.run_all(Box::new(seeds.map(world))).find_map(|(world, outcome)| {
+            let is_repeated = repeats && outcome.violation.is_none() && coverage.seeds.is_multiple_of(repeat_every);
+            if is_repeated && run(&world) != outcome {
+                coverage::warn(&format!("seed {} of {name} may not replay. {}", world.seed, hint.trim_start()));
+                repeats = false;
+            }
+
             coverage.seeds += 1;
-            let mut check = |world: WorldConfig| {
-                let outcome = run(&world);
+            let mut check = |world: WorldConfig, outcome: Outcome| {
                 coverage.add(&outcome);
                 outcome.violation.map_or(Ok(()), |violation| Err(Box::new((world, outcome.fired.len(), violation))))
             };
-            let mut result = check(world.clone());
+            let mut result = check(world.clone(), outcome);
             if result.is_ok() && self.enumerates_pairs {
-                result = fault_pairs::check_all(&world, &mut check);
+                result = fault_pairs::check_all(runner, &world, &mut check);
             }
             result.err().map(|failure| *failure)
         });
@@ -233,20 +291,35 @@ impl Test {
         }
         let Some((world, faults, violation)) = failure else {
             eprintln!("{coverage}");
-            return None;
+            return if replay.is_some() { None } else { coverage.missed(&self.required, &self.optional) };
         };
         let seed = world.seed;
 
         // Shrinking a long run takes minutes, so print the failure now for anyone running with `--nocapture`.
         eprintln!("seed {seed} failed, shrinking: {violation}");
-        Some(match shrink(&TestTrial { world, run, violation: None }, self) {
-            Ok((shrunk, runs)) => report(name, &shrunk, Some((faults, runs)), view),
+        Some(match shrink(&TestTrial { world, run, violation: Some(violation.clone()) }, self) {
+            Ok((shrunk, runs)) => report(name, &shrunk, Some((faults, runs)), view, hint),
             Err(_) => {
-                format!("seed {seed}: {violation}\n{NONDETERMINISM_HINT}\n  replay:  {REPLAY}={seed} cargo test {name}")
+                format!("seed {seed}: {violation}\n{hint}\n  replay:  {REPLAY}={seed} cargo test {name}")
             }
         })
     }
+
+    fn nondeterminism_hint(&self) -> &'static str {
+        if self.is_hermetic() { HERMETIC_NONDETERMINISM_HINT } else { NONDETERMINISM_HINT }
+    }
 }
+
+/// The test harness names each thread after its test.
+pub(crate) fn test_name() -> String {
+    std::thread::current().name().unwrap_or("test").to_owned()
+}
+
+const NOT_HERMETIC: &str = "note: without `hermetic()`, std::time shows the real clock, and real files, sockets and \
+    threads run outside the simulation unnoticed";
+
+const HERMETIC_NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. Look for real files \
+    or threads, the process ID, and memory addresses, which also seed ahash and hashbrown's default hasher.";
 
 /// Printed when a failure cannot be reproduced.
 const NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. The likely causes are:
@@ -254,7 +327,8 @@ const NONDETERMINISM_HINT: &str = "  The program differs from run to run with th
     - iterating over a std HashMap or HashSet: use a BTreeMap, or aidb::base::hash::Map
     - real clocks, random numbers or UUIDs: take them from the Env, or from tokio::time in a service
     - std::thread, tokio's spawn_blocking or tokio::fs, which run outside the simulation
-    - state that outlives a run, such as a static";
+    - state that outlives a run, such as a static
+  `hermetic()`, behind the feature of that name, removes or reports all of these.";
 
 /// Takes the program through the phases described in [`test`](test()).
 fn drive<K: Default + 'static>(
@@ -345,7 +419,11 @@ impl Trial for TestTrial<'_> {
 
 /// Returns the smallest failing configuration found, and how many runs the search took.
 fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64), String> {
-    Ok(Shrinker::new(trial, Bounds::runs(test.shrink_runs))?.exhaust(|shrinker| {
+    let mut bounds = Bounds::runs(test.shrink_runs);
+    if trial.violation.as_ref().is_some_and(|violation| violation.kind == Violation::HANGS) {
+        bounds.time_max = HANG_SHRINK_TIME;
+    }
+    Ok(Shrinker::new(trial, bounds)?.exhaust(|shrinker| {
         let before = shrinker.best.clone();
         shrinker.conditions();
         shrinker.faults();
@@ -359,11 +437,15 @@ fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64)
 
 /// Formats a failure report with the cause, the faults and a replay command. `shrink_stats` holds the original fault
 /// count and the number of shrinking runs.
-fn report(name: &str, trial: &TestTrial<'_>, shrink_stats: Option<(usize, u64)>, view: View) -> String {
+fn report(name: &str, trial: &TestTrial<'_>, shrink_stats: Option<(usize, u64)>, view: View, hint: &str) -> String {
     let seed = trial.world.seed;
-    let mut text = format!("seed {seed}: {}\n", trial.violation.as_ref().map(ToString::to_string).unwrap_or_default());
+    let traced = (trial.run)(&WorldConfig { record_trace: true, ..trial.world.clone() });
+    // The traced run's message may include a source line.
+    let violation = traced.violation.as_ref().or(trial.violation.as_ref());
+    let mut text = format!("seed {seed}: {}\n", violation.map(ToString::to_string).unwrap_or_default());
     let events = crate::shrinker::events(&trial.world);
     match (events.is_empty(), shrink_stats) {
+        (true, _) if trial.world.plan == FaultPlan::Seeded => text.push_str("  its faults could not be listed\n"),
         (true, _) => text.push_str("  it fails without any random fault\n"),
         (false, Some((before, runs))) => {
             let _ = writeln!(text, "  shrunk from {before} faults to {} in {runs} runs:", events.len());
@@ -371,7 +453,6 @@ fn report(name: &str, trial: &TestTrial<'_>, shrink_stats: Option<(usize, u64)>,
         (false, None) => text.push_str("  with:\n"),
     }
 
-    let traced = (trial.run)(&WorldConfig { record_trace: true, ..trial.world.clone() });
     for event in &events {
         // Only the trace knows which host a fault hit.
         let entry = traced.trace.iter().find(|entry| entry.event == Event::Fault && entry.b == event.hash());
@@ -383,11 +464,16 @@ fn report(name: &str, trial: &TestTrial<'_>, shrink_stats: Option<(usize, u64)>,
         let _ = writeln!(text, "  and {} thread switches", switches.len());
     }
 
+    let buggified = traced.trace.iter().filter(|entry| entry.event == Event::Buggify && !entry.note.is_empty());
+    for site in buggified.map(|entry| entry.note.clone()).collect::<BTreeSet<String>>() {
+        let _ = writeln!(text, "  buggify! was true at {site}");
+    }
+
     let short_name = name.rsplit("::").next().unwrap_or(name);
     let file = |suffix: &str| PathBuf::from("failures").join(format!("{short_name}-{seed}.{suffix}"));
     text.push_str(&(view.summary)(&traced));
     if traced.hash != (trial.run)(&trial.world).hash {
-        let _ = writeln!(text, "{NONDETERMINISM_HINT}");
+        let _ = writeln!(text, "{hint}");
     }
 
     if was_called_from_outside() {

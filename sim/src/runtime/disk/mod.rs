@@ -23,6 +23,8 @@
 
 mod change;
 mod crash;
+#[cfg(feature = "turmoil")]
+mod dirs;
 mod intercept;
 mod state;
 mod targeted_faults;
@@ -428,6 +430,26 @@ fn sync_effect(
 }
 
 impl SimFile {
+    /// Writes at `offset`, or else appends atomically. Returns the offset of the write.
+    #[track_caller]
+    pub(crate) fn write_at_or_end(&self, bytes: &[u8], offset: Option<u64>) -> io::Result<u64> {
+        if !self.writable {
+            return Err(io::Error::from_raw_os_error(EBADF));
+        }
+        mutate(self.process, DiskOp::Write, |world, mutation| {
+            world.delay_by(Spell::WritesCrawl, self.process, self.inode);
+            let offset = offset.unwrap_or_else(|| mutation.disk(world).borrow().file_bytes(self.inode));
+            let (written_len, error) = self.writable_bytes(world, bytes.len() as u64, offset, mutation);
+            let written = &bytes[..written_len as usize];
+            world.disk(self.process).borrow_mut().write(self.inode, offset, written);
+            let hash = hash64(written, offset);
+            world.core.borrow_mut().event_named(Event::Write, u64::from(self.inode), hash, || {
+                format!("{} {written_len} bytes at {offset}", mutation.disk(world).borrow().path_of(self.inode))
+            });
+            error.map_or(Ok(offset), Err)
+        })
+    }
+
     /// Returns how many bytes can be written at `offset`, and the error to report if the write fails.
     fn writable_bytes(&self, world: &World, bytes: u64, offset: u64, mutation: &Mutation) -> (u64, Option<io::Error>) {
         let Some(io) = mutation.io else { return (bytes, None) };
@@ -459,20 +481,7 @@ impl SimFile {
 impl DiskFile for SimFile {
     #[track_caller]
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        if !self.writable {
-            return Err(io::Error::from_raw_os_error(EBADF));
-        }
-        mutate(self.process, DiskOp::Write, |world, mutation| {
-            world.delay_by(Spell::WritesCrawl, self.process, self.inode);
-            let (written_len, error) = self.writable_bytes(world, bytes.len() as u64, offset, mutation);
-            let written = &bytes[..written_len as usize];
-            world.disk(self.process).borrow_mut().write(self.inode, offset, written);
-            let hash = hash64(written, offset);
-            world.core.borrow_mut().event_named(Event::Write, u64::from(self.inode), hash, || {
-                format!("{} {written_len} bytes at {offset}", mutation.disk(world).borrow().path_of(self.inode))
-            });
-            error.map_or(Ok(()), Err)
-        })
+        self.write_at_or_end(bytes, Some(offset)).map(drop)
     }
 
     #[track_caller]

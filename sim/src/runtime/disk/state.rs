@@ -199,7 +199,7 @@ impl DiskState {
         if dir == ROOT && self.unmounted.is_some_and(|share| name == share) { "mount-point".as_ref() } else { name }
     }
 
-    fn find(&self, path: &Path) -> io::Result<u32> {
+    pub(super) fn find(&self, path: &Path) -> io::Result<u32> {
         let mut inode = ROOT;
         for component in path.components() {
             match component {

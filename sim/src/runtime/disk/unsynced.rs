@@ -4,9 +4,10 @@ use super::change::{Change, DirChange};
 use super::state::{DiskState, Node, ROOT};
 use crate::base::trace::mix;
 use aidb::base::hash::hash64;
+use serde::{Deserialize, Serialize};
 
 /// Which kinds of files have which kinds of unsynced changes, regardless of file numbers, offsets and contents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Unsynced {
     /// The hash of that set, or 0 if it is empty.
     pub(crate) shape: u64,

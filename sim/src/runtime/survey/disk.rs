@@ -4,12 +4,13 @@ use super::{REQUESTED, Surveys, hash_site};
 use crate::runtime::disk::Unsynced;
 use crate::runtime::scheduler::Process;
 use crate::runtime::world::World;
+use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::panic::Location;
 use std::rc::Rc;
 
 /// The kind of a mutating operation, which determines how it can fail.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum DiskOp {
     /// A write or truncation.
     Write,
@@ -22,7 +23,7 @@ pub(crate) enum DiskOp {
 }
 
 /// A mutating operation at which a fault can be injected.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct DiskPoint {
     pub(crate) io: u64,
     pub(crate) process: Process,

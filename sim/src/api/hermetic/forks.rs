@@ -1,0 +1,242 @@
+//! [`Forks`]: executes each run in a forked copy of the supervisor.
+//!
+//! The supervisor never runs the application or tokio itself, so every copy starts from the same state. Its only other
+//! thread is that of the test harness, which is waiting for the test and holds no lock.
+#![expect(unsafe_code, reason = "std cannot fork")]
+
+use super::child::{self, Ending, Job, Reply};
+use crate::api::test::coverage::note_escape;
+use crate::api::test::runner::{Isolation, RunFn, Runner, Runs, Worlds};
+use crate::runtime::survey::{DiskPoint, DiskSurvey};
+use crate::{Outcome, REPLAY, Violation, WorldConfig};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Write};
+use std::num::NonZero;
+use std::os::fd::{AsRawFd, FromRawFd};
+use std::os::unix::fs::FileExt;
+use std::os::unix::process::ExitStatusExt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::process::ExitStatus;
+use std::time::Duration;
+
+/// The environment variable that limits the number of parallel runs.
+const JOBS: &str = "SIM_JOBS";
+/// Limits the runs that are started while an earlier one is unfinished, because each holds a file descriptor.
+const AHEAD_MAX: usize = 256;
+/// Once a run has hung, its variants get only this long, plus a multiple of the longest computation that did finish.
+const REPEATED_HANG_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// An in-memory file that carries one message between processes. Unlike a pipe, it never blocks the writer.
+pub(super) struct Mailbox(pub(super) File);
+
+impl Mailbox {
+    pub(super) fn new() -> io::Result<Mailbox> {
+        // SAFETY: the name is a C string.
+        match unsafe { libc::memfd_create(c"aidb-sim".as_ptr(), libc::MFD_CLOEXEC) } {
+            -1 => Err(io::Error::last_os_error()),
+            // SAFETY: the descriptor is new, so it has no other owner.
+            descriptor => Ok(Mailbox(unsafe { File::from_raw_fd(descriptor) })),
+        }
+    }
+
+    pub(super) fn write(&self, message: &impl Serialize) {
+        let bytes = serde_json::to_vec(message).expect("messages are plain data");
+        self.0.set_len(0).and_then(|()| self.0.write_all_at(&bytes, 0)).expect("out of memory");
+    }
+
+    /// Returns `None` unless the file holds a complete `T`.
+    pub(super) fn read<T: DeserializeOwned>(&self) -> Option<T> {
+        let mut bytes = vec![0; self.0.metadata().ok()?.len() as usize];
+        self.0.read_exact_at(&mut bytes, 0).ok()?;
+        serde_json::from_slice(&bytes).ok()
+    }
+}
+
+/// Ensures that killing a test leaves no process behind.
+pub(super) fn die_with_parent() {
+    // SAFETY: this request takes no pointers.
+    unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong) };
+}
+
+/// The run that `SIM_REPLAY` selects.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FirstRun {
+    pub(super) world: WorldConfig,
+    /// `None` if it hung or killed its process.
+    pub(super) hash: Option<u64>,
+}
+
+pub(super) struct Forks<'a> {
+    run: RunFn<'a>,
+    isolation: Cell<Isolation>,
+    is_replay: bool,
+    longest_stall: Cell<Duration>,
+    pub(super) first_run: RefCell<Option<FirstRun>>,
+}
+
+/// A run's process, which is killed if it is dropped unfinished.
+struct Fork {
+    pid: libc::pid_t,
+    world: WorldConfig,
+    mailbox: Mailbox,
+    status: Option<ExitStatus>,
+}
+
+impl Drop for Fork {
+    fn drop(&mut self) {
+        if self.status.is_none() {
+            // SAFETY: the call takes no pointers. The child has not been reaped, so the ID is still its own.
+            unsafe { libc::kill(self.pid, libc::SIGKILL) };
+            wait(self.pid);
+        }
+    }
+}
+
+/// Reaps the child `pid`, or any child if it is -1.
+fn wait(pid: libc::pid_t) -> (libc::pid_t, ExitStatus) {
+    loop {
+        let mut status = 0;
+        // SAFETY: `status` outlives the call.
+        let reaped = unsafe { libc::waitpid(pid, &raw mut status, 0) };
+        if reaped > 0 {
+            return (reaped, ExitStatus::from_raw(status));
+        }
+        let error = io::Error::last_os_error();
+        assert!(error.kind() == io::ErrorKind::Interrupted, "cannot wait for a run: {error}");
+    }
+}
+
+impl<'a> Forks<'a> {
+    pub(super) fn new(run: RunFn<'a>, isolation: Isolation) -> Forks<'a> {
+        Forks {
+            run,
+            isolation: Cell::new(isolation),
+            is_replay: std::env::var_os(REPLAY).is_some(),
+            longest_stall: Cell::default(),
+            first_run: RefCell::default(),
+        }
+    }
+
+    fn start(&self, world: WorldConfig, job: Job<'_>, shows_output: bool) -> Fork {
+        let mailbox = Mailbox::new().unwrap_or_else(|error| panic!("cannot start a run: {error}; lower {JOBS}"));
+        let _ = io::stdout().flush();
+        // SAFETY: no other thread holds a lock; see the module documentation.
+        let pid = unsafe { libc::fork() };
+        assert!(pid >= 0, "cannot start a run: {}; lower {JOBS}", io::Error::last_os_error());
+        if pid > 0 {
+            return Fork { pid, world, mailbox, status: None };
+        }
+
+        // The child must not unwind into its copy of the search.
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            die_with_parent();
+            if !shows_output {
+                discard_output();
+            }
+            child::run_forked(job, &world, self.isolation.get(), &mailbox);
+        }));
+        // Unlike `_exit`, this flushes the output and lets coverage tools save their counters.
+        std::process::exit(result.is_err().into())
+    }
+
+    fn start_plain(&self, world: WorldConfig, shows_output: bool) -> Fork {
+        self.start(world, &|world| ((self.run)(world), Vec::new()), shows_output)
+    }
+
+    fn finish(&self, mut fork: Fork) -> (Outcome, Vec<DiskPoint>) {
+        let status = *fork.status.get_or_insert_with(|| wait(fork.pid).1);
+        let reply: Option<Reply<'_>> = fork.mailbox.read();
+        if let Some(reply) = &reply {
+            self.longest_stall.set(self.longest_stall.get().max(reply.longest_stall));
+        }
+
+        let outcome = match reply.map(|reply| reply.ending) {
+            Some(Ending::Finished { outcome, points, escape }) => {
+                if let Some(escape) = escape {
+                    note_escape(|| escape);
+                }
+                self.note_run(&fork.world, Some(outcome.hash));
+                return (*outcome, points);
+            }
+            Some(Ending::Panicked(message)) => resume_unwind(Box::new(message)),
+            Some(Ending::Died(remains)) => {
+                if remains.has_hung() {
+                    let isolation = self.isolation.get();
+                    let hang_timeout = isolation.hang_timeout.min(REPEATED_HANG_TIMEOUT + 4 * self.longest_stall.get());
+                    self.isolation.set(Isolation { hang_timeout, ..isolation });
+                }
+                remains.into_outcome()
+            }
+            None => {
+                let message = format!("the run's process ended ({status}), perhaps because it ran out of memory");
+                Outcome { violation: Some(Violation { kind: Violation::DIES.into(), message }), ..Outcome::default() }
+            }
+        };
+
+        self.note_run(&fork.world, None);
+        (outcome, Vec::new())
+    }
+
+    fn note_run(&self, world: &WorldConfig, hash: Option<u64>) {
+        if self.first_run.borrow().is_some() {
+            return;
+        }
+        self.first_run.replace(Some(FirstRun { world: world.clone(), hash }));
+
+        // A replay's output normally comes from the test's own process, which would not survive this run.
+        if self.is_replay && hash.is_none() {
+            self.finish(self.start_plain(world.clone(), true));
+        }
+    }
+}
+
+impl Runner for Forks<'_> {
+    fn run(&self, world: &WorldConfig) -> Outcome {
+        self.finish(self.start_plain(world.clone(), false)).0
+    }
+
+    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
+        let job = |world: &WorldConfig| DiskSurvey::record(first_fault, || (self.run)(world));
+        self.finish(self.start(world.clone(), &job, false))
+    }
+
+    fn run_all<'a>(&'a self, mut worlds: Worlds<'a>) -> Runs<'a> {
+        let jobs = parallel_jobs();
+        let mut forks: VecDeque<Fork> = VecDeque::new();
+        Box::new(std::iter::from_fn(move || {
+            while forks.front().is_none_or(|first| first.status.is_none()) {
+                let running = forks.iter().filter(|fork| fork.status.is_none()).count();
+                let room = (jobs - running).min(AHEAD_MAX.min(8 * jobs) - forks.len());
+                forks.extend(worlds.by_ref().take(room).map(|world| self.start_plain(world, !self.is_replay)));
+                forks.front()?;
+
+                let (pid, status) = wait(-1);
+                if let Some(fork) = forks.iter_mut().find(|fork| fork.pid == pid && fork.status.is_none()) {
+                    fork.status = Some(status);
+                }
+            }
+            let first = forks.pop_front()?;
+            Some((first.world.clone(), self.finish(first).0))
+        }))
+    }
+}
+
+fn parallel_jobs() -> usize {
+    let jobs: Option<NonZero<usize>> = match std::env::var(JOBS) {
+        Ok(text) => Some(text.parse().unwrap_or_else(|_| panic!("{JOBS} must be a positive number, not {text:?}"))),
+        Err(_) => std::thread::available_parallelism().ok(),
+    };
+    jobs.map_or(1, NonZero::get).min(AHEAD_MAX)
+}
+
+fn discard_output() {
+    let Ok(null) = File::options().write(true).open("/dev/null") else { return };
+    for descriptor in [libc::STDOUT_FILENO, libc::STDERR_FILENO] {
+        // SAFETY: both descriptors stay open.
+        unsafe { libc::dup2(null.as_raw_fd(), descriptor) };
+    }
+}

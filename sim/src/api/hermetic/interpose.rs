@@ -1,0 +1,158 @@
+//! Defines libc functions, which the linker then prefers to glibc's throughout the binary.
+//!
+//! Each one asks the [`sandbox`], and calls glibc's version on any thread that has none. Variadic functions are defined
+//! with fixed integer arguments, which use the same registers on the supported architectures.
+//!
+//! **Limits:** code that makes system calls without libc, as `rustix` does by default, is not seen.
+#![expect(unsafe_code, reason = "implements and calls C functions")]
+
+use super::death::{self, Cause};
+use super::sandbox::{self, Escape, refuses};
+use libc::{c_char, c_int, c_long, c_uint, c_void, clockid_t, mode_t, timespec};
+use std::ffi::CStr;
+use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
+
+type Text = *const c_char;
+/// A pointer that is only passed on.
+type Opaque = *mut c_void;
+
+/// Defines functions that return the value after `=>`, or call glibc if that is `None`.
+macro_rules! interpose {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty => $answer:expr;)*) => {$(
+        #[unsafe(no_mangle)]
+        unsafe extern "C" fn $name($($argument: $type),*) -> $result {
+            static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
+            // SAFETY: the caller upholds the contract of the libc function, which has this signature.
+            unsafe {
+                if let Some(answer) = $answer {
+                    return answer;
+                }
+                if REAL.load(Relaxed).is_null() {
+                    REAL.store(libc::dlsym(libc::RTLD_NEXT, concat!(stringify!($name), "\0").as_ptr().cast()), Relaxed);
+                }
+                std::mem::transmute::<Opaque, unsafe extern "C" fn($($type),*) -> $result>(REAL.load(Relaxed))($($argument),*)
+            }
+        }
+    )*};
+}
+
+interpose! {
+    fn clock_gettime(clock: clockid_t, out: *mut timespec) -> c_int => read_clock(clock).map(|now| store(out, now, 0));
+    fn gettimeofday(out: *mut libc::timeval, zone: Opaque) -> c_int => read_clock(libc::CLOCK_REALTIME)
+        .map(|now| store(out, libc::timeval { tv_sec: now.tv_sec, tv_usec: now.tv_nsec / 1000 }, 0));
+    fn time(out: *mut i64) -> i64 => read_clock(libc::CLOCK_REALTIME).map(|now| store(out, now.tv_sec, now.tv_sec));
+
+    fn getrandom(out: *mut u8, length: usize, flags: c_uint) -> isize => fill(out, length).then_some(length as isize);
+    fn getentropy(out: *mut u8, length: usize) -> c_int => fill(out, length).then_some(0);
+    // Version 0.2 of the getrandom crate, which rand 0.8 and ring use, takes this path.
+    fn syscall(number: c_long, a: *mut u8, b: usize, c: usize, d: usize, e: usize, f: usize) -> c_long =>
+        (number == libc::SYS_getrandom && fill(a, b)).then_some(b as c_long);
+
+    fn open(path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
+    fn open64(path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
+    fn openat(dir: c_int, path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
+    fn openat64(dir: c_int, path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
+    fn mkdir(path: Text, mode: mode_t) -> c_int => check_change("created", path);
+    fn linkat(dir: c_int, from: Text, to_dir: c_int, to: Text, flags: c_int) -> c_int => check_change("created", to);
+    fn symlink(from: Text, to: Text) -> c_int => check_change("created", to);
+    fn rename(from: Text, to: Text) -> c_int => check_change("renamed", from);
+    fn rmdir(path: Text) -> c_int => check_change("removed", path);
+    fn unlink(path: Text) -> c_int => check_change("removed", path);
+    fn unlinkat(dir: c_int, path: Text, flags: c_int) -> c_int => check_change("removed", path);
+    // These catch the files and sockets that were opened before the run.
+    fn write(file: c_int, bytes: Opaque, length: usize) -> isize => check_write(file);
+    fn writev(file: c_int, slices: Opaque, count: c_int) -> isize => check_write(file);
+    fn pwrite64(file: c_int, bytes: Opaque, length: usize, offset: i64) -> isize => check_write(file);
+    fn send(socket: c_int, bytes: Opaque, length: usize, flags: c_int) -> isize => check_send();
+    fn sendto(socket: c_int, bytes: Opaque, length: usize, flags: c_int, to: Opaque, to_length: u32) -> isize =>
+        check_send();
+
+    fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int =>
+        refuses(Escape::Network, &|| "opened a real socket".to_owned()).then(deny);
+    fn getaddrinfo(name: Text, service: Text, hints: Opaque, out: Opaque) -> c_int =>
+        refuses(Escape::Network, &|| format!("looked up {} in the real DNS", text(name))).then_some(libc::EAI_FAIL);
+
+    fn pthread_create(out: Opaque, attributes: Opaque, main: Opaque, argument: Opaque) -> c_int =>
+        refuses(Escape::Thread, &|| "started a real thread".to_owned()).then_some(libc::EPERM);
+    fn nanosleep(duration: Opaque, rest: Opaque) -> c_int => check_sleep();
+    fn clock_nanosleep(clock: clockid_t, flags: c_int, duration: Opaque, rest: Opaque) -> c_int => check_sleep();
+    fn posix_spawnp(out: Opaque, file: Text, actions: Opaque, options: Opaque, argv: Opaque, env: Opaque) -> c_int =>
+        refuses(Escape::Process, &|| format!("ran {}", text(file))).then_some(libc::EPERM);
+    fn fork() -> c_int => refuses(Escape::Process, &|| "started a real process".to_owned()).then(deny);
+    fn exit(code: c_int) -> () => {
+        death::report(Cause::Exit(code));
+        None
+    };
+}
+
+fn read_clock(clock: clockid_t) -> Option<timespec> {
+    let now = sandbox::time(matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE | libc::CLOCK_TAI))?;
+    Some(timespec { tv_sec: now.as_secs() as i64, tv_nsec: now.subsec_nanos().into() })
+}
+
+/// Writes `value` to `out`, which must be null or valid, and returns `result`.
+unsafe fn store<T, R>(out: *mut T, value: T, result: R) -> R {
+    if !out.is_null() {
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.write(value) };
+    }
+    result
+}
+
+/// Fills `out`, which must have room for `length` bytes. Returns false outside a sandbox.
+unsafe fn fill(out: *mut u8, length: usize) -> bool {
+    let Some(bytes) = sandbox::entropy(length) else { return false };
+    if length > 0 {
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.copy_from_nonoverlapping(bytes.as_ptr(), length) };
+    }
+    true
+}
+
+/// `pointer` must be null or a C string, here and in the callers below.
+unsafe fn text(pointer: Text) -> String {
+    // SAFETY: guaranteed by the caller.
+    if pointer.is_null() { String::new() } else { unsafe { CStr::from_ptr(pointer) }.to_string_lossy().into_owned() }
+}
+
+unsafe fn check_open(path: Text, flags: c_int) -> Option<c_int> {
+    if !sandbox::is_active() {
+        return None;
+    }
+    // SAFETY: guaranteed by the caller.
+    match unsafe { text(path) }.as_str() {
+        "/dev/null" | "/dev/stdout" | "/dev/stderr" | "/dev/tty" => None,
+        device @ ("/dev/random" | "/dev/urandom") => refuses(Escape::Entropy, &|| format!("read {device}")).then(deny),
+        _ if flags & (libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT) == 0 => None,
+        // SAFETY: guaranteed by the caller.
+        _ => unsafe { check_change("wrote", path) },
+    }
+}
+
+unsafe fn check_change(verb: &str, path: Text) -> Option<c_int> {
+    // SAFETY: guaranteed by the caller.
+    refuses(Escape::File, &|| format!("{verb} {} on the real disk", unsafe { text(path) })).then(deny)
+}
+
+fn check_write(file: c_int) -> Option<isize> {
+    if file <= libc::STDERR_FILENO || !sandbox::is_active() {
+        return None;
+    }
+    let link = format!("/proc/self/fd/{file}");
+    let what = || format!("wrote {} on the real disk", std::fs::read_link(&link).unwrap_or_default().display());
+    (std::fs::metadata(&link).ok()?.is_file() && refuses(Escape::File, &what)).then(|| deny() as isize)
+}
+
+fn check_send() -> Option<isize> {
+    refuses(Escape::Network, &|| "sent data on a real socket".to_owned()).then(|| deny() as isize)
+}
+
+fn check_sleep() -> Option<c_int> {
+    refuses(Escape::Sleep, &|| "slept on the real clock".to_owned()).then_some(0)
+}
+
+fn deny() -> c_int {
+    // SAFETY: the pointer refers to this thread's `errno`.
+    unsafe { *libc::__errno_location() = libc::EPERM };
+    -1
+}

@@ -1,0 +1,177 @@
+//! What libc answers on the thread of a hermetic run: simulated time, seeded entropy, and refusals.
+//!
+//! Reading a clock or entropy is not an event, so it cannot shift the faults of a run.
+
+use super::death::{self, Cause};
+use crate::api::services::{is_client, polled_node};
+use crate::base::chooser::roll;
+use crate::runtime::call_sites;
+use crate::runtime::scheduler::{Core, wall_start_us};
+use crate::runtime::world;
+use std::backtrace::Backtrace;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+const NODES: usize = u8::MAX as usize + 1;
+
+thread_local! {
+    /// Empty while it is in use, so that our own calls reach the real libc. It has no destructor, because every thread
+    /// of the process reads it, even while it exits.
+    static SANDBOX: Cell<Option<&'static mut Sandbox>> = const { Cell::new(None) };
+}
+
+struct Sandbox {
+    seed: u64,
+    /// The `Instant` of simulated time zero.
+    origin: Option<Instant>,
+    /// Each node's latest clock reading. Within a step its tasks run ahead of its threads, which must not see less.
+    latest_ns: [u64; NODES],
+    /// Each node has its own sequence, so that removing a fault on one does not reshuffle the others.
+    random_words: [u64; NODES],
+    allows_escapes: bool,
+    escape: Option<String>,
+}
+
+/// A way out of the simulation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Escape {
+    Store,
+    File,
+    Entropy,
+    Network,
+    Thread,
+    Sleep,
+    Process,
+}
+
+impl Escape {
+    fn remedy(self) -> &'static str {
+        match self {
+            Escape::Store => "Open it with `open_async_in(env)` or `open_in(env)`",
+            Escape::File => "Replace tokio::fs with aidb_sim::fs, and std::fs with aidb_sim::fs::blocking",
+            Escape::Entropy => "Use the rand or getrandom crate",
+            Escape::Network => "Replace tokio::net and std::net with aidb_sim::turmoil::net",
+            Escape::Thread => {
+                "Replace tokio::fs with aidb_sim::fs, and threads with aidb_sim::spawn_blocking or env.spawn"
+            }
+            Escape::Sleep => "Use tokio::time::sleep in a task, and env.sleep in a thread",
+            Escape::Process => "Replace the program with a simulated host",
+        }
+    }
+}
+
+/// Sandboxes the calling thread.
+pub(super) fn enter(seed: u64, allows_escapes: bool) {
+    let sandbox =
+        Sandbox { seed, origin: None, latest_ns: [0; NODES], random_words: [0; NODES], allows_escapes, escape: None };
+    SANDBOX.set(Some(Box::leak(Box::new(sandbox))));
+    let origin = Instant::now();
+    with_sandbox(|sandbox| sandbox.origin = Some(origin));
+    aidb::env::set_open_hook(Some(|path| {
+        refuses(Escape::Store, &|| format!("opened {} on the real disk", path.display()));
+    }));
+}
+
+/// Ends the sandbox, and returns the first escape that it allowed.
+pub(super) fn leave() -> Option<String> {
+    SANDBOX.take()?.escape.take()
+}
+
+pub(super) fn is_active() -> bool {
+    with_sandbox(|_| ()).is_some()
+}
+
+fn with_sandbox<R>(access: impl FnOnce(&mut Sandbox) -> R) -> Option<R> {
+    let sandbox = SANDBOX.take()?;
+    let result = access(sandbox);
+    SANDBOX.set(Some(sandbox));
+    Some(result)
+}
+
+fn fiber_node(core: &Core) -> u8 {
+    core.current.map_or(0, |fiber| core.threads[fiber as usize].node)
+}
+
+fn current_node(core: &Core) -> u8 {
+    polled_node().unwrap_or_else(|| fiber_node(core))
+}
+
+/// Names the host or client whose code is running.
+pub(super) fn culprit(core: &Core) -> &str {
+    let index = usize::from(current_node(core)).checked_sub(1);
+    index.and_then(|index| core.names.get(index)).map_or("the program", String::as_str)
+}
+
+/// Reads the calling node's wall clock or monotonic clock. Returns `None` outside a sandbox.
+pub(super) fn time(is_wall: bool) -> Option<Duration> {
+    with_sandbox(|sandbox| {
+        let world = world::current();
+        let Some(core) = world.as_ref().and_then(|world| world.core.try_borrow().ok()) else {
+            let start = Duration::from_micros(if is_wall { wall_start_us(sandbox.seed) } else { 0 });
+            return start + Duration::from_nanos(sandbox.latest_ns.into_iter().max().unwrap_or(0));
+        };
+
+        // A task must agree with its tokio timers, which also fire in the middle of a step.
+        let (node, reading_ns) = match (polled_node(), sandbox.origin) {
+            (Some(node), Some(origin)) => (node, (tokio::time::Instant::now().into_std() - origin).as_nanos() as u64),
+            _ => (fiber_node(&core), core.now_ns),
+        };
+        let latest_ns = &mut sandbox.latest_ns[usize::from(node)];
+        *latest_ns = reading_ns.max(*latest_ns);
+
+        let monotonic = Duration::from_nanos(*latest_ns);
+        if !is_wall {
+            return monotonic;
+        }
+        (monotonic + Duration::from_micros(core.wall_us(node)))
+            .saturating_sub(Duration::from_micros(core.now_ns / 1000))
+    })
+}
+
+/// Returns the calling node's next random bytes, or `None` outside a sandbox.
+pub(super) fn entropy(length: usize) -> Option<Vec<u8>> {
+    with_sandbox(|sandbox| {
+        let node = world::current().and_then(|world| Some(current_node(&*world.core.try_borrow().ok()?))).unwrap_or(0);
+        let words = &mut sandbox.random_words[usize::from(node)];
+        let mut bytes = Vec::with_capacity(length + 8);
+        while bytes.len() < length {
+            *words += 1;
+            bytes.extend(roll(sandbox.seed, "entropy", *words << 8 | u64::from(node)).to_le_bytes());
+        }
+        bytes.truncate(length);
+        bytes
+    })
+}
+
+/// Reports an escape if simulated code is running, and returns whether the call must fail. `what` is a past-tense verb
+/// phrase.
+pub(super) fn refuses(escape: Escape, what: &dyn Fn() -> String) -> bool {
+    let refuses = with_sandbox(|sandbox| {
+        let Some(world) = world::current().filter(|world| world.running().is_some()) else { return false };
+        // A client never crashes, so no fault could affect its files.
+        if escape == Escape::File && polled_node().is_some_and(is_client) {
+            return false;
+        }
+        if sandbox.allows_escapes {
+            sandbox.escape.get_or_insert_with(what);
+            return false;
+        }
+
+        let Ok(core) = world.core.try_borrow() else { return false };
+        // Resolving a backtrace is slow, so only the run for the report does it.
+        let site = if core.trace.recording { call_sites::describe(&Backtrace::force_capture()) } else { None };
+        let message = format!(
+            "{} {}, outside the simulation{}\n  {}. To accept this, call `allow_escapes`.",
+            culprit(&core),
+            what(),
+            site.map(|site| format!(": {site}")).unwrap_or_default(),
+            escape.remedy()
+        );
+        drop(core);
+        world.violate("escape", message);
+        // The caller might retry forever. Only a replay under a debugger gets past this line.
+        death::report(Cause::Violation);
+        true
+    });
+    refuses == Some(true)
+}

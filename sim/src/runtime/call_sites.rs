@@ -1,0 +1,168 @@
+//! Finds the line of a service that a fault has hit.
+//!
+//! A fault strikes a worker thread, whose stack does not show the task that is waiting for it, and `#[track_caller]`
+//! does not work on an `async fn`. The one run that is traced for a report therefore captures a backtrace whenever a
+//! task submits a job, and resolves only those that a fault needs. Other runs do nothing.
+
+use crate::fault::{At, Fault, FaultEvent};
+use crate::runtime::watchdog::unwatched;
+use crate::runtime::world::World;
+use aidb_engine::internal::JobEvent;
+use std::backtrace::Backtrace;
+
+/// Recognizes library frames in a build without debug information, where they have no file name.
+const LIBRARY_CRATES: [&str; 8] = ["aidb", "alloc", "axum", "core", "futures", "hyper", "std", "tokio"];
+
+struct Call {
+    node: u8,
+    job: usize,
+    /// The fiber that is running the job.
+    worker: Option<u32>,
+    backtrace: Backtrace,
+}
+
+/// The storage calls of a traced service test, oldest first.
+#[derive(Default)]
+pub(crate) struct CallSites(Vec<Call>);
+
+impl World {
+    pub(crate) fn track_job(&self, node: u8, event: JobEvent) {
+        let mut core = self.core.borrow_mut();
+        if !core.trace.recording || core.names.is_empty() {
+            return;
+        }
+
+        let calls = &mut core.call_sites.0;
+        match event {
+            JobEvent::Submitted(job) => {
+                calls.push(Call { node, job, worker: None, backtrace: Backtrace::force_capture() });
+            }
+            JobEvent::Started(job) => {
+                if let Some(call) = calls.iter_mut().rfind(|call| call.job == job) {
+                    call.worker = self.running();
+                }
+            }
+            JobEvent::Finished => {
+                for call in calls.iter_mut().filter(|call| call.worker == self.running()) {
+                    call.worker = None;
+                }
+            }
+        }
+    }
+}
+
+impl CallSites {
+    /// Returns the text to append to the description of a fault that fired on `fiber`, which belongs to `node`.
+    pub(crate) fn locate(&self, event: &FaultEvent, node: u8, fiber: Option<u32>) -> String {
+        let victim = match (event.at, event.fault) {
+            (At::Frame { from, .. }, Fault::Crash { .. } | Fault::Outage { .. }) => from,
+            _ => node,
+        };
+        let mut calls = self.0.iter().filter(|call| call.node == victim);
+
+        // Concurrent writes share a sync, so one fault can hit several calls.
+        let mut sites = Vec::new();
+        for call in calls.clone().filter(|call| call.worker.is_some() && call.worker == fiber) {
+            sites.extend(describe(&call.backtrace).filter(|site| !sites.contains(site)));
+        }
+        if !sites.is_empty() {
+            return format!(", during {}", sites.join(" and "));
+        }
+        let latest = calls.next_back().and_then(|call| describe(&call.backtrace));
+        latest.map(|site| format!("; the latest storage call was {site}")).unwrap_or_default()
+    }
+}
+
+/// Returns whether Cargo or rustup downloaded this source file.
+pub(crate) fn is_dependency(file: &str) -> bool {
+    let parts = || file.split(['/', '\\']);
+    parts().zip(parts().skip(1)).any(|pair| {
+        matches!(pair, ("registry" | "rustlib", "src") | ("git", "checkouts") | ("", "rustc") | ("vendor", _))
+    })
+}
+
+/// Names the application's innermost frame and the function that it called, as in "`put` at src/main.rs:22".
+pub(crate) fn describe(backtrace: &Backtrace) -> Option<String> {
+    describe_text(&unwatched(|| backtrace.to_string()))
+}
+
+struct Frame<'a> {
+    function: &'a str,
+    /// The file and line, or nothing without debug information.
+    location: &'a str,
+}
+
+fn describe_text(backtrace: &str) -> Option<String> {
+    let backtrace = backtrace.replace('\\', "/");
+    let mut frames: Vec<Frame<'_>> = Vec::new();
+    for line in backtrace.lines().map(str::trim) {
+        match (line.strip_prefix("at "), frames.last_mut()) {
+            (Some(location), Some(frame)) => frame.location = without_column(location),
+            _ => frames.push(Frame { function: line.split_once(": ").map_or(line, |parts| parts.1), location: "" }),
+        }
+    }
+
+    // With line tables only, functions lack their crate's name, so recognize our own by their directories.
+    let root_of = |file: &str| frames.iter().find_map(|frame| Some(frame.location.split_once(file)?.0));
+    let roots = [root_of("runtime/fiber.rs"), root_of("blocking/queue.rs")];
+    let is_ours = |frame: &Frame<'_>| roots.iter().flatten().any(|root| frame.location.starts_with(root));
+
+    // The frames beyond the fiber's entry point belong to the test function.
+    let mut on_fiber = frames.iter().take_while(|frame| !frame.is_entry_point());
+    let index = on_fiber.position(|frame| !frame.is_library() && !is_ours(frame))?;
+    let callee = frames[..index].iter().rev().filter_map(Frame::name).find(|name| !name.starts_with("poll"));
+    let callee = callee.map_or("a call".to_owned(), |name| format!("`{name}`"));
+    Some(match frames[index].location {
+        "" => format!("{callee} in `{}` (line numbers need debug info)", frames[index].name()?),
+        location => format!("{callee} at {}", location.trim_start_matches("./")),
+    })
+}
+
+fn without_column(location: &str) -> &str {
+    let shorter = location.rsplit_once(':').map_or(location, |parts| parts.0);
+    if shorter.contains(".rs:") { shorter } else { location }
+}
+
+impl Frame<'_> {
+    fn is_entry_point(&self) -> bool {
+        [self.function, self.location].iter().any(|text| text.contains("corosensei") || text.contains("turmoil"))
+    }
+
+    fn is_library(&self) -> bool {
+        let head = self.function.split_once("::").map(|parts| parts.0);
+        let krate = head.and_then(|head| head.rsplit([' ', '<', '&']).next());
+        match (self.location, krate) {
+            ("", None) => true,
+            ("", Some(krate)) => LIBRARY_CRATES.contains(&krate.split('_').next().unwrap_or(krate)),
+            (location, _) => is_dependency(location) || !location.contains(".rs:"),
+        }
+    }
+
+    /// Returns the function's name without its path and closures.
+    fn name(&self) -> Option<&str> {
+        let last = self.function.rsplit("::").find(|part| !part.starts_with('{'))?;
+        let is_plain = last.chars().all(|c| c.is_alphanumeric() || c == '_');
+        (is_plain && self.function.contains("::") && !self.function.ends_with('>')).then_some(last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_innermost_application_frame_is_named() {
+        let library = "
+            0: aidb_engine::blocking::queue::JobQueue<E>::push
+                 at /aidb/src/engine/blocking/queue.rs:170:18
+            1: aidb_engine::async_db::map::AsyncMap<K,V,C,E>::put::{{closure}}
+                 at /aidb/src/engine/async_db/map.rs:46:79
+            2: <tokio::time::timeout::Timeout<T> as core::future::future::Future>::poll
+                 at /home/ada/.cargo/registry/src/index/tokio-1.54.1/src/time/timeout.rs:202:42";
+        let with = |rest| describe_text(&format!("{library}\n{rest}"));
+        assert_eq!(with("3: shop::sell::{{closure}}\nat ./src/main.rs:22:45").unwrap(), "`put` at src/main.rs:22");
+        assert_eq!(with("3: {async_fn#0}\nat C:\\shop\\main.rs:22").unwrap(), "`put` at C:/shop/main.rs:22");
+        assert_eq!(with("3: shop::sell::{{closure}}").unwrap(), "`put` in `sell` (line numbers need debug info)");
+        assert_eq!(with("3: turmoil::rt::Rt::tick\n4: shop::test\nat ./src/main.rs:70:5"), None);
+    }
+}
