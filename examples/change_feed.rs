@@ -2,12 +2,12 @@
 //! the process crashes. Run with `cargo run --example change_feed`; kill it at any time and run it again.
 //!
 //! 1. One transaction writes a change to the database and a numbered message to the outbox.
-//! 2. The relay moves messages from the outbox to the log. `append_if` accepts a message only if its number is the next record id.
+//! 2. The relay watches the outbox and moves its messages to the log. `append_if` accepts a message only if its number is the next record id.
 //! 3. The follower commits the id of a record together with the effect of that record.
 
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::StdEnv;
-use aidb::{DB, Durability, Keyspace, KeyspaceOptions, Options, TransactionOptions, WriteBatch};
+use aidb::{DB, Keyspace, KeyspaceOptions, Options, TransactionOptions, WatchEvent, WriteBatch};
 use std::path::Path;
 
 /// Decodes a counter: 8 bytes, big-endian, so that keys sort by number.
@@ -51,29 +51,39 @@ impl Shop {
         })
     }
 
-    fn relay(&self, stop: Stop) -> aidb::Result<()> {
-        let messages = self.outbox.iter().collect::<aidb::Result<Vec<_>>>()?;
-        // Visible messages may not be durable yet. The log must not contain a change that a power loss undoes.
-        self.db.persist(Durability::Sync)?;
-        for message in &messages {
-            let id = number(Some(&message.key));
-            // An earlier relay may have crashed between appending this message and deleting it from the outbox.
-            if id >= self.feed.next_id() {
-                let _ticket = self.feed.append_if(id, self.fence, &message.value)?;
+    /// Relays messages as they are committed, through number `last`. A service would run until the database is closed.
+    fn relay(&self, last: u64, stop: Stop) -> aidb::Result<()> {
+        while self.feed.next_id() <= last {
+            // The snapshot and the changes are durable, so the log never gets a message that a power loss undoes.
+            let (backlog, mut changes) = self.outbox.watch(..)?;
+            for message in backlog.iter() {
+                let message = message?;
+                self.forward(&message.key, &message.value, stop)?;
+            }
+            drop(backlog);
+
+            while self.feed.next_id() <= last {
+                match changes.next().transpose()? {
+                    Some(WatchEvent::Put { key, value, .. }) => self.forward(&key, &value, stop)?,
+                    // The missed messages are still in the outbox, where the next snapshot finds them.
+                    Some(WatchEvent::Lagged) | None => break,
+                    Some(_) => {}
+                }
             }
         }
+        Ok(())
+    }
 
-        // Messages stay in the outbox until the log is durable.
+    fn forward(&self, key: &[u8], message: &[u8], stop: Stop) -> aidb::Result<()> {
+        let id = number(Some(key));
+        // An earlier relay may have crashed between appending this message and deleting it from the outbox.
+        if id >= self.feed.next_id() {
+            let _ticket = self.feed.append_if(id, self.fence, message)?;
+        }
+
+        // The message stays in the outbox until the log is durable.
         self.feed.flush()?;
-        if stop == Stop::AfterAppend {
-            return Ok(());
-        }
-
-        let mut sent = WriteBatch::new();
-        for message in &messages {
-            sent.delete_in(&self.outbox, &message.key);
-        }
-        self.db.write(sent).map(|_| ())
+        if stop == Stop::AfterAppend { Ok(()) } else { self.outbox.delete(key) }
     }
 }
 
@@ -102,11 +112,17 @@ fn main() -> aidb::Result<()> {
         // Each round opens everything again, as after a crash.
         let shop = Shop::open(&dir)?;
         let follower = DB::open(dir.join("follower"), Options::default())?;
-        for item in ["pear", "apple", "pear", "plum", "pear"] {
-            shop.sell(item)?;
-        }
+        let items = ["pear", "apple", "pear", "plum", "pear"];
+        let last = number(shop.db.get("changes")?.as_deref()) + items.len() as u64;
+        std::thread::scope(|scope| {
+            let relay = scope.spawn(|| shop.relay(last, stop));
+            for item in items {
+                // Closing the database ends the watch, so that the relay does not wait for a failed sale.
+                shop.sell(item).inspect_err(|_| drop(shop.db.close()))?;
+            }
+            relay.join().expect("the relay panicked")
+        })?;
 
-        shop.relay(stop)?;
         follow(&follower, &shop.feed, stop)?;
         if stop == Stop::Never {
             for entry in shop.db.prefix("sold/") {

@@ -34,6 +34,7 @@
 //! | Read, decide and write atomically | [`AsyncDb::try_transact`] or [`Engine::try_transact`] |
 //! | Write several entries atomically | [`WriteBatch::map`] |
 //! | Read several maps at one point in time | [`AsyncDb::snapshot`] or [`Engine::snapshot`] |
+//! | React to changes | [`AsyncMap::watch`] or [`Watcher`] |
 //! | Understand ordering and cancellation | [`async_db`] |
 //! | Store bytes, or use a merge operator | [`AsyncKeyspace`] or [`Keyspace`] |
 //! | Append to a durable log of records | [`aof::Aof`] |
@@ -63,6 +64,7 @@
 //! | `json` | with `server` | the server's `JSON.*` commands (not the codec) |
 //! | `replicated` | with `server` | the `replicated` module, on Linux; needs tokio and a C compiler |
 //! | `cluster` | with `replicated` | Raft without networking, on Linux |
+//! | `uuid` | no | `uuid::Uuid` as a map key |
 //! | `s3` | no | `aof::archive::s3`, which archives the record log to S3 |
 //!
 //! # Stability
@@ -74,7 +76,7 @@ pub mod server;
 
 // The `internal` modules of these crates are never re-exported, so that they do not become released API.
 #[doc(inline)]
-pub use aidb_engine::{aof, async_db, buggify, env, lsm, sometimes, typed};
+pub use aidb_engine::{aof, async_db, buggify, env, key_newtype, lsm, sometimes, typed};
 #[cfg(feature = "async")]
 #[doc(inline)]
 pub use aidb_engine::{async_aof, storage_engine};
@@ -101,6 +103,7 @@ pub use aidb_cluster::{cluster, raft};
 #[doc(hidden)]
 pub use aidb_cluster::{failure, membership, verify_signatures};
 
+pub use async_db::AsyncWatcher;
 pub use async_db::{AsyncDb, AsyncKeyspace, AsyncMap};
 pub use base::key::SeqNum;
 pub use base::release::Release;
@@ -123,6 +126,7 @@ pub use typed::Postcard;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 pub use typed::Unchecked;
 pub use typed::{Map, MapDef, Plain};
+pub use typed::{WatchEvent, Watcher};
 
 // This crate builds the server against the real operating system; see `runtime`.
 #[cfg(feature = "server")]
@@ -144,6 +148,7 @@ impl aidb_cluster::internal::ServerConfig for server::config::Config {
 #[doc = include_str!("../docs/library/async.md")]
 #[doc = include_str!("../docs/library/keyspaces.md")]
 #[doc = include_str!("../docs/library/transactions.md")]
+#[doc = include_str!("../docs/library/watches.md")]
 #[doc = include_str!("../docs/library/backups.md")]
 #[doc = include_str!("../docs/library/record-log.md")]
 struct Readme;

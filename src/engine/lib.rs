@@ -26,6 +26,7 @@ mod precompiled;
 pub mod storage_engine;
 pub mod typed;
 
+pub use async_db::AsyncWatcher;
 pub use async_db::{AsyncDb, AsyncKeyspace, AsyncMap};
 pub use base::key::SeqNum;
 pub use base::release::Release;
@@ -48,3 +49,4 @@ pub use typed::Postcard;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 pub use typed::Unchecked;
 pub use typed::{Map, MapDef, Plain};
+pub use typed::{WatchEvent, Watcher};

@@ -31,6 +31,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod view;
+mod watcher;
 
 pub use db::AsyncDb;
 pub use keyspace::AsyncKeyspace;
@@ -39,6 +40,7 @@ pub use map_view::AsyncMapView;
 pub use scan::Scan;
 pub use snapshot::AsyncSnapshot;
 pub use view::AsyncView;
+pub use watcher::AsyncWatcher;
 
 /// Bugs that the simulator can switch on in this layer: name and effect.
 #[doc(hidden)]

@@ -38,6 +38,7 @@ mod tests;
 pub use self::core::integrity::IntegrityReport;
 pub use self::core::scrub::ScrubStatus;
 pub use self::core::stats::{KeyStatistics, LevelStatistics, Statistics};
+pub(crate) use self::core::watch::{CapturedOperation, Delivery, Subscription};
 pub use self::data::batch::WriteBatch;
 pub use self::handles::builder::Builder;
 pub use self::handles::byte_range::ByteRange;
@@ -287,4 +288,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("scrub_never_starts", "the scrub thread never starts a pass"),
     ("checkpoint_drops_format_marker", "a checkpoint has no format marker, so an older release opens it"),
     ("wal_trim_skips_recheck", "trimming an idle WAL drops a write that arrives while its segment is sealed"),
+    ("watch_starts_late", "a watcher misses the commits right after its snapshot"),
+    ("watch_lag_unreported", "a watcher whose buffer overflowed skips changes without being told"),
+    ("watch_before_sync", "a watcher receives a change before its sync"),
 ];

@@ -4,6 +4,9 @@
 //! |---|---|---|
 //! | `u8` to `u128` | `u8` to `u128` | big-endian |
 //! | `i8` to `i128` | `i8` to `i128` | big-endian, with the sign bit flipped |
+//! | `f32`, `f64` | `f32`, `f64` | big-endian, with all bits flipped if the sign bit is set, and otherwise only that bit |
+//! | `SystemTime` | `time` | seconds since 1970, rounded down, as `i64`; then nanoseconds as `u32` |
+//! | `Uuid` | `uuid` | its 16 bytes |
 //! | `bool` | `bool` | `00` or `01` |
 //! | `String`, `Vec<u8>` | `string`, `bytes` | the bytes, with `00` as `01 01` and `01` as `01 02`; then `00` |
 //! | `Option<K>` | `option<K>` | `00`, or `01` and the key |
@@ -20,9 +23,11 @@
 //! another key's. **Checked by** `encoded_keys_sort_and_round_trip` and `encodings_match_the_golden_bytes`.
 
 use super::key::{EncodeKey, Key, KeyPrefix, KeyWriter};
+use std::time::{Duration, SystemTime};
 
 const TERMINATOR: u8 = 0;
 const ESCAPE: u8 = 1;
+const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 /// Decodes a key that fills all of `bytes`.
 pub fn decode_exact<K: Key>(mut bytes: &[u8]) -> Option<K> {
@@ -56,6 +61,73 @@ macro_rules! integer_keys {
 }
 
 integer_keys!(u8 u16 u32 u64 u128 i8 i16 i32 i64 i128);
+
+// Flipping the magnitude of negative numbers makes the bits sort like a signed integer.
+macro_rules! float_keys {
+    ($($float:ident $signed:ident),*) => {$(
+        impl EncodeKey for $float {
+            fn encode_key(&self, out: &mut KeyWriter) {
+                let bits = self.to_bits().cast_signed();
+                (if bits < 0 { bits ^ $signed::MAX } else { bits }).encode_key(out);
+            }
+        }
+
+        impl Key for $float {
+            fn format_id() -> String {
+                stringify!($float).into()
+            }
+
+            fn decode_key(input: &mut &[u8]) -> Option<$float> {
+                let bits = $signed::decode_key(input)?;
+                Some($float::from_bits((if bits < 0 { bits ^ $signed::MAX } else { bits }).cast_unsigned()))
+            }
+        }
+    )*};
+}
+
+float_keys!(f32 i32, f64 i64);
+
+impl EncodeKey for SystemTime {
+    fn encode_key(&self, out: &mut KeyWriter) {
+        let nanos = match self.duration_since(SystemTime::UNIX_EPOCH) {
+            Ok(after) => after.as_nanos().cast_signed(),
+            Err(before) => -before.duration().as_nanos().cast_signed(),
+        };
+        (nanos.div_euclid(NANOS_PER_SECOND) as i64, nanos.rem_euclid(NANOS_PER_SECOND) as u32).encode_key(out);
+    }
+}
+
+impl Key for SystemTime {
+    fn format_id() -> String {
+        "time".into()
+    }
+
+    fn decode_key(input: &mut &[u8]) -> Option<SystemTime> {
+        let seconds = i64::decode_key(input)?;
+        let nanos = u32::decode_key(input).filter(|nanos| i128::from(*nanos) < NANOS_PER_SECOND)?;
+        let shift = if seconds < 0 { SystemTime::checked_sub } else { SystemTime::checked_add };
+        let whole = shift(&SystemTime::UNIX_EPOCH, Duration::from_secs(seconds.unsigned_abs()))?;
+        whole.checked_add(Duration::new(0, nanos))
+    }
+}
+
+#[cfg(feature = "uuid")]
+impl EncodeKey for uuid::Uuid {
+    fn encode_key(&self, out: &mut KeyWriter) {
+        out.write(self.as_bytes());
+    }
+}
+
+#[cfg(feature = "uuid")]
+impl Key for uuid::Uuid {
+    fn format_id() -> String {
+        "uuid".into()
+    }
+
+    fn decode_key(input: &mut &[u8]) -> Option<uuid::Uuid> {
+        u128::decode_key(input).map(uuid::Uuid::from_u128)
+    }
+}
 
 impl EncodeKey for bool {
     fn encode_key(&self, out: &mut KeyWriter) {

@@ -5,11 +5,12 @@ use std::fmt::Debug;
 
 /// A type that can be the key of a [`Map`](super::Map).
 ///
-/// It is implemented for fixed-width integers, `bool`, `String`, `Vec<u8>`, `()`, and for options, arrays and tuples
-/// of keys. A map sorts them the same way as [`Ord`] does.
+/// It is implemented for fixed-width integers, floats, `bool`, `String`, `Vec<u8>`, `SystemTime`, `()`, `Uuid` (with the
+/// `uuid` feature), and for options, arrays and tuples of keys. A map sorts them the same way as [`Ord`] does. Floats sort
+/// by [`total_cmp`](f64::total_cmp), so `0.0` and `-0.0` are different keys.
 ///
 /// # Implementing it
-/// Delegate to one of those types. That also works for a newtype around a type from another crate, such as a UUID. If
+/// Delegate to one of those types, which [`key_newtype!`](crate::key_newtype) does for a struct with one field. If
 /// you write your own bytes, they must sort in key order, and no encoded key may be a prefix of another.
 ///
 /// As a key, such a newtype is interchangeable with its inner type. As a [`Plain`](super::Plain) value, a newtype around
@@ -39,7 +40,8 @@ use std::fmt::Debug;
 /// }
 /// ```
 #[diagnostic::on_unimplemented(
-    note = "keys are fixed-width integers, `bool`, `String`, `Vec<u8>`, and options, arrays and tuples of them",
+    note = "keys are fixed-width numbers, `bool`, `String`, `Vec<u8>`, `SystemTime`, and options, arrays and tuples",
+    note = "`Uuid` needs the `uuid` feature, and a newtype needs `aidb::key_newtype!`",
     note = "if this is the value type, give the map a codec: `MapDef<_, {Self}, aidb::Json>`"
 )]
 pub trait Key: EncodeKey + Debug + Sized + 'static {
@@ -59,6 +61,37 @@ pub trait Key: EncodeKey + Debug + Sized + 'static {
     fn decode_plain(bytes: &[u8]) -> Option<Self> {
         super::format::decode_exact(bytes)
     }
+}
+
+/// Implements [`Key`] for a struct with one unnamed field, with the encoding and order of that field.
+///
+/// ```
+/// # use aidb_engine as aidb;
+/// #[derive(Debug)]
+/// struct UserId(u64);
+/// aidb::key_newtype!(UserId(u64));
+///
+/// const NAMES: aidb::MapDef<UserId, String> = aidb::MapDef::new("names");
+/// ```
+#[macro_export]
+macro_rules! key_newtype {
+    ($name:ident($inner:ty)) => {
+        impl $crate::typed::EncodeKey for $name {
+            fn encode_key(&self, out: &mut $crate::typed::KeyWriter) {
+                <$inner as $crate::typed::EncodeKey>::encode_key(&self.0, out);
+            }
+        }
+
+        impl $crate::typed::Key for $name {
+            fn format_id() -> ::std::string::String {
+                <$inner as $crate::typed::Key>::format_id()
+            }
+
+            fn decode_key(input: &mut &[u8]) -> ::std::option::Option<Self> {
+                <$inner as $crate::typed::Key>::decode_key(input).map(Self)
+            }
+        }
+    };
 }
 
 /// A key of type `K`, or a borrowed form of one, such as `str` for `String` and `(u64, &str)` for `(u64, String)`.

@@ -22,6 +22,8 @@ mod iter;
 #[cfg(feature = "serde-json")]
 mod json_codec;
 mod key;
+#[cfg(test)]
+mod key_tests;
 mod layout;
 mod map;
 #[cfg(feature = "postcard")]
@@ -33,6 +35,10 @@ mod scoped;
 #[cfg(test)]
 mod tests;
 mod view;
+mod watch_event;
+#[cfg(test)]
+mod watch_tests;
+mod watcher;
 
 pub use codec::{Codec, CodecError, EncodeValue, Plain};
 pub use iter::MapIter;
@@ -46,6 +52,9 @@ pub use range::KeyRange;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 pub use round_trip::Unchecked;
 pub use view::MapView;
+pub use watch_event::{DeletedRange, WatchEvent};
+pub use watcher::Watcher;
 
 pub(crate) use codec::{decode_entry, decode_key, decode_value, encode_value};
 pub(crate) use range::prefix_range;
+pub(crate) use watch_event::EventDecoder;

@@ -217,6 +217,7 @@ impl<E: Env> Core<E> {
             WriterTurn::Insert { ticket, before, lsn } => {
                 let share = std::iter::once((before, &*commit.batch));
                 self.pipeline.insert_share(self, &ticket, share, on_logged)?;
+                self.release_changes();
                 Ok(CommitInfo { seq: last_seq_in(&commit.batch, before), lsn })
             }
             WriterTurn::Done(result) => result,
@@ -284,6 +285,7 @@ impl<E: Env> Core<E> {
             let info = CommitInfo { seq: last_seq_in(member.batch, member.before), lsn };
             member.waiter.give_turn(WriterTurn::Done(inserted.clone().map(|()| info)));
         }
+        self.release_changes();
         inserted.map(|()| CommitInfo { seq, lsn })
     }
 
@@ -293,7 +295,14 @@ impl<E: Env> Core<E> {
             return Ok(());
         }
         self.env.reached("lsm.commit_sync");
-        self.check_log_result(self.log.sync_to(info.lsn))
+        self.sync_commits(info.lsn)
+    }
+
+    /// Syncs the WAL up to `lsn`, and releases the changes before it to their watchers.
+    pub(in crate::lsm) fn sync_commits(&self, lsn: Lsn) -> Result<()> {
+        let synced = self.check_log_result(self.log.sync_to(lsn));
+        self.release_changes();
+        synced
     }
 
     /// Makes everything committed so far as durable as requested.
@@ -306,7 +315,7 @@ impl<E: Env> Core<E> {
         match durability {
             Durability::Buffered => Ok(()),
             Durability::Os => self.check_log_result(self.log.write_out()),
-            Durability::Sync => self.check_log_result(self.log.sync_to(self.log.end())),
+            Durability::Sync => self.sync_commits(self.log.end()),
         }
     }
 
@@ -323,7 +332,10 @@ impl<E: Env> Core<E> {
         }
 
         self.pipeline.drain(&self.env);
-        self.with_leadership(|| action(&mut self.leader.lock()))
+        let output = self.with_leadership(|| action(&mut self.leader.lock()));
+        // The action may have synced the WAL or ended watches.
+        self.release_changes();
+        output
     }
 
     /// Like [`run_as_leader`](Self::run_as_leader), but returns `None` instead of waiting for the current leader.

@@ -91,7 +91,10 @@ impl<'a, E: Env> Flusher<'a, E> {
             }
 
             let was_woken = idle_rounds >= IDLE_ROUNDS && !core.is_dormant.load(Ordering::Relaxed);
-            let has_work = core.space.is_full() || !state.obsolete.is_empty() || !state.obsolete_values.is_empty();
+            let has_work = core.space.is_full()
+                || core.watches.needs_release()
+                || !state.obsolete.is_empty()
+                || !state.obsolete_values.is_empty();
             let visible = core.visible();
             if was_woken || has_work || visible != last_seq {
                 idle_rounds = 0;
@@ -134,6 +137,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         });
 
         core.write_deferred_marker();
+        core.sync_for_watchers();
         // Ignore the result, because a failure poisons the WAL and the next write reports it.
         let _ = core.check_log_result(core.log.mark());
 

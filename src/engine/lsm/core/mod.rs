@@ -5,6 +5,7 @@
 //! | `state`, `tree_index`, `recovery` | shared state, and its recovery on open |
 //! | `commit`, `pipeline` | how batches become visible and durable |
 //! | `isolation`, `snapshots` | the state of open transactions and snapshots |
+//! | `watch` | delivering commits to watchers |
 //! | `background`, `flusher`, `log_thread` | background threads |
 //! | `flush`, `compaction`, `value_separation`, `wal_trim` | background jobs |
 //! | `stall`, `overdraft` | write stalls, and delegating them to the caller |
@@ -41,3 +42,4 @@ pub mod stats;
 pub(super) mod tree_index;
 pub(super) mod value_separation;
 pub(super) mod wal_trim;
+pub(super) mod watch;

@@ -832,6 +832,7 @@ impl<E: Env> Parts<'_, E> {
             gate: self.gate,
             snapshots: SnapshotRegistry::new(),
             locks,
+            watches: Arc::default(),
             checking: AtomicU64::new(0),
             reservations_changed: Condvar::<E>::default(),
             visible: AtomicU64::new(last_seq.0),

@@ -22,6 +22,7 @@ use super::scrub::Scrub;
 use super::snapshots::SnapshotRegistry;
 use super::stall::WriteStall;
 use super::tree_index::TreeIndex;
+use super::watch::Watches;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result, report_panic};
@@ -73,6 +74,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) gate: Gate,
     pub(in crate::lsm) snapshots: SnapshotRegistry<E>,
     pub(in crate::lsm) locks: Arc<LockTable<E>>,
+    pub(in crate::lsm) watches: Arc<Watches>,
     /// Number of transactions between the start of their validation and their commit.
     pub(in crate::lsm) checking: AtomicU64,
     /// The newest sequence number visible to readers. Advances only once a whole group is in the memtables.
@@ -319,6 +321,8 @@ impl<E: Env> Core<E> {
             self.halted.store(true, Ordering::Release);
         }
         self.wake_all();
+        drop(state);
+        self.stop_watches(Error::poisoned(cause));
     }
 
     /// Poisons the engine because `who` panicked and may have left shared state partly updated.

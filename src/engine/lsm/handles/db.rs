@@ -402,7 +402,7 @@ impl<E: Env> Engine<E> {
         core.options.check_durability(Durability::Sync)?;
         core.check_running()?;
         core.wake_flusher();
-        core.check_log_result(core.log.sync_to(lsn))
+        core.sync_commits(lsn)
     }
 
     /// Iterates over all keys in order, from either end, as of this moment: later writes are not visible.

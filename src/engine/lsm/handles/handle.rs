@@ -7,7 +7,7 @@
 //! directory, and calls in the child fail with an error that says so.
 
 use super::db::Engine;
-use crate::base::{ErrorKind, Result, while_dropping};
+use crate::base::{Error, ErrorKind, Result, while_dropping};
 use crate::env::{Disk, Env, EnvCondvar, EnvJoin};
 use crate::lsm::core::state::Core;
 use crate::lsm::data::manifest::format::VersionEdit;
@@ -86,6 +86,7 @@ impl<E: Env> EngineHandle<E> {
         let _ = core.trim_idle_log();
         let closed = core.log.close();
         core.dir_locks.lock().clear();
+        core.stop_watches(closed.as_ref().map_or_else(Error::poisoned, |()| Error::closed()));
         core.events.close();
         closed.and(clock_saved).and(flushed)
     }
@@ -138,6 +139,7 @@ impl<E: Env> Drop for EngineHandle<E> {
         if self.core.env.disk().free_space(&self.core.dir).is_err() || self.core.check_caller().is_err() {
             self.core.closing.store(true, Ordering::Release);
             self.core.wake_all();
+            self.core.stop_watches(Error::closed());
         } else {
             while_dropping(|| {
                 // `drop` has no way to report an error.

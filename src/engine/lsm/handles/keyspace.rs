@@ -14,6 +14,7 @@ use crate::lsm::core::commit::{Leader, LeaderMemtable};
 use crate::lsm::core::compaction::ManualCompaction;
 use crate::lsm::core::recovery::no_log_for_keyspaces;
 use crate::lsm::core::state::{Core, State};
+use crate::lsm::core::watch::WatchEnd;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::batch::format::NOWHERE;
@@ -430,6 +431,8 @@ impl<E: Env> Keyspace<E> {
                 core.publish(state, tree.id);
             })?;
 
+            let error = tree.check_not_dropped().expect_err("it was dropped above");
+            core.watches.end(tree.id, &Bounds::default(), &WatchEnd::Failed(error));
             tree.forget(&core.env);
             leader.memtables.remove(tree.id);
             Ok(true)

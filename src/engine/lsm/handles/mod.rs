@@ -5,6 +5,7 @@
 //! | `builder` | the settings for opening a database |
 //! | `db`, `handle`, `keyspace`, `snapshot` | the engine, its keyspaces, and views of them |
 //! | `txn` | transactions |
+//! | `subscribe` | starting a watch |
 //! | `reader`, `readable`, `byte_range` | the reads that these share, and their public traits |
 //! | `clear` | deleting a prefix or a whole keyspace |
 //! | `multi_get`, `first_last`, `remaining_ttl` | batched lookups; first and last entry; remaining TTL |
@@ -43,5 +44,6 @@ mod resources;
 pub(super) mod sizes;
 #[doc(hidden)]
 pub mod snapshot;
+mod subscribe;
 #[doc(hidden)]
 pub mod txn;

@@ -154,3 +154,21 @@ fn read_only_views_during_writes_see_a_prefix() {
         }
     });
 }
+
+#[test]
+fn a_read_only_snapshot_ignores_refreshes() {
+    const COUNTS: crate::MapDef<u8, u8> = crate::MapDef::new("counts");
+    let dir = tempfile::tempdir().unwrap();
+    let db = DB::open(dir.path(), Options::default()).unwrap();
+    let counts = db.map(COUNTS).unwrap();
+    counts.put(&1, &1).unwrap();
+    let view = DB::open_read_only(dir.path(), Options::default()).unwrap();
+    let snapshot = view.snapshot();
+    for count in 2..4 {
+        counts.put(&1, &count).unwrap();
+        view.refresh().unwrap();
+        assert_eq!([&snapshot, &view].map(|view| view.map(COUNTS).unwrap().get(&1).unwrap()), [Some(1), Some(count)]);
+        db.force_compaction().unwrap();
+    }
+    assert_eq!(*snapshot.refresh().unwrap_err().kind(), ErrorKind::InvalidArgument);
+}

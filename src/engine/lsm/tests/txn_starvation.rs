@@ -134,3 +134,22 @@ fn nested_and_panicking_closures_release_their_reservations() {
     assert_eq!(db.statistics().transaction_reservations, 2);
     assert_eq!(db.get("key").unwrap().unwrap(), b"mine");
 }
+
+#[cfg(not(loom))]
+#[tokio::test]
+async fn async_transactions_take_options() {
+    let db = DB::builder_in_memory().open_async().await.unwrap();
+    let small = TransactionOptions { bytes_max: 100, ..options(false) };
+    let error = db.try_transact_with(small, |tx| tx.put("key", [0; 100])).await.unwrap_err();
+    assert_eq!(*error.kind(), ErrorKind::InvalidArgument);
+
+    // The read takes no lock, so these transactions conflict while others hold the lock in the write queue.
+    let increment = |tx: &mut Transaction| tx.put("key", [tx.get("key")?.map_or(0, |count| count[0]) + 1]);
+    let patient = TransactionOptions { lock_timeout: std::time::Duration::from_secs(60), ..options(true) };
+    let mut tasks = tokio::task::JoinSet::new();
+    for db in vec![db.clone(); 50] {
+        tasks.spawn(async move { db.try_transact_with(patient, increment).await.unwrap() });
+    }
+    tasks.join_all().await;
+    assert_eq!(db.default_keyspace().get("key").await.unwrap().unwrap(), [50]);
+}

@@ -344,6 +344,9 @@ impl<E: Env> Leader<E> {
             self.recent.note(before, operations());
         }
 
+        if core.watches.is_active() {
+            core.capture_changes(before, end, group.commits_after(leader_commit));
+        }
         self.record_group(core, 1 + group.len() as u64, count, bytes);
 
         // Enter the pipeline last, because a panic after this point would leave the group there forever.

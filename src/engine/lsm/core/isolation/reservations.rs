@@ -20,6 +20,7 @@ use crate::env::{Env, EnvCondvar, Mono, MutexGuard};
 use crate::lsm::core::commit::CommitQueue;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::WriteBatch;
+use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -173,6 +174,7 @@ impl<E: Env> Core<E> {
         batch: &WriteBatch,
         mut committer: Option<&mut Committer<'_, E>>,
     ) {
+        planted!(self.env, "txn_reservation_ignored" => return);
         let before = match committer.as_ref().and_then(|committer| committer.reservation.as_ref()) {
             Some(own) => own.reserved.number,
             // A closure that writes outside its transaction would be waiting for itself.

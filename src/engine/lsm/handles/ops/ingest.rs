@@ -32,6 +32,7 @@ use crate::lsm::core::compaction::SuspendedBy;
 use crate::lsm::core::compaction::picker::table_options;
 use crate::lsm::core::state::{Change, Core};
 use crate::lsm::core::value_separation::Separator;
+use crate::lsm::core::watch::WatchEnd;
 use crate::lsm::data::batch::format::{NOWHERE, Operation, put_operation, record_header};
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::data::values::ValueFile;
@@ -282,6 +283,7 @@ impl<E: Env> Ingest<'_, E> {
             return Err(Error::invalid_argument("the keyspace was dropped"));
         }
 
+        core.watches.end(tree.id, &self.bounds, &WatchEnd::Lagged);
         leader.settle_ingest();
         Ok(Attempt::Done(CommitInfo { seq, lsn: end }))
     }

@@ -100,6 +100,7 @@ pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
     ("txn_range_end_unrecorded", "an exhausted iterator leaves the gap after its last entry out of the read set"),
     ("txn_range_deletes_unchecked", "validation ignores range deletes"),
     ("txn_ranges_unchecked", "validation ignores scanned ranges"),
+    ("txn_reservation_ignored", "writers do not wait for a starving transaction"),
     ("txn_rollback_keeps_lock", "rolling back to a savepoint leaks the locks taken after it"),
     ("txn_recent_cut_unseen", "validation misses writes evicted from the recent-commit list"),
     ("txn_second_check_skipped", "commits made during validation are not checked"),

@@ -1,0 +1,51 @@
+//! Starting a [watch](crate::lsm::core::watch), in two steps so that async callers can share a sync.
+
+use super::keyspace::Keyspace;
+use super::snapshot::Snapshot;
+use crate::base::Result;
+use crate::env::Env;
+use crate::lsm::core::commit::CommitInfo;
+use crate::lsm::core::watch::Subscription;
+use crate::lsm::versions::db_iter::Bounds;
+use crate::planted;
+
+/// A subscription whose snapshot may not be durable yet.
+pub(crate) struct NewSubscription<E: Env> {
+    keyspace: Keyspace<E>,
+    snapshot: Snapshot<E>,
+    subscription: Subscription,
+    end: CommitInfo,
+}
+
+impl<E: Env> Keyspace<E> {
+    pub(crate) fn env(&self) -> &E {
+        &self.core().env
+    }
+
+    /// Takes a snapshot, and subscribes to all later changes within `bounds`.
+    pub(crate) fn subscribe(&self, bounds: Bounds) -> Result<NewSubscription<E>> {
+        let core = self.core();
+        core.check_caller()?;
+        core.check_running()?;
+
+        let early = None;
+        planted!(core.env, "watch_starts_late" => let early = Some(self.engine().snapshot()));
+        core.run_as_leader(|_| {
+            core.check_running()?;
+            self.tree().check_not_dropped()?;
+            let snapshot = early.unwrap_or_else(|| self.engine().snapshot()).of(self)?;
+            let end = CommitInfo { seq: snapshot.seq(), lsn: core.log.end() };
+            let subscription = Subscription::new(&core.watches, self.id(), bounds, end.seq);
+            Ok(NewSubscription { keyspace: self.clone(), snapshot, subscription, end })
+        })
+    }
+}
+
+impl<E: Env> NewSubscription<E> {
+    /// Waits until the snapshot has the engine's default durability.
+    pub(crate) fn make_durable(self) -> Result<(Snapshot<E>, Subscription)> {
+        let core = self.keyspace.core();
+        core.make_durable(self.end, core.options.durability)?;
+        Ok((self.snapshot, self.subscription))
+    }
+}

@@ -1,0 +1,179 @@
+//! [`Watcher`]: the changes to a map or keyspace as a blocking iterator.
+
+use super::{Codec, EventDecoder, Key, KeyPrefix, KeyRange, Map, WatchEvent, prefix_range};
+use crate::base::Result;
+use crate::base::key::SeqNum;
+use crate::env::{Condvar, Env, EnvCondvar, Mutex, StdEnv};
+use crate::lsm::db_iter::Bounds;
+use crate::lsm::{ByteRange, Engine, Keyspace, Snapshot, Subscription, Value};
+use std::fmt;
+use std::iter::FusedIterator;
+use std::sync::Arc;
+use std::task::{Poll, Wake, Waker};
+use std::time::Duration;
+
+/// While commits arrive faster than a watcher wakes up, it collects them for this long. Waking it for each one would
+/// cost the writer more than the commit does.
+const BURST_DELAY: Duration = Duration::from_micros(500);
+
+/// An iterator that waits for committed changes, and yields them in commit order. Dropping it ends the watch.
+///
+/// It never blocks a writer, and does not keep the database open. `docs/library/watches.md` is the guide.
+///
+/// # Errors
+/// It continues after an entry that does not [decode](crate::ErrorKind::Decode). Any other error is its last item: the
+/// database was closed or poisoned, the keyspace was dropped, or the previous item was [`WatchEvent::Lagged`].
+///
+/// # Durability
+/// A change is yielded once it is readable, and as durable as its writer requested.
+#[must_use = "dropping a watcher ends the watch"]
+pub struct Watcher<K = Vec<u8>, V = Value, E: Env = StdEnv> {
+    subscription: Subscription,
+    decoder: EventDecoder<K, V>,
+    env: E,
+    signal: Arc<Signal<E>>,
+    waker: Waker,
+}
+
+type Started<K, V, E> = Result<(Snapshot<E>, Watcher<K, V, E>)>;
+
+impl<K, V, E: Env> Watcher<K, V, E> {
+    pub(super) fn start(
+        keyspace: &Keyspace<E>,
+        range: impl ByteRange,
+        decoder: EventDecoder<K, V>,
+    ) -> Started<K, V, E> {
+        let bounds = Bounds::from_range::<&[u8]>(&range.byte_bounds());
+        let (snapshot, subscription) = keyspace.subscribe(bounds)?.make_durable()?;
+        let signal = Arc::new(Signal { is_set: Mutex::<E, _>::new(false), changed: Condvar::<E>::default() });
+        let waker = Waker::from(Arc::clone(&signal));
+        Ok((snapshot, Watcher { subscription, decoder, env: keyspace.env().clone(), signal, waker }))
+    }
+
+    /// Like `next`, but returns `None` if nothing arrives within `timeout`, which can be zero.
+    pub fn next_within(&mut self, timeout: Duration) -> Option<Result<WatchEvent<K, V>>> {
+        self.receive(Some(timeout))
+    }
+
+    /// Returns true unless the last event's batch or transaction has more events, which can be read without waiting.
+    pub fn ends_batch(&self) -> bool {
+        self.subscription.ends_batch()
+    }
+
+    /// Returns the [sequence number](crate::CommitInfo::seq) of the last event's commit, or at first of the snapshot.
+    pub fn seq(&self) -> SeqNum {
+        self.subscription.seq()
+    }
+
+    /// Sets how many bytes of changes can be waiting before the watcher [lags](WatchEvent::Lagged).
+    ///
+    /// The default is 8 MiB, or an equal share of 256 MiB if there are more than 32 watchers, but at least 64 KiB.
+    pub fn set_buffer_bytes(&mut self, bytes: usize) {
+        self.subscription.set_buffer_bytes(bytes);
+    }
+
+    fn receive(&mut self, mut timeout: Option<Duration>) -> Option<Result<WatchEvent<K, V>>> {
+        if self.subscription.ends_burst() && timeout.is_none_or(|timeout| timeout > BURST_DELAY) {
+            self.env.sleep(BURST_DELAY);
+            timeout = timeout.map(|timeout| timeout - BURST_DELAY);
+        }
+
+        loop {
+            let may_wait = timeout != Some(Duration::ZERO);
+            match self.subscription.poll(may_wait.then_some(&self.waker)) {
+                Poll::Ready(delivery) => return self.decoder.decode(delivery),
+                Poll::Pending if may_wait => self.signal.wait(&self.env, &mut timeout),
+                Poll::Pending => return None,
+            }
+        }
+    }
+}
+
+impl<K, V, E: Env> Iterator for Watcher<K, V, E> {
+    type Item = Result<WatchEvent<K, V>>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.receive(None)
+    }
+}
+
+impl<K, V, E: Env> FusedIterator for Watcher<K, V, E> {}
+
+impl<K, V, E: Env> fmt::Debug for Watcher<K, V, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watcher").field("seq", &self.seq()).finish_non_exhaustive()
+    }
+}
+
+/// # Watches
+impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
+    /// Returns a snapshot, and a [`Watcher`] that yields every later change to the keys in `range`.
+    pub fn watch(&self, range: impl KeyRange<K>) -> Started<K, V, E> {
+        Watcher::start(&self.raw, range.encode_bounds(), EventDecoder::typed::<C>(&self.name))
+    }
+
+    /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
+    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Started<K, V, E> {
+        Watcher::start(&self.raw, prefix_range(prefix), EventDecoder::typed::<C>(&self.name))
+    }
+}
+
+impl<E: Env> Keyspace<E> {
+    /// Returns a snapshot of this keyspace, and a [`Watcher`] that yields every later change to the keys in `range`.
+    ///
+    /// # Errors
+    /// The database is closed or poisoned, the keyspace was dropped, or earlier commits could not be synced.
+    ///
+    /// # Durability
+    /// With [`Durability::Sync`](crate::Durability::Sync), the default, everything in the snapshot is on disk.
+    pub fn watch(&self, range: impl ByteRange) -> Started<Vec<u8>, Value, E> {
+        Watcher::start(self, range, EventDecoder::untyped())
+    }
+
+    /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
+    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Started<Vec<u8>, Value, E> {
+        self.watch(Bounds::from_prefix(prefix.as_ref()).into_range())
+    }
+}
+
+impl<E: Env> Engine<E> {
+    /// Watches `range` of the default keyspace; see [`Keyspace::watch`].
+    pub fn watch(&self, range: impl ByteRange) -> Started<Vec<u8>, Value, E> {
+        self.default_keyspace().watch(range)
+    }
+
+    /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
+    pub fn watch_prefix(&self, prefix: impl AsRef<[u8]>) -> Started<Vec<u8>, Value, E> {
+        self.default_keyspace().watch_prefix(prefix)
+    }
+}
+
+/// Wakes a blocked watcher.
+struct Signal<E: Env> {
+    is_set: Mutex<E, bool>,
+    changed: Condvar<E>,
+}
+
+impl<E: Env> Signal<E> {
+    /// Waits for a wakeup, which may be spurious, and subtracts the elapsed time from `timeout`.
+    fn wait(&self, env: &E, timeout: &mut Option<Duration>) {
+        let mut is_set = self.is_set.lock();
+        match timeout {
+            _ if *is_set => {}
+            None => self.changed.wait(&mut is_set),
+            Some(timeout) => {
+                let deadline = env.now().after(*timeout);
+                self.changed.wait_for(&mut is_set, deadline.since(env.now()));
+                *timeout = deadline.since(env.now());
+            }
+        }
+        *is_set = false;
+    }
+}
+
+impl<E: Env> Wake for Signal<E> {
+    fn wake(self: Arc<Self>) {
+        *self.is_set.lock() = true;
+        self.changed.notify_one();
+    }
+}
