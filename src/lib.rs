@@ -31,6 +31,7 @@
 //! |---|---|
 //! | Open a database | [`DB::builder`] |
 //! | Store your own types | [`MapDef`], then [`AsyncMap`] or [`Map`] |
+//! | Change a type, or look values up by a field | [`Engine::migrate`], [`Index`] |
 //! | Read, decide and write atomically | [`AsyncDb::try_transact`] or [`Engine::try_transact`] |
 //! | Write several entries atomically | [`WriteBatch::map`] |
 //! | Read several maps at one point in time | [`AsyncDb::snapshot`] or [`Engine::snapshot`] |
@@ -104,7 +105,7 @@ pub use aidb_cluster::{cluster, raft};
 pub use aidb_cluster::{failure, membership, verify_signatures};
 
 pub use async_db::AsyncWatcher;
-pub use async_db::{AsyncDb, AsyncKeyspace, AsyncMap};
+pub use async_db::{AsyncDb, AsyncIndexedMap, AsyncKeyspace, AsyncMap};
 pub use base::key::SeqNum;
 pub use base::release::Release;
 pub use base::{Error, ErrorKind, Result};
@@ -125,7 +126,7 @@ pub use typed::Json;
 pub use typed::Postcard;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 pub use typed::Unchecked;
-pub use typed::{Map, MapDef, Plain};
+pub use typed::{Index, IndexedMap, Map, MapDef, Plain};
 pub use typed::{WatchEvent, Watcher};
 
 // This crate builds the server against the real operating system; see `runtime`.
@@ -145,6 +146,7 @@ impl aidb_cluster::internal::ServerConfig for server::config::Config {
 #[doc = include_str!("../README.md")]
 #[doc = include_str!("../docs/library/getting-started.md")]
 #[doc = include_str!("../docs/library/maps.md")]
+#[doc = include_str!("../docs/library/schemas.md")]
 #[doc = include_str!("../docs/library/async.md")]
 #[doc = include_str!("../docs/library/keyspaces.md")]
 #[doc = include_str!("../docs/library/transactions.md")]

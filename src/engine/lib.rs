@@ -27,7 +27,7 @@ pub mod storage_engine;
 pub mod typed;
 
 pub use async_db::AsyncWatcher;
-pub use async_db::{AsyncDb, AsyncKeyspace, AsyncMap};
+pub use async_db::{AsyncDb, AsyncIndexedMap, AsyncKeyspace, AsyncMap};
 pub use base::key::SeqNum;
 pub use base::release::Release;
 pub use base::{Error, ErrorKind, Result};
@@ -48,5 +48,5 @@ pub use typed::Json;
 pub use typed::Postcard;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 pub use typed::Unchecked;
-pub use typed::{Map, MapDef, Plain};
+pub use typed::{Index, IndexedMap, Map, MapDef, Plain};
 pub use typed::{WatchEvent, Watcher};

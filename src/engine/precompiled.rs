@@ -7,6 +7,7 @@
 //!
 //! None of this code ever runs. The linker discards it, along with any operations that the application does not use.
 
+use crate::MapDef;
 use crate::aof::{Aof, AofConfig, CursorStart};
 use crate::env::{Env, StdEnv};
 use crate::{DB, Durability, Engine, KeyspaceOptions, Options, Result, TransactionOptions, WriteBatch, WriteOptions};
@@ -20,6 +21,7 @@ type Instantiation = fn(&Path, &[u8]) -> Result<()>;
 static INSTANTIATIONS: &[Instantiation] = &[
     |dir, key| engine(StdEnv, dir, key),
     transactions,
+    maps,
     record_log,
     // Four test binaries would otherwise compile this copy of the engine.
     #[cfg(feature = "testing")]
@@ -54,6 +56,10 @@ fn transactions(dir: &Path, key: &[u8]) -> Result<()> {
     transaction.put(key, key)?;
     transaction.merge(key, key)?;
     transaction.commit().map(drop)
+}
+
+fn maps(dir: &Path, _: &[u8]) -> Result<()> {
+    DB::open(dir, Options::default())?.map(MapDef::<(), ()>::new(""))?.put_if_absent(&(), &()).map(drop)
 }
 
 /// Operations for the two binaries. Few applications need them, so library-only builds skip them to save compile time.

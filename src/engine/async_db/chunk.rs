@@ -9,6 +9,7 @@ use crate::blocking::{Deferred, JobFuture, JobQueue, poll_again};
 use crate::env::Env;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{Cursor, DbIterator, Value};
+use crate::typed::IndexCursor;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ const CHUNK_GROWTH: usize = 4;
 /// Counted for each entry in addition to its key and value.
 const ROW_OVERHEAD_BYTES: usize = 32;
 
+pub(super) type OpenIndex = Box<dyn FnOnce(Bounds) -> Result<IndexCursor> + Send + Sync>;
+
 /// The settings of a scan, which can change until it starts.
 #[derive(Default)]
 pub(super) struct ScanPlan {
@@ -29,6 +32,10 @@ pub(super) struct ScanPlan {
     pub(super) is_reversed: bool,
     pub(super) keys_only: bool,
     pub(super) skips_cache: bool,
+    /// If set, the bounds apply to this index.
+    pub(super) index: Option<OpenIndex>,
+    /// Limits the first chunk, which is worthwhile when each row costs a lookup.
+    first_rows_max: Option<usize>,
 }
 
 /// An entry in a chunk.
@@ -68,13 +75,16 @@ impl ScanChunk {
     /// Adds the entry at `cursor`, and returns its size.
     #[inline]
     fn push(&mut self, cursor: &Cursor, keys_only: bool) -> Result<usize> {
-        let key = cursor.key();
-        let value = if keys_only { &[] } else { cursor.value()? };
+        self.push_row(cursor.key(), if keys_only { &[] } else { cursor.value()? }, || cursor.value_owned())
+    }
+
+    #[inline]
+    fn push_row(&mut self, key: &[u8], value: &[u8], owned: impl FnOnce() -> Result<Value>) -> Result<usize> {
         self.packed.extend_from_slice(key);
         if value.len() < Value::ZERO_COPY_BYTES_MIN {
             self.packed.extend_from_slice(value);
         } else {
-            self.large_values.push_back(cursor.value_owned()?);
+            self.large_values.push_back(owned()?);
         }
         self.lengths.push_back((key.len(), value.len()));
         Ok(key.len() + value.len() + ROW_OVERHEAD_BYTES)
@@ -91,9 +101,14 @@ impl ScanChunk {
     }
 }
 
+enum ChunkSource {
+    Keyspace(DbIterator),
+    Index(IndexCursor),
+}
+
 /// The blocking side of a scan.
 struct ChunkReader {
-    entries: DbIterator,
+    source: ChunkSource,
     is_reversed: bool,
     keys_only: bool,
     chunks_read: u32,
@@ -105,15 +120,24 @@ type Fetched = (ScanChunk, Option<Box<ChunkReader>>);
 
 impl ChunkReader {
     /// Refills `chunk`, all of whose rows have been consumed.
-    fn fetch(mut self: Box<Self>, mut chunk: ScanChunk) -> Fetched {
+    fn fetch(mut self: Box<Self>, mut chunk: ScanChunk, rows_max: usize) -> Fetched {
         let grown = CHUNK_BYTES_MIN.saturating_mul(CHUNK_GROWTH.saturating_pow(self.chunks_read));
         let mut bytes_left = grown.min(self.chunk_bytes_max);
         self.chunks_read = self.chunks_read.saturating_add(1);
         chunk.packed.clear();
         chunk.offset = 0;
 
-        while bytes_left > 0 {
-            match self.entries.step(!self.is_reversed, |cursor| chunk.push(cursor, self.keys_only)) {
+        while bytes_left > 0 && chunk.lengths.len() < rows_max {
+            let pushed = match &mut self.source {
+                ChunkSource::Keyspace(entries) => {
+                    entries.step(!self.is_reversed, |cursor| chunk.push(cursor, self.keys_only))
+                }
+                ChunkSource::Index(cursor) => cursor.step(!self.is_reversed).map(|row| {
+                    let (keys, value) = row?;
+                    chunk.push_row(keys.as_ref(), &value, || Ok(value.clone()))
+                }),
+            };
+            match pushed {
                 Some(Ok(bytes)) => bytes_left = bytes_left.saturating_sub(bytes),
                 Some(Err(error)) => return (ScanChunk { error: Some(error), ..chunk }, None),
                 None => return (chunk, None),
@@ -146,6 +170,13 @@ impl<E: Env> ChunkedScan<E> {
 
     pub(super) fn env(&self) -> &E {
         &self.calls.env
+    }
+
+    /// Reads no more than `rows` at first, unless the scan has started.
+    pub(super) fn expect_rows(&mut self, rows: usize) {
+        if let NextChunk::NotStarted(_, plan) = &mut self.next {
+            plan.first_rows_max = Some(rows);
+        }
     }
 
     /// Changes the plan, or fails the scan if it has started.
@@ -192,23 +223,32 @@ impl<E: Env> ChunkedScan<E> {
     }
 
     fn start(view: &AsyncView<E>, plan: ScanPlan) -> JobFuture<Fetched, E> {
-        let ScanPlan { bounds, is_reversed, keys_only, skips_cache } = plan;
+        let ScanPlan { bounds, is_reversed, keys_only, skips_cache, index, first_rows_max } = plan;
         let share = view.db.engine.target_now().memory_budget().unwrap_or(u64::MAX) / BUDGET_DIVISOR;
         let chunk_bytes_max = view.db.env().limit("async.chunk_bytes", CHUNK_BYTES_MAX).min(share) as usize;
         view.read(move |reader| {
-            let mut entries = reader.iter(bounds);
-            if skips_cache {
-                entries = entries.without_caching();
-            }
-            if keys_only {
-                entries.skip_values();
-            }
-            let reader = Box::new(ChunkReader { entries, is_reversed, keys_only, chunks_read: 0, chunk_bytes_max });
-            Ok(reader.fetch(ScanChunk::default()))
+            let source = if let Some(open) = index {
+                let mut cursor = open(bounds)?;
+                if keys_only {
+                    cursor.rows = None;
+                }
+                ChunkSource::Index(cursor)
+            } else {
+                let mut entries = reader.iter(bounds);
+                if skips_cache {
+                    entries = entries.without_caching();
+                }
+                if keys_only {
+                    entries.skip_values();
+                }
+                ChunkSource::Keyspace(entries)
+            };
+            let reader = Box::new(ChunkReader { source, is_reversed, keys_only, chunks_read: 0, chunk_bytes_max });
+            Ok(reader.fetch(ScanChunk::default(), first_rows_max.unwrap_or(usize::MAX)))
         })
     }
 
     fn request(&self, reader: Box<ChunkReader>, buffer: ScanChunk) -> JobFuture<Fetched, E> {
-        self.calls.call(move || Ok(reader.fetch(buffer)))
+        self.calls.call(move || Ok(reader.fetch(buffer, usize::MAX)))
     }
 }

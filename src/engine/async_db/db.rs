@@ -8,7 +8,7 @@ use crate::lsm::txn::TxnAttempt;
 use crate::lsm::{Builder, CheckpointReport, CommitInfo, Durability, Engine, KeyspaceOptions};
 use crate::lsm::{Transaction, TransactionOptions, WriteBatch, WriteOptions};
 use crate::planted;
-use crate::typed::{Codec, Key, MapDef};
+use crate::typed::{Codec, Key, MapDef, MapRequest, MapTypes};
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -82,9 +82,9 @@ impl<E: Env> AsyncDb<E> {
         &self,
         definition: MapDef<'_, K, V, C>,
     ) -> Result<AsyncMap<K, V, C, E>> {
-        let name = definition.name().to_owned();
-        let map = self.like_write(move |db| db.map(MapDef::new(&name))).await?;
-        Ok(AsyncMap::new(self, map))
+        let request = MapRequest::new(MapTypes::of(definition));
+        let map = self.like_write(move |db| request.open(db)).await?;
+        Ok(AsyncMap::new(self, map.typed()))
     }
 
     /// Opens an untyped keyspace, creating it if it does not exist; see [`Engine::keyspace`].

@@ -3,6 +3,7 @@
 use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncView};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
+use crate::lsm::{CommitInfo, Keyspace};
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, Plain};
 use crate::typed::{encode_value, prefix_range};
 use std::fmt;
@@ -54,6 +55,43 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         ttl: Duration,
     ) -> Result<()> {
         self.raw().put_with_ttl(KeyWriter::of(key), encode_value(self.name(), value)?, ttl).await
+    }
+
+    /// Sets `key` to `value` unless it has a value. Returns true if it was set.
+    ///
+    /// It is ordered and cancelled like a [transaction](AsyncDb::try_transact).
+    pub async fn put_if_absent(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<bool> {
+        let value = encode_value(self.name(), value)?;
+        self.row_writer(None).put_if_absent(KeyWriter::of(key), value).await
+    }
+
+    /// Atomically replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value.
+    ///
+    /// `None` stands for a missing entry. It is retried, ordered and cancelled like a [transaction](AsyncDb::try_transact).
+    pub async fn update(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        update: impl FnMut(Option<V>) -> Option<V> + Send + 'static,
+    ) -> Result<Option<V>>
+    where
+        V: Send + 'static,
+    {
+        self.row_writer(None).update::<K, V, C>(KeyWriter::of(key), Box::new(update)).await
+    }
+
+    /// Bulk-loads entries in strictly ascending key order, all or none, on a worker thread and after earlier writes.
+    ///
+    /// If cancelled, it is completed if it has started, and skipped otherwise.
+    pub async fn ingest(
+        &self,
+        entries: impl IntoIterator<Item = (impl EncodeKey<K>, V)> + Send + 'static,
+    ) -> Result<CommitInfo> {
+        let (name, rows) = (Arc::clone(&self.0.blocking.name), Arc::clone(&self.raw().source.keyspace));
+        self.raw().db.after_writes(move |_| Map::<K, V, C, E>::new(name, Keyspace::clone(&rows)).ingest(entries)).await
     }
 
     /// Removes `key`, if it exists. If [cancelled](super#cancellation), it may still be applied.

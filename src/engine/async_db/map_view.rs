@@ -5,7 +5,9 @@ use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::ByteRange;
 use crate::typed::{Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, Map, MapView, Plain, prefix_range};
+use crate::typed::{decode_entry, encode_prefixes};
 use std::fmt;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use std::time::Duration;
 /// [`AsyncSnapshot::map`](super::AsyncSnapshot::map) returns that of an earlier one.
 ///
 /// Each call fails like the blocking one on [`MapView`]. Cancelling any of them has no effect.
-pub struct AsyncMapView<K, V, C = Plain, E: Env = StdEnv>(MapView<K, V, C, AsyncView<E>>);
+pub struct AsyncMapView<K, V, C = Plain, E: Env = StdEnv>(pub(super) MapView<K, V, C, AsyncView<E>>);
 
 impl<K, V, C, E: Env> AsyncMapView<K, V, C, E> {
     pub(super) fn new(map: &Map<K, V, C, E>, raw: AsyncView<E>) -> Self {
@@ -31,6 +33,12 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMapView<K, V, C, E> {
     pub async fn get(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<Option<V>> {
         let key = KeyWriter::of(key);
         self.0.decode(&key, self.0.raw().get(&key).await?)
+    }
+
+    /// Returns the values of `keys` in their order, all as of one point in time.
+    pub async fn multi_get(&self, keys: impl IntoIterator<Item: EncodeKey<K>>) -> Result<Vec<Option<V>>> {
+        let keys: Vec<KeyWriter> = keys.into_iter().map(|key| KeyWriter::of(&key)).collect();
+        self.0.decode_all(&keys, self.0.raw().multi_get(&keys).await?)
     }
 
     /// Returns true if `key` has a value, without decoding it.
@@ -58,6 +66,11 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMapView<K, V, C, E> {
         self.scan(prefix_range(prefix))
     }
 
+    /// Scans the entries whose keys start with a prefix in `range`, such as `(3,)..=(5,)` for `(u64, u64)` keys.
+    pub fn prefix_range<P: KeyPrefix<K>>(&self, range: impl RangeBounds<P>) -> Scan<(K, V), E> {
+        self.scan(encode_prefixes(&range).into_range())
+    }
+
     /// Scans the entries whose keys are greater than `key`. Use it to continue after a page.
     pub fn after(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Scan<(K, V), E> {
         self.iter().after(key)
@@ -65,17 +78,22 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMapView<K, V, C, E> {
 
     /// Returns the entry with the smallest key.
     pub async fn first(&self) -> Result<Option<(K, V)>> {
-        self.iter().next().await.transpose()
+        self.end(true).await
     }
 
     /// Returns the entry with the largest key.
     pub async fn last(&self) -> Result<Option<(K, V)>> {
-        self.iter().rev().next().await.transpose()
+        self.end(false).await
     }
 
     /// Returns true if the map has no entries.
     pub async fn is_empty(&self) -> Result<bool> {
         self.0.raw().is_empty().await
+    }
+
+    async fn end(&self, at_front: bool) -> Result<Option<(K, V)>> {
+        let entry = self.0.raw().end(at_front).await?;
+        entry.map(|(key, value)| decode_entry::<K, V, C>(self.name(), &key, &value)).transpose()
     }
 
     fn scan(&self, range: impl ByteRange) -> Scan<(K, V), E> {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 /// Turns a row into an item. The first argument is the name of the map, for errors.
-type DecodeRow<T> = fn(&str, ScanRow<'_>) -> Result<T>;
+pub(super) type DecodeRow<T> = fn(&str, ScanRow<'_>) -> Result<T>;
 
 /// A [`Stream`] of entries or keys, in key order. It is `Send + 'static`.
 ///
@@ -82,12 +82,20 @@ impl<T, E: Env> Scan<T, E> {
         self.configure(|plan| plan.skips_cache = true)
     }
 
-    fn configure(mut self, change: impl FnOnce(&mut ScanPlan)) -> Self {
+    pub(super) fn expect_rows(&mut self, rows: usize) {
+        self.rows.expect_rows(rows);
+    }
+
+    pub(super) fn of_map(self, map: Arc<str>) -> Self {
+        Scan { map, ..self }
+    }
+
+    pub(super) fn configure(mut self, change: impl FnOnce(&mut ScanPlan)) -> Self {
         self.rows.configure(change);
         self
     }
 
-    fn decode_with<U>(self, decode: DecodeRow<U>) -> Scan<U, E> {
+    pub(super) fn decode_with<U>(self, decode: DecodeRow<U>) -> Scan<U, E> {
         Scan { rows: self.rows, map: self.map, decode, page: VecDeque::new(), budget: self.budget }
     }
 
@@ -139,7 +147,7 @@ impl<E: Env> Scan<Entry, E> {
     }
 
     pub(super) fn typed<K: Key, V, C: Codec<V>>(self, map: Arc<str>) -> Scan<(K, V), E> {
-        Scan { map, ..self }.decode_with(|map, row| decode_entry::<K, V, C>(map, row.key, row.value()))
+        self.of_map(map).decode_with(|map, row| decode_entry::<K, V, C>(map, row.key, row.value()))
     }
 
     /// Keeps only the keys greater than `key`, without reading the others. Use it to continue after a page.

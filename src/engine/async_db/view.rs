@@ -5,7 +5,7 @@ use crate::base::Result;
 use crate::blocking::{Deferred, JobFuture, yield_now};
 use crate::env::{Env, StdEnv};
 use crate::lsm::db_iter::Bounds;
-use crate::lsm::{ByteRange, Entry, Keyspace, Snapshot, TreeReader, Value};
+use crate::lsm::{ByteRange, Cursor, Entry, Keyspace, Snapshot, TreeReader, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,12 @@ pub(super) struct ReadSource<E: Env> {
 impl<E: Env> ReadSource<E> {
     #[inline]
     fn reader(&self) -> Result<TreeReader<'_, E>> {
-        self.keyspace.reader_at(self.snapshot.as_deref().map(|snapshot| &**snapshot))
+        self.keyspace.reader_at(self.snapshot())
+    }
+
+    #[inline]
+    pub(super) fn snapshot(&self) -> Option<&Snapshot<E>> {
+        self.snapshot.as_deref().map(|snapshot| &**snapshot)
     }
 }
 
@@ -107,6 +112,30 @@ impl<E: Env> AsyncView<E> {
         let value = self.source.reader().ok()?.get_cached(key)?;
         budget.spend(value.as_deref().map_or(0, <[u8]>::len));
         Some(value)
+    }
+
+    /// Returns the first or last key and its value.
+    pub(super) async fn end(&self, at_front: bool) -> Result<Option<(Value, Value)>> {
+        if let Some(entry) = self.read_in_place(|| self.source.reader().ok()?.end_cached(at_front)).await {
+            return Ok(entry);
+        }
+        let entry = |cursor: &Cursor| Ok((Value::copy_from_slice(cursor.key()), cursor.value_owned()?));
+        self.read(move |reader| reader.iter(Bounds::default()).step(at_front, entry).transpose()).await
+    }
+
+    /// Like `get_cached`, for a read that also finds the key.
+    pub(super) async fn read_in_place(
+        &self,
+        read: impl FnOnce() -> Option<Option<(Value, Value)>>,
+    ) -> Option<Option<(Value, Value)>> {
+        if !self.db.env().may_block() {
+            return None;
+        }
+        let budget = self.db.engine.budget();
+        if budget.should_yield() {
+            yield_now().await;
+        }
+        read().inspect(|entry| budget.spend(entry.as_ref().map_or(0, |(_, value)| value.len())))
     }
 
     /// Runs `read` on a worker thread.

@@ -1,6 +1,6 @@
 //! [`AsyncWatcher`]: the changes to a map or keyspace as a stream.
 
-use super::{AsyncKeyspace, AsyncMap, AsyncSnapshot};
+use super::{AsyncIndexedMap, AsyncKeyspace, AsyncMap, AsyncSnapshot};
 use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::blocking::{OnCancel, YieldBudget, poll_again};
@@ -114,5 +114,22 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         prefix: &(impl KeyPrefix<K> + ?Sized),
     ) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
         self.raw().start_watch(prefix_range(prefix), EventDecoder::typed::<C>(&self.as_ref().name)).await
+    }
+}
+
+impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
+    /// Returns a snapshot with all earlier writes, and a stream of every later change to the keys in `range`.
+    ///
+    /// Cancelling it has no effect.
+    pub async fn watch(&self, range: impl KeyRange<K>) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
+        self.keyspace().start_watch(range.encode_bounds(), EventDecoder::typed::<C>(&self.as_ref().name)).await
+    }
+
+    /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
+    pub async fn watch_prefix(
+        &self,
+        prefix: &(impl KeyPrefix<K> + ?Sized),
+    ) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
+        self.keyspace().start_watch(prefix_range(prefix), EventDecoder::typed::<C>(&self.as_ref().name)).await
     }
 }

@@ -67,6 +67,8 @@ pub enum ErrorKind {
     Unknown,
     /// A key or value in a typed map does not decode as the map's type. The stored bytes are intact.
     Decode,
+    /// Two rows would have the same key in a unique [index](Error::index), or in a copied map. Nothing was changed.
+    Duplicate,
 }
 
 /// An error from this crate. Use [`Error::kind`] to tell what went wrong.
@@ -83,11 +85,13 @@ struct Inner {
     is_repairable: bool,
     /// Whether the message includes recovery advice.
     has_hint: bool,
+    /// The encoded key of the map entry that this is about, and the index.
+    entry: Option<(Box<[u8]>, Option<&'static str>)>,
 }
 
 impl Inner {
     fn new(kind: ErrorKind, message: String, source: Option<Box<dyn std::error::Error + Send + Sync>>) -> Inner {
-        Inner { kind, message, source, unreadable: None, is_repairable: false, has_hint: false }
+        Inner { kind, message, source, unreadable: None, is_repairable: false, has_hint: false, entry: None }
     }
 }
 
@@ -101,6 +105,10 @@ const BAD_SECTOR_CODES: &[i32] = match () {
 impl Error {
     pub(crate) fn new(kind: ErrorKind, message: String) -> Error {
         Error(Arc::new(Inner::new(kind, message, None)))
+    }
+
+    pub(crate) fn at_key(kind: ErrorKind, message: String, key: &[u8], index: Option<&'static str>) -> Error {
+        Error(Arc::new(Inner { entry: Some((key.into(), index)), ..Inner::new(kind, message, None) }))
     }
 
     /// Wraps an OS error that occurred while performing `what` (for example `"write"`) on `file`.
@@ -236,6 +244,16 @@ impl Error {
         &self.0.kind
     }
 
+    /// Returns the encoded form of [`key`](Self::key), which is available even if the key itself does not decode.
+    pub fn raw_key(&self) -> Option<&[u8]> {
+        self.0.entry.as_ref().map(|(key, _)| &**key)
+    }
+
+    /// Returns the name of the unique index that caused a [`Duplicate`](ErrorKind::Duplicate) error.
+    pub fn index(&self) -> Option<&str> {
+        self.0.entry.as_ref()?.1
+    }
+
     /// Returns true if a retry may succeed: after [`Conflict`](ErrorKind::Conflict), [`Deadlock`](ErrorKind::Deadlock)
     /// or [`TimedOut`](ErrorKind::TimedOut), or after reading corrupt data that is being repaired from other nodes.
     ///
@@ -316,6 +334,7 @@ impl From<Error> for io::Error {
             ErrorKind::Corruption { .. } | ErrorKind::Persistence { .. } | ErrorKind::Decode => {
                 io::ErrorKind::InvalidData
             }
+            ErrorKind::Duplicate => io::ErrorKind::AlreadyExists,
             ErrorKind::Deadlock => io::ErrorKind::Deadlock,
             ErrorKind::TimedOut => io::ErrorKind::TimedOut,
             ErrorKind::InvalidArgument => io::ErrorKind::InvalidInput,

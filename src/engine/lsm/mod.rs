@@ -47,10 +47,12 @@ pub use self::handles::db::{CommitInfo, DB, Engine};
 #[doc(hidden)]
 pub use self::handles::disk_usage::DiskUsage;
 pub use self::handles::keyspace::Keyspace;
+pub(crate) use self::handles::map_support::{FormatFence, Lifetime, index_keyspace_name};
 pub use self::handles::ops::checkpoint::CheckpointReport;
 pub use self::handles::ops::read_only::ReadOnly;
 pub use self::handles::ops::repair::{Lost, RepairOptions, RepairReport, repair_in};
 pub use self::handles::pause::CompactionPause;
+pub(crate) use self::handles::readable::Sealed;
 pub use self::handles::readable::{Readable, Scoped};
 pub(crate) use self::handles::reader::TreeReader;
 pub use self::handles::sizes::KeyspaceStatistics;
@@ -73,7 +75,7 @@ pub use self::parts::prefix_filter::PrefixFilter;
 pub use self::parts::timings::Latencies;
 pub use self::parts::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
-pub(crate) use self::versions::tree::CATALOG_KEYSPACE;
+pub(crate) use self::versions::tree::{CATALOG_KEYSPACE, is_internal_keyspace};
 #[doc(hidden)]
 pub use self::{
     handles::repair_by_copy::DamagedTable, parts::corruption::WAY_OUT, parts::corruption::WAY_OUT_BY_FAILOVER,

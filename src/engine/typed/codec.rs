@@ -2,6 +2,7 @@
 
 use super::format::decode_exact;
 use super::key::Key;
+use super::shape::Shape;
 use crate::base::{Error, ErrorKind, Result};
 
 /// The initial buffer size for an encoded value.
@@ -53,6 +54,12 @@ pub trait Codec<V>: 'static {
     /// # Errors
     /// An error fails the read with [`ErrorKind::Decode`].
     fn decode(bytes: &[u8]) -> Result<V, CodecError>;
+
+    /// Returns the structure of `V`, if the catalog should record it. Only this crate can name the result.
+    #[doc(hidden)]
+    fn value_shape(_is_versioned: bool) -> Option<&'static Shape> {
+        None
+    }
 }
 
 /// An argument for `put`: a `V`, or with the [`Plain`] codec also a `str` for `String` and a `[u8]` for `Vec<u8>`.
@@ -123,7 +130,7 @@ pub(crate) fn decode_key<K: Key>(map: &str, key: &[u8]) -> Result<K> {
             show_key::<K>(key),
             K::format_id()
         );
-        Error::new(ErrorKind::Decode, message)
+        Error::at_key(ErrorKind::Decode, message, key, None)
     })
 }
 
@@ -132,10 +139,10 @@ pub(crate) fn decode_value<K: Key, V, C: Codec<V>>(map: &str, key: &[u8], value:
     C::decode(value).map_err(|cause| {
         let message = format!(
             "cannot decode the value of key {} in map {map:?}: {cause}; \
-             make the value type accept the stored data, or overwrite the entry",
+             make the value type accept the stored data, migrate the map, or overwrite the entry",
             show_key::<K>(key)
         );
-        Error::new(ErrorKind::Decode, message)
+        Error::at_key(ErrorKind::Decode, message, key, None)
     })
 }
 
@@ -144,8 +151,16 @@ pub(crate) fn decode_entry<K: Key, V, C: Codec<V>>(map: &str, key: &[u8], value:
     Ok((decode_key(map, key)?, decode_value::<K, V, C>(map, key, value)?))
 }
 
+impl Error {
+    /// Returns the key of the map entry that did not decode or convert. For a [`Duplicate`](ErrorKind::Duplicate) in an
+    /// index, it is the row that already has the index key. `K` must be the map's key type.
+    pub fn key<K: Key>(&self) -> Option<K> {
+        decode_exact(self.raw_key()?)
+    }
+}
+
 #[cold]
-fn show_key<K: Key>(encoded: &[u8]) -> String {
+pub(super) fn show_key<K: Key>(encoded: &[u8]) -> String {
     let text = match decode_exact::<K>(encoded) {
         Some(key) => format!("{key:?}"),
         None => format!("b\"{}\"", encoded.escape_ascii()),

@@ -168,6 +168,12 @@ macro_rules! string_keys {
             }
         }
 
+        impl KeyPrefix<$key> for &$form {
+            fn encode_prefix(&self, out: &mut KeyWriter) {
+                write_escaped(self.as_ref(), out);
+            }
+        }
+
         impl KeyPrefix<$key> for $form {
             fn encode_prefix(&self, out: &mut KeyWriter) {
                 write_escaped(self.as_ref(), out);

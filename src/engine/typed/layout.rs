@@ -8,16 +8,10 @@
 //! layout. **Checked by** `a_newtype_and_its_inner_type_do_not_share_a_map` and `maps_without_a_layout_stay_readable`.
 
 use super::format::decode_exact;
-use super::{Codec, MapView, Plain};
+use super::{Codec, Plain};
 use crate::base::{Error, Result};
 use crate::lsm::Readable;
 use std::any::{TypeId, type_name};
-
-pub(super) type Layouts<S> = MapView<(String, String), (u32, bool), Plain, S>;
-
-pub(super) fn key(map: &str) -> (&str, &str) {
-    (map, "layout")
-}
 
 /// How a value type with an ambiguous format ID is stored.
 pub(super) struct ValueLayout {
@@ -59,11 +53,6 @@ impl ValueLayout {
              use the original type, or copy the entries to a map with a new name"
         )))
     }
-}
-
-/// Returns whether the values of a map are terminated, if the catalog says so.
-pub(super) fn recorded(layouts: &Layouts<impl Readable>, name: &str, keyspace_id: u32) -> Result<Option<bool>> {
-    Ok(layouts.get(&key(name))?.and_then(|(id, is_terminated)| (id == keyspace_id).then_some(is_terminated)))
 }
 
 fn is_terminated(value: &[u8]) -> bool {

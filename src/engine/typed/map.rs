@@ -2,10 +2,10 @@
 
 use super::view::Types;
 use super::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, MapView, Plain};
-use super::{catalog, encode_value, prefix_range};
-use crate::base::{Error, Result};
+use super::{MapRequest, MapTypes, RowWriter, encode_value, prefix_range};
+use crate::base::Result;
 use crate::env::{Env, StdEnv};
-use crate::lsm::{CATALOG_KEYSPACE, Engine, Keyspace, KeyspaceOptions, ReadOnly};
+use crate::lsm::{CommitInfo, Engine, Keyspace, ReadOnly};
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -18,6 +18,7 @@ use std::time::Duration;
 /// ```
 pub struct MapDef<'a, K, V, C = Plain> {
     name: &'a str,
+    pub(super) version: Option<u32>,
     types: Types<K, V, C>,
 }
 
@@ -28,7 +29,15 @@ impl<'a, K, V, C> MapDef<'a, K, V, C> {
         K: Key,
         C: Codec<V>,
     {
-        MapDef { name, types: PhantomData }
+        MapDef { name, version: None, types: PhantomData }
+    }
+
+    /// Declares the version of the value type, starting at 1, which is also the version of a map without one.
+    ///
+    /// A map that is stored at another version opens only through [`Engine::migrate`].
+    #[must_use]
+    pub const fn version(self, version: u32) -> Self {
+        MapDef { version: Some(version), ..self }
     }
 
     /// Returns the name, for [`Builder::keyspace`](crate::Builder::keyspace) or [`Engine::drop_keyspace`].
@@ -78,16 +87,18 @@ impl<E: Env> Engine<E> {
     /// An existing untyped keyspace becomes a map if its first and last entry decode as these types.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the map was created with another key encoding or
-    /// codec, and the errors of [`keyspace`](Self::keyspace).
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the map has another key encoding, codec or version,
+    /// has indexes, or has moved, and the errors of [`keyspace`](Self::keyspace).
     pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Map<K, V, C, E>> {
-        let name = definition.name;
-        if name == CATALOG_KEYSPACE {
-            return Err(Error::invalid_argument(format_args!("the map name {name:?} is reserved; choose another")));
-        }
-        let map = MapView::new(name.into(), self.keyspace(name, KeyspaceOptions::default())?);
-        catalog::register(self, &map)?;
-        Ok(map)
+        Ok(MapRequest::new(MapTypes::of(definition)).open(self)?.typed())
+    }
+
+    /// Opens a typed map, or returns `None` if it does not exist or has [moved](Self::copy_map).
+    ///
+    /// # Errors
+    /// Same as [`map`](Self::map).
+    pub fn find_map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<Option<Map<K, V, C, E>>> {
+        Ok(MapRequest::new(MapTypes::of(definition)).find(self)?.map(|map| map.typed()))
     }
 }
 
@@ -98,9 +109,7 @@ impl<E: Env> ReadOnly<E> {
     /// [`NotFound`](crate::ErrorKind::NotFound) if the map does not exist, and
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it was created with another key encoding or codec.
     pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<MapView<K, V, C, Self>> {
-        let map = MapView::new(definition.name.into(), self.keyspace(definition.name)?);
-        catalog::check(&map)?;
-        Ok(map)
+        Ok(MapView::new(definition.name.into(), MapTypes::of(definition).open_read_only(self)?))
     }
 }
 
@@ -120,6 +129,33 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
         ttl: Duration,
     ) -> Result<()> {
         self.raw.put_with_ttl(KeyWriter::of(key), encode_value(&self.name, value)?, ttl)
+    }
+
+    /// Sets `key` to `value` unless it has a value. Returns true if it was set.
+    pub fn put_if_absent(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<bool> {
+        self.writer().put_if_absent(&KeyWriter::of(key), &encode_value(&self.name, value)?)
+    }
+
+    /// Atomically replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value.
+    ///
+    /// `update` receives `None` if the key has no value, and deletes it by returning `None`. An entry that it creates
+    /// does not expire. It runs in a [transaction](Engine::try_transact), and so runs again after a conflict.
+    pub fn update(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        mut update: impl FnMut(Option<V>) -> Option<V>,
+    ) -> Result<Option<V>> {
+        self.writer().update::<K, V, C>(&KeyWriter::of(key), &mut update)
+    }
+
+    /// Bulk-loads entries in strictly ascending key order, all or none; see [`Engine::ingest`].
+    pub fn ingest(&self, entries: impl IntoIterator<Item = (impl EncodeKey<K>, V)>) -> Result<CommitInfo> {
+        let encode = |(key, value)| Ok((KeyWriter::of(&key), encode_value::<V, C>(&self.name, &value)?));
+        self.raw.try_ingest(&mut entries.into_iter().map(encode))
     }
 
     /// Removes `key`, if it exists.
@@ -150,6 +186,10 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
     /// Estimates the stored size of the entries in `range`; see [`Keyspace::approximate_bytes`].
     pub fn approximate_bytes(&self, range: impl KeyRange<K>) -> Result<u64> {
         self.raw.approximate_bytes(range.encode_bounds())
+    }
+
+    fn writer(&self) -> RowWriter<'_, E> {
+        RowWriter { transaction: None, rows: &self.raw, indexes: None }
     }
 }
 

@@ -3,7 +3,7 @@
 //! Describe a map with a [`MapDef`], and open it with [`DB::map`](crate::Engine::map) or
 //! [`AsyncDb::map`](crate::AsyncDb::map). Keys implement [`Key`], whose encoding preserves their order, and a [`Codec`]
 //! encodes the values. Batches, snapshots and transactions reach a map through their own `map` methods, which return a
-//! [`MapView`].
+//! [`MapView`]. A [`MapBuilder`] migrates a map to another version, and declares its [indexes](Index).
 //!
 //! # Checked writes
 //! With the `Json` and `Postcard` codecs, a value that would not read back unchanged is rejected with
@@ -14,11 +14,15 @@
 //! `flatten`. It may deserialize and drop copies of a value, so use `Unchecked` if `Deserialize` or `Drop` has side
 //! effects. `docs/library/maps.md` has the details.
 
+mod builder;
 mod catalog;
 mod codec;
+mod copy;
 #[doc(hidden)]
 pub mod format;
+mod index;
 mod iter;
+mod job;
 #[cfg(feature = "serde-json")]
 mod json_codec;
 mod key;
@@ -26,12 +30,19 @@ mod key;
 mod key_tests;
 mod layout;
 mod map;
+mod migrate;
+#[cfg(test)]
+mod migrate_tests;
+mod open;
 #[cfg(feature = "postcard")]
 mod postcard_codec;
 mod range;
+mod record;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 mod round_trip;
+mod row_writer;
 mod scoped;
+mod shape;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -40,7 +51,9 @@ mod watch_event;
 mod watch_tests;
 mod watcher;
 
+pub use builder::MapBuilder;
 pub use codec::{Codec, CodecError, EncodeValue, Plain};
+pub use index::{Index, IndexIter, IndexReport, IndexView, Indexed, IndexedMap};
 pub use iter::MapIter;
 #[cfg(feature = "serde-json")]
 pub use json_codec::Json;
@@ -55,6 +68,10 @@ pub use view::MapView;
 pub use watch_event::{DeletedRange, WatchEvent};
 pub use watcher::Watcher;
 
+pub(crate) use catalog::MapTypes;
 pub(crate) use codec::{decode_entry, decode_key, decode_value, encode_value};
-pub(crate) use range::prefix_range;
+pub(crate) use index::{IndexCursor, IndexSet, decode_indexed, entry_position};
+pub(crate) use open::MapRequest;
+pub(crate) use range::{between_prefixes, encode_prefix, encode_prefixes, prefix_range};
+pub(crate) use row_writer::RowWriter;
 pub(crate) use watch_event::EventDecoder;

@@ -2,11 +2,13 @@
 
 use super::codec::{Codec, CodecError};
 use super::round_trip::{SerdeFormat, Unchecked, encode_checked};
+use super::shape::Shape;
 
 /// Stores serde values in the compact postcard format. Needs the `postcard` feature.
 ///
-/// Field names are not stored, nor are types, so changing the fields makes old values fail or decode wrongly. To evolve
-/// a type, make the value an enum and append a variant for each version. Serde attributes that need a self-describing
+/// Values have no field names or types, so the database records the structure of the type and refuses one that would
+/// misread them. Give the map a [version](super::MapDef::version), and [migrate](crate::Engine::migrate) it when the
+/// fields change. Serde attributes that need a self-describing
 /// format, such as `flatten`, `tag`, `untagged` and `skip_serializing_if`, do not work. A write fails if the value
 /// [would not read back unchanged](super#checked-writes).
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +37,11 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Postcard {
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {
         Unchecked::<Postcard>::decode(bytes)
     }
+
+    fn value_shape(is_versioned: bool) -> Option<&'static Shape> {
+        // Without unwinding, tracing would abort an existing program whose `Deserialize` unwraps errors.
+        (is_versioned || cfg!(panic = "unwind")).then(Shape::of::<V>)
+    }
 }
 
 impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<Postcard> {
@@ -51,6 +58,10 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
             (value, []) => Ok(value),
             (_, rest) => Err(format!("{} bytes are left over", rest.len()).into()),
         }
+    }
+
+    fn value_shape(is_versioned: bool) -> Option<&'static Shape> {
+        is_versioned.then(Shape::of::<V>)
     }
 }
 

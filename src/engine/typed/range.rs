@@ -32,7 +32,32 @@ key_ranges!(Range<Q>, RangeFrom<Q>, RangeInclusive<Q>, RangeTo<Q>, RangeToInclus
 
 /// Returns the encoded range of the keys that start with `prefix`.
 pub(crate) fn prefix_range<K>(prefix: &(impl KeyPrefix<K> + ?Sized)) -> OwnedRange {
+    Bounds::from_prefix(encode_prefix(prefix).as_ref()).into_range()
+}
+
+pub(crate) fn encode_prefix<K>(prefix: &(impl KeyPrefix<K> + ?Sized)) -> KeyWriter {
     let mut encoded = KeyWriter::default();
     prefix.encode_prefix(&mut encoded);
-    Bounds::from_prefix(encoded.as_ref()).into_range()
+    encoded
+}
+
+pub(crate) fn encode_prefixes<K, P: KeyPrefix<K>>(range: &impl RangeBounds<P>) -> Bounds {
+    between_prefixes((range.start_bound().map(encode_prefix), range.end_bound().map(encode_prefix)))
+}
+
+/// Returns the range in which each bound includes or excludes all the keys that start with it.
+pub(crate) fn between_prefixes((start, end): (Bound<KeyWriter>, Bound<KeyWriter>)) -> Bounds {
+    let after = |prefix: KeyWriter| Bounds::from_prefix(prefix.as_ref()).high;
+    let high = match end {
+        Bound::Included(prefix) => after(prefix),
+        Bound::Excluded(prefix) => Some(prefix.as_ref().to_vec()),
+        Bound::Unbounded => None,
+    };
+    let low = match start {
+        Bound::Included(prefix) => Some(prefix.as_ref().to_vec()),
+        Bound::Excluded(prefix) => after(prefix),
+        Bound::Unbounded => Some(Vec::new()),
+    };
+    // No key follows a prefix of only 0xff bytes.
+    low.map_or_else(|| Bounds { low: vec![0], high: Some(vec![0]) }, |low| Bounds { low, high })
 }

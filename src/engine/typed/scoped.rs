@@ -1,7 +1,7 @@
 //! Typed maps inside snapshots, transactions and batches.
 
 use super::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, MapView};
-use super::{encode_value, prefix_range};
+use super::{RowWriter, encode_value, prefix_range};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::{Scoped, Snapshot, Transaction, WriteBatch};
@@ -48,6 +48,7 @@ impl WriteBatch {
         &'a mut self,
         map: &'a impl AsRef<Map<K, V, C, E>>,
     ) -> MapView<K, V, C, Scoped<'a, &'a mut Self, E>> {
+        self.pin_formats(&map.as_ref().raw);
         map.as_ref().within(self)
     }
 }
@@ -77,6 +78,26 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
         self.raw.scope.put_with_ttl_in(self.raw.keyspace, KeyWriter::of(key), encode_value(&self.name, value)?, ttl)
     }
 
+    /// Sets `key` to `value` unless it has a value. Returns true if it was set.
+    pub fn put_if_absent(
+        &mut self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<bool> {
+        let value = encode_value(&self.name, value)?;
+        self.writer().put_if_absent(&KeyWriter::of(key), &value)
+    }
+
+    /// Replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value. `None`
+    /// stands for a missing entry.
+    pub fn update(
+        &mut self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        mut update: impl FnMut(Option<V>) -> Option<V>,
+    ) -> Result<Option<V>> {
+        self.writer().update::<K, V, C>(&KeyWriter::of(key), &mut update)
+    }
+
     /// Removes `key`, if it exists.
     pub fn delete(&mut self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<()> {
         self.raw.scope.delete_in(self.raw.keyspace, KeyWriter::of(key))
@@ -90,6 +111,10 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
     /// Removes every key that starts with `prefix`.
     pub fn delete_prefix(&mut self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Result<()> {
         self.raw.scope.delete_range_in(self.raw.keyspace, prefix_range(prefix))
+    }
+
+    fn writer(&mut self) -> RowWriter<'_, E> {
+        RowWriter { transaction: Some(self.raw.scope), rows: self.raw.keyspace, indexes: None }
     }
 }
 

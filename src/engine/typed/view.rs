@@ -1,10 +1,13 @@
 //! [`MapView`], and the reads that all kinds of views share.
 
-use super::{Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, MapIter, decode_value, prefix_range};
+use super::{
+    Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, MapIter, decode_value, encode_prefixes, prefix_range,
+};
 use crate::base::Result;
 use crate::lsm::{Readable, Value};
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +50,10 @@ impl<K: Key, V, C: Codec<V>, S> MapView<K, V, C, S> {
     pub(crate) fn decode(&self, key: &KeyWriter, value: Option<Value>) -> Result<Option<V>> {
         value.map(|value| decode_value::<K, V, C>(&self.name, key.as_ref(), &value)).transpose()
     }
+
+    pub(crate) fn decode_all(&self, keys: &[KeyWriter], values: Vec<Option<Value>>) -> Result<Vec<Option<V>>> {
+        keys.iter().zip(values).map(|(key, value)| self.decode(key, value)).collect()
+    }
 }
 
 /// # Reads
@@ -55,6 +62,12 @@ impl<K: Key, V, C: Codec<V>, S: Readable> MapView<K, V, C, S> {
     pub fn get(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<Option<V>> {
         let key = KeyWriter::of(key);
         self.decode(&key, self.raw.get(&key)?)
+    }
+
+    /// Returns the values of `keys` in their order, all as of one point in time.
+    pub fn multi_get(&self, keys: impl IntoIterator<Item: EncodeKey<K>>) -> Result<Vec<Option<V>>> {
+        let keys: Vec<KeyWriter> = keys.into_iter().map(|key| KeyWriter::of(&key)).collect();
+        self.decode_all(&keys, self.raw.get_batch(&Vec::from_iter(keys.iter().map(KeyWriter::as_ref)))?)
     }
 
     /// Returns true if `key` has a value, without decoding it.
@@ -80,6 +93,11 @@ impl<K: Key, V, C: Codec<V>, S: Readable> MapView<K, V, C, S> {
     /// Iterates over the entries whose keys start with `prefix`, such as `&(7,)` for `(u64, u64)` keys.
     pub fn prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> MapIter<(K, V)> {
         MapIter::new::<C>(Arc::clone(&self.name), self.raw.range(prefix_range(prefix)))
+    }
+
+    /// Iterates over the entries whose keys start with a prefix in `range`, such as `(3,)..=(5,)` for `(u64, u64)` keys.
+    pub fn prefix_range<P: KeyPrefix<K>>(&self, range: impl RangeBounds<P>) -> MapIter<(K, V)> {
+        MapIter::new::<C>(Arc::clone(&self.name), self.raw.range(encode_prefixes(&range).into_range()))
     }
 
     /// Iterates over the entries whose keys are greater than `key`. Use it to continue after a page.

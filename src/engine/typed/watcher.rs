@@ -1,6 +1,6 @@
 //! [`Watcher`]: the changes to a map or keyspace as a blocking iterator.
 
-use super::{Codec, EventDecoder, Key, KeyPrefix, KeyRange, Map, WatchEvent, prefix_range};
+use super::{Codec, EventDecoder, IndexedMap, Key, KeyPrefix, KeyRange, Map, WatchEvent, prefix_range};
 use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::env::{Condvar, Env, EnvCondvar, Mutex, StdEnv};
@@ -115,6 +115,19 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
     /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
     pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Started<K, V, E> {
         Watcher::start(&self.raw, prefix_range(prefix), EventDecoder::typed::<C>(&self.name))
+    }
+}
+
+/// # Watches on an indexed map
+impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
+    /// Returns a snapshot, and a [`Watcher`] that yields every later change to the rows whose keys are in `range`.
+    pub fn watch(&self, range: impl KeyRange<K>) -> Started<K, V, E> {
+        Watcher::start(&self.raw.rows, range.encode_bounds(), EventDecoder::typed::<C>(&self.name))
+    }
+
+    /// Like `watch`, for the keys that start with `prefix`.
+    pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Started<K, V, E> {
+        Watcher::start(&self.raw.rows, prefix_range(prefix), EventDecoder::typed::<C>(&self.name))
     }
 }
 

@@ -52,7 +52,7 @@ impl<E: Env> Engine<E> {
     }
 
     /// Deletes the keys that [`find_corrupt_values`](Self::find_corrupt_values) lists, and returns them. A key that is
-    /// overwritten in the meantime keeps its new value.
+    /// overwritten in the meantime keeps its new value. A map's rows take their index entries with them.
     ///
     /// It then [removes the corrupt files](Self::compact_corrupt_blob_files). If only that fails, the keys are still
     /// returned, and [`damage`](Self::damage) keeps listing the files.
@@ -150,11 +150,18 @@ impl<E: Env> Engine<E> {
     }
 
     fn delete_still_corrupt(&self, tree: &Arc<Tree<E>>, batch: &[CorruptValue]) -> Result<Vec<CorruptValue>> {
+        let keys: Vec<&[u8]> = batch.iter().map(|value| &value.key[..]).collect();
+        let entries = self.find_keyspace(&tree.name).map_or(Ok(Vec::new()), |map| map.index_entries(keys))?;
         self.transact(TransactionOptions::default(), |transaction| {
             let mut deleted = Vec::new();
             for value in batch {
                 if transaction.delete_if_corrupt(tree, &value.key)? {
                     deleted.push(value.clone());
+                }
+            }
+            for (index, key) in &entries {
+                if transaction.get_in(index, key)?.is_some_and(|row| deleted.iter().any(|value| *value.key == *row)) {
+                    transaction.delete_in(index, key)?;
                 }
             }
             Ok(deleted)

@@ -27,7 +27,7 @@ use crate::lsm::parts::declarations::check_keyspace_name;
 use crate::lsm::parts::options::KeyspaceOptions;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
-use crate::lsm::versions::tree::{ActiveMemtable, CATALOG_KEYSPACE, RecoveredTree, Tree, TreeState};
+use crate::lsm::versions::tree::{ActiveMemtable, RecoveredTree, Tree, TreeState};
 use crate::lsm::versions::version::Version;
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
@@ -86,7 +86,7 @@ impl<E: Env> Keyspace<E> {
         self.engine.own()
     }
 
-    pub(in crate::lsm) fn engine(&self) -> &Engine<E> {
+    pub(crate) fn engine(&self) -> &Engine<E> {
         &self.engine
     }
 
@@ -98,7 +98,10 @@ impl<E: Env> Keyspace<E> {
     #[inline]
     pub(crate) fn reader_at<'a>(&'a self, snapshot: Option<&'a Snapshot<E>>) -> Result<TreeReader<'a, E>> {
         match snapshot {
-            Some(snapshot) => snapshot.check_engine(self)?,
+            Some(snapshot) => {
+                snapshot.check_engine(self)?;
+                self.tree.check_format_at(snapshot.seq())?;
+            }
             // Only the default keyspace remains usable in a forked child.
             None if self.id() == DEFAULT_KEYSPACE => return Ok(self.engine.reader()),
             None => {}
@@ -301,14 +304,14 @@ impl<E: Env> Engine<E> {
         Keyspace { tree: Arc::clone(&engine.own().tree), engine }
     }
 
-    /// Returns the catalog of typed maps, creating it if necessary.
+    /// Returns a keyspace that is never given options, creating it if necessary.
     #[inline(never)]
-    pub(crate) fn catalog(&self) -> Result<Keyspace<E>> {
+    pub(crate) fn internal_keyspace(&self, name: &str) -> Result<Keyspace<E>> {
         let core = self.core();
         let tree = core.run_as_leader(|leader| {
             core.check_running()?;
-            let existing = find(&core.state.lock(), CATALOG_KEYSPACE);
-            existing.map_or_else(|| Keyspace::create(core, leader, CATALOG_KEYSPACE), Ok)
+            let existing = find(&core.state.lock(), name);
+            existing.map_or_else(|| Keyspace::create(core, leader, name), Ok)
         })?;
         Ok(Keyspace { engine: self.here().clone(), tree })
     }
@@ -320,7 +323,7 @@ impl<E: Env> Engine<E> {
         named.map(|state| state.tree.name.clone()).collect()
     }
 
-    /// Removes the keyspace `name` and all its data. Returns false if it does not exist.
+    /// Removes the keyspace `name` with all its data and indexes. Returns false if it does not exist.
     ///
     /// Its handles fail from then on. Existing iterators and values remain usable, and the space is freed once none of
     /// them uses it.
@@ -331,6 +334,10 @@ impl<E: Env> Engine<E> {
     /// # Durability
     /// When the call returns, the removal survives any crash. A later keyspace with this name is empty.
     pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
+        // If a crash leaves the map without its indexes, they are rebuilt.
+        if let Some(keyspace) = self.find_keyspace(name) {
+            keyspace.drop_indexes()?;
+        }
         let dropped = Keyspace::remove(self.core(), name)?;
         self.core().purge_obsolete();
         Ok(dropped)
@@ -484,7 +491,7 @@ impl WriteBatch {
         }
     }
 
-    fn push_in<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
+    pub(super) fn push_in<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
         self.join(keyspace.identity(), &[keyspace.id()]);
         self.push(operation);
     }

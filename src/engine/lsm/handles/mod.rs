@@ -15,6 +15,7 @@
 //! | `sizes`, `pause` | size estimates and keyspace statistics; pausing compactions |
 //! | `export_guard` | keeps exports out of the compaction reserve |
 //! | `features` | the minimum release that the data requires |
+//! | `map_support` | index keyspaces and format changes, for typed maps |
 //! | `in_memory` | databases in memory |
 //! | `ops` | checkpoints, backups, read-only access, ingest and repair |
 
@@ -32,6 +33,7 @@ pub(super) mod handle;
 pub(super) mod in_memory;
 #[doc(hidden)]
 pub mod keyspace;
+pub(super) mod map_support;
 pub(super) mod multi_get;
 #[doc(hidden)]
 pub mod ops;

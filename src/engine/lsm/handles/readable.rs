@@ -10,11 +10,16 @@ use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
-use sealed::Sealed;
 use std::time::Duration;
 
+pub(crate) use sealed::Sealed;
+
 mod sealed {
-    pub trait Sealed {}
+    use super::{Result, Value};
+
+    pub trait Sealed {
+        fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>>;
+    }
 }
 
 /// Read access to one keyspace, for code that should work on a database, keyspace, snapshot or transaction alike.
@@ -71,7 +76,11 @@ macro_rules! readable_handles {
             }
         }
 
-        impl<E: Env> Sealed for $handle<E> {}
+        impl<E: Env> Sealed for $handle<E> {
+            fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
+                self.multi_get(keys)
+            }
+        }
 
         impl<E: Env> Readable for $handle<E> {
             #[inline]
@@ -103,7 +112,11 @@ pub struct Scoped<'a, S, E: Env = StdEnv> {
     pub(crate) keyspace: &'a Keyspace<E>,
 }
 
-impl<S, E: Env> Sealed for Scoped<'_, S, E> {}
+impl<E: Env> Sealed for Scoped<'_, &Snapshot<E>, E> {
+    fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
+        self.keyspace.reader_at(Some(self.scope))?.get_many(keys)
+    }
+}
 
 impl<E: Env> Readable for Scoped<'_, &Snapshot<E>, E> {
     fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
@@ -129,6 +142,12 @@ impl<E: Env> Readable for Scoped<'_, &Snapshot<E>, E> {
 
 macro_rules! readable_transactions {
     ($($scope:ty),*) => {$(
+        impl<E: Env> Sealed for Scoped<'_, $scope, E> {
+            fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
+                self.scope.multi_get_in(self.keyspace, keys)
+            }
+        }
+
         impl<E: Env> Readable for Scoped<'_, $scope, E> {
             fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
                 self.scope.get_in(self.keyspace, key)

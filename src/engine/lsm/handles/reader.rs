@@ -71,6 +71,16 @@ impl<'a, E: Env> TreeReader<'a, E> {
         Some(value)
     }
 
+    /// Returns the first or last key and its value, without any I/O. The outer `None` means that a scan is needed.
+    #[inline(never)]
+    pub(crate) fn end_cached(&self, at_front: bool) -> Option<Option<(Value, Value)>> {
+        self.check_open().ok()?;
+        let (current, seq) = self.borrow_current();
+        let Some(key) = current.outermost_key(at_front).ok()? else { return Some(None) };
+        let value = current.get_cached(&key, seq, &self.core.counters, || self.time())??;
+        Some(Some((key, value)))
+    }
+
     /// Like [`current`](Self::current), but only borrows the super-version, which is cheaper for point lookups.
     #[inline(always)]
     fn borrow_current(&self) -> (SwapGuard<'a, E, SuperVersion<E>>, SeqNum) {
@@ -105,7 +115,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
     }
 
     /// Returns when `key` expires, or `None` if it has no TTL or does not exist.
-    pub(super) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
+    pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
         self.check_open()?;
         let (current, seq) = self.current();
 

@@ -4,6 +4,7 @@
 //! repeats the lookup on a worker thread, which counts the cache miss and reports any error.
 
 use super::version::SuperVersion;
+use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::Env;
 use crate::lsm::data::ttl;
@@ -11,6 +12,39 @@ use crate::lsm::parts::counters::Counters;
 use crate::lsm::parts::value::Value;
 
 impl<E: Env> SuperVersion<E> {
+    /// Returns a key that no entry precedes, or else follows. If it has a value, it is the first or last entry.
+    pub(in crate::lsm) fn outermost_key(&self, at_front: bool) -> Result<Option<Value>> {
+        let mut outermost: Option<Value> = None;
+        let mut consider = |key: &[u8]| {
+            if outermost.as_deref().is_none_or(|other| if at_front { key < other } else { key > other }) {
+                outermost = Some(Value::copy_from_slice(key));
+            }
+        };
+        for memtable in self.memtables() {
+            let mut entries = memtable.iter();
+            if at_front {
+                entries.seek_to_first()?
+            } else {
+                entries.seek_to_last()?
+            }
+            if entries.valid() {
+                consider(entries.key());
+            }
+        }
+        for run in self.version.sorted_tables() {
+            let mut tables = run.iter().map(|table| table.info()).filter(|info| info.entries > 0);
+            let end = if at_front {
+                tables.next().map(|info| &info.smallest)
+            } else {
+                tables.next_back().map(|info| &info.largest)
+            };
+            if let Some((key, _)) = end {
+                consider(key);
+            }
+        }
+        Ok(outermost)
+    }
+
     /// Returns the value of `key` at `seq`. `time` supplies the current time for expiry checks.
     #[inline]
     pub(in crate::lsm) fn get_cached(

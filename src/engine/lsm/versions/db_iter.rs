@@ -149,7 +149,7 @@ impl DbIterator {
     }
 
     /// Returns an iterator whose only item is `error`.
-    pub(in crate::lsm) fn failed(error: Error, bounds: Bounds) -> DbIterator {
+    pub(crate) fn failed(error: Error, bounds: Bounds) -> DbIterator {
         DbIterator::new(
             Box::new(FailedSource(error)),
             ReadView::at(ReadPoint { seq: SeqNum(0), time: 0 }, Merger::default()),
@@ -164,6 +164,15 @@ impl DbIterator {
     #[must_use]
     pub fn without_caching(mut self) -> DbIterator {
         self.view.fill_cache = false;
+        self
+    }
+
+    /// Also shows the expired values that are still stored, unless the keyspace has merges, whose results would change.
+    pub(crate) fn including_expired(mut self) -> DbIterator {
+        if self.view.merger.name.is_none() {
+            self.view.time = 0;
+            self.view.skip_ranges = None;
+        }
         self
     }
 

@@ -18,7 +18,7 @@ use super::skip_ranges::{SkipRangeReader, SkipRanges};
 use super::version::{SuperVersion, Version};
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::env::{Env, RwLock};
+use crate::env::{Env, Mutex, RwLock};
 use crate::log::Lsn;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::memtable::{AnyMemtable, MemtableKind};
@@ -27,10 +27,16 @@ use crate::lsm::parts::options::Options;
 use crate::lsm::parts::swap_cell::{SwapCell, SwapGuard};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// The internal keyspace that records the formats of typed maps. It is never given options, so it is never filtered.
 pub(crate) const CATALOG_KEYSPACE: &str = "__aidb_maps";
+/// Starts the name of each keyspace that holds a secondary index. These are never given options either.
+pub(in crate::lsm) const INDEX_KEYSPACE_PREFIX: &str = "__aidb_index/";
+
+pub(crate) fn is_internal_keyspace(name: &str) -> bool {
+    name == CATALOG_KEYSPACE || name.starts_with(INDEX_KEYSPACE_PREFIX)
+}
 
 /// A point in commit order. Every commit after `seq` is in the WAL at or after `lsn`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +59,10 @@ pub(in crate::lsm) struct Tree<E: Env> {
     pub(in crate::lsm) dead: Arc<SkipRanges<E>>,
     /// The merge operator's name, which is recorded in the MANIFEST before the first merge.
     merged_by: OnceLock<Arc<str>>,
+    /// The name that all typed handles share. Opening a map holds this lock.
+    pub(in crate::lsm) map_handles: Mutex<E, Option<Weak<str>>>,
+    /// The sequence number since which the map has had its version and indexes, or `u64::MAX` while they change.
+    pub(in crate::lsm) format_seq: AtomicU64,
 }
 
 impl<E: Env> Tree<E> {
@@ -71,6 +81,8 @@ impl<E: Env> Tree<E> {
             options: RwLock::<E, _>::new(Arc::new(provisional_options(id, options))),
             super_version: SwapCell::new(super_version),
             dropped: AtomicBool::new(false),
+            map_handles: Mutex::<E, _>::new(None),
+            format_seq: AtomicU64::new(0),
             ingests: AtomicU64::new(0),
             dead: Arc::new(SkipRanges::new()),
             merged_by: merge_operator.map_or_else(OnceLock::new, |name| OnceLock::from(Arc::from(name))),
@@ -183,7 +195,7 @@ impl<E: Env> Tree<E> {
 
     /// Returns true if this is a named keyspace created by the application.
     pub(in crate::lsm) fn is_listed(&self) -> bool {
-        self.id != DEFAULT_KEYSPACE && self.name != CATALOG_KEYSPACE
+        self.id != DEFAULT_KEYSPACE && !is_internal_keyspace(&self.name)
     }
 
     /// Describes the keyspace for error messages.
@@ -192,6 +204,20 @@ impl<E: Env> Tree<E> {
             DEFAULT_KEYSPACE => "the default keyspace".into(),
             _ => format!("keyspace {:?}", self.name),
         }
+    }
+
+    /// Fails if the map in this keyspace has been migrated, copied or indexed since `seq`.
+    #[inline]
+    pub(in crate::lsm) fn check_format_at(&self, seq: SeqNum) -> Result<()> {
+        if seq.0 < self.format_seq.load(Ordering::Acquire) { Err(self.format_changed_error()) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn format_changed_error(&self) -> Error {
+        Error::invalid_argument(format_args!(
+            "this snapshot, transaction or batch began before map {:?} was migrated, copied or indexed; start a new one",
+            self.name
+        ))
     }
 
     /// Fails if the keyspace was dropped.

@@ -17,7 +17,7 @@ pub(super) fn stateless_seed<'de, S: DeserializeSeed<'de>>() -> Option<S> {
 }
 
 /// Returns a number that differs between the variants of an enum.
-pub(super) fn variant_id<T>(value: &T) -> u64 {
+pub(in crate::typed) fn variant_id<T>(value: &T) -> u64 {
     hash_bits(std::mem::discriminant(value))
 }
 

@@ -22,7 +22,7 @@ const LOSSLESS: &[Names] = &[
 ];
 
 /// Returns true if every value of the type that can be encoded also reads back, and none is written as `null`.
-pub(super) fn is_lossless(type_name: &str) -> bool {
+pub(in crate::typed) fn is_lossless(type_name: &str) -> bool {
     let name = argument_of("core::num::nonzero::NonZero<", type_name).unwrap_or(type_name);
     LOSSLESS.iter().any(|names| names.contains(&name))
 }
@@ -39,10 +39,10 @@ fn argument_of<'a>(prefix: &str, type_name: &'a str) -> Option<&'a str> {
     type_name.strip_prefix(prefix)?.strip_suffix('>')
 }
 
-pub(super) fn without_pointers(type_name: &str) -> &str {
+pub(in crate::typed) fn without_pointers(type_name: &str) -> &str {
     POINTERS.iter().find_map(|pointer| argument_of(pointer, type_name)).map_or(type_name, without_pointers)
 }
 
-pub(super) fn is_derived_visitor(type_name: &str) -> bool {
+pub(in crate::typed) fn is_derived_visitor(type_name: &str) -> bool {
     ["::_::<impl serde", "::Deserialize", ">::deserialize::__Visitor"].iter().all(|part| type_name.contains(part))
 }

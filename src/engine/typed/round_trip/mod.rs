@@ -14,7 +14,7 @@
 mod erased;
 mod fingerprint;
 mod inspect;
-mod known_types;
+pub(super) mod known_types;
 mod matcher;
 mod scalar;
 mod schema;
@@ -22,6 +22,9 @@ mod stable_fields;
 #[cfg(all(test, feature = "serde-json", feature = "postcard"))]
 mod tests;
 mod trace;
+
+#[cfg(feature = "postcard")]
+pub(super) use erased::variant_id;
 
 use super::{Codec, CodecError};
 use fingerprint::{Fingerprint, Outline};

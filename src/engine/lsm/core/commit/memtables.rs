@@ -157,8 +157,13 @@ impl<E: Env> LeaderMemtables<E> {
 
     /// Fails if `batch` writes to a dropped keyspace, or merges into one that lacks the right merge operator.
     pub(super) fn check(&self, batch: &WriteBatch) -> Result<()> {
-        if !batch.keyspaces().iter().all(|keyspace| self.by_keyspace.contains_key(keyspace)) {
-            return Err(Error::invalid_argument("the batch writes to a keyspace that was dropped"));
+        for keyspace in batch.keyspaces() {
+            let Some(active) = self.by_keyspace.get(keyspace) else {
+                return Err(Error::invalid_argument("the batch writes to a keyspace that was dropped"));
+            };
+            if let Some(seq) = batch.encoded_at() {
+                active.tree.check_format_at(seq)?;
+            }
         }
         for tree in self.merged_trees(batch) {
             tree.check_merges()?;

@@ -8,7 +8,7 @@ pub mod format;
 pub(crate) mod frame;
 
 use self::format::{Operation, Operations, RECORD_HEADER_BYTES, put_operation};
-use crate::base::key::ValueKind;
+use crate::base::key::{SeqNum, ValueKind};
 use crate::base::limits::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::{Error, Result};
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
@@ -41,6 +41,8 @@ pub struct WriteBatch {
     merged: Vec<u32>,
     /// Offsets of the expiring values.
     expiry_offsets: Vec<usize>,
+    /// One more than [`encoded_at`](Self::encoded_at), or 0.
+    encoded_before: u64,
 }
 
 impl WriteBatch {
@@ -222,6 +224,17 @@ impl WriteBatch {
         &self.merged
     }
 
+    /// Returns the sequence number as of which the batch assumes the formats of typed maps, if it does.
+    #[inline]
+    pub(in crate::lsm) fn encoded_at(&self) -> Option<SeqNum> {
+        self.encoded_before.checked_sub(1).map(SeqNum)
+    }
+
+    #[inline]
+    pub(in crate::lsm) fn set_encoded_at(&mut self, seq: SeqNum) {
+        self.encoded_before = seq.0 + 1;
+    }
+
     /// Returns true if the batch contains expiring values.
     pub(in crate::lsm) fn expires(&self) -> bool {
         !self.expiry_offsets.is_empty()
@@ -259,6 +272,7 @@ impl WriteBatch {
         }
 
         timed.accepted()?;
+        timed.encoded_before = self.encoded_before;
         *self = timed;
         Ok(())
     }
@@ -288,12 +302,16 @@ impl WriteBatch {
         self.keyspaces.clear();
         self.merged.clear();
         self.expiry_offsets.clear();
+        self.encoded_before = 0;
     }
 
     /// Appends the operations in `other` to this batch.
     pub fn append(&mut self, other: &WriteBatch) {
         if let Some(engine) = &other.engine {
             self.join(engine, &other.keyspaces);
+        }
+        if let Some(seq) = other.encoded_at() {
+            self.set_encoded_at(self.encoded_at().map_or(seq, |own| own.min(seq)));
         }
         for operation in other.iter() {
             self.push(operation);

@@ -80,7 +80,7 @@ impl<E: Env> Engine<E> {
         entries: impl IntoIterator<Item = (K, V)>,
     ) -> Result<CommitInfo> {
         let core = self.core();
-        ingest(core, &core.tree, entries)
+        ingest(core, &core.tree, entries.into_iter().map(Ok))
     }
 }
 
@@ -93,6 +93,14 @@ impl<E: Env> Keyspace<E> {
         &self,
         entries: impl IntoIterator<Item = (K, V)>,
     ) -> Result<CommitInfo> {
+        ingest(self.core(), self.tree(), entries.into_iter().map(Ok))
+    }
+
+    /// Like [`ingest`](Self::ingest), but changes nothing if one of `entries` is an error.
+    pub(crate) fn try_ingest<K: AsRef<[u8]>>(
+        &self,
+        entries: &mut dyn Iterator<Item = Result<(K, Vec<u8>)>>,
+    ) -> Result<CommitInfo> {
         ingest(self.core(), self.tree(), entries)
     }
 }
@@ -101,7 +109,7 @@ impl<E: Env> Keyspace<E> {
 fn ingest<E: Env, K: AsRef<[u8]>, V: AsRef<[u8]>>(
     core: &Core<E>,
     tree: &Arc<Tree<E>>,
-    entries: impl IntoIterator<Item = (K, V)>,
+    entries: impl Iterator<Item = Result<(K, V)>>,
 ) -> Result<CommitInfo> {
     core.check_caller()?;
     core.check_running()?;
@@ -363,10 +371,11 @@ struct IngestWriter<'a, E: Env> {
 
 impl<E: Env> IngestWriter<'_, E> {
     /// Durably writes `entries` to tables and blob files.
-    fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(&mut self, entries: impl IntoIterator<Item = (K, V)>) -> Result<()> {
+    fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(&mut self, entries: impl Iterator<Item = Result<(K, V)>>) -> Result<()> {
         let options = self.tree.options();
         let builder_bytes_max = self.core.budget().map_or(u64::MAX, |budget| budget.builder_bytes());
-        for (at, (key, value)) in entries.into_iter().enumerate() {
+        for (at, entry) in entries.enumerate() {
+            let (key, value) = entry?;
             let key = key.as_ref();
             let value = value.as_ref();
             self.check(key, value)?;

@@ -18,6 +18,7 @@ pub mod backup;
 pub mod checkpoint;
 mod dir_builder;
 mod files;
+mod format_guard;
 pub mod ingest;
 mod live_files;
 pub(crate) mod pinned;

@@ -15,6 +15,7 @@
 //! merge operator or ingest in the WAL after the MANIFEST does. A scan that finds one of these missing is therefore
 //! retried, and only reports corruption if `CURRENT` and the MANIFEST did not change in the meantime.
 
+use super::format_guard::{AcceptsRecord, FormatGuard};
 use crate::base::hash::hash64;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedMap;
@@ -42,7 +43,7 @@ use crate::lsm::parts::file_names::{WAL_DIR, manifest_name};
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
-use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::tree::{CATALOG_KEYSPACE, Tree};
 use crate::lsm::versions::version::{ReplayedTree, SuperSource, SuperVersion};
 use crate::planted;
 use std::io;
@@ -80,6 +81,7 @@ pub struct ReadOnly<E: Env = StdEnv> {
     until: Option<SeqNum>,
     /// The scan that a snapshot reads instead of the latest one.
     pinned: Option<Arc<ScanState<E>>>,
+    guard: Option<Arc<FormatGuard>>,
 }
 
 struct Inner<E: Env> {
@@ -145,7 +147,7 @@ impl<E: Env> ScanState<E> {
 
 impl<E: Env> Clone for ReadOnly<E> {
     fn clone(&self) -> ReadOnly<E> {
-        ReadOnly { inner: Arc::clone(&self.inner), pinned: self.pinned.clone(), ..*self }
+        ReadOnly { inner: Arc::clone(&self.inner), pinned: self.pinned.clone(), guard: self.guard.clone(), ..*self }
     }
 }
 
@@ -212,7 +214,7 @@ impl<E: Env> Engine<E> {
             env,
         };
         inner.env.reached("lsm.read_only");
-        Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE, until: None, pinned: None })
+        Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE, until: None, pinned: None, guard: None })
     }
 }
 
@@ -278,6 +280,20 @@ impl<E: Env> ReadOnly<E> {
         self.keyspace
     }
 
+    pub(crate) fn keyspace_by_id(&self, keyspace: u32) -> ReadOnly<E> {
+        ReadOnly { keyspace, guard: None, ..self.clone() }
+    }
+
+    /// Makes reads fail whenever the catalog has a record at `key` that is not accepted.
+    pub(crate) fn guarded(self, key: &[u8], accepts: AcceptsRecord) -> ReadOnly<E> {
+        ReadOnly { guard: Some(Arc::new(FormatGuard::new(key, accepts))), ..self }
+    }
+
+    fn read_catalog(&self, seen: &Arc<ScanState<E>>, key: &[u8]) -> Result<Option<Value>> {
+        let Some(catalog) = seen.names.get(CATALOG_KEYSPACE) else { return Ok(None) };
+        ReadOnly { pinned: Some(Arc::clone(seen)), ..self.keyspace_by_id(*catalog) }.get(key)
+    }
+
     fn seen(&self) -> Arc<ScanState<E>> {
         self.pinned.clone().unwrap_or_else(|| Arc::clone(&self.inner.seen.read()))
     }
@@ -287,7 +303,12 @@ impl<E: Env> ReadOnly<E> {
         let seen = self.seen();
         let at = ReadPoint { seq: self.until.unwrap_or(seen.at.seq), ..seen.at };
         match seen.trees.get(&self.keyspace) {
-            Some(tree) => Ok((tree.current(), ReadView::at(at, tree.merger()))),
+            Some(tree) => {
+                if let Some(guard) = &self.guard {
+                    guard.check(&tree.name, at.seq, &|key| self.read_catalog(&seen, key))?;
+                }
+                Ok((tree.current(), ReadView::at(at, tree.merger())))
+            }
             None => Err(Error::invalid_argument(format_args!("keyspace {} was dropped", self.keyspace))),
         }
     }
@@ -298,7 +319,7 @@ impl<E: Env> ReadOnly<E> {
     /// [`NotFound`](ErrorKind::NotFound) if the keyspace did not exist at the last scan.
     pub fn keyspace(&self, name: &str) -> Result<ReadOnly<E>> {
         match self.seen().names.get(name) {
-            Some(id) => Ok(ReadOnly { keyspace: *id, ..self.clone() }),
+            Some(id) => Ok(self.keyspace_by_id(*id)),
             None => {
                 let dir = self.path().display();
                 Err(Error::not_found(format_args!("there is no keyspace {name:?} in {dir}")))

@@ -8,6 +8,7 @@
 //! | `write_set` | buffered writes indexed by key, and savepoints |
 //! | `write_view`, `own_hints` | buffered writes as iterators see them, and hints for skipping deleted keys |
 //! | `retry`, `try_transact`, `attempts` | automatic retry on conflict, and atomic single-key updates |
+//! | `rows` | the steps with which typed maps replace a row |
 //!
 //! Conflict detection and locking are in `core::isolation`.
 //!
@@ -30,6 +31,7 @@
 mod attempts;
 mod own_hints;
 mod retry;
+mod rows;
 mod try_transact;
 mod write_set;
 mod write_view;
@@ -515,19 +517,23 @@ impl<E: Env> Transaction<E> {
             return Err(Error::invalid_argument("the savepoint is no longer valid or belongs to another transaction"));
         };
         self.savepoints.truncate(at + 1);
-        if self.writes.len() > savepoint.operations {
-            self.writes.truncate(savepoint.operations);
-            // The rollback may bring deleted keys back. Existing iterators keep the old skip ranges.
-            for private_skips in self.private_skips.values_mut() {
-                *private_skips = Arc::new(SkipRanges::new());
-            }
-        }
-
+        self.undo_writes(savepoint.operations);
         if let Some(held_locks) = &mut self.held_locks {
             held_locks.truncate(savepoint.locks);
         }
         self.update_memory_usage();
         Ok(())
+    }
+
+    /// Undoes all but the first `operations` writes.
+    fn undo_writes(&mut self, operations: usize) {
+        if self.writes.len() > operations {
+            self.writes.truncate(operations);
+            // The rollback may bring deleted keys back. Existing iterators keep the old skip ranges.
+            for private_skips in self.private_skips.values_mut() {
+                *private_skips = Arc::new(SkipRanges::new());
+            }
+        }
     }
 
     /// Rolls back the whole transaction. Equivalent to dropping it.
@@ -596,7 +602,9 @@ impl<E: Env> Transaction<E> {
             return Ok(CommitInfo { seq, lsn: core.log.end() });
         }
 
-        let commit = PendingCommit { batch: Batch::Small(writes.into_batch(&core.identity)?), durability, check };
+        let mut batch = writes.into_batch(&core.identity)?;
+        batch.set_encoded_at(snapshot.seq());
+        let commit = PendingCommit { batch: Batch::Small(batch), durability, check };
         committer.locks = held_locks;
         planted!(core.env, "txn_lock_released_early" => committer.locks = None);
 
@@ -657,6 +665,7 @@ impl<E: Env> Transaction<E> {
         if !Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity) {
             return Err(Error::invalid_argument("the keyspace and the transaction belong to different engines"));
         }
+        keyspace.check_format_at(self.seq())?;
         Ok(keyspace.tree())
     }
 

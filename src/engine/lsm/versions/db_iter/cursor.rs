@@ -89,7 +89,7 @@ pub struct Cursor {
     loaded: OnceCell<Value>,
     /// Scratch buffer for merge operands.
     operands: Vec<Operand>,
-    /// When the value produced by the last forward merge expires.
+    /// When the current value expires. Only set in [`Direction::Merged`].
     merged_expiry: Option<u64>,
     /// The key where the current move started. Only set if there is a read observer.
     origin: Vec<u8>,
@@ -573,11 +573,18 @@ impl Cursor {
         if self.valid { self.merged_expiry } else { None }
     }
 
+    /// Returns when the current entry expires. The cursor must have moved forward to it.
+    pub(crate) fn expires_at(&self) -> Option<u64> {
+        assert!(self.direction != Direction::Backward, "a backward move does not keep the expiry time");
+        if self.direction == Direction::Merged { self.merged_expiry } else { None }
+    }
+
     /// Buffers the current entry, which has a TTL. Returns false instead if it has expired.
     #[cold]
     fn buffer_if_unexpired(&mut self) -> bool {
         let Some(value) = self.live_value() else { return false };
         self.direction = Direction::Merged;
+        self.merged_expiry = self.expiry();
         self.value = value;
         self.valid = true;
         self.is_ref = self.iter.tag().kind().is_ref();

@@ -18,7 +18,7 @@ use crate::lsm::data::batch::format::{DEFAULT_KEYSPACE, NOWHERE, Operation};
 use crate::lsm::data::table::salvage::Salvage;
 use crate::lsm::parts::declarations::check_keyspace_name;
 use crate::lsm::parts::options::Options;
-use crate::lsm::versions::tree::CATALOG_KEYSPACE;
+use crate::lsm::versions::tree::{CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, is_internal_keyspace};
 use std::collections::BTreeSet;
 
 /// Returns the name for a keyspace whose real name is unknown or taken.
@@ -59,7 +59,7 @@ impl NameRecovery {
         {
             self.records.push(MapRecord { source, is_logged: true, name, keyspace });
         } else if !key.ends_with(b"\0layout\0") {
-            // The records of `typed::layout` are also in the catalog.
+            // All secondary records of the catalog end like this.
             self.ordinary.insert(source);
         }
     }
@@ -138,7 +138,9 @@ impl NameRecovery {
 
     fn report_missing_entries(&self, scan: &RepairScan, report: &mut RepairReport) {
         // If the WAL still has a map's record, it also has every write to that map.
-        for MapRecord { name, keyspace, .. } in self.records.iter().filter(|record| !record.is_logged) {
+        for MapRecord { name, keyspace, .. } in
+            self.records.iter().filter(|record| !record.is_logged && !is_internal_keyspace(&record.name))
+        {
             let has_tables = scan.trees.get(keyspace).is_some_and(|tree| !tree.tables.is_empty());
             if !has_tables && !self.logged.contains(keyspace) && !self.is_replaced(scan, *keyspace, name) {
                 report.keyspace_problems.push(format!(
@@ -161,7 +163,8 @@ impl NameRecovery {
         for keyspace in keyspaces {
             let previous = &scan.trees[&keyspace].name;
             let is_lost = is_unnamed(scan, keyspace) && !self.records.iter().any(|record| record.keyspace == keyspace);
-            if !is_lost && !self.is_replaced(scan, keyspace, previous) {
+            // Indexes are about to be discarded, and are recognized by their names.
+            if previous.starts_with(INDEX_KEYSPACE_PREFIX) || !is_lost && !self.is_replaced(scan, keyspace, previous) {
                 continue;
             }
 

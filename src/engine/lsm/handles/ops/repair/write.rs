@@ -31,6 +31,7 @@ use crate::lsm::handles::ops::files::link_or_copy;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::file_names::{CURRENT, FileType, LOST_DIR, REPAIRING, WAL_DIR, manifest_name};
 use crate::lsm::parts::options::Options;
+use crate::lsm::versions::tree::INDEX_KEYSPACE_PREFIX;
 use crate::planted;
 use std::collections::BTreeSet;
 use std::io;
@@ -76,6 +77,11 @@ pub(super) fn write<E: Env>(
     let (clock, wall) = clock.map_or((None, None), Reading::fields);
     let mut trees = Vec::new();
     for (keyspace, tree) in &scan.trees {
+        // The rows or the index may have lost entries.
+        if tree.name.starts_with(INDEX_KEYSPACE_PREFIX) {
+            writer.report.notes.push(format!("{:?} is discarded: opening its map rebuilds the index", tree.name));
+            continue;
+        }
         let operations = operations.remove(keyspace).unwrap_or_default();
         let added = writer.salvage_tree(*keyspace, tree, &operations)?;
         trees.push(TreeEdit {

@@ -1,0 +1,141 @@
+//! [`AsyncIndexedMap`]: the async handle whose writes maintain indexes.
+
+use super::map_index_view::{AsyncIndexedView, SharedIndexes};
+use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncSnapshot, AsyncView};
+use crate::base::Result;
+use crate::env::{Env, StdEnv};
+use crate::lsm::Lifetime;
+use crate::typed::{
+    Codec, EncodeKey, EncodeValue, IndexReport, IndexedMap, Key, KeyWriter, MapView, Plain, encode_value,
+};
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A map with secondary [indexes](crate::Index), for async code. It is cheap to clone, and keeps the database open.
+///
+/// Open it with [`AsyncDb::indexed`]. Its reads come from [`AsyncIndexedView`], and each call fails like the one with
+/// the same name on [`IndexedMap`]. Each write is ordered and cancelled like a [transaction](AsyncDb::try_transact).
+pub struct AsyncIndexedMap<K, V, C = Plain, E: Env = StdEnv>(Arc<IndexedHandles<K, V, C, E>>);
+
+struct IndexedHandles<K, V, C, E: Env> {
+    /// Dropped first, so that it is never the last handle of a keyspace, which a task may not be able to drop.
+    blocking: IndexedMap<K, V, C, E>,
+    view: AsyncIndexedView<K, V, C, E>,
+    keyspace: AsyncKeyspace<E>,
+}
+
+impl<K, V, C, E: Env> AsyncIndexedMap<K, V, C, E> {
+    pub(super) fn new(db: &AsyncDb<E>, blocking: IndexedMap<K, V, C, E>) -> Self {
+        let keyspace = AsyncKeyspace::new(db, blocking.raw().rows.clone());
+        let rows = AsyncMapView(MapView::new(Arc::clone(&blocking.name), AsyncView::clone(&keyspace)));
+        let view = AsyncIndexedView { indexes: db.share(Arc::clone(&blocking.raw().set)), rows };
+        AsyncIndexedMap(Arc::new(IndexedHandles { blocking, view, keyspace }))
+    }
+
+    pub(super) fn keyspace(&self) -> &AsyncKeyspace<E> {
+        &self.0.keyspace
+    }
+
+    fn maintained(&self) -> Option<SharedIndexes<E>> {
+        Some(Arc::clone(&self.indexes))
+    }
+}
+
+impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
+    /// Sets `key` to `value`, and removes any time to live.
+    pub async fn put(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<()> {
+        let value = encode_value(self.name(), value)?;
+        self.row_writer(self.maintained()).put(KeyWriter::of(key), value, Lifetime::Forever).await
+    }
+
+    /// Sets `key` to `value` until `ttl` has passed. Its index entries expire at the same time.
+    pub async fn put_with_ttl(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+        ttl: Duration,
+    ) -> Result<()> {
+        let value = encode_value(self.name(), value)?;
+        self.row_writer(self.maintained()).put(KeyWriter::of(key), value, Lifetime::For(ttl)).await
+    }
+
+    /// Sets `key` to `value` unless it has a value. Returns true if it was set.
+    pub async fn put_if_absent(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<bool> {
+        let value = encode_value(self.name(), value)?;
+        self.row_writer(self.maintained()).put_if_absent(KeyWriter::of(key), value).await
+    }
+
+    /// Replaces the value of `key` and keeps its expiry; see [`AsyncMap::update`](super::AsyncMap::update).
+    pub async fn update(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        update: impl FnMut(Option<V>) -> Option<V> + Send + 'static,
+    ) -> Result<Option<V>>
+    where
+        V: Send + 'static,
+    {
+        self.row_writer(self.maintained()).update::<K, V, C>(KeyWriter::of(key), Box::new(update)).await
+    }
+
+    /// Removes `key`, if it exists.
+    pub async fn delete(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<()> {
+        self.row_writer(self.maintained()).delete(KeyWriter::of(key)).await
+    }
+
+    /// Estimates the number of rows without a scan. Cancelling it has no effect.
+    pub async fn approximate_len(&self) -> Result<u64> {
+        self.keyspace().approximate_len().await
+    }
+
+    /// Compares every index with the rows, without blocking writes. Cancelling it has no effect.
+    pub async fn check_indexes(&self) -> Result<IndexReport> {
+        let indexes = Arc::clone(&self.indexes);
+        self.keyspace().db.run(move |_| indexes.check()).await
+    }
+}
+
+impl<E: Env> AsyncSnapshot<E> {
+    /// Returns `map` and its indexes as they were when the snapshot was taken.
+    pub fn indexed<K, V, C>(&self, map: &AsyncIndexedMap<K, V, C, E>) -> AsyncIndexedView<K, V, C, E> {
+        let rows = self.keyspace(map.keyspace());
+        let rows = AsyncMapView(MapView::new(Arc::clone(&map.rows.0.name), rows));
+        AsyncIndexedView { indexes: Arc::clone(&map.indexes), rows }
+    }
+}
+
+impl<K, V, C, E: Env> Deref for AsyncIndexedMap<K, V, C, E> {
+    type Target = AsyncIndexedView<K, V, C, E>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0.view
+    }
+}
+
+/// Returns the blocking handle, for use on a thread that may block, such as in [`AsyncDb::run`].
+impl<K, V, C, E: Env> AsRef<IndexedMap<K, V, C, E>> for AsyncIndexedMap<K, V, C, E> {
+    fn as_ref(&self) -> &IndexedMap<K, V, C, E> {
+        &self.0.blocking
+    }
+}
+
+impl<K, V, C, E: Env> Clone for AsyncIndexedMap<K, V, C, E> {
+    fn clone(&self) -> Self {
+        AsyncIndexedMap(Arc::clone(&self.0))
+    }
+}
+
+impl<K, V, C, E: Env> fmt::Debug for AsyncIndexedMap<K, V, C, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.view.fmt(f)
+    }
+}

@@ -1,0 +1,131 @@
+//! What typed maps need from keyspaces beyond the public API: hidden index keyspaces, writes that keep an expiry time,
+//! and the fence around a change of format.
+
+use super::db::Engine;
+use super::keyspace::Keyspace;
+use crate::base::Result;
+use crate::base::key::{SeqNum, ValueKind};
+use crate::base::sort::SharedSort;
+use crate::env::{Env, MutexGuard};
+use crate::lsm::data::batch::WriteBatch;
+use crate::lsm::data::batch::format::Operation;
+use crate::lsm::data::ttl::format;
+use crate::lsm::versions::tree::{CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX};
+use std::borrow::Cow;
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long a value lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lifetime {
+    Forever,
+    /// Counted from the commit.
+    For(Duration),
+    /// A time on the [TTL clock](Engine::clock).
+    Until(u64),
+}
+
+impl Lifetime {
+    pub(super) fn encode(self, value: &[u8]) -> (ValueKind, Cow<'_, [u8]>) {
+        match self {
+            Lifetime::Forever => (ValueKind::Put, value.into()),
+            Lifetime::For(ttl) => (ValueKind::PutTtl, format::encode(ttl, value).into()),
+            Lifetime::Until(time) => (ValueKind::PutTtl, format::with_time(time, value).into()),
+        }
+    }
+}
+
+pub(crate) fn index_keyspace_name(map_id: u32, index: &str) -> String {
+    format!("{INDEX_KEYSPACE_PREFIX}{map_id}/{index}")
+}
+
+/// Keeps transactions, typed batches and typed snapshot reads out of a keyspace. Once it is dropped, those that begin
+/// later work again.
+pub(crate) struct FormatFence<'a, E: Env>(&'a Keyspace<E>);
+
+impl<E: Env> Drop for FormatFence<'_, E> {
+    fn drop(&mut self) {
+        self.0.tree().format_seq.store(self.0.core().visible().0, Ordering::Release);
+    }
+}
+
+impl<E: Env> Engine<E> {
+    /// Returns the catalog of typed maps, creating it if necessary.
+    pub(crate) fn catalog(&self) -> Result<Keyspace<E>> {
+        self.internal_keyspace(CATALOG_KEYSPACE)
+    }
+}
+
+impl<E: Env> Keyspace<E> {
+    pub(crate) fn lock_map_handles(&self) -> MutexGuard<'_, E, Option<Weak<str>>> {
+        self.tree().map_handles.lock()
+    }
+
+    /// Raises the fence, after the commits that are in progress.
+    pub(crate) fn fence(&self) -> FormatFence<'_, E> {
+        self.core().run_as_leader(|_| self.tree().format_seq.store(u64::MAX, Ordering::Release));
+        FormatFence(self)
+    }
+
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.tree().format_seq.load(Ordering::Acquire) == u64::MAX
+    }
+
+    pub(crate) fn check_format_at(&self, seq: SeqNum) -> Result<()> {
+        self.tree().check_format_at(seq)
+    }
+
+    pub(crate) fn has_compaction_filter(&self) -> bool {
+        self.tree().options().compaction_filter.is_some()
+    }
+
+    /// Returns the names of the indexes that have a keyspace.
+    pub(crate) fn index_names(&self) -> Vec<String> {
+        let prefix = index_keyspace_name(self.id(), "");
+        let state = self.core().state.lock();
+        let names = state.index.names.range(prefix.clone()..);
+        names.map_while(|(name, _)| Some(name.strip_prefix(&prefix)?.to_owned())).collect()
+    }
+
+    /// Scans the indexes for the entries of `rows`, whose values are unreadable. An entry's value is its row's key.
+    pub(super) fn index_entries(&self, mut rows: Vec<&[u8]>) -> Result<Vec<(Keyspace<E>, Vec<u8>)>> {
+        rows.order();
+        let mut found = Vec::new();
+        for name in self.index_names() {
+            let Some(index) = self.engine().find_keyspace(&index_keyspace_name(self.id(), &name)) else { continue };
+            let mut entries = index.iter().without_caching().into_cursor()?;
+            entries.seek_to_first()?;
+            while entries.valid() {
+                if entries.value().is_ok_and(|row| rows.binary_search(&row).is_ok()) {
+                    found.push((index.clone(), entries.key().to_vec()));
+                }
+                entries.next()?;
+            }
+        }
+        Ok(found)
+    }
+
+    #[inline(never)]
+    pub(crate) fn drop_indexes(&self) -> Result<()> {
+        for index in self.index_names() {
+            self.engine().drop_keyspace(&index_keyspace_name(self.id(), &index))?;
+        }
+        Ok(())
+    }
+}
+
+impl WriteBatch {
+    pub(crate) fn put_for<E: Env>(&mut self, keyspace: &Keyspace<E>, key: &[u8], value: &[u8], lifetime: Lifetime) {
+        let (kind, value) = lifetime.encode(value);
+        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind, key, value: &value });
+    }
+
+    /// Makes the commit fail if one of the batch's keyspaces changes its format from now on.
+    #[inline]
+    pub(crate) fn pin_formats<E: Env>(&mut self, keyspace: &Keyspace<E>) {
+        if self.encoded_at().is_none() {
+            self.set_encoded_at(keyspace.core().visible());
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Reads index entries together with their rows, as bytes, from each kind of handle.
+//!
+//! An entry without a row is skipped. One can remain after an untyped delete.
+
+use super::entries::{IndexSchema, IndexSet, raw_key};
+use super::map::Indexed;
+use crate::base::Result;
+use crate::env::Env;
+use crate::lsm::db_iter::Bounds;
+use crate::lsm::{DbIterator, Keyspace, ReadOnly, Scoped, Snapshot, Transaction, Value};
+use crate::typed::KeyWriter;
+use std::borrow::Cow;
+use std::ops::Deref;
+
+/// The key and value of a row.
+type FoundRow = Option<(Value, Value)>;
+type RowLookup = Box<dyn FnMut(&[u8]) -> Result<Option<Value>> + Send>;
+
+/// A scan of an index, with a view of the rows at the same point in time.
+pub(crate) struct IndexCursor {
+    pub(crate) entries: DbIterator,
+    /// `None` if only keys are needed.
+    pub(crate) rows: Option<RowLookup>,
+    pub(super) is_unique: bool,
+}
+
+impl IndexCursor {
+    fn first_row(mut self, index_key: &[u8]) -> Result<FoundRow> {
+        let found = self.step(true).transpose()?;
+        Ok(found.map(|(keys, value)| (Value::copy_from_slice(&keys.as_ref()[index_key.len()..]), value)))
+    }
+
+    /// Returns the next encoded (index key, row key), and the row's value.
+    pub(crate) fn step(&mut self, at_front: bool) -> Option<Result<(KeyWriter, Value)>> {
+        loop {
+            let found = self.entries.step(at_front, |entry| {
+                let row_key = entry.value()?;
+                let value = self.rows.as_mut().map_or(Ok(Some(Value::default())), |lookup| lookup(row_key))?;
+                let mut keys = raw_key(entry.key());
+                if self.is_unique {
+                    keys.write(row_key);
+                }
+                Ok(value.map(|value| (keys, value)))
+            })?;
+            if let Some(found) = found.transpose() {
+                return Some(found);
+            }
+        }
+    }
+}
+
+/// Returns the key that an entry has in its index keyspace.
+pub(crate) fn entry_position(is_unique: bool, mut index_key: KeyWriter, row_key: &KeyWriter) -> KeyWriter {
+    if !is_unique {
+        index_key.write(row_key.as_ref());
+    }
+    index_key
+}
+
+/// Reads the indexes by their position in the schema.
+pub(super) trait IndexSource {
+    fn schema(&self) -> &IndexSchema;
+
+    fn scan(&self, at: usize, bounds: Bounds) -> Result<IndexCursor>;
+
+    /// Returns the first row with the index key `key`.
+    fn find(&self, at: usize, key: &[u8]) -> Result<FoundRow> {
+        self.scan(at, Bounds::from_prefix(key))?.first_row(key)
+    }
+}
+
+impl<H> IndexSet<H> {
+    fn join(&self, at: usize, entries: DbIterator, rows: RowLookup) -> IndexCursor {
+        IndexCursor { entries, rows: Some(rows), is_unique: self.schema.specs[at].is_unique }
+    }
+}
+
+/// Reads at a snapshot, or at the latest commit if there is none.
+impl<E: Env> IndexSet<Keyspace<E>> {
+    #[inline(never)]
+    pub(crate) fn scan_at(&self, snapshot: Option<&Snapshot<E>>, at: usize, bounds: Bounds) -> Result<IndexCursor> {
+        let rows = self.or_latest(snapshot).of(&self.rows)?;
+        self.rows.check_format_at(rows.seq())?;
+        let entries = self.keyspaces[at].reader_at(Some(&rows))?.iter(bounds);
+        Ok(self.join(at, entries, Box::new(move |key| rows.get(key))))
+    }
+
+    #[inline(never)]
+    pub(crate) fn find_at(&self, snapshot: Option<&Snapshot<E>>, at: usize, key: &[u8]) -> Result<FoundRow> {
+        if !self.schema.specs[at].is_unique {
+            return self.scan_at(snapshot, at, Bounds::from_prefix(key))?.first_row(key);
+        }
+        let snapshot = self.or_latest(snapshot);
+        let rows = self.rows.reader_at(Some(&snapshot))?;
+        let Some(row_key) = self.keyspaces[at].reader_at(Some(&snapshot))?.get(key)? else { return Ok(None) };
+        Ok(rows.get(&row_key)?.map(|value| (row_key, value)))
+    }
+
+    /// Like `find_at`, but returns `None` instead of doing any I/O.
+    pub(crate) fn find_cached(&self, snapshot: Option<&Snapshot<E>>, at: usize, key: &[u8]) -> Option<FoundRow> {
+        let snapshot = self.schema.specs[at].is_unique.then(|| self.or_latest(snapshot))?;
+        let rows = self.rows.reader_at(Some(&snapshot)).ok()?;
+        let Some(row_key) = self.keyspaces[at].reader_at(Some(&snapshot)).ok()?.get_cached(key)? else {
+            return Some(None);
+        };
+        Some(rows.get_cached(&row_key)?.map(|value| (row_key, value)))
+    }
+
+    fn or_latest<'a>(&self, snapshot: Option<&'a Snapshot<E>>) -> Cow<'a, Snapshot<E>> {
+        snapshot.map_or_else(|| Cow::Owned(self.rows.engine().snapshot()), Cow::Borrowed)
+    }
+}
+
+/// Looks rows up through an iterator, which keeps its view without borrowing the handle that it came from.
+fn by_seeking(rows: DbIterator) -> Result<RowLookup> {
+    let mut cursor = rows.into_cursor()?;
+    Ok(Box::new(move |key| {
+        cursor.seek(key)?;
+        (cursor.valid() && cursor.key() == key).then(|| cursor.value_owned()).transpose()
+    }))
+}
+
+impl<E: Env> IndexSource for Indexed<Keyspace<E>> {
+    fn schema(&self) -> &IndexSchema {
+        &self.set.schema
+    }
+
+    fn scan(&self, at: usize, bounds: Bounds) -> Result<IndexCursor> {
+        self.set.scan_at(None, at, bounds)
+    }
+
+    fn find(&self, at: usize, key: &[u8]) -> Result<FoundRow> {
+        self.set.find_at(None, at, key)
+    }
+}
+
+impl<E: Env> IndexSource for Indexed<Scoped<'_, &Snapshot<E>, E>, Keyspace<E>> {
+    fn schema(&self) -> &IndexSchema {
+        &self.set.schema
+    }
+
+    fn scan(&self, at: usize, bounds: Bounds) -> Result<IndexCursor> {
+        self.set.scan_at(Some(self.rows.scope), at, bounds)
+    }
+
+    fn find(&self, at: usize, key: &[u8]) -> Result<FoundRow> {
+        self.set.find_at(Some(self.rows.scope), at, key)
+    }
+}
+
+trait TransactionRef<E: Env>: Deref<Target = Transaction<E>> {}
+
+impl<E: Env> TransactionRef<E> for &Transaction<E> {}
+
+impl<E: Env> TransactionRef<E> for &mut Transaction<E> {}
+
+impl<E: Env, T: TransactionRef<E>> IndexSource for Indexed<Scoped<'_, T, E>, Keyspace<E>> {
+    fn schema(&self) -> &IndexSchema {
+        &self.set.schema
+    }
+
+    fn scan(&self, at: usize, bounds: Bounds) -> Result<IndexCursor> {
+        let transaction = &*self.rows.scope;
+        let entries = transaction.range_in(&self.set.keyspaces[at], bounds.into_range());
+        Ok(self.set.join(at, entries, by_seeking(transaction.iter_in(&self.set.rows))?))
+    }
+
+    fn find(&self, at: usize, key: &[u8]) -> Result<FoundRow> {
+        if !self.set.schema.specs[at].is_unique {
+            return self.scan(at, Bounds::from_prefix(key))?.first_row(key);
+        }
+        let transaction = &*self.rows.scope;
+        self.set.rows.check_format_at(transaction.seq())?;
+        let Some(row_key) = transaction.get_in(&self.set.keyspaces[at], key)? else { return Ok(None) };
+        Ok(transaction.get_in(&self.set.rows, &row_key)?.map(|value| (row_key, value)))
+    }
+}
+
+impl<E: Env> IndexSource for Indexed<ReadOnly<E>> {
+    fn schema(&self) -> &IndexSchema {
+        &self.set.schema
+    }
+
+    fn scan(&self, at: usize, bounds: Bounds) -> Result<IndexCursor> {
+        let rows = self.rows.snapshot();
+        let entries = rows.keyspace_by_id(self.set.keyspaces[at].keyspace_id()).range(bounds.into_range());
+        Ok(self.set.join(at, entries, Box::new(move |key| rows.get(key))))
+    }
+}

@@ -1,0 +1,215 @@
+//! [`IndexedMap`]: the handle whose writes maintain indexes, on its own or in a snapshot or transaction.
+
+use super::{IndexReport, IndexSet};
+use crate::base::Result;
+use crate::env::{Env, StdEnv};
+use crate::lsm::{ByteRange, DbIterator, Keyspace, Lifetime, Readable, Scoped, Sealed, Snapshot, Transaction, Value};
+use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyWriter, MapView, Plain, RowWriter, encode_value};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A map with secondary [indexes](super::Index), from [`Engine::indexed`](crate::Engine::indexed). It is cheap to
+/// clone, and keeps the database open.
+///
+/// It has all the reads of [`MapView`], and `by` reads through an index.
+pub type IndexedMap<K, V, C = Plain, E = StdEnv> = MapView<K, V, C, Indexed<Keyspace<E>>>;
+
+/// The rows `S` of an indexed map, with handles `H` for its indexes. It allows no untyped writes, which would bypass
+/// the indexes.
+#[derive(Clone)]
+pub struct Indexed<S, H = S> {
+    pub(crate) rows: S,
+    pub(crate) set: Arc<IndexSet<H>>,
+}
+
+type ScopedMap<'a, K, V, C, S, E> = MapView<K, V, C, Indexed<Scoped<'a, S, E>, Keyspace<E>>>;
+
+impl<S: Sealed, H> Sealed for Indexed<S, H> {
+    fn get_batch(&self, keys: &[&[u8]]) -> Result<Vec<Option<Value>>> {
+        self.rows.get_batch(keys)
+    }
+}
+
+impl<S: Readable, H> Readable for Indexed<S, H> {
+    fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.rows.get(key)
+    }
+
+    fn contains_key(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        self.rows.contains_key(key)
+    }
+
+    fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
+        self.rows.ttl(key)
+    }
+
+    fn range(&self, range: impl ByteRange) -> DbIterator {
+        self.rows.range(range)
+    }
+}
+
+impl<S: fmt::Debug, H> fmt::Debug for Indexed<S, H> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Indexed").field(&self.rows).finish()
+    }
+}
+
+impl<K, V, C, E: Env> IndexedMap<K, V, C, E> {
+    fn within<S>(&self, scope: S) -> ScopedMap<'_, K, V, C, S, E> {
+        let rows = Scoped { scope, keyspace: &self.raw.rows };
+        MapView::new(Arc::clone(&self.name), Indexed { rows, set: Arc::clone(&self.raw.set) })
+    }
+}
+
+impl<K, V, C, E: Env> AsRef<Self> for IndexedMap<K, V, C, E> {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
+impl<E: Env> Snapshot<E> {
+    /// Returns `map` and its indexes as they were when the snapshot was taken.
+    pub fn indexed<'a, K: 'a, V: 'a, C: 'a>(
+        &'a self,
+        map: &'a impl AsRef<IndexedMap<K, V, C, E>>,
+    ) -> ScopedMap<'a, K, V, C, &'a Self, E> {
+        map.as_ref().within(self)
+    }
+}
+
+impl<E: Env> Transaction<E> {
+    /// Returns a view that reads and writes an [`IndexedMap`] or [`AsyncIndexedMap`](crate::AsyncIndexedMap) as part of
+    /// this transaction.
+    pub fn indexed<'a, K: 'a, V: 'a, C: 'a>(
+        &'a mut self,
+        map: &'a impl AsRef<IndexedMap<K, V, C, E>>,
+    ) -> ScopedMap<'a, K, V, C, &'a mut Self, E> {
+        map.as_ref().within(self)
+    }
+
+    /// Like [`indexed`](Self::indexed), but only for reading, so that several views can exist at once.
+    pub fn view_indexed<'a, K: 'a, V: 'a, C: 'a>(
+        &'a self,
+        map: &'a impl AsRef<IndexedMap<K, V, C, E>>,
+    ) -> ScopedMap<'a, K, V, C, &'a Self, E> {
+        map.as_ref().within(self)
+    }
+}
+
+/// # Direct writes to an indexed map
+/// Each write is a [transaction](crate::Engine::try_transact). It fails with [`Duplicate`](crate::ErrorKind::Duplicate)
+/// if another row has one of its unique keys.
+impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
+    /// Sets `key` to `value`, and removes any time to live.
+    pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
+        self.writer().put(&KeyWriter::of(key), &encode_value(&self.name, value)?, Lifetime::Forever)
+    }
+
+    /// Sets `key` to `value` until `ttl` has passed. Its index entries expire at the same time.
+    pub fn put_with_ttl(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+        ttl: Duration,
+    ) -> Result<()> {
+        self.writer().put(&KeyWriter::of(key), &encode_value(&self.name, value)?, Lifetime::For(ttl))
+    }
+
+    /// Sets `key` to `value` unless it has a value. Returns true if it was set.
+    pub fn put_if_absent(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<bool> {
+        self.writer().put_if_absent(&KeyWriter::of(key), &encode_value(&self.name, value)?)
+    }
+
+    /// Replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value. `None`
+    /// stands for a missing row. `update` runs again after a conflict.
+    pub fn update(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        mut update: impl FnMut(Option<V>) -> Option<V>,
+    ) -> Result<Option<V>> {
+        self.writer().update::<K, V, C>(&KeyWriter::of(key), &mut update)
+    }
+
+    /// Removes `key`, if it exists.
+    pub fn delete(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<()> {
+        self.writer().delete(&KeyWriter::of(key))
+    }
+
+    /// Estimates the number of rows without a scan; see [`Keyspace::approximate_len`].
+    pub fn approximate_len(&self) -> Result<u64> {
+        self.raw.rows.approximate_len()
+    }
+
+    /// Compares every index with the rows, at one point in time and without blocking writes. They can differ after a
+    /// write to the untyped keyspace, or if an index function changed without a new [version](super::Index::version).
+    pub fn check_indexes(&self) -> Result<IndexReport> {
+        self.raw.set.check()
+    }
+
+    fn writer(&self) -> RowWriter<'_, E> {
+        RowWriter { transaction: None, rows: &self.raw.rows, indexes: Some(&self.raw.set) }
+    }
+}
+
+/// # An indexed map in a transaction
+/// Uniqueness is checked at each write. One that fails leaves the transaction's other writes as they were.
+impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>, E> {
+    /// Returns the value of `key`, which a pessimistic transaction locks; see [`Transaction::get_for_update`].
+    pub fn get_for_update(&mut self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<Option<V>> {
+        let key = KeyWriter::of(key);
+        let value = self.raw.rows.scope.get_for_update_in(self.raw.rows.keyspace, &key)?;
+        self.decode(&key, value)
+    }
+
+    /// Sets `key` to `value`, and removes any time to live.
+    pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
+        let value = encode_value(&self.name, value)?;
+        self.writer().put(&KeyWriter::of(key), &value, Lifetime::Forever)
+    }
+
+    /// Sets `key` to `value` until `ttl` after the commit.
+    pub fn put_with_ttl(
+        &mut self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+        ttl: Duration,
+    ) -> Result<()> {
+        let value = encode_value(&self.name, value)?;
+        self.writer().put(&KeyWriter::of(key), &value, Lifetime::For(ttl))
+    }
+
+    /// Sets `key` to `value` unless it has a value. Returns true if it was set.
+    pub fn put_if_absent(
+        &mut self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<bool> {
+        let value = encode_value(&self.name, value)?;
+        self.writer().put_if_absent(&KeyWriter::of(key), &value)
+    }
+
+    /// Replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value. `None`
+    /// stands for a missing row.
+    pub fn update(
+        &mut self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        mut update: impl FnMut(Option<V>) -> Option<V>,
+    ) -> Result<Option<V>> {
+        self.writer().update::<K, V, C>(&KeyWriter::of(key), &mut update)
+    }
+
+    /// Removes `key`, if it exists.
+    pub fn delete(&mut self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<()> {
+        self.writer().delete(&KeyWriter::of(key))
+    }
+
+    fn writer(&mut self) -> RowWriter<'_, E> {
+        let Indexed { rows, set } = &mut self.raw;
+        RowWriter { transaction: Some(rows.scope), rows: rows.keyspace, indexes: Some(set) }
+    }
+}

@@ -1,0 +1,134 @@
+//! Secondary indexes: [`Index`] declares one, and an [`IndexedMap`] maintains it.
+//!
+//! Each index is a hidden keyspace, `__aidb_index/<the map's keyspace ID>/<name>`, in the key encoding:
+//!
+//! | Index | Key | Value |
+//! |---|---|---|
+//! | unique | index key | row key |
+//! | other | (index key, row key) | row key |
+//!
+//! A unique lookup or check is therefore a point read, which a Bloom filter can answer. Entries expire with their row.
+//! Index keys are always computed from the stored bytes, so a field that the codec skips cannot affect them.
+//!
+//! **Invariant:** at every commit, a finished index has exactly the entries of the live rows, and a unique one has no
+//! key for two rows. **Tripped by** `index_keeps_old_entry`, `index_keeps_old_expiry` and `index_allows_duplicate`.
+
+mod build;
+mod check;
+mod cursor;
+mod entries;
+mod iter;
+mod map;
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use check::IndexReport;
+pub use iter::IndexIter;
+pub use map::{Indexed, IndexedMap};
+pub use view::IndexView;
+
+pub(crate) use cursor::{IndexCursor, entry_position};
+pub(crate) use entries::{IndexSchema, IndexSet};
+pub(crate) use iter::decode_indexed;
+
+use super::codec::show_key;
+use super::{Key, KeyWriter};
+use entries::IndexSpec;
+use std::fmt;
+
+/// A secondary index, which finds values of type `V` by keys of type `I`. Usually a constant.
+///
+/// Its name has 1 to 64 ASCII letters, digits, `_`, `-` or `.`. Its function must depend on nothing but the value.
+///
+/// ```
+/// # use aidb_engine as aidb;
+/// use aidb::{DB, Index, MapDef};
+///
+/// const NAMES: MapDef<u64, String> = MapDef::new("names");
+/// const BY_NAME: Index<String, String> = Index::unique("name", |name| Some(name.to_lowercase()));
+///
+/// let db = DB::builder_in_memory().open()?;
+/// let names = db.indexed(NAMES).with(BY_NAME).open()?;
+/// names.put(&7, "Ada")?;
+/// assert_eq!(names.by(BY_NAME).get("ada")?, Some((7, "Ada".into())));
+/// assert!(names.put(&8, "ADA").is_err());
+/// # Ok::<(), aidb::Error>(())
+/// ```
+pub struct Index<V, I> {
+    name: &'static str,
+    is_unique: bool,
+    version: u32,
+    one_key: fn(&V) -> Option<I>,
+    many_keys: fn(&V) -> Vec<I>,
+}
+
+/// An index without its key type.
+pub(super) type TypedIndex<V> = (IndexSpec, Box<dyn Fn(&V, &mut dyn FnMut(KeyWriter)) + Send + Sync>);
+
+impl<V, I: Key> Index<V, I> {
+    /// Defines an index in which rows may share a key. It leaves out the rows for which `key` returns `None`.
+    pub const fn new(name: &'static str, key: fn(&V) -> Option<I>) -> Self {
+        Index { name, is_unique: false, version: 1, one_key: key, many_keys: |_| Vec::new() }
+    }
+
+    /// Like [`new`](Self::new), but a write fails with [`Duplicate`](crate::ErrorKind::Duplicate) if another row has
+    /// the key.
+    pub const fn unique(name: &'static str, key: fn(&V) -> Option<I>) -> Self {
+        Index { is_unique: true, ..Index::new(name, key) }
+    }
+
+    /// Defines an index with any number of keys per row, such as tags. A scan returns a row once per distinct key.
+    pub const fn multi(name: &'static str, keys: fn(&V) -> Vec<I>) -> Self {
+        Index { many_keys: keys, ..Index::new(name, |_| None) }
+    }
+
+    /// Like [`multi`](Self::multi), but no two rows may share a key.
+    pub const fn unique_multi(name: &'static str, keys: fn(&V) -> Vec<I>) -> Self {
+        Index { is_unique: true, ..Index::multi(name, keys) }
+    }
+
+    /// Sets the version, which is 1 by default. Change it whenever you change the function, to have the index rebuilt.
+    /// Without that, a change is noticed only if it gives one of the first 64 rows a new key.
+    #[must_use]
+    pub const fn version(self, version: u32) -> Self {
+        Index { version, ..self }
+    }
+
+    /// Returns the name, as [`Error::index`](crate::Error::index) reports it.
+    pub const fn name(&self) -> &'static str {
+        self.name
+    }
+
+    pub(crate) fn spec(&self) -> IndexSpec {
+        let Index { name, is_unique, version, .. } = *self;
+        let key_type = std::any::TypeId::of::<I>();
+        IndexSpec { name, is_unique, version, key_type, key_format: I::format_id, show_key: show_key::<I> }
+    }
+
+    pub(super) fn erase_key(self) -> TypedIndex<V>
+    where
+        V: 'static,
+    {
+        let keys = move |value: &V, emit: &mut dyn FnMut(KeyWriter)| {
+            for key in (self.one_key)(value).iter().chain(&(self.many_keys)(value)) {
+                emit(KeyWriter::of::<I>(key));
+            }
+        };
+        (self.spec(), Box::new(keys))
+    }
+}
+
+impl<V, I> Copy for Index<V, I> {}
+
+impl<V, I> Clone for Index<V, I> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<V, I> fmt::Debug for Index<V, I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Index").field(&self.name).finish()
+    }
+}

@@ -1,0 +1,130 @@
+//! Declaring, changing and checking indexes. The simulator compares their contents with a model.
+
+use crate::typed::migrate_tests::assert_fails;
+use crate::{DB, ErrorKind, Index, IndexedMap, MapDef, Result, TransactionOptions};
+use std::time::Duration;
+
+const NAMES: MapDef<u32, String> = MapDef::new("names");
+const BY_NAME: Index<String, String> = Index::unique("name", |name| Some(name.to_lowercase()));
+const BY_LETTER: Index<String, u8> = Index::multi("letter", |name| name.bytes().take(8).collect());
+
+fn indexed(db: &DB) -> Result<IndexedMap<u32, String>> {
+    db.indexed(NAMES).with(BY_LETTER).with(BY_NAME).open()
+}
+
+fn open() -> (DB, IndexedMap<u32, String>) {
+    let db = DB::builder_in_memory().open().unwrap();
+    let names = indexed(&db).unwrap();
+    names.put(&1, "Ada").unwrap();
+    names.put(&2, "Bob").unwrap();
+    (db, names)
+}
+
+#[test]
+fn duplicates_in_a_new_index_leave_the_map_as_it_was() {
+    for rows in [1, 40, 1500] {
+        let db = DB::builder_in_memory().open().unwrap();
+        db.map(NAMES).unwrap().ingest((0..=rows).map(|key| (key, format!("{:300}", key % rows)))).unwrap();
+        let error = assert_fails(indexed(&db), &format!("rows 0 and {rows}"));
+        assert_eq!((error.kind(), error.index()), (&ErrorKind::Duplicate, Some("name")));
+
+        db.map(NAMES).unwrap().delete(&rows).unwrap();
+        let report = indexed(&db).unwrap().check_indexes().unwrap();
+        assert!(report.is_ok() && report.entries == 2 * u64::from(rows), "{report:?}");
+    }
+}
+
+#[test]
+fn no_handle_bypasses_an_index() {
+    let (db, names) = open();
+    assert_fails(db.map(NAMES), "has the index \"letter\"");
+    assert_fails(db.indexed(NAMES).with(BY_LETTER).open(), "has the index \"name\"");
+    assert_fails(db.indexed(NAMES).with(BY_LETTER).without("name").open(), "in use");
+    assert_fails(db.indexed(NAMES).with(BY_NAME).with(BY_NAME).open(), "declared twice");
+    assert_fails(db.indexed(NAMES).with(Index::new("a,b", |_| Some(()))).open(), "needs a name");
+    assert_fails(names.by(BY_NAME.version(2)).iter().next().unwrap(), "was not declared");
+    indexed(&db).unwrap();
+    assert_eq!(db.keyspaces(), ["names"]);
+    drop(names);
+
+    db.indexed(NAMES).without("name").without("letter").open().unwrap();
+    db.map(NAMES).unwrap().put(&1, "Cy").unwrap();
+    let before = db.snapshot();
+    let names = indexed(&db).unwrap();
+    assert_fails(before.indexed(&names).by(BY_NAME).get("cy"), "began before");
+    assert_eq!(["ada", "cy"].map(|name| names.by(BY_NAME).get(name).unwrap().is_some()), [false, true]);
+
+    assert!(db.find_keyspace("__aidb_index/1/name").is_some() && db.drop_keyspace("names").unwrap());
+    assert!(db.find_keyspace("__aidb_index/1/name").is_none() && db.map(NAMES).is_ok());
+}
+
+#[test]
+fn a_changed_function_rebuilds_its_index() {
+    let (db, _) = open();
+    let upper = Index::unique("name", |name: &String| Some(name.to_uppercase()));
+    let names = db.indexed(NAMES).with(BY_LETTER).with(upper).open().unwrap();
+    assert!(names.by(upper).get("ADA").unwrap().is_some() && names.check_indexes().unwrap().is_ok());
+}
+
+#[test]
+fn a_failed_write_leaves_nothing_in_its_transaction() {
+    let (db, names) = open();
+    let (_, mut changes) = names.watch(..).unwrap();
+    let mut tx = db.transaction(TransactionOptions::default());
+    tx.indexed(&names).put(&3, "Cy").unwrap();
+    assert_eq!(assert_fails(tx.indexed(&names).put(&1, "CY"), "duplicate key \"cy\"").key(), Some(3u32));
+    assert_fails(tx.indexed(&names).put(&1, &"x".repeat(70_000)), "index a prefix");
+    tx.commit().unwrap();
+
+    let report = names.check_indexes().unwrap();
+    assert!(report.is_ok() && report.rows == 3, "{report:?}");
+    assert_eq!(std::iter::from_fn(|| changes.next_within(Duration::ZERO)).count(), 1);
+}
+
+#[test]
+fn the_check_finds_untyped_writes_and_a_rebuild_fixes_them() {
+    let (db, names) = open();
+    let raw = db.find_keyspace("names").unwrap();
+    raw.put([0, 0, 0, 1], [0xff]).unwrap();
+    assert!(names.check_indexes().unwrap().problems[0].contains("cannot decode"));
+    names.put(&1, "Al").unwrap();
+    assert!(names.check_indexes().unwrap().is_ok(), "a row that does not decode can be overwritten");
+
+    raw.delete([0, 0, 0, 1]).unwrap();
+    raw.put_with_ttl([0, 0, 0, 2], "Bob", Duration::MAX).unwrap();
+    raw.put([0, 0, 0, 3], "Cy").unwrap();
+    let problems = names.check_indexes().unwrap().problems;
+    for problem in ["a stale entry for row 1", "the wrong expiry for row 2", "no entry for row 3"] {
+        assert!(problems.contains(&format!("index \"name\" has {problem}")), "{problems:?}");
+    }
+    drop(names);
+    let rebuilt = db.indexed(NAMES).without("name").without("letter").with(BY_NAME).open().unwrap();
+    assert!(rebuilt.check_indexes().unwrap().is_ok());
+}
+
+#[cfg(not(loom))]
+#[tokio::test]
+async fn async_reads_agree_with_blocking_ones_whether_cached_or_not() {
+    let test = async {
+        let db = DB::builder_in_memory().open_async().await?;
+        db.map(NAMES).await?.ingest((10..20).map(|key| (key, key.to_string()))).await?;
+        let names = db.migrate(NAMES.version(2)).from(1, |old: String| old + "!").with(BY_NAME).open().await?;
+        let before = db.snapshot().await?.indexed(&names);
+        for step in 0..60 {
+            let key = step * 7 % 30;
+            names.update(&key, move |old| old.xor(Some(format!("{key}!")))).await?;
+            if step % 8 == 0 {
+                db.run(DB::flush).await?;
+            }
+            let blocking = names.as_ref();
+            assert_eq!([names.first().await?, names.last().await?], [blocking.first()?, blocking.last()?]);
+            assert_eq!(names.by(BY_NAME).get("12!").await?.map(|row| row.1), blocking.get(&12)?);
+            assert_eq!(before.first().await?, before.by(BY_NAME).get("10!").await?);
+        }
+        assert_eq!(names.multi_get([10, 99]).await?, [Some("10!".into()), None]);
+        assert_eq!(names.by(BY_NAME).prefix("1").rev().keys().next_page(1).await?, [("19!".into(), 19)]);
+        db.close().await
+    };
+    // Spawning also proves that the futures are `Send`.
+    tokio::spawn(test).await.unwrap().unwrap();
+}

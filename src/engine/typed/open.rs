@@ -1,0 +1,219 @@
+//! Opens a map: registers or migrates it, checks its types, and brings its indexes up to date.
+//!
+//! Runs on the caller's thread, under a lock per keyspace. All handles and iterators of a map share one `Arc` of its
+//! name, whose count tells whether any are alive.
+//!
+//! **Invariant:** nothing that was created under one version or set of indexes reads or writes the map under another.
+//! **Checked by** `nothing_from_before_a_migration_reaches_the_map`.
+
+use super::catalog::{MapTypes, NewRecords, StoredMap, ValueType};
+use super::index::IndexSchema;
+use super::migrate::MigrationSteps;
+use super::record::{self, EncodedShapes, MapPhase, MapRecord};
+use super::{KeyWriter, MapView};
+use crate::base::release::Release;
+use crate::base::{Error, Result};
+use crate::env::{Env, MutexGuard};
+use crate::lsm::{Engine, FormatFence, Keyspace, KeyspaceOptions, WriteBatch, is_internal_keyspace};
+use std::sync::{Arc, Weak};
+
+/// Everything that a program declares about a map.
+pub(crate) struct MapRequest<'a> {
+    pub(super) types: MapTypes,
+    pub(super) steps: MigrationSteps<'a>,
+    pub(super) indexes: Option<IndexSchema>,
+    pub(super) removed_indexes: Vec<String>,
+}
+
+/// An open map, without its types.
+pub(crate) struct OpenedMap<E: Env> {
+    pub(super) name: Arc<str>,
+    pub(super) rows: Keyspace<E>,
+    pub(super) indexes: Vec<Keyspace<E>>,
+}
+
+impl<E: Env> OpenedMap<E> {
+    pub(crate) fn typed<K, V, C>(self) -> super::Map<K, V, C, E> {
+        MapView::new(self.name, self.rows)
+    }
+}
+
+impl MapRequest<'_> {
+    pub(crate) fn new(types: MapTypes) -> Self {
+        MapRequest { types, steps: MigrationSteps::default(), indexes: None, removed_indexes: Vec::new() }
+    }
+
+    /// Opens the map unless it is missing or has moved.
+    #[inline(never)]
+    pub(crate) fn find<E: Env>(&self, db: &Engine<E>) -> Result<Option<OpenedMap<E>>> {
+        check_definition(&self.types)?;
+        let Some(rows) = db.find_keyspace(&self.types.name) else { return Ok(None) };
+        match MapRecord::read(&db.catalog()?, rows.name(), rows.id())? {
+            Some(MapRecord { phase: MapPhase::MovedTo(_), .. }) => Ok(None),
+            _ => self.open(db).map(Some),
+        }
+    }
+
+    #[inline(never)]
+    pub(crate) fn open<E: Env>(&self, db: &Engine<E>) -> Result<OpenedMap<E>> {
+        let types = &self.types;
+        self.validate(db)?;
+        let rows = db.keyspace(&types.name, KeyspaceOptions::default())?;
+        // A plain open may hold up the async write queue, so it must not wait for a long job.
+        if self.steps.is_empty() && self.indexes.is_none() && rows.is_fenced() {
+            return Err(Error::invalid_argument(format_args!(
+                "map {:?} is being migrated, copied or indexed; open it when that has finished",
+                types.name
+            )));
+        }
+
+        let mut map = LockedMap::new(db, &rows, types)?;
+        if !map.is_recorded && !self.steps.is_empty() && !map.is_empty()? {
+            return Err(Error::invalid_argument(format_args!(
+                "keyspace {:?} has data of an unknown version; open it once with `map` and that version's definition",
+                types.name
+            )));
+        }
+        if !self.steps.is_empty() {
+            map.check_declared_indexes(self)?;
+            map.migrate(self)?;
+        }
+        map.record.check_ready(&types.name)?;
+        let new_records = map.check_types()?;
+        map.check_declared_indexes(self)?;
+        map.register(new_records)?;
+
+        let indexes = map.open_indexes(self)?;
+        let name = map.handles.as_ref().and_then(Weak::upgrade).unwrap_or_else(|| types.name.as_str().into());
+        *map.handles = Some(Arc::downgrade(&name));
+        Ok(OpenedMap { name, rows: rows.clone(), indexes })
+    }
+
+    /// Finds the mistakes that do not depend on the stored data, so that they also show on an empty database.
+    fn validate<E: Env>(&self, db: &Engine<E>) -> Result<()> {
+        check_definition(&self.types)?;
+        self.steps.validate(&self.types)?;
+        if self.types.version() > 1 {
+            check_compatibility(db, &self.types.name, "a version above 1")?;
+        }
+        if let Some(schema) = self.indexes.as_ref().filter(|schema| !schema.specs.is_empty()) {
+            schema.validate()?;
+            check_compatibility(db, &self.types.name, "an index")?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn check_definition(types: &MapTypes) -> Result<()> {
+    let name = &types.name;
+    if is_internal_keyspace(name) {
+        return Err(Error::invalid_argument(format_args!("the map name {name:?} is reserved; choose another")));
+    }
+    if types.version() == 0 {
+        return Err(Error::invalid_argument(format_args!("map {name:?} has version 0, but versions start at 1")));
+    }
+    Ok(())
+}
+
+/// Fails if the database must stay readable by a release that would refuse a map with `feature`.
+pub(super) fn check_compatibility<E: Env>(db: &Engine<E>, name: &str, feature: &str) -> Result<()> {
+    match db.compatible_with() {
+        Some(release) if release <= Release::V0_3_0 => Err(Error::invalid_argument(format_args!(
+            "map {name:?} cannot use {feature}, because release {release} could no longer open it; remove \
+             `compatible_with` once you do not need to downgrade"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// A map that no other thread can open.
+pub(super) struct LockedMap<'a, E: Env> {
+    pub(super) db: &'a Engine<E>,
+    pub(super) rows: &'a Keyspace<E>,
+    pub(super) catalog: Keyspace<E>,
+    pub(super) types: &'a MapTypes,
+    pub(super) record: MapRecord,
+    is_recorded: bool,
+    /// Lifted before the lock is released.
+    fence: Option<FormatFence<'a, E>>,
+    handles: MutexGuard<'a, E, Option<Weak<str>>>,
+}
+
+impl<'a, E: Env> LockedMap<'a, E> {
+    pub(super) fn new(db: &'a Engine<E>, rows: &'a Keyspace<E>, types: &'a MapTypes) -> Result<Self> {
+        let catalog = db.catalog()?;
+        let handles = rows.lock_map_handles();
+        let stored = types.read_record(&catalog, rows.id())?;
+        let is_recorded = stored.is_some();
+        let record = stored.unwrap_or_else(|| types.new_record());
+        Ok(LockedMap { db, rows, catalog, types, record, is_recorded, fence: None, handles })
+    }
+
+    pub(super) fn stored(&self) -> StoredMap<'_, Keyspace<E>> {
+        StoredMap { name: self.rows.name(), id: self.rows.id(), rows: self.rows, catalog: &self.catalog }
+    }
+
+    pub(super) fn is_empty(&self) -> Result<bool> {
+        Ok(self.rows.iter().keys().next().transpose()?.is_none())
+    }
+
+    pub(super) fn check_types(&self) -> Result<NewRecords> {
+        if !self.is_recorded {
+            self.types.check_existing_data(self.rows)?;
+        }
+        self.types.check(&self.stored(), &self.record)
+    }
+
+    fn register(&self, new_records: NewRecords) -> Result<()> {
+        let mut batch = if self.is_recorded { WriteBatch::new() } else { self.record_batch() };
+        for (key, value) in new_records {
+            batch.put_in(&self.catalog, key, value);
+        }
+        if batch.is_empty() {
+            return Ok(());
+        }
+        // An existing map must open even on a full disk. The next open adds the missing records.
+        let committed = self.commit(batch);
+        if self.is_recorded { Ok(()) } else { committed }
+    }
+
+    /// Fails if the map has live handles, and otherwise shuts out older snapshots, transactions and batches.
+    pub(super) fn make_exclusive(&mut self, action: &str) -> Result<()> {
+        if self.handles.as_ref().is_some_and(|name| name.strong_count() > 0) {
+            return Err(Error::invalid_argument(format_args!(
+                "cannot {action} map {:?} while it is in use; drop its handles, iterators and watches first",
+                self.types.name
+            )));
+        }
+        self.fence.get_or_insert_with(|| self.rows.fence());
+        Ok(())
+    }
+
+    /// Returns a batch that stores `self.record`.
+    pub(super) fn record_batch(&self) -> WriteBatch {
+        let mut batch = WriteBatch::new();
+        batch.put_in(&self.catalog, record::main_key(self.rows.name()), self.record.encode(self.rows.id()));
+        batch
+    }
+
+    /// Makes that of `values` the only shape of `version`.
+    pub(super) fn replace_shapes(&self, batch: &mut WriteBatch, values: &ValueType, version: u32) {
+        let shapes = EncodedShapes(values.shape.iter().map(|shape| shape.encoded.clone()).collect());
+        let key = record::shapes_key(self.rows.name(), version);
+        batch.put_in(&self.catalog, key, KeyWriter::of(&(self.rows.id(), shapes)));
+    }
+
+    pub(super) fn replace_layout(&self, batch: &mut WriteBatch, values: &ValueType) {
+        if let Some(layout) = &values.layout {
+            let key = record::layout_key(self.rows.name());
+            batch.put_in(&self.catalog, key, KeyWriter::of(&(self.rows.id(), layout.is_terminated)));
+        }
+    }
+
+    /// Commits a batch that changes the catalog.
+    pub(super) fn commit(&self, batch: WriteBatch) -> Result<()> {
+        self.db.write(batch)?;
+        self.catalog.start_flush();
+        Ok(())
+    }
+}

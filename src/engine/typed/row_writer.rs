@@ -1,0 +1,96 @@
+//! [`RowWriter`]: the writes that first read the old row, because of a condition, its expiry or an index.
+
+use super::index::IndexSet;
+use super::{Codec, Key, KeyWriter, decode_value, encode_value};
+use crate::base::Result;
+use crate::env::Env;
+use crate::lsm::{Keyspace, Lifetime, Transaction};
+use crate::planted;
+use std::borrow::Cow;
+
+/// Writes one row, with its index entries.
+pub(crate) struct RowWriter<'a, E: Env> {
+    /// If `None`, the write runs in a transaction of its own.
+    pub(crate) transaction: Option<&'a mut Transaction<E>>,
+    pub(crate) rows: &'a Keyspace<E>,
+    pub(crate) indexes: Option<&'a IndexSet<Keyspace<E>>>,
+}
+
+/// A row's value and lifetime, or `None` if it does not exist.
+pub(super) type RowState<'a> = Option<(&'a [u8], Lifetime)>;
+
+enum RowChange<'a> {
+    Keep,
+    Delete,
+    Put(Cow<'a, [u8]>, Lifetime),
+}
+
+type Decide<'a, 'v> = &'a mut dyn FnMut(RowState<'_>) -> Result<RowChange<'v>>;
+
+impl<E: Env> RowWriter<'_, E> {
+    pub(crate) fn put(self, key: &KeyWriter, value: &[u8], lifetime: Lifetime) -> Result<()> {
+        self.write(key.as_ref(), &mut |_| Ok(RowChange::Put(value.into(), lifetime))).map(drop)
+    }
+
+    pub(crate) fn delete(self, key: &KeyWriter) -> Result<()> {
+        self.write(key.as_ref(), &mut |_| Ok(RowChange::Delete)).map(drop)
+    }
+
+    pub(crate) fn put_if_absent(self, key: &KeyWriter, value: &[u8]) -> Result<bool> {
+        self.write(key.as_ref(), &mut |old| {
+            Ok(if old.is_some() { RowChange::Keep } else { RowChange::Put(value.into(), Lifetime::Forever) })
+        })
+    }
+
+    pub(crate) fn update<K: Key, V, C: Codec<V>>(
+        self,
+        key: &KeyWriter,
+        update: &mut dyn FnMut(Option<V>) -> Option<V>,
+    ) -> Result<Option<V>> {
+        let (rows, key) = (self.rows, key.as_ref());
+        let mut updated = None;
+        self.write(key, &mut |old| {
+            updated = update(old.map(|(value, _)| decode_value::<K, V, C>(rows.name(), key, value)).transpose()?);
+            let lifetime = old.map_or(Lifetime::Forever, |(_, lifetime)| lifetime);
+            Ok(match &updated {
+                Some(value) => RowChange::Put(encode_value::<V, C>(rows.name(), value)?.into(), lifetime),
+                None if old.is_some() => RowChange::Delete,
+                None => RowChange::Keep,
+            })
+        })?;
+        Ok(updated)
+    }
+
+    /// Returns true if the row was written. After an error, the transaction has none of the writes.
+    #[inline(never)]
+    fn write(self, key: &[u8], decide: Decide<'_, '_>) -> Result<bool> {
+        let RowWriter { transaction, rows, indexes } = self;
+        let mut body = |transaction: &mut Transaction<E>| {
+            let old = transaction.get_with_lifetime(rows, key)?;
+            let old = old.as_ref().map(|(value, lifetime)| (&**value, *lifetime));
+            let change = decide(old)?;
+            let new = match &change {
+                RowChange::Keep => return Ok(false),
+                RowChange::Delete => None,
+                RowChange::Put(value, lifetime) => Some((&**value, *lifetime)),
+            };
+            planted!(rows.engine().env(), "map_update_drops_expiry" => let new = match new {
+                Some((value, Lifetime::Until(_))) => Some((value, Lifetime::Forever)),
+                other => other,
+            });
+
+            if let Some(indexes) = indexes {
+                indexes.replace_entries(transaction, key, old, new)?;
+            }
+            match new {
+                Some((value, lifetime)) => transaction.put_for(rows, key, value, lifetime)?,
+                None => transaction.delete_in(rows, key)?,
+            }
+            Ok(true)
+        };
+        match transaction {
+            Some(transaction) => transaction.atomically(&mut body),
+            None => rows.engine().try_transact(body),
+        }
+    }
+}
