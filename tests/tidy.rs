@@ -839,7 +839,7 @@ fn every_corpus_file_is_used() {
         let used = match parts[1] {
             "fuzz" => targets.contains(&format!("\"{}\"", parts[2])),
             // Read as whole directories by the tests that name them.
-            "sim" | "scripts" => is_named(format!("corpus/{}", parts[1])),
+            "sim" | "scripts" | "services" => is_named(format!("corpus/{}", parts[1])),
             "formats" => is_named(parts[parts.len() - 1].to_owned()),
             _ => path.ends_with("README.md"),
         };

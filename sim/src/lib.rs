@@ -116,7 +116,7 @@ pub use api::http;
 pub use api::replicated_map::{map, map_with};
 pub use api::scenario as story;
 #[cfg(feature = "turmoil")]
-pub use api::services::{Sim, SimResult};
+pub use api::services::{Sim, SimResult, net, signal, turmoil};
 pub use api::test::{NodesTest, SimNode, Test, test};
 #[cfg(feature = "turmoil")]
 pub use api::{fs, jobs::spawn_blocking};
@@ -138,6 +138,3 @@ pub use runtime::net::{Message, SimNet};
 #[doc(hidden)]
 pub use runtime::server_program::Program;
 pub use runtime::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
-/// The network simulator behind [`Test::services`]. Its `net` module replaces `tokio::net`.
-#[cfg(feature = "turmoil")]
-pub use turmoil;

@@ -223,13 +223,27 @@ impl<T: Trial> Shrinker<T> {
     /// Removing a fault renumbers the operations after it, so a fault can seem necessary merely because it moves
     /// another one into place.
     pub(crate) fn relocate(&mut self) {
-        const ATTEMPTS: u64 = 24;
         let events = events(self.best.world());
-        if events.len() <= 2 {
-            return;
+        if events.len() > 2 {
+            self.try_each_alone(&events, 24);
         }
+    }
 
-        for attempt in 0..ATTEMPTS {
+    /// Tries each pause or partition of a service's host on its own, if the plan is long.
+    ///
+    /// A host with background traffic, such as Raft's, attracts so many faults that removing any shifts all the others.
+    pub(crate) fn isolate_host_fault(&mut self) {
+        let mut events = events(self.best.world());
+        if events.len() > 12 {
+            events.retain(crate::fault::service::is_pause_or_partition);
+            // Leave half of the budget to the other passes.
+            let runs = self.bounds.runs_max.saturating_sub(self.runs).min(100) / 2;
+            self.try_each_alone(&events, runs / events.len().max(1) as u64);
+        }
+    }
+
+    fn try_each_alone(&mut self, events: &[FaultEvent], attempts: u64) {
+        for attempt in 0..attempts {
             for mut event in events.iter().copied().rev() {
                 let (At::Io(index) | At::Op(index) | At::Frame { n: index, .. }) = &mut event.at else { continue };
                 *index = crate::roll(*index, "relocate", attempt) % (*index + 1);

@@ -8,7 +8,7 @@
 use aidb::env::Env;
 use aidb::{AsyncDb, AsyncMap, Durability, MapDef, Plain};
 // An application would import these from `tokio::net` outside its tests.
-use aidb_sim::turmoil::net::{TcpListener, TcpStream};
+use aidb_sim::net::{TcpListener, TcpStream};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

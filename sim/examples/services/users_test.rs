@@ -3,7 +3,8 @@
 use crate::service::{self, AppError, NewUser, Page, Store, User};
 use aidb::env::Env;
 use aidb::{DB, Durability, Options};
-use aidb_sim::http::{self, TcpListener};
+use aidb_sim::http;
+use aidb_sim::net::TcpListener;
 use aidb_sim::{Sim, SimEnv, SimResult};
 use axum::extract::State;
 use axum::http::StatusCode;

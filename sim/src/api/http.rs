@@ -1,18 +1,24 @@
-//! HTTP on the simulated network of [`Test::services`](crate::Test::services): a listener for axum 0.8, and a small
-//! client for text and JSON APIs.
+//! HTTP on the simulated network of [`Test::services`](crate::Test::services): a listener for axum 0.8, a connector
+//! for hyper, and a small client for text and JSON APIs.
 //!
 //! Each request opens its own connection and has no timeout. If you drop its future, for example through
 //! `tokio::time::timeout`, the connection closes and axum cancels the handler, as it would in production.
 
+use crate::api::services::{Owner, check_name};
+use crate::net;
 use axum::body::Body;
 use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::http::uri::Authority;
 use hyper::{Request, Response, Uri};
+use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
 use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::{fmt, io};
 use turmoil::net::TcpStream;
 
-/// A simulated replacement for `tokio::net::TcpListener` that `axum::serve` accepts.
+/// A listener for `axum::serve` that yields turmoil's own streams. Prefer [`net::TcpListener`], which has more faults.
 pub struct TcpListener(turmoil::net::TcpListener);
 
 impl TcpListener {
@@ -52,6 +58,53 @@ impl axum::serve::Listener for TcpListener {
     }
 }
 
+impl axum::serve::Listener for net::TcpListener {
+    type Io = net::TcpStream;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (net::TcpStream, SocketAddr) {
+        net::TcpListener::accept(self).await.expect("a simulated accept cannot fail")
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        net::TcpListener::local_addr(self)
+    }
+}
+
+/// A simulated replacement for hyper-util's `HttpConnector`, for `http://` URLs.
+///
+/// Create a pooling client with `Client::builder(TokioExecutor::new()).build(Connector::new())`. Connecting panics if
+/// the test has no host with the name in the URL.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Connector;
+
+impl Connector {
+    /// Creates a connector.
+    pub fn new() -> Connector {
+        Connector
+    }
+}
+
+impl tower_service::Service<Uri> for Connector {
+    type Response = TokioIo<net::TcpStream>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, url: Uri) -> Self::Future {
+        Box::pin(async move { connect(authority(&url)?, Owner::Application).await.map(TokioIo::new) })
+    }
+}
+
+impl Connection for net::TcpStream {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
 /// Sends a `GET` request to a URL such as `http://api/users/7`, where `api` is the name of a host.
 ///
 /// # Errors
@@ -78,17 +131,11 @@ pub async fn post(url: impl AsRef<str>, json: impl ToString) -> io::Result<Respo
 /// Panics if the test has no host with the name in the URL.
 pub async fn send(mut request: Request<String>) -> io::Result<Response<String>> {
     let url = request.uri().clone();
-    let (Some("http"), Some(authority)) = (url.scheme_str(), url.authority()) else {
-        return Err(invalid(format!("expected a URL such as http://host/path, not {url}")));
-    };
+    let authority = authority(&url)?;
     request.headers_mut().entry(HOST).or_insert(authority.as_str().parse().map_err(invalid)?);
     *request.uri_mut() = url.path_and_query().cloned().map(Uri::from).unwrap_or_default();
 
-    let host = if authority.host() == "localhost" { "127.0.0.1" } else { authority.host() };
-    if host.parse::<IpAddr>().is_err() {
-        crate::api::services::check_name(host);
-    }
-    let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await?;
+    let stream = connect(authority, Owner::HttpClient).await?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     // The task ends when the sender and its request are dropped, and passes its errors to the request.
@@ -98,6 +145,21 @@ pub async fn send(mut request: Request<String>) -> io::Result<Response<String>> 
     let body = axum::body::to_bytes(Body::new(body), usize::MAX).await.map_err(io::Error::other)?;
     let body = String::from_utf8(body.into()).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     Ok(Response::from_parts(head, body))
+}
+
+fn authority(url: &Uri) -> io::Result<&Authority> {
+    match (url.scheme_str(), url.authority()) {
+        (Some("http"), Some(authority)) => Ok(authority),
+        _ => Err(invalid(format!("expected a URL such as http://host/path, not {url}"))),
+    }
+}
+
+async fn connect(authority: &Authority, owner: Owner) -> io::Result<net::TcpStream> {
+    let host = if authority.host() == "localhost" { "127.0.0.1" } else { authority.host() };
+    if host.parse::<IpAddr>().is_err() {
+        check_name(host);
+    }
+    net::TcpStream::connect_as((host, authority.port_u16().unwrap_or(80)), owner).await
 }
 
 fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

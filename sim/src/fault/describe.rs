@@ -60,6 +60,11 @@ impl fmt::Display for FaultEvent {
 impl FaultEvent {
     /// Describes a fault that hit a thread on `node`, using `names` to refer to nodes.
     pub(crate) fn describe(&self, node: u8, names: &[String]) -> String {
+        if !names.is_empty()
+            && let Some((victim, text)) = super::service::describe(self)
+        {
+            return format!("{}: {text}", Names(names).node(victim));
+        }
         let victim = match (self.at, self.fault) {
             (At::Frame { from, .. }, Fault::Crash { .. }) => from,
             _ => node,

@@ -13,6 +13,7 @@ pub(crate) mod edges;
 mod network;
 mod pause;
 mod presets;
+pub(crate) mod service;
 mod thread_delay;
 
 pub use network::Cut;
@@ -516,6 +517,10 @@ pub(crate) struct Faults {
     pub(crate) crashes_on: bool,
     /// False while the test has disabled faults.
     pub(crate) faults_on: bool,
+    /// Whether this is a service test, other than the replay of a failure that version 0.3.0 saved.
+    pub(crate) is_service: bool,
+    /// True while a service test holds back seeded disk errors and crashes at disk operations.
+    pub(crate) spares_disk: bool,
     listed: BTreeMap<At, Vec<Fault>>,
     /// A fault that a workload has requested for the next applicable operation.
     pub(crate) ordered: Option<Fault>,
@@ -604,7 +609,12 @@ impl Faults {
     }
 
     fn hits(&self, rate: Rate, site: u64, index: u64) -> bool {
-        self.seeded && self.faults_on && rate.0 != 0 && rate.hits(roll_at(site, index))
+        self.seeded && self.faults_on && rate.0 != 0 && rate.hits(roll_at(site, index)) && !self.is_spared(site)
+    }
+
+    fn is_spared(&self, site: u64) -> bool {
+        let Sites { crash, sync_fail, write_fail, no_space, read_error, .. } = self.sites;
+        self.spares_disk && [crash, sync_fail, write_fail, no_space, read_error].contains(&site)
     }
 
     /// Records that a fault had an effect.

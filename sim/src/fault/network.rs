@@ -241,14 +241,16 @@ impl Faults {
             let bits = roll_at(self.sites.second ^ 1, index);
             let seconds = 1 + (bits >> 32) % self.config.cut_seconds_max.max(1);
             let cut = Cut::random(bits, nodes);
-            let hits = self.hits(self.config.cut, self.sites.second, index);
+            // A service can be silent for hours, and faults that no message met would only bloat its plan.
+            let is_over = self.is_service && index + seconds <= second;
+            let hits = !is_over && self.hits(self.config.cut, self.sites.second, index);
             if let Some(Fault::Cut { cut, seconds }) = self.inject(at, Fault::Cut { cut, seconds }, hits) {
                 self.links.cut = Some((index + seconds, cut));
             }
 
             let node = 1 + (bits >> 16) as u8 % nodes;
             let ns = 1 + (bits >> 24) % self.config.frame_late_ns_max.max(1);
-            let hits = self.hits(self.config.slow, self.sites.second ^ 2, index);
+            let hits = !is_over && self.hits(self.config.slow, self.sites.second ^ 2, index);
             if let Some(Fault::Slow { node, ns, seconds }) = self.inject(at, Fault::Slow { node, ns, seconds }, hits) {
                 self.links.slow = Some((index + seconds, node, ns));
             }

@@ -190,6 +190,6 @@ impl aidb::replicated::KnownNodes for SimNet {
 }
 
 #[cfg(all(feature = "replicated", target_os = "linux"))]
-fn address_of(node: u8) -> String {
+pub(crate) fn address_of(node: u8) -> String {
     format!("{}:7000", crate::host::world().machines.borrow().address(node))
 }

@@ -323,11 +323,19 @@ impl Core {
         Some((ns, Reason::InjectedDelay))
     }
 
-    /// Keeps the fibers on `node` from running until the one blocked on [`Reason::Pause`] wakes up.
-    fn pause_node(&mut self, node: u8) {
+    /// Keeps the fibers on `node` from running until it is resumed, or one blocked on [`Reason::Pause`] wakes up.
+    pub(crate) fn pause_node(&mut self, node: u8) {
         let threads = &self.threads;
-        let paused = self.runnable.extract_if(.., |fiber| threads[*fiber as usize].node == node).collect();
-        self.paused[usize::from(node)] = Some(paused);
+        let paused = self.runnable.extract_if(.., |fiber| threads[*fiber as usize].node == node);
+        self.paused[usize::from(node)].get_or_insert_default().extend(paused);
+    }
+
+    pub(crate) fn resume_node(&mut self, node: u8) {
+        self.runnable.append(&mut self.paused[usize::from(node)].take().unwrap_or_default());
+    }
+
+    pub(crate) fn is_paused(&self, node: u8) -> bool {
+        self.paused[usize::from(node)].is_some()
     }
 
     /// Decides whether to preempt `me`, and returns the chosen fiber's index in `runnable`. `default_choice` is what a
@@ -466,11 +474,11 @@ impl Core {
         if let State::Blocked(reason) = thread.state {
             self.waiting_on_locks -= u32::from(reason.is_lock());
             thread.state = State::Runnable;
-            let paused = &mut self.paused[usize::from(thread.node)];
+            let node = thread.node;
             if reason == Reason::Pause {
-                self.runnable.append(&mut paused.take().unwrap_or_default());
+                self.resume_node(node);
             }
-            paused.as_mut().unwrap_or(&mut self.runnable).push(fiber);
+            self.paused[usize::from(node)].as_mut().unwrap_or(&mut self.runnable).push(fiber);
         }
     }
 

@@ -11,7 +11,7 @@
 
 use crate::base::trace::Event;
 use crate::runtime::scheduler::{Process, Reason};
-use crate::runtime::tasks::{blocking_fiber, refuse_blocking};
+use crate::runtime::tasks::{blocking_fiber, fiber_or_task, refuse_blocking};
 use crate::runtime::world::{Caller, World, caller, outside};
 use aidb::env::{EnvCondvar, EnvJoin};
 use std::sync::atomic::AtomicU32;
@@ -86,7 +86,7 @@ impl Lock {
         let (world, me) = match caller() {
             Caller::Fiber(world, me) => (world, me),
             Caller::Dying => return self.force_acquire(mode),
-            Caller::Task(_) => refuse_blocking(),
+            Caller::Task(world) => return world.lock_in_task(&|| self.try_acquire(mode, BODY)),
             _ if self.try_acquire(mode, BODY) => return,
             Caller::Outside => panic!("{}", outside()),
             Caller::Body(_) => {
@@ -123,7 +123,10 @@ impl Lock {
                 self.force_acquire(mode);
                 true
             }
-            Caller::Task(_) => refuse_blocking(),
+            Caller::Task(world) => {
+                world.admit_task();
+                self.try_acquire(mode, BODY)
+            }
             Caller::Outside | Caller::Body(_) => self.try_acquire(mode, BODY),
             Caller::Fiber(world, me) => {
                 world.survey_call_site(me);
@@ -145,7 +148,7 @@ impl Lock {
             self.state.store(state.saturating_sub(1), Relaxed);
         }
 
-        let Caller::Fiber(world, me) = caller() else { return };
+        let Some((world, me)) = fiber_or_task() else { return };
         let lock = get_or_assign_id(&self.id, &world);
         let mut core = world.core.borrow_mut();
         core.event(mode.events().1, u64::from(lock), 0);
@@ -158,7 +161,9 @@ impl Lock {
             });
         }
         drop(core);
-        world.switch_point(me);
+        if let Some(me) = me {
+            world.switch_point(me);
+        }
     }
 }
 
@@ -281,8 +286,10 @@ impl SimCondvar {
 
     #[track_caller]
     fn wake(&self, all: bool) {
-        let Some((world, me)) = blocking_fiber() else { return };
-        world.survey_call_site(me);
+        let Some((world, me)) = fiber_or_task() else { return };
+        if let Some(me) = me {
+            world.survey_call_site(me);
+        }
         let condvar = get_or_assign_id(&self.id, &world);
         {
             let mut core = world.core.borrow_mut();
@@ -290,7 +297,9 @@ impl SimCondvar {
             let event = if all { Event::NotifyAll } else { Event::Notify };
             core.event(event, u64::from(condvar), woken.map_or(0, |fiber| u64::from(fiber) + 1));
         }
-        world.switch_point(me);
+        if let Some(me) = me {
+            world.switch_point(me);
+        }
     }
 }
 

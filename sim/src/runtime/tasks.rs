@@ -3,19 +3,26 @@
 //! All fibers share one OS thread, and tokio keeps its runtime context in that thread's local storage. A task can
 //! therefore start threads, but any operation that could switch to one is refused.
 //!
-//! **Invariant:** no fiber is suspended inside a tokio runtime. **Checked by**
+//! The async API of `Replicated` takes locks and reads snapshots on the calling task, so a host that runs a node may do
+//! both. Such reads are instant and never fail. If a lock is taken, all tasks wait until its holder has released it.
+//!
+//! **Invariant:** apart from that wait, no fiber is suspended inside a tokio runtime. **Checked by**
 //! `a_blocking_call_in_a_task_is_explained`.
 #![cfg_attr(not(feature = "turmoil"), allow(dead_code, reason = "only service tests have tasks"))]
 
 use crate::SimJoin;
-use crate::runtime::scheduler::Process;
+use crate::runtime::scheduler::{Process, Reason};
 use crate::runtime::world::{Caller, World, caller};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// The thread name for `Env::spawn_blocking` jobs.
 pub(crate) const JOB_THREAD: &str = "aidb-blocking";
+
+/// A task that waits for a lock retries at doubling intervals within this range.
+const LOCK_RETRY_NS: Range<u64> = 1_000..60_000_000_000;
 
 /// What the world is doing with tokio tasks.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -29,18 +36,27 @@ pub(crate) enum TaskMode {
 
 /// Adds context, such as the host name, to a task's panic message.
 type DescribePanic = fn(&str) -> String;
+/// Returns the node whose tokio runtime is current.
+type PolledNode = fn() -> Option<u8>;
 
 #[derive(Default)]
 pub(crate) struct Tasks {
     pub(crate) mode: Cell<TaskMode>,
     /// Set unless the mode is [`TaskMode::Idle`].
     pub(crate) describe_panic: Cell<Option<DescribePanic>>,
+    pub(crate) polled_node: Cell<Option<PolledNode>>,
     /// The processes that have crashed or exited.
     pub(crate) dead: RefCell<BTreeSet<u64>>,
     orphaned_jobs: RefCell<Vec<Box<dyn FnOnce()>>>,
 }
 
 impl Tasks {
+    /// Returns the node of the calling task, if the caller is one.
+    #[inline]
+    pub(crate) fn node(&self) -> Option<u8> {
+        if self.mode.get() == TaskMode::Idle { None } else { self.polled_node.get()?() }
+    }
+
     /// Calls `work`, which enters tokio runtimes.
     pub(crate) fn enter(&self, mode: TaskMode, describe_panic: DescribePanic, work: impl FnOnce()) {
         self.mode.set(mode);
@@ -64,7 +80,65 @@ impl World {
             self.tasks.orphaned_jobs.borrow_mut().push(body);
             return SimJoin { fiber: 0, process: Process { incarnation: 0, ..process } };
         }
-        SimJoin { fiber: self.spawn(process.node, name, body), process }
+        self.machines.borrow_mut().get(process.node).has_task_call = true;
+        let fiber = self.spawn(process.node, name, body);
+        let mut core = self.core.borrow_mut();
+        if core.faults.is_service && core.is_paused(process.node) {
+            core.pause_node(process.node);
+        }
+        SimJoin { fiber, process }
+    }
+
+    /// Returns the calling task's node. Panics unless the task may take locks and read files.
+    pub(crate) fn admit_task(&self) -> u8 {
+        let node = self.tasks.node().filter(|node| self.machines.borrow_mut().get(*node).has_runtime);
+        let Some(node) = node else { refuse_blocking() };
+        self.machines.borrow_mut().get(node).has_task_call = true;
+        node
+    }
+
+    /// Takes a lock for the calling task, letting the threads run until `try_lock` succeeds.
+    pub(crate) fn lock_in_task(&self, try_lock: &dyn Fn() -> bool) {
+        let node = self.admit_task();
+        let was_paused = self.core.borrow().is_paused(node);
+        let mut retry_ns = LOCK_RETRY_NS.start;
+        while !try_lock() {
+            assert!(retry_ns < LOCK_RETRY_NS.end, "a tokio task is blocked on a lock that is never released");
+            self.core.borrow_mut().resume_node(node);
+            self.suspend_task(retry_ns);
+            retry_ns *= 2;
+        }
+        if was_paused && retry_ns > LOCK_RETRY_NS.start {
+            self.core.borrow_mut().pause_node(node);
+        }
+    }
+
+    /// Runs the threads for `ns` in the middle of a poll. Nothing may crash, because the task could not be dropped.
+    fn suspend_task(&self, ns: u64) {
+        let driver = self.running().expect("tasks are polled on a fiber");
+        let crashes_on = std::mem::take(&mut self.core.borrow_mut().faults.crashes_on);
+        let describe_panic = self.tasks.describe_panic.take();
+        self.tasks.mode.set(TaskMode::Idle);
+
+        let sleep = async { self.block_for(driver, ns, Reason::Sleep) };
+        // The threads use tokio's channels, which would otherwise draw on this task's cooperative budget.
+        #[cfg(feature = "turmoil")]
+        let sleep = tokio::task::unconstrained(sleep);
+        crate::host::block_on(sleep);
+
+        self.tasks.mode.set(TaskMode::Polling);
+        self.tasks.describe_panic.set(describe_panic);
+        self.core.borrow_mut().faults.crashes_on = crashes_on;
+    }
+}
+
+/// Returns the world of a live fiber or task, and the fiber, for an operation that wakes threads but never blocks.
+#[inline]
+pub(crate) fn fiber_or_task() -> Option<(Rc<World>, Option<u32>)> {
+    match caller() {
+        Caller::Fiber(world, me) => Some((world, Some(me))),
+        Caller::Task(world) => Some((world, None)),
+        Caller::Outside | Caller::Body(_) | Caller::Dying => None,
     }
 }
 
@@ -82,6 +156,7 @@ pub(crate) fn blocking_fiber() -> Option<(Rc<World>, u32)> {
 pub(crate) fn refuse_blocking() -> ! {
     panic!(
         "a tokio task made a blocking call to a store or its Env, which the simulator cannot suspend. Use the async \
-         API (`open_async_in`, `append_durable`), or move the call into `AsyncDb::run` or `Aof::run`. Detected"
+         API (`open_async_in`, `close_async`, `append_durable`), or move the call into `AsyncDb::run` or \
+         `Aof::run`. Detected"
     )
 }

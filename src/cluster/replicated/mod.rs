@@ -247,6 +247,24 @@ impl<P: Platform> Replicated<P> {
         }
     }
 
+    /// Like [`open_in`](Self::open_in), but does not block the calling task. A simulated service must use this, and
+    /// passes [`StdEnv`] in production.
+    ///
+    /// If the future is dropped, the node finishes opening in the background and then closes.
+    ///
+    /// # Errors
+    /// Same as [`open`](Replicated::open).
+    pub async fn open_async_in(
+        env: P,
+        dir: impl AsRef<Path>,
+        cluster: Cluster,
+        options: Options,
+    ) -> Result<Replicated<P>> {
+        let path = dir.as_ref().to_owned();
+        let job_env = env.clone();
+        offload(env, dir.as_ref(), move || Replicated::open_in(job_env, path, cluster, options)).await
+    }
+
     /// Returns the value of a key. It sees every write that was acknowledged before the call, at any node.
     ///
     /// # Errors
@@ -564,13 +582,37 @@ impl<P: Platform> Replicated<P> {
         }
     }
 
+    /// Like [`close`](Self::close), but does not block the calling task.
+    ///
+    /// # Errors
+    /// Same as [`close`](Self::close).
+    pub async fn close_async(self) -> Result<()> {
+        let dir = self.calls.shared.dir.clone();
+        offload(P::current(), &dir, move || self.close()).await
+    }
+
     /// Stops the node and returns its exit result, or `None` if it was already stopped.
     fn stop(&mut self) -> Option<Call<(), P>> {
         let (thread, ending) = self.running.take()?;
         self.calls.shared.close();
-        thread.join();
+        // A simulated task cannot wait for a thread, so there the node stops in the background.
+        if P::current().may_block() {
+            thread.join();
+        }
         Some(ending)
     }
+}
+
+/// Opens or closes the node in `dir` on a worker thread.
+async fn offload<P: Platform, T: Send + 'static>(
+    env: P,
+    dir: &Path,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let job = Box::new(move || drop(sender.send(work())));
+    env.spawn_blocking(job).map_err(|error| Error::io("start a thread for", dir, error))?;
+    receiver.await.unwrap_or_else(|_| Err(Error::unknown("the thread that opens or closes the node has panicked")))
 }
 
 impl<P: Platform> Drop for Replicated<P> {

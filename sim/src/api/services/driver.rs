@@ -1,4 +1,4 @@
-//! Runs one seed of a service test, and acts as the supervisor of its hosts.
+//! Runs one seed of a service test.
 //!
 //! The driver is a fiber outside the nodes. It alternates between a turmoil step, which polls the tasks of every host
 //! and client, and a sleep of the same length, during which the hosts' storage threads run.
@@ -6,38 +6,43 @@
 //! **Invariant:** once a crash has killed a host's threads, its tasks are dropped without being polled again.
 //! **Checked by** `a_host_can_crash_at_an_exact_line`.
 
+use super::faults::Planner;
+use super::idle::{self, Idle};
 use super::network::{self, Network};
-use super::state::{self, Main, Node, Phase, Program, State, Status, with_state};
+use super::programs::{run_client, start_host};
+use super::state::{self, Node, Phase, Program, State, Status, now_ns, with_state};
+use super::supervisor;
+use crate::fault::service::ServiceFault;
 use crate::runtime::disk::DiskState;
 use crate::runtime::harness;
-use crate::runtime::scheduler::{Process, Reason};
-use crate::runtime::tasks::{JOB_THREAD, TaskMode};
+use crate::runtime::scheduler::Reason;
+use crate::runtime::tasks::TaskMode;
 use crate::runtime::world::World;
-use crate::{Fault, Outcome, SimEnv, WorldConfig, host, roll};
+use crate::{FaultConfig, Outcome, SimEnv, WorldConfig, host};
 use std::cell::RefCell;
-use std::error::Error;
-use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::runtime::Handle;
 
-/// Random faults stop at this simulated time, even if no client asks for it.
-const FAULT_PHASE_END_NS: u64 = 30_000_000_000;
-/// A host whose storage never goes idle counts as up after this long, not counting disk stalls.
-const STARTUP_MAX: Duration = Duration::from_secs(3);
-/// A host that keeps failing within this time of its start is in a crash loop, which keeps `settle` from returning.
-const CRASH_LOOP_MAX: Duration = Duration::from_secs(5);
+/// A workload may be stuck if it has been busy for this long plus the test's timeout, so the random faults stop.
+const BUSY_TIME_MAX: Duration = Duration::from_secs(30);
+/// The same limit for the total time, which includes idle time and long faults.
+const TOTAL_TIME_MAX: Duration = Duration::from_secs(2 * 3600);
+/// Long faults end early once this many messages are waiting, because each step has to visit them all.
+const BACKLOG_MAX: usize = 1000;
 /// How many steps `settle` waits for delayed messages to take effect.
 const SETTLE_STEPS: u32 = 10;
-/// Upper bounds on the supervisor's reaction time, in milliseconds. Each seed picks one.
-const REACTION_MS_MAX: [u64; 4] = [10, 50, 200, 1000];
 /// The accept backlog, and the number of unread segments per socket. Turmoil panics if a backlog overflows.
 const TCP_CAPACITY: usize = 4096;
 
+// Marks that make a passing test print a warning.
+const FAULTS_STOPPED: &str = "gap: ran for so long that the faults stopped before `settle`: raise `sim.set_timeout`";
+const PLAIN_SOCKETS: &str = "gap: uses turmoil's own TCP streams, which never split, merge or reset: use aidb_sim::net";
+
 pub(super) fn run(config: &WorldConfig, setup: impl FnOnce()) -> Outcome {
     assert!(Handle::try_current().is_err(), "a service test starts its own runtimes: use #[test], not #[tokio::test]");
-    let _state = State::install(config.seed);
+    let _state = State::install(config);
     setup();
     let names = with_state(|state| {
         assert!(
@@ -71,6 +76,11 @@ struct Driver {
     turmoil: turmoil::Sim<'static>,
     network: Network,
     hosts: Vec<(u8, IpAddr)>,
+    planner: Planner,
+    idle: Idle,
+    has_random_faults: bool,
+    /// The total length of the steps outside long faults.
+    busy_time: Duration,
     /// The deadline for the clients to finish, which is set when fault injection stops.
     deadline_ns: Option<u64>,
     settle_steps: u32,
@@ -88,7 +98,15 @@ impl Driver {
             .max_message_latency(network::NEVER)
             .tcp_capacity(TCP_CAPACITY)
             .build();
+        let has_random_faults = world.core.borrow().faults.config != FaultConfig::default();
+        world.core.borrow_mut().faults.is_service = with_state(|state| !state.is_legacy);
+        world.machines.borrow_mut().prepare(with_state(|state| state.nodes.len() as u8));
+        world.tasks.polled_node.set(Some(state::polled_node));
         Driver {
+            planner: Planner::new(&world),
+            idle: Idle::default(),
+            has_random_faults,
+            busy_time: Duration::ZERO,
             env,
             world,
             turmoil,
@@ -105,17 +123,36 @@ impl Driver {
         loop {
             self.step();
             if all_nodes(|node| node.is_host || node.status == Status::Finished) {
+                if self.network.connects > with_state(|state| state.endpoints.connects) {
+                    self.warn(PLAIN_SOCKETS);
+                }
                 return self.env.crash_nodes(None, None);
             }
             self.advance_phase();
 
-            let next_step_ns = self.turmoil.elapsed().as_nanos() as u64;
-            self.world.block_for(fiber, next_step_ns.saturating_sub(self.now_ns()).max(1), Reason::Sleep);
+            let next_step_ns = with_state(|state| {
+                if !state.is_legacy {
+                    self.idle.skip(state, self.default_slack(state.phase));
+                }
+                state.clock.as_nanos() as u64
+            });
+            self.world.block_for(fiber, next_step_ns.saturating_sub(now_ns()).max(1), Reason::Sleep);
         }
     }
 
-    fn now_ns(&self) -> u64 {
-        self.world.core.borrow().now_ns
+    fn default_slack(&self, phase: Phase) -> f64 {
+        match self.deadline_ns {
+            None if now_ns() < self.planner.long_faults_end_ns => idle::LONG_FAULT_SLACK,
+            None if self.has_random_faults => idle::COARSE_SLACK,
+            _ if phase == Phase::Settling => idle::COARSE_SLACK,
+            _ => idle::PRECISE_SLACK,
+        }
+    }
+
+    fn warn(&self, mark: &'static str) {
+        if self.has_random_faults {
+            self.world.core.borrow_mut().marks.insert(mark);
+        }
     }
 
     /// Calls into turmoil, and ends the run if a task has failed.
@@ -130,12 +167,13 @@ impl Driver {
         for (node, program) in (1..).zip(with_state(|state| std::mem::take(&mut state.programs))) {
             let address = self.turmoil.lookup(with_state(|state| state.node(node).name.clone()));
             self.network.nodes.insert(address, node);
+            with_state(|state| state.node(node).address = Some(address));
             match program {
                 Program::Host(main) => {
                     self.hosts.push((node, address));
-                    self.start_process(node);
+                    with_state(|state| supervisor::start(node, state.node(node)));
                     self.enter(TaskMode::Polling, |turmoil| {
-                        turmoil.host(address, move || run_host(node, main.clone()))
+                        turmoil.host(address, move || start_host(node, main.clone()))
                     });
                 }
                 Program::Client(main) => {
@@ -147,36 +185,65 @@ impl Driver {
     }
 
     fn step(&mut self) {
-        // No other fiber runs from here to the end of turmoil's step, so no crash can go unnoticed.
-        for (node, address) in self.hosts.clone() {
+        // No host can crash from here to the end of turmoil's step, so no crash can go unnoticed.
+        for index in 0..self.hosts.len() {
+            let (node, address) = self.hosts[index];
             self.reap_or_restart(node, address);
         }
-        let now_ns = self.now_ns();
-        with_state(|state| self.network.release(&self.turmoil, state, now_ns));
+        with_state(|state| {
+            self.network.release(&self.turmoil, state, now_ns());
+            state.wake_waiters();
+        });
         self.enter(TaskMode::Polling, |turmoil| _ = turmoil.step().expect("only a panic fails a step"));
 
-        let planned_crash = with_state(|state| self.network.collect(&self.turmoil, &self.world, state));
-        for (node, _) in &self.hosts {
-            with_state(|state| self.supervise(state, *node));
-        }
+        let planned_crash = with_state(|state| {
+            state.clock += state.tick;
+            let crash = self.network.collect(&self.turmoil, &self.world, state);
+            for (node, _) in &self.hosts {
+                supervisor::supervise(state, *node);
+            }
+            if !state.is_legacy {
+                self.inject_host_faults(state);
+            }
+            crash
+        });
         if let Some(crash) = planned_crash {
             self.env.crash_nodes(crash.node, crash.loss);
         }
         for (node, loss) in with_state(|state| std::mem::take(&mut state.crashes)) {
+            with_state(|state| state.node(node).is_stop_requested = true);
             self.env.crash_nodes(Some(node), loss);
         }
     }
 
-    fn start_process(&self, node: u8) {
-        self.world.begin(node);
-        self.world.machines.borrow_mut().get(node).has_disk_error = false;
-        with_state(|state| {
+    /// Applies the plan to each host that was busy during this step.
+    fn inject_host_faults(&mut self, state: &mut State) {
+        let mut is_spared = false;
+        for &(node, _) in &self.hosts {
+            let has_called = std::mem::take(&mut self.world.machines.borrow_mut().get(node).has_task_call);
             let host = state.node(node);
-            host.status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
-            host.starts += 1;
-            host.stable_at_ns = state::after((2 * host.failed_after).min(CRASH_LOOP_MAX));
-            state::log(node, || if host.starts == 1 { "starts" } else { "restarts" }.to_owned());
-        });
+            let is_busy = std::mem::take(&mut host.has_traffic) || has_called;
+            is_spared |= matches!(host.status, Status::Starting { .. }) && self.planner.spares_start(host.starts);
+            state.is_active |= is_busy;
+            if !is_busy || state.node(node).status != Status::Up || state.is_paused(node) {
+                continue;
+            }
+
+            match self.planner.after_busy_step(node, state.node(node)) {
+                Some(ServiceFault::Pause { ns }) => supervisor::pause(node, state.node(node), Duration::from_nanos(ns)),
+                Some(ServiceFault::Isolate { ns }) => network::isolate(state, node, Duration::from_nanos(ns)),
+                Some(ServiceFault::ResetConnections) => network::reset_connections(state, node),
+                Some(ServiceFault::Terminate) => supervisor::terminate(state, node),
+                _ => {}
+            }
+        }
+        self.world.core.borrow_mut().faults.spares_disk = is_spared;
+
+        if now_ns() >= self.planner.long_faults_end_ns {
+            self.busy_time += state.tick;
+        } else if self.network.backlog() > BACKLOG_MAX {
+            end_long_faults(state);
+        }
     }
 
     /// Drops the tasks of a host whose threads were killed, or restarts a host that has been down long enough.
@@ -184,76 +251,29 @@ impl Driver {
         let crash = self.world.core.borrow_mut().crashed[usize::from(node)].take();
         match (with_state(|state| state.node(node).status), crash) {
             (Status::Starting { .. } | Status::Up, Some(lost_power)) => {
-                with_state(|state| self.mark_down(node, state.node(node), lost_power));
-                self.world.tasks.dead.borrow_mut().insert(process(node).incarnation);
+                with_state(|state| {
+                    let is_random = state.phase == Phase::Running && !state.node(node).is_stop_requested;
+                    let host = state.node(node);
+                    let downtime_ns = if is_random { self.planner.downtime_ns(node, host.starts) } else { 0 };
+                    supervisor::mark_down(node, host, lost_power, downtime_ns);
+                    state.is_active = true;
+                });
+                self.world.tasks.dead.borrow_mut().insert(self.world.core.borrow().started[usize::from(node)]);
                 self.enter(TaskMode::Dropping, |turmoil| turmoil.crash(address));
                 with_state(|state| self.network.collect(&self.turmoil, &self.world, state));
             }
-            (Status::Down { until_ns, .. }, _) if until_ns <= self.now_ns() => {
-                self.start_process(node);
+            (Status::Down { until_ns, .. }, _) if until_ns <= now_ns() => {
+                with_state(|state| supervisor::start(node, state.node(node)));
                 self.enter(TaskMode::Polling, |turmoil| turmoil.bounce(address));
             }
             _ => {}
         }
     }
 
-    fn mark_down(&self, node: u8, host: &mut Node, lost_power: bool) {
-        host.status = Status::Down { until_ns: self.reaction_time(node, host), has_power: !lost_power };
-        host.restart_at_ns = None;
-        match host.exit.take() {
-            Some(true) => host.status = Status::Finished,
-            Some(false) => {}
-            None => state::log(node, || if lost_power { "loses power" } else { "is killed" }.to_owned()),
-        }
-    }
-
-    /// Returns the time at which the supervisor will react to an event that happens now.
-    fn reaction_time(&self, node: u8, host: &Node) -> u64 {
-        let seed = self.world.seed();
-        let ms_max = REACTION_MS_MAX[roll(seed, "supervisor", 0) as usize % REACTION_MS_MAX.len()];
-        // Backing off keeps a host that can never start from using up the CPU.
-        let backoff_ms = (host.starts.saturating_sub(10) * 50).min(2000);
-        let ms = backoff_ms + roll(seed, "reaction", host.starts << 8 | u64::from(node)) % ms_max;
-        state::after(Duration::from_millis(ms))
-    }
-
-    /// Notices that a running host has come up, has exited, or needs a restart.
-    fn supervise(&self, state: &mut State, node: u8) {
-        let host = state.node(node);
-        match host.status {
-            Status::Down { .. } | Status::Finished => return,
-            _ if host.exit.is_some() => return state.crashes.push((node, None)),
-            Status::Starting { deadline_ns }
-                if !self.has_jobs(node) || deadline_ns + self.stalled_ns() <= self.now_ns() =>
-            {
-                host.status = Status::Up;
-            }
-            _ => {}
-        }
-
-        if host.restart_at_ns.is_none() && self.world.machines.borrow_mut().get(node).has_disk_error {
-            host.restart_at_ns = Some(self.reaction_time(node, host));
-        }
-        if host.restart_at_ns.is_some_and(|at_ns| at_ns <= self.now_ns()) {
-            state::log(node, || "needs a restart after a disk error".to_owned());
-            state.crashes.push((node, None));
-        }
-    }
-
-    fn has_jobs(&self, node: u8) -> bool {
-        let core = self.world.core.borrow();
-        core.live_threads().any(|(_, thread)| thread.node == node && thread.name == JOB_THREAD)
-    }
-
-    /// Returns the total length of the disk stalls so far, which bounds how long they can have delayed a host.
-    fn stalled_ns(&self) -> u64 {
-        let core = self.world.core.borrow();
-        core.faults.fired.iter().map(|event| if let Fault::Stall { ns } = event.fault { ns } else { 0 }).sum()
-    }
-
     fn hosts_are_up(&self) -> bool {
         let has_crashed = |node: u8| self.world.core.borrow().crashed[usize::from(node)].is_some();
-        all_nodes(|node| node.status.is_ready() && node.restart_at_ns.is_none())
+        all_nodes(|node| node.status.is_ready() && node.restart_at_ns.is_none() && node.kill_at_ns.is_none())
+            && all_nodes(|node| !node.needs_health_check || node.status == Status::Finished)
             && !self.hosts.iter().any(|(node, _)| has_crashed(*node))
     }
 
@@ -265,7 +285,8 @@ impl Driver {
                 Phase::Settling
             }
             Phase::Settling => {
-                let is_stable = self.hosts_are_up() && all_nodes(|node| node.stable_at_ns <= self.now_ns());
+                let is_stable = self.hosts_are_up() && all_nodes(|node| node.stable_at_ns <= now_ns());
+                with_state(|state| state.is_active |= is_stable);
                 self.settle_steps = if is_stable { self.settle_steps + 1 } else { 0 };
                 if self.settle_steps < SETTLE_STEPS { Phase::Settling } else { Phase::Settled }
             }
@@ -274,35 +295,47 @@ impl Driver {
         with_state(|state| state.phase = phase);
 
         match self.deadline_ns {
-            None if self.now_ns() >= FAULT_PHASE_END_NS => self.stop_faults(),
-            Some(deadline_ns) if self.now_ns() >= deadline_ns => {
-                self.env.violation("no-progress", with_state(|state| describe_stall(state)))
+            None if with_state(|state| self.may_be_stuck(state)) => {
+                self.warn(FAULTS_STOPPED);
+                self.stop_faults(Duration::ZERO);
+            }
+            Some(deadline_ns) if now_ns() >= deadline_ns => {
+                let message = with_state(|state| describe_stall(state) + &self.network.describe_half_open(state));
+                self.env.violation("no-progress", message)
             }
             _ => {}
         }
     }
 
-    fn stop_faults(&mut self) {
+    fn may_be_stuck(&self, state: &State) -> bool {
+        let now = Duration::from_nanos(now_ns());
+        if state.is_legacy {
+            return now >= BUSY_TIME_MAX;
+        }
+        let is_overdue = self.busy_time >= BUSY_TIME_MAX.saturating_add(state.timeout)
+            || now >= TOTAL_TIME_MAX.saturating_add(state.timeout);
+        is_overdue && now_ns() >= self.planner.long_faults_end_ns
+    }
+
+    /// Stops the random faults, and starts the test's timeout, extended by `recovery`.
+    fn stop_faults(&mut self, recovery: Duration) {
         self.env.tell(|| "the faults stop".to_owned());
         self.env.end_faults(1);
         self.network.flush();
-        self.deadline_ns = Some(state::after(with_state(|state| state.timeout)));
+        self.deadline_ns = Some(state::after(with_state(|state| state.timeout.saturating_add(recovery))));
     }
 
     fn start_settling(&mut self) {
-        self.stop_faults();
+        let mut recovery = Duration::ZERO;
         with_state(|state| {
             state.partitions.clear();
-            for (node, _) in &self.hosts {
-                let mut machines = self.world.machines.borrow_mut();
-                machines.get(*node).disk_full_until_ns = 0;
-                machines.get(*node).fails_next_sync = false;
-                // Wait for any storage calls that are still blocked on a stalled disk.
-                if state.node(*node).status == Status::Up {
-                    state.node(*node).status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
-                }
+            end_long_faults(state);
+            let is_legacy = state.is_legacy;
+            for &(node, _) in &self.hosts {
+                recovery = recovery.max(supervisor::repair(node, state.node(node), is_legacy));
             }
         });
+        self.stop_faults(recovery);
 
         let loss = self.world.core.borrow_mut().faults.final_outage();
         if loss.is_some() {
@@ -316,54 +349,12 @@ fn all_nodes(condition: impl Fn(&Node) -> bool) -> bool {
     with_state(|state| state.nodes.iter().all(condition))
 }
 
-fn process(node: u8) -> Process {
-    Process { node, incarnation: host::world().core.borrow().started[usize::from(node)] }
-}
-
-async fn run_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> turmoil::Result {
-    with_state(|state| state.node(node).runtime = Some(Handle::current().id()));
-    #[cfg(tokio_unstable)]
-    tokio::spawn(detect_blocking_pool());
-
-    let started = tokio::time::Instant::now();
-    let error = main(SimEnv::new(process(node))).await.err().map(|error| describe_error(&*error));
-    state::log(node, || error.as_ref().map_or("exits".to_owned(), |error| format!("exits with an error: {error}")));
-    with_state(|state| {
-        state.node(node).exit = Some(error.is_none());
-        state.node(node).failed_after = started.elapsed();
-        state.node(node).last_error = error;
-    });
-    // Never return, because turmoil drops a host's other tasks only if its main task is still running.
-    std::future::pending().await
-}
-
-/// Reports the use of tokio's blocking pool, which tokio reveals only in its unstable metrics.
-#[cfg(tokio_unstable)]
-async fn detect_blocking_pool() {
-    state::wait_until(|_| Handle::current().metrics().num_blocking_threads() > 0).await;
-    crate::api::test::note_escape(|| "used tokio's blocking pool (spawn_blocking or tokio::fs)".to_owned());
-}
-
-async fn run_client(node: u8, main: Main) -> turmoil::Result {
-    with_state(|state| state.node(node).runtime = Some(Handle::current().id()));
-    state::wait_until(|state| state.phase >= Phase::Running).await;
-    if let Err(error) = main.await {
-        let error = describe_error(&*error);
-        let (name, phase) = with_state(|state| (state.node(node).name.clone(), state.phase));
-        let hint = "\n  Any request can fail until `sim.settle()` returns, so retry it or tolerate the error.";
-        let hint = if phase == Phase::Settled { "" } else { hint };
-        host::world().violate("client", format!("{name} returned an error: {error}{hint}"));
+fn end_long_faults(state: &mut State) {
+    for node in &mut state.nodes {
+        node.isolated_until_ns = 0;
+        supervisor::end_long_fault(node);
     }
-    with_state(|state| state.node(node).status = Status::Finished);
-    Ok(())
-}
-
-/// Adds the cause to turmoil's socket errors, whose message is only an address.
-fn describe_error(error: &(dyn Error + 'static)) -> String {
-    match error.downcast_ref::<io::Error>().map(io::Error::kind) {
-        Some(kind @ (io::ErrorKind::ConnectionRefused | io::ErrorKind::AddrInUse)) => format!("{kind}: {error}"),
-        _ => error.to_string(),
-    }
+    host::world().tcp.borrow_mut().heal(&state.partitions, now_ns());
 }
 
 /// Describes what a timed-out run is still waiting for.

@@ -1,21 +1,28 @@
 //! Service tests: ordinary tokio code on turmoil's hosts, with this crate's disks, threads and fault plan.
 //!
 //! This file is the public API. [`Sim`] only records requests in the run's [`state`], and the [`driver`] acts on them
-//! between two turmoil steps. [`network`] decides when messages arrive, and [`logs`] captures `tracing` events.
+//! between two turmoil steps. [`faults`] places the random faults, [`supervisor`] restarts hosts, [`network`] decides
+//! when messages arrive, [`idle`] skips idle time, and [`logs`] captures `tracing` events.
 
 mod driver;
 mod faults;
+mod idle;
 mod logs;
+pub mod net;
 mod network;
+mod programs;
+pub mod signal;
 mod state;
+mod supervisor;
+pub mod turmoil;
 
-#[cfg(feature = "axum")]
-pub(crate) use state::check_name;
 pub(crate) use state::{is_client, polled_node};
+#[cfg(feature = "axum")]
+pub(crate) use {net::endpoints::Owner, state::check_name};
 
 use crate::report::page;
 use crate::{FaultConfig, Loss, SimEnv, Test, host, roll};
-use state::{Phase, Program, Status, with_state};
+use state::{Phase, Program, RestartPolicy, Status, with_state};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,7 +35,7 @@ impl Test {
     ///
     /// `setup` adds the hosts and clients. It is called again for every run, so create any shared state inside it. The
     /// clients start once the hosts are up, and a run passes when every client has returned `Ok`. Random faults stop
-    /// when the clients call [`Sim::settle`], or after 30 simulated seconds.
+    /// when the clients call [`Sim::settle`].
     ///
     /// # Panics
     /// Panics with a shrunk, replayable report if any task panics, or if a client fails or does not finish. Also panics
@@ -37,7 +44,7 @@ impl Test {
     /// # Example
     /// ```
     /// use aidb::{DB, MapDef};
-    /// use aidb_sim::turmoil::net::{TcpListener, TcpStream};
+    /// use aidb_sim::net::{TcpListener, TcpStream};
     /// use tokio::io::{AsyncReadExt, AsyncWriteExt};
     ///
     /// const COUNTERS: MapDef<String, u8> = MapDef::new("counters");
@@ -68,6 +75,7 @@ impl Test {
     /// ```
     #[track_caller]
     pub fn services(mut self, setup: impl Fn(Sim)) {
+        self = self.plant(state::CURRENT_RULES);
         self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_services));
         self.is_service_test = true;
         let _logs = logs::capture(self.is_hermetic());
@@ -86,8 +94,8 @@ impl Sim {
     /// Adds a machine with its own disk and tokio runtime, which others reach as `name`.
     ///
     /// `main` runs as if under a supervisor. It is restarted after a crash, after it returns an error, and shortly
-    /// after a disk error, because a store whose sync has failed refuses writes until it is reopened. If it returns
-    /// `Ok`, the process exits and is not restarted.
+    /// after an I/O error, because a store whose sync has failed refuses writes until it is reopened. If it returns
+    /// `Ok`, the process exits and is not restarted. See also [`health_check`](Self::health_check).
     ///
     /// A host counts as up when it first waits for something other than its store, normally for a connection.
     /// A test can have 250 hosts and clients in total.
@@ -99,6 +107,39 @@ impl Sim {
         with_state(|state| state.add(name, program));
     }
 
+    /// Stops the supervisor from restarting `host` after an I/O error, which a real one cannot see. A service that
+    /// neither exits nor reopens its store then stays stuck, as it would in production.
+    pub fn restart_only_on_exit(self, host: &str) {
+        with_state(|state| state.set_policy(host, RestartPolicy::Never));
+    }
+
+    /// Restarts `host` when `check` fails, instead of after an I/O error.
+    ///
+    /// The check runs on the host, `period` after it is up and after each previous check. It fails if it returns false
+    /// or takes longer than `period`, which must not be zero. [`settle`](Self::settle) waits for a check to pass.
+    pub fn health_check<F>(self, host: &str, period: Duration, check: impl Fn() -> F + 'static)
+    where
+        F: Future<Output = bool> + 'static,
+    {
+        assert!(!period.is_zero(), "the period of a health check must not be zero");
+        let policy = RestartPolicy::HealthCheck(period, Rc::new(move || Box::pin(check())));
+        with_state(|state| state.set_policy(host, policy));
+    }
+
+    /// Returns the configuration of a `Replicated` node on the calling host, in a cluster that consists of `hosts`.
+    ///
+    /// Pass it to `Replicated::open_async_in`. The nodes need no secret, and suffer the same faults as their hosts.
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    pub fn cluster(self, hosts: impl IntoIterator<Item: AsRef<str>>) -> aidb::replicated::Cluster {
+        use crate::runtime::net::address_of;
+
+        let own = with_state(|state| state.current_node());
+        let own = own.expect("call `sim.cluster` inside the closure of `sim.host`");
+        let nodes: Vec<u8> = hosts.into_iter().map(|host| with_state(|state| state.find_host(host.as_ref()))).collect();
+        assert!(nodes.contains(&own), "only one of the listed hosts can call `sim.cluster`");
+        aidb::replicated::Cluster::new(address_of(own), nodes.into_iter().map(address_of))
+    }
+
     /// Adds a client, which suffers network faults but never crashes. If it returns an error, the test fails.
     pub fn client(self, name: &str, main: impl Future<Output = SimResult> + 'static) {
         with_state(|state| state.add(name, Program::Client(Box::pin(main))));
@@ -107,7 +148,7 @@ impl Sim {
     /// Sets the length of a simulation step, in whole milliseconds. The default is 5 ms.
     ///
     /// Every message and storage call takes at least one step, so a service with very short timeouts needs a shorter
-    /// one. A longer step speeds up tests that mostly sleep.
+    /// one. A longer step speeds up tests whose tasks poll.
     pub fn set_tick(self, tick: Duration) {
         let is_valid = !tick.is_zero() && tick.subsec_nanos().is_multiple_of(1_000_000);
         assert!(is_valid, "the tick must be a positive number of whole milliseconds, not {tick:?}");
@@ -115,8 +156,21 @@ impl Sim {
     }
 
     /// Sets the simulated time within which the clients must finish once the faults stop. The default is a minute.
+    ///
+    /// So that a stuck test ends, the faults also stop if the workload exceeds this timeout by 30 seconds, not counting
+    /// idle time and long faults, or by two hours in total.
     pub fn set_timeout(self, timeout: Duration) {
         with_state(|state| state.in_setup().timeout = timeout);
+    }
+
+    /// Sets how late a timer or message may be, as a fraction from 0 to 1 of the time for which all tasks have been
+    /// idle. The delay is at most 4.1 seconds.
+    ///
+    /// More slack makes idle time cheaper to simulate, and 0 simulates every step. The default is 0.001, which rises to
+    /// 0.03 while random faults are injected or after an idle minute, and to 0.125 during a long random fault.
+    pub fn set_timer_slack(self, fraction: f64) {
+        assert!((0.0..=1.0).contains(&fraction), "the timer slack must be between 0 and 1, not {fraction}");
+        with_state(|state| state.in_setup().timer_slack = Some(fraction));
     }
 
     /// Returns a number in `range`, which must not be empty, determined by the seed.
@@ -147,9 +201,33 @@ impl Sim {
         restart(host, None).await;
     }
 
-    /// Like [`crash`](Self::crash), but all unsynced writes are lost.
+    /// Like [`crash`](Self::crash), but all unsynced writes are lost, and connections are left half-open.
     pub async fn power_loss(self, host: &str) {
         restart(host, Some(Loss::ALL)).await;
+    }
+
+    /// Sends `SIGTERM` to `host`, and waits until it is up again; see [`signal`](crate::signal).
+    ///
+    /// The process is killed after 30 seconds, or at once if it has no handler. It restarts even if it returns `Ok`.
+    pub async fn terminate(self, host: &str) {
+        let node = with_state(|state| state.find_host(host));
+        with_state(|state| supervisor::terminate(state, node));
+        state::wait_until(move |state| state.node(node).kill_at_ns.is_none() && state.node(node).status.is_ready())
+            .await;
+    }
+
+    /// Freezes the main task, threads, storage calls and traffic of `host` for `duration`, but not its clocks.
+    ///
+    /// Timers in spawned tasks still fire, but whatever those tasks store or send waits until the pause is over.
+    pub fn pause(self, host: &str, duration: Duration) {
+        let node = with_state(|state| state.find_host(host));
+        with_state(|state| supervisor::pause(node, state.node(node), duration));
+    }
+
+    /// Resets the TCP connections of a host or client, at both ends. This does not affect turmoil's own socket types.
+    pub fn reset_connections(self, name: &str) {
+        let node = with_state(|state| state.find(name));
+        with_state(|state| network::reset_connections(state, node));
     }
 
     /// Cuts the link between two hosts or clients for `duration`. TCP traffic resumes afterwards, and UDP is dropped.
@@ -159,6 +237,7 @@ impl Sim {
             for link in [(from, to), (to, from)] {
                 state.partitions.insert(link, state::after(duration));
             }
+            host::world().tcp.borrow_mut().partition(from, to, state::after(duration));
             state::log(from, || format!("is partitioned from {b} for {duration:?}"));
         });
     }
@@ -181,5 +260,5 @@ impl Sim {
 async fn restart(host: &str, loss: Option<Loss>) {
     let node = with_state(|state| state.find_host(host));
     with_state(|state| state.crashes.push((node, loss)));
-    state::wait_until(|state| state.crashes.is_empty() && state.node(node).status.is_ready()).await;
+    state::wait_until(move |state| state.crashes.is_empty() && state.node(node).status.is_ready()).await;
 }

@@ -5,10 +5,11 @@
 //! are thus ordinary fault events, which shrink and replay together with the disk faults.
 
 use super::state::{self, State, Status};
-use crate::Fault;
 use crate::base::trace::Event;
 use crate::runtime::net;
 use crate::runtime::world::{Crash, World};
+use crate::{Fault, host};
+use aidb::base::hash::Map;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -18,6 +19,8 @@ use turmoil::{Protocol, Segment, SentRef};
 pub(super) const NEVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// TCP retransmits a lost segment after this delay.
 const RETRANSMIT_NS: u64 = 200_000_000;
+/// A client is no longer in the middle of reading a reply once the host has sent nothing for this long.
+const REPLY_GAP_NS: u64 = 50_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
@@ -59,8 +62,14 @@ struct InFlight {
 #[derive(Default)]
 pub(super) struct Network {
     pub(super) nodes: BTreeMap<IpAddr, u8>,
+    /// The number of connection attempts.
+    pub(super) connects: u64,
     /// Mirrors the queue of each turmoil link.
     queues: Vec<Vec<InFlight>>,
+    /// When each connection last carried data, keyed by the sender and receiver of that data.
+    last_data_ns: Map<(SocketAddr, SocketAddr), u64>,
+    /// A host that lost power, and a peer that was left with a half-open connection to it.
+    half_open: Option<(u8, u8)>,
 }
 
 impl Network {
@@ -86,7 +95,7 @@ impl Network {
     }
 
     fn schedule(
-        &self,
+        &mut self,
         header: Header,
         payload: &[u8],
         world: &World,
@@ -96,13 +105,23 @@ impl Network {
         let link @ (from, to) = (self.nodes[&header.sockets.0.ip()], self.nodes[&header.sockets.1.ip()]);
         let teardown = |due_ns| InFlight { header, link, due_ns: Some(due_ns), is_teardown: true };
         let is_host = state.node(from).is_host;
-        match state.node(from).status {
+        let status = state.node(from).status;
+        match status {
+            Status::Down { has_power, .. } if !self.survives_crash(header, to, has_power, state) => {
+                if header.kind != Kind::Datagram {
+                    self.half_open = self.half_open.max(Some(link));
+                }
+                return InFlight { header, link, due_ns: None, is_teardown: true };
+            }
             // A machine without power is silent, so its peers notice nothing until it is back.
             Status::Down { until_ns, has_power: false } => return teardown(until_ns),
             Status::Down { .. } | Status::Finished if is_host => return teardown(0),
             _ => {}
         }
 
+        state.is_active = true;
+        state.node(from).has_traffic = true;
+        self.track(header);
         if !payload.is_empty() {
             state::log(from, || format!("sends to {}: {}", state.node(to).name, preview(payload)));
         }
@@ -131,11 +150,53 @@ impl Network {
         InFlight { header, link, due_ns: delay_ns.map(|ns| core.now_ns + ns), is_teardown: false }
     }
 
-    /// Lets the next step deliver the messages that are due.
-    pub(super) fn release(&mut self, turmoil: &turmoil::Sim<'_>, state: &State, now_ns: u64) {
-        let is_due = |message: &InFlight| {
-            message.due_ns.is_some_and(|due_ns| due_ns <= now_ns) && !is_partitioned(state, message.link, now_ns)
+    fn track(&mut self, Header { sockets: (from, to), kind }: Header) {
+        self.connects += u64::from(kind == Kind::Syn);
+        self.last_data_ns.remove(&(to, from));
+        match kind {
+            Kind::Data(_) => self.last_data_ns.insert((from, to), state::now_ns()),
+            _ => self.last_data_ns.remove(&(from, to)),
         };
+    }
+
+    /// Returns whether a message from a dead process's destructors reaches node `to`.
+    ///
+    /// After a power loss, a peer notices nothing until it sends. We exempt a client that is waiting for a reply, as if
+    /// it were retransmitting its request, so that a test's own requests need no timeouts.
+    fn survives_crash(&self, Header { sockets, kind }: Header, to: u8, has_power: bool, state: &mut State) -> bool {
+        if state.is_legacy {
+            return true;
+        }
+        let is_idle = self.last_data_ns.get(&sockets).is_some_and(|at_ns| at_ns + REPLY_GAP_NS <= state::now_ns());
+        let awaits_reply = !state.node(to).is_host && !is_idle;
+        kind != Kind::Datagram && (has_power || awaits_reply || state.endpoints.has_keepalive((sockets.1, sockets.0)))
+    }
+
+    /// Returns a hint for a run that is stuck, if a half-open connection may be the cause.
+    pub(super) fn describe_half_open(&self, state: &mut State) -> String {
+        let Some((host, peer)) = self.half_open else { return String::new() };
+        let host = state.node(host).name.clone();
+        let peer = &state.node(peer).name;
+        format!("\n  {peer} was connected to {host} when it lost power; a read without a timeout then waits forever")
+    }
+
+    /// Returns the number of messages in flight.
+    pub(super) fn backlog(&self) -> usize {
+        self.queues.iter().map(Vec::len).sum()
+    }
+
+    /// Lets the next step deliver the messages that are due.
+    pub(super) fn release(&mut self, turmoil: &turmoil::Sim<'_>, state: &mut State, now_ns: u64) {
+        if self.backlog() == 0 {
+            return;
+        }
+        let is_due = |message: &InFlight| {
+            message.due_ns.is_some_and(|due_ns| due_ns <= now_ns)
+                && !is_partitioned(state, message.link, now_ns)
+                && !state.is_paused(message.link.0)
+                && !state.is_paused(message.link.1)
+        };
+        let mut receivers = Vec::new();
         let mut only_lost = Vec::new();
         turmoil.links(|links| {
             for (mut link, queue) in links.zip(&mut self.queues).filter(|(_, queue)| !queue.is_empty()) {
@@ -153,11 +214,17 @@ impl Network {
                     let arrives = is_due(message) && (!message.is_teardown || Some(message.header.sockets) == closing);
                     if arrives {
                         sent.deliver();
+                        receivers.push(message.link.1);
                     }
                     !arrives
                 });
             }
         });
+
+        for node in receivers {
+            state.is_active = true;
+            state.node(node).has_traffic = true;
+        }
 
         // A partition is the only way to remove messages from a link.
         for (a, b) in only_lost {
@@ -175,7 +242,25 @@ impl Network {
 }
 
 fn is_partitioned(state: &State, link: (u8, u8), now_ns: u64) -> bool {
-    state.partitions.get(&link).is_some_and(|until_ns| now_ns < *until_ns)
+    let is_isolated = |node: u8| now_ns < state.nodes[usize::from(node) - 1].isolated_until_ns;
+    is_isolated(link.0) || is_isolated(link.1) || state.partitions.get(&link).is_some_and(|until_ns| now_ns < *until_ns)
+}
+
+/// Cuts `node` off from all others, also on the network that carries `Replicated`.
+pub(super) fn isolate(state: &mut State, node: u8, duration: Duration) {
+    let until_ns = state::after(duration).max(state.node(node).isolated_until_ns);
+    state.node(node).isolated_until_ns = until_ns;
+    for peer in (1..=state.nodes.len() as u8).filter(|peer| *peer != node) {
+        host::world().tcp.borrow_mut().partition(node, peer, until_ns);
+    }
+    state::log(node, || format!("is cut off for {duration:.1?}"));
+}
+
+pub(super) fn reset_connections(state: &mut State, node: u8) {
+    let address = state.node(node).address.expect("nodes have addresses once the run has started");
+    state.endpoints.reset(address);
+    host::world().tcp.borrow_mut().reset_all(node, state::now_ns());
+    state::log(node, || "has its connections reset".to_owned());
 }
 
 /// Shortens a payload for the timeline. HTTP headers are left out in favour of the body.

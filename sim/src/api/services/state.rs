@@ -4,22 +4,42 @@
 //! `Send`.
 
 use super::SimResult;
-use crate::{Loss, SimEnv, host};
+use super::net::endpoints::Endpoints;
+use super::signal::unix::SignalKind;
+use crate::{Loss, SimEnv, WorldConfig, host};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::runtime::{self, Handle};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
 /// Fault events identify a node by one byte.
 const NODES_MAX: usize = 250;
+/// Marks a [`WorldConfig`] as following the current rules. It is stored among the planted bugs, because that struct
+/// cannot gain a field.
+pub(super) const CURRENT_RULES: &str = "aidb-sim: service rules 2";
 
 thread_local! {
     static STATE: RefCell<Option<State>> = const { RefCell::new(None) };
 }
 
 pub(super) type Main = Pin<Box<dyn Future<Output = SimResult>>>;
+
+pub(super) type HealthCheck = Rc<dyn Fn() -> Pin<Box<dyn Future<Output = bool>>>>;
+type Condition = Box<dyn Fn(&mut State) -> bool>;
+
+/// When the supervisor restarts a process that is still running.
+#[derive(Clone, Default)]
+pub(super) enum RestartPolicy {
+    #[default]
+    AfterIoError,
+    Never,
+    /// When this periodic check fails.
+    HealthCheck(Duration, HealthCheck),
+}
 
 pub(super) enum Program {
     Host(Rc<dyn Fn(SimEnv) -> Main>),
@@ -56,6 +76,10 @@ pub(super) enum Status {
 }
 
 impl Status {
+    pub(super) fn is_running(self) -> bool {
+        matches!(self, Status::Starting { .. } | Status::Up)
+    }
+
     pub(super) fn is_ready(self) -> bool {
         !matches!(self, Status::Starting { .. } | Status::Down { .. })
     }
@@ -67,7 +91,10 @@ pub(super) struct Node {
     pub(super) name: String,
     pub(super) is_host: bool,
     pub(super) status: Status,
-    pub(super) runtime: Option<runtime::Id>,
+    pub(super) runtime: Option<Handle>,
+    /// How often the runtime had parked by the end of the last step.
+    pub(super) parks: u64,
+    pub(super) address: Option<IpAddr>,
     pub(super) starts: u64,
     /// Set when the host's main future completes. The value is true if it returned `Ok`.
     pub(super) exit: Option<bool>,
@@ -78,11 +105,35 @@ pub(super) struct Node {
     pub(super) stable_at_ns: u64,
     /// When the supervisor will restart this host because of a disk error.
     pub(super) restart_at_ns: Option<u64>,
+    pub(super) policy: RestartPolicy,
+    /// Whether `settle` is waiting for this host to pass a health check.
+    pub(super) needs_health_check: bool,
+    /// The signal on which the process shuts down gracefully.
+    pub(super) stop_signal: Option<SignalKind>,
+    /// The end of the grace period, once that signal has been sent.
+    pub(super) kill_at_ns: Option<u64>,
+    /// Whether the test or the supervisor has ended the process, as opposed to a random fault.
+    pub(super) is_stop_requested: bool,
+    pub(super) is_restart_delayed: bool,
+    pub(super) paused_until_ns: Option<u64>,
+    pub(super) isolated_until_ns: u64,
+    /// Whether the node has sent or received a message during this step.
+    pub(super) has_traffic: bool,
+    pub(super) busy_steps: u64,
+    pub(super) reads: u64,
 }
 
 #[derive(Default)]
 pub(super) struct State {
     pub(super) seed: u64,
+    /// Whether this run replays a failure that version 0.3.0 saved, and must therefore keep that version's timing.
+    pub(super) is_legacy: bool,
+    /// The time on tokio's clocks between steps, and how much of it was skipped.
+    pub(super) clock: Duration,
+    pub(super) skipped: Duration,
+    pub(super) timer_slack: Option<f64>,
+    /// Whether anything has happened during this step.
+    pub(super) is_active: bool,
     pub(super) tick: Duration,
     pub(super) timeout: Duration,
     pub(super) phase: Phase,
@@ -94,6 +145,8 @@ pub(super) struct State {
     /// The end time of each partition requested by the test, keyed by sender and receiver.
     pub(super) partitions: BTreeMap<(u8, u8), u64>,
     pub(super) random_calls: BTreeMap<u8, u64>,
+    pub(super) endpoints: Endpoints,
+    waiters: Vec<(Condition, oneshot::Sender<()>)>,
 }
 
 /// Removes the run's thread-local state when dropped.
@@ -106,9 +159,14 @@ impl Drop for StateGuard {
 }
 
 impl State {
-    pub(super) fn install(seed: u64) -> StateGuard {
-        let state =
-            State { seed, tick: Duration::from_millis(5), timeout: Duration::from_secs(60), ..State::default() };
+    pub(super) fn install(config: &WorldConfig) -> StateGuard {
+        let state = State {
+            seed: config.seed,
+            is_legacy: !config.planted.contains(CURRENT_RULES),
+            tick: Duration::from_millis(5),
+            timeout: Duration::from_secs(60),
+            ..State::default()
+        };
         STATE.set(Some(state));
         StateGuard
     }
@@ -150,10 +208,37 @@ impl State {
         node
     }
 
+    pub(super) fn set_policy(&mut self, name: &str, policy: RestartPolicy) {
+        let host = self.in_setup().nodes.iter_mut().find(|node| node.is_host && node.name == name);
+        host.unwrap_or_else(|| panic!("no host is named {name:?}: add it with `sim.host` first")).policy = policy;
+    }
+
+    pub(super) fn is_paused(&self, node: u8) -> bool {
+        !self.is_legacy && host::world().core.borrow().is_paused(node)
+    }
+
+    /// Wakes the tasks whose conditions hold, and notes whether any task has been woken since the last step.
+    pub(super) fn wake_waiters(&mut self) {
+        for (condition, sender) in std::mem::take(&mut self.waiters) {
+            if condition(self) {
+                self.is_active |= sender.send(()).is_ok();
+            } else if !sender.is_closed() {
+                self.waiters.push((condition, sender));
+            }
+        }
+        for node in &self.nodes {
+            if let (Status::Starting { .. } | Status::Up | Status::Settling, Some(runtime)) =
+                (node.status, &node.runtime)
+            {
+                self.is_active |= runtime.metrics().global_queue_depth() > 0;
+            }
+        }
+    }
+
     /// Returns the node whose task is being polled.
     pub(super) fn current_node(&self) -> Option<u8> {
         let runtime = Handle::try_current().ok()?.id();
-        Some(self.nodes.iter().position(|node| node.runtime == Some(runtime))? as u8 + 1)
+        Some(self.nodes.iter().position(|node| node.runtime.as_ref().map(Handle::id) == Some(runtime))? as u8 + 1)
     }
 
     pub(super) fn current_client(&mut self) -> &mut Node {
@@ -169,16 +254,32 @@ pub(super) fn with_state<R>(access: impl FnOnce(&mut State) -> R) -> R {
     })
 }
 
+/// Like [`with_state`], but returns `None` if there is no state or it is in use.
+pub(super) fn try_with_state<R>(access: impl FnOnce(&mut State) -> R) -> Option<R> {
+    STATE.with(|state| Some(access(state.try_borrow_mut().ok()?.as_mut()?)))
+}
+
 /// Suspends the calling task until `condition` holds, checking once per step.
-pub(super) async fn wait_until(condition: impl Fn(&mut State) -> bool) {
-    while !with_state(&condition) {
-        tokio::time::sleep(with_state(|state| state.tick)).await;
+pub(super) async fn wait_until(condition: impl Fn(&mut State) -> bool + 'static) {
+    if with_state(|state| state.is_legacy) {
+        while !with_state(&condition) {
+            tokio::time::sleep(with_state(|state| state.tick)).await;
+        }
+    } else if !with_state(&condition) {
+        // The driver does the checking, because a task that polls is never idle.
+        let (sender, receiver) = oneshot::channel();
+        with_state(|state| state.waiters.push((Box::new(condition), sender)));
+        let _ = receiver.await;
     }
+}
+
+pub(super) fn now_ns() -> u64 {
+    host::world().core.borrow().now_ns
 }
 
 /// Returns the simulated time `duration` from now, in nanoseconds.
 pub(super) fn after(duration: Duration) -> u64 {
-    host::world().core.borrow().now_ns.saturating_add(duration.as_nanos().try_into().unwrap_or(u64::MAX))
+    now_ns().saturating_add(duration.as_nanos().try_into().unwrap_or(u64::MAX))
 }
 
 /// Adds a line to the column of `node` in the timeline.
@@ -194,14 +295,11 @@ pub(crate) fn check_name(name: &str) {
 
 /// Prefixes a task's panic message with the node name, and appends a hint if the task used a real socket.
 pub(crate) fn describe_panic(message: &str) -> String {
-    let name = STATE.with(|state| {
-        // The panic may come from a method of `Sim`, which has borrowed the state.
-        let mut state = state.try_borrow_mut().ok()?;
-        let state = state.as_mut()?;
-        state.current_node().map(|node| format!("{}: ", state.node(node).name))
-    });
+    // The panic may come from a method of `Sim`, which has borrowed the state.
+    let name =
+        try_with_state(|state| state.current_node().map(|node| format!("{}: ", state.node(node).name))).flatten();
     let hint = if message.contains("IO is disabled") || message.contains("no signal driver") {
-        "\n  Real sockets and signals are not simulated. Replace tokio::net with aidb_sim::turmoil::net in tests."
+        "\n  Replace tokio::net with aidb_sim::net in tests, and tokio::signal with aidb_sim::signal."
     } else {
         ""
     };

@@ -18,6 +18,9 @@ thread_local! {
     static ESCAPE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
+/// The prefix of a mark that describes faults which a run could not inject. The rest continues "the test ...".
+const GAP: &str = "gap: ";
+
 /// Records that the running test did something outside the simulation. `what` continues "the test ...".
 pub(crate) fn note_escape(what: impl FnOnce() -> String) {
     ESCAPE.with_borrow_mut(|escape| _ = escape.get_or_insert_with(what));
@@ -33,6 +36,8 @@ pub(crate) fn warn(text: &str) {
 pub(super) struct Coverage {
     pub(super) seeds: u64,
     runs: u64,
+    /// The marks that start with [`GAP`], without it.
+    gaps: Vec<String>,
     disk_ops: u64,
     crashes: u64,
     power_losses: u64,
@@ -53,6 +58,11 @@ impl Coverage {
     }
 
     pub(super) fn add(&mut self, outcome: &Outcome) {
+        for gap in outcome.marks.iter().filter_map(|mark| mark.strip_prefix(GAP)) {
+            if outcome.violation.is_none() && !self.gaps.iter().any(|known| known == gap) {
+                self.gaps.push(gap.to_owned());
+            }
+        }
         self.runs += 1;
         self.disk_ops += outcome.disk_ops;
         self.hash = mix(mix(self.hash, outcome.hash), outcome.state_hash);
@@ -65,6 +75,7 @@ impl Coverage {
                 (_, Fault::Crash { power: false, .. }) => self.crashes += 1,
                 (_, Fault::Crash { .. } | Fault::Outage { .. }) => self.power_losses += 1,
                 (At::Io(_) | At::Op(_) | At::Restart(_), _) => self.disk_faults += 1,
+                (_, Fault::Pause { .. } | Fault::Behind { .. } | Fault::Left { .. }) => self.other_faults += 1,
                 (At::Frame { .. }, _) | (_, Fault::Cut { .. } | Fault::Slow { .. }) => self.network_faults += 1,
                 _ => self.other_faults += 1,
             }
@@ -98,6 +109,9 @@ impl Coverage {
     /// Fails if no fault could reach the test's data, and warns if only part of it was simulated.
     pub(super) fn check(&self, test: &str, needs_disk: bool) -> Result<(), String> {
         const UNUSED: &str = "never used the simulated disk, so no fault could reach its data";
+        for gap in &self.gaps {
+            warn(&format!("{test} {gap}"));
+        }
         match (ESCAPE.take(), self.disk_ops) {
             (Some(escape), 0) => Err(format!("the test {escape} and {UNUSED}.\n  {REMEDY}")),
             (None, 0) if needs_disk && self.seeds > 0 => Err(format!("the test {UNUSED}.\n  {REMEDY}")),

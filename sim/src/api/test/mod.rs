@@ -425,6 +425,9 @@ fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64)
     }
     Ok(Shrinker::new(trial, bounds)?.exhaust(|shrinker| {
         let before = shrinker.best.clone();
+        if test.is_service_test {
+            shrinker.isolate_host_fault();
+        }
         shrinker.conditions();
         shrinker.faults();
         shrinker.losses();

@@ -133,10 +133,20 @@ impl Mutation {
         world.disk(self.process)
     }
 
+    /// Returns whether the test has filled the disk.
+    fn is_filled(&self, world: &World) -> bool {
+        world.core.borrow().now_ns < world.machines.borrow_mut().get(self.process.node).disk_full_until_ns
+    }
+
+    /// Returns whether the disk is full in a way that a store recovers from: every write fails, but no sync does.
+    fn rejects_only_writes(&self, world: &World) -> bool {
+        world.core.borrow().faults.is_service && self.is_filled(world)
+    }
+
     /// Returns a salt for the failure if the disk is full during this operation.
     fn no_space(&self, world: &World) -> Option<u64> {
         let io = self.io?;
-        if world.core.borrow().now_ns < world.machines.borrow_mut().get(self.process.node).disk_full_until_ns {
+        if self.is_filled(world) {
             // With this salt, every operation that can run out of space does.
             return Some(0);
         }
@@ -181,6 +191,7 @@ impl World {
         let has_quota = self.disks[usize::from(node)].borrow().quota.is_some_and(|(dir, _)| dir != DATA_DIR);
         if error.raw_os_error() == Some(EIO) || (error.raw_os_error() == Some(ENOSPC) && !has_quota) {
             self.machines.borrow_mut().get(node).has_disk_error = true;
+            self.machines.borrow_mut().get(node).has_io_error |= error.raw_os_error() == Some(EIO);
             add_exemption(Cause::DiskError, Nodes::One(node), Lasts::UntilRestart);
         }
     }
@@ -243,13 +254,16 @@ fn yield_during_sync(world: &World, me: Option<u32>) {
     }
 }
 
-/// Runs a read-only operation. `effect` receives the operation index, or `None` if called from the test body.
+/// Runs a read-only operation. `effect` receives the operation index, or `None` outside a simulated thread.
 #[track_caller]
 fn read_only_op<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) -> io::Result<T>) -> io::Result<T> {
     match caller() {
         Caller::Outside => Err(outside_error()),
         Caller::Dying => Err(process_dead_error()),
-        Caller::Task(_) => refuse_blocking(),
+        Caller::Task(world) => {
+            world.admit_task();
+            effect(&world, None)
+        }
         Caller::Body(world) => effect(&world, None),
         Caller::Fiber(world, me) => {
             if !world.core.borrow().runs(process) {
@@ -414,11 +428,13 @@ fn sync_effect(
         let failure = match fault {
             _ if is_requested => Some((io, io_error())),
             Some(Fault::SyncFail { no_space: full, salt }) => Some((salt, if full { no_space() } else { io_error() })),
+            _ if mutation.rejects_only_writes(world) => None,
             // With delayed allocation, a full disk may not be reported until the sync.
             _ => mutation.no_space(world).filter(|salt| salt.is_multiple_of(4)).map(|salt| (salt, no_space())),
         };
         if let Some((salt, error)) = failure {
             mutation.disk(world).borrow_mut().fail_sync(inode, until, salt);
+            world.machines.borrow_mut().get(mutation.process.node).has_io_error = true;
             return Err(error);
         }
     }
@@ -463,7 +479,7 @@ impl SimFile {
 
         let disk = world.disk(self.process).borrow();
         let growth = (offset + bytes).saturating_sub(disk.file_bytes(self.inode));
-        let copy_on_write = world.core.borrow().faults.config.copy_on_write;
+        let copy_on_write = world.core.borrow().faults.config.copy_on_write || mutation.rejects_only_writes(world);
         if growth == 0 && !copy_on_write {
             return (bytes, None);
         }

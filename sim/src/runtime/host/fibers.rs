@@ -65,6 +65,8 @@ impl Runtime for Fibers {
     type Listener = Socket;
 
     fn run<F: Future>(_: usize, main: F) -> io::Result<F::Output> {
+        let world = host::world();
+        world.machines.borrow_mut().get(host::process(&world).node).has_runtime = true;
         Ok(host::block_on(main))
     }
 

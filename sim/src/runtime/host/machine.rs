@@ -34,6 +34,12 @@ pub(crate) struct Machine {
     pub(crate) fails_next_sync: bool,
     /// Set whenever the disk returns an injected error.
     pub(crate) has_disk_error: bool,
+    /// Set when a sync fails, or another operation fails for a reason other than a full disk.
+    pub(crate) has_io_error: bool,
+    /// Set when a tokio task starts a thread or takes a lock.
+    pub(crate) has_task_call: bool,
+    /// Whether a `Replicated` node or a server has run on this machine.
+    pub(crate) has_runtime: bool,
     /// The heap size of the last process that was killed on this machine alone.
     pub(crate) last_heap_bytes: u64,
     /// The SIGTERM handler, if the process has installed one.
@@ -76,7 +82,11 @@ impl Machines {
 
     pub(crate) fn address(&self, node: u8) -> IpAddr {
         let moves = self.all[usize::from(node)].moves;
-        IpAddr::V4(if self.are_apart { Ipv4Addr::new(10, 0, moves, node) } else { Ipv4Addr::new(127, 0, 0, 10 + node) })
+        IpAddr::V4(if self.are_apart {
+            Ipv4Addr::new(10, 0, moves, node)
+        } else {
+            Ipv4Addr::new(127, 0, 0, node.wrapping_add(10))
+        })
     }
 
     /// Returns the node that `ip` currently routes to from node `from`.
@@ -84,7 +94,7 @@ impl Machines {
         if ip == Ipv4Addr::LOCALHOST || ip == Ipv4Addr::UNSPECIFIED {
             return Some(from);
         }
-        (0..=NODES_MAX as u8).find(|node| self.address(*node) == ip)
+        (0..self.all.len() as u8).find(|node| self.address(*node) == ip)
     }
 }
 

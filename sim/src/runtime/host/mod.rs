@@ -49,10 +49,11 @@ pub(crate) fn world() -> Rc<World> {
     world::current().unwrap_or_else(|| panic!("{}", world::outside()))
 }
 
-/// Returns the process that the current fiber belongs to, even while it is being killed.
+/// Returns the process that the current fiber or tokio task belongs to, even while it is being killed.
 pub(crate) fn process(world: &World) -> Process {
     let core = world.core.borrow();
-    let node = world.running().map_or(0, |fiber| core.threads[fiber as usize].node);
+    let fiber_node = world.running().map_or(0, |fiber| core.threads[fiber as usize].node);
+    let node = world.tasks.node().unwrap_or(fiber_node);
     Process { node, incarnation: core.started[usize::from(node)] }
 }
 

@@ -210,6 +210,42 @@ impl Tcp {
     }
 }
 
+#[cfg(feature = "turmoil")]
+impl Tcp {
+    /// Holds back what two nodes send to each other until `until_ns` or later.
+    pub(crate) fn partition(&mut self, a: u8, b: u8, until_ns: u64) {
+        for link in [(a, b), (b, a)] {
+            let end_ns = self.cuts.entry(link).or_default();
+            // Leave room to add latencies to a partition that never ends.
+            *end_ns = until_ns.clamp(*end_ns, u64::MAX / 2);
+        }
+    }
+
+    /// Ends all partitions except those in `kept`, and delivers what they have delayed.
+    pub(crate) fn heal(&mut self, kept: &BTreeMap<(u8, u8), u64>, now_ns: u64) {
+        self.cuts.retain(|link, _| kept.contains_key(link));
+        for index in 0..self.sockets.len() {
+            if kept.contains_key(&(self.sockets[index ^ 1].node, self.sockets[index].node)) {
+                continue;
+            }
+            let socket = &mut self.sockets[index];
+            let arrivals = socket.segments.iter_mut().map(|(at_ns, _)| at_ns).chain([&mut socket.last_arrival_ns]);
+            for at_ns in arrivals.chain(&mut socket.eof_at_ns).chain(&mut socket.reset_at_ns) {
+                *at_ns = now_ns.min(*at_ns);
+            }
+            socket.wake();
+        }
+    }
+
+    /// Resets both ends of every connection of `node`.
+    pub(crate) fn reset_all(&mut self, node: u8, now_ns: u64) {
+        for socket in self.sockets_on(node, SocketState::Open) {
+            self.sockets[socket].reset(now_ns);
+            self.sockets[socket ^ 1].reset(now_ns);
+        }
+    }
+}
+
 impl World {
     /// Closes a dead process's sockets. After a power loss, the peers are not notified.
     pub(crate) fn close_sockets(&self, node: u8, has_lost_power: bool) {

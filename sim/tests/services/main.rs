@@ -1,6 +1,13 @@
 //! Tests the runtime behind `Test::services`: its faults, its reports, and its explanations for common mistakes.
 #![expect(clippy::disallowed_methods, reason = "reads reports from the real disk")]
 
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+mod replicated;
+mod shop;
+mod supervisor;
+mod tcp;
+mod time;
+
 use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
 use aidb::{DB, Engine, Options};
 use aidb_sim::turmoil::net::{TcpListener, TcpStream, UdpSocket};
@@ -158,17 +165,50 @@ fn a_host_can_crash_at_an_exact_line() {
 }
 
 #[test]
-fn a_host_restarts_after_a_disk_error() {
-    for inject in [|sim: Sim| sim.fail_next_sync("api"), |sim: Sim| sim.fill_disk("api", Duration::MAX)] {
-        with_counter(fault_free(), |sim| async move {
-            let mut idle = TcpStream::connect("api:80").await?;
-            inject(sim);
-            assert!(call("api", ADD).await.is_err());
-            assert!(idle.read_u8().await.is_err());
-            sim.settle().await;
-            assert_eq!(call("api", ADD).await?, 1);
-            Ok(())
+fn a_host_restarts_after_a_failed_sync() {
+    with_counter(fault_free(), |sim| async move {
+        let mut idle = TcpStream::connect("api:80").await?;
+        sim.fail_next_sync("api");
+        assert!(call("api", ADD).await.is_err());
+        assert!(idle.read_u8().await.is_err());
+        sim.settle().await;
+        assert_eq!(call("api", ADD).await?, 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn faults_that_cannot_be_injected_cause_warnings() {
+    if std::env::var_os("AIDB_SIM_CHILD").is_some() {
+        return aidb_sim::test(0..1).services(|sim| {
+            sim.set_tick(10 * SECOND);
+            sim.set_timeout(600 * SECOND);
+            sim.host("api", counter);
+            sim.client("user", async {
+                let _ = timeout(SECOND, call("api", READ)).await;
+                sleep(900 * SECOND).await;
+                Ok(())
+            });
         });
+    }
+    let output = run_child("faults_that_cannot_be_injected_cause_warnings", &[("AIDB_SIM_CHILD", "1")]);
+    assert!(output.contains("raise `sim.set_timeout`") && output.contains("use aidb_sim::net"), "{output}");
+}
+
+#[test]
+fn failures_saved_by_0_3_0_replay_exactly() {
+    if let Ok(expected) = std::env::var("EXPECTED") {
+        assert_fails(&[&expected], || aidb_sim::test(0..0).services(shop::setup));
+        return;
+    }
+
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../corpus/services");
+    let index = std::fs::read_to_string(format!("{dir}/expected.txt")).unwrap();
+    assert_eq!(index.lines().count() + 1, std::fs::read_dir(dir).unwrap().count());
+    for line in index.lines() {
+        let (file, expected) = line.split_once(": ").unwrap();
+        let variables = [(aidb_sim::REPLAY, &*format!("{dir}/{file}")), ("EXPECTED", expected)];
+        run_child("failures_saved_by_0_3_0_replay_exactly", &variables);
     }
 }
 

@@ -1,0 +1,136 @@
+//! A simulated replacement for `tokio::net`, for use in [`Test::services`](crate::Test::services).
+//!
+//! These TCP types wrap turmoil's, and add what real TCP does to an application: a read returns everything that has
+//! arrived, or only part of a write, and a healthy connection can be reset. With the `axum` feature, `axum::serve`
+//! accepts the listener.
+
+pub(super) mod endpoints;
+pub mod tcp;
+
+pub use turmoil::ToSocketAddrs;
+pub use turmoil::net::{UdpSocket, lookup_host};
+
+use super::state::try_with_state;
+use endpoints::Owner;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::{fmt, io};
+use tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// A simulated TCP listener.
+pub struct TcpListener(turmoil::net::TcpListener);
+
+impl TcpListener {
+    /// Listens on the calling host, at an address such as `"0.0.0.0:80"`.
+    ///
+    /// # Errors
+    /// The port is in use, or the IP address is neither unspecified nor loopback.
+    pub async fn bind(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
+        turmoil::net::TcpListener::bind(address).await.map(TcpListener)
+    }
+
+    /// Waits for a connection, and returns it with the peer's address. This is cancel safe.
+    ///
+    /// # Errors
+    /// None; the signature matches tokio's.
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let (stream, peer) = self.0.accept().await?;
+        Ok((tcp::wrap(stream, Owner::Application)?, peer))
+    }
+
+    /// Returns the address that this listener is bound to.
+    ///
+    /// # Errors
+    /// None; the signature matches tokio's.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+}
+
+impl fmt::Debug for TcpListener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TcpListener").finish_non_exhaustive()
+    }
+}
+
+/// A simulated TCP connection, without keepalive.
+#[derive(Debug)]
+pub struct TcpStream {
+    reader: OwnedReadHalf,
+    writer: OwnedWriteHalf,
+}
+
+impl TcpStream {
+    /// Connects to an address such as `"api:80"`, where `api` is the name of a host.
+    ///
+    /// # Errors
+    /// The name is unknown, or nothing listens on the port.
+    pub async fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
+        TcpStream::connect_as(address, Owner::Application).await
+    }
+
+    pub(crate) async fn connect_as(address: impl ToSocketAddrs, owner: Owner) -> io::Result<TcpStream> {
+        try_with_state(|state| state.endpoints.connects += 1);
+        tcp::wrap(turmoil::net::TcpStream::connect(address).await?, owner)
+    }
+
+    /// Returns the local address.
+    ///
+    /// # Errors
+    /// None; the signature matches tokio's.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.reader.inner.local_addr()
+    }
+
+    /// Returns the peer's address.
+    ///
+    /// # Errors
+    /// None; the signature matches tokio's.
+    pub fn peer_addr(&self) -> io::Result<SocketAddr> {
+        self.reader.inner.peer_addr()
+    }
+
+    /// Does nothing, because Nagle's algorithm is not simulated.
+    ///
+    /// # Errors
+    /// None; the signature matches tokio's.
+    pub fn set_nodelay(&self, _nodelay: bool) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Borrows the two halves, so that they can be used concurrently.
+    pub fn split(&mut self) -> (&mut OwnedReadHalf, &mut OwnedWriteHalf) {
+        (&mut self.reader, &mut self.writer)
+    }
+
+    /// Splits the stream into halves that can move to different tasks.
+    pub fn into_split(self) -> (OwnedReadHalf, OwnedWriteHalf) {
+        (self.reader, self.writer)
+    }
+}
+
+impl AsyncRead for TcpStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.reader).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for TcpStream {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.writer).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.writer).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.writer).poll_shutdown(context)
+    }
+}

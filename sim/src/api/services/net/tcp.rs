@@ -1,0 +1,103 @@
+//! The two halves of a [`TcpStream`].
+
+use super::TcpStream;
+use super::endpoints::{Endpoint, Half, Owner};
+use crate::api::services::faults::split_read;
+use crate::api::services::state::try_with_state;
+use crate::runtime::world::{Caller, caller};
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+/// A write is split within this many bytes, the payload of an Ethernet frame.
+const SEGMENT_BYTES: usize = 1460;
+/// The second part of a split write arrives less than this much later.
+const SPLIT_DELAY_MS_MAX: u64 = 40;
+
+/// The reading half of a [`TcpStream`].
+#[derive(Debug)]
+pub struct OwnedReadHalf {
+    pub(super) inner: turmoil::net::tcp::OwnedReadHalf,
+    endpoint: Arc<Endpoint>,
+    owner: Owner,
+    /// Completes when the rest of a split write arrives.
+    delay: Option<Pin<Box<Sleep>>>,
+}
+
+/// The writing half of a [`TcpStream`]. Dropping it shuts that direction down.
+#[derive(Debug)]
+pub struct OwnedWriteHalf {
+    inner: turmoil::net::tcp::OwnedWriteHalf,
+    endpoint: Arc<Endpoint>,
+}
+
+pub(super) fn wrap(stream: turmoil::net::TcpStream, owner: Owner) -> io::Result<TcpStream> {
+    let endpoint = Arc::new(Endpoint::register((stream.local_addr()?, stream.peer_addr()?), owner));
+    let (reader, writer) = stream.into_split();
+    Ok(TcpStream {
+        reader: OwnedReadHalf { inner: reader, endpoint: endpoint.clone(), owner, delay: None },
+        writer: OwnedWriteHalf { inner: writer, endpoint },
+    })
+}
+
+impl AsyncRead for OwnedReadHalf {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.endpoint.check(Half::Read, context.waker())?;
+        if self.owner == Owner::HttpClient {
+            return Pin::new(&mut self.inner).poll_read(context, buffer);
+        }
+        if let Some(delay) = &mut self.delay {
+            ready!(delay.as_mut().poll(context));
+            self.delay = None;
+        }
+
+        let segment = buffer.initialize_unfilled_to(buffer.remaining().min(SEGMENT_BYTES));
+        let available = ready!(Pin::new(&mut self.inner).poll_peek(context, &mut ReadBuf::new(segment)))?;
+        if available > 1
+            && let Some(salt) = try_with_state(split_read).flatten()
+        {
+            let length = 1 + (salt % (available as u64 - 1)) as usize;
+            ready!(Pin::new(&mut self.inner).poll_read(context, &mut ReadBuf::new(&mut segment[..length])))?;
+            buffer.advance(length);
+            self.delay = Some(Box::pin(sleep(Duration::from_millis((salt >> 32) % SPLIT_DELAY_MS_MAX))));
+            return Poll::Ready(Ok(()));
+        }
+
+        // Turmoil returns one write at a time. An error or the end of the stream is reported again by the next read.
+        while buffer.remaining() > 0 {
+            let remaining = buffer.remaining();
+            let _ = Pin::new(&mut self.inner).poll_read(context, buffer);
+            if buffer.remaining() == remaining {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for OwnedWriteHalf {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        // A real crash runs no destructors, so they must not send anything.
+        if matches!(caller(), Caller::Dying) {
+            return Poll::Ready(Ok(bytes.len()));
+        }
+        self.endpoint.check(Half::Write, context.waker())?;
+        Pin::new(&mut self.inner).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,165 @@
+//! The lifecycle of a host's process: when it counts as up, and when it is paused, stopped and restarted.
+//!
+//! The driver calls these functions between steps, and [`Sim`](super::Sim) calls some of them from a task.
+
+use super::state::{self, Node, RestartPolicy, State, Status, now_ns};
+use crate::runtime::tasks::JOB_THREAD;
+use crate::{Fault, host, roll};
+use std::time::Duration;
+
+/// A host whose storage never goes idle counts as up after this long, not counting disk stalls.
+const STARTUP_MAX: Duration = Duration::from_secs(3);
+/// A host that keeps failing within this time of its start is in a crash loop, which keeps `settle` from returning.
+const CRASH_LOOP_MAX: Duration = Duration::from_secs(5);
+/// Upper bounds on the supervisor's reaction time, in milliseconds. Each seed picks one.
+const REACTION_MS_MAX: [u64; 4] = [10, 50, 200, 1000];
+/// How long a process may take to exit after `SIGTERM`. This is the default of Kubernetes.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// How long a store's background threads may take to notice that a full disk has space again.
+const DISK_FULL_RECOVERY: Duration = Duration::from_secs(5);
+
+pub(super) fn start(node: u8, host: &mut Node) {
+    let world = host::world();
+    world.begin(node);
+    let mut machines = world.machines.borrow_mut();
+    machines.get(node).has_disk_error = false;
+    machines.get(node).has_io_error = false;
+
+    host.status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
+    host.starts += 1;
+    host.is_stop_requested = false;
+    host.stable_at_ns = state::after((2 * host.failed_after).min(CRASH_LOOP_MAX));
+    state::log(node, || if host.starts == 1 { "starts" } else { "restarts" }.to_owned());
+}
+
+/// Records that a host's process has ended, and schedules its restart.
+pub(super) fn mark_down(node: u8, host: &mut Node, lost_power: bool, downtime_ns: u64) {
+    let until_ns = reaction_time(node, host).saturating_add(downtime_ns);
+    host.status = Status::Down { until_ns, has_power: !lost_power };
+    host.is_restart_delayed = downtime_ns > 0;
+    host.restart_at_ns = None;
+    host.paused_until_ns = None;
+    host.stop_signal = None;
+
+    let was_terminated = host.kill_at_ns.take().is_some();
+    match host.exit.take() {
+        Some(true) if !was_terminated => host.status = Status::Finished,
+        Some(_) => {}
+        None => state::log(node, || if lost_power { "loses power" } else { "is killed" }.to_owned()),
+    }
+}
+
+/// Returns the time at which the supervisor will react to an event that happens now.
+fn reaction_time(node: u8, host: &Node) -> u64 {
+    let seed = host::world().seed();
+    let ms_max = REACTION_MS_MAX[roll(seed, "supervisor", 0) as usize % REACTION_MS_MAX.len()];
+    // Backing off keeps a host that can never start from using up the CPU.
+    let backoff_ms = (host.starts.saturating_sub(10) * 50).min(2000);
+    let ms = backoff_ms + roll(seed, "reaction", host.starts << 8 | u64::from(node)) % ms_max;
+    state::after(Duration::from_millis(ms))
+}
+
+/// Notices that a running host has come up, has exited, or needs a restart.
+pub(super) fn supervise(state: &mut State, node: u8) {
+    let world = host::world();
+    let now_ns = now_ns();
+    let is_legacy = state.is_legacy;
+    let host = state.node(node);
+    match host.status {
+        Status::Down { .. } | Status::Finished => return,
+        _ if host.exit.is_some() => return state.crashes.push((node, None)),
+        Status::Starting { .. } if host.paused_until_ns.is_some() => {
+            host.status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
+        }
+        Status::Starting { deadline_ns } if !has_jobs(node) || deadline_ns + stalled_ns() <= now_ns => {
+            host.status = Status::Up;
+        }
+        _ => {}
+    }
+
+    let mut machines = world.machines.borrow_mut();
+    let has_failed = if is_legacy { machines.get(node).has_disk_error } else { machines.get(node).has_io_error };
+    if has_failed && host.restart_at_ns.is_none() && matches!(host.policy, RestartPolicy::AfterIoError) {
+        host.restart_at_ns = Some(reaction_time(node, host));
+    }
+
+    if host.restart_at_ns.is_some_and(|at_ns| at_ns <= now_ns) {
+        state::log(node, || "needs a restart after a disk error".to_owned());
+        state.crashes.push((node, None));
+    } else if host.kill_at_ns.is_some_and(|at_ns| at_ns <= now_ns) {
+        state::log(node, || format!("has not exited {GRACE_PERIOD:?} after SIGTERM"));
+        state.crashes.push((node, None));
+    } else if host.paused_until_ns.take_if(|until_ns| *until_ns <= now_ns).is_some() {
+        world.core.borrow_mut().resume_node(node);
+        state::log(node, || "resumes".to_owned());
+        state.is_active = true;
+    }
+}
+
+fn has_jobs(node: u8) -> bool {
+    host::world().core.borrow().live_threads().any(|(_, thread)| thread.node == node && thread.name == JOB_THREAD)
+}
+
+/// Returns the total length of the disk stalls so far, which bounds how long they can have delayed a host.
+fn stalled_ns() -> u64 {
+    let world = host::world();
+    let core = world.core.borrow();
+    core.faults.fired.iter().map(|event| if let Fault::Stall { ns } = event.fault { ns } else { 0 }).sum()
+}
+
+/// Freezes a running host's threads. Its main task and its traffic wait for them.
+pub(super) fn pause(node: u8, host: &mut Node, duration: Duration) {
+    if host.status.is_running() {
+        host::world().core.borrow_mut().pause_node(node);
+        host.paused_until_ns = host.paused_until_ns.max(Some(state::after(duration)));
+        state::log(node, || format!("is paused for {duration:.1?}"));
+    }
+}
+
+/// Sends `SIGTERM` to a running host, which kills it unless it has a handler.
+pub(super) fn terminate(state: &mut State, node: u8) {
+    let host = state.node(node);
+    if !host.status.is_running() || host.kill_at_ns.is_some() {
+        return;
+    }
+    state::log(node, || "is sent SIGTERM".to_owned());
+    host.kill_at_ns = Some(state::after(GRACE_PERIOD));
+    if host.stop_signal.is_none() {
+        state.crashes.push((node, None));
+    }
+}
+
+/// Lets a pause or a long downtime end at the next step.
+pub(super) fn end_long_fault(host: &mut Node) {
+    host.paused_until_ns = host.paused_until_ns.and(Some(0));
+    if let Status::Down { until_ns, .. } = &mut host.status
+        && host.is_restart_delayed
+    {
+        *until_ns = 0;
+    }
+}
+
+/// Repairs a host for `settle`, and returns how long it may take to recover through no fault of its own.
+pub(super) fn repair(node: u8, host: &mut Node, is_legacy: bool) -> Duration {
+    let world = host::world();
+    let mut machines = world.machines.borrow_mut();
+    let machine = machines.get(node);
+    machine.disk_full_until_ns = 0;
+    machine.fails_next_sync = false;
+
+    // Wait for any storage calls that are still blocked on a stalled disk.
+    if host.status == Status::Up {
+        host.status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
+    }
+
+    let mut recovery = if host.kill_at_ns.is_some() { GRACE_PERIOD } else { Duration::ZERO };
+    if machine.has_disk_error && !machine.has_io_error && !is_legacy {
+        host.stable_at_ns = host.stable_at_ns.max(state::after(DISK_FULL_RECOVERY));
+        recovery += DISK_FULL_RECOVERY;
+    }
+    if let RestartPolicy::HealthCheck(period, _) = host.policy {
+        host.needs_health_check = true;
+        recovery = recovery.saturating_add(period.saturating_mul(4));
+    }
+    recovery
+}

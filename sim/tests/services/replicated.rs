@@ -1,0 +1,127 @@
+//! An axum service on three hosts that issues invoice numbers from a replicated map, under a lock.
+
+use crate::{SECOND, assert_fails};
+use aidb::Options;
+use aidb::env::Env;
+use aidb::replicated::{AsyncReplicated, Cluster, Replicated, Txn};
+use aidb_sim::net::TcpListener;
+use aidb_sim::test_scale::{is_whole, scaled};
+use aidb_sim::{FaultConfig, Sim, SimEnv, SimResult, http};
+use axum::{Router, http::StatusCode, routing::post};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use tokio::time::{sleep, timeout};
+
+const HOSTS: [&str; 3] = ["a", "b", "c"];
+
+/// Returns the next invoice number, or `None` if the lock was lost.
+async fn next_number(env: SimEnv, db: AsyncReplicated<SimEnv>) -> aidb::Result<Option<u8>> {
+    let lock = db.lock("invoices", 2 * SECOND).await?;
+    let number = db.snapshot().await?.get("last")?.map_or(1, |last| last[0] + 1);
+    let write = Txn::new().put("last", [number]);
+
+    // Bug: the lock can expire before an unconditional write arrives.
+    let write = if env.planted("unfenced_write") { write } else { write.when(lock.held()) };
+    Ok(db.transact(write).await?.succeeded.then_some(number))
+}
+
+async fn serve(env: SimEnv, cluster: Cluster) -> SimResult {
+    let node = Replicated::open_async_in(env.clone(), "/data", cluster, Options::default()).await?;
+    let db = node.to_async();
+    let issue = move || async move {
+        let number = next_number(env, db).await.ok().flatten();
+        number.map(|number| number.to_string()).ok_or(StatusCode::SERVICE_UNAVAILABLE)
+    };
+
+    let server = axum::serve(TcpListener::bind("0.0.0.0:80").await?, Router::new().route("/invoices", post(issue)));
+    tokio::select! {
+        biased;
+        stopped = aidb_sim::signal::ctrl_c() => stopped?,
+        served = server => served?,
+    }
+    Ok(node.close_async().await?)
+}
+
+async fn request(host: &str) -> Option<u8> {
+    timeout(15 * SECOND, http::post(format!("http://{host}/invoices"), "")).await.ok()?.ok()?.body().parse().ok()
+}
+
+fn add_hosts(sim: Sim) {
+    for host in HOSTS {
+        sim.host(host, move |env| serve(env, sim.cluster(HOSTS)));
+    }
+}
+
+fn setup(sim: Sim) {
+    setup_with(sim, Rc::new(|number| panic!("invoice {number} was issued twice")));
+}
+
+fn setup_with(sim: Sim, on_duplicate: Rc<dyn Fn(u8)>) {
+    add_hosts(sim);
+    let issued = Rc::new(RefCell::new(Vec::new()));
+    for host in HOSTS {
+        let issued = issued.clone();
+        let on_duplicate = on_duplicate.clone();
+        let record = move |number: u8| {
+            if issued.borrow().contains(&number) {
+                on_duplicate(number);
+            }
+            issued.borrow_mut().push(number);
+        };
+        sim.client(&format!("user-{host}"), async move {
+            for _ in 0..4 {
+                match request(host).await {
+                    Some(number) => record(number),
+                    None => sleep(SECOND / 5).await,
+                }
+            }
+            sim.settle().await;
+            record(request(host).await.ok_or("the cluster has not recovered")?);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn invoice_numbers_are_unique() {
+    aidb_sim::test(26..26 + scaled(1, 100)).services(setup);
+}
+
+#[test]
+fn an_unfenced_write_is_found() {
+    // A report takes several more runs, so only a full test run lets the test fail.
+    let test = |seed| aidb_sim::test(seed..seed + 1).shrink_runs(50).plant("unfenced_write");
+    let has_duplicate = |seed: &u64| {
+        let is_found = Rc::new(Cell::new(false));
+        let flag = is_found.clone();
+        let on_duplicate = Rc::new(move |_| flag.set(true));
+        test(*seed).services(|sim| setup_with(sim, on_duplicate.clone()));
+        is_found.get()
+    };
+    let seed = (25..300).find(has_duplicate).expect("the bug was not found");
+
+    if is_whole() {
+        let report = assert_fails(&["was issued twice"], || test(seed).services(setup));
+        assert!(!report.contains("differs from run to run"), "{report}");
+    }
+}
+
+#[test]
+fn requested_faults_reach_the_cluster() {
+    aidb_sim::test(0..1).faults(|_| FaultConfig::default()).services(|sim| {
+        add_hosts(sim);
+        sim.client("user", async move {
+            assert_eq!(request("a").await, Some(1));
+            sim.terminate("a").await;
+            assert_eq!(request("b").await, Some(2));
+
+            sim.partition("a", "b", 1000 * SECOND);
+            sim.partition("a", "c", 1000 * SECOND);
+            assert!(timeout(SECOND, request("a")).await.is_err());
+            assert_eq!(request("c").await, Some(3));
+            sim.settle().await;
+            assert_eq!(request("a").await, Some(4));
+            Ok(())
+        });
+    });
+}

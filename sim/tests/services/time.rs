@@ -1,0 +1,151 @@
+//! Long workloads: idle time, long faults, and where the faults land.
+
+use crate::{ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free, with_counter};
+use aidb::env::Env;
+use aidb_sim::{FaultConfig, Rate};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, timeout};
+
+fn one_fault_free_seed() -> aidb_sim::Test {
+    aidb_sim::test(0..1).faults(|_| FaultConfig::default())
+}
+
+#[test]
+fn an_idle_hour_takes_few_steps() {
+    with_counter(one_fault_free_seed(), async |sim| {
+        sim.crash("api").await;
+        sleep(3600 * SECOND).await;
+        timeout(SECOND / 20, call("api", READ)).await??;
+        assert!(aidb_sim::turmoil::elapsed() >= 3600 * SECOND);
+
+        // A runtime parks twice in each step, and an hour has 720,000 steps.
+        let parks = Handle::current().metrics().worker_park_count(0);
+        assert!(parks < 12_000, "{parks} parks");
+        Ok(())
+    });
+}
+
+#[test]
+fn timers_are_late_by_at_most_the_slack() {
+    one_fault_free_seed().services(|sim| {
+        sim.set_timer_slack(0.03);
+        sim.host("api", counter);
+        let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
+        sim.host("timers", move |env| {
+            let done = done.clone();
+            // The driver cannot see this task being polled.
+            tokio::spawn(async move {
+                let origin = (Instant::now(), env.now());
+                for ms in [100_000, 10, 100, 30_000, 1_000, 1_000, 7, 4_096, 300_000, 1] {
+                    let duration = Duration::from_millis(ms);
+                    let start = Instant::now();
+                    sleep(duration).await;
+                    let allowed = duration..=duration.mul_f64(1.03) + Duration::from_millis(1);
+                    assert!(allowed.contains(&start.elapsed()), "{duration:?} took {:?}", start.elapsed());
+                    assert!(origin.0.elapsed().abs_diff(env.now().since(origin.1)) <= SECOND / 100);
+                }
+                done.send(())
+            });
+            std::future::pending()
+        });
+        sim.client("user", async move {
+            sim.crash("timers").await;
+            Ok(finished.recv().await.ok_or("the host is gone")?)
+        });
+    });
+}
+
+#[test]
+fn a_pause_freezes_storage_traffic_and_the_main_task() {
+    fault_free().services(|sim| {
+        sim.host("api", move |env| async move {
+            let job_env = env.clone();
+            let start = Instant::now();
+            sim.pause("api", SECOND);
+            let job = tokio::spawn(async move { blocking(&job_env, |env| env.now()).await });
+            sleep(SECOND / 10).await;
+            assert!(start.elapsed() >= SECOND && Duration::from_nanos(job.await?.0) >= SECOND);
+            counter(env).await
+        });
+        sim.client("user", async move {
+            sim.pause("api", Duration::MAX);
+            assert!(timeout(SECOND, call("api", READ)).await.is_err());
+            sim.settle().await;
+            assert_eq!(call("api", ADD).await?, 1);
+            Ok(())
+        });
+    });
+}
+
+#[test]
+fn pauses_and_downtime_can_outlast_a_lease() {
+    let long = FaultConfig { pause_ns_max: 120_000_000_000, ..FaultConfig::default() };
+    let kinds = [
+        ("api: pause of", FaultConfig { stall: Rate(1), ..long.clone() }),
+        ("is delayed by", FaultConfig { crash: Rate::one_in(5), crashes_max: 1, ..long }),
+    ];
+    for (fault, config) in kinds {
+        assert_fails(&["the lease expired", fault], || {
+            with_counter(aidb_sim::test(0..300).shrink_runs(0).faults(move |_| config.clone()), async |_| {
+                for _ in 0..4 {
+                    assert!(timeout(30 * SECOND, call("api", ADD)).await.is_ok(), "the lease expired");
+                }
+                Ok(())
+            });
+        });
+    }
+}
+
+#[test]
+fn crashes_reach_the_end_of_a_long_workload() {
+    assert_fails(&["interrupted after an hour"], || {
+        aidb_sim::test(0..30).shrink_runs(0).services(|sim| {
+            sim.set_tick(30 * SECOND);
+            sim.set_timeout(20_000 * SECOND);
+            let writes = Rc::new(Cell::new(0));
+            sim.host("job", move |env| {
+                let writes = writes.clone();
+                async move {
+                    assert!(writes.get() < 200, "interrupted after an hour");
+                    sleep(SECOND).await;
+                    loop {
+                        blocking(&env, |env| execute(&env, ADD)).await?;
+                        writes.set(writes.get() + 1);
+                    }
+                }
+            });
+            sim.client("user", async {
+                sleep(12_000 * SECOND).await;
+                Ok(())
+            });
+        });
+    });
+}
+
+#[test]
+fn most_restarts_come_after_the_first_request() {
+    let restarts = Rc::new([Cell::new(0), Cell::new(0)]);
+    aidb_sim::test(0..20).services(|sim| {
+        let has_begun = Rc::new(Cell::new(false));
+        let (phase, restarts) = (has_begun.clone(), restarts.clone());
+        let is_restart = Cell::new(false);
+        sim.host("api", move |env| {
+            restarts[usize::from(phase.get())].update(|count| count + u32::from(is_restart.replace(true)));
+            async {
+                let _db = aidb::DB::builder("/data").open_async_in(env.clone()).await?;
+                counter(env).await
+            }
+        });
+        sim.client("user", async move {
+            has_begun.set(true);
+            for _ in 0..10 {
+                let _ = call("api", ADD).await;
+            }
+            Ok(())
+        });
+    });
+    assert!(restarts[1].get() > restarts[0].get(), "{restarts:?}");
+}
