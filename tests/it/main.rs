@@ -31,6 +31,7 @@ mod live_migration;
 mod machines;
 #[cfg(target_os = "linux")]
 mod manual;
+mod map_tool;
 mod master;
 mod maxdisk;
 mod membership;

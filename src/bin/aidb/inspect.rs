@@ -1,7 +1,8 @@
 //! `aidb get`, `scan`, `levels`, `stats` and `verify`: read-only commands that can run alongside a writer.
 
 use crate::keys::KeyFile;
-use crate::output::{Output, escape, unescape};
+use crate::maps::MapReader;
+use crate::output::{Output, escape, print_stderr, unescape};
 use crate::server_keys::{ServerKeys, ServerView};
 use aidb::{DB, ReadOnly};
 use std::collections::BTreeMap;
@@ -21,17 +22,19 @@ pub(crate) const VERIFY_HELP: &str = "Examples:
 
 pub(crate) const GET_HELP: &str = "Examples:
   aidb get /srv/db user:7                  print the raw value
+  aidb get /srv/db --map users 7           an entry of a typed map; Postcard values print in hexadecimal
   aidb get /var/lib/aikv queue --db 2      a server key; collections print one element per line
   aidb get /srv/db --keyspace events '\\x00\\x07'
                                            a binary key in a keyspace";
 
 pub(crate) const SCAN_HELP: &str =
     "Each line is a key, a tab and a value, both escaped as `\\x00`. Keys in arguments take the same escapes.
-In a server's data directory, values other than strings are shown as their type.
+In a server's data directory, values other than strings are shown as their type. With --map, each line is a JSON object.
 
 Examples:
   aidb scan /srv/db                        every key
   aidb scan /srv/db --prefix user: --limit 10 --keys
+  aidb scan /srv/db --map orders --prefix '[\"ada\"]'
   aidb scan /srv/db --from a --to b --reverse --keyspace events";
 
 /// Which key to print.
@@ -40,10 +43,14 @@ pub(crate) struct Get {
     /// The database's directory.
     dir: PathBuf,
     /// The key.
+    #[arg(allow_negative_numbers = true)]
     key: String,
     /// The keyspace to read instead of the default one.
     #[arg(long)]
     keyspace: Option<String>,
+    /// The typed map to read. Keys are then text, numbers, or JSON arrays for tuples.
+    #[arg(long, conflicts_with_all = ["keyspace", "db", "raw"])]
+    map: Option<String>,
     #[command(flatten)]
     server: ServerView,
     #[command(flatten)]
@@ -56,26 +63,29 @@ pub(crate) struct Scan {
     /// The database's directory.
     dir: PathBuf,
     /// Keys at or after this one.
-    #[arg(long, conflicts_with = "prefix")]
-    from: Option<String>,
+    #[arg(long, conflicts_with = "prefix", allow_negative_numbers = true)]
+    pub(crate) from: Option<String>,
     /// Keys before this one.
-    #[arg(long, conflicts_with = "prefix")]
-    to: Option<String>,
+    #[arg(long, conflicts_with = "prefix", allow_negative_numbers = true)]
+    pub(crate) to: Option<String>,
     /// Keys with this prefix.
     #[arg(long)]
-    prefix: Option<String>,
+    pub(crate) prefix: Option<String>,
     /// Maximum number of keys to print.
     #[arg(long)]
-    limit: Option<usize>,
+    pub(crate) limit: Option<usize>,
     /// Scans in descending order.
     #[arg(long)]
-    reverse: bool,
+    pub(crate) reverse: bool,
     /// Prints keys without their values.
     #[arg(long)]
-    keys: bool,
+    pub(crate) keys: bool,
     /// The keyspace to read instead of the default one.
     #[arg(long)]
     keyspace: Option<String>,
+    /// The typed map to read. Keys are then text, numbers, or JSON arrays for tuples.
+    #[arg(long, conflicts_with_all = ["keyspace", "db", "raw"])]
+    map: Option<String>,
     #[command(flatten)]
     server: ServerView,
     #[command(flatten)]
@@ -83,7 +93,7 @@ pub(crate) struct Scan {
 }
 
 /// Opens the database in `dir` read-only.
-fn open_view(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadOnly, String> {
+pub(crate) fn open_view(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadOnly, String> {
     crate::directory::expect_database(dir)?;
     let view = DB::open_read_only(dir, keys.options()?).map_err(|error| error.to_string())?;
     match keyspace {
@@ -95,11 +105,9 @@ fn open_view(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadO
 /// Prints a key's value. Returns an error if the key does not exist.
 pub(crate) fn get(options: &Get) -> Result<(), String> {
     let view = open_view(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
-    let key = unescape(&options.key)?;
-    let server_value = ServerKeys::open(&view, &options.server)?.map_or(Ok(None), |server| server.get(&key))?;
-    let value = match server_value {
-        Some(value) => Some(value),
-        None => view.get(key).map_err(|error| error.to_string())?.map(|value| value.to_vec()),
+    let value = match &options.map {
+        Some(name) => MapReader::open(&view, name)?.get(&options.key)?,
+        None => get_from_keyspace(&view, options)?,
     };
     let value = value.ok_or_else(|| format!("there is no key {:?}", options.key))?;
     let mut out = Output::new();
@@ -108,9 +116,43 @@ pub(crate) fn get(options: &Get) -> Result<(), String> {
     out.flush()
 }
 
+/// Looks the key up as bytes. If a typed map does not have those, it is taken as a typed key.
+fn get_from_keyspace(view: &ReadOnly, options: &Get) -> Result<Option<Vec<u8>>, String> {
+    let key = unescape(&options.key)?;
+    if let Some(server) = ServerKeys::open(view, &options.server)?
+        && let Some(value) = server.get(&key)?
+    {
+        return Ok(Some(value));
+    }
+
+    let map = typed_map(view, options.keyspace.as_deref());
+    let Some(value) = view.get(&key).map_err(|error| error.to_string())? else {
+        let missing = |error| format!("there is no key {:?} as bytes, and {error}", options.key);
+        return map
+            .map_or(Ok(None), |map| map.encode_key(&options.key).map_err(missing).and_then(|_| map.get(&options.key)));
+    };
+    let has_escapes = key != options.key.as_bytes();
+    if !has_escapes && map.is_some_and(|map| map.encode_key(&options.key).is_ok_and(|typed| typed != key)) {
+        print_stderr(format_args!("aidb: warning: the key was taken as bytes; use --map for a typed key"));
+    }
+    Ok(Some(value.to_vec()))
+}
+
+/// Ignores errors, because the bytes of a keyspace must stay readable even if the catalog is not.
+fn typed_map(view: &ReadOnly, keyspace: Option<&str>) -> Option<MapReader> {
+    MapReader::open(view, keyspace?).ok()
+}
+
 /// Prints keys and values.
 pub(crate) fn scan(options: &Scan) -> Result<(), String> {
     let view = open_view(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
+    if let Some(name) = &options.map {
+        return MapReader::open(&view, name)?.scan(options);
+    }
+    if typed_map(&view, options.keyspace.as_deref()).is_some() {
+        print_stderr(format_args!("aidb: this is a typed map, shown as bytes; --map takes and prints typed keys"));
+    }
+
     let key = |key: &Option<String>| key.as_deref().map(unescape).transpose();
     let from = key(&options.from)?;
     let to = key(&options.to)?;

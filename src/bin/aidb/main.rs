@@ -14,6 +14,7 @@ mod inspect;
 mod keys;
 #[cfg(feature = "manuals")]
 mod manuals;
+mod maps;
 mod operate;
 mod output;
 mod permissions;
@@ -79,6 +80,18 @@ enum Command {
     /// The server must be stopped. Runs recovery if it did not shut down cleanly.
     #[command(after_help = rdb::EXPORT_HELP)]
     Export(rdb::Export),
+    /// Prints a typed map as JSON lines, with its expiry times.
+    ///
+    /// Read-only; another process may have the database open.
+    #[command(after_help = maps::EXPORT_HELP)]
+    ExportMap {
+        /// The database's directory.
+        dir: PathBuf,
+        /// The map.
+        map: String,
+        #[command(flatten)]
+        keys: KeyFile,
+    },
     /// Prints the value of a key.
     ///
     /// Read-only; another process may have the database open. Exits with 1 if there is no such key.
@@ -89,6 +102,11 @@ enum Command {
     /// The server must not be running. A missing directory is created.
     #[command(after_help = rdb::IMPORT_HELP)]
     Import(rdb::Import),
+    /// Imports JSON lines into a typed map.
+    ///
+    /// Requires exclusive access. If any line is malformed, nothing is imported.
+    #[command(after_help = maps::IMPORT_HELP)]
+    ImportMap(maps::Import),
     /// Prints the levels of a database, with each table.
     ///
     /// Read-only; another process may have the database open.
@@ -103,6 +121,16 @@ enum Command {
     #[cfg(feature = "manuals")]
     #[command(hide = true)]
     Manuals { dir: PathBuf },
+    /// Lists the typed maps of a database, with their key and value formats.
+    ///
+    /// Read-only; another process may have the database open.
+    #[command(after_help = maps::LIST_HELP)]
+    Maps {
+        /// The database's directory.
+        dir: PathBuf,
+        #[command(flatten)]
+        keys: KeyFile,
+    },
     /// Salvages the readable data of a corrupt database, and reports the losses.
     ///
     /// Deletes nothing: replaced files move to the subdirectory `lost`. No other process may have the database open.
@@ -173,13 +201,16 @@ fn main() -> ExitCode {
         Command::Compact(options) => operate::compact(&options),
         Command::Dump(options) => dump::run(&options),
         Command::Export(options) => rdb::export(&options),
+        Command::ExportMap { dir, map, keys } => maps::export(&dir, &map, &keys),
         Command::Get(options) => inspect::get(&options),
         Command::Import(options) => rdb::import(&options),
+        Command::ImportMap(options) => maps::import(&options),
         Command::Levels { dir, keys } => inspect::levels(&dir, &keys),
         #[cfg(feature = "manuals")]
         Command::Manuals { dir } => {
             manuals::write(<Arguments as clap::CommandFactory>::command(), &dir).map_err(|error| error.to_string())
         }
+        Command::Maps { dir, keys } => maps::list(&dir, &keys),
         Command::Repair { dir, dry_run, keys } => operate::repair(&dir, dry_run, &keys),
         Command::Restore { backups, target, number, compatible_with, keys } => {
             operate::restore(&backups, number, compatible_with, &target, &keys)

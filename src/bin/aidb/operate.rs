@@ -15,7 +15,7 @@ pub(crate) const CHECKPOINT_HELP: &str = "Examples:
   aidb checkpoint /srv/db /srv/db.before   then open /srv/db.before like any database";
 
 /// Opens the database in `dir`, which must exist, for writing.
-fn open(dir: &Path, keys: &KeyFile) -> Result<DB, String> {
+pub(crate) fn open(dir: &Path, keys: &KeyFile) -> Result<DB, String> {
     let cold = ColdStorage::of(dir).map_err(|error| error.to_string())?;
     let options = Options { create_if_missing: false, cold, ..keys.options()? };
     // Otherwise the engine would create and lock an empty directory.

@@ -85,6 +85,7 @@ expose! {
 
     trait ReadOnlyExt<E> for ReadOnly<E> {
         fn as_of(self: &Self, seq: SeqNum) -> Self;
+        fn clock_skew(self: &Self) -> Option<i64>;
         fn expiry(self: &Self, key: &[u8]) -> Result<Option<u64>>;
     }
 

@@ -45,6 +45,7 @@ mod scoped;
 mod shape;
 #[cfg(test)]
 mod tests;
+pub(crate) mod transfer;
 mod view;
 mod watch_event;
 #[cfg(test)]

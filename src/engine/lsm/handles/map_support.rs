@@ -51,6 +51,11 @@ impl<E: Env> Drop for FormatFence<'_, E> {
 }
 
 impl<E: Env> Engine<E> {
+    /// Returns how far the wall clock is ahead of the TTL clock in microseconds, or `None` if nothing can expire.
+    pub(crate) fn clock_skew(&self) -> Option<i64> {
+        self.core().clock.skew(self.env())
+    }
+
     /// Returns the catalog of typed maps, creating it if necessary.
     pub(crate) fn catalog(&self) -> Result<Keyspace<E>> {
         self.internal_keyspace(CATALOG_KEYSPACE)

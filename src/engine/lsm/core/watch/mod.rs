@@ -53,15 +53,10 @@ impl<E: Env> Core<E> {
             before.0 += batch.len() as u64;
             let needed = CommitProgress { visible: before, durable };
 
-            let clock_skew = if batch.expires() { self.clock_skew() } else { 0 };
+            let clock_skew = if batch.expires() { self.clock.skew(&self.env).unwrap_or(0) } else { 0 };
             self.watches.capture(batch, needed, clock_skew, self.commit_progress());
             planted!(self.env, "watch_lag_unreported" => self.watches.forget_lag());
         }
-    }
-
-    /// Returns how many microseconds the wall clock is ahead of the TTL clock, which must be in use.
-    fn clock_skew(&self) -> i64 {
-        self.env.wall().0.wrapping_sub(self.clock.now(&self.env)).cast_signed()
     }
 
     /// Releases the changes that have become visible or durable, and wakes their readers.

@@ -99,6 +99,13 @@ impl Clock {
         self.leap.load(Ordering::Acquire)
     }
 
+    /// Returns how many microseconds the wall clock is ahead, or `None` if no value has ever had a TTL. Less than a
+    /// second counts as zero, so that converted times do not jitter.
+    pub(in crate::lsm) fn skew<E: Env>(&self, env: &E) -> Option<i64> {
+        let skew = self.is_used().then(|| env.wall().0.wrapping_sub(self.now(env)).cast_signed())?;
+        Some(if skew.unsigned_abs() < SKEW_MIN { 0 } else { skew })
+    }
+
     /// Accepts the leap. Call this once [`with_leap`](Self::with_leap) is recorded in the MANIFEST.
     pub(in crate::lsm) fn trust(&self) {
         self.leap.store(0, Ordering::Release);

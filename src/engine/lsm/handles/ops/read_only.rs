@@ -258,6 +258,11 @@ impl<E: Env> ReadOnly<E> {
         ReadOnly { until: Some(seq), ..self.clone() }
     }
 
+    /// Returns how far the wall clock is ahead of the TTL clock in microseconds, or `None` if nothing can expire.
+    pub(crate) fn clock_skew(&self) -> Option<i64> {
+        self.seen().clock.skew(&self.inner.env)
+    }
+
     /// Returns when the value of `key` expires, in microseconds since 1970.
     pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
         let (current, view) = self.current()?;
