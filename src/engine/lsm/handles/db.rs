@@ -191,8 +191,7 @@ impl<E: Env> Engine<E> {
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let key = key.as_ref();
         let value = value.as_ref();
-        let mut batch =
-            WriteBatch::with_capacity(key.len().saturating_add(value.len()).saturating_add(16).min(1 << 20));
+        let mut batch = WriteBatch::for_entry(key, value);
         batch.put(key, value);
         self.write(batch).map(|_| ())
     }

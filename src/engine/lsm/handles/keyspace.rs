@@ -138,7 +138,9 @@ impl<E: Env> Keyspace<E> {
     /// # Durability
     /// Determined by [`Options::durability`](crate::lsm::Options::durability).
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        let mut batch = WriteBatch::new();
+        let key = key.as_ref();
+        let value = value.as_ref();
+        let mut batch = WriteBatch::for_entry(key, value);
         batch.put_in(self, key, value);
         self.write(batch)
     }

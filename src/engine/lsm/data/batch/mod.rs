@@ -57,6 +57,12 @@ impl WriteBatch {
         WriteBatch { operations: Vec::with_capacity(bytes), ..WriteBatch::default() }
     }
 
+    /// Creates an empty batch with room for one entry, unless that is so large that it may be rejected.
+    #[inline]
+    pub(in crate::lsm) fn for_entry(key: &[u8], value: &[u8]) -> WriteBatch {
+        WriteBatch::with_capacity(key.len().saturating_add(value.len()).saturating_add(16).min(1 << 20))
+    }
+
     /// Reserves capacity for `bytes` more bytes of operations.
     #[inline]
     pub(crate) fn reserve(&mut self, bytes: usize) {
