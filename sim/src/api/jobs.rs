@@ -1,8 +1,5 @@
 //! [`spawn_blocking`]: blocking work on a simulated thread of the calling host.
 
-use crate::SimEnv;
-use crate::api::services::polled_node;
-use crate::runtime::scheduler::Process;
 use crate::runtime::{host, world};
 use aidb::env::Env;
 use aidb_engine::internal::JobEvent;
@@ -38,10 +35,7 @@ pub(super) fn offload<R: Send + 'static>(job: impl FnOnce() -> R + Send + 'stati
 }
 
 fn start(job: Box<dyn FnOnce() + Send>) {
-    let world = host::world();
-    let node = polled_node().unwrap_or_else(|| host::process(&world).node);
-    let env = SimEnv::new(Process { node, incarnation: world.core.borrow().started[usize::from(node)] });
-
+    let env = host::env();
     let id = (&raw const *job).addr();
     env.observe(&JobEvent::Submitted(id));
     // This fails only while the host is being killed.

@@ -55,7 +55,7 @@ impl CallSites {
     /// Returns the text to append to the description of a fault that fired on `fiber`, which belongs to `node`.
     pub(crate) fn locate(&self, event: &FaultEvent, node: u8, fiber: Option<u32>) -> String {
         let victim = match (event.at, event.fault) {
-            (At::Frame { from, .. }, Fault::Crash { .. } | Fault::Outage { .. }) => from,
+            (At::Frame { from, .. }, Fault::Crash { .. } | Fault::Outage { .. } | Fault::Pause { .. }) => from,
             _ => node,
         };
         let mut calls = self.0.iter().filter(|call| call.node == victim);

@@ -3,11 +3,12 @@
 //! Reading a clock or entropy is not an event, so it cannot shift the faults of a run.
 
 use super::death::{self, Cause};
-use crate::api::services::{is_client, polled_node};
+use crate::api::services::is_client;
 use crate::base::chooser::roll;
 use crate::runtime::call_sites;
 use crate::runtime::scheduler::{Core, wall_start_us};
-use crate::runtime::world;
+use crate::runtime::tasks::TaskMode;
+use crate::runtime::world::{self, World};
 use std::backtrace::Backtrace;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -50,7 +51,7 @@ impl Escape {
             Escape::Store => "Open it with `open_async_in(env)` or `open_in(env)`",
             Escape::File => "Replace tokio::fs with aidb_sim::fs, and std::fs with aidb_sim::fs::blocking",
             Escape::Entropy => "Use the rand or getrandom crate",
-            Escape::Network => "Replace tokio::net and std::net with aidb_sim::turmoil::net",
+            Escape::Network => "Replace tokio::net and std::net with aidb_sim::net",
             Escape::Thread => {
                 "Replace tokio::fs with aidb_sim::fs, and threads with aidb_sim::spawn_blocking or env.spawn"
             }
@@ -88,6 +89,10 @@ fn with_sandbox<R>(access: impl FnOnce(&mut Sandbox) -> R) -> Option<R> {
     Some(result)
 }
 
+fn polled_node() -> Option<u8> {
+    world::current()?.tasks.node()
+}
+
 fn fiber_node(core: &Core) -> u8 {
     core.current.map_or(0, |fiber| core.threads[fiber as usize].node)
 }
@@ -106,6 +111,12 @@ pub(super) fn culprit(core: &Core) -> &str {
 pub(super) fn time(is_wall: bool) -> Option<Duration> {
     with_sandbox(|sandbox| {
         let world = world::current();
+        if !is_wall
+            && let Some(world) = &world
+            && is_tokio_itself(world)
+        {
+            return Duration::ZERO;
+        }
         let Some(core) = world.as_ref().and_then(|world| world.core.try_borrow().ok()) else {
             let start = Duration::from_micros(if is_wall { wall_start_us(sandbox.seed) } else { 0 });
             return start + Duration::from_nanos(sandbox.latest_ns.into_iter().max().unwrap_or(0));
@@ -126,6 +137,14 @@ pub(super) fn time(is_wall: bool) -> Option<Duration> {
         (monotonic + Duration::from_micros(core.wall_us(node)))
             .saturating_sub(Duration::from_micros(core.now_ns / 1000))
     })
+}
+
+/// Returns whether a runtime is reading the clock outside its tasks. It does so constantly for its metrics, and once to
+/// start its own clock, which the driver then advances from zero to the present.
+fn is_tokio_itself(world: &World) -> bool {
+    matches!(world.tasks.mode.get(), TaskMode::Polling)
+        && tokio::task::try_id().is_none()
+        && matches!(world.core.try_borrow(), Ok(core) if core.faults.is_service)
 }
 
 /// Returns the calling node's next random bytes, or `None` outside a sandbox.

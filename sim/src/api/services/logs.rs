@@ -62,7 +62,7 @@ impl Subscriber for Timeline {
             name => _ = write!(line, " {name}={value:?}"),
         });
         if !is_hidden {
-            state::log(state::polled_node().unwrap_or_else(|| host::process(&world).node), || line);
+            state::log(host::process(&world).node, || line);
         }
     }
 

@@ -16,7 +16,7 @@ mod state;
 mod supervisor;
 pub mod turmoil;
 
-pub(crate) use state::{is_client, polled_node};
+pub(crate) use state::is_client;
 #[cfg(feature = "axum")]
 pub(crate) use {net::endpoints::Owner, state::check_name};
 

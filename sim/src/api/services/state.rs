@@ -307,7 +307,7 @@ pub(crate) fn describe_panic(message: &str) -> String {
 }
 
 /// Like [`State::current_node`], but it works anywhere, even in a signal handler.
-pub(crate) fn polled_node() -> Option<u8> {
+pub(super) fn polled_node() -> Option<u8> {
     STATE.try_with(|state| state.try_borrow().ok()?.as_ref()?.current_node()).ok()?
 }
 

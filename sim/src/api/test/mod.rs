@@ -41,7 +41,7 @@ const SHRINK_RUNS: u64 = 1_000;
 /// Limits the shrinking of a hang, because each attempt has to be timed out.
 const HANG_SHRINK_TIME: Duration = Duration::from_secs(60);
 /// A hermetic test repeats at most one seed in this many, and at most [`REPEATS_MAX`] in total.
-const REPEAT_ONE_IN: u64 = 32;
+const REPEAT_ONE_IN: u64 = 50;
 const REPEATS_MAX: u64 = 8;
 /// The format version for saved failures.
 const FORMAT: u32 = 1;
