@@ -3,7 +3,7 @@
 //! The code is generic over the environment and the listener, so that the simulator can crash-test it unchanged.
 
 use aidb::env::Env;
-use aidb::{AsyncDb, AsyncMap, MapDef, Plain};
+use aidb::{AsyncDb, AsyncIndexedMap, AsyncMap, Index, MapDef, Plain};
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -13,8 +13,7 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const USERS: MapDef<u64, User, aidb::Json> = MapDef::new("users");
-/// The unique index from email address to user ID.
-pub(crate) const EMAILS: MapDef<String, u64> = MapDef::new("emails");
+const BY_EMAIL: Index<User, String> = Index::unique("email", |user| Some(user.email.clone()));
 /// The last ID that was assigned, so that a deleted user's ID is never reused.
 pub(crate) const LAST_ID: MapDef<(), u64> = MapDef::new("last_id");
 
@@ -56,7 +55,7 @@ pub(crate) enum AppError {
 
 impl From<aidb::Error> for AppError {
     fn from(error: aidb::Error) -> AppError {
-        AppError::Storage(error)
+        if error.index() == Some(BY_EMAIL.name()) { AppError::EmailTaken } else { AppError::Storage(error) }
     }
 }
 
@@ -79,14 +78,14 @@ impl IntoResponse for AppError {
 #[derive(Clone)]
 pub(crate) struct Store<E: Env> {
     pub(crate) db: AsyncDb<E>,
-    pub(crate) users: AsyncMap<u64, User, aidb::Json, E>,
-    pub(crate) emails: AsyncMap<String, u64, Plain, E>,
+    pub(crate) users: AsyncIndexedMap<u64, User, aidb::Json, E>,
     pub(crate) last_id: AsyncMap<(), u64, Plain, E>,
 }
 
 impl<E: Env> Store<E> {
     pub(crate) async fn open(db: AsyncDb<E>) -> aidb::Result<Store<E>> {
-        Ok(Store { users: db.map(USERS).await?, emails: db.map(EMAILS).await?, last_id: db.map(LAST_ID).await?, db })
+        let users = db.indexed(USERS).with(BY_EMAIL).open().await?;
+        Ok(Store { users, last_id: db.map(LAST_ID).await?, db })
     }
 }
 
@@ -109,7 +108,7 @@ pub(crate) fn router<E: Env>(store: Store<E>) -> Router {
         .with_state(store)
 }
 
-/// Writes the user and the index entry in one transaction, so that neither can exist without the other.
+/// Assigns the ID and writes the user in one transaction, which the unique index fails if the address is taken.
 async fn create_user<E: Env>(
     State(store): State<Store<E>>,
     Json(new): Json<NewUser>,
@@ -118,17 +117,12 @@ async fn create_user<E: Env>(
         return Err(AppError::InvalidEmail);
     }
 
-    let Store { db, users, emails, last_id } = store;
+    let Store { db, users, last_id } = store;
     let created = db.try_transact(move |tx| {
-        if tx.map(&emails).contains_key(&new.email)? {
-            return Err(AppError::EmailTaken);
-        }
         let id = tx.map(&last_id).get(&())?.unwrap_or(0) + 1;
         let user = User { id, name: new.name.clone(), email: new.email.clone() };
         tx.map(&last_id).put(&(), &id)?;
-        tx.map(&emails).put(&user.email, &id)?;
-        tx.map(&users).put(&id, &user)?;
-        Ok(user)
+        tx.indexed(&users).put(&id, &user).map(|()| user)
     });
 
     let user = created.await?;
@@ -137,11 +131,10 @@ async fn create_user<E: Env>(
 }
 
 async fn delete_user<E: Env>(State(store): State<Store<E>>, Path(id): Path<u64>) -> Result<StatusCode, AppError> {
-    let Store { db, users, emails, .. } = store;
+    let Store { db, users, .. } = store;
     db.try_transact(move |tx| {
-        let user = tx.map(&users).get(&id)?.ok_or(AppError::NotFound)?;
-        tx.map(&emails).delete(&user.email)?;
-        tx.map(&users).delete(&id)?;
+        tx.indexed(&users).get(&id)?.ok_or(AppError::NotFound)?;
+        tx.indexed(&users).delete(&id)?;
         Ok(StatusCode::NO_CONTENT)
     })
     .await
@@ -151,14 +144,12 @@ async fn get_user<E: Env>(State(store): State<Store<E>>, Path(id): Path<u64>) ->
     store.users.get(&id).await?.map(Json).ok_or(AppError::NotFound)
 }
 
-/// Reads the index and the user from one snapshot, so that they agree.
 async fn find_by_email<E: Env>(
     State(store): State<Store<E>>,
     Path(email): Path<String>,
 ) -> Result<Json<User>, AppError> {
-    let snapshot = store.db.snapshot().await?;
-    let id = snapshot.map(&store.emails).get(&email).await?.ok_or(AppError::NotFound)?;
-    snapshot.map(&store.users).get(&id).await?.map(Json).ok_or(AppError::NotFound)
+    let (_, user) = store.users.by(BY_EMAIL).get(&email).await?.ok_or(AppError::NotFound)?;
+    Ok(Json(user))
 }
 
 async fn list_users<E: Env>(

@@ -14,7 +14,7 @@ mod users_test;
 use aidb_sim::Sim;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: services users SEEDS [index_outside_transaction | reply_before_durable]
+const USAGE: &str = "usage: services users SEEDS [id_outside_transaction | reply_before_durable]
        services outbox SEEDS [retry_not_idempotent | cancelled_between_writes]
 SEEDS is a count, or a range such as 100..200.";
 
@@ -88,8 +88,8 @@ mod tests {
     }
 
     #[test]
-    fn detects_index_write_outside_transaction() {
-        assert_found(aidb_sim::test(0..100).plant("index_outside_transaction"), users_test::setup, "the index misses");
+    fn detects_id_assigned_outside_transaction() {
+        assert_found(aidb_sim::test(0..100).plant("id_outside_transaction"), users_test::setup, "was lost");
     }
 
     #[test]

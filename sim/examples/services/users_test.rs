@@ -14,7 +14,7 @@ use serde_json::json;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-pub(crate) const BUGS: [&str; 2] = ["index_outside_transaction", "reply_before_durable"];
+pub(crate) const BUGS: [&str; 2] = ["id_outside_transaction", "reply_before_durable"];
 
 pub(crate) fn setup(sim: Sim) {
     sim.host("api", api);
@@ -29,7 +29,7 @@ async fn api(env: SimEnv) -> SimResult {
     let db = DB::builder("/data").options(options).open_async_in(env.clone()).await?;
     let listener = TcpListener::bind("0.0.0.0:80").await?;
 
-    if env.planted("index_outside_transaction") {
+    if env.planted("id_outside_transaction") {
         return Ok(axum::serve(listener, buggy_router(Store::open(db).await?)).await?);
     }
     Ok(service::serve(listener, db, std::future::pending()).await?)
@@ -65,28 +65,19 @@ async fn sign_up_and_verify(sim: Sim, name: &str) -> SimResult {
 /// Replaces the `POST /users` handler and forwards all other requests to the real service.
 fn buggy_router(store: Store<SimEnv>) -> Router {
     let real = service::router(store.clone());
-    let users = post(create_user_then_index).fallback_service(real.clone());
+    let users = post(create_user_without_transaction).fallback_service(real.clone());
     Router::new().route("/users", users).fallback_service(real).with_state(store)
 }
 
-async fn create_user_then_index(
+async fn create_user_without_transaction(
     State(store): State<Store<SimEnv>>,
     Json(new): Json<NewUser>,
 ) -> Result<(StatusCode, Json<User>), AppError> {
-    let Store { db, users, emails, last_id } = store.clone();
-    let created = db.try_transact(move |tx| {
-        if tx.map(&emails).contains_key(&new.email)? {
-            return Err(AppError::EmailTaken);
-        }
-        let id = tx.map(&last_id).get(&())?.unwrap_or(0) + 1;
-        let user = User { id, name: new.name.clone(), email: new.email.clone() };
-        tx.map(&last_id).put(&(), &id)?;
-        tx.map(&users).put(&id, &user)?;
-        Ok(user)
-    });
-    let user = created.await?;
+    let id = store.last_id.get(&()).await?.unwrap_or(0) + 1;
+    let user = User { id, name: new.name, email: new.email };
+    store.users.put(&id, &user).await?;
 
-    // Bug: a crash here leaves the user out of the index, and a concurrent request can claim the same address.
-    store.emails.put(&user.email, &user.id).await?;
+    // Bug: a concurrent request, or the next one after a crash here, gets the same ID and overwrites this user.
+    store.last_id.put(&(), &id).await?;
     Ok((StatusCode::CREATED, Json(user)))
 }
