@@ -144,9 +144,13 @@ impl Profile {
     /// Returns the available planted bugs as `(name, description)` pairs.
     pub fn planted_bugs(self) -> Vec<(&'static str, &'static str)> {
         match self {
-            Profile::Engine => {
-                [log_bugs(), aidb::lsm::PLANTED_BUGS.to_vec(), aidb::async_db::PLANTED_BUGS.to_vec()].concat()
-            }
+            Profile::Engine => [
+                log_bugs(),
+                aidb::lsm::PLANTED_BUGS.to_vec(),
+                aidb::async_db::PLANTED_BUGS.to_vec(),
+                engine::MAP_PLANTED_BUGS.to_vec(),
+            ]
+            .concat(),
             Profile::Aof => [log_bugs(), aidb::aof::STORE_PLANTED_BUGS.to_vec()].concat(),
             Profile::Txn => aidb::lsm::TXN_PLANTED_BUGS.to_vec(),
             Profile::Cluster => cluster::planted_bugs(),

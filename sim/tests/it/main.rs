@@ -26,6 +26,7 @@ mod full_disk_scenarios;
 mod fuzz_seeds;
 mod housekeeping;
 mod ingest_scenarios;
+mod map_evolution_scenarios;
 mod map_repair_scenarios;
 mod metamorphic;
 mod nodes;

@@ -43,6 +43,8 @@ mod typed;
 #[doc(hidden)]
 pub use crate::check::value;
 
+pub(super) use typed::MAP_PLANTED_BUGS;
+
 use super::database::DatabaseState;
 use super::focus::{Focus, focus, is_mixed, one_of, world};
 use super::table::{Table, rows};
@@ -52,7 +54,8 @@ use crate::{Rate, roll};
 use std::collections::BTreeSet;
 
 /// Coverage points of library features that no server uses.
-pub(super) const LIBRARY_MARKS: &[&str] = &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered"];
+pub(super) const LIBRARY_MARKS: &[&str] =
+    &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered", "map.job_resumed"];
 
 /// The plan and mutable state that a run's fibers share.
 type Shared = common::Shared<Subject>;

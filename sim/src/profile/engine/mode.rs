@@ -26,6 +26,8 @@ pub(super) enum StepMode {
     JsonMap = 6,
     /// Makes all steps use a typed map with the `Postcard` codec.
     PostcardMap = 7,
+    /// Makes a run on a typed map also migrate and index a map in a second database.
+    Evolving = 8,
 }
 
 impl StepMode {
@@ -38,6 +40,7 @@ impl StepMode {
             5 => StepMode::PlainMap,
             6 => StepMode::JsonMap,
             7 => StepMode::PostcardMap,
+            8 => StepMode::Evolving,
             _ => StepMode::Blocking,
         }
     }

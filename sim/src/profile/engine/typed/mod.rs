@@ -8,6 +8,7 @@
 //! - A map that holds data cannot be opened with other types, whether after a crash or a repair.
 
 mod client;
+mod evolution;
 mod schema;
 
 use super::case::{Op, Workload};
@@ -19,7 +20,7 @@ use crate::base::chooser::Salted;
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::value::Keys;
-use crate::host::block_on;
+use crate::host::{block_on, world};
 use crate::profile::database::{DIR, Database, DatabaseState, state_hash};
 use crate::profile::shared::{self, State, Subject};
 use crate::profile::{Run, drive};
@@ -28,12 +29,26 @@ use aidb::env::{Disk, Env};
 use aidb::lsm::repair_in;
 use aidb::{AsyncDb, DB, Engine, ErrorKind, Json, MapDef, Options, Plain, Postcard, RepairOptions, Result};
 use client::{MapClient, TypedClient};
+use evolution::Evolution;
 use std::path::Path;
 use std::rc::Rc;
 
 const MAP_NAME: &str = "typed";
 const MODES: [StepMode; 3] = [StepMode::PlainMap, StepMode::JsonMap, StepMode::PostcardMap];
 const TYPED_ONE_IN: u64 = 6;
+/// The share of the typed runs that include an [`Evolution`].
+const EVOLVING_ONE_IN: u64 = 4;
+
+/// The bugs in migrations and indexes that the simulator can switch on: name and effect.
+pub(in crate::profile) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
+    ("index_allows_duplicate", "a write takes a unique key from another row"),
+    ("index_build_not_resumed", "an interrupted index build counts as finished"),
+    ("index_keeps_old_entry", "a write leaves the row's previous index entries in place"),
+    ("index_keeps_old_expiry", "an index entry keeps its expiry when the row gets a new one"),
+    ("map_job_drops_expiry", "migrations, copies and index builds write entries without their expiry"),
+    ("map_progress_committed_late", "a migration commits its progress separately from the rows"),
+    ("map_update_drops_expiry", "`update` removes the expiry"),
+];
 
 type Shared = shared::Shared<TypedMap>;
 
@@ -46,6 +61,9 @@ pub(super) fn has_turn(seed: u64) -> bool {
 pub(super) fn enable(workload: &mut Workload, seed: u64) {
     let mode = MODES[(seed / TYPED_ONE_IN % MODES.len() as u64) as usize];
     scatter_as(mode, workload, &mut Salted::new(seed), [Op::Verify]);
+    if seed / TYPED_ONE_IN % EVOLVING_ONE_IN == EVOLVING_ONE_IN - 1 {
+        scatter_as(StepMode::Evolving, workload, &mut Salted::new(seed), [Op::Verify]);
+    }
 }
 
 /// Runs the workload if it selects a codec.
@@ -56,17 +74,23 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Option<Run> {
 /// Marker type for a typed map as the system under test.
 enum TypedMap {}
 
+#[derive(Default)]
+struct TypedState {
+    kept: DatabaseState,
+    evolution: Rc<Evolution>,
+}
+
 impl Subject for TypedMap {
     type Workload = Workload;
     type History = History;
     type Fixed = Keys;
-    type Own = DatabaseState;
+    type Own = TypedState;
 
     const NAME: &'static str = "typed map";
     const OPENINGS_MAX: u32 = 4;
 
-    fn begin(workload: &Workload) -> (Keys, History, DatabaseState) {
-        (workload.keys(), History::default(), DatabaseState::default())
+    fn begin(workload: &Workload) -> (Keys, History, TypedState) {
+        (workload.keys(), History::default(), TypedState::default())
     }
 
     fn tick(history: &mut History) -> Time {
@@ -74,7 +98,7 @@ impl Subject for TypedMap {
     }
 
     fn on_error(state: &mut State<Self>, error: &aidb::Error) {
-        state.own.on_error(&mut state.history, error);
+        state.own.kept.on_error(&mut state.history, error);
     }
 
     fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
@@ -104,7 +128,7 @@ impl Subject for TypedMap {
     }
 
     fn survived(state: &mut State<Self>, harness: &Harness) -> Option<Violation> {
-        state.own.survived(harness)
+        state.own.kept.survived(harness)
     }
 
     fn check_files(harness: &mut Harness, shared: &Shared) {
@@ -117,13 +141,34 @@ impl Subject for TypedMap {
 }
 
 impl Database for TypedMap {
-    fn kept(own: &mut DatabaseState) -> &mut DatabaseState {
-        own
+    fn kept(own: &mut TypedState) -> &mut DatabaseState {
+        &mut own.kept
+    }
+}
+
+/// Starts the next releases of the evolving application, under the run's faults.
+fn evolve(env: &SimEnv, shared: &Shared) {
+    let workload = &shared.plan().workload;
+    if !StepMode::Evolving.occurs_in(workload) {
+        return;
+    }
+    let batch_bytes = 1 << (env.rand_u64() % 8);
+    world().machines.borrow_mut().get(env.process().node).limits.insert("map.batch_bytes", batch_bytes);
+
+    let evolution = shared.with(|state| Rc::clone(&state.own.evolution));
+    for _ in 0..2 {
+        // Corruption can take away acknowledged commits, which this model does not allow for.
+        if !has_injected_corruption()
+            && let Err(error) = evolution.start(env, "/evolving", &workload.options.options(env.incarnation()))
+        {
+            return shared.record_side_error(|| "a release of the evolving application".into(), &error);
+        }
     }
 }
 
 /// Opens the map and checks its contents.
 fn recover(env: &SimEnv, shared: &Shared) -> Option<OpenMap> {
+    evolve(env, shared);
     let (opening, had_data) = shared.with(|state| (state.counts.recoveries, !state.history.base.is_empty()));
     let options = shared.plan().workload.options.opened(opening, env.incarnation());
     let opened = shared.open(env, || OpenMap::open(env, shared, DIR, &options, had_data))?;

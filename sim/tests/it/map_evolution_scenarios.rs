@@ -1,0 +1,206 @@
+//! Migrations, copies and index builds with a fault at each disk operation, and indexes under races and repairs.
+
+#[path = "../../src/profile/engine/typed/evolution.rs"]
+mod evolution;
+
+use super::support::{DIR, Db, finished, power_fails, run_fault_free, run_once, shuffled, small, sync_fails};
+use super::support::{with_planted_bug, write_fails};
+use aidb::env::{Disk, Env, EnvJoin};
+use aidb::lsm::repair_in;
+use aidb::{ErrorKind, Index, IndexedMap, MapDef, Options, Plain, RepairOptions, Result, TransactionOptions, backup};
+use aidb_sim::host::block_on;
+use aidb_sim::story::{files, flip, healed, process, told, world};
+use aidb_sim::test_scale::sampled;
+use aidb_sim::{At, Fault, FaultEvent, Outcome, SimEnv, WorldConfig, run};
+use evolution::Evolution;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Returns a configuration in which a batch holds only a few rows.
+fn small_batches() -> WorldConfig {
+    let mut config = world(Vec::new());
+    config.faults.low_limits = true;
+    let mut bytes = 0;
+    while bytes != 32 {
+        config.seed += 1;
+        run(&config, |harness| bytes = finished(harness, |env| env.limit("map.batch_bytes", 256 << 10)));
+    }
+    config
+}
+
+/// Runs the first release, then `upgrades` more, and a last one without faults.
+fn evolve(config: &WorldConfig, upgrades: u32, events: Vec<FaultEvent>) -> Outcome {
+    run(&WorldConfig { plan: world(events).plan, ..config.clone() }, |harness| {
+        let evolution = Rc::new(Evolution::default());
+        for _ in 0..=upgrades {
+            let evolution = Rc::clone(&evolution);
+            let (_, result) = process(harness, move |env| evolution.start(env, DIR, &small()));
+            if !matches!(result, Some(Ok(()))) {
+                break;
+            }
+        }
+        healed(harness, move |env| evolution.start(env, DIR, &small()));
+    })
+}
+
+fn survives_everywhere(fault: fn(u64) -> FaultEvent) {
+    let config = small_batches();
+    // These are the operations of a first release, a migration, a new index and a copy.
+    let baseline = evolve(&config, 2, Vec::new());
+    assert_eq!(baseline.violation, None);
+    for io in sampled(0..baseline.mutating_ios, 5) {
+        assert_eq!(evolve(&config, 3, vec![fault(io)]).violation, None, "{:?}", fault(io));
+    }
+}
+
+#[test]
+fn upgrades_resume_after_a_process_crash() {
+    survives_everywhere(|io| FaultEvent::process_crash(io, true));
+}
+
+#[test]
+fn upgrades_resume_after_a_power_loss() {
+    survives_everywhere(|io| power_fails(io, true));
+}
+
+#[test]
+fn upgrades_resume_after_a_full_disk() {
+    survives_everywhere(|io| FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 40, salt: io } });
+}
+
+#[test]
+fn upgrades_resume_after_a_failed_write() {
+    survives_everywhere(|io| if io.is_multiple_of(2) { write_fails(io) } else { sync_fails(io) });
+}
+
+#[test]
+fn the_model_detects_planted_write_bugs() {
+    let config = small_batches();
+    for (bug, finding) in [
+        ("map_job_drops_expiry", "wrong rows"),
+        ("map_update_drops_expiry", "wrong rows"),
+        ("index_keeps_old_entry", "wrong index"),
+        ("index_keeps_old_expiry", "the wrong expiry"),
+        ("index_allows_duplicate", "a duplicate was accepted"),
+    ] {
+        let violation = evolve(&with_planted_bug(Some(bug), config.clone()), 12, Vec::new()).violation.expect(bug);
+        assert!(violation.message.contains(finding), "{bug}: {violation}");
+    }
+}
+
+#[test]
+fn the_model_detects_planted_resume_bugs() {
+    for (bug, finding) in [("map_progress_committed_late", "exactly once"), ("index_build_not_resumed", "wrong index")]
+    {
+        let config = with_planted_bug(Some(bug), small_batches());
+        let first_release =
+            run(&config, |harness| healed(harness, |env| Evolution::default().start(env, DIR, &small())));
+        let mut migration = (first_release.mutating_ios..evolve(&config, 0, Vec::new()).mutating_ios).step_by(3);
+        let found = migration.find_map(|io| evolve(&config, 1, vec![FaultEvent::process_crash(io, true)]).violation);
+        assert!(found.as_ref().is_some_and(|violation| violation.message.contains(finding)), "{bug}: {found:?}");
+    }
+}
+
+const SEATS: MapDef<u8, u8> = MapDef::new("seats").version(2);
+const BY_SEAT: Index<u8, u8> = Index::unique("seat", |seat| Some(*seat));
+
+fn open(env: &SimEnv, dir: &str) -> Result<(Db, IndexedMap<u8, u8, Plain, SimEnv>)> {
+    let db = Db::open_in(env.clone(), dir, small())?;
+    let seats = db.indexed(SEATS).with(BY_SEAT).open()?;
+    Ok((db, seats))
+}
+
+#[test]
+fn racing_writers_never_share_a_unique_key() {
+    for seed in 0..12 {
+        let outcome = run_once(&shuffled(seed, 3), |env| {
+            let (db, seats) = open(env, DIR)?;
+            let writers = [false, false, true, true].map(|pessimistic| {
+                let (db, seats) = (db.clone(), seats.clone());
+                env.spawn_local("writer".to_owned(), move || {
+                    let options = TransactionOptions { pessimistic, ..TransactionOptions::default() };
+                    for _ in 0..6 {
+                        let [key, seat, ttl] = [3, 4, 200].map(|bound| (db.env().rand_u64() % bound) as u8);
+                        let ttl = Duration::from_micros(20) * ttl.into();
+                        let put = db.try_transact_with(options, |tx| tx.indexed(&seats).put_with_ttl(&key, &seat, ttl));
+                        assert!(put.err().is_none_or(|error| *error.kind() == ErrorKind::Duplicate));
+                        assert_eq!(seats.check_indexes().unwrap().problems, [""; 0]);
+                    }
+                })
+            });
+            assert_eq!(writers.map(EnvJoin::join), [true; 4]);
+            db.close()
+        });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_row_that_expires_during_a_transaction_frees_its_unique_key() {
+    run_fault_free(|env| {
+        let (db, seats) = open(env, DIR)?;
+        seats.put_with_ttl(&1, &6, Duration::from_secs(3))?;
+        env.sleep(Duration::from_secs(2));
+        seats.update(&1, |seat| Some(seat? + 1))?;
+        let mut tx = db.transaction(TransactionOptions::default());
+        tx.indexed(&seats).delete(&1)?;
+
+        env.sleep(Duration::from_secs(1));
+        seats.put(&2, &7)?;
+        assert_eq!(*tx.commit().unwrap_err().kind(), ErrorKind::Conflict);
+        assert_eq!(seats.by(BY_SEAT).iter().collect::<Result<Vec<_>>>()?, [(2, 7)]);
+        db.close()
+    });
+}
+
+#[test]
+fn checkpoints_backups_and_repairs_keep_versions_and_indexes() {
+    for lost in [&["CURRENT"][..], &["MANIFEST"], &["MANIFEST", ".sst"]] {
+        run_fault_free(move |env| {
+            let (db, seats) = open(env, DIR)?;
+            drop(seats);
+            db.indexed(SEATS).without("seat").with(BY_SEAT).open()?.put(&1, &7)?;
+            db.checkpoint("/checkpoint")?;
+            db.backup("/backup")?;
+            db.close()?;
+            backup::restore_in(env, Path::new("/backup"), None, Path::new("/restored"), None)?;
+
+            let files = env.disk().list(Path::new(DIR)).unwrap();
+            for file in files.iter().filter(|file| lost.iter().any(|part| file.name.to_string_lossy().contains(part))) {
+                env.disk().remove(&Path::new(DIR).join(&file.name)).unwrap();
+            }
+            let report = repair_in(env, DIR, RepairOptions { dry_run: false, options: small() })?;
+            assert!(!report.loses_entries() && report.to_string().contains("rebuilds the index"), "{report}");
+
+            for dir in ["/checkpoint", "/restored", DIR] {
+                assert!(Db::open_in(env.clone(), dir, small())?.map(SEATS).is_err(), "{dir} forgot the index");
+                let (db, seats) = open(env, dir)?;
+                assert_eq!((seats.by(BY_SEAT).get(&7)?, db.keyspaces()), (Some((1, 7)), vec!["seats".into()]));
+            }
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn discarding_a_corrupt_row_frees_its_unique_key() {
+    const BY_INITIAL: Index<Vec<u8>, u8> = Index::unique("initial", |bytes| bytes.first().copied());
+    let open = |env: &SimEnv| {
+        let db = Db::open_in(env.clone(), DIR, Options { separated_value_bytes_min: Some(32), ..small() })?;
+        db.indexed(MapDef::<u8, Vec<u8>>::new("files")).with(BY_INITIAL).open().map(|map| (db, map))
+    };
+    told(Vec::new(), |harness| {
+        healed(harness, move |env| {
+            let (db, map) = open(env)?;
+            map.put(&1, &Vec::from_iter(0..=255))?;
+            db.flush()
+        });
+        flip(harness, files(harness, DIR, ".val").last().unwrap(), 150);
+        healed(harness, move |env| {
+            let (db, map) = open(env)?;
+            assert_eq!(db.discard_corrupt_values()?.len(), 1);
+            map.put(&2, &vec![0])
+        });
+    });
+}
