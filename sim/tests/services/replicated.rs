@@ -90,7 +90,7 @@ fn invoice_numbers_are_unique() {
 #[test]
 fn an_unfenced_write_is_found() {
     // A report takes several more runs, so only a full test run lets the test fail.
-    let test = |seed| aidb_sim::test(seed..seed + 1).shrink_runs(50).plant("unfenced_write");
+    let test = |seed| aidb_sim::test(seed..seed + 1).shrink_runs(30).plant("unfenced_write");
     let has_duplicate = |seed: &u64| {
         let is_found = Rc::new(Cell::new(false));
         let flag = is_found.clone();
@@ -121,6 +121,35 @@ fn requested_faults_reach_the_cluster() {
             assert_eq!(request("c").await, Some(3));
             sim.settle().await;
             assert_eq!(request("a").await, Some(4));
+            Ok(())
+        });
+    });
+}
+
+#[test]
+fn a_task_waits_for_a_thread_that_holds_a_lock() {
+    crate::fault_free().services(|sim| {
+        sim.host("a", move |env| async move {
+            let _node = Replicated::open_async_in(env.clone(), "/data", sim.cluster(["a"]), Options::default()).await?;
+            let mutex = std::sync::Arc::new(aidb::env::Mutex::<SimEnv, _>::new(0));
+            let (locked, is_locked) = tokio::sync::oneshot::channel();
+            let shared = mutex.clone();
+            env.clone().spawn_local("holder", move || {
+                let mut value = shared.lock();
+                locked.send(()).unwrap();
+                env.sleep(SECOND / 10);
+                *value = 1;
+            });
+
+            is_locked.await?;
+            sim.pause("a", SECOND / 10);
+            assert_eq!(*mutex.lock(), 1);
+            let router = Router::new().route("/invoices", post("1"));
+            Ok(axum::serve(TcpListener::bind("0.0.0.0:80").await?, router).await?)
+        });
+        sim.client("user", async {
+            sleep(SECOND).await;
+            assert_eq!(request("a").await, Some(1));
             Ok(())
         });
     });

@@ -85,12 +85,12 @@ fn pauses_and_downtime_can_outlast_a_lease() {
     let long = FaultConfig { pause_ns_max: 120_000_000_000, ..FaultConfig::default() };
     let kinds = [
         ("api: pause of", FaultConfig { stall: Rate(1), ..long.clone() }),
-        ("is delayed by", FaultConfig { crash: Rate::one_in(5), crashes_max: 1, ..long }),
+        ("is delayed by", FaultConfig { crash: Rate::one_in(5), crashes_max: 9, ..long }),
     ];
     for (fault, config) in kinds {
         assert_fails(&["the lease expired", fault], || {
             with_counter(aidb_sim::test(0..300).shrink_runs(0).faults(move |_| config.clone()), async |_| {
-                for _ in 0..4 {
+                for _ in 0..10 {
                     assert!(timeout(30 * SECOND, call("api", ADD)).await.is_ok(), "the lease expired");
                 }
                 Ok(())
