@@ -31,9 +31,11 @@
 //! |---|---|
 //! | Open a database | [`DB::builder`] |
 //! | Store your own types | [`MapDef`], then [`AsyncMap`] or [`Map`] |
+//! | Change a type, or look values up by a field | [`Engine::migrate`], [`Index`] |
 //! | Read, decide and write atomically | [`AsyncDb::try_transact`] or [`Engine::try_transact`] |
 //! | Write several entries atomically | [`WriteBatch::map`] |
 //! | Read several maps at one point in time | [`AsyncDb::snapshot`] or [`Engine::snapshot`] |
+//! | React to changes | [`AsyncMap::watch`] or [`Watcher`] |
 //! | Understand ordering and cancellation | [`async_db`] |
 //! | Store bytes, or use a merge operator | [`AsyncKeyspace`] or [`Keyspace`] |
 //! | Append to a durable log of records | [`aof::Aof`] |
@@ -63,6 +65,7 @@
 //! | `json` | with `server` | the server's `JSON.*` commands (not the codec) |
 //! | `replicated` | with `server` | the `replicated` module, on Linux; needs tokio and a C compiler |
 //! | `cluster` | with `replicated` | Raft without networking, on Linux |
+//! | `uuid` | no | `uuid::Uuid` as a map key |
 //! | `s3` | no | `aof::archive::s3`, which archives the record log to S3 |
 //!
 //! # Stability
@@ -74,7 +77,7 @@ pub mod server;
 
 // The `internal` modules of these crates are never re-exported, so that they do not become released API.
 #[doc(inline)]
-pub use aidb_engine::{aof, async_db, env, lsm, typed};
+pub use aidb_engine::{aof, async_db, buggify, env, key_newtype, lsm, sometimes, typed};
 #[cfg(feature = "async")]
 #[doc(inline)]
 pub use aidb_engine::{async_aof, storage_engine};
@@ -101,7 +104,8 @@ pub use aidb_cluster::{cluster, raft};
 #[doc(hidden)]
 pub use aidb_cluster::{failure, membership, verify_signatures};
 
-pub use async_db::{AsyncDb, AsyncKeyspace, AsyncMap};
+pub use async_db::AsyncWatcher;
+pub use async_db::{AsyncDb, AsyncIndexedMap, AsyncKeyspace, AsyncMap};
 pub use base::key::SeqNum;
 pub use base::release::Release;
 pub use base::{Error, ErrorKind, Result};
@@ -122,7 +126,8 @@ pub use typed::Json;
 pub use typed::Postcard;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 pub use typed::Unchecked;
-pub use typed::{Map, MapDef, Plain};
+pub use typed::{Index, IndexedMap, Map, MapDef, Plain};
+pub use typed::{WatchEvent, Watcher};
 
 // This crate builds the server against the real operating system; see `runtime`.
 #[cfg(feature = "server")]
@@ -141,9 +146,11 @@ impl aidb_cluster::internal::ServerConfig for server::config::Config {
 #[doc = include_str!("../README.md")]
 #[doc = include_str!("../docs/library/getting-started.md")]
 #[doc = include_str!("../docs/library/maps.md")]
+#[doc = include_str!("../docs/library/schemas.md")]
 #[doc = include_str!("../docs/library/async.md")]
 #[doc = include_str!("../docs/library/keyspaces.md")]
 #[doc = include_str!("../docs/library/transactions.md")]
+#[doc = include_str!("../docs/library/watches.md")]
 #[doc = include_str!("../docs/library/backups.md")]
 #[doc = include_str!("../docs/library/record-log.md")]
 struct Readme;

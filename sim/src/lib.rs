@@ -11,6 +11,7 @@
 //! | to | see |
 //! |---|---|
 //! | test a tokio service under crashes, disk faults and partitions | `Test::services` (feature `turmoil`) |
+//! | test code that uses `std::time`, `HashMap`, UUIDs or `select!` | `Test::hermetic` (feature `hermetic`) |
 //! | test a program under crashes and disk faults | [`test`](test()) |
 //! | test a program on several nodes, under partitions too | [`Test::nodes`] |
 //! | view a run in a browser | [`page`](page()) |
@@ -115,8 +116,10 @@ pub use api::http;
 pub use api::replicated_map::{map, map_with};
 pub use api::scenario as story;
 #[cfg(feature = "turmoil")]
-pub use api::services::{Sim, SimResult};
+pub use api::services::{Sim, SimResult, net, signal, turmoil};
 pub use api::test::{NodesTest, SimNode, Test, test};
+#[cfg(feature = "turmoil")]
+pub use api::{fs, jobs::spawn_blocking};
 pub use base::chooser::{Chooser, ChooserConfig, Draw, Explorer, Stream, roll};
 pub use base::test_scale;
 pub use base::trace::{Event, TraceEvent};
@@ -135,6 +138,3 @@ pub use runtime::net::{Message, SimNet};
 #[doc(hidden)]
 pub use runtime::server_program::Program;
 pub use runtime::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
-/// The network simulator behind [`Test::services`]. Its `net` module replaces `tokio::net`.
-#[cfg(feature = "turmoil")]
-pub use turmoil;

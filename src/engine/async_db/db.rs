@@ -8,7 +8,7 @@ use crate::lsm::txn::TxnAttempt;
 use crate::lsm::{Builder, CheckpointReport, CommitInfo, Durability, Engine, KeyspaceOptions};
 use crate::lsm::{Transaction, TransactionOptions, WriteBatch, WriteOptions};
 use crate::planted;
-use crate::typed::{Codec, Key, MapDef};
+use crate::typed::{Codec, Key, MapDef, MapRequest, MapTypes};
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -82,9 +82,9 @@ impl<E: Env> AsyncDb<E> {
         &self,
         definition: MapDef<'_, K, V, C>,
     ) -> Result<AsyncMap<K, V, C, E>> {
-        let name = definition.name().to_owned();
-        let map = self.like_write(move |db| db.map(MapDef::new(&name))).await?;
-        Ok(AsyncMap::new(self, map))
+        let request = MapRequest::new(MapTypes::of(definition));
+        let map = self.like_write(move |db| request.open(db)).await?;
+        Ok(AsyncMap::new(self, map.typed()))
     }
 
     /// Opens an untyped keyspace, creating it if it does not exist; see [`Engine::keyspace`].
@@ -147,13 +147,27 @@ impl<E: Env> AsyncDb<E> {
     /// [write](super#cancellation).
     pub async fn try_transact<T: Send + 'static, X: From<Error> + Send + 'static>(
         &self,
+        body: impl FnMut(&mut Transaction<E>) -> Result<T, X> + Send + 'static,
+    ) -> Result<T, X> {
+        self.try_transact_with(TransactionOptions::default(), body).await
+    }
+
+    /// Like [`try_transact`](Self::try_transact), with `options`.
+    ///
+    /// A pessimistic transaction occupies a worker thread while it waits for a lock. It locks keys only in its first
+    /// attempt, because other async writes wait during a retry anyway.
+    pub async fn try_transact_with<T: Send + 'static, X: From<Error> + Send + 'static>(
+        &self,
+        options: TransactionOptions,
         mut body: impl FnMut(&mut Transaction<E>) -> Result<T, X> + Send + 'static,
     ) -> Result<T, X> {
-        let options = TransactionOptions::default();
         let writes = Arc::clone(&self.engine.writes);
         let mut body = move |transaction: &mut Transaction<E>| writes.rejecting_jobs(|| body(transaction));
         let (attempt, mut body) =
             self.engine.call(move |db| Ok((TxnAttempt::run(db, options, &mut body)?, body))).await?;
+
+        // A retry must not wait for a lock, whose holder may be behind it in the write queue.
+        let options = TransactionOptions { pessimistic: false, ..options };
 
         // `body` may own the last other handle, whose destructor waits for the write queue. So that this cannot happen
         // inside the queue, the job keeps a handle and passes it on with its result.

@@ -25,20 +25,30 @@ mod chunk;
 mod db;
 mod keyspace;
 mod map;
+mod map_index_scan;
+mod map_index_view;
+mod map_indexed;
+mod map_open;
 mod map_view;
+mod map_writer;
 mod scan;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod view;
+mod watcher;
 
 pub use db::AsyncDb;
 pub use keyspace::AsyncKeyspace;
 pub use map::AsyncMap;
+pub use map_index_scan::IndexScan;
+pub use map_index_view::{AsyncIndexView, AsyncIndexedView};
+pub use map_indexed::AsyncIndexedMap;
 pub use map_view::AsyncMapView;
 pub use scan::Scan;
 pub use snapshot::AsyncSnapshot;
 pub use view::AsyncView;
+pub use watcher::AsyncWatcher;
 
 /// Bugs that the simulator can switch on in this layer: name and effect.
 #[doc(hidden)]

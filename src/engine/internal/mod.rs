@@ -12,13 +12,16 @@ pub use crate::base::panics::{message, report_panic, while_dropping};
 pub use crate::base::prefetch::prefetch;
 pub use crate::base::sort::SharedSort;
 pub use crate::base::sorted_map::SortedMap;
+pub use crate::blocking::JobEvent;
 pub use crate::env::disk::{insist, write_beside};
+pub use crate::env::probes::ProbeHooks;
 pub use crate::env::wait_hook::set_read_hook;
 pub use crate::lsm::corruption::{REMEDY_DISCARD, is_corrupt_blob};
 pub use crate::lsm::db_iter::bounds::Bounds;
 pub use crate::lsm::file_names::{INCOMPLETE, LOST_DIR, is_of_engine};
 pub use crate::lsm::gate::{unless_full, writes_marks};
 pub use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};
+pub use crate::typed::transfer::{MapFormats, MapImport};
 pub use methods::*;
 
 pub mod logging {

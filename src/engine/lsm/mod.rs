@@ -38,6 +38,7 @@ mod tests;
 pub use self::core::integrity::IntegrityReport;
 pub use self::core::scrub::ScrubStatus;
 pub use self::core::stats::{KeyStatistics, LevelStatistics, Statistics};
+pub(crate) use self::core::watch::{CapturedOperation, Delivery, Subscription};
 pub use self::data::batch::WriteBatch;
 pub use self::handles::builder::Builder;
 pub use self::handles::byte_range::ByteRange;
@@ -46,10 +47,12 @@ pub use self::handles::db::{CommitInfo, DB, Engine};
 #[doc(hidden)]
 pub use self::handles::disk_usage::DiskUsage;
 pub use self::handles::keyspace::Keyspace;
+pub(crate) use self::handles::map_support::{FormatFence, Lifetime, index_keyspace_name};
 pub use self::handles::ops::checkpoint::CheckpointReport;
 pub use self::handles::ops::read_only::ReadOnly;
 pub use self::handles::ops::repair::{Lost, RepairOptions, RepairReport, repair_in};
 pub use self::handles::pause::CompactionPause;
+pub(crate) use self::handles::readable::Sealed;
 pub use self::handles::readable::{Readable, Scoped};
 pub(crate) use self::handles::reader::TreeReader;
 pub use self::handles::sizes::KeyspaceStatistics;
@@ -72,7 +75,7 @@ pub use self::parts::prefix_filter::PrefixFilter;
 pub use self::parts::timings::Latencies;
 pub use self::parts::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
-pub(crate) use self::versions::tree::CATALOG_KEYSPACE;
+pub(crate) use self::versions::tree::{CATALOG_KEYSPACE, is_internal_keyspace};
 #[doc(hidden)]
 pub use self::{
     handles::repair_by_copy::DamagedTable, parts::corruption::WAY_OUT, parts::corruption::WAY_OUT_BY_FAILOVER,
@@ -287,4 +290,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("scrub_never_starts", "the scrub thread never starts a pass"),
     ("checkpoint_drops_format_marker", "a checkpoint has no format marker, so an older release opens it"),
     ("wal_trim_skips_recheck", "trimming an idle WAL drops a write that arrives while its segment is sealed"),
+    ("watch_starts_late", "a watcher misses the commits right after its snapshot"),
+    ("watch_lag_unreported", "a watcher whose buffer overflowed skips changes without being told"),
+    ("watch_before_sync", "a watcher receives a change before its sync"),
 ];

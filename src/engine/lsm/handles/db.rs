@@ -191,8 +191,7 @@ impl<E: Env> Engine<E> {
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let key = key.as_ref();
         let value = value.as_ref();
-        let mut batch =
-            WriteBatch::with_capacity(key.len().saturating_add(value.len()).saturating_add(16).min(1 << 20));
+        let mut batch = WriteBatch::for_entry(key, value);
         batch.put(key, value);
         self.write(batch).map(|_| ())
     }
@@ -402,7 +401,7 @@ impl<E: Env> Engine<E> {
         core.options.check_durability(Durability::Sync)?;
         core.check_running()?;
         core.wake_flusher();
-        core.check_log_result(core.log.sync_to(lsn))
+        core.sync_commits(lsn)
     }
 
     /// Iterates over all keys in order, from either end, as of this moment: later writes are not visible.

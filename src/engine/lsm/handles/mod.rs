@@ -5,6 +5,7 @@
 //! | `builder` | the settings for opening a database |
 //! | `db`, `handle`, `keyspace`, `snapshot` | the engine, its keyspaces, and views of them |
 //! | `txn` | transactions |
+//! | `subscribe` | starting a watch |
 //! | `reader`, `readable`, `byte_range` | the reads that these share, and their public traits |
 //! | `clear` | deleting a prefix or a whole keyspace |
 //! | `multi_get`, `first_last`, `remaining_ttl` | batched lookups; first and last entry; remaining TTL |
@@ -14,6 +15,7 @@
 //! | `sizes`, `pause` | size estimates and keyspace statistics; pausing compactions |
 //! | `export_guard` | keeps exports out of the compaction reserve |
 //! | `features` | the minimum release that the data requires |
+//! | `map_support` | index keyspaces and format changes, for typed maps |
 //! | `in_memory` | databases in memory |
 //! | `ops` | checkpoints, backups, read-only access, ingest and repair |
 
@@ -31,6 +33,7 @@ pub(super) mod handle;
 pub(super) mod in_memory;
 #[doc(hidden)]
 pub mod keyspace;
+pub(super) mod map_support;
 pub(super) mod multi_get;
 #[doc(hidden)]
 pub mod ops;
@@ -43,5 +46,6 @@ mod resources;
 pub(super) mod sizes;
 #[doc(hidden)]
 pub mod snapshot;
+mod subscribe;
 #[doc(hidden)]
 pub mod txn;

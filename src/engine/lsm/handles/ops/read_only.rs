@@ -15,6 +15,7 @@
 //! merge operator or ingest in the WAL after the MANIFEST does. A scan that finds one of these missing is therefore
 //! retried, and only reports corruption if `CURRENT` and the MANIFEST did not change in the meantime.
 
+use super::format_guard::{AcceptsRecord, FormatGuard};
 use crate::base::hash::hash64;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedMap;
@@ -42,7 +43,7 @@ use crate::lsm::parts::file_names::{WAL_DIR, manifest_name};
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
-use crate::lsm::versions::tree::Tree;
+use crate::lsm::versions::tree::{CATALOG_KEYSPACE, Tree};
 use crate::lsm::versions::version::{ReplayedTree, SuperSource, SuperVersion};
 use crate::planted;
 use std::io;
@@ -78,6 +79,9 @@ pub struct ReadOnly<E: Env = StdEnv> {
     keyspace: u32,
     /// If set, commits after this sequence number are hidden.
     until: Option<SeqNum>,
+    /// The scan that a snapshot reads instead of the latest one.
+    pinned: Option<Arc<ScanState<E>>>,
+    guard: Option<Arc<FormatGuard>>,
 }
 
 struct Inner<E: Env> {
@@ -143,7 +147,7 @@ impl<E: Env> ScanState<E> {
 
 impl<E: Env> Clone for ReadOnly<E> {
     fn clone(&self) -> ReadOnly<E> {
-        ReadOnly { inner: Arc::clone(&self.inner), ..*self }
+        ReadOnly { inner: Arc::clone(&self.inner), pinned: self.pinned.clone(), guard: self.guard.clone(), ..*self }
     }
 }
 
@@ -210,7 +214,7 @@ impl<E: Env> Engine<E> {
             env,
         };
         inner.env.reached("lsm.read_only");
-        Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE, until: None })
+        Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE, until: None, pinned: None, guard: None })
     }
 }
 
@@ -221,9 +225,13 @@ impl<E: Env> ReadOnly<E> {
     /// be lower than before, because unsynced commits are lost.
     ///
     /// # Errors
-    /// Same as [`Engine::open_read_only`]. The view then keeps its previous state.
+    /// Same as [`Engine::open_read_only`]. The view then keeps its previous state. A [`snapshot`](Self::snapshot)
+    /// cannot be refreshed.
     #[inline(never)]
     pub fn refresh(&self) -> Result<SeqNum> {
+        if self.pinned.is_some() {
+            return Err(Error::invalid_argument("a snapshot cannot be refreshed; refresh the view that it came from"));
+        }
         let Inner { env, dir, options, declarations, cache, .. } = &*self.inner;
         let mut last_end = self.inner.resume_point.lock();
         let known = self.seen();
@@ -239,9 +247,20 @@ impl<E: Env> ReadOnly<E> {
         Ok(seq)
     }
 
+    /// Returns a view that keeps showing the current state when this one is [refreshed](Self::refresh). So do the
+    /// keyspaces and maps that are opened from it.
+    pub fn snapshot(&self) -> ReadOnly<E> {
+        ReadOnly { pinned: Some(self.seen()), ..self.clone() }
+    }
+
     /// Returns a view at `seq`, which must belong to a snapshot that was held while these files were written.
     pub(crate) fn as_of(&self, seq: SeqNum) -> ReadOnly<E> {
         ReadOnly { until: Some(seq), ..self.clone() }
+    }
+
+    /// Returns how far the wall clock is ahead of the TTL clock in microseconds, or `None` if nothing can expire.
+    pub(crate) fn clock_skew(&self) -> Option<i64> {
+        self.seen().clock.skew(&self.inner.env)
     }
 
     /// Returns when the value of `key` expires, in microseconds since 1970.
@@ -266,8 +285,22 @@ impl<E: Env> ReadOnly<E> {
         self.keyspace
     }
 
+    pub(crate) fn keyspace_by_id(&self, keyspace: u32) -> ReadOnly<E> {
+        ReadOnly { keyspace, guard: None, ..self.clone() }
+    }
+
+    /// Makes reads fail whenever the catalog has a record at `key` that is not accepted.
+    pub(crate) fn guarded(self, key: &[u8], accepts: AcceptsRecord) -> ReadOnly<E> {
+        ReadOnly { guard: Some(Arc::new(FormatGuard::new(key, accepts))), ..self }
+    }
+
+    fn read_catalog(&self, seen: &Arc<ScanState<E>>, key: &[u8]) -> Result<Option<Value>> {
+        let Some(catalog) = seen.names.get(CATALOG_KEYSPACE) else { return Ok(None) };
+        ReadOnly { pinned: Some(Arc::clone(seen)), ..self.keyspace_by_id(*catalog) }.get(key)
+    }
+
     fn seen(&self) -> Arc<ScanState<E>> {
-        Arc::clone(&self.inner.seen.read())
+        self.pinned.clone().unwrap_or_else(|| Arc::clone(&self.inner.seen.read()))
     }
 
     /// Returns the memtables and tables of the keyspace, with the read point.
@@ -275,7 +308,12 @@ impl<E: Env> ReadOnly<E> {
         let seen = self.seen();
         let at = ReadPoint { seq: self.until.unwrap_or(seen.at.seq), ..seen.at };
         match seen.trees.get(&self.keyspace) {
-            Some(tree) => Ok((tree.current(), ReadView::at(at, tree.merger()))),
+            Some(tree) => {
+                if let Some(guard) = &self.guard {
+                    guard.check(&tree.name, at.seq, &|key| self.read_catalog(&seen, key))?;
+                }
+                Ok((tree.current(), ReadView::at(at, tree.merger())))
+            }
             None => Err(Error::invalid_argument(format_args!("keyspace {} was dropped", self.keyspace))),
         }
     }
@@ -286,7 +324,7 @@ impl<E: Env> ReadOnly<E> {
     /// [`NotFound`](ErrorKind::NotFound) if the keyspace did not exist at the last scan.
     pub fn keyspace(&self, name: &str) -> Result<ReadOnly<E>> {
         match self.seen().names.get(name) {
-            Some(id) => Ok(ReadOnly { keyspace: *id, ..self.clone() }),
+            Some(id) => Ok(self.keyspace_by_id(*id)),
             None => {
                 let dir = self.path().display();
                 Err(Error::not_found(format_args!("there is no keyspace {name:?} in {dir}")))

@@ -7,7 +7,8 @@
 //! |---|---|
 //! | `write_set` | buffered writes indexed by key, and savepoints |
 //! | `write_view`, `own_hints` | buffered writes as iterators see them, and hints for skipping deleted keys |
-//! | `retry`, `try_transact` | automatic retry on conflict, and atomic single-key updates |
+//! | `retry`, `try_transact`, `attempts` | automatic retry on conflict, and atomic single-key updates |
+//! | `rows` | the steps with which typed maps replace a row |
 //!
 //! Conflict detection and locking are in `core::isolation`.
 //!
@@ -27,8 +28,10 @@
 //! Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981); for ranges FoundationDB's
 //! resolver.
 
+mod attempts;
 mod own_hints;
 mod retry;
+mod rows;
 mod try_transact;
 mod write_set;
 mod write_view;
@@ -49,6 +52,7 @@ use crate::lsm::core::isolation::held_locks::{HeldLocks, LOCK_BYTES};
 use crate::lsm::core::isolation::locks::Mode;
 use crate::lsm::core::isolation::read_set::{self, ReadSet, Recorded};
 use crate::lsm::core::isolation::recent_commits::Checking;
+use crate::lsm::core::isolation::reservations::Committer;
 use crate::lsm::core::isolation::validation::Validation;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
@@ -98,6 +102,7 @@ pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
     ("txn_range_end_unrecorded", "an exhausted iterator leaves the gap after its last entry out of the read set"),
     ("txn_range_deletes_unchecked", "validation ignores range deletes"),
     ("txn_ranges_unchecked", "validation ignores scanned ranges"),
+    ("txn_reservation_ignored", "writers do not wait for a starving transaction"),
     ("txn_rollback_keeps_lock", "rolling back to a savepoint leaks the locks taken after it"),
     ("txn_recent_cut_unseen", "validation misses writes evicted from the recent-commit list"),
     ("txn_second_check_skipped", "commits made during validation are not checked"),
@@ -105,6 +110,9 @@ pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
     ("txn_upgrade_ignores_readers", "a shared lock becomes exclusive although others hold it shared"),
     ("txn_validation_skipped", "transactions commit without validation"),
 ];
+
+/// The step that follows a visible commit.
+type SyncCommit<E> = fn(&Core<E>, CommitInfo, Durability) -> Result<()>;
 
 /// Options for [`Engine::transaction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -509,19 +517,23 @@ impl<E: Env> Transaction<E> {
             return Err(Error::invalid_argument("the savepoint is no longer valid or belongs to another transaction"));
         };
         self.savepoints.truncate(at + 1);
-        if self.writes.len() > savepoint.operations {
-            self.writes.truncate(savepoint.operations);
-            // The rollback may bring deleted keys back. Existing iterators keep the old skip ranges.
-            for private_skips in self.private_skips.values_mut() {
-                *private_skips = Arc::new(SkipRanges::new());
-            }
-        }
-
+        self.undo_writes(savepoint.operations);
         if let Some(held_locks) = &mut self.held_locks {
             held_locks.truncate(savepoint.locks);
         }
         self.update_memory_usage();
         Ok(())
+    }
+
+    /// Undoes all but the first `operations` writes.
+    fn undo_writes(&mut self, operations: usize) {
+        if self.writes.len() > operations {
+            self.writes.truncate(operations);
+            // The rollback may bring deleted keys back. Existing iterators keep the old skip ranges.
+            for private_skips in self.private_skips.values_mut() {
+                *private_skips = Arc::new(SkipRanges::new());
+            }
+        }
     }
 
     /// Rolls back the whole transaction. Equivalent to dropping it.
@@ -553,7 +565,11 @@ impl<E: Env> Transaction<E> {
     /// Same as [`Engine::write_opt`].
     #[inline(never)]
     pub fn commit_with(self, durability: Durability) -> Result<CommitInfo> {
-        self.commit_then(durability, Core::make_durable)
+        self.commit_then(
+            durability,
+            Committer { locks: None, reservation: None, is_retried: false },
+            Core::make_durable,
+        )
     }
 
     /// Makes the writes visible, if there are any, and then calls `sync` without holding a lock.
@@ -561,7 +577,8 @@ impl<E: Env> Transaction<E> {
     fn commit_then(
         self,
         durability: Durability,
-        sync: fn(&Core<E>, CommitInfo, Durability) -> Result<()>,
+        mut committer: Committer<'_, E>,
+        sync: SyncCommit<E>,
     ) -> Result<CommitInfo> {
         let Transaction { engine, snapshot, writes, reads, held_locks, .. } = self;
         let core = engine.own();
@@ -585,16 +602,14 @@ impl<E: Env> Transaction<E> {
             return Ok(CommitInfo { seq, lsn: core.log.end() });
         }
 
-        let batch = writes.into_batch(&core.identity)?;
-        planted!(core.env, "txn_lock_released_early" => {
-            drop(held_locks);
-            let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
-            drop((checking, snapshot));
-            return sync(core, info, durability).map(|()| info);
-        });
+        let mut batch = writes.into_batch(&core.identity)?;
+        batch.set_encoded_at(snapshot.seq());
+        let commit = PendingCommit { batch: Batch::Small(batch), durability, check };
+        committer.locks = held_locks;
+        planted!(core.env, "txn_lock_released_early" => committer.locks = None);
 
-        let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
-        drop((checking, held_locks, snapshot));
+        let info = core.make_visible(commit, Some(&mut committer), None)?;
+        drop((checking, committer, snapshot));
         sync(core, info, durability)?;
         core.env.reached("txn.commit");
         Ok(info)
@@ -650,6 +665,7 @@ impl<E: Env> Transaction<E> {
         if !Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity) {
             return Err(Error::invalid_argument("the keyspace and the transaction belong to different engines"));
         }
+        keyspace.check_format_at(self.seq())?;
         Ok(keyspace.tree())
     }
 
