@@ -130,8 +130,8 @@ impl Case {
     #[expect(clippy::disallowed_methods, reason = "real file I/O, outside the simulated world")]
     pub fn read(path: &Path) -> Result<Case, String> {
         let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        let case: Case =
-            serde_json::from_str(&text).map_err(|error| format!("{} is not a .simcase: {error}", path.display()))?;
+        let case: Case = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| format!("{} is not a .simcase: {error}", path.display()))?;
         if case.format != FORMAT {
             return Err(format!("{} has format {}, this program reads {FORMAT}", path.display(), case.format));
         }

@@ -35,7 +35,8 @@ impl Sources {
         let mut files = Vec::new();
         // Git also lists files whose deletion is not staged, and links to directories, whose contents are copied.
         let paths = listed.split_terminator('\0').map(|file| root.join(file));
-        for entry in paths.filter(|path| path.exists() && !path.starts_with(store_dir)).flat_map(walkdir::WalkDir::new) {
+        for entry in paths.filter(|path| path.exists() && !path.starts_with(store_dir)).flat_map(walkdir::WalkDir::new)
+        {
             let path = entry?.into_path();
             if path.is_file() {
                 let file = path.strip_prefix(root)?.to_string_lossy().into_owned();

@@ -1,7 +1,7 @@
 //! Reads and mutates recipes, the one-line case descriptions that `sim/src/cli/recipe.rs` defines.
 
 use crate::simulator::Details;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use fastrand::Rng;
 use std::path::Path;
 
@@ -19,10 +19,28 @@ const MUTATIONS: [&str; 14] = [
     "move", "delay",
 ];
 
-/// Reads a file with one recipe per line.
+/// Reads a file with one recipe per line, skipping blank lines and `#` comments.
 pub fn read(path: &Path) -> Result<Vec<String>> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect())
+    parse(&text).with_context(|| format!("{} is not a corpus", path.display()))
+}
+
+fn parse(text: &str) -> Result<Vec<String>> {
+    let is_number = |word: &str| word.parse::<u64>().is_ok();
+    let is_edit =
+        |word: &&str| word.split_once('=').is_some_and(|(name, at)| MUTATIONS.contains(&name) && is_number(at));
+
+    let mut recipes = Vec::new();
+    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        match &words[..] {
+            [] => {}
+            [first, ..] if first.starts_with('#') => {}
+            [_, seed, edits @ ..] if is_number(seed) && edits.iter().all(is_edit) => recipes.push(words.join(" ")),
+            _ => bail!("line {number} must be a profile, a seed and edits, such as `engine 7 world=3`"),
+        }
+    }
+    Ok(recipes)
 }
 
 pub fn profile(recipe: &str) -> &str {
@@ -71,6 +89,12 @@ fn try_mutation(edits: &mut Vec<String>, details: &Details, random: &mut Rng) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn edited_files_parse_and_a_typo_names_its_line() {
+        assert_eq!(parse("\u{feff}aof 1\r\n\n # note\naof\t2  world=3 ").unwrap(), ["aof 1", "aof 2 world=3"]);
+        assert!(parse("aof 1\naof 6 wrld=1").unwrap_err().to_string().starts_with("line 2 "));
+    }
 
     #[test]
     fn recipes_stay_short_and_gain_no_fault_that_the_case_forbids() {

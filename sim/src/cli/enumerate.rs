@@ -84,12 +84,19 @@ impl Command {
 
         let report = enumerator.report;
         if report.totals.runs == 0 {
-            return Err("nothing was run: pairs need unsynced changes, and holds need a workload with a cluster".into());
+            return Err(
+                "nothing was run: pairs need unsynced changes, and holds need a Raft state change; try more --steps"
+                    .into(),
+            );
         }
         for failure in &report.totals.failures {
             print_failure(failure);
         }
         print_counts(&report, workloads);
+        let skipped_all_pairs = self.only.contains(&EnumStage::Pairs) && report.pairs.runs == 0;
+        if skipped_all_pairs && report.totals.failures.is_empty() {
+            return Err("no fault pair was run; raise --time, or lower --double".into());
+        }
         Ok(report.totals.failures.is_empty())
     }
 
@@ -126,8 +133,9 @@ fn read_cases(path: &Path, cases: &mut Vec<Case>) -> Result<(), String> {
     if is_a(path, "recipes") {
         let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         let common = Common { profile: Profile::default(), planted: Vec::new() };
-        for recipe in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            cases.push(load_case(recipe, &common).map_err(|error| format!("{}: {error}", path.display()))?);
+        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+        for (number, recipe) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
+            cases.push(load_case(recipe, &common).map_err(|error| format!("{}:{number}: {error}", path.display()))?);
         }
         return Ok(());
     }

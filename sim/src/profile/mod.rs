@@ -189,10 +189,10 @@ impl FromStr for Profile {
     fn from_str(name: &str) -> Result<Profile, String> {
         Profile::ALL.iter().copied().find(|profile| profile.name() == name).ok_or_else(|| {
             let names: Vec<_> = Profile::ALL.iter().map(|profile| profile.name()).collect();
-            let hint = if matches!(name, "raft" | "replicated") {
-                ". Only `sweep` takes this name for a part of `cluster`"
-            } else {
-                ""
+            let hint = match name {
+                "raft" => ". Here, use `cluster` with seeds from 900000000000000",
+                "replicated" => ". Here, use `cluster` with seeds from 1000000000000000",
+                _ => "",
             };
             format!("there is no profile '{name}'; available: {}{hint}", names.join(", "))
         })

@@ -49,8 +49,8 @@ impl Journal {
         let corpus = Corpus::new(built.is_product.len());
         let mut stored = Stored { corpus, passed: HashSet::new(), failed: Vec::new(), outdated: Vec::new() };
 
-        for line in BufReader::new(&file).lines() {
-            let (build, recipe) = match serde_json::from_str::<Record<Entry>>(&line?) {
+        for line in BufReader::new(&file).split(b'\n') {
+            let (build, recipe) = match serde_json::from_slice::<Record<Entry>>(&line?) {
                 Ok(Record::Kept { build, entry }) => {
                     let recipe = entry.recipe.clone();
                     if build == built.id {

@@ -66,7 +66,9 @@ pub fn execute(root: &Path, store: &Store, options: SearchOptions) -> Result<boo
         }
         Some(Command::Report) => {
             let built = Instrumented::load(store)?;
-            print_coverage(&built, &Journal::open(store, &built)?.1.corpus);
+            let corpus = Journal::open(store, &built)?.1.corpus;
+            ensure!(!corpus.entries.is_empty(), "this build has not run any case; run `cargo explore --replay` first");
+            print_coverage(&built, &corpus);
         }
         Some(Command::Minimize { seconds, output }) => minimize(root, store, seconds, output)?,
     }
@@ -78,8 +80,8 @@ fn minimize(root: &Path, store: &Store, budget: Duration, output: Option<PathBuf
     let committed = root.join(recipe::COMMITTED);
     let has_run = |recipe: &String| stored.passed.contains(recipe) || stored.failed.contains(recipe);
     ensure!(
-        recipe::read(&committed)?.iter().all(has_run),
-        "the search has not replayed the whole committed corpus; run `cargo explore --replay` first"
+        recipe::read(&committed)?.iter().chain(&stored.outdated).all(has_run),
+        "this build has not replayed all stored cases; run `cargo explore --replay` first"
     );
 
     let mut entries = stored.corpus.minimize(budget);

@@ -237,6 +237,11 @@ impl Sweep<'_> {
             println!("\nVIOLATION in {count} of the runs: {why}");
             println!("  trace:   {} trace '{recipe}'\n  {shrunk}", self.built.program.display());
         }
+        let remaining = state.scheduler.stored.len();
+        if remaining > 0 {
+            println!("\nINCOMPLETE: {remaining} stored cases were not replayed; repeat the command to resume");
+            is_clean &= !self.options.replay;
+        }
         println!();
         self.print_progress(&state);
         is_clean

@@ -163,8 +163,10 @@ impl OperatorTrial {
         shared.expect("the verified backups", (verified.is_sound(), verified.backups, verified.unused), (true, 1, 0));
         let restored = restore_in(env, BACKUPS, None, RESTORED, keys)?;
         shared.expect("the restored backup", (restored.number, restored.seq), (second.number, second.seq));
-        let listed = Vec::from_iter(list_in(env, BACKUPS)?.backups.iter().map(ToString::to_string));
-        shared.expect("the listed backups", listed, vec![restored.to_string()]);
+        // Unlike the other reports, that of a restore leaves out the size of the log.
+        let listed = list_in(env, BACKUPS)?.backups;
+        let listed = Vec::from_iter(listed.iter().map(|backup| (backup.tables, backup.records, backup.bytes)));
+        shared.expect("the listed backups", listed, vec![(restored.tables, restored.records, second.bytes)]);
         self.check_and_close(&self.open(env, RESTORED, None)?)?;
 
         let mut paths = files_below(env, BACKUPS.as_ref());
