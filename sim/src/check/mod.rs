@@ -7,6 +7,7 @@
 //! | expiry clock | `env.rs` | `clock` |
 //! | keyspaces | `profile/engine/process.rs` | `keyspaces-apart` |
 //! | async ordering | `profile/engine/async_client/write.rs` | `async-order` |
+//! | watches | `watches.rs` | `wrong-event` |
 //! | repairs | `profile/engine/repair.rs` | `repair` |
 //! | structure scrub | `scrub.rs` | `scrub` |
 //! | format markers | `format_markers.rs` | `old-node-misreads` |
@@ -93,6 +94,7 @@ pub mod txn_history;
 pub mod value;
 #[cfg(target_os = "linux")]
 pub(crate) mod versions;
+pub(crate) mod watches;
 
 /// Per-run counters for the summary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -135,6 +137,7 @@ pub fn checker(kind: &str) -> &'static str {
         "clock" => "expiry clock",
         "keyspaces-apart" => "keyspaces",
         "async-order" => "async ordering",
+        "wrong-event" => "watches",
         "repair" => "repairs",
         "bank" => "bank",
         "not-serial" => "serial replay",

@@ -16,6 +16,7 @@
 //! | `trials.rs` | single-client tests of merge expiry, flush rate limits and space reclamation |
 //! | `background_jobs.rs` | deadlines for background jobs in an idle engine |
 //! | `race_windows.rs` | writes and power losses in the middle of background jobs |
+//! | `watches.rs` | watchers beside writers, under faults |
 //! | `typed/` | the same steps and checkers on a typed map |
 //! | `accessors.rs`, `api_trial.rs` | every read call after a recovery; the calls and options that steps cannot express |
 //! | `meta.rs` | one log under many options |
@@ -38,6 +39,7 @@ mod read_only;
 mod repair;
 mod trials;
 mod typed;
+mod watches;
 
 /// Keeps the module path used by earlier releases.
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use super::client::Client;
 use super::mirrored_db::{CHUNK_BYTES, Change, Opened};
 use super::{
     Own, Shared, State, Subject, accessors, api_trial, async_client, background_jobs, backups, common, meta,
-    race_windows, trials,
+    race_windows, trials, watches,
 };
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
@@ -99,6 +99,7 @@ impl common::Subject for Subject {
         }
         if shared.with(|state| state.own.answers.is_none()) {
             race_windows::check(harness, shared);
+            watches::check(harness, shared);
         }
     }
 

@@ -14,6 +14,7 @@
 //! | `client.rs` | one client |
 //! | `attempt.rs` | one attempt at a transaction |
 //! | `counter.rs` | a counter incremented by the calls that retry automatically |
+//! | `starvation.rs` | slow transactions beside a busy writer |
 
 mod attempt;
 pub mod case;
@@ -22,6 +23,7 @@ pub mod counter;
 mod generate;
 mod opened;
 mod process;
+mod starvation;
 
 use super::database::DatabaseState;
 use super::focus::{focus, is_mixed, world};

@@ -73,6 +73,7 @@ impl common::Subject for Subject {
         opened.push(&mut batch, shared.keys(), 0, None);
         shared.finish(&engine, batch);
         shared.leave(engine, true);
+        super::starvation::check(env, shared);
     }
 
     fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
