@@ -138,7 +138,7 @@ fn files_are_read_as_editors_save_them() {
     let shell = Shell::new();
     let text = "\u{feff}[{\"key_format\":\"uuid\",\"value_format\":\"json\"},\r\n\r\n{\r\n \"value\": [\"ä b\",\r\n 1],\
         \"key\": \"67E5504410B1426F9247BB680E5FE0C8\", \"expires_at\": \"2400-03-01 01:00:00.50+02:00\"}]";
-    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    let utf16 = Vec::from_iter(text.replace("+02:00", "+0200").encode_utf16().flat_map(u16::to_le_bytes));
     for (name, input) in [("a", text.as_bytes()), ("b", &utf16)] {
         shell.import(&format!("db {name}"), input).unwrap();
         assert_eq!(

@@ -30,13 +30,21 @@ pub(super) fn parse(text: &str) -> Option<(i64, u32)> {
         return None;
     }
 
-    let offset = match (zone.split_at(1), numbers(&zone[1..], ':')) {
-        (("Z" | "z", ""), _) => 0,
-        (("+", _), Some([hours @ ..24, minutes @ ..60])) => hours * 3600 + minutes * 60,
-        (("-", _), Some([hours @ ..24, minutes @ ..60])) => -hours * 3600 - minutes * 60,
+    Some((local - offset_seconds(zone)?, format!("{fraction:0<9}").parse().ok()?))
+}
+
+/// Parses `Z`, `+02:00`, `+0200` or `+02`.
+fn offset_seconds(zone: &str) -> Option<i64> {
+    let (sign, digits) = match zone.split_at(1) {
+        ("Z" | "z", "") => return Some(0),
+        ("+", digits) => (1, digits),
+        ("-", digits) => (-1, digits),
         _ => return None,
     };
-    Some((local - offset, format!("{fraction:0<9}").parse().ok()?))
+    let (hours, minutes) = digits.split_at_checked(2)?;
+    let padded = format!("{hours}:0{}", minutes.trim_start_matches(':'));
+    let [hours @ 0..24, minutes @ 0..60] = numbers(&padded, ':')? else { return None };
+    Some(sign * (hours * 3600 + minutes * 60))
 }
 
 fn numbers<const N: usize>(text: &str, separator: char) -> Option<[i64; N]> {
