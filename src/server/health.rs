@@ -43,7 +43,7 @@ impl Server {
         let aside = || {
             self.backend.aside.lock().as_ref().map(|aside| format!("damaged files wait in {}", aside.path().display()))
         };
-        let what = self.backend.engine()?.damage().first().map(ToString::to_string).or_else(aside)?;
+        let what = self.backend.engine()?.corruption_errors().first().map(ToString::to_string).or_else(aside)?;
         Some(format!("{what}; {}", self.replication.repair_status().words))
     }
 
@@ -52,7 +52,7 @@ impl Server {
         if let Some(cluster) = &self.cluster {
             return cluster.repair_status();
         }
-        let is_damaged = !self.backend.engine()?.damage().is_empty() || self.backend.aside.lock().is_some();
+        let is_damaged = !self.backend.engine()?.corruption_errors().is_empty() || self.backend.aside.lock().is_some();
         is_damaged.then(|| self.replication.repair_status())
     }
 

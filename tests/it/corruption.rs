@@ -40,14 +40,15 @@ fn a_scrub_finds_corruption_and_rewrites_the_manifest() {
     let table = flip(dir.path(), ".sst");
     let manifest = flip(dir.path(), "MANIFEST");
     until(|| {
-        (!manifest.exists() && !db.damage().is_empty() && db.scrub_status().ended_seconds.is_some()).then_some(())
+        (!manifest.exists() && !db.corruption_errors().is_empty() && db.scrub_status().ended_seconds.is_some())
+            .then_some(())
     });
     assert_eq!(db.statistics().flushes, 1, "the log is sound");
     db.close().unwrap();
 
     // The corruption is remembered even though no scrub is due.
     let db = open(1 << 20);
-    assert_eq!(until(|| db.damage().pop()).damaged_file(), Some(&*table));
+    assert_eq!(until(|| db.corruption_errors().pop()).damaged_file(), Some(&*table));
     let error = db.get("key").unwrap_err();
     assert!(error.is_corruption() && !error.is_retryable() && error.to_string().contains("aidb repair"), "{error}");
 }

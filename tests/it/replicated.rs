@@ -175,7 +175,7 @@ fn wrong_settings_are_refused_at_once() {
 
     assert!(!site.path("new").exists());
     DB::open(site.path("plain"), Options::default()).unwrap().close().unwrap();
-    refused(site.open("plain", site.alone()), invalid.clone(), "Cluster::founded_on");
+    refused(site.open("plain", site.alone()), invalid.clone(), "Cluster::bootstrap_from");
 
     let db = open(site.alone()).unwrap();
     db.put("key", "value").unwrap();
@@ -261,7 +261,7 @@ fn a_backup_or_a_survivor_bootstraps_a_cluster() {
     refused(rescue([site.path(2)], site.path("rescued"), Options::default()), ErrorKind::Locked, "is locked");
     drop(nodes);
     rescue([site.path(2)], site.path("rescued"), Options::default()).unwrap();
-    let open = |node| next.open(node, next.cluster(node).founded_on(site.path("rescued"))).unwrap();
+    let open = |node| next.open(node, next.cluster(node).bootstrap_from(site.path("rescued"))).unwrap();
     let nodes: Vec<Replicated> = (0..3).map(open).collect();
     nodes[2].delete("apple").unwrap();
     assert!(nodes.iter().all(|db| keys(&db.snapshot().unwrap()) == ["pear"]));
@@ -271,7 +271,7 @@ fn a_backup_or_a_survivor_bootstraps_a_cluster() {
     drop(nodes);
 
     // The first node loses its disk, and starts before the others.
-    let first = || next.open("empty", next.cluster(0).founded_on(site.path("rescued"))).unwrap();
+    let first = || next.open("empty", next.cluster(0).bootstrap_from(site.path("rescued"))).unwrap();
     let reloaded = first();
     let others = [1, 2].map(open);
     refused(reloaded.get("apple"), ErrorKind::Closed, "start it with an empty directory");
@@ -296,7 +296,7 @@ fn options_are_honoured_or_refused() {
     let site = Site::new(11);
     let invalid = ErrorKind::InvalidArgument;
     DB::open(site.path("backup"), Options::default()).unwrap().close().unwrap();
-    let open = |options| Replicated::open(site.path(0), site.alone().founded_on(site.path("backup")), options);
+    let open = |options| Replicated::open(site.path(0), site.alone().bootstrap_from(site.path("backup")), options);
     let filtered = Options { compaction_filter: Some(std::sync::Arc::new(Nothing)), ..Options::default() };
     refused(open(filtered.clone()), invalid.clone(), "compaction_filter");
     refused(open(Options { create_if_missing: false, ..Options::default() }), invalid.clone(), "create_if_missing");
@@ -313,9 +313,9 @@ fn a_bootstrap_node_that_lost_its_disk_serves_no_second_map() {
     let site = Site::new(12);
     let join =
         |node: usize| Cluster::join(&site.addresses[node], &site.addresses[usize::from(node == 0)]).timeout(PATIENCE);
-    let found = || Replicated::found(site.path(0), join(0), Options::default());
-    found().unwrap();
-    refused(found(), ErrorKind::InvalidArgument, "a cluster already");
+    let bootstrap = || Replicated::bootstrap(site.path(0), join(0), Options::default());
+    bootstrap().unwrap();
+    refused(bootstrap(), ErrorKind::InvalidArgument, "a cluster already");
     let nodes = [0, 1, 2].map(|node| site.open(node, join(node)).unwrap());
     for db in &nodes {
         until(|| (db.status().ok()?.nodes.iter().filter(|node| node.votes).count() == 3).then_some(()));
@@ -391,7 +391,7 @@ fn rolling_upgrade_from_an_earlier_release() {
     drop(first);
     let db = upgrade(0);
     let mut watch = db.watch("taken/", db.snapshot().unwrap().revision());
-    db.hand_over().unwrap();
+    db.transfer_leadership().unwrap();
     assert_eq!((second.ask("grace"), db.call("book", "alan").unwrap()), ("grace: 1B".to_owned(), b"2A".to_vec()));
     refused(db.put_with_ttl("taken/lease", "", PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");
     refused(db.grant(PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");

@@ -80,7 +80,7 @@ fn keys_of(values: Vec<CorruptValue>) -> Vec<String> {
 }
 
 fn assert_healthy(db: &Db, keys: usize) -> Result<()> {
-    assert!(db.damage().is_empty(), "{:?}", db.damage());
+    assert!(db.corruption_errors().is_empty(), "{:?}", db.corruption_errors());
     assert_eq!(content(verified(db)?)?.len(), keys);
     db.close()
 }
@@ -131,7 +131,7 @@ fn writes_and_compactions_continue_past_corrupt_values() {
             env.sleep(Duration::from_secs(100));
             assert_eq!(db.statistics().compactions, compactions);
 
-            assert_eq!(db.damage().len(), 2);
+            assert_eq!(db.corruption_errors().len(), 2);
             assert!(db.get("bad").unwrap_err().to_string().contains("discard_corrupt_values"));
             assert_eq!(keys_of(db.find_corrupt_values()?), ["/bad", "/expiring"]);
             assert_eq!(keys_of(db.discard_corrupt_values()?), ["/bad", "/expiring"]);
@@ -167,7 +167,7 @@ fn a_snapshot_keeps_its_error_and_the_corrupt_file() {
         assert_eq!(keys_of(db.discard_corrupt_values()?), ["/bad"]);
         assert!(db.find_corrupt_values()?.is_empty());
         assert!(snapshot.get("bad").unwrap_err().is_corruption());
-        assert_eq!(db.damage().len(), 1);
+        assert_eq!(db.corruption_errors().len(), 1);
 
         drop(snapshot);
         db.compact_corrupt_blob_files()?;

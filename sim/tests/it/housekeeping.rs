@@ -200,7 +200,7 @@ fn writes_resume_after_a_range_delete_covers_the_corrupt_block() {
             db.delete_range(key(deleted.start)..key(deleted.end))?;
             write_past_the_stall(&db)?;
 
-            assert!(db.damage().is_empty());
+            assert!(db.corruption_errors().is_empty());
             let expected = (0..KEYS).filter(|number| *number == 0 || !deleted.contains(number));
             assert!(content(verified(&db)?)?.into_keys().filter(|key| !key.starts_with(b"long")).eq(expected.map(key)));
             db.close()

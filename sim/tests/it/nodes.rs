@@ -82,7 +82,7 @@ fn finished_node_waits_for_others() {
 #[test]
 fn reports_unfinished_node_and_its_error() {
     let program = |node: &SimNode, _: &()| if node.number() == 2 { Err("no leader".to_owned()) } else { Ok(()) };
-    let report = said(|| aidb_sim::test(0..1).nodes(3).patience(STEP).run(program, no_check));
+    let report = said(|| aidb_sim::test(0..1).nodes(3).completion_timeout(STEP).run(program, no_check));
     assert!(report.contains("node 2 is not done 200ms after the last fault; its last error: no leader"), "{report}");
 }
 

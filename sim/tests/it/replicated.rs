@@ -102,7 +102,7 @@ fn keep_transferring_leadership(env: &SimEnv, db: &Map) {
     let until = env.now().after(STALL);
     while env.now() < until {
         env.sleep(STALL / 10);
-        _ = db.hand_over();
+        _ = db.transfer_leadership();
     }
 }
 

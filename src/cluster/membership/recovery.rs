@@ -200,7 +200,8 @@ impl<P: Platform> Recovery<'_, P> {
 
         if self.options.cold.is_some() {
             return Err(
-                "two clusters cannot share a cold directory: use `replicated::rescue` and Cluster::founded_on".into()
+                "two clusters cannot share a cold directory: use `replicated::rescue` and Cluster::bootstrap_from"
+                    .into(),
             );
         }
 

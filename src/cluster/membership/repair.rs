@@ -235,7 +235,7 @@ impl<P: Platform> Membership<P> {
         }
 
         let state = self.repairs.state.lock().clone();
-        let problem = match self.node.engine().damage().first() {
+        let problem = match self.node.engine().corruption_errors().first() {
             Some(error) => error.to_string(),
             None if state.quarantined_bytes.is_some() => {
                 format!("damaged files are quarantined in {}", self.repairs.set_aside.path().display())

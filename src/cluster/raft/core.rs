@@ -290,7 +290,7 @@ impl<E: Env> RaftCore<E> {
         if has_seed_data && recovering.past().is_some() {
             return Err(Error::invalid_argument(
                 "the other nodes have formed a cluster already, so this node's seed data cannot be used: start it \
-                 with an empty directory and without --cluster-load or Cluster::founded_on to sync from them",
+                 with an empty directory and without --cluster-load or Cluster::bootstrap_from to sync from them",
             ));
         }
         Ok(())

@@ -205,8 +205,8 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
 /// Writes a [backup](super::Replicated::backup) from the directories of stopped nodes, after a permanent quorum loss.
 ///
 /// It uses the node with the most recent data. Writes that only the lost nodes had are missing, and calls with an
-/// unknown outcome may be included. Use [`Cluster::founded_on`](super::Cluster::founded_on) to restore the backup into
-/// a new cluster.
+/// unknown outcome may be included. Use [`Cluster::bootstrap_from`](super::Cluster::bootstrap_from) to restore the
+/// backup into a new cluster.
 ///
 /// # Errors
 /// Fails if a node is running, is corrupt or belongs to another cluster, if no node has the data, if `backup` or its

@@ -93,7 +93,7 @@ impl Cluster {
     /// directory joins it.
     ///
     /// A single-node list bootstraps a new cluster whenever its directory is empty. If the cluster will grow later, use
-    /// [`Replicated::found`](super::Replicated::found) instead.
+    /// [`Replicated::bootstrap`](super::Replicated::bootstrap) instead.
     pub fn new(own: impl AsRef<str>, nodes: impl IntoIterator<Item: AsRef<str>>) -> Cluster {
         Cluster {
             own: own.as_ref().to_owned(),
@@ -139,8 +139,15 @@ impl Cluster {
     ///
     /// The first node in the list reads the backup without modifying it. The others ignore this setting and replicate
     /// from that node. It has no effect once the cluster exists. Keys with a TTL keep their deadlines.
-    pub fn founded_on(self, backup: impl Into<PathBuf>) -> Cluster {
+    #[doc(alias = "founded_on")]
+    pub fn bootstrap_from(self, backup: impl Into<PathBuf>) -> Cluster {
         Cluster { backup: Some(backup.into()), ..self }
+    }
+
+    /// Compatibility alias for [`bootstrap_from`](Self::bootstrap_from).
+    #[doc(hidden)]
+    pub fn founded_on(self, backup: impl Into<PathBuf>) -> Cluster {
+        self.bootstrap_from(backup)
     }
 
     /// Recovers from permanent quorum loss by re-creating the cluster from this node's data. Start all other listed

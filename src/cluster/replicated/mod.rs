@@ -194,7 +194,8 @@ impl Replicated {
     ///
     /// # Errors
     /// Fails if `dir` already contains a cluster node, or for the same reasons as [`open`](Self::open).
-    pub fn found(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<()> {
+    #[doc(alias = "found")]
+    pub fn bootstrap(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<()> {
         let node = node_dir::<StdEnv>(dir.as_ref());
         if node.has(NodeFile::Addresses) || node.has(NodeFile::Member) {
             return Err(Error::invalid_argument(format_args!(
@@ -212,6 +213,12 @@ impl Replicated {
             return Err(Error::new(crate::ErrorKind::Io, message));
         }
         Ok(())
+    }
+
+    /// Compatibility alias for [`bootstrap`](Self::bootstrap).
+    #[doc(hidden)]
+    pub fn found(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<()> {
+        Self::bootstrap(dir, cluster, options)
     }
 }
 
@@ -534,8 +541,15 @@ impl<P: Platform> Replicated<P> {
     ///
     /// # Errors
     /// Fails if the cluster has no other node, or if none takes over within the [timeout](Cluster::timeout).
+    #[doc(alias = "hand_over")]
+    pub fn transfer_leadership(&self) -> Result<()> {
+        self.calls.transfer_leadership().wait()
+    }
+
+    /// Compatibility alias for [`transfer_leadership`](Self::transfer_leadership).
+    #[doc(hidden)]
     pub fn hand_over(&self) -> Result<()> {
-        self.calls.hand_over().wait()
+        self.transfer_leadership()
     }
 
     /// Removes the node with this address from the cluster. If it is running, it is drained first, and its calls fail
@@ -550,8 +564,8 @@ impl<P: Platform> Replicated<P> {
     /// Takes an online backup by writing a [snapshot](Self::snapshot) to the new directory `dir` as an ordinary
     /// database.
     ///
-    /// Open the backup with [`DB::open`](crate::DB), or restore it into a new cluster with [`Cluster::founded_on`]. It
-    /// is encrypted if the node's data is, and omits locks, revisions and [`call_once`](Self::call_once) keys. Keys
+    /// Open the backup with [`DB::open`](crate::DB), or restore it into a new cluster with [`Cluster::bootstrap_from`].
+    /// It is encrypted if the node's data is, and omits locks, revisions and [`call_once`](Self::call_once) keys. Keys
     /// keep their remaining TTL, and keys attached to a lease get the lease's TTL. The directory has a `.partial`
     /// suffix until it is complete and durable.
     ///

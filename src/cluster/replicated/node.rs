@@ -483,7 +483,7 @@ fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
     let problem = if has("NODES") || has("STARTS") {
         "a node's internal files: specify the directory above it"
     } else if has("CURRENT") {
-        "a database: specify an empty directory, and pass this one to Cluster::founded_on"
+        "a database: specify an empty directory, and pass this one to Cluster::bootstrap_from"
     } else if NodeDir::<P>::within(dir).has_cluster() {
         "an aikv node: specify another directory"
     } else {

@@ -76,9 +76,16 @@ pub struct NodesTest {
 
 impl NodesTest {
     /// Sets how much simulated time the nodes have to finish after the last fault. The default is one minute.
-    pub fn patience(mut self, timeout: Duration) -> NodesTest {
+    #[doc(alias = "patience")]
+    pub fn completion_timeout(mut self, timeout: Duration) -> NodesTest {
         self.timeout = timeout;
         self
+    }
+
+    /// Compatibility alias for [`completion_timeout`](Self::completion_timeout).
+    #[doc(hidden)]
+    pub fn patience(self, timeout: Duration) -> NodesTest {
+        self.completion_timeout(timeout)
     }
 
     /// For each seed, runs `program` on every node until all are done, and then calls `check` with each node's

@@ -385,7 +385,7 @@ impl ApiTrial<'_> {
         }
         shared.expect("a discarded value", blobs.get("lost")?.as_deref(), None);
         shared.expect("its neighbor", blobs.get("intact")?.as_deref(), Some(&value[..100]));
-        shared.expect("corrupt files after a discard", engine.damage().len(), 0);
+        shared.expect("corrupt files after a discard", engine.corruption_errors().len(), 0);
         engine.drop_keyspace("blobs").map(drop)
     }
 

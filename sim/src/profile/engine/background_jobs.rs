@@ -143,7 +143,7 @@ impl IdleTrial<'_> {
     fn is_done(&self) -> bool {
         let data_bytes: u64 = self.data_files().iter().map(|(_, bytes)| bytes).sum();
         match self.job {
-            IdleJob::Scrub => !self.engine.damage().is_empty(),
+            IdleJob::Scrub => !self.engine.corruption_errors().is_empty(),
             IdleJob::Flush => data_bytes > 0,
             IdleJob::TrimWal => verify(self.env, &Path::new(DIR).join("wal"), false)
                 .is_ok_and(|log| log.records == 0 || log.bytes <= self.options.wal_segment_bytes / 8),

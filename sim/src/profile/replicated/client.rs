@@ -190,7 +190,7 @@ impl MapClient {
             Action::Lock => self.lock(choices),
             Action::Watch => self.watch(choices.random.below(6), choices.one_of(&[false, false, true])),
             Action::Cache => self.inspect_cache().map(drop),
-            Action::HandOver => self.db().hand_over(),
+            Action::HandOver => self.db().transfer_leadership(),
             Action::Abandon => self.abandon(choices),
         };
         if let Err(error) = &outcome {

@@ -207,7 +207,7 @@ fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result
         if churns_leaders && !run.has_pending_steps() && run.history.borrow().has_leases() {
             env.sleep(2 * POLL_INTERVAL);
             // Ignore the result: the next poll retries.
-            let _ = handles.db.hand_over();
+            let _ = handles.db.transfer_leadership();
         }
     }
 

@@ -92,7 +92,7 @@ impl LockCluster<'_> {
 
     fn break_disk(&self, victim: u8, healthy: u8, disruption: Disruption) -> Result<()> {
         // A leader whose disk hangs cannot reach its successor, so its leases expire by their TTL instead.
-        self.nodes[&victim].hand_over()?;
+        self.nodes[&victim].transfer_leadership()?;
         let holder = self.nodes[&healthy].lock(LOCK, TTL)?;
         let waiting = self.nodes[&victim].to_async().lock(LOCK, TTL);
         let waiter = self.env.spawn_local("lagging waiter", move || {
@@ -135,7 +135,7 @@ impl LockCluster<'_> {
         // Closing a node with live handles leaves their leases behind, just as a crash does.
         self.nodes.remove(&victim);
         if changes_leader {
-            self.nodes[&healthy].hand_over()?;
+            self.nodes[&healthy].transfer_leadership()?;
         }
         self.open_all()?;
         self.require_grant(healthy, "its holder restarted")?;

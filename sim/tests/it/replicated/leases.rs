@@ -183,7 +183,7 @@ fn unrenewed_lease_expires_despite_repeated_elections() {
         let ends = (0..20).find(|_| {
             fixture.env.sleep(SECOND / 4);
             let leader = if first.status().unwrap().is_leader() { &first } else { &second };
-            leader.hand_over().unwrap();
+            leader.transfer_leadership().unwrap();
             first.get("service").unwrap().is_none()
         });
         assert!(ends.is_some_and(|elections| elections >= 2), "{ends:?}");
@@ -355,7 +355,7 @@ fn revisions_and_tokens_increase_across_recoveries_and_restores() {
 
         // Each restore loses writes whose revisions the application has seen.
         for round in [1, 0] {
-            let cluster = Cluster::over(node.net()).log_bytes(1 << 20).founded_on(format!("/backup{round}"));
+            let cluster = Cluster::over(node.net()).log_bytes(1 << 20).bootstrap_from(format!("/backup{round}"));
             advance(&Replicated::open_in(node.env(), format!("/restored{round}"), cluster, Options::default())?)?;
         }
         Ok(())
@@ -366,7 +366,7 @@ fn revisions_and_tokens_increase_across_recoveries_and_restores() {
 fn a_waiter_on_a_hung_disk_is_skipped_and_a_holder_there_is_not() {
     with_cluster(|fixture| {
         let nodes = fixture.open_three();
-        nodes[2].hand_over()?;
+        nodes[2].transfer_leadership()?;
         let kept = nodes[2].lock("kept", 5 * SECOND)?;
         let holder = nodes[0].lock("lock", 600 * SECOND)?;
         let waiting = nodes[2].to_async().lock("lock", 600 * SECOND);

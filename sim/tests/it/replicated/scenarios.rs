@@ -314,7 +314,7 @@ fn keys_expire_after_bootstrap_from_backup() {
         db.write(batch)?;
         db.backup("/backup")?;
         db.close()?;
-        let cluster = Cluster::over(node.net()).log_bytes(1 << 20).founded_on("/backup");
+        let cluster = Cluster::over(node.net()).log_bytes(1 << 20).bootstrap_from("/backup");
         let open = || Replicated::open_in(node.env(), "/next", cluster.clone(), Options::default());
         assert!(open()?.snapshot()?.expires_at([7; 400])?.is_some());
         node.env().sleep(5 * SECOND);

@@ -38,7 +38,7 @@ impl<E: Env> Engine<E> {
     /// Lists the keys in all keyspaces that cannot be read because their value in a blob file is corrupt.
     ///
     /// This reads every [separated value](crate::Options::separated_value_bytes_min), so it also finds corruption that
-    /// [`damage`](Self::damage) does not list yet. Reads and writes continue meanwhile.
+    /// [`Self::corruption_errors`] does not list yet. Reads and writes continue meanwhile.
     ///
     /// # Errors
     /// An I/O error, or corruption in a table, which needs a [repair](crate::repair) because its keys are unknown.
@@ -55,7 +55,7 @@ impl<E: Env> Engine<E> {
     /// overwritten in the meantime keeps its new value. A map's rows take their index entries with them.
     ///
     /// It then [removes the corrupt files](Self::compact_corrupt_blob_files). If only that fails, the keys are still
-    /// returned, and [`damage`](Self::damage) keeps listing the files.
+    /// returned, and [`Self::corruption_errors`] keeps listing the files.
     ///
     /// ```
     /// # use aidb_engine as aidb;
@@ -91,7 +91,7 @@ impl<E: Env> Engine<E> {
         Ok(discarded)
     }
 
-    /// Moves the readable values out of the blob files that [`damage`](Self::damage) lists, and removes those files.
+    /// Moves the readable values out of the blob files that [`Self::corruption_errors`] lists, and removes those files.
     ///
     /// Call this after you have overwritten or deleted the corrupt values yourself. It deletes no keys, so a file stays
     /// while a key or snapshot still refers to a corrupt value in it.

@@ -213,9 +213,9 @@ pub struct Options {
     /// applications. 4 KiB to 1 TiB, or 0 (the default) for no limit. Flushes have priority, and the limit is suspended
     /// while a writer waits for a flush or compaction.
     pub background_bytes_per_second: u64,
-    /// How often a background scrub reads every file to find latent [corruption](crate::Engine::damage). At least one
-    /// second, or `None` (the default) to disable scrubbing. The scrub reads 4 to 64 MiB per second and resumes after a
-    /// reopen.
+    /// How often a background scrub reads every file to find latent [corruption](crate::Engine::corruption_errors). At
+    /// least one second, or `None` (the default) to disable scrubbing. The scrub reads 4 to 64 MiB per second and
+    /// resumes after a reopen.
     pub scrub_every: Option<std::time::Duration>,
     /// The operator for [merges](crate::lsm::Engine::merge). By default there is none and merges are rejected. The
     /// first merge persists the operator's name, after which a different operator is rejected.

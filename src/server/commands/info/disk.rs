@@ -25,7 +25,7 @@ fn add_health(server: &Server, list: &mut FigureList) {
     list.gauge("aidb_repair_copied_bytes", repair.map_or(0, |repair| repair.copied_bytes), "Bytes received for the current repair.");
     let Some(engine) = server.backend.engine() else { return };
     let scrub = engine.scrub_status();
-    list.gauge("aidb_disk_damaged_files", engine.damage().len(), "Engine files known to be corrupt.");
+    list.gauge("aidb_disk_damaged_files", engine.corruption_errors().len(), "Engine files known to be corrupt.");
     list.gauge("aidb_scrub_in_progress", scrub.is_running, "1 while a scrub reads the files.");
     list.counter("aidb_scrub_bytes", scrub.bytes, "Bytes that scrubs have read.");
     if let Some(ended) = scrub.ended_seconds {

@@ -84,7 +84,7 @@ impl Replication {
     }
 
     fn has_only_corrupt_blobs(&self) -> bool {
-        let errors = self.own_engine().map(Engine::damage).unwrap_or_default();
+        let errors = self.own_engine().map(Engine::corruption_errors).unwrap_or_default();
         !errors.is_empty() && errors.iter().all(is_corrupt_blob)
     }
 
