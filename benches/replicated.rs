@@ -45,8 +45,8 @@ fn port(number: usize) -> u16 {
     std::env::var("PORT").map_or(23_790, |first| first.parse().unwrap()) + number as u16
 }
 
-/// Lets `callers` threads call for [`TIME`], each with the function that `connect` returns. Returns the number of
-/// calls.
+/// Runs `callers` threads for [`TIME`], each repeatedly calling the function that `connect` returns. Returns the total
+/// number of calls.
 fn load<F: FnMut(&[u8])>(callers: usize, connect: impl Fn() -> F + Sync) -> u64 {
     let until = Instant::now() + TIME;
     let caller = |first: u64| {
@@ -396,7 +396,7 @@ fn at_each_node<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 3] {
     })
 }
 
-/// Lets `callers` threads at each node of etcd put or get. Returns the number of calls.
+/// Runs puts or gets on `callers` threads per etcd node, and returns the total number of calls.
 fn load_etcd(is_put: bool, callers: usize) -> u64 {
     let connect = |node| {
         let mut etcd = Etcd::connect(node).unwrap();

@@ -47,7 +47,7 @@ impl Draw {
     }
 }
 
-/// One memtable of a million entries, then reads of it and inserts on top.
+/// Fills a memtable with a million entries, then measures reads and further inserts.
 fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
     let mut group = c.benchmark_group(name);
     let table = Arc::new(M::default());

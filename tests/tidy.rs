@@ -234,7 +234,7 @@ fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -
 
     for (number, line) in product.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
         for rest in [&root, &upwards].into_iter().flat_map(|root| line.split(root.as_str()).skip(1)) {
-            // A list in braces names several.
+            // A braced list imports several items.
             let items = rest.strip_prefix('{').map_or(vec![rest], |list| list.split(", ").collect());
             for named in
                 items.into_iter().filter_map(|item| item.split(|c: char| !c.is_alphanumeric() && c != '_').next())
@@ -252,7 +252,7 @@ fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -
     offences
 }
 
-/// Every file opens with `//!` that says what it is, in at most [`OPENING_LINES_MAX`] lines; formats may be longer.
+/// Every file starts with a `//!` header of at most [`OPENING_LINES_MAX`] lines. Format headers may be longer.
 fn openings(source: &Source) -> Vec<String> {
     let lines = source.text.lines().take_while(|line| line.starts_with("//!")).count();
     let long = source.path.ends_with("format.rs") || source.path.ends_with("lib.rs");

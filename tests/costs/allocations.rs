@@ -50,7 +50,7 @@ fn the_engine_allocates_little_per_entry() {
     (0..COUNT).for_each(hit);
     let got = measure(|| (0..COUNT).for_each(hit)).count_total;
 
-    // The value, which outlives its block.
+    // Each get may allocate its value, which outlives the block.
     assert!(got <= COUNT, "{got} allocations for {COUNT} gets");
     let missed = measure(|| {
         for number in COUNT..2 * COUNT {

@@ -1,7 +1,7 @@
 //! Runs each public operation at one size and at ten times that size, and checks that its cost is constant or linear.
 //!
-//! The cost is a count of events: allocations of the calling thread and their bytes, lookups of blocks, and bytes read
-//! from tables. Blocks are small and tombstones lie in tables, so that the steps of a cursor show as lookups.
+//! Cost is measured in events: the calling thread's allocations and allocated bytes, block lookups, and bytes read from
+//! tables. Blocks are small and tombstones are flushed to tables, so that cursor steps show up as block lookups.
 
 mod files;
 
@@ -11,9 +11,9 @@ use allocation_counter::measure;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of memory, or of a table, that count as one event.
+/// The number of bytes allocated or read from a table that count as one event.
 const EVENT_BYTES: u64 = 256;
-/// Ten times the size may cost this many times as much. A quadratic cost would be a hundred times.
+/// The maximum cost ratio for a tenfold size. Quadratic growth would give 100.
 const GROWTH_MAX: u64 = 20;
 
 fn options() -> Options {
@@ -29,7 +29,7 @@ fn job(queue: u64, number: u64) -> Vec<u8> {
     [key(queue), key(number)].concat()
 }
 
-/// Returns the events of `work`.
+/// Counts the events during `work`.
 fn events(db: &DB, work: impl FnOnce()) -> u64 {
     let reads = || {
         let all = db.statistics();
@@ -45,7 +45,7 @@ fn at_both_sizes(size: u64, cost: impl Fn(&DB, u64) -> u64) -> [u64; 2] {
     [size, 10 * size].map(|size| cost(&DB::open_in_memory(options()).unwrap(), size))
 }
 
-/// Asserts that `work` on a table of `size` jobs in queue 0 costs in proportion to that size.
+/// Asserts that the cost of `work` is linear in `size`, given a table with that many jobs in queue 0.
 #[track_caller]
 fn is_linear(work: impl Fn(&DB, u64)) {
     is_linear_from(200, work);
@@ -67,7 +67,7 @@ fn is_constant(size: u64, cost: impl Fn(&DB, u64) -> u64) {
     assert!(large <= 2 * small, "{small} events, and {large} beside ten times as much");
 }
 
-/// Asserts that one transaction with a `step` for each job costs in proportion to their number.
+/// Asserts that the cost of a transaction with one `step` per job is linear in the number of jobs.
 #[track_caller]
 fn steps_are_linear(step: impl Fn(&mut Transaction, u64)) {
     for pessimistic in [false, true] {
@@ -243,7 +243,7 @@ fn a_scan_reads_no_large_value_outside_its_range() {
     }
 }
 
-/// The engine compacts while the flushes go on, so this test waits for its result.
+/// Compactions run concurrently with the flushes, so the test waits for them to catch up.
 #[test]
 fn table_count_scales_with_data_size_not_flush_count() {
     for compaction_style in [aidb::CompactionStyle::Leveled, aidb::CompactionStyle::Tiered] {
@@ -253,7 +253,7 @@ fn table_count_scales_with_data_size_not_flush_count() {
             db.flush().unwrap();
         }
 
-        // A level keeps too few small tables for a merge, and one for each doubling of the data.
+        // A level may keep a few small tables below the compaction trigger, plus one for each doubling of the data.
         let files_max = 2 * options().l0_compaction_files as u64 + u64::from(300_u32.ilog2());
         let are_few = (0..6000).any(|_| {
             std::thread::sleep(Duration::from_millis(10));

@@ -1,8 +1,8 @@
-//! Sessions of the server on a simulated network with delays, resets, and peers that fall silent or do not read.
+//! Runs client sessions on a simulated network with delays, resets, and peers that go silent or stop reading.
 //!
-//! `turmoil` runs the real code on its own sockets and clock, with one thread and one seed. The scenarios of sessions
-//! also run in `madsim/`, which shuffles the order of tasks. A failure names its seed; `play` with that seed repeats
-//! the failure.
+//! `turmoil` runs the real server on simulated sockets and time, on one thread and from one seed. The same scenarios
+//! run in `madsim/`, which randomizes task order. A failure reports its seed, which you can pass to `play` to reproduce
+//! it.
 #![cfg(test)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 

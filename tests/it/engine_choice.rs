@@ -1,4 +1,4 @@
-//! The storage engine that `aikv` uses when nobody has chosen one.
+//! The storage engine that `aikv` uses when none is configured.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::io::{BufRead, BufReader};

@@ -127,7 +127,7 @@ fn acknowledged_writes_in_memory_survive_in_the_append_only_file() {
     killed_again_and_again(20, &[log, rewrites].concat());
 }
 
-/// A reload without a snapshot brings data that no logged command has written.
+/// Reloading without saving first loads data that no logged command wrote.
 #[test]
 fn reloaded_data_is_in_the_append_only_file() {
     let dir = tempfile::tempdir().unwrap();

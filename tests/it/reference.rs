@@ -131,7 +131,7 @@ fn size(bytes: i64) -> String {
 }
 
 fn accepted_values(kind: SettingKind) -> String {
-    // The bound of an integer type tells a reader nothing.
+    // Omit a maximum that is only the integer type's limit.
     let is_open = |max: i64| [i32::MAX.into(), u32::MAX.into(), i64::MAX].contains(&max);
     match kind {
         SettingKind::Flag => "yes, no".to_owned(),

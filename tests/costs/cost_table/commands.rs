@@ -1,8 +1,7 @@
 //! Cost table rows for data commands: every line of a [`Workload`] at every size, on disk and in memory.
 //!
-//! Requests run in this process, each in a batch of its own, with a fixed time and seed. The rows that read come first,
-//! and find their data in a table of the engine. Each row that writes begins with a new copy of the key, so that it
-//! depends on no other row.
+//! Requests run in this process, one per batch, with a fixed time and seed. Read rows run first, on data that has been
+//! flushed to a table. Each write row starts from a fresh copy of the key, so that rows are independent.
 
 use super::sheet::Sheet;
 use super::workloads::{self, Workload};
@@ -15,13 +14,13 @@ use aidb::{DB, Durability, Options};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The measured steps of a row.
+/// The number of measured steps per row.
 const STEPS: usize = 4;
-/// The cache of records admits one of this many misses.
+/// The record cache admits one in this many misses.
 const READS_UNTIL_CACHED: usize = 4;
 /// A collection counts as edited after this many steps of [`Workload::edit`].
 const EDITS: usize = 30;
-/// The steps of the row that repeats that edit, so that its mean includes several folds.
+/// The number of steps in the repeated-edit row, enough for its mean to include several folds.
 const LONG_STEPS: usize = 300;
 /// The first value of the placeholder `<later>`.
 const LATER: usize = 1_000_000;
@@ -99,7 +98,7 @@ pub(super) struct Bench<T = InProcess> {
     pub(super) target: T,
     workload: &'static Workload,
     size: usize,
-    /// The steps of [`Workload::edit`] that each new copy of the key gets.
+    /// The number of [`Workload::edit`] steps applied to each new copy of the key.
     edits: usize,
 }
 
@@ -120,7 +119,7 @@ impl Bench {
         Bench::load(InProcess { databases, engine, plan: Plan::new(), out, seed: 0 }, workload, size, edits)
     }
 
-    /// Returns the figures of `steps` steps of a line.
+    /// Measures `steps` steps of a line.
     fn measure(&mut self, line: &str, writes: bool, steps: usize) -> Vec<f64> {
         let steps: Vec<Vec<Request>> = (0..steps).map(|step| self.requests(line, step)).collect();
         self.prepare(line, writes);
@@ -214,10 +213,10 @@ impl<T: Target> Bench<T> {
         format!("{before}{text}{after}")
     }
 
-    /// Brings the keys into the state in which every row begins.
+    /// Resets the keys to the initial state for a row.
     pub(super) fn prepare(&mut self, line: &str, writes: bool) {
         if writes {
-            // A copy counts as written whole.
+            // Copying writes the whole value, so the key no longer counts as edited.
             self.run_line("DEL other; COPY twin key REPLACE", 0);
             for step in 0..self.edits {
                 self.run_line(self.workload.edit, LONG_STEPS + self.edits + step);
@@ -291,7 +290,8 @@ fn hold(storage: Storage, name: &str, workload: &'static Workload, size: usize, 
     measure(storage, workload, size, edits).hold(&figures_path(&format!("{folder}/{name}")));
 }
 
-// The sizes lie on both sides of the limits: 1 KiB, 64 items, 128 or 512 members and 16 KiB for collections; 16 KiB and 512 KiB for strings.
+// The sizes straddle the encoding thresholds: 1 KiB, 64 items, 128 or 512 members and 16 KiB for collections, and 16
+// KiB and 512 KiB for strings.
 sheets! {
     HASH: hash_10 = 10, hash_60 = 60, hash_120 = 120 edited, hash_400 = 400 edited, hash_500 = 500, hash_600 = 600;
     SET: set_10 = 10, set_120 = 120 edited, set_200 = 200;

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const COLUMNS: &[Column] = &[Column { name: "% of GET", factor: 1.15, allowance: 10.0 }];
-/// The variable that gives the inner program the path of callgrind's files, without their numbers.
+/// The environment variable that passes the path prefix of callgrind's dumps to the child process.
 const DUMPS: &str = "AIDB_CALLGRIND_FILES";
 const STEPS: usize = 2;
 
-/// The sizes are the largest ones that are packed, and a split one for sorted sets.
+/// The largest packed size of each type, plus a split size for sorted sets.
 const MEASURED: &[(&str, &Workload, usize)] = &[
     ("counter", &workloads::COUNTER, 1),
     ("hash", &workloads::HASH, 400),
@@ -95,7 +95,7 @@ fn measure(stem: String) -> Sheet {
                 for line in lines {
                     let mut instructions = dumps.count(&mut bench, line, writes);
                     if writes && storage == Storage::Disk {
-                        // Now and then a write does work for many, such as growing the log. Timers decide which write that is.
+                        // Some writes pay for amortized work, such as growing the log, and timers decide which ones.
                         instructions = instructions.min(dumps.count(&mut bench, line, writes));
                     }
                     let percent = 100.0 * instructions / unit;

@@ -15,7 +15,7 @@ fn key(number: usize) -> [u8; 8] {
     (number as u64).to_be_bytes()
 }
 
-/// Returns an engine whose even keys lie in one table.
+/// Returns an engine with all even keys in one table.
 fn filled() -> DB {
     let db =
         DB::open_in_memory(Options { durability: Durability::Os, scrub_every: None, ..Options::default() }).unwrap();
@@ -29,7 +29,7 @@ fn filled() -> DB {
     db
 }
 
-/// Adds a row whose steps get the number of a key that exists.
+/// Adds a row, passing each step the number of an existing key.
 fn add_row(sheet: &mut Sheet, name: &str, step: impl Fn(&DB, usize)) {
     let db = filled();
     let mut meter = Meter::new(Some(db.clone()));
@@ -118,7 +118,7 @@ fn cold_get() {
     sheet.hold(&figures_path("library/cold_get"));
 }
 
-/// The column `written` has the growth of the log.
+/// The `written` column shows how much the log grows.
 #[test]
 fn record_log() {
     let dir = tempfile::tempdir().unwrap();

@@ -31,15 +31,15 @@ fn figures_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/costs/figures/{name}.txt"))
 }
 
-/// Returns a number that looks random, and is the same in every run.
+/// Returns a deterministic pseudorandom number.
 fn scattered(number: usize) -> usize {
     ((number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize
 }
 
-/// Adds up the cost of the steps of one row.
+/// Accumulates the cost of a row's steps.
 ///
-/// Allocations are those of the cheapest step, since the growth of a buffer or a memtable falls on any step. The counts of the engine are
-/// means.
+/// Allocations are taken from the cheapest step, because any step may happen to grow a buffer or a memtable. Engine
+/// counters are averaged.
 struct Meter {
     engine: Option<DB>,
     steps: u64,

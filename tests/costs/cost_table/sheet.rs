@@ -1,9 +1,9 @@
-//! [`Sheet`]: measured rows, and their comparison with a file of committed figures. The simulator's tests use it too.
+//! [`Sheet`] compares measured rows with a committed baseline file. The simulator's tests use it too.
 //!
-//! A file has a line of column names, and then a line for each row: its figures, and its name.
+//! The file has a header with the column names, followed by one line per row with its figures and its name.
 //!
-//! A figure that falls beyond its tolerance fails like one that grows, so that a gain cannot be lost later. A rewrite
-//! keeps the figures that are within their tolerance, so that small steps add up until they fail.
+//! An improvement beyond the tolerance fails just like a regression, so that it gets recorded and cannot be lost later.
+//! Rewriting the file keeps figures that are within tolerance, so that small changes accumulate until they fail.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -11,7 +11,7 @@ use std::path::Path;
 
 const FIGURE_WIDTH: usize = 12;
 
-/// A kind of figure.
+/// A metric and its tolerance.
 pub(crate) struct Column {
     pub(crate) name: &'static str,
     /// Two figures agree if the larger one is at most the smaller one times `factor`, plus `allowance`.
@@ -44,7 +44,7 @@ impl Sheet {
         self.rows.push((name, rounded.collect()));
     }
 
-    /// Fails if the rows differ from those in the file `path`. Rewrites the file instead if the switch is set.
+    /// Fails if the rows differ from the baseline at `path`, or rewrites it if `AIDB_REWRITE_GOLDEN=1` is set.
     pub(crate) fn hold(&self, path: &Path) {
         let committed = std::fs::read_to_string(path).unwrap_or_default();
         if std::env::var_os("AIDB_COST_RATIOS").is_some_and(|value| value == "1") {
@@ -77,7 +77,7 @@ impl Sheet {
         }
     }
 
-    /// Describes each row that differs from the text of a file.
+    /// Describes each row that differs from the `committed` baseline.
     pub(crate) fn differences(&self, committed: &str) -> Vec<String> {
         let mut committed = self.parse(committed);
         let mut differences = Vec::new();
@@ -98,7 +98,7 @@ impl Sheet {
         differences
     }
 
-    /// Returns the text of a file with these rows, in place of the text `committed`.
+    /// Returns the `committed` baseline, updated with these rows.
     pub(crate) fn rewritten(&self, committed: &str) -> String {
         let committed = self.parse(committed);
         let mut text = String::new();

@@ -18,7 +18,7 @@ pub(super) struct Workload {
     /// The line that creates `key`, and the one that then runs `size` times, if any.
     pub(super) create: &'static str,
     pub(super) grow: &'static str,
-    /// The small change that makes a collection an edited one.
+    /// A small change that puts a collection into the edited state.
     pub(super) edit: &'static str,
     pub(super) member: fn(usize) -> String,
     pub(super) all: fn(usize) -> Vec<String>,
@@ -173,7 +173,7 @@ pub(super) const SORTED_SET: Workload = Workload {
     ..PLAIN
 };
 
-/// The points lie in a row, 870 metres apart.
+/// The points are on a line, 870 metres apart.
 pub(super) const GEO: Workload = Workload {
     create: "GEOADD key <all>",
     all: |size| (0..size).flat_map(|at| [format!("{}", 13.0 + at as f64 / 100.0), "38".into(), member(at)]).collect(),
@@ -237,7 +237,7 @@ fn long_member(number: usize) -> String {
     format!("{number:01030}")
 }
 
-/// All members have the same score, and share more bytes than their store keys hold.
+/// All members have the same score, and a common prefix that is too long to fit in their store keys.
 pub(super) const LONG_MEMBERS: Workload = Workload {
     create: "ZADD key <all>",
     member: long_member,
@@ -438,7 +438,7 @@ pub(super) const BLOOM: Workload = Workload {
     ..PLAIN
 };
 
-/// The size is the number of further keys.
+/// The size is the number of additional keys.
 pub(super) const KEYSPACE: Workload = Workload {
     create: "SET key 1; MSET <all>",
     all: pairs,

@@ -7,11 +7,12 @@ use aidb::{Engine, RepairOptions, backup};
 use allocation_counter::measure;
 use std::path::Path;
 
-/// The cost of each operation of a run. Small counts are rounded up, because they vary with the share of the background threads.
+/// The cost of each operation in a run. Small counts are rounded up, because they depend on how much of the work the
+/// background threads do.
 struct Costs {
     env: TestEnv,
     size: u64,
-    /// The name, its events, and the most that ten times the size may cost.
+    /// Each operation's name, its event count, and its limit at ten times the size.
     events: Vec<(&'static str, u64, u64)>,
 }
 
@@ -91,7 +92,7 @@ fn the_log() {
         costs.linear("open_read_only", || {
             let view = Aof::open_read_only(env.clone(), dir, config.clone()).unwrap();
             assert_eq!(view.read(middle.id).unwrap().lsn, middle.lsn);
-            // The last records show only once the writer has marked them as durable.
+            // The last records become visible only once the writer has marked them as durable.
             assert!(view.cursor(CursorStart::First).unwrap().count() as u64 > size / 2);
         });
 

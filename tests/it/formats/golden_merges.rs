@@ -1,6 +1,5 @@
-//! The golden files of expiring values and merges onto them: a table with operands that have a commit time and with the
-//! tombstone of an expired value, a log record, and an edit in the MANIFEST with the clock of a database whose wall
-//! clock was wrong.
+//! Golden files for merges onto expiring values: a table with timestamped operands and an expired value's tombstone, a
+//! WAL record, and a MANIFEST edit that stores the database clock after the wall clock was wrong.
 
 use super::golden::TABLE_NO;
 use super::{corpus, rewriting};

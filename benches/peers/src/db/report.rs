@@ -169,7 +169,7 @@ fn each(
     println!();
 }
 
-/// Returns the systems that the goals refer to in this run.
+/// Names the peers that the goals refer to in this run.
 fn best_rival(plan: &Plan) -> String {
     let names: Vec<&str> =
         RIVALS.iter().filter(|rival| plan.systems.contains(rival)).map(|rival| rival.name()).collect();

@@ -15,7 +15,7 @@ pub enum Workload {
     FillSync(usize),
     /// Puts random existing keys.
     Overwrite,
-    /// Reads random keys of a range that fits twice into the cache.
+    /// Reads random keys from a range that is half the size of the cache.
     ReadRandom,
     /// Reads random keys of the whole database, with a cache for a quarter of them.
     ReadRandomCold,

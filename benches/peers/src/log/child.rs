@@ -28,7 +28,7 @@ pub struct Run {
 pub struct Measured {
     /// Records appended or read in the measured time.
     pub records: u64,
-    /// The time.
+    /// The elapsed time.
     pub seconds: f64,
     /// The latency of each synced append in nanoseconds.
     pub latencies: Vec<u64>,

@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 /// The loops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Raw {
-    /// A record of each appender in one write over a file of zeros, then `fdatasync`. This equals a log with perfect
-    /// group commit that reuses dropped segments.
+    /// Writes one record per appender to a zero-filled file in a single call, then calls `fdatasync`. This models a log
+    /// with perfect group commit and segment recycling.
     Sync,
-    /// One record after another to the end of a growing file, never synced.
+    /// Appends records one at a time to a growing file, without syncing.
     Write,
     /// The same, while a second thread calls `fdatasync` after every 8 MiB.
     WriteSynced,
-    /// The files of this repository's log in the page cache, 256 KiB at a time into the same buffer.
+    /// Reads AiDb's log files from the page cache into a reused 256 KiB buffer.
     Read,
 }
 
@@ -103,7 +103,7 @@ fn write(dir: &Path, run: &Run, synced: bool) -> std::io::Result<Measured> {
                 while !done.load(order) {
                     let now = written.load(order);
                     if now - before >= SYNC_BYTES {
-                        // A failure appears in the writes.
+                        // The writes will report any I/O error.
                         let _ = file.sync_data();
                         before = now;
                     }

@@ -1,5 +1,4 @@
-//! The tables, in Markdown: rates with ratios, latencies and syncs, memory, the goals, and the predecessor's figures
-//! beside ours.
+//! Prints Markdown tables of throughput, latency, syncs, memory and goals, and a comparison with the log's predecessor.
 
 use super::run::Plan;
 use super::subject::{Mode, System};

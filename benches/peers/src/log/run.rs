@@ -12,7 +12,7 @@ use std::time::Instant;
 
 /// The parameters of a comparison.
 pub struct Plan {
-    /// How often each cell runs.
+    /// The number of runs per cell.
     pub rounds: usize,
     /// The duration of each run in milliseconds.
     pub ms: u64,

@@ -22,7 +22,7 @@ pub(crate) struct Book {
     /// Checksums of the records in the last full read, from this id on.
     shown_first: u64,
     shown: Vec<u32>,
-    /// The number of acknowledged records, and their bytes without the bodies.
+    /// The number of acknowledged records and batches.
     pub(crate) records: u64,
     pub(crate) batches: u64,
     /// The number of acknowledged records that have expired.

@@ -105,8 +105,9 @@ impl Meter {
         wrong
     }
 
-    /// Returns the numbers that are summed over all processes: flushes, by forced, batched, periodic, roll; records;
-    /// bytes; nanoseconds; segments archived, attempts abandoned, objects deleted; cache hits, misses.
+    /// Returns the counters that are summed over all processes: total, forced, batched and periodic flushes; flushed
+    /// records and bytes; flush nanoseconds; archived segments, abandoned attempts and deleted objects; and cache hits
+    /// and misses.
     pub(crate) fn numbers(&self) -> [u64; NUMBERS] {
         let (flushes, rest) = (&self.flushes, &self.rest);
         [
