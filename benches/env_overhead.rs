@@ -169,7 +169,7 @@ fn appends(criterion: &mut Criterion) {
         });
         group.finish();
     }
-    assert_eq!(FRAME_BYTES + PAYLOAD.len(), 168, "what the figures are about");
+    assert_eq!(FRAME_BYTES + PAYLOAD.len(), 168, "the results assume this frame size");
 }
 
 criterion_group! {

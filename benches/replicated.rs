@@ -185,7 +185,7 @@ impl Etcd {
                     return self.unread.drain(..end).skip(5).collect();
                 }
             }
-            let data = self.receive().unwrap().expect("etcd has refused a call");
+            let data = self.receive().unwrap().expect("etcd rejected a call");
             self.unread.extend(data);
         }
     }
@@ -353,7 +353,7 @@ fn start_etcd(program: &str, dir: &Path) -> Nodes {
             false
         }
     });
-    assert!(has_started, "etcd does not start");
+    assert!(has_started, "etcd failed to start");
     nodes
 }
 
@@ -400,16 +400,14 @@ fn at_each_node<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 3] {
 fn load_etcd(is_put: bool, callers: usize) -> u64 {
     let connect = |node| {
         let mut etcd = Etcd::connect(node).unwrap();
-        move |key: &[u8]| assert!(etcd.call(is_put, key).unwrap(), "etcd has refused a call")
+        move |key: &[u8]| assert!(etcd.call(is_put, key).unwrap(), "etcd rejected a call")
     };
     at_each_node(|node| load(callers, || connect(node))).iter().sum()
 }
 
 /// Prints the throughput and CPU time of puts and gets.
 fn compare_calls(own: &mut Nodes, etcd: &mut Nodes) {
-    println!(
-        "| call | callers | calls/s | etcd | ratio | µs of processor | etcd | ratio |\n|---|--:|--:|--:|--:|--:|--:|--:|"
-    );
+    println!("| call | callers | calls/s | etcd | ratio | CPU µs | etcd | ratio |\n|---|--:|--:|--:|--:|--:|--:|--:|");
     for (what, callers) in ["put", "get"].into_iter().flat_map(|what| CALLERS.map(|callers| (what, callers))) {
         let (rate, time) = own.measure(|nodes| nodes.ask_all(&format!("{what} {callers}")));
         let (peer_rate, peer_time) = etcd.measure(|_| load_etcd(what == "put", callers));
@@ -441,7 +439,7 @@ fn compare_locks(own: &mut Nodes, etcd: &mut Nodes) {
     let (peer_rate, peer_time) = etcd.measure(|_| at_each_node(|node| load(WAITERS, || connect(node))).iter().sum());
 
     print_row("hand-over of a lock with 50 waiters, ms", 1000.0 / rate, 1000.0 / peer_rate);
-    print_row("the same, µs of processor", time, peer_time);
+    print_row("the same, CPU µs", time, peer_time);
 }
 
 /// Prints the CPU time per renewal, with each lease renewed once a second.
@@ -469,7 +467,7 @@ fn compare_renewals(own: &mut Nodes, etcd: &mut Nodes) {
     };
     let (_, peer_time) = etcd.measure(|_| at_each_node(renew).iter().sum());
 
-    print_row("a renewal among 10,000 leases, µs of processor", time, peer_time);
+    print_row("a renewal among 10,000 leases, CPU µs", time, peer_time);
 }
 
 /// Prints the CPU time of a put with unrelated watches, relative to a put without them.
@@ -492,7 +490,7 @@ fn compare_idle_watches(own: &mut Nodes, etcd: &mut Nodes) {
     let _watches = at_each_node(|node| Etcd::open_stream(node, "/etcdserverpb.Watch/Watch", &requests));
     let (watched, peer_watched) = put(own);
 
-    print_row("a put, µs of processor", alone, peer_alone);
+    print_row("a put, CPU µs", alone, peer_alone);
     print_row("a put beside 10,000 watches of other keys, times that", watched / alone, peer_watched / peer_alone);
 }
 
@@ -503,7 +501,9 @@ pub(crate) fn main() {
         return node(dir, number);
     }
 
-    let Ok(program) = std::env::var("ETCD") else { return println!("skipped: set ETCD to the program etcd") };
+    let Ok(program) = std::env::var("ETCD") else {
+        return println!("skipped: set ETCD to the path of the etcd binary");
+    };
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut etcd = start_etcd(&program, dir.path());
     let mut own = Nodes::start(|node| {

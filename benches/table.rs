@@ -57,7 +57,7 @@ fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
         table.insert(&scattered(number), tag(number), &VALUE);
     }
 
-    println!("{name}: {} bytes an entry", table.bytes() / 1_000_000);
+    println!("{name}: {} bytes per entry", table.bytes() / 1_000_000);
     let mut draw = Draw(1);
     group.bench_function("get random of 1M", |b| {
         b.iter(|| table.get(&scattered(1 + draw.below(1_000_000)), SeqNum::MAX).map(|found| found.1.len()))

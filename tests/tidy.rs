@@ -2,7 +2,7 @@
 //! files.
 //!
 //! It runs under plain `cargo test`. Each rule returns all its violations, so that one failure lists every location,
-//! and [`rules_bite`] checks that each rule detects a deliberate violation.
+//! and [`rules_detect_violations`] checks that each rule detects a deliberate violation.
 #![allow(clippy::disallowed_methods, reason = "reads the source tree, not a database")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -604,7 +604,7 @@ fn every_format_has_a_fuzz_target() {
 fn every_rule_of_the_log_has_a_planted_bug() {
     let code = fs::read_to_string(root().join("src/engine/log/mod.rs")).unwrap();
     assert_none(&rules_without_bugs(&code));
-    assert!(code.contains("//! - **R11** "), "the rules are where they are looked for");
+    assert!(code.contains("//! - **R11** "), "the log's rules have moved");
 }
 
 #[test]
@@ -681,7 +681,7 @@ fn planted_bugs_have_one_form() {
 }
 
 #[test]
-fn every_file_opens_with_what_it_is() {
+fn every_file_has_a_module_header() {
     hold(CODE, openings);
 }
 
@@ -699,12 +699,12 @@ fn a_type_name_has_one_meaning() {
 }
 
 #[test]
-fn thread_locals_have_one_place() {
+fn only_std_env_uses_thread_locals() {
     hold(&["src"], thread_locals);
 }
 
 #[test]
-fn the_server_keeps_to_its_host() {
+fn the_server_does_not_bypass_its_host() {
     hold(&["src/server", "src/cluster/membership", "src/cluster/replicated"], around_the_host);
 }
 
@@ -714,7 +714,7 @@ fn raw_codecs_live_in_formats() {
 }
 
 #[test]
-fn one_statement_has_one_thought() {
+fn statements_are_not_too_dense() {
     hold(&["src", "sim"], dense_statements);
 }
 
@@ -736,7 +736,7 @@ fn paths_named_in_the_docs_exist() {
 }
 
 #[test]
-fn links_in_the_docs_lead_somewhere() {
+fn the_docs_have_no_broken_links() {
     assert_none(&documents().iter().flat_map(broken_links).collect::<Vec<_>>());
 }
 
@@ -866,7 +866,7 @@ fn no_large_blobs() {
 }
 
 #[test]
-fn rules_bite() {
+fn rules_detect_violations() {
     let planted = |path: &str, text: &str| Source { path: path.into(), text: text.into() };
     let table = layers_of(
         "## Layers\n| 0 | `src/engine/base` | - | codecs |\n| 1 | `src/engine/env` | base | disk |\n| 3 | `src/engine/lsm.rs` | base, env | engine |",

@@ -14,7 +14,7 @@ use std::path::Path;
 pub fn manifest(input: &[u8]) {
     if let Ok(edits) = decode(input) {
         let encoded = encode(&edits);
-        assert!(encoded.len() <= input.len(), "edits grow by decoding and encoding");
+        assert!(encoded.len() <= input.len(), "re-encoding made the edits longer");
         assert_eq!(decode(&encoded), Ok(edits.clone()));
         let mut state = ManifestState::default();
         for edit in &edits {
@@ -47,8 +47,8 @@ pub fn manifest(input: &[u8]) {
             let state = manifest.state();
             manifest.close().expect("a disk without faults");
             drop(manifest);
-            let (again, still) = Manifest::open(env, store).expect("a manifest opens again");
-            assert_eq!((again.state(), still), (state, existed), "what was opened is there");
+            let (again, still) = Manifest::open(env, store).expect("failed to reopen the manifest");
+            assert_eq!((again.state(), still), (state, existed), "the state changed after reopening");
         }
         Err(error) => {
             let ErrorKind::Corruption { file, .. } = error.kind() else { panic!("{error:?}") };

@@ -15,7 +15,7 @@ pub fn manifest(input: &[u8]) {
     for bytes in [input, &sealed] {
         let Ok(manifest) = Manifest::decode(bytes, 4) else { continue };
         assert_eq!(Manifest::decode(&manifest.encode(4, None), 4), Ok(manifest.clone()));
-        assert!(Manifest::decode(bytes, 5).is_err(), "the bytes of another backup");
+        assert!(Manifest::decode(bytes, 5).is_err(), "accepted another backup's manifest");
         let env = TestEnv::in_memory();
         let dir = Path::new("/backups");
         env.disk().create_dir_all(dir).expect("in memory");
@@ -23,7 +23,7 @@ pub fn manifest(input: &[u8]) {
         assert_eq!(list_in(&env, dir).expect("in memory").backups.len(), 1);
         let report = verify_in(&env, dir, None).expect("in memory");
         let needed = manifest.tables.len() + usize::from(manifest.log.is_some());
-        assert_eq!(report.problems.len(), needed, "nothing of it is there");
+        assert_eq!(report.problems.len(), needed, "every file should be reported missing");
         assert_eq!(restore_in(&env, dir, None, "/db", None).is_ok(), needed == 0);
     }
 }

@@ -64,7 +64,7 @@ pub fn message(input: &[u8]) {
         for (group, message) in &messages {
             put_message(&mut again, *group, message);
         }
-        assert!(again.len() <= input.len(), "zeros may be left out");
+        assert!(again.len() <= input.len(), "re-encoding made the messages longer");
         assert_eq!(decode_messages(&again), Some(messages));
     }
     if let Some(status) = Status::decode(input) {
@@ -114,7 +114,10 @@ pub fn request(input: &[u8]) {
     let _ = (Greeting::decode(input), Credentials::decode(input), decode_together(input));
     let keys = aidb::KeyRing::new(1, [(1, [7; 32])]).ok();
     let sealed = [b"AIDBSEAL", input].concat();
-    assert!(unseal(keys.as_ref(), "USERS".as_ref(), &sealed).is_err(), "no input has the key");
+    assert!(
+        unseal(keys.as_ref(), "USERS".as_ref(), &sealed).is_err(),
+        "unsealed input that was not sealed with the key"
+    );
     if let Some(users) = decode_users(input) {
         assert_eq!(encode_users(&users), input);
     }

@@ -24,11 +24,11 @@ pub fn log(input: &[u8]) {
             }
             Ok(Found::Remark(bytes)) => rest = &rest[bytes..],
             Ok(Found::Part(needs)) => {
-                assert!(needs > rest.len() as u64, "it is whole");
+                assert!(needs > rest.len() as u64, "the parser asked for bytes that it already has");
                 break;
             }
             Err(wrong) => {
-                assert!(wrong.at < rest.len(), "nothing is wrong behind the end");
+                assert!(wrong.at < rest.len(), "the error offset is past the end of the input");
                 break;
             }
         }

@@ -24,7 +24,7 @@ const USES: &str = "dump k\nmemory usage k\ncopy k c\nget k\nappend k x\nlrange 
                     json.get k $..*\nbf.add k a\nbf.scandump k 1\ndel k";
 
 fn open() -> Databases<StdEnv> {
-    Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 2).expect("memory takes all")
+    Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 2).expect("an in-memory commit failed")
 }
 
 /// Executes the request `parse`. If it succeeds, runs `go_on` and then deletes the keys `k` and `c`.
@@ -52,7 +52,7 @@ fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) -> bool {
     loop {
         let mut batch = databases.begin(&mut plan, Context { now_ms, seed: now_ms });
         if batch.execute(0, run, spec, args, &mut out) != Executed::Unlocked {
-            assert!(batch.commit().is_ok(), "memory takes all");
+            assert!(batch.commit().is_ok(), "an in-memory commit failed");
             assert!(out.bytes().ends_with(b"\r\n"), "{} has no reply", spec.name);
             return !out.bytes().starts_with(b"-");
         }
@@ -183,8 +183,8 @@ pub fn master(input: &[u8]) {
     }
     let databases = open();
     let id = ReplicationId([1; 20]);
-    databases.lead(id).expect("memory takes all");
-    let term = databases.follow(Some(("master".to_owned(), 1)), id).expect("memory takes all");
+    databases.lead(id).expect("an in-memory commit failed");
+    let term = databases.follow(Some(("master".to_owned(), 1)), id).expect("an in-memory commit failed");
     let targets = [Target { group: 0, databases: &databases, term }];
     let mut applier = StreamApplier::new(&StdEnv, 1, &targets, find_command).expect("the data has a position");
     let mut rest = input.to_vec();

@@ -128,7 +128,7 @@ pub fn operations_with(input: &[u8], bug: Option<&str>) {
         }
     });
     if let Some(violation) = outcome.violation {
-        panic!("{violation}; faults that struck: {:?}", outcome.fired);
+        panic!("{violation}; injected faults: {:?}", outcome.fired);
     }
 }
 
@@ -191,8 +191,8 @@ impl Client {
         let filter = filters[self.env.incarnation() as usize % filters.len()];
         let db = match DB::builder(DIR).options(options).prefix_filter("", filter).open_in(self.env.clone()) {
             Ok(db) => db,
-            Err(error) if self.calm => return Err(format!("a well disk does not open: {error}")),
-            Err(error) if error.is_corruption() => return Err(format!("a crash looks like damage: {error}")),
+            Err(error) if self.calm => return Err(format!("open failed on a healthy disk: {error}")),
+            Err(error) if error.is_corruption() => return Err(format!("a crash was reported as corruption: {error}")),
             Err(_) => return Ok(()),
         };
         let Some(found) = self.answer(self.read_all(&db))? else { return Ok(()) };
@@ -217,8 +217,8 @@ impl Client {
     fn answer<T>(&self, result: aidb::Result<T>) -> Result<Option<T>, String> {
         match result {
             Ok(value) => Ok(Some(value)),
-            Err(error) if self.calm => Err(format!("fails on a well disk: {error}")),
-            Err(error) if error.is_corruption() => Err(format!("sees damage where there is none: {error}")),
+            Err(error) if self.calm => Err(format!("failed on a healthy disk: {error}")),
+            Err(error) if error.is_corruption() => Err(format!("spurious corruption error: {error}")),
             Err(_) => Ok(None),
         }
     }
@@ -288,7 +288,7 @@ impl Client {
         let model = self.model.borrow();
         let expected = model.newest().get(&key);
         if value.as_deref() != expected.map(Vec::as_slice) {
-            return Err(format!("get of {key:?} gives {value:?} instead of {expected:?}"));
+            return Err(format!("get of {key:?} returned {value:?} instead of {expected:?}"));
         }
         Ok(Some(()))
     }
@@ -315,7 +315,7 @@ impl Client {
             };
             let found = entry.map(|entry| (entry.key, entry.value.into_vec()));
             if found.as_ref() != wanted {
-                return Err(format!("a scan gives {found:?} instead of {wanted:?}"));
+                return Err(format!("a scan returned {found:?} instead of {wanted:?}"));
             }
             match (wanted, from_front) {
                 (None, _) => break,
@@ -358,7 +358,7 @@ impl Client {
     fn end(&self, db: &Engine<SimEnv>) -> Result<(), String> {
         let Some(found) = self.answer(self.read_all(db))? else { return Ok(()) };
         if &found != self.model.borrow().newest() {
-            return Err("the last scan shows another state".into());
+            return Err("the final scan differs from the model".into());
         }
         let Some(report) = self.answer(db.validate_integrity())? else { return Ok(()) };
         if !report.is_sound() && self.calm {

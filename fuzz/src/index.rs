@@ -13,7 +13,7 @@ pub fn footer(input: &[u8]) {
         && let Some(start) = footer_start(*last, input.len() as u64)
     {
         let length = input.len() as u64 - start;
-        assert!(length >= footer_frame_bytes(0) && length.is_multiple_of(8), "a frame of a footer");
+        assert!(length >= footer_frame_bytes(0) && length.is_multiple_of(8), "invalid footer frame length");
     }
     let Ok(footer) = Footer::decode(payload, base_lsn) else { return };
     assert_eq!(footer.encode(base_lsn), payload);

@@ -66,14 +66,14 @@ fn headers(bytes: &[u8]) {
         assert_eq!(header.encode()[..HEADER_CHECKED_BYTES], bytes[..HEADER_CHECKED_BYTES]);
     }
     let Ok(frame) = FrameHeader::decode_unchecked(bytes) else { return };
-    assert!(may_be_frame(bytes), "the quick look refuses a frame");
+    assert!(may_be_frame(bytes), "the precheck rejected a valid frame");
     let location = SegmentHeader::default().location(frame.ts);
     let again = frame.encode(&location);
     assert_eq!(again[4..], bytes[4..FRAME_BYTES]);
     assert_eq!(FrameHeader::decode(&again, &location), Ok(frame));
     assert!(
         FrameHeader::decode(&again, &SegmentHeader::default().location(!frame.ts)).is_err(),
-        "a frame out of place"
+        "accepted a frame at the wrong position"
     );
     assert!(frame.frame_bytes() >= u64::from(frame.len) && frame.frame_bytes().is_multiple_of(8));
 }
@@ -123,7 +123,7 @@ fn open(env: &TestEnv, dir: &Path, options: &LogOptions) -> aidb::Result<(Log<Te
 
 fn open_twice(env: &TestEnv, dir: &Path, options: &LogOptions) {
     let Ok((log, mut frames)) = open(env, dir, options) else { return };
-    assert_eq!(log.durable(), log.end(), "what was recovered is durable");
+    assert_eq!(log.durable(), log.end(), "recovered frames should be durable");
     let parts: &[&[u8]] = &[b"one ", b"more"];
     let append = Append { kind: FrameKind::Data, count: 2, first_id: Some(9), tag: 7, parts };
     let start = log.end();
@@ -132,7 +132,7 @@ fn open_twice(env: &TestEnv, dir: &Path, options: &LogOptions) {
     log.sync_to(end).expect("a disk without faults");
     frames.push((start, end, append.kind, append.count, first_id, append.tag, parts.concat()));
     drop(log);
-    let (log, again) = open(env, dir, options).expect("a log opens again");
-    assert_eq!(again, frames, "what was recovered and appended is there");
+    let (log, again) = open(env, dir, options).expect("failed to reopen the log");
+    assert_eq!(again, frames, "the frames changed after reopening");
     log.close().expect("a disk without faults");
 }

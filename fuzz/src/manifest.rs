@@ -19,7 +19,7 @@ pub fn manifest(input: &[u8]) {
     let Ok(edit) = VersionEdit::decode(input) else { return };
     let mut encoded = Vec::new();
     edit.encode(&mut encoded);
-    assert!(encoded.len() <= input.len(), "an edit grows by decoding and encoding");
+    assert!(encoded.len() <= input.len(), "re-encoding made the edit longer");
     assert_eq!(VersionEdit::decode(&encoded), Ok(edit.clone()));
     if encoded.is_empty() {
         return;
@@ -27,7 +27,7 @@ pub fn manifest(input: &[u8]) {
     let mut bytes = file(2, &[edit.clone(), edit.clone()]);
     let whole = bytes.len() as u64;
     assert_eq!(decode_file(&bytes, 2, None), Ok((vec![edit.clone(), edit.clone()], whole)));
-    assert!(decode_file(&bytes, 3, None).is_err(), "the bytes of another file");
+    assert!(decode_file(&bytes, 3, None).is_err(), "accepted another file's bytes");
     bytes.extend_from_slice(input);
     assert_eq!(decode_file(&bytes, 2, None), Ok((vec![edit.clone(), edit], whole)), "with a torn tail");
 }

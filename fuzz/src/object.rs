@@ -70,12 +70,12 @@ pub fn object(input: &[u8]) {
     let mut image = rest.to_vec();
     image.resize(HEADER_BYTES + rest.len(), 7);
     let object = written(&image, level, keys.as_ref());
-    assert!(read(object.clone()).is_some_and(|read| read == image), "an object gives its image back");
+    assert!(read(object.clone()).is_some_and(|read| read == image), "the image did not round-trip");
     let at = get_u32(offset, 0).unwrap_or(0) as usize % object.len();
     for bit in [1, 0x80] {
         let mut changed = object.clone();
         changed[at] ^= bit;
-        assert!(read(changed).is_none(), "byte {at} of {} is changed unnoticed", object.len());
+        assert!(read(changed).is_none(), "corruption at byte {at} of {} was not detected", object.len());
     }
 }
 
@@ -123,7 +123,7 @@ fn read(bytes: Vec<u8>) -> Option<Vec<u8>> {
     let length = bytes.len() as u64;
     let opened = ObjectReader::open(Arc::new(OneObject(bytes)), KEY, length, Some(&ring()));
     let reader = named(opened)?;
-    assert!(reader.bytes() <= (length * BLOCK_BYTES as u64), "an image of blocks that are there");
+    assert!(reader.bytes() <= (length * BLOCK_BYTES as u64), "the image is larger than its blocks can hold");
     let mut image = Vec::new();
     let mut whole = true;
     for number in 0..reader.blocks() {
@@ -139,7 +139,7 @@ fn read(bytes: Vec<u8>) -> Option<Vec<u8>> {
         assert_eq!(again, image[..again.len()]);
     }
     named(reader.verify())?;
-    assert!(whole, "an object that verifies is read whole");
+    assert!(whole, "a verified object should be fully readable");
     Some(image)
 }
 

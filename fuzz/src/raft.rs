@@ -107,6 +107,6 @@ pub fn node(input: &[u8]) {
     while take_message(&mut decoder).is_some_and(|message| deliver(&message)) {
         env.advance(TICK.as_nanos() as u64);
         let (applied, last) = node.progress(GROUP);
-        assert!(applied <= last, "entry {applied} is applied, and the log ends with {last}");
+        assert!(applied <= last, "applied index {applied} is past the last log index {last}");
     }
 }

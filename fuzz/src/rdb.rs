@@ -95,7 +95,7 @@ fn value(input: &[u8]) {
     let payload = [input, &[0; 10]].concat();
     let Some(kind) = payload_kind(input) else { return };
     if let Some((told, again)) = through(&payload, kind) {
-        let (told_again, _) = through(&again, kind).expect("what was written is read");
+        let (told_again, _) = through(&again, kind).expect("the re-encoded payload should parse");
         assert_eq!(told_again, told);
     }
 }

@@ -16,7 +16,7 @@ pub fn request(input: &[u8]) {
         assert_eq!(one_at_a_time(input, limits), requests, "batches of one");
     }
     let (requests, error) = requests_of(input, usize::MAX, wide);
-    assert_eq!(requests_of(&written(&requests), usize::MAX, wide), (requests, None), "written and read again");
+    assert_eq!(requests_of(&written(&requests), usize::MAX, wide), (requests, None), "the requests did not round-trip");
     if let Some(error) = error {
         let mut encoder = Encoder::new(Protocol::Resp2);
         encoder.error(format!("ERR {error}"));
@@ -32,7 +32,7 @@ fn one_at_a_time(input: &[u8], limits: Limits) -> Vec<Vec<Vec<u8>>> {
     let mut requests = Vec::new();
     loop {
         let outcome = parser.parse(&mut buffer, 1, usize::MAX);
-        assert!(parser.memory() <= buffer.len() * 24, "memory grows with bytes received only");
+        assert!(parser.memory() <= buffer.len() * 24, "memory use is out of proportion to the input");
         let complete = parser.len();
         for index in 0..complete {
             requests.push(parser.request(index, &buffer).iter().map(<[u8]>::to_vec).collect());

@@ -29,7 +29,7 @@ pub fn block(input: &[u8]) {
         let mut sealed = Vec::new();
         seal(&mut sealed, 3, 77, compression, input);
         assert_eq!(unseal(&sealed, 3, 77).as_deref(), Ok(input), "{compression:?}");
-        assert!(unseal(&sealed, 3, 78).is_err(), "a block out of place");
+        assert!(unseal(&sealed, 3, 78).is_err(), "accepted a block at the wrong offset");
         damaged_payload(&sealed, input);
     }
     let Ok(block) = Block::decode(input) else { return };
@@ -89,7 +89,7 @@ fn ranges(input: &[u8]) {
     let Ok(fragments) = ranges::decode(input) else { return };
     let mut again = Vec::new();
     ranges::encode(&mut again, &fragments);
-    assert_eq!(ranges::decode(&again), Ok(fragments), "what was decoded is written so that it is decoded again");
+    assert_eq!(ranges::decode(&again), Ok(fragments), "the range tombstones did not round-trip");
 }
 
 /// Decodes `input` as a filter, and builds a filter from it.
@@ -127,7 +127,7 @@ pub fn index(input: &[u8]) {
     for key in [from(8), from(16), from(payload.len() - payload.len().min(3)), b"", b"\xff\xff"] {
         let tag = Tag::seek(SeqNum(7));
         let linear = (0..index.len()).find(|at| index.covers(*at, key, tag));
-        assert_eq!(index.find(key, tag), linear, "the search finds what a walk finds");
+        assert_eq!(index.find(key, tag), linear, "the index search disagrees with a linear scan");
     }
 }
 
@@ -156,8 +156,8 @@ pub fn footer(input: &[u8]) {
             footer.encode(&mut again, file_bytes - FOOTER_BYTES as u64);
             // After the fields come reserved bytes, which a later version may use, and the checksum over them.
             assert_eq!(again[..FOOTER_BYTES - 20], bytes[..FOOTER_BYTES - 20]);
-            assert!(Footer::decode(bytes, file_no ^ 1, file_bytes).is_err(), "a footer of another file");
-            assert!(Footer::decode(bytes, file_no, file_bytes + 1).is_err(), "a footer out of place");
+            assert!(Footer::decode(bytes, file_no ^ 1, file_bytes).is_err(), "accepted another file's footer");
+            assert!(Footer::decode(bytes, file_no, file_bytes + 1).is_err(), "accepted a footer at the wrong offset");
         }
     }
 }
@@ -248,7 +248,7 @@ pub fn table(input: &[u8]) {
 fn walk(table: &Arc<Table<TestEnv>>) {
     let verified = table.verify();
     if let Ok(info) = &verified {
-        assert_eq!(info, table.info(), "what verifying counted is what the footer says");
+        assert_eq!(info, table.info(), "the verified counts differ from the footer");
     }
     let mut forward = Vec::new();
     let mut backward = Vec::new();
@@ -257,13 +257,13 @@ fn walk(table: &Arc<Table<TestEnv>>) {
     while cursor.valid() {
         forward.push((cursor.key().to_vec(), cursor.tag(), cursor.value().to_vec()));
         outcome = outcome.and_then(|()| cursor.next());
-        assert!(forward.len() <= 1 << 20, "the walk does not end");
+        assert!(forward.len() <= 1 << 20, "the scan did not terminate");
     }
     let mut back = cursor.seek_to_last();
     while cursor.valid() {
         backward.push((cursor.key().to_vec(), cursor.tag(), cursor.value().to_vec()));
         back = back.and_then(|()| cursor.prev());
-        assert!(backward.len() <= 1 << 20, "the walk does not end");
+        assert!(backward.len() <= 1 << 20, "the scan did not terminate");
     }
     for (key, tag, value) in &forward {
         let found = table.get(key, tag.seq());
@@ -282,7 +282,7 @@ fn walk(table: &Arc<Table<TestEnv>>) {
         back.expect("verified");
         assert_eq!(forward.len() as u64, info.entries);
         backward.reverse();
-        assert_eq!(forward, backward, "both directions agree");
+        assert_eq!(forward, backward, "forward and backward scans differ");
         let ordered =
             |pair: &[(Vec<u8>, Tag, Vec<u8>)]| compare((&pair[0].0, pair[0].1), (&pair[1].0, pair[1].1)).is_lt();
         assert!(forward.windows(2).all(ordered), "out of order");

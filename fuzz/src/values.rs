@@ -45,7 +45,7 @@ fn walk(bytes: Vec<u8>, file_no: u64) {
     assert!(read.is_err() || found.len() as u64 == file.info().records);
     for (reference, key, value) in found {
         assert_eq!(file.get(reference, &key, true).expect("just read"), value);
-        assert!(file.get(reference, &[&key[..], b"!"].concat(), true).is_err(), "the value of another key");
+        assert!(file.get(reference, &[&key[..], b"!"].concat(), true).is_err(), "returned another key's value");
     }
     for offset in [HEADER_BYTES as u64, file_bytes / 2, file_bytes, u64::MAX / 2] {
         assert!(file.get(Reference { file_no, offset, bytes: u64::MAX / 2 }, b"", false).is_err());

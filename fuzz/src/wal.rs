@@ -10,11 +10,15 @@ pub fn batch(input: &[u8]) {
         let mut again = record_header(record.first, record.count).to_vec();
         let mut count = 0;
         for operation in record.operations() {
-            put_operation(&mut again, operation.expect("a decoded record was checked whole"));
+            put_operation(&mut again, operation.expect("decoding validated the whole record"));
             count += 1;
         }
-        assert_eq!((at.start, again.as_slice(), count), (end, &input[at.clone()], record.count), "encoded again");
+        assert_eq!(
+            (at.start, again.as_slice(), count),
+            (end, &input[at.clone()], record.count),
+            "the record did not round-trip"
+        );
         end = at.end;
     }
-    assert_eq!(end, input.len(), "all of it was decoded");
+    assert_eq!(end, input.len(), "trailing bytes were not decoded");
 }

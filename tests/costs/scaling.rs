@@ -64,7 +64,7 @@ fn is_linear_from(size: u64, work: impl Fn(&DB, u64)) {
 #[track_caller]
 fn is_constant(size: u64, cost: impl Fn(&DB, u64) -> u64) {
     let [small, large] = at_both_sizes(size, cost);
-    assert!(large <= 2 * small, "{small} events, and {large} beside ten times as much");
+    assert!(large <= 2 * small, "{small} events, and {large} at ten times the size");
 }
 
 /// Asserts that the cost of a transaction with one `step` per job is linear in the number of jobs.
@@ -208,7 +208,7 @@ fn a_refresh_reads_only_new_commits() {
                 assert_eq!(reader.get("newest").unwrap().unwrap(), [round]);
             }
         });
-        assert_eq!(before.count() as u64, size, "an earlier iterator sees nothing of it");
+        assert_eq!(before.count() as u64, size, "an earlier iterator should be unaffected");
         events
     });
 }

@@ -55,7 +55,7 @@ pub(crate) fn find_planted<N: Network>(run: impl Fn(&Scenario<N>, u64) -> Result
             plant(bug);
             let found = (0..seeds).any(|seed| run(&scenario, seed).is_err());
             plant("");
-            assert!(found, "{} does not notice {bug}", scenario.name);
+            assert!(found, "{} did not detect {bug}", scenario.name);
         }
     }
 }
@@ -73,19 +73,19 @@ macro_rules! scenarios {
 }
 
 scenarios! {
-    who_waits_is_served_in_turn: [],
-    an_element_and_the_end_of_the_time_meet: [],
-    an_element_and_unblock_meet: ["srv_served_taken_for_late"],
-    nothing_is_taken_for_who_has_gone: ["srv_waits_deaf"],
-    messages_reach_who_is_busy: ["srv_waits_without_mail"],
-    who_does_not_read_is_closed_alone: ["srv_outbox_unbounded"],
-    half_open_connections_hold_up_nobody: [],
-    a_transaction_cut_short_does_nothing: [],
-    nobody_reads_what_was_forbidden_before: ["acl_old_rights"],
-    nobody_waits_on_without_the_right: ["acl_waits_on"],
+    blocked_clients_are_served_in_order: [],
+    a_push_races_with_a_timeout: [],
+    a_push_races_with_client_unblock: ["srv_served_taken_for_late"],
+    nothing_is_popped_for_a_disconnected_client: ["srv_waits_deaf"],
+    messages_reach_busy_subscribers: ["srv_waits_without_mail"],
+    only_the_slow_reader_is_disconnected: ["srv_outbox_unbounded"],
+    half_open_connections_block_no_client: [],
+    an_interrupted_transaction_has_no_effect: [],
+    reads_respect_revoked_permissions: ["acl_old_rights"],
+    blocked_clients_respect_revoked_permissions: ["acl_waits_on"],
 }
 
-async fn who_waits_is_served_in_turn<N: Network>(stage: Stage<N>) {
+async fn blocked_clients_are_served_in_order<N: Network>(stage: Stage<N>) {
     let mut admin = stage.connect().await;
     let mut waiting = Vec::new();
     for count in 1..=4 {
@@ -106,7 +106,7 @@ async fn who_waits_is_served_in_turn<N: Network>(stage: Stage<N>) {
     }
 }
 
-async fn an_element_and_the_end_of_the_time_meet<N: Network>(stage: Stage<N>) {
+async fn a_push_races_with_a_timeout<N: Network>(stage: Stage<N>) {
     let mut admin = stage.connect().await;
     let mut taker = stage.connect().await;
     let mut taken = 0;
@@ -122,7 +122,7 @@ async fn an_element_and_the_end_of_the_time_meet<N: Network>(stage: Stage<N>) {
     admin.ask("LLEN queue", &(20 - taken).to_string()).await;
 }
 
-async fn an_element_and_unblock_meet<N: Network>(stage: Stage<N>) {
+async fn a_push_races_with_client_unblock<N: Network>(stage: Stage<N>) {
     let mut admin = stage.connect().await;
     let mut taker = stage.connect().await;
     taker.send("CLIENT ID").await;
@@ -138,7 +138,7 @@ async fn an_element_and_unblock_meet<N: Network>(stage: Stage<N>) {
     }
 }
 
-async fn nothing_is_taken_for_who_has_gone<N: Network>(stage: Stage<N>) {
+async fn nothing_is_popped_for_a_disconnected_client<N: Network>(stage: Stage<N>) {
     let mut admin = stage.connect().await;
     for _ in 0..3 {
         let mut gone = stage.connect().await;
@@ -153,7 +153,7 @@ async fn nothing_is_taken_for_who_has_gone<N: Network>(stage: Stage<N>) {
     }
 }
 
-async fn messages_reach_who_is_busy<N: Network>(stage: Stage<N>) {
+async fn messages_reach_busy_subscribers<N: Network>(stage: Stage<N>) {
     const COUNT: usize = 60;
     let mut sender = stage.connect().await;
     let mut listener = stage.connect().await;
@@ -200,7 +200,7 @@ async fn messages_reach_who_is_busy<N: Network>(stage: Stage<N>) {
     listener.expect("queue x").await;
 }
 
-async fn who_does_not_read_is_closed_alone<N: Network>(stage: Stage<N>) {
+async fn only_the_slow_reader_is_disconnected<N: Network>(stage: Stage<N>) {
     let mut sender = stage.connect().await;
     let mut listener = stage.connect().await;
     let mut deaf = stage.connect().await;
@@ -224,7 +224,7 @@ async fn who_does_not_read_is_closed_alone<N: Network>(stage: Stage<N>) {
     listener.expect("message news last").await;
 }
 
-async fn half_open_connections_hold_up_nobody<N: Network>(stage: Stage<N>) {
+async fn half_open_connections_block_no_client<N: Network>(stage: Stage<N>) {
     let mut admin = stage.connect().await;
     let mut waiting = stage.connect().await;
     let mut watching = stage.connect().await;
@@ -251,7 +251,7 @@ async fn half_open_connections_hold_up_nobody<N: Network>(stage: Stage<N>) {
     admin.ask("GET key", "ours").await;
 }
 
-async fn nobody_reads_what_was_forbidden_before<N: Network>(stage: Stage<N>) {
+async fn reads_respect_revoked_permissions<N: Network>(stage: Stage<N>) {
     let mut admin = stage.connect().await;
     let mut reader = stage.connect().await;
     admin.ask("ACL SETUSER reader on nopass +@all ~*", "OK").await;
@@ -272,7 +272,7 @@ async fn nobody_reads_what_was_forbidden_before<N: Network>(stage: Stage<N>) {
     }
 }
 
-async fn nobody_waits_on_without_the_right<N: Network>(stage: Stage<N>) {
+async fn blocked_clients_respect_revoked_permissions<N: Network>(stage: Stage<N>) {
     let mut admin = stage.connect().await;
     let mut waiting = stage.connect().await;
     admin.ask("ACL SETUSER waiting on nopass +@all ~*", "OK").await;
@@ -291,7 +291,7 @@ async fn nobody_waits_on_without_the_right<N: Network>(stage: Stage<N>) {
     }
 }
 
-async fn a_transaction_cut_short_does_nothing<N: Network>(stage: Stage<N>) {
+async fn an_interrupted_transaction_has_no_effect<N: Network>(stage: Stage<N>) {
     let mut admin = stage.connect().await;
     for requests in ["MULTI\nINCR a\nINCR b\nEXE", "MULTI\nINCR a\nINCR b", "WATCH a\nMULTI\nINCR a\nBLPOP queue 0"] {
         let mut gone = stage.connect().await;

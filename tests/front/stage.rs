@@ -100,7 +100,7 @@ impl<N: Network> Stage<N> {
             }
         };
         if timeout(PATIENCE, asking).await.is_err() {
-            panic!("{line} goes on with {last}");
+            panic!("timed out polling {line}; last reply: {last}");
         }
     }
 
@@ -129,7 +129,7 @@ impl<N: Network> Client<N> {
     /// Reads a reply, or a message; `None` if the connection has ended.
     pub(crate) async fn reply(&mut self) -> Option<String> {
         let reply = timeout(PATIENCE, self.read()).await;
-        let reply = reply.unwrap_or_else(|_| panic!("client {} waits for ever", self.number));
+        let reply = reply.unwrap_or_else(|_| panic!("client {} timed out", self.number));
         self.stage.tell(self.number, reply.as_deref().unwrap_or("the end"));
         reply
     }

@@ -4,12 +4,12 @@
 //! run in `madsim/`, which randomizes task order. A failure reports its seed, which you can pass to `play` to reproduce
 //! it.
 #![cfg(test)]
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 mod scenarios;
 mod stage;
 #[path = "../../src/engine/base/test_scale.rs"]
-#[allow(dead_code, unreachable_pub, reason = "public and whole in the simulator, which has the same file")]
+#[allow(dead_code, unreachable_pub, reason = "the simulator exports all of this shared file")]
 mod test_scale;
 
 use std::cell::RefCell;
@@ -94,6 +94,6 @@ fn every_scenario_holds_and_replays() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn planted_bugs_of_sessions_are_found() {
+fn planted_session_bugs_are_found() {
     scenarios::find_planted(play, SEEDS_PLANTED);
 }

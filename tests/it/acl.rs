@@ -2,7 +2,7 @@
 //! in, block and subscribe.
 //!
 //! 300 users are compared with `cargo test`, 3,000 with the environment variable `AIDB_TEST_WHOLE` set.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeSet;
 
@@ -115,7 +115,7 @@ fn random_acl_rules_match_redis() {
         let set = [&["ACL", "SETUSER", "u", "reset"][..], &begin, &rules].concat();
         let [expected, got] = [&mut theirs, &mut ours].map(|connection| ask(connection, &set));
         if expected != got {
-            wrong.push(format!("{begin:?} {rules:?}: {expected} there, {got} here"));
+            wrong.push(format!("{begin:?} {rules:?}: Redis {expected}, aikv {got}"));
         }
 
         for _ in 0..REQUESTS_PER_USER {
@@ -128,14 +128,14 @@ fn random_acl_rules_match_redis() {
             let expected = expected.replace("This user has", "User u has");
             permitted += usize::from(got == "ok");
             if expected != got && !is_meant(&request, &expected) {
-                wrong.push(format!("{begin:?} {rules:?} {request:?}: {expected} there, {got} here"));
+                wrong.push(format!("{begin:?} {rules:?} {request:?}: Redis {expected}, aikv {got}"));
             }
         }
     }
 
     println!("{users} users, {permitted} requests permitted, {} differ", wrong.len());
     assert!(wrong.is_empty(), "{}", wrong[..wrong.len().min(40)].join("\n"));
-    assert!(permitted > users, "most requests are refused for nothing");
+    assert!(permitted > users, "too few requests were permitted");
 }
 
 /// Logs in as the user `u`, which needs no password.

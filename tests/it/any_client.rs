@@ -1,5 +1,5 @@
 //! Three real processes with `--cluster-groups 1`: any client may use any of them as if it were a single Redis server.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -68,10 +68,10 @@ impl Nodes {
                 if raw.line_after("SENTINEL get-master-addr-by-name mymaster") == "*2\r\n" {
                     let (_, port) = (raw.bulk(), raw.bulk().expect("a port"));
                     let port: u16 = String::from_utf8(port).expect("text").parse().expect("a port");
-                    return self.ports.iter().position(|known| *known == port).expect("one of the list");
+                    return self.ports.iter().position(|known| *known == port).expect("a known port");
                 }
             }
-            assert!(began.elapsed() < PATIENCE, "nobody leads");
+            assert!(began.elapsed() < PATIENCE, "timed out waiting for a leader");
             sleep(Duration::from_millis(20));
         }
     }

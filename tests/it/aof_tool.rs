@@ -1,5 +1,5 @@
 //! `aidb aof` as a process: its output, its errors, its exit codes.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use crate::test_scale::scaled;
 use std::io::{Read, Write};
@@ -88,7 +88,7 @@ fn bad_input_and_options_are_reported() {
     let (_dir, log) = scratch();
     let text = refused(&["append", &log, "--input", "prefixed"], b"\x01\0\0\0a\x05\0\0\0b");
     assert!(text.contains("1 of 5 bytes"), "{text}");
-    assert_eq!(good(&["append", &log, "--print-ids"], b"x\n"), "2\n", "what came before is kept");
+    assert_eq!(good(&["append", &log, "--print-ids"], b"x\n"), "2\n", "earlier records should be kept");
     assert!(refused(&["append", &log, "--segment-bytes", "5"], b"").contains("segment_bytes 5"));
     assert_eq!(aof(&["append", &log, "--strategy", "often"], b"").code, Some(2));
     let (_other, file) = scratch();
@@ -119,7 +119,7 @@ fn closed_pipe_exits_quietly() {
     child.stdin.take().expect("piped").write_all(&lines).expect("it reads to the end");
     let done = finish(child);
     assert_eq!((done.code, done.err.as_str()), (Some(0), ""));
-    assert_eq!(good(&["append", &log, "--print-ids"], b"x\n"), "20001\n", "the input counts, not the output");
+    assert_eq!(good(&["append", &log, "--print-ids"], b"x\n"), "20001\n", "closing stdout should not drop input");
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn sealed_segments_are_archived_to_a_directory() {
     good(&["append", &log, "--segment-bytes", "16384"], &lines);
     let done = good(&["archive", &log, "--to", &target, "--seal", "--level", "3"], b"");
     assert!(done.ends_with(&format!(" segments are archived in {target}\n")), "{done}");
-    assert_eq!(segments(&log).len(), 2, "one archived segment stays, and the one being written");
+    assert_eq!(segments(&log).len(), 2, "one archived segment and the active one should remain");
     assert!(refused(&["append", &log], b"x\n").contains("archive is not configured"));
     assert_eq!(good(&["append", &log, "--archive", &target, "--print-ids"], b"x\n"), "501\n");
     assert!(refused(&["archive", "/no/such/directory", "--to", &target], b"").contains("/no/such/directory"));
@@ -257,7 +257,7 @@ fn changed_bytes_of_archived_objects_are_reported() {
     let clean = good(&verify, b"");
     assert!(clean.contains(" 1000 records, ") && clean.ends_with(" objects, 0 torn bytes, 0 faults\n"), "{clean}");
     assert!(!clean.contains(" 0 objects"), "{clean}");
-    assert!(good(&["verify", &log], b"").contains(" 0 objects, 0 torn bytes, 0 faults"), "the archive is not named");
+    assert!(good(&["verify", &log], b"").contains(" 0 objects, 0 torn bytes, 0 faults"), "without --archive");
     let all = good(&[&["tail", &log, "--from-id", "1"][..], &with].concat(), b"");
     assert!(all.as_bytes() == lines(1000), "archived records are shown");
     let listed = good(&["list", &log, "--json"], b"");
@@ -315,7 +315,7 @@ fn a_log_verifies_clean_during_writes() {
 }
 
 #[test]
-fn tail_shows_the_last_records_or_some_from_a_position_on() {
+fn tail_shows_the_last_records_or_starts_at_a_position() {
     let (_dir, log) = scratch();
     good(&["append", &log], b"one\ntwo\nth\xffree\nfour\n");
     let done = command(&["tail", &log]).output().expect("aidb runs");

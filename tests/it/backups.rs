@@ -1,5 +1,5 @@
 //! Backups of running servers and clusters, and their restores.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use crate::cluster::{Client, Cluster, refusal, text, until};
 use crate::http::{get, open_port};
@@ -72,7 +72,7 @@ fn a_server_is_restored_with_keys_functions_and_users() {
         for command in &["BACKUP", "BACKUP", "BACKUP", "FLUSHALL", "BACKUP"] {
             assert_eq!(ask(client, &[command]), "+OK");
         }
-        assert_eq!(tool(&["backup", "list", target]).unwrap().lines().count(), 3, "the empty one replaces none");
+        assert_eq!(tool(&["backup", "list", target]).unwrap().lines().count(), 3, "the empty backup evicted another");
         assert!(tool(&["restore", target, &format!("{target}.new")]).unwrap_err().contains("--number"));
         assert!(tool(&["backup", "verify", target, "--number", "1"]).unwrap_err().contains("there is no backup 1"));
         assert!(tool(&["backup", "verify", target, "--number", "2"]).unwrap().contains("2 keys read: sound"));

@@ -1,5 +1,5 @@
 //! The memory budget and `COMPACT` on a disk-backed server.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use aidb::base::hash::scatter;
 

@@ -1,6 +1,6 @@
 //! A cluster with more nodes than its replication factor, created the way `redis-cli --cluster` does it. The nodes
 //! share data and functions, save all keys, and re-replicate the data of an unresponsive node.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -95,7 +95,7 @@ fn create(servers: &Servers) -> Vec<Raw> {
     // This field is derived from health reports, which arrive slightly later.
     until(|| text(&mut tools[1], "CLUSTER INFO").contains("aidb_cluster_copies_missing:0\r\n").then_some(()));
     settle(&mut tools[..3], 32);
-    assert_eq!(tools[0].line_after("GET key"), "", "a client from before has to connect again");
+    assert_eq!(tools[0].line_after("GET key"), "", "an existing client should be disconnected");
     tools[0] = servers.nodes[0].connect();
     assert!(tools[0].line_after("CLUSTER ADDSLOTS 1").starts_with("-ERR slots stay in their groups"));
     assert!(tools[0].line_after("CLUSTER RESET").starts_with("-ERR this node still holds replicas"));

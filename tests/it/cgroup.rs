@@ -2,7 +2,7 @@
 //!
 //! On v1, a new cgroup is a child of the test's own. On v2, a cgroup that contains processes cannot pass the memory
 //! controller on to children, so the parent is the nearest ancestor that does.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use std::ffi::OsStr;
 use std::fs;

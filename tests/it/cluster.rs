@@ -1,7 +1,7 @@
 //! Three real processes as one cluster, each of which leads a part of the slots. One of them is repeatedly killed with
 //! SIGKILL under load. Writes continue, acknowledged writes survive, and no read returns an older value than the last
 //! acknowledged one.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -108,7 +108,7 @@ impl Cluster {
     fn kill_leader(&mut self) -> usize {
         let mut client = Client::new(&self.addresses);
         let leader = until(|| if client.ask(&["SET", "who", "leads"]) { client.address() } else { None });
-        let at = self.addresses.iter().position(|address| *address == leader).expect("one of the list");
+        let at = self.addresses.iter().position(|address| *address == leader).expect("a known address");
         self.nodes[at].take().expect("it answered").kill();
         at
     }
@@ -130,7 +130,7 @@ pub(crate) fn until<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(done) = attempt() {
             return done;
         }
-        assert!(began.elapsed() < PATIENCE, "it takes too long");
+        assert!(began.elapsed() < PATIENCE, "timed out");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -300,7 +300,7 @@ fn killing_the_leader_loses_no_acknowledged_write() {
             cluster.revive(killed);
         }
         drop(load);
-        readers.into_iter().map(|reader| reader.join().expect("no read was old")).sum()
+        readers.into_iter().map(|reader| reader.join().expect("no stale reads")).sum()
     });
 
     let mut client = Client::new(&addresses);
@@ -493,7 +493,7 @@ fn each_node_has_a_part_of_the_keys() {
             for _ in 0..found {
                 assert!(
                     keys.insert(String::from_utf8(raw.bulk().expect("a key")).expect("text")),
-                    "a key is told twice"
+                    "SCAN returned a key twice"
                 );
             }
             if cursor == "0" {
@@ -534,7 +534,7 @@ fn a_blocked_client_is_redirected_when_its_slot_moves() {
     let addresses = cluster.addresses.clone();
     let mut client = Client::new(&addresses);
     let heir = until(|| if client.ask(&["EXISTS", "foo"]) { client.address() } else { None });
-    let heir = addresses.iter().position(|address| *address == heir).expect("one of the list");
+    let heir = addresses.iter().position(|address| *address == heir).expect("a known address");
     let own = ["bar", "{tag}a"][heir];
     let [mut moved, mut stays, mut other] = [(); 3].map(|()| cluster.node(heir).connect());
     moved.send("BLPOP foo 0\r\n");
@@ -694,7 +694,7 @@ fn a_cluster_bootstraps_from_a_single_servers_data() {
         until(|| client.ask(&["LLEN", "list"]).then_some(()));
         assert_eq!(client.reply, ":2\r\n");
     }
-    assert!(image(&single) == before, "the server's data is as it was");
+    assert!(image(&single) == before, "the source directory was modified");
 }
 
 #[test]
@@ -766,7 +766,7 @@ fn messages_reach_subscribers_on_every_node() {
     let addresses = cluster.addresses.clone();
     let mut client = Client::new(&addresses);
     let heir = until(|| if client.ask(&["EXISTS", "foo"]) { client.address() } else { None });
-    let heir = addresses.iter().position(|address| *address == heir).expect("one of the list");
+    let heir = addresses.iter().position(|address| *address == heir).expect("a known address");
     let mut listener = cluster.node(heir).connect();
     listener.ask("SSUBSCRIBE foo", "*3\r\n$10\r\nssubscribe\r\n$3\r\nfoo\r\n:1\r\n");
     cluster.revive(2);

@@ -1,6 +1,6 @@
 //! ACL users in a cluster: a change on one node applies to all, including nodes that restart or join later. Settings
 //! that differ between nodes are reported.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::thread;
 
@@ -66,7 +66,7 @@ fn a_user_change_on_one_node_applies_to_all() {
 
     admins[1].ask("ACL DELUSER app nobody", ":1\r\n");
     until_all(&cluster, ("app", "second"), false);
-    assert_eq!(app.line_after("PING"), "", "its client at another node is disconnected");
+    assert_eq!(app.line_after("PING"), "", "the user's client on another node should be disconnected");
     admins[2].ask("CONFIG SET requirepass new", OK);
     until_all(&cluster, ("default", "wrong"), false);
     until_all(&cluster, ("default", "new"), true);
@@ -223,7 +223,7 @@ fn cluster_info_names_settings_that_differ() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_changed_password_file_holds_for_all_nodes_and_an_unchanged_one_undoes_nothing() {
+fn a_password_file_applies_to_all_nodes_only_when_it_changes() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "old").unwrap();
     let mut cluster = Cluster::start_with(&["--requirepass-file", file.path().to_str().unwrap()]);

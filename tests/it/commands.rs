@@ -1,5 +1,5 @@
 //! Compares the server's command metadata with that of a real Redis.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -140,7 +140,7 @@ impl Redis {
         let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot run {program:?}: {error}"));
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let ready = lines.any(|line| line.is_ok_and(|line| line.contains("Ready to accept connections")));
-        assert!(ready, "redis-server ends at once");
+        assert!(ready, "redis-server exited during startup");
 
         // Keep the pipe open: the process must not fail to print.
         std::thread::spawn(move || lines.for_each(drop));
@@ -187,7 +187,7 @@ pub(crate) fn shown(value: &Value) -> String {
 pub(crate) fn items(value: &Value) -> &[Value] {
     match value {
         Value::Array(items) | Value::Set(items) => items,
-        other => panic!("a list, not {other:?}"),
+        other => panic!("expected a list, got {other:?}"),
     }
 }
 
@@ -214,7 +214,7 @@ fn field<'v>(map: &'v [(Value, Value)], name: &str) -> Option<&'v Value> {
 fn arguments(docs: &Value, found: &mut BTreeMap<String, String>) {
     fn outline(list: &Value) -> String {
         let one = |argument: &Value| {
-            let Value::Map(map) = argument else { panic!("an argument, not {argument:?}") };
+            let Value::Map(map) = argument else { panic!("expected an argument, got {argument:?}") };
             let text = |name: &str| field(map, name).map(shown).unwrap_or_default();
             let inner = match field(map, "arguments") {
                 Some(inner) => outline(inner),
@@ -226,9 +226,9 @@ fn arguments(docs: &Value, found: &mut BTreeMap<String, String>) {
         format!("[{}]", items(list).iter().map(one).collect::<Vec<_>>().join(", "))
     }
 
-    let Value::Map(commands) = docs else { panic!("a map, not {docs:?}") };
+    let Value::Map(commands) = docs else { panic!("expected a map, got {docs:?}") };
     for (name, doc) in commands {
-        let Value::Map(doc) = doc else { panic!("a map, not {doc:?}") };
+        let Value::Map(doc) = doc else { panic!("expected a map, got {doc:?}") };
         let outlined = field(doc, "arguments").map(outline).unwrap_or_default();
         found.insert(format!("{} arguments", shown(name)), outlined);
         if let Some(subcommands) = field(doc, "subcommands") {

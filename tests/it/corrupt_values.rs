@@ -1,5 +1,5 @@
 //! Corrupt values in a server's blob files: `DEL` and `CORRUPTION`.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::support::{Process, Raw, eventually, free_port, request};
 use aidb::command::format::parse_record_key;

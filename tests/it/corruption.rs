@@ -1,5 +1,5 @@
 //! File corruption in a database, a single server and a replica. `sim/tests` covers corruption on cluster nodes.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::backups::tool;
 use crate::cluster::{Client, Cluster, until};
@@ -43,7 +43,7 @@ fn a_scrub_finds_corruption_and_rewrites_the_manifest() {
         (!manifest.exists() && !db.corruption_errors().is_empty() && db.scrub_status().ended_seconds.is_some())
             .then_some(())
     });
-    assert_eq!(db.statistics().flushes, 1, "the log is sound");
+    assert_eq!(db.statistics().flushes, 1, "the WAL is intact");
     db.close().unwrap();
 
     // The corruption is remembered even though no scrub is due.

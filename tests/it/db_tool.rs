@@ -1,6 +1,6 @@
 //! The database commands of the `aidb` CLI. Inspecting a live database does not modify it, and its copies can be
 //! opened.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use aidb::{ColdStorage, DB, Durability, KeyspaceOptions, Options, WriteBatch};
 use std::path::{Path, PathBuf};
@@ -107,7 +107,7 @@ fn inspecting_a_live_database_changes_nothing() {
         look_everywhere(dir);
         image(scratch.path()) == before
     });
-    assert!(unchanged, "looking changes files");
+    assert!(unchanged, "read-only commands modified files");
     assert!(aidb(&["checkpoint", dir, "/nowhere"]).expect_err("it is open").contains("another process has it open"));
     db.close().expect("closed");
 }
@@ -147,7 +147,7 @@ fn checkpoint_is_a_database_and_corruption_is_reported() {
         image(&copy).into_keys().find(|path| path.extension().is_some_and(|ext| ext == "sst")).expect("a table");
     let mut bytes = std::fs::read(&table).expect("read");
     bytes[3] ^= 1;
-    std::fs::remove_file(&table).expect("the name goes, the other one stays");
+    std::fs::remove_file(&table).expect("failed to remove the hard link");
     std::fs::write(&table, bytes).expect("written");
     assert!(aidb(&["verify", &text(&copy)]).is_err());
     assert!(aidb(&["verify", &text(&dir)]).expect("sound").contains("sound"));
@@ -218,7 +218,7 @@ fn a_range_is_compacted() {
 }
 
 #[test]
-fn tools_find_the_cold_directory_by_themselves() {
+fn the_cli_finds_the_cold_directory_automatically() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().join("db");
     let cold = scratch.path().join("cold");
@@ -303,7 +303,7 @@ fn dump_handles_every_file_and_skips_corruption() {
     assert!(!output.status.success() && printed.contains("footer: "), "{printed}");
     assert_eq!(entries(&printed), entries(&whole));
     let segment = find("wal/");
-    assert!(dump(&segment).expect("sound").contains("\tPut\t"), "operations of the log");
+    assert!(dump(&segment).expect("sound").contains("\tPut\t"), "the dump should list WAL operations");
     damage(&find("BACKUP-"), 40);
     assert!(dump(&find("BACKUP-")).is_err());
     std::fs::write(scratch.path().join("other"), "text").expect("written");
@@ -332,7 +332,7 @@ fn a_corrupt_database_is_repaired() {
     damage(&table, 3);
     assert!(aidb(&["verify", name]).is_err());
     assert!(aidb(&["repair", name]).expect_err("a block is lost").contains("are lost"));
-    assert!(aidb(&["verify", name]).expect("it is sound again").contains("sound"));
+    assert!(aidb(&["verify", name]).expect("intact after the repair").contains("sound"));
     assert!(aidb(&["repair", name]).expect("sound").starts_with("sound"));
     assert!(dir.join("lost").join(table.file_name().expect("a name")).is_file());
     assert!(aidb(&["repair", "/nowhere"]).expect_err("no database").contains("/nowhere"));

@@ -4,7 +4,7 @@
 //! selects another seed. `.ci/run redis8` sends 40,000 to Redis 8.8, with its later commands and options; JSON and
 //! Bloom filters only if it has their modules. [`DIFFERENCES`] and [`DIFFERENCES_FROM_8`] list the intended
 //! differences. After any other difference both servers restart, so that one error is reported once.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -389,6 +389,6 @@ fn compare(redis: &Redis, server: &InProcess, Rules { draw, differences, filling
         meant += pair.meant;
         wrong.append(&mut pair.wrong);
     }
-    println!("{requests} requests to {} commands: {} differ, {meant} as meant", called.len(), wrong.len());
+    println!("{requests} requests to {} commands: {} differ, {meant} intentionally", called.len(), wrong.len());
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

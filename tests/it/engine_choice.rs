@@ -1,5 +1,5 @@
 //! The storage engine that `aikv` uses when none is configured.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};

@@ -1,5 +1,5 @@
 //! Settings from environment variables, and passwords from files.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use crate::cluster::refusal;
 use crate::support::{Process, command};
@@ -76,7 +76,7 @@ fn a_new_password_in_its_file_replaces_the_old_one_after_users_were_saved() {
 }
 
 #[test]
-fn the_settings_of_the_package_are_valid_with_and_without_their_comments() {
+fn packaged_settings_are_valid_as_shipped_and_uncommented() {
     let packaged = include_str!("../../dist/aikv.toml");
     for text in [packaged, &packaged.replace("\n# ", "\n## ").replace("\n#", "\n")] {
         let mut config = aidb::server::config::Config::default();

@@ -1,5 +1,5 @@
 //! The HTTP port: metrics, health checks, the status page and request limits.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use crate::cluster::{Cluster, until};
 use crate::support::{InProcess, Raw, free_port, request};
@@ -43,7 +43,7 @@ fn readiness_agrees_with_the_reply_to_a_write() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "clusters require Linux")]
-fn a_node_has_the_metrics_of_the_alerts_and_is_not_ready_without_a_majority() {
+fn a_node_exports_the_alert_metrics_and_is_not_ready_without_quorum() {
     let target = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start_with(&["--backup-target", target.path().to_str().unwrap()]);
     let address = open_port(&mut cluster.node(0).connect());
@@ -126,5 +126,5 @@ fn malformed_requests_are_refused_and_idle_peers_block_no_client() {
     let mut silent: Vec<Raw> = (0..50).map(|_| Raw::connect(address)).collect();
     assert_eq!(get(address, "/readyz").0, 200);
     let _ = silent[0].try_send("GET /healthz HTTP/1.1\r\n\r\n");
-    assert_eq!(silent[0].rest(), "", "the oldest connection has made room");
+    assert_eq!(silent[0].rest(), "", "the oldest connection should be evicted");
 }

@@ -1,5 +1,5 @@
 //! A real process, repeatedly killed with SIGKILL under load: acknowledged writes survive.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -76,7 +76,7 @@ fn verify(server: &Process, ledgers: &[Ledger]) {
                 number >= *acknowledged && number.is_none_or(|number| number <= *sent),
                 "key:{connection}:{at}: acknowledged {acknowledged:?}, sent {sent}, found {number:?}"
             );
-            assert_eq!(found, number.map(value), "key:{connection}:{at} is not whole");
+            assert_eq!(found, number.map(value), "key:{connection}:{at} has a torn value");
         }
     }
 }
@@ -96,7 +96,7 @@ fn killed_again_and_again(kills: u64, settings: &[&str]) {
             }
             drop(sender);
             for _ in 0..ROUND_WRITES_MIN + 37 * round {
-                receiver.recv().expect("the load goes on");
+                receiver.recv().expect("the writers stopped");
             }
             server.kill();
         });

@@ -3,7 +3,7 @@
 //! The full size needs an optimized binary in `AIDB_TEST_AIKV`, and permission to create memory cgroups. Each server
 //! then gets `AIDB_TEST_MEMORY_MIB` (64 by default), and each key is a quarter larger.
 //! Without that binary, the same requests run without a limit against keys of a few steps.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use crate::cgroup::Cgroup;
 use crate::support::{Process, eventually, request};
@@ -180,7 +180,7 @@ impl LimitedServer {
     /// Reads a whole reply. Returns its first line, or its text if it is a short string.
     fn read(&mut self) -> String {
         let mut line = String::new();
-        assert!(self.stream.read_line(&mut line).is_ok_and(|len| len > 0), "the {} has died or hangs", self.name);
+        assert!(self.stream.read_line(&mut line).is_ok_and(|len| len > 0), "the {} crashed or hung", self.name);
         match (&line[..1], line[1..].trim_end().parse::<u64>()) {
             ("*", Ok(len)) => {
                 for _ in 0..len {
@@ -240,7 +240,7 @@ fn await_replica(master: &mut LimitedServer, replica: &mut LimitedServer) {
             return;
         }
     }
-    panic!("the replica does not follow: {}", replica.ask("INFO replication"));
+    panic!("the replica did not catch up: {}", replica.ask("INFO replication"));
 }
 
 /// Makes the replica load a snapshot of the master.

@@ -2,7 +2,7 @@
 //! no command may be applied twice.
 //!
 //! The tests need `redis-server`.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -102,7 +102,7 @@ fn redis_migrates_into_a_sharded_cluster_while_a_leader_dies() {
     let expected = content(&mut master, 1);
 
     // Replication stops at a cross-slot command, and the error names it.
-    ask(&mut master, &["RENAME", "a", "b"]).expect("one server takes it");
+    ask(&mut master, &["RENAME", "a", "b"]).expect("a standalone server accepts it");
     until(|| {
         figure(cluster.addresses[0], "master_link_error").filter(|why| why.contains("'rename' has keys in several"))
     });

@@ -2,7 +2,7 @@
 //!
 //! A shell keeps each machine's namespaces alive and exits when its stdin closes, so nothing leaks however the test
 //! ends.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::fs::{File, Permissions};
 use std::io::Read;

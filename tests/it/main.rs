@@ -57,7 +57,7 @@ mod sessions;
 mod settings;
 mod support;
 #[path = "../../src/engine/base/test_scale.rs"]
-#[allow(dead_code, unreachable_pub, reason = "public and whole in the simulator, which has the same file")]
+#[allow(dead_code, unreachable_pub, reason = "the simulator exports all of this shared file")]
 mod test_scale;
 mod tls;
 mod tracking;

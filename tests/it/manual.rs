@@ -1,7 +1,7 @@
 //! Follows the manual's "Deploy a cluster" page verbatim. The resulting cluster must lose no acknowledged write when a
 //! machine dies or is partitioned, or while its secret is rotated. A machine that is cut off from only the leader must
 //! still serve its clients.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -76,7 +76,7 @@ fn leader(machines: &[Machine]) -> usize {
     let ask = format!("redis-cli -p 26379 -a {PASSWORD} SENTINEL get-master-addr-by-name mymaster");
     let told = machines[0].run(&ask);
     let leads = |machine: &Machine| told.lines().any(|line| line == machine.name || line == machine.address);
-    machines.iter().position(leads).unwrap_or_else(|| panic!("nobody leads: {told}"))
+    machines.iter().position(leads).unwrap_or_else(|| panic!("no leader: {told}"))
 }
 
 /// An application that treats the addresses as a single Redis server, and tracks acknowledged writes.
@@ -137,7 +137,7 @@ impl Application {
 /// reconnect.
 fn change_secret(machines: &mut [Machine; 3], application: &mut Application) {
     let steps = ["1. Add the new line below the old one", "2. Move it above the old one", "3. Remove the old line"];
-    assert!(steps.iter().all(|step| DEPLOYING.contains(step)), "the manual changes the secret in another way");
+    assert!(steps.iter().all(|step| DEPLOYING.contains(step)), "the manual's secret rotation steps have changed");
     let file = |machine: &Machine| machine.file("/etc/aikv/secret");
     let old = std::fs::read_to_string(file(&machines[0])).expect("a secret");
     let new = machines[0].run(command("head ").split(" > ").next().expect("a command"));
@@ -169,7 +169,7 @@ fn a_fresh_three_machine_deployment_loses_no_acknowledged_write() {
         until_whole(&machines);
 
         let alone = leader(&machines);
-        assert_ne!(alone, dead, "the lead has moved");
+        assert_ne!(alone, dead, "leadership should have moved");
         machines[alone].connect(false);
         application.write(100);
         machines[alone].connect(true);
@@ -177,7 +177,7 @@ fn a_fresh_three_machine_deployment_loses_no_acknowledged_write() {
 
         let first = leader(&machines);
         let second = alone;
-        assert_ne!(first, second, "the lead has moved");
+        assert_ne!(first, second, "leadership should have moved");
         machines[first].part_from(&machines[second], true);
         let mut neighbour = Application::new(&machines[second..=second], 1 << 32);
         neighbour.write(100);

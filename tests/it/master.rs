@@ -2,7 +2,7 @@
 //! killed.
 //!
 //! Some of the tests need `redis-server`.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::process::Command;
 
@@ -49,7 +49,7 @@ fn redis_replica_matches_a_memory_master_after_random_commands() {
 }
 
 /// One full resync must suffice, because the on-disk backlog survives when the master is killed.
-fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
+fn replicas_of_a_killed_master_resume(flags: &[&str]) {
     const KILLS: usize = 4;
     let redis = Redis::start();
     let dir = tempfile::tempdir().expect("a directory");
@@ -73,7 +73,7 @@ fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
         for replica in [redis.address, replica.address] {
             until(&mut connect(replica, "resp3"), "replication", "master_link_status", "up");
         }
-        assert_eq!(number(&mut writer.connection, "stats", "sync_full"), 0, "a new copy");
+        assert_eq!(number(&mut writer.connection, "stats", "sync_full"), 0, "unexpected full resync");
     }
     expect_same(master.address, redis.address);
     expect_same(master.address, replica.address);
@@ -82,13 +82,13 @@ fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
 #[test]
 #[ignore = "long: run with --ignored"]
 fn replicas_of_a_killed_disk_master_resume_without_full_resync() {
-    replicas_of_a_killed_master_go_on(&[]);
+    replicas_of_a_killed_master_resume(&[]);
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
 fn replicas_of_a_killed_memory_master_resume_without_full_resync() {
-    replicas_of_a_killed_master_go_on(LOGGED);
+    replicas_of_a_killed_master_resume(LOGGED);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! `maxdisk` on a running server: rejection, eviction, and its bounds on file size and hit rate.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use std::collections::BTreeMap;
 use std::path::Path;

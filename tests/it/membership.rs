@@ -1,6 +1,6 @@
 //! Membership changes under load: a fourth node joins, one is removed, and one fails permanently and is replaced. No
 //! acknowledged write may be lost.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -62,7 +62,7 @@ fn nodes_join_leave_and_are_replaced_under_load() {
         let first = name(cluster.node(0));
         raw.ask(&format!("CLUSTER FORGET {first}"), "+OK\r\n");
         let gone = cluster.nodes[0].take().expect("it runs").wait();
-        assert_eq!(gone, Some(0), "it ends by itself, and a supervisor does not start it again");
+        assert_eq!(gone, Some(0), "a removed node should exit with 0, so that no supervisor restarts it");
         until(|| leads(&mut raw, fourth));
         let refused = raw.line_after(&format!("CLUSTER FORGET {}", name(&joined)));
         assert_eq!(refused, "-ERR only two nodes would be left, too few to survive a node failure: add one first\r\n");
@@ -235,7 +235,7 @@ fn a_node_may_stop_only_if_quorum_remains() {
     cluster.nodes[2].take().expect("it runs").kill();
     until_status("/stopz", 503);
     until_status("/readyz?clients", 200);
-    assert_eq!(get(http, "/stopz").0, 503, "an election makes no node spare");
+    assert_eq!(get(http, "/stopz").0, 503, "the node is still needed after the election");
 
     cluster.revive(2);
     until_status("/stopz", 200);

@@ -1,6 +1,6 @@
 //! Client loads that add up to several times a 256 MiB container, on one server and on a three-node cluster. The tests
 //! need permission to create memory cgroups. Set `AIDB_TEST_AIKV` to test an optimized binary.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,5 @@
 //! Restores and the `aidb` CLI in a container that is much smaller than the data.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::budget::digits;
 use crate::cgroup::Cgroup;

@@ -1,5 +1,5 @@
 //! Unattended operation: monitoring statistics, buffer and backlog limits, and revoked access.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ fn text(client: &mut Raw, line: &str) -> String {
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "never: {what}");
+        assert!(began.elapsed() < PATIENCE, "timed out waiting for: {what}");
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
 }
@@ -140,7 +140,7 @@ fn an_idle_connection_frees_its_buffers() {
 }
 
 #[test]
-fn replies_beyond_the_limit_of_normal_clients_end_the_connection() {
+fn exceeding_the_normal_output_buffer_limit_closes_the_connection() {
     let server = InProcess::start(&[("client-output-buffer-limit", "normal 100kb 0 0")]);
     let admin = &mut server.connect();
     write_megabytes(admin, 1);
@@ -191,7 +191,7 @@ fn announce_copy(replica: &InProcess, bytes: &[u8]) -> Raw {
             "PING" => link.send("+PONG\r\n"),
             "REPLCONF" => link.send("+OK\r\n"),
             "PSYNC" => break,
-            line => assert!(!line.is_empty(), "the handshake goes on"),
+            line => assert!(!line.is_empty(), "the connection closed during the handshake"),
         }
     }
     link.send([format!("+FULLRESYNC {} 7\r\n", "a".repeat(40)).as_bytes(), bytes].concat());
@@ -231,7 +231,10 @@ fn a_replica_may_delete_its_data_before_a_full_resync() {
     assert!(client.line_after("GET old").starts_with("-LOADING"));
     drop(replica);
     let replica = InProcess::start(&settings);
-    assert!(text(&mut replica.connect(), "INFO replication").contains("role:slave"), "it is no empty master");
+    assert!(
+        text(&mut replica.connect(), "INFO replication").contains("role:slave"),
+        "the replica became an empty master"
+    );
     let master = InProcess::start(&[]);
     master.connect().ask("SET new 1", "+OK\r\n");
     follow(replica.address(), master.address());
@@ -251,7 +254,7 @@ fn info_names_settings_without_effect() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn the_list_of_processes_shows_no_password() {
+fn the_process_list_shows_no_password() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = crate::support::Process::start(dir.path(), &["--requirepass", "sesame", "--maxclients", "77"]);
     let client = &mut server.connect();

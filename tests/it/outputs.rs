@@ -1,5 +1,5 @@
 //! File permissions, log formats and version output of the binaries.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use crate::backups::tool;
 use crate::cluster::{refusal, text};
@@ -49,7 +49,7 @@ fn under(mask: &str, program: &str, words: &[&str]) -> Command {
 }
 
 #[test]
-fn a_umask_holds_for_a_library_and_for_a_server_if_it_excludes_others() {
+fn the_umask_applies_to_the_library_and_to_a_server_if_it_excludes_others() {
     let root = tempfile::tempdir().unwrap();
     let path = |name: &str| format!("{}/{name}", root.path().display());
     let tool = |mask, words: &[&str]| {

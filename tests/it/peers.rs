@@ -4,7 +4,7 @@
 //! The environment variables `REDIS`, `REDIS8` and `VALKEY9` point to the binaries of Redis 7.4, Redis 8.8 and Valkey
 //! 9.1. `.ci/run servers` installs them. `AIDB_TEST_WHOLE` asks for ten times as many requests, and `AIDB_TEST_SEED`
 //! selects another seed.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -128,7 +128,7 @@ fn expect_same(theirs: SocketAddr, ours: SocketAddr, requests: &[String]) {
     };
     let there = only(&theirs, &ours);
     let here = only(&ours, &theirs);
-    assert!(theirs == ours, "after\n{}\nonly there: {there:#?}\nonly here: {here:#?}", requests.join("\n"));
+    assert!(theirs == ours, "after\n{}\nonly on the peer: {there:#?}\nonly on aikv: {here:#?}", requests.join("\n"));
 }
 
 /// Sends rounds of random writes to a master.

@@ -1,5 +1,5 @@
 //! `aikv` as a process: invalid flags, an occupied directory or port, a clean shutdown.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::io::Write;
 use std::path::Path;
@@ -73,7 +73,7 @@ fn sigterm_ends_a_server_that_waits_to_join() {
         .expect("aikv starts");
     let _connection = silent.accept().expect("it connects");
     assert!(std::process::Command::new("kill").arg(joiner.id().to_string()).status().expect("kill runs").success());
-    assert_eq!(joiner.wait().expect("it ends").code(), Some(0), "a join that runs out of time ends with 1");
+    assert_eq!(joiner.wait().expect("it ends").code(), Some(0), "a join timeout would exit with 1");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn encrypted_data_is_served_with_its_key_file_and_left_alone_without() {
     assert_eq!(server.terminate(), Some(0));
     let before = image(&dir);
     let shown = |bytes: &Vec<u8>| bytes.windows(6).any(|word| word == b"secret" || word == b"accoun");
-    assert!(!before.is_empty() && !before.values().any(shown), "a file shows what was written");
+    assert!(!before.is_empty() && !before.values().any(shown), "a file contains plaintext");
 
     let text = refused_in(&dir, &[]);
     assert!(text.contains("encryption key 1 is needed") && text.contains("key-file"), "{text}");
@@ -167,7 +167,7 @@ fn encrypted_data_is_served_with_its_key_file_and_left_alone_without() {
         text.contains("CURRENT: ") && text.contains("line 1 must be a key ID followed by 64 hexadecimal digits"),
         "{text}"
     );
-    assert_eq!(image(&dir), before, "who has no key changes nothing");
+    assert_eq!(image(&dir), before, "starting without the key modified the directory");
 
     for file in [first, both, both] {
         let server = Process::start(&dir, &["--key-file", file]);

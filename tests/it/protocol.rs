@@ -1,5 +1,5 @@
 //! Wire protocol tests: pipelines, hostile input, authentication, RESP3, inline commands and limits.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use crate::support::{InProcess, request};
 

@@ -1,5 +1,5 @@
 //! RDB files end to end: persistence of in-memory data, corrupt files, and import and export with the `aidb` CLI.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};

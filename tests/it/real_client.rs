@@ -1,5 +1,5 @@
 //! The `redis` crate as a client, over both engines and both protocols.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use redis::TypedCommands;
 

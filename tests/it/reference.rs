@@ -1,7 +1,7 @@
 //! Generates the manual's command and settings reference from `COMMAND DOCS` and the settings table.
 //!
 //! A test fails when its page is out of date. With `AIDB_REWRITE_GOLDEN=1` it writes the page instead.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -98,7 +98,7 @@ fn add_rows(commands: BTreeMap<String, Fields>, groups: &mut BTreeMap<String, St
 }
 
 #[test]
-fn the_page_of_commands_is_current() {
+fn the_command_reference_is_current() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Process::start(dir.path(), &["--engine", "memory"]);
     let client = redis::Client::open(format!("redis://{}", server.address)).expect("an address");
@@ -145,7 +145,7 @@ fn accepted_values(kind: SettingKind) -> String {
 }
 
 #[test]
-fn the_page_of_settings_is_current() {
+fn the_settings_reference_is_current() {
     let mut text = SETTINGS_OPENING.to_owned();
     let mut sections: Vec<(&str, String)> = Vec::new();
     for parameter in PARAMETERS.iter().filter(|parameter| matches!(parameter.effect, Effect::AtStart | Effect::Live)) {

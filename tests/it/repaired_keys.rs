@@ -1,5 +1,5 @@
 //! `aidb repair` on a server's directory, where a key may lose only some of its entries.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::support::{Process, Raw, command, request};
 use aidb::command::db::format::{IDS_KEY, LAYOUT_KEY};

@@ -2,7 +2,7 @@
 //! the same data.
 //!
 //! The tests need `redis-server`.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -78,7 +78,7 @@ pub(crate) fn expect_same(master: SocketAddr, replica: SocketAddr) {
     let theirs = content(&mut master, DATABASES);
     let ours = content(&mut replica, DATABASES);
     let differing: Vec<&String> = theirs.symmetric_difference(&ours).take(6).collect();
-    assert!(differing.is_empty(), "of {} facts differ: {differing:#?}", theirs.len());
+    assert!(differing.is_empty(), "differences among {} entries: {differing:#?}", theirs.len());
     assert_eq!(info(&mut replica, "stats", "unexpected_error_replies"), "0");
 }
 
@@ -205,7 +205,7 @@ fn memory_replica_matches_redis_after_random_commands() {
 }
 
 /// One full resync must suffice, because the replica resumes from its stored offset after a crash.
-fn killed_replica_goes_on(flags: &[&str]) {
+fn killed_replica_resumes(flags: &[&str]) {
     let kills = scaled(2, 8);
     let master = Redis::start();
     let dir = tempfile::tempdir().expect("a directory");
@@ -234,13 +234,13 @@ fn killed_replica_goes_on(flags: &[&str]) {
 #[test]
 #[ignore = "needs Redis"]
 fn killed_disk_replica_resumes_without_full_resync() {
-    killed_replica_goes_on(&[]);
+    killed_replica_resumes(&[]);
 }
 
 #[test]
 #[ignore = "needs Redis"]
 fn killed_memory_replica_resumes_from_its_append_only_file() {
-    killed_replica_goes_on(LOGGED);
+    killed_replica_resumes(LOGGED);
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn replica_refuses_writes_and_reports_its_role() {
     follow(replica.address(), master.address);
     expect_same(master.address, replica.address());
     let read_only = |request: &[&str], client: &mut Connection| {
-        let refusal = ask(client, request).expect_err("a replica takes no writes");
+        let refusal = ask(client, request).expect_err("a replica rejects writes");
         assert!(refusal.contains("You can't write against a read only replica"), "{request:?}: {refusal}");
     };
     read_only(&["SET", "a", "1"], client);
@@ -265,7 +265,7 @@ fn replica_refuses_writes_and_reports_its_role() {
     ask(client, &["CONFIG", "SET", "replica-serve-stale-data", "no"]).expect("a setting");
     drop(master);
     eventually("the link is down", || info(client, "replication", "master_link_status") == "down");
-    assert!(ask(client, &["GET", "a"]).expect_err("the data may be old").contains("Link with MASTER is down"));
+    assert!(ask(client, &["GET", "a"]).expect_err("the data may be stale").contains("Link with MASTER is down"));
     ask(client, &["REPLICAOF", "NO", "ONE"]).expect("a master again");
     ask(client, &["SET", "a", "1"]).expect("a write");
 }

@@ -61,7 +61,7 @@ fn until<T>(mut holds: impl FnMut() -> Option<T>) -> T {
     loop {
         match holds() {
             Some(value) => return value,
-            None => assert!(began.elapsed() < PATIENCE, "it does not happen"),
+            None => assert!(began.elapsed() < PATIENCE, "timed out"),
         }
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -1,6 +1,6 @@
 //! Restoring a backup after a volume is lost: with the `aidb` CLI, or automatically when a server or cluster starts
 //! empty.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use crate::backups::tool;
 use crate::cluster::{Client, Cluster, refusal, until};
@@ -201,12 +201,12 @@ fn a_cluster_restores_itself_only_when_all_nodes_are_empty() {
         assert_eq!(ask(&["GET", "a"]), expected);
     }
     back_up();
-    assert_eq!(tool(&["backup", "list", &site.target]).unwrap().lines().count(), 1, "it continues its origin");
+    assert_eq!(tool(&["backup", "list", &site.target]).unwrap().lines().count(), 1, "it should keep its backup origin");
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn an_empty_first_node_restores_no_backup_beside_a_survivor_that_recovers() {
+fn an_empty_first_node_restores_no_backup_while_a_survivor_recovers() {
     let site = Site::new();
     let flags = format!("{IF_EMPTY} --cluster-groups 1");
     let mut cluster = Cluster::start_with(&site.flags(&flags));

@@ -1,5 +1,5 @@
 //! Connection state that spans requests: transactions, pub/sub, blocking commands and slow readers.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::io::ErrorKind;
 
@@ -502,7 +502,7 @@ fn a_waiting_client_is_not_idle() {
     waits.send("BLPOP list 0\r\n");
     listens.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
     idle.ask("PING", "+PONG\r\n");
-    assert_eq!(idle.rest(), "", "nobody has heard of it for a second");
+    assert_eq!(idle.rest(), "", "the idle client should be disconnected after a second");
     let mut writer = server.connect();
     writer.ask("CONFIG SET timeout 0", "+OK\r\n");
     writer.ask("CLIENT LIST TYPE master", "$0\r\n\r\n");
@@ -554,7 +554,7 @@ fn operators_see_script_calls_and_blocked_commands() {
             std::iter::repeat_with(|| client.line()).take_while(|line| line != "+PONG\r\n").collect();
         ["BLPOP\r\n", "RPUSH\r\n"].iter().all(|name| lines.iter().any(|line| line == name))
     };
-    assert!((0..10_000).any(|_| is_logged(&mut client)), "the command that waited is logged as well");
+    assert!((0..10_000).any(|_| is_logged(&mut client)), "the blocked command was not logged");
 }
 
 #[test]

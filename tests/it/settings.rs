@@ -1,5 +1,5 @@
 //! Tests `redis.conf` files: process settings, and rewriting the configuration.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixDatagram, UnixStream};
@@ -71,7 +71,7 @@ fn a_daemonized_server_is_ready_when_its_parent_exits() {
     assert!(fixture.ask("FLUSHALL").starts_with("-ERR unknown command 'FLUSHALL'"));
     assert!(fixture.ask("EVAL \"return redis.call('flushall')\" 0").starts_with("-ERR Unknown Redis command"));
     let second = fixture.command().output().expect("aikv runs");
-    assert_eq!(second.status.code(), Some(1), "who cannot start says so before its start returns");
+    assert_eq!(second.status.code(), Some(1), "the parent should report a startup failure");
     assert!(String::from_utf8_lossy(&second.stderr).contains("sock is already in use"));
     fixture.ask("SHUTDOWN");
     fixture.wait_until_gone("pid");

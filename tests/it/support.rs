@@ -1,5 +1,5 @@
 //! Test helpers: an in-process server, `aikv` as a child process, and a raw-bytes client.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_true() {
-        assert!(began.elapsed() < PATIENCE, "it does not happen that {what}");
+        assert!(began.elapsed() < PATIENCE, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -164,7 +164,7 @@ impl Raw {
     /// Reads a string reply.
     pub(crate) fn bulk(&mut self) -> Option<Vec<u8>> {
         let line = self.line();
-        let len = line.strip_prefix('$').unwrap_or_else(|| panic!("a string, not {line:?}"));
+        let len = line.strip_prefix('$').unwrap_or_else(|| panic!("expected a string, got {line:?}"));
         let len: i64 = len.trim_end().parse().expect("a length");
         let len = usize::try_from(len).ok()?;
         let mut bytes = self.read(len + 2);
@@ -254,7 +254,7 @@ impl Process {
         let mut output = BufReader::new(child.stdout.take().expect("piped"));
         let mut lines = output.by_ref().lines();
         let address = loop {
-            let line = lines.next().expect("aikv says where it listens").expect("text");
+            let line = lines.next().expect("aikv prints its address").expect("text");
             if let Some((_, address)) = line.split_once("listens on ") {
                 break address.split(" and http://").next().unwrap().parse().expect("one address");
             }

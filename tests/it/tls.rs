@@ -1,5 +1,5 @@
 //! The TLS port, with `redis-cli` as the client.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -114,7 +114,7 @@ fn serial(client: &mut Raw) -> String {
 
 #[test]
 #[ignore = "needs Redis"]
-fn clients_are_checked_as_the_setting_says() {
+fn client_certificates_are_checked_as_configured() {
     let files = Files::new();
     files.own_ca("stranger-ca");
     files.certificate("stranger", "stranger-ca", &leaf("stranger", 2));
@@ -212,7 +212,7 @@ fn the_ca_file_completes_the_chain() {
     let all = ["ca.crt", "upper.crt", "lower.crt"].map(|name| std::fs::read(files.path(name)).expect("a file"));
     std::fs::write(files.path("all.crt"), all.concat()).expect("written");
     let (_server, tls) = files.serve(&[("tls-ca-cert-file", &files.text("all.crt"))]);
-    assert_eq!(files.ask(tls, Some("client"), &["PING"]), "PONG", "the client knows the root alone");
+    assert_eq!(files.ask(tls, Some("client"), &["PING"]), "PONG", "the client trusts only the root CA");
 }
 
 #[test]

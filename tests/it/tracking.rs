@@ -1,5 +1,5 @@
 //! `CLIENT TRACKING`: the clients that receive an invalidation, the order of messages, and their connection.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@
 //! | any other | exit with 0 |
 //!
 //! Each port of a page is replaced by a free one, and so is the default port.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,6 +1,6 @@
 //! Downgrades: `compatible-with`, and nodes that are older than their data. `tests/released` runs the actual released
 //! binaries.
-#![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use crate::backups::tool;
 use crate::cluster::refusal;

@@ -18,7 +18,7 @@ impl Scratch {
         let file_system = rustix::fs::statfs(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         if file_system.f_type as u32 == TMPFS {
             let dir = dir.display();
-            return Err(format!("{dir} is in memory, where a sync costs nothing; name another directory by --dir"));
+            return Err(format!("{dir} is in memory, where syncs are free; choose another directory with --dir"));
         }
         Ok(Scratch(dir.join(format!("aidb-peers-{}", std::process::id()))))
     }

@@ -3,7 +3,7 @@
 //! **Invariant:** a run depends only on its platform, so that the simulator can replay it. Channels, `Notify` and the
 //! I/O traits come from tokio, since they need no runtime. Every `select!` is `biased` and `watch` channels are not
 //! used, because both would otherwise generate their own random numbers. `tests/tidy.rs` enforces this. **Checked by**
-//! `the_server_keeps_to_its_host` and `the_same_seed_is_the_same_run`.
+//! `the_server_does_not_bypass_its_host` and `the_same_seed_is_the_same_run`.
 
 use aidb_engine::internal::logging;
 use std::marker::PhantomData;

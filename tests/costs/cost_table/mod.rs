@@ -96,7 +96,7 @@ fn every_kind_of_difference_is_reported() {
 }
 
 #[test]
-fn small_steps_add_up_in_spite_of_rewrites() {
+fn small_regressions_accumulate_across_rewrites() {
     let first = sheet_of(&[("row", 100.0)]).rewritten("");
     let second = sheet_of(&[("row", 104.0)]).rewritten(&first);
 

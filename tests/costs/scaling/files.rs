@@ -120,7 +120,7 @@ fn the_log() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn directories_of_the_engine() {
+fn engine_directory_operations() {
     compare(1000, |costs, dir, size| {
         let env = costs.env.clone();
         let open = || Engine::open_in(env.clone(), dir.join("db"), options()).unwrap();

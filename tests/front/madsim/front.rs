@@ -1,7 +1,7 @@
 //! Runs the scenarios under random task orderings, in which a lost wakeup would leave a client waiting forever.
 //!
 //! madsim uses the seed to choose the next ready task and the latency of each message. A failure names its seed.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 #[path = "../scenarios.rs"]
 mod scenarios;
@@ -102,7 +102,7 @@ fn play(scenario: &Scenario<Madsim>, seed: u64) -> Result<String, String> {
             });
             // A scenario's clients share one trace, so they must stay on one thread.
             let playing = clients.spawn(async move { madsim::task::spawn_local(scenarios::play(Madsim, play)).await });
-            let story = playing.await.expect("the clients go on to their end").expect("so does the scenario");
+            let story = playing.await.expect("the client task failed").expect("the scenario failed");
             serving.await.expect("the server ends");
             story
         })

@@ -48,8 +48,8 @@ pub(crate) fn same_as(golden: &Path, bytes: &[u8]) {
     let name = golden.display();
     let golden = fs::read(golden).unwrap_or_else(|error| panic!("{name}: {error}"));
     let differs = golden.iter().zip(bytes).position(|(golden, written)| golden != written);
-    assert_eq!(differs, None, "{name} is written differently from this byte on");
-    assert_eq!(golden.len(), bytes.len(), "{name} is written with another length");
+    assert_eq!(differs, None, "{name} differs from the golden file at this offset");
+    assert_eq!(golden.len(), bytes.len(), "{name} differs from the golden file in length");
 }
 
 /// Writes every golden file.

@@ -153,7 +153,7 @@ fn check(db: &DB, expected: &[Content; 2]) {
     for (iter, expected) in [(db.iter(), &expected[0]), (events.iter(), &expected[1])] {
         let found: Content = read(iter).into_iter().collect();
         let differing = expected.iter().find(|(key, value)| found.get(*key) != Some(value));
-        assert_eq!(differing.map(|(key, value)| (key.escape_ascii().to_string(), value)), None, "it is not there");
+        assert_eq!(differing.map(|(key, value)| (key.escape_ascii().to_string(), value)), None, "missing entry");
         assert_eq!(found.len(), expected.len());
     }
 

@@ -23,8 +23,8 @@ pub(crate) fn v2(name: &str) -> PathBuf {
 fn same(name: &str, bytes: &[u8]) {
     let golden = fs::read(v2(name)).unwrap_or_else(|error| panic!("{name}: {error}"));
     let differs = golden.iter().zip(bytes).position(|(golden, written)| golden != written);
-    assert_eq!(differs, None, "{name} is written differently from this byte on");
-    assert_eq!(golden.len(), bytes.len(), "{name} is written with another length");
+    assert_eq!(differs, None, "{name} differs from the golden file at this offset");
+    assert_eq!(golden.len(), bytes.len(), "{name} differs from the golden file in length");
 }
 
 /// Writes every golden file of this version.

@@ -266,7 +266,7 @@ fn rdb_seeds() {
 }
 
 #[test]
-fn every_fuzz_seed_holds_the_properties_of_its_target() {
+fn every_fuzz_seed_passes_its_target() {
     if rewriting() {
         super::golden::write_all();
         super::golden_log::write_all();

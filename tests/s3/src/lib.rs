@@ -5,7 +5,7 @@
 //! storage alone, `tests/objects.rs` archived segments, and `tests/store.rs` the whole log. `tests/secrets.rs` searches
 //! all output for credentials, `tests/tool.rs` tests the CLI and the example, and `src/bin/soak` is a soak test that
 //! kills the writer.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests of the real world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 pub mod proxy;
 pub mod server;

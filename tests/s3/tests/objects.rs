@@ -1,12 +1,12 @@
 //! Archived segments in S3: compression, encryption, single and multipart uploads, and ranged reads.
-#![allow(clippy::disallowed_methods, reason = "tests of the real world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
-use aidb::log::KeyRing;
 use aidb::aof::archive::format::ObjectSummary;
 use aidb::aof::archive::object::{ObjectReader, ObjectSpec, ObjectWriter};
 use aidb::aof::archive::{ArchiveStorage, ObjectSource, PutOutcome};
-use aidb::log::read::ReadAt;
 use aidb::env::StdEnv;
+use aidb::log::KeyRing;
+use aidb::log::read::ReadAt;
 use aidb::{ErrorKind, Result};
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::target::{Target, noise};
@@ -64,7 +64,7 @@ fn read(reader: &ObjectReader, offset: usize, bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn every_combination_comes_back() {
+fn every_combination_round_trips() {
     let target = Target::start();
     // A small limit forces large objects into several parts.
     let storage = Arc::new(target.storage_with(|config| config.part_bytes(5 << 20).multipart_bytes(5 << 20)));
@@ -84,14 +84,14 @@ fn every_combination_comes_back() {
             }
             let object = storage.read(&key, 0..stored).unwrap();
             let shown = object.windows(PLAIN.len()).any(|window| window == PLAIN);
-            assert!(!shown || ring.is_none(), "{key} shows what it holds");
+            assert!(!shown || ring.is_none(), "{key} contains plaintext");
         }
     }
     assert_eq!(target.proxy.count("POST", "?uploads"), 4);
 }
 
 #[test]
-fn the_key_has_to_be_the_one() {
+fn a_wrong_or_missing_key_is_rejected() {
     let target = Target::start();
     let storage = Arc::new(target.storage());
     let stored = put(&*storage, "x.seg", &image(100_000), Some(3), Some(&keys()));
@@ -103,7 +103,7 @@ fn the_key_has_to_be_the_one() {
 }
 
 #[test]
-fn a_broken_network_changes_nothing() {
+fn objects_round_trip_despite_network_faults() {
     let target = Target::start();
     let storage = Arc::new(target.storage());
     let image = image(3 << 20);

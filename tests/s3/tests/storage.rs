@@ -1,9 +1,9 @@
 //! The storage with a server: the guarantees of [`ArchiveStorage`], and its behaviour under network faults.
-#![allow(clippy::disallowed_methods, reason = "tests of the real world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
-use aidb::log::LogError;
 use aidb::aof::archive::s3::{S3ArchiveStorage, S3Config, S3Keys};
 use aidb::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
+use aidb::log::LogError;
 use aidb::{Error, ErrorKind, Result};
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::server::{ACCESS_KEY, SECRET_KEY};
@@ -18,7 +18,7 @@ fn remote(error: &Error) -> (String, bool) {
     assert_eq!(error.kind(), &ErrorKind::Remote, "{error}");
     match LogError::of(error) {
         Some(LogError::RemoteStorage { what, retryable, .. }) => (what.clone(), *retryable),
-        _ => panic!("not the archive's: {error:?}"),
+        _ => panic!("not an archive error: {error:?}"),
     }
 }
 
@@ -56,7 +56,7 @@ fn an_object_is_never_replaced() {
 }
 
 #[test]
-fn of_many_puts_at_once_one_creates() {
+fn only_one_concurrent_put_creates_the_object() {
     let target = Target::start_own();
     let storage = target.storage();
     let outcomes: Vec<PutOutcome> = std::thread::scope(|scope| {
@@ -70,7 +70,7 @@ fn of_many_puts_at_once_one_creates() {
 }
 
 #[test]
-fn long_objects_go_in_parts() {
+fn large_objects_use_multipart_uploads() {
     let target = Target::start();
     let storage = target.storage_with(|config| config.part_bytes(5 << 20).multipart_bytes(5 << 20));
     let content = noise(9, 32 * MIB + 7);
@@ -82,13 +82,13 @@ fn long_objects_go_in_parts() {
         assert_eq!(storage.read("parts", range.start as u64..range.end as u64).unwrap(), content[range]);
     }
     assert_eq!(storage.put_new("parts", &noise(1, 6 * MIB).as_slice()).unwrap(), PutOutcome::Exists);
-    assert_eq!(target.proxy.count("POST", "?uploads"), 1, "the key was asked for first");
+    assert_eq!(target.proxy.count("POST", "?uploads"), 1, "an existing key should not start an upload");
     assert_eq!(storage.put_new("whole", &noise(1, 5 * MIB).as_slice()).unwrap(), PutOutcome::Created);
-    assert_eq!(target.proxy.count("POST", "?uploads"), 1, "a put of the limit is one request");
+    assert_eq!(target.proxy.count("POST", "?uploads"), 1, "a put at the limit should be one request");
 }
 
 #[test]
-fn parts_begin_at_64_mib() {
+fn the_multipart_threshold_is_64_mib() {
     let target = Target::start();
     let storage = target.storage();
     let content = noise(3, 64 * MIB + 1);
@@ -117,7 +117,7 @@ impl ObjectSource for Broken {
 }
 
 #[test]
-fn a_broken_upload_in_parts_is_given_up() {
+fn a_failed_multipart_upload_is_aborted() {
     let target = Target::start();
     let storage = target.storage_with(|config| config.part_bytes(5 << 20).multipart_bytes(5 << 20));
     let error = storage.put_new("broken", &Broken).unwrap_err();
@@ -150,7 +150,7 @@ fn a_lost_reply_to_a_completion_is_looked_up() {
 }
 
 #[test]
-fn listings_are_whole_and_sorted() {
+fn listings_are_complete_and_sorted() {
     let target = Target::start();
     let storage = target.storage();
     let mut wanted = Vec::new();
@@ -170,7 +170,7 @@ fn listings_are_whole_and_sorted() {
 }
 
 #[test]
-fn what_is_missing_is_missing() {
+fn a_missing_object_is_not_found_and_can_be_deleted() {
     let target = Target::start();
     let storage = target.storage();
     assert_eq!(storage.head("no").unwrap(), None);
@@ -187,7 +187,7 @@ fn what_is_missing_is_missing() {
 }
 
 #[test]
-fn a_missing_bucket_is_no_missing_object() {
+fn a_missing_bucket_is_not_reported_as_a_missing_object() {
     let target = Target::start();
     let missing = S3Config { bucket: "no-such-bucket".into(), ..target.config().build().unwrap() };
     let storage = S3ArchiveStorage::new(missing).unwrap();
@@ -208,7 +208,7 @@ fn a_missing_bucket_is_no_missing_object() {
 }
 
 #[test]
-fn wrong_keys_are_refused_for_good() {
+fn wrong_credentials_are_a_permanent_error() {
     let target = Target::start_own();
     target.storage().put_new("a", &b"a".as_slice()).unwrap();
     let wrong = ["AKIDTESTSERVER", "AKIDNOBODY"];
@@ -232,7 +232,7 @@ fn wrong_keys_are_refused_for_good() {
 }
 
 #[test]
-fn a_busy_server_is_asked_again() {
+fn requests_to_a_busy_server_are_retried() {
     let target = Target::start();
     let storage = target.storage_with(|config| config.attempts_max(4));
     for (method, status) in [("PUT", 503), ("HEAD", 500), ("GET", 503), ("DELETE", 500)] {
@@ -254,7 +254,7 @@ fn a_busy_server_is_asked_again() {
 }
 
 #[test]
-fn a_conflict_is_looked_at() {
+fn a_conflict_is_retryable_unless_the_object_exists() {
     let target = Target::start();
     let storage = target.storage();
     for (key, status, code) in [("a", 409, "ConditionalRequestConflict"), ("b", 412, "PreconditionFailed")] {
@@ -281,7 +281,7 @@ fn a_store_without_conditional_puts_gets_plain_ones() {
             assert_eq!(storage.read(key, 0..3).unwrap(), b"one");
         }
         let asked = target.proxy.count("PUT", "if-none-match");
-        assert!(asked <= 2, "asked {asked} times for what it does not know");
+        assert!(asked <= 2, "sent {asked} unsupported conditional puts");
     }
     // The server refuses this put with and without the condition.
     let target = Target::start();
@@ -299,11 +299,11 @@ fn a_bucket_that_wants_checksums_gets_them() {
     assert_eq!(storage.put_new("large", &large.as_slice()).unwrap(), PutOutcome::Created);
     assert_eq!(storage.put_new("small", &b"bytes".as_slice()).unwrap(), PutOutcome::Created);
     assert_eq!(storage.read("large", 0..large.len() as u64).unwrap(), large);
-    assert_eq!(target.proxy.count("PUT", "small"), 1, "it is known by then");
+    assert_eq!(target.proxy.count("PUT", "small"), 1, "the checksum requirement should be remembered");
 }
 
 #[test]
-fn a_body_that_came_too_slowly_is_sent_again() {
+fn a_timed_out_request_body_is_resent() {
     let target = Target::start();
     let storage = target.storage_with(|config| config.attempts_max(3));
     target.proxy.plant("PUT", "slow", 2, Action::Answer(400, "RequestTimeout"));
@@ -337,18 +337,18 @@ fn a_put_that_timed_out_may_land_late() {
     let begun = Instant::now();
     let (what, retryable) = remote(&storage.put_new("late", &b"bytes".as_slice()).unwrap_err());
     assert!(what.starts_with("timed out") && retryable, "{what}");
-    assert!(begun.elapsed() < Duration::from_secs(1), "the timeout held");
+    assert!(begun.elapsed() < Duration::from_secs(1), "the timeout was not enforced");
     assert_eq!(storage.head("late").unwrap(), None);
     let landed = || storage.head("late").unwrap().is_some();
     while !landed() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "it never landed");
+        assert!(begun.elapsed() < Duration::from_secs(30), "the delayed put never took effect");
         std::thread::sleep(Duration::from_millis(20));
     }
     assert_eq!(storage.read("late", 0..5).unwrap(), b"bytes");
 }
 
 #[test]
-fn a_slow_read_is_asked_again() {
+fn a_slow_read_is_retried() {
     let target = Target::start();
     let storage = target.storage_with(|config| config.request_timeout(Duration::from_secs(1)));
     storage.put_new("slow", &b"bytes".as_slice()).unwrap();
@@ -365,7 +365,7 @@ fn a_slow_read_is_asked_again() {
 }
 
 #[test]
-fn a_body_that_breaks_off_is_gone_on_with() {
+fn a_truncated_download_is_resumed() {
     let target = Target::start();
     let storage = target.storage();
     let content = noise(5, 2 * MIB);
@@ -378,7 +378,7 @@ fn a_body_that_breaks_off_is_gone_on_with() {
 }
 
 #[test]
-fn no_prefix_works_too() {
+fn the_prefix_is_optional() {
     let target = Target::start();
     let storage = target.storage_with(|config| config.prefix(""));
     let key = format!("{}-bare/x", target.prefix);
@@ -388,10 +388,10 @@ fn no_prefix_works_too() {
     storage.delete(&key).unwrap();
 }
 
-/// Runs [`child_with_keys_of_its_surroundings`] in a process with these environment variables.
+/// Runs [`child_with_ambient_credentials`] in a process with these environment variables.
 fn run_child(target: &Target, variables: &[(&str, &str)]) {
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", "child_with_keys_of_its_surroundings", "--ignored"]).stderr(Stdio::inherit());
+    child.args(["--exact", "child_with_ambient_credentials", "--ignored"]).stderr(Stdio::inherit());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_")) {
         child.env_remove(name);
     }
@@ -422,7 +422,7 @@ fn keys_come_from_the_environment_and_from_profiles() {
 
 #[test]
 #[ignore = "started by keys_come_from_the_environment_and_from_profiles"]
-fn child_with_keys_of_its_surroundings() {
+fn child_with_ambient_credentials() {
     let variable = |name: &str| std::env::var(name).unwrap();
     let config = S3Config::builder(variable("CHILD_BUCKET")).endpoint(variable("CHILD_ENDPOINT")).allow_http(true);
     let storage = S3ArchiveStorage::new(config.build().unwrap()).unwrap();

@@ -1,5 +1,5 @@
 //! The log over S3: segments are archived, leave the disk and are read back transparently.
-#![allow(clippy::disallowed_methods, reason = "tests of the real world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use aidb::aof::archive::ArchiveStorage;
 use aidb::aof::manifest::SegmentStatus;
@@ -128,7 +128,7 @@ fn lifecycle(fixture: &Fixture) {
     archive_all(&aof);
     let archived = count(&aof, SegmentStatus::LocalDeleted);
     assert!(archived >= 4, "{archived} segments of a megabyte");
-    assert!(segment_files(fixture.dir.path()).len() < archived, "they left the disk");
+    assert!(segment_files(fixture.dir.path()).len() < archived, "archived segments are still on disk");
     assert_eq!(fixture.objects().len(), archived);
     check_all(&aof);
     fill(&aof, 1_500);
@@ -169,7 +169,7 @@ fn encrypted_segments_are_read_back() {
 }
 
 #[test]
-fn compressed_and_encrypted_segments_are_read_back_and_show_nothing() {
+fn compressed_and_encrypted_segments_are_read_back_and_leak_no_plaintext() {
     let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
     let mut fixture = Fixture { compression: Some(3), keys: Some(keys), ..Fixture::new() };
     lifecycle(&fixture);
@@ -192,7 +192,7 @@ fn compressed_and_encrypted_segments_are_read_back_and_show_nothing() {
 }
 
 #[test]
-fn a_broken_network_delays_and_loses_nothing() {
+fn network_faults_delay_archiving_but_lose_no_data() {
     let fixture = Fixture::new();
     let aof = fixture.open();
     let proxy = &fixture.target.proxy;
@@ -213,7 +213,7 @@ fn a_broken_network_delays_and_loses_nothing() {
 }
 
 #[test]
-fn without_the_archive_the_log_goes_on_and_says_so() {
+fn an_archive_outage_is_reported_and_appends_continue() {
     let fixture = Fixture::new();
     let aof = fixture.open();
     fixture.target.proxy.plant("PUT", "", usize::MAX, Action::Answer(403, "AccessDenied"));

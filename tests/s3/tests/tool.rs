@@ -1,5 +1,5 @@
 //! `aidb aof` and the example with a bucket, as processes: their effects, their output, and that no key appears in it.
-#![allow(clippy::disallowed_methods, reason = "tests of the real world")]
+#![allow(clippy::disallowed_methods, reason = "tests use the real OS")]
 
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::server::{ACCESS_KEY, SECRET_KEY};
@@ -50,7 +50,7 @@ impl Shell {
         drop(to);
         let output = child.wait_with_output().unwrap();
         for shown in [&output.stdout, &output.stderr] {
-            assert!(!String::from_utf8_lossy(shown).contains(&self.secret), "a secret is shown");
+            assert!(!String::from_utf8_lossy(shown).contains(&self.secret), "the output contains a secret");
         }
         output
     }
@@ -118,7 +118,7 @@ fn a_log_is_archived_listed_read_and_verified() {
 }
 
 #[test]
-fn what_a_user_gets_wrong_is_said_in_a_line() {
+fn user_errors_are_reported_in_one_line() {
     let mut shell = Shell::start();
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log").to_str().unwrap().to_owned();
@@ -163,7 +163,8 @@ fn backups_of_a_server_are_restored_from_a_bucket_and_purged_there() {
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/formats/v7/repository.tar");
     assert!(Command::new("tar").args(["-xf", golden]).current_dir(&dir).status().unwrap().success());
     let (target, keys, data) = (format!("{}/backups", shell.bucket()), dir.join("keys"), tempfile::tempdir().unwrap());
-    let restore = ["restore", &target, data.path().to_str().unwrap(), "--number", "1", "--key-file", keys.to_str().unwrap()];
+    let restore =
+        ["restore", &target, data.path().to_str().unwrap(), "--number", "1", "--key-file", keys.to_str().unwrap()];
     for (words, said) in [
         (&restore[..], "restored backup 1: 2 keys"),
         (&["backup", "purge", &target, "--keep", "1"], "removed 1 backups"),

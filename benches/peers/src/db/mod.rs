@@ -114,9 +114,9 @@ pub fn compare(words: &[&str]) -> Result<()> {
 /// Measures one cell in this process and prints the results. `numbers` holds the entry count, value size, cache size
 /// and synced fill duration in milliseconds.
 pub fn measure(name: &str, workload: &str, numbers: [&str; 4], dir: &Path) -> Result<()> {
-    let system = System::parse(name).ok_or(format!("no system {name}"))?;
-    let workload = Workload::parse(workload).ok_or(format!("no workload {workload}"))?;
-    let number = |at: usize| numbers[at].parse::<u64>().map_err(|_| format!("{} is no number", numbers[at]));
+    let system = System::parse(name).ok_or(format!("unknown system {name}"))?;
+    let workload = Workload::parse(workload).ok_or(format!("unknown workload {workload}"))?;
+    let number = |at: usize| numbers[at].parse::<u64>().map_err(|_| format!("{} is not a number", numbers[at]));
     let run = child::Run {
         workload,
         num: number(0)?,

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn zipf_asks_for_few_keys_often() {
+    fn zipf_is_skewed_toward_hot_keys() {
         let (zipf, mut random) = (Zipf::new(100_000), Random::new(1));
         let mut counts = std::collections::BTreeMap::new();
         for _ in 0..100_000 {

@@ -38,23 +38,23 @@ pub fn compare(arguments: &[&str]) -> Result<()> {
 
 /// Measures one cell in this process and prints it.
 pub fn measure(name: &str, mode: &str, bytes: &str, ms: &str, warm: &str, dir: &Path) -> Result<()> {
-    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text} is no number"));
+    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text} is not a number"));
     let run = Run {
         bytes: number(bytes)? as usize,
         time: Duration::from_millis(number(ms)?),
         warm_up: Duration::from_millis(number(warm)?),
         read_bytes: 256 << 20,
     };
-    let mode = Mode::parse(mode).ok_or(format!("no workload {mode}"))?;
+    let mode = Mode::parse(mode).ok_or(format!("unknown workload {mode}"))?;
     if let Some(raw) = Raw::ALL.into_iter().find(|raw| raw.name() == name) {
         return child::raw(raw, mode, &run, dir);
     }
-    child::system(system(name).ok_or(format!("no system {name}"))?, mode, &run, dir)
+    child::system(system(name).ok_or(format!("unknown system {name}"))?, mode, &run, dir)
 }
 
 /// Counts the records of a finished cell in this process and prints their number.
 pub fn count(name: &str, dir: &Path) -> Result<()> {
-    child::count(system(name).ok_or(format!("no system {name}"))?, dir)
+    child::count(system(name).ok_or(format!("unknown system {name}"))?, dir)
 }
 
 fn system(name: &str) -> Option<System> {

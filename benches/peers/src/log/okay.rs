@@ -39,7 +39,7 @@ impl Subject for Okay {
     }
 
     fn append_async(&self, _thread: usize, _record: &[u8]) -> Result<()> {
-        Err("okaywal has no append without a sync".into())
+        Err("okaywal cannot append without syncing".into())
     }
 
     fn settle(&self) -> Result<()> {

@@ -91,7 +91,7 @@ fn one(plan: &Plan, cell: &Cell, scratch: &Scratch, check: bool) -> Result<Figur
         && let Some(found) = walrus_child(&["log-count", system.name(), &location], &dir)?.get("records")
         && found != total
     {
-        return Err(format!("{} {}: {} records acknowledged, {found} found again", cell.subject, cell.mode, total));
+        return Err(format!("{} {}: {} records acknowledged, {found} recovered", cell.subject, cell.mode, total));
     }
     Ok(figures)
 }

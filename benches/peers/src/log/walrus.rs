@@ -23,7 +23,7 @@ fn walrus(dir: &Path, schedule: FsyncSchedule) -> Result<Walrus> {
     // The data directory can only be set through the environment, and the parent process does so.
     let location = std::env::var_os("WALRUS_DATA_DIR");
     if location.as_deref() != Some(dir.as_os_str()) {
-        return Err("walrus: WALRUS_DATA_DIR is not the directory to measure in".into());
+        return Err("walrus: WALRUS_DATA_DIR is not the benchmark directory".into());
     }
     let reads = ReadConsistency::AtLeastOnce { persist_every: u32::MAX };
     Walrus::with_consistency_and_schedule(reads, schedule).map_err(text)

@@ -145,12 +145,12 @@ impl Book {
     fn compare_shown(&mut self, first: u64, sums: Vec<u32>) -> Result<(), String> {
         let before = self.shown_first..self.shown_first + self.shown.len() as u64;
         if !sums.is_empty() && first < before.start && !before.is_empty() {
-            return Err(format!("record {first} is back, the log began at {}", before.start));
+            return Err(format!("record {first} reappeared after the log had started at {}", before.start));
         }
         for id in before.clone().filter(|id| *id >= first) {
             let (old, new) = (self.shown[(id - before.start) as usize], sums.get((id - first) as usize));
             if new != Some(&old) {
-                return Err(format!("record {id} was read before and is now another one, or gone"));
+                return Err(format!("record {id} was read before and has since changed or disappeared"));
             }
         }
         (self.shown_first, self.shown) = (first, sums);

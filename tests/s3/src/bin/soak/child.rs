@@ -9,8 +9,8 @@ use crate::options::Options;
 use crate::record::{Author, Dice, check, make, wall};
 use aidb::aof::manifest::SegmentStatus;
 use aidb::aof::{Aof, CursorStart, Ticket};
-use aidb::log::{LogError, Visibility};
 use aidb::env::StdEnv;
+use aidb::log::{LogError, Visibility};
 use aidb::{Error, ErrorKind};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -103,7 +103,7 @@ impl Child<'_> {
     fn measure(&self, at_end: bool) {
         let count = |number: &AtomicU64| number.load(Ordering::Acquire);
         let (acknowledged, refused) = (count(&self.acknowledged), count(&self.refused));
-        let mut meter = self.meter.lock().expect("no holder panics");
+        let mut meter = self.meter.lock().expect("lock poisoned");
         let wrong = match at_end {
             true => meter.look_at_end(&self.aof, acknowledged, refused),
             false => meter.look(&self.aof, acknowledged),
@@ -249,7 +249,7 @@ impl Child<'_> {
         let segments = self.aof.segments();
         let count = |status| segments.iter().filter(|entry| entry.status == status).count();
         say(format_args!(
-            "M records {} to {}, {} segments, of which {} in S3 alone, {} there and here; {} errors of background work",
+            "M records {} to {}, {} segments ({} only in S3, {} both in S3 and local); {} background errors",
             self.aof.first_id(),
             self.aof.next_id(),
             segments.len(),

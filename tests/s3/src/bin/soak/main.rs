@@ -8,7 +8,7 @@
 //! checks that its counters are plausible. Then the next child starts; the last one is asked to stop. The minutes count
 //! the children's time, without the reads. The run ends with figures, and fails if there was a violation.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test of the real world")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 mod book;
 mod child;

@@ -147,7 +147,7 @@ impl Meter {
 pub(crate) fn sum_line(sums: &[u64; NUMBERS], looks: u64) -> String {
     let [total, forced, batched, periodic, records, bytes, nanos, archived, abandoned, deleted, hits, misses] = *sums;
     format!(
-        "counters, looked at {looks} times, add up and never went back: {total} flushes ({forced} forced, {batched} batched, \
+        "counters, checked {looks} times, are consistent and monotonic: {total} flushes ({forced} forced, {batched} batched, \
          {periodic} periodic) of {records} records, {:.1} MB, {:.1} s; {archived} segments archived, {abandoned} attempts \
          abandoned, {deleted} objects deleted; {hits} cache hits, {misses} misses",
         bytes as f64 / 1e6,
@@ -162,7 +162,7 @@ mod tests {
     use aidb::env::StdEnv;
 
     #[test]
-    fn true_counters_pass_and_others_do_not() {
+    fn only_consistent_counters_pass() {
         let dir = tempfile::tempdir().unwrap();
         let (aof, _) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
         let mut meter = Meter::default();

@@ -52,7 +52,7 @@ impl Options {
         };
         for pair in arguments.chunks(2) {
             let [name, value] = pair else { return Err(format!("{} has no value", pair[0])) };
-            let refused = format!("{name} {value}: not understood");
+            let refused = format!("invalid option: {name} {value}");
             let known = match name.as_str() {
                 "--minutes" => value.parse().map(|value| options.minutes = value).is_ok(),
                 "--kills" => value.parse().map(|value| options.kills = value).is_ok(),

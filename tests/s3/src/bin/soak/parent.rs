@@ -100,7 +100,7 @@ pub(crate) fn run(mut options: Options) -> Result<(), String> {
     let outcome = rounds(&options, &proxy, &objects.join(BUCKET));
     stop.store(true, Ordering::Relaxed);
     let faults = breaker.join().unwrap_or_default();
-    println!("faults planted in the network: {faults}");
+    println!("injected network faults: {faults}");
     if outcome.is_err() {
         println!("left for inspection: {}", root.keep().display());
     }
@@ -125,7 +125,7 @@ fn rounds(options: &Options, proxy: &Proxy, bucket: &Path) -> Result<(), String>
         let started = Instant::now();
         last = read_all(options, &told)?;
         reading += started.elapsed();
-        let told = told.lock().map_err(|_| "a reader of a child's lines panicked")?;
+        let told = told.lock().map_err(|_| "the child's output reader panicked")?;
         println!(
             "{:>4} s  round {round}{}: {} records acknowledged; a full read of {} records ({} owed), {:.1} MB in {} ms; {} expired",
             begun.elapsed().as_secs(),
@@ -138,7 +138,7 @@ fn rounds(options: &Options, proxy: &Proxy, bucket: &Path) -> Result<(), String>
             told.book.expired,
         );
     }
-    let told = told.lock().map_err(|_| "a reader of a child's lines panicked")?;
+    let told = told.lock().map_err(|_| "the child's output reader panicked")?;
     if !told.closed {
         return Err("the last child did not close the log".into());
     }
@@ -168,7 +168,7 @@ fn live(options: &Options, round: u32, life: Duration, kill: bool, told: &Arc<Mu
             let mut line = String::new();
             // An unterminated last line was interrupted by the kill.
             while lines.read_line(&mut line).is_ok_and(|bytes| bytes > 0) && line.ends_with('\n') {
-                told.lock().expect("no holder panics").line(line.trim_end());
+                told.lock().expect("lock poisoned").line(line.trim_end());
                 line.clear();
             }
         })
@@ -186,7 +186,7 @@ fn live(options: &Options, round: u32, life: Duration, kill: bool, told: &Arc<Mu
         return Err(format!("round {round}: {what}"));
     }
     if ended || (!kill && !status.success()) {
-        return Err(format!("round {round}: the child ended by itself: {status}"));
+        return Err(format!("round {round}: the child exited unexpectedly: {status}"));
     }
     Ok(())
 }
@@ -288,7 +288,7 @@ fn report(
     let oldest = wall().saturating_sub(last.oldest_ts) / 1_000_000;
     println!("kept at the end: {} records, {:.1} MB, the oldest {oldest} s old", last.records, last.bytes as f64 / 1e6);
     println!(
-        "followed live: {} records durable, {} written; overtaken by retention {} times; at the tail behind by {} ms at most",
+        "tailed: {} durable records, {} written; overtaken by retention {} times; maximum lag at the tail {} ms",
         told.read_durable,
         told.read_written,
         told.truncated,
@@ -302,7 +302,7 @@ fn report(
         proxy.count("DELETE", ""),
         bytes as f64 / 1e6
     );
-    println!("errors of background work told to appenders: {} {}", told.notices, told.last_notice);
+    println!("background errors returned to appenders: {} {}", told.notices, told.last_notice);
     println!("{}", sum_line(&told.sums, told.looks));
     println!("{}", told.times);
     println!("the last child before it stopped: {}", told.metrics);

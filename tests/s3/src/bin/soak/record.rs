@@ -53,11 +53,11 @@ pub(crate) fn make(author: Author) -> Vec<u8> {
 pub(crate) fn check(record: &[u8]) -> Result<(u32, Author), String> {
     let number = |at: usize| u32::from_le_bytes([record[at], record[at + 1], record[at + 2], record[at + 3]]);
     if record.len() < HEADER {
-        return Err(format!("{} bytes are no record", record.len()));
+        return Err(format!("{} bytes are too short for a record", record.len()));
     }
     let sum = number(0);
     if sum != crc32fast::hash(&record[4..]) {
-        return Err("its checksum is wrong".into());
+        return Err("checksum mismatch".into());
     }
     let sequence = u64::from(number(12)) | (u64::from(number(16)) << 32);
     Ok((sum, Author { writer: number(4), round: number(8), sequence }))
