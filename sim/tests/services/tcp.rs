@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 async fn echo() -> SimResult {
-    let listener = TcpListener::bind("0.0.0.0:80").await?;
+    let listener = TcpListener::bind("[::]:80").await?;
     loop {
         let (mut reader, mut writer) = listener.accept().await?.0.into_split();
         tokio::spawn(async move { tokio::io::copy(&mut reader, &mut writer).await });
@@ -37,6 +37,7 @@ fn a_read_returns_everything_that_has_arrived() {
             stream.write_all(b"ping").await?;
             sleep(SECOND / 20).await;
         }
+        assert_eq!(stream.peek(&mut [0; 2]).await?, 2);
         assert_eq!(stream.read(&mut [0; 100]).await?, 12);
         Ok(())
     });
@@ -66,6 +67,33 @@ fn split_reads_preserve_the_bytes() {
         let mut received = Vec::new();
         stream.read_to_end(&mut received).await?;
         assert!(received == sent);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_writer_waits_until_its_peer_reads_or_dies() {
+    with_echo(fault_free(), async |sim, stream| {
+        let (mut reader, mut writer) = stream.into_split();
+        let writing = tokio::spawn(async move { writer.write_all(&vec![0; 32 << 20]).await });
+        reader.read_exact(&mut vec![0; 10 << 20]).await?;
+        sleep(SECOND / 5).await;
+        assert!(!writing.is_finished());
+
+        sim.crash("echo").await;
+        // The rest may fit into the send buffer before the reset arrives.
+        let _ = timeout(SECOND, writing).await??;
+        Ok(())
+    });
+}
+
+#[test]
+fn large_reads_and_writes_are_short() {
+    with_echo(fault_free(), async |_, mut stream| {
+        let mut buffer = vec![0; 1 << 20];
+        assert_eq!(stream.write(&buffer).await?, 256 << 10);
+        sleep(SECOND / 10).await;
+        assert_eq!(stream.read(&mut buffer).await?, 64 << 10);
         Ok(())
     });
 }

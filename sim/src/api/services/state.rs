@@ -219,6 +219,7 @@ impl State {
 
     /// Wakes the tasks whose conditions hold, and notes whether any task has been woken since the last step.
     pub(super) fn wake_waiters(&mut self) {
+        self.is_active |= self.endpoints.wake_writers();
         for (condition, sender) in std::mem::take(&mut self.waiters) {
             if condition(self) {
                 self.is_active |= sender.send(()).is_ok();

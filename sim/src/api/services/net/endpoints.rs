@@ -1,10 +1,15 @@
-//! The registry of open TCP streams, through which the driver resets them.
+//! The registry of open TCP streams, through which the driver resets them and readers slow their writers down.
 
 use crate::api::services::state::try_with_state;
 use aidb::base::hash::Map;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::task::Waker;
+
+/// A writer blocks once this much is unread. It is the largest send buffer that Linux uses by default.
+const WINDOW_BYTES: usize = 4 << 20;
+/// A longer write is always short.
+const WRITE_BYTES_MAX: usize = 256 << 10;
 
 /// The code that uses a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +31,8 @@ pub(super) enum Half {
 struct Entry {
     owner: Owner,
     is_reset: bool,
+    /// What this end has written and its peer has not read.
+    unread_bytes: usize,
     /// Indexed by [`Half`].
     wakers: [Option<Waker>; 2],
 }
@@ -33,6 +40,8 @@ struct Entry {
 #[derive(Default)]
 pub(crate) struct Endpoints {
     open: Map<Sockets, Entry>,
+    /// The streams whose windows have opened during this step.
+    unblocked: Vec<Sockets>,
     /// The number of connection attempts. Any others on the network come from turmoil's own sockets.
     pub(crate) connects: u64,
 }
@@ -54,6 +63,21 @@ impl Endpoints {
         }
     }
 
+    /// Wakes the writers that can continue, in a fixed order. Returns whether there were any.
+    pub(crate) fn wake_writers(&mut self) -> bool {
+        if self.unblocked.is_empty() {
+            return false;
+        }
+        self.unblocked.sort_unstable();
+        for sockets in self.unblocked.drain(..) {
+            if let Some(waker) = self.open.get_mut(&sockets).and_then(|entry| entry.wakers[Half::Write as usize].take())
+            {
+                waker.wake();
+            }
+        }
+        true
+    }
+
     pub(crate) fn has_keepalive(&self, sockets: Sockets) -> bool {
         self.open.get(&sockets).is_some_and(|entry| entry.owner == Owner::HttpClient)
     }
@@ -65,9 +89,44 @@ pub(super) struct Endpoint(Sockets);
 
 impl Endpoint {
     pub(super) fn register(sockets: Sockets, owner: Owner) -> Endpoint {
-        let entry = Entry { owner, is_reset: false, wakers: [None, None] };
+        let entry = Entry { owner, is_reset: false, unread_bytes: 0, wakers: [None, None] };
         try_with_state(|state| state.endpoints.open.insert(sockets, entry));
         Endpoint(sockets)
+    }
+
+    fn peer(&self) -> Sockets {
+        (self.0.1, self.0.0)
+    }
+
+    /// Returns how many of `wanted` bytes fit into the window.
+    pub(super) fn writable_bytes(&self, wanted: usize) -> usize {
+        let room = try_with_state(|state| {
+            let entry = |sockets| state.endpoints.open.get(&sockets).filter(|entry| entry.owner == Owner::Application);
+            let unread_bytes = entry(self.0)?.unread_bytes;
+            // Other kinds of peers do not report their reads.
+            Some(if entry(self.peer()).is_some() { WINDOW_BYTES.saturating_sub(unread_bytes) } else { WINDOW_BYTES })
+        });
+        room.flatten().map_or(wanted, |room| room.min(wanted).min(WRITE_BYTES_MAX))
+    }
+
+    pub(super) fn note_write(&self, bytes: usize) {
+        try_with_state(|state| {
+            if let Some(entry) = state.endpoints.open.get_mut(&self.0) {
+                entry.unread_bytes += bytes;
+            }
+        });
+    }
+
+    /// Opens the peer's window by `bytes`.
+    pub(super) fn note_read(&self, bytes: usize) {
+        try_with_state(|state| {
+            if let Some(peer) = state.endpoints.open.get_mut(&self.peer()) {
+                if peer.unread_bytes >= WINDOW_BYTES {
+                    state.endpoints.unblocked.push(self.peer());
+                }
+                peer.unread_bytes = peer.unread_bytes.saturating_sub(bytes);
+            }
+        });
     }
 
     /// Fails if the connection has been reset, and otherwise arranges for a reset to wake the task.
@@ -83,6 +142,7 @@ impl Endpoint {
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
+        self.note_read(usize::MAX);
         try_with_state(|state| state.endpoints.open.remove(&self.0));
     }
 }

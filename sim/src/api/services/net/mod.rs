@@ -3,6 +3,10 @@
 //! These TCP types wrap turmoil's, and add what real TCP does to an application: a read returns everything that has
 //! arrived, or only part of a write, and a healthy connection can be reset. With the `axum` feature, `axum::serve`
 //! accepts the listener.
+//!
+//! One read returns at most 64 KiB, and one write accepts at most 256 KiB.
+//! A writer blocks after 4 MiB or 4,096 writes that are unread. Unlike with real TCP, `connect` completes only when the
+//! peer calls `accept`. The network uses IPv4, so a listener on `[::]` is bound to `0.0.0.0`.
 
 pub(super) mod endpoints;
 pub mod tcp;
@@ -12,7 +16,7 @@ pub use turmoil::net::{UdpSocket, lookup_host};
 
 use super::state::try_with_state;
 use endpoints::Owner;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::{fmt, io};
@@ -26,8 +30,14 @@ impl TcpListener {
     /// Listens on the calling host, at an address such as `"0.0.0.0:80"`.
     ///
     /// # Errors
-    /// The port is in use, or the IP address is neither unspecified nor loopback.
+    /// The port is in use, or the IP address is neither unspecified nor IPv4 loopback.
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
+        let mut address = lookup_host(address).await?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        } else if address.is_ipv6() {
+            return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, "IPv6 is not simulated: bind to 0.0.0.0"));
+        }
         turmoil::net::TcpListener::bind(address).await.map(TcpListener)
     }
 
@@ -98,6 +108,14 @@ impl TcpStream {
     /// None; the signature matches tokio's.
     pub fn set_nodelay(&self, _nodelay: bool) -> io::Result<()> {
         Ok(())
+    }
+
+    /// Waits for data, and copies some of it into `buffer` without consuming it.
+    ///
+    /// # Errors
+    /// The connection was reset.
+    pub async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.reader.peek(buffer).await
     }
 
     /// Borrows the two halves, so that they can be used concurrently.

@@ -5,6 +5,7 @@ use super::endpoints::{Endpoint, Half, Owner};
 use crate::api::services::faults::split_read;
 use crate::api::services::state::try_with_state;
 use crate::runtime::world::{Caller, caller};
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,6 +16,8 @@ use tokio::time::{Sleep, sleep};
 
 /// A write is split within this many bytes, the payload of an Ethernet frame.
 const SEGMENT_BYTES: usize = 1460;
+/// A longer read is always short.
+const READ_BYTES_MAX: usize = 64 << 10;
 /// The second part of a split write arrives less than this much later.
 const SPLIT_DELAY_MS_MAX: u64 = 40;
 
@@ -44,19 +47,38 @@ pub(super) fn wrap(stream: turmoil::net::TcpStream, owner: Owner) -> io::Result<
     })
 }
 
+impl OwnedReadHalf {
+    /// Waits for data, and copies some of it into `buffer` without consuming it.
+    ///
+    /// # Errors
+    /// The connection was reset.
+    pub async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        poll_fn(|context| {
+            ready!(self.poll_readable(context))?;
+            Pin::new(&mut self.inner).poll_peek(context, &mut ReadBuf::new(buffer))
+        })
+        .await
+    }
+
+    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.endpoint.check(Half::Read, context.waker())?;
+        if let Some(delay) = &mut self.delay {
+            ready!(delay.as_mut().poll(context));
+            self.delay = None;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
 impl AsyncRead for OwnedReadHalf {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.endpoint.check(Half::Read, context.waker())?;
+        ready!(self.poll_readable(context))?;
         if self.owner == Owner::HttpClient {
             return Pin::new(&mut self.inner).poll_read(context, buffer);
-        }
-        if let Some(delay) = &mut self.delay {
-            ready!(delay.as_mut().poll(context));
-            self.delay = None;
         }
 
         let segment = buffer.initialize_unfilled_to(buffer.remaining().min(SEGMENT_BYTES));
@@ -67,18 +89,23 @@ impl AsyncRead for OwnedReadHalf {
             let length = 1 + (salt % (available as u64 - 1)) as usize;
             ready!(Pin::new(&mut self.inner).poll_read(context, &mut ReadBuf::new(&mut segment[..length])))?;
             buffer.advance(length);
+            self.endpoint.note_read(length);
             self.delay = Some(Box::pin(sleep(Duration::from_millis((salt >> 32) % SPLIT_DELAY_MS_MAX))));
             return Poll::Ready(Ok(()));
         }
 
         // Turmoil returns one write at a time. An error or the end of the stream is reported again by the next read.
-        while buffer.remaining() > 0 {
-            let remaining = buffer.remaining();
-            let _ = Pin::new(&mut self.inner).poll_read(context, buffer);
-            if buffer.remaining() == remaining {
+        let mut merged = ReadBuf::new(buffer.initialize_unfilled_to(buffer.remaining().min(READ_BYTES_MAX)));
+        while merged.remaining() > 0 {
+            let remaining = merged.remaining();
+            let _ = Pin::new(&mut self.inner).poll_read(context, &mut merged);
+            if merged.remaining() == remaining {
                 break;
             }
         }
+        let length = merged.filled().len();
+        buffer.advance(length);
+        self.endpoint.note_read(length);
         Poll::Ready(Ok(()))
     }
 }
@@ -90,7 +117,13 @@ impl AsyncWrite for OwnedWriteHalf {
             return Poll::Ready(Ok(bytes.len()));
         }
         self.endpoint.check(Half::Write, context.waker())?;
-        Pin::new(&mut self.inner).poll_write(context, bytes)
+        let length = self.endpoint.writable_bytes(bytes.len());
+        if length == 0 && !bytes.is_empty() {
+            return Poll::Pending;
+        }
+        let written = ready!(Pin::new(&mut self.inner).poll_write(context, &bytes[..length]))?;
+        self.endpoint.note_write(written);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
