@@ -834,7 +834,6 @@ impl<E: Env> Parts<'_, E> {
             locks,
             watches: Arc::default(),
             checking: AtomicU64::new(0),
-            reservations_changed: Condvar::<E>::default(),
             visible: AtomicU64::new(last_seq.0),
             clock: self.clock,
             next_file: AtomicU64::new(next_file),

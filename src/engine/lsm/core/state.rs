@@ -103,8 +103,6 @@ pub(in crate::lsm) struct Core<E: Env> {
     /// The default keyspace.
     pub(in crate::lsm) tree: Arc<Tree<E>>,
     pub(super) queue: Mutex<E, CommitQueue<E>>,
-    /// Signaled when a reservation starts or ends. Used with the queue lock.
-    pub(super) reservations_changed: Condvar<E>,
     pub(super) leader: Mutex<E, Leader<E>>,
     pub(in crate::lsm) pipeline: Pipeline<E>,
     pub(in crate::lsm) manifest: Mutex<E, Manifest<E>>,

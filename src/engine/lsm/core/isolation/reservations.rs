@@ -16,7 +16,7 @@
 use super::held_locks::HeldLocks;
 use super::read_set::ReadSet;
 use super::recent_commits::WrittenKeys;
-use crate::env::{Env, EnvCondvar, Mono, MutexGuard};
+use crate::env::{Condvar, Env, EnvCondvar, Mono, MutexGuard};
 use crate::lsm::core::commit::CommitQueue;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::WriteBatch;
@@ -31,11 +31,13 @@ pub(in crate::lsm) struct ReservedKeys<E: Env> {
     number: u64,
     keys: ReadSet<E>,
     is_revoked: AtomicBool,
+    /// Signaled when the reservation starts, ends or is removed. Used with the commit queue's lock.
+    changed: Condvar<E>,
 }
 
 impl<E: Env> ReservedKeys<E> {
     pub(in crate::lsm) fn new(number: u64, keys: ReadSet<E>) -> Arc<Self> {
-        Arc::new(ReservedKeys { number, keys, is_revoked: AtomicBool::new(false) })
+        Arc::new(ReservedKeys { number, keys, is_revoked: AtomicBool::new(false), changed: Condvar::<E>::default() })
     }
 
     pub(in crate::lsm) fn is_revoked(&self) -> bool {
@@ -60,7 +62,7 @@ struct Slot<E: Env> {
     waiting_commits: usize,
 }
 
-/// The reservations of an engine.
+/// The reservations of an engine, oldest first.
 pub(in crate::lsm) struct Reservations<E: Env>(Vec<Slot<E>>);
 
 impl<E: Env> Reservations<E> {
@@ -76,10 +78,12 @@ impl<E: Env> Reservations<E> {
         self.0.iter_mut().find(|slot| Arc::ptr_eq(&slot.reserved, reserved))
     }
 
-    /// Returns a reservation that has to end before `reserved` can start.
+    /// Returns a reservation that has to end before `reserved` can start. It prefers the next older one, so that
+    /// waiters form a chain and each turn wakes only the next.
     fn ahead_of(&self, reserved: &ReservedKeys<E>) -> Option<&Slot<E>> {
-        let is_ahead = |slot: &&Slot<E>| slot.phase != Phase::Queued || slot.reserved.number < reserved.number;
-        self.0.iter().filter(is_ahead).find(|slot| slot.reserved.keys.overlaps(&reserved.keys))
+        let (older, others) = self.0.split_at(self.0.partition_point(|slot| slot.reserved.number < reserved.number));
+        let started = others.iter().filter(|slot| slot.phase != Phase::Queued);
+        older.iter().rev().chain(started).find(|slot| slot.reserved.keys.overlaps(&reserved.keys))
     }
 
     /// Returns an active reservation with a number below `before` that holds up `batch`.
@@ -89,12 +93,15 @@ impl<E: Env> Reservations<E> {
     }
 
     /// Ends `reserved`, and removes it unless commits have yet to wake up from it.
-    fn end(&mut self, core: &Core<E>, reserved: &Arc<ReservedKeys<E>>) {
-        if let Some(slot) = self.find(reserved) {
-            slot.phase = Phase::Ended;
+    fn end(&mut self, reserved: &Arc<ReservedKeys<E>>) {
+        let Some(at) = self.0.iter().position(|slot| Arc::ptr_eq(&slot.reserved, reserved)) else { return };
+        let previous = std::mem::replace(&mut self.0[at].phase, Phase::Ended);
+        if self.0[at].waiting_commits == 0 {
+            self.0.remove(at);
+        } else if previous == Phase::Ended {
+            return;
         }
-        self.0.retain(|slot| slot.phase != Phase::Ended || slot.waiting_commits > 0);
-        core.reservations_changed.notify_all();
+        reserved.changed.notify_all();
     }
 }
 
@@ -108,7 +115,7 @@ pub(in crate::lsm) struct ReservationGuard<'a, E: Env> {
 impl<E: Env> Drop for ReservationGuard<'_, E> {
     fn drop(&mut self) {
         self.core.env.mark_thread(self.previous_mark);
-        self.core.queue.lock().reservations.end(self.core, &self.reserved);
+        self.core.queue.lock().reservations.end(&self.reserved);
     }
 }
 
@@ -141,13 +148,15 @@ impl<E: Env> Core<E> {
         let guard = ReservationGuard { core: self, reserved, previous_mark: self.env.thread_mark() };
         let reserved = &guard.reserved;
         let mut queue = self.queue.lock();
-        queue.reservations.0.push(Slot { reserved: Arc::clone(reserved), phase: Phase::Queued, waiting_commits: 0 });
-        while let Some(ahead) = queue.reservations.ahead_of(reserved) {
-            if let Phase::Active { .. } = ahead.phase {
-                let ahead = Arc::clone(&ahead.reserved);
+        let slots = &mut queue.reservations.0;
+        let at = slots.partition_point(|slot| slot.reserved.number <= reserved.number);
+        slots.insert(at, Slot { reserved: Arc::clone(reserved), phase: Phase::Queued, waiting_commits: 0 });
+        while let Some(slot) = queue.reservations.ahead_of(reserved) {
+            let ahead = Arc::clone(&slot.reserved);
+            if let Phase::Active { .. } = slot.phase {
                 self.wait_for_end(&mut queue, &ahead, None);
             } else {
-                self.reservations_changed.wait(&mut queue);
+                ahead.changed.wait(&mut queue);
             }
         }
 
@@ -155,7 +164,7 @@ impl<E: Env> Core<E> {
         queue.reservations.find(reserved).expect("queued above").phase = Phase::Active { deadline };
         drop(queue);
         // Queued reservations have to learn the deadline.
-        self.reservations_changed.notify_all();
+        reserved.changed.notify_all();
 
         if guard.previous_mark == 0 {
             self.env.mark_thread(self.reserving_mark());
@@ -190,7 +199,7 @@ impl<E: Env> Core<E> {
             self.wait_for_end(queue, &reserved, wait_max.map(|wait| arrived.after(wait)));
 
             queue.reservations.find(&reserved).expect("kept while commits wait").waiting_commits -= 1;
-            queue.reservations.end(self, &reserved);
+            queue.reservations.end(&reserved);
         }
     }
 
@@ -205,9 +214,9 @@ impl<E: Env> Core<E> {
             let remaining = limit.map_or(deadline, |limit| limit.min(deadline)).since(self.env.now());
             if remaining.is_zero() {
                 reserved.is_revoked.store(true, Ordering::Relaxed);
-                queue.reservations.end(self, reserved);
+                queue.reservations.end(reserved);
             } else {
-                self.reservations_changed.wait_for(queue, remaining);
+                reserved.changed.wait_for(queue, remaining);
             }
         }
     }
