@@ -59,7 +59,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
     ///
-    /// It is ordered and cancelled like a [transaction](AsyncDb::try_transact).
+    /// If [cancelled](super#cancellation), it may still be applied.
     pub async fn put_if_absent(
         &self,
         key: &(impl EncodeKey<K> + ?Sized),
@@ -71,7 +71,8 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
 
     /// Atomically replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value.
     ///
-    /// `None` stands for a missing entry. It is retried, ordered and cancelled like a [transaction](AsyncDb::try_transact).
+    /// `None` stands for a missing entry. Other async writes wait while `update` runs, which it does again after a
+    /// conflict with a blocking write. If [cancelled](super#cancellation), it may still be applied.
     pub async fn update(
         &self,
         key: &(impl EncodeKey<K> + ?Sized),

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// A map with secondary [indexes](crate::Index), for async code. It is cheap to clone, and keeps the database open.
 ///
 /// Open it with [`AsyncDb::indexed`]. Its reads come from [`AsyncIndexedView`], and each call fails like the one with
-/// the same name on [`IndexedMap`]. Each write is ordered and cancelled like a [transaction](AsyncDb::try_transact).
+/// the same name on [`IndexedMap`]. Writes are ordered and [cancelled](super#cancellation) like those of any map.
 pub struct AsyncIndexedMap<K, V, C = Plain, E: Env = StdEnv>(Arc<IndexedHandles<K, V, C, E>>);
 
 struct IndexedHandles<K, V, C, E: Env> {

@@ -1,10 +1,14 @@
-//! [`AsyncRowWriter`]: runs a [`RowWriter`] in an async transaction.
+//! [`AsyncRowWriter`]: runs a [`RowWriter`] in the write queue.
+//!
+//! Its reads happen there too, so that it is ordered and cancelled like any other write.
 
 use super::map_index_view::SharedIndexes;
 use super::{AsyncMapView, AsyncView};
 use crate::base::Result;
+use crate::blocking::OnCancel;
 use crate::env::Env;
-use crate::lsm::{Lifetime, Transaction};
+use crate::lsm::txn::TxnAttempt;
+use crate::lsm::{Lifetime, Transaction, TransactionOptions};
 use crate::typed::{Codec, Key, KeyWriter, RowWriter};
 use std::sync::Arc;
 
@@ -22,15 +26,15 @@ impl<K, V, C, E: Env> AsyncMapView<K, V, C, E> {
 
 impl<E: Env> AsyncRowWriter<'_, E> {
     pub(super) async fn put(self, key: KeyWriter, value: Vec<u8>, lifetime: Lifetime) -> Result<()> {
-        self.run(move |writer| writer.put(&key, &value, lifetime)).await
+        self.run(key.as_ref().len() + value.len(), move |writer| writer.put(&key, &value, lifetime)).await
     }
 
     pub(super) async fn delete(self, key: KeyWriter) -> Result<()> {
-        self.run(move |writer| writer.delete(&key)).await
+        self.run(key.as_ref().len(), move |writer| writer.delete(&key)).await
     }
 
     pub(super) async fn put_if_absent(self, key: KeyWriter, value: Vec<u8>) -> Result<bool> {
-        self.run(move |writer| writer.put_if_absent(&key, &value)).await
+        self.run(key.as_ref().len() + value.len(), move |writer| writer.put_if_absent(&key, &value)).await
     }
 
     pub(super) async fn update<K: Key, V: Send + 'static, C: Codec<V>>(
@@ -38,21 +42,34 @@ impl<E: Env> AsyncRowWriter<'_, E> {
         key: KeyWriter,
         mut update: Box<dyn FnMut(Option<V>) -> Option<V> + Send>,
     ) -> Result<Option<V>> {
-        self.run(move |writer| writer.update::<K, V, C>(&key, &mut update)).await
+        self.run(key.as_ref().len(), move |writer| writer.update::<K, V, C>(&key, &mut update)).await
     }
 
     async fn run<T: Send + 'static>(
         self,
+        bytes: usize,
         mut write: impl FnMut(RowWriter<'_, E>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let AsyncRowWriter { rows: view, name, indexes } = self;
         let rows = Arc::clone(&view.source.keyspace);
-        let body = move |transaction: &mut Transaction<E>| {
+        let writes = Arc::clone(&view.db.engine.writes);
+        let mut body = move |transaction: &mut Transaction<E>| {
             // The write counts as a handle of the map even after its future is dropped.
             let _in_use = &name;
             let indexes = indexes.as_deref().map(|indexes| &***indexes);
-            write(RowWriter { transaction: Some(transaction), rows: &rows, indexes })
+            writes.rejecting_jobs(|| write(RowWriter { transaction: Some(transaction), rows: &rows, indexes }))
         };
-        view.db.try_transact(body).await
+
+        // As in `try_transact`, the last handle must not be dropped inside the queue.
+        let handle = view.db.clone();
+        let options = TransactionOptions::default();
+        let committed = view.db.engine.write(
+            bytes,
+            OnCancel::RunIfRoom,
+            move |db| Ok(TxnAttempt::run(db, options, &mut body).and_then(|run| run.commit(db, options, &mut body))),
+            move |db, outcome| Ok((outcome.and_then(|outcome| outcome.make_durable(db)), handle)),
+        );
+        let (outcome, _handle) = committed.await?;
+        outcome?
     }
 }

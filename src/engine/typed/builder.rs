@@ -102,6 +102,14 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
         self
     }
 
+    /// Forgets which `Postcard` type the stored values are recorded to have, and trusts the declared one instead.
+    ///
+    /// Use it once if the record is wrong, for example because release 0.3.0 has rewritten the values as another type.
+    pub fn reset_shape(mut self) -> Self {
+        self.request.resets_shape = true;
+        self
+    }
+
     pub(crate) fn into_request(mut self) -> (D, MapRequest<'a>) {
         if INDEXED {
             self.request.indexes = Some(IndexSchema::new::<K, V, C>(&self.request.types, self.indexes));

@@ -173,8 +173,8 @@ impl<R: Readable> StoredMap<'_, R> {
             None if recorded.0.is_empty() => Ok(Vec::new()),
             None => Ok(vec![(key, KeyWriter::of(&(self.id, recorded)))]),
             Some(difference) => Err(Error::invalid_argument(format_args!(
-                "version {version} of map {:?} was stored with another value type: {difference}; restore the original \
-                 type, and `migrate` from it to a new version",
+                "version {version} of map {:?} is recorded with another value type: {difference}; restore the original \
+                 type, and `migrate` from it to a new version, or use `reset_shape` if the record is wrong",
                 self.name
             ))),
         }

@@ -23,6 +23,7 @@ pub(crate) struct MapRequest<'a> {
     pub(super) steps: MigrationSteps<'a>,
     pub(super) indexes: Option<IndexSchema>,
     pub(super) removed_indexes: Vec<String>,
+    pub(super) resets_shape: bool,
 }
 
 /// An open map, without its types.
@@ -40,7 +41,13 @@ impl<E: Env> OpenedMap<E> {
 
 impl MapRequest<'_> {
     pub(crate) fn new(types: MapTypes) -> Self {
-        MapRequest { types, steps: MigrationSteps::default(), indexes: None, removed_indexes: Vec::new() }
+        MapRequest {
+            types,
+            steps: MigrationSteps::default(),
+            indexes: None,
+            removed_indexes: Vec::new(),
+            resets_shape: false,
+        }
     }
 
     /// Opens the map unless it is missing or has moved.
@@ -73,6 +80,9 @@ impl MapRequest<'_> {
                 "keyspace {:?} has data of an unknown version; open it once with `map` and that version's definition",
                 types.name
             )));
+        }
+        if self.resets_shape {
+            map.catalog.delete(record::shapes_key(&types.name, map.record.version))?;
         }
         if !self.steps.is_empty() {
             map.check_declared_indexes(self)?;

@@ -40,7 +40,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Postcard {
 
     fn value_shape(is_versioned: bool) -> Option<&'static Shape> {
         // Without unwinding, tracing would abort an existing program whose `Deserialize` unwraps errors.
-        (is_versioned || cfg!(panic = "unwind")).then(Shape::of::<V>)
+        (is_versioned || cfg!(panic = "unwind")).then(|| Shape::of::<V>(is_versioned))
     }
 }
 
@@ -61,7 +61,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
     }
 
     fn value_shape(is_versioned: bool) -> Option<&'static Shape> {
-        is_versioned.then(Shape::of::<V>)
+        is_versioned.then(|| Shape::of::<V>(false))
     }
 }
 

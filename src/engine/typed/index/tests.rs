@@ -128,3 +128,16 @@ async fn async_reads_agree_with_blocking_ones_whether_cached_or_not() {
     // Spawning also proves that the futures are `Send`.
     tokio::spawn(test).await.unwrap().unwrap();
 }
+
+#[cfg(not(loom))]
+#[tokio::test]
+async fn async_writes_keep_their_order_even_if_cancelled() {
+    let db = DB::builder_in_memory().open_async().await.unwrap();
+    let names = db.indexed(NAMES).with(BY_NAME).open().await.unwrap();
+    let context = &mut std::task::Context::from_waker(std::task::Waker::noop());
+    let _ = Box::pin(names.put(&1, "0")).as_mut().poll(context);
+    for digit in 1..10 {
+        let _ = Box::pin(names.update(&1, move |old| Some(format!("{}{digit}", old?)))).as_mut().poll(context);
+    }
+    assert_eq!(names.update(&1, |old| old).await.unwrap().unwrap(), "0123456789");
+}

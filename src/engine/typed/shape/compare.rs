@@ -56,6 +56,10 @@ impl<'a> ShapeDiff<'a> {
             let path = format!("{path}{}", after.label);
             if encoding(&before.kind) != encoding(&after.kind) {
                 self.first.get_or_insert_with(|| format!("`{path}` has {} in place of {}", after.kind, before.kind));
+                // Unnamed fields can only be seen to have traded places by their kinds.
+                if old.iter().zip(new).any(|(a, b)| a.kind == after.kind && b.kind == before.kind) {
+                    self.reordered.push(old_group);
+                }
             } else if before.content != 0 {
                 self.compare(before.content, after.content, &path, before.kind == "enum");
             }

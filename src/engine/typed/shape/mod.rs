@@ -77,7 +77,8 @@ pub(super) struct ShapeCheck<'a> {
 /// What an incompatible type makes of the values that were written with a recorded shape.
 enum Impact {
     ReadsAll,
-    RejectsSome,
+    /// It rejects some values, completes them with defaults, or cannot be checked against them.
+    NeedsOldShape,
     Misreads,
 }
 
@@ -98,7 +99,7 @@ impl ShapeCheck<'_> {
                 Some(_) if self.is_strict => return Ok(diff.first),
                 Some(_) => match self.impact(&old, &diff.reordered)? {
                     Impact::ReadsAll => {}
-                    Impact::RejectsSome => recorded.push(encoded),
+                    Impact::NeedsOldShape => recorded.push(encoded),
                     Impact::Misreads => return Ok(diff.first),
                 },
             }
@@ -112,11 +113,20 @@ impl ShapeCheck<'_> {
         let mut impact = Impact::ReadsAll;
         for row in (self.rows)().without_caching() {
             let value = row?.value;
-            match ValueReading::of(old, reordered, &value) {
-                ValueReading::Invalid => {}
-                reading @ ValueReading::Digest(_) if reading == ValueReading::of(self.shape, &[], &value) => {}
+            match (ValueReading::of(old, reordered, &value), ValueReading::of(self.shape, &[], &value)) {
+                (ValueReading::Invalid | ValueReading::EndsEarly(_), _) => {}
+                (ValueReading::Digest(old), ValueReading::Digest(new)) if old == new => {}
+                (ValueReading::Digest(old), ValueReading::EndsEarly(new)) if old == new => {
+                    impact = Impact::NeedsOldShape
+                }
+                // An unknown part leaves doubt, and the program may have worked before shapes were recorded.
+                (ValueReading::Partial(old), ValueReading::Partial(new)) if old == new => {
+                    impact = Impact::NeedsOldShape
+                }
+                (ValueReading::Partial(_), ValueReading::Digest(_) | ValueReading::EndsEarly(_))
+                | (ValueReading::Digest(_), ValueReading::Partial(_)) => impact = Impact::NeedsOldShape,
                 _ if (self.decodes)(&value) => return Ok(Impact::Misreads),
-                _ => impact = Impact::RejectsSome,
+                _ => impact = Impact::NeedsOldShape,
             }
         }
         Ok(impact)

@@ -42,9 +42,9 @@ pub(super) struct Findings {
     pub(super) member: u64,
 }
 
-pub(super) fn run(run: RunProbe, path: &[usize]) -> Findings {
+pub(super) fn run(run: RunProbe, path: &[usize], may_drop: bool) -> Findings {
     let findings = Cell::default();
-    let probe = TypeProbe { goal: Goal::Follow(path), findings: &findings };
+    let probe = TypeProbe { goal: Goal::Follow(path), findings: &findings, may_drop };
     // A real panic leaves the part unknown.
     let _ = catch_panic("a `Deserialize` implementation", || match catch_unwind(AssertUnwindSafe(|| run(probe))) {
         Err(payload) if !payload.is::<ProbeEnd>() => resume_unwind(payload),
@@ -84,6 +84,8 @@ enum Goal<'a> {
 pub(super) struct TypeProbe<'a> {
     goal: Goal<'a>,
     findings: &'a Cell<Findings>,
+    /// Whether a placeholder may be of an application type that could have a destructor.
+    may_drop: bool,
 }
 
 /// Hands out the children of a part.
@@ -99,10 +101,23 @@ struct Children<'a> {
 
 impl<'a> TypeProbe<'a> {
     fn enter<'de, V: Visitor<'de>>(self, part: PartKind) -> Probed<Children<'a>> {
-        self.enter_erased(part, typeid::of::<V>(), type_name::<V>(), type_name::<V::Value>())
+        self.enter_erased(
+            part,
+            typeid::of::<V>(),
+            type_name::<V>(),
+            type_name::<V::Value>(),
+            std::mem::needs_drop::<V::Value>(),
+        )
     }
 
-    fn enter_erased(self, part: PartKind, id: TypeId, visitor: &str, value: &str) -> Probed<Children<'a>> {
+    fn enter_erased(
+        self,
+        part: PartKind,
+        id: TypeId,
+        visitor: &str,
+        value: &'static str,
+        needs_drop: bool,
+    ) -> Probed<Children<'a>> {
         let is_trusted =
             known_types::is_derived_visitor(visitor) || visitor.trim_start_matches('<').starts_with("serde");
         let (names, len) = match part {
@@ -118,6 +133,12 @@ impl<'a> TypeProbe<'a> {
             }
             Goal::Follow([target, rest @ ..]) => {
                 let probe = TypeProbe { goal: Goal::Follow(rest), ..self };
+                // This stands if the elements before the target get no placeholders.
+                if rest.is_empty()
+                    && let Some(part) = primitive_element(value, *target)
+                {
+                    self.findings.update(|findings| Findings { part: Some((part, id)), ..findings });
+                }
                 // All elements of an array have the type of the first.
                 let target = if value.starts_with('[') { 0 } else { *target };
                 if target > 0 && !is_trusted && matches!(part, PartKind::Tuple(_)) {
@@ -127,7 +148,8 @@ impl<'a> TypeProbe<'a> {
             }
             Goal::Placeholder { type_name, depth } => {
                 let is_safe = is_trusted && type_name == value || known_types::is_lossless(type_name);
-                if !is_safe || depth > PLACEHOLDER_DEPTH_MAX {
+                let may_have_destructor = needs_drop && known_types::is_derived_visitor(visitor);
+                if !is_safe || may_have_destructor && !self.may_drop || depth > PLACEHOLDER_DEPTH_MAX {
                     return Err(stop());
                 }
                 Ok(Children { probe: self, target: None, names, next: 0, len })
@@ -139,6 +161,18 @@ impl<'a> TypeProbe<'a> {
         let depth = if let Goal::Placeholder { depth, .. } = self.goal { depth + 1 } else { 0 };
         TypeProbe { goal: Goal::Placeholder { type_name: known_types::without_pointers(type_name), depth }, ..self }
     }
+}
+
+/// Recognizes a primitive element by the type name of its tuple.
+fn primitive_element(tuple: &'static str, position: usize) -> Option<PartKind> {
+    let mut depth = 0;
+    let mut elements = tuple.strip_prefix('(')?.strip_suffix(')')?.split(|c| {
+        depth += i32::from("(<[".contains(c)) - i32::from(")>]".contains(c));
+        c == ',' && depth == 0
+    });
+    let name = elements.nth(position)?.trim();
+    let mut primitives = "bool u8 u16 u32 u64 u128 i8 i16 i32 i64 i128 f32 f64".split(' ');
+    primitives.find(|primitive| *primitive == name).map(PartKind::Primitive)
 }
 
 macro_rules! leaves {

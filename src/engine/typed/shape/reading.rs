@@ -6,14 +6,18 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 const DEPTH_MAX: usize = 512;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum ValueReading {
     /// A hash of the numbers and lengths in the value.
     Digest(u64),
+    /// The same for a value that lacks the last fields, which a type may fill in with defaults.
+    EndsEarly(u64),
     /// No type with this shape wrote the value.
     Invalid,
-    /// The value uses a part of the shape that is unknown or has been reordered.
-    Unreliable,
+    /// The hash up to a part of the shape that is unknown.
+    Partial(u64),
+    /// The value uses a part of the shape that has been reordered.
+    Reordered,
 }
 
 struct ShapeReader<'a> {
@@ -30,7 +34,7 @@ impl ValueReading {
         match reader.group(0, 0) {
             Err(reading) => reading,
             Ok(()) if !reader.input.is_empty() => ValueReading::Invalid,
-            Ok(()) if reader.uses_reordered => ValueReading::Unreliable,
+            Ok(()) if reader.uses_reordered => ValueReading::Reordered,
             Ok(()) => ValueReading::Digest(reader.digest.finish()),
         }
     }
@@ -39,24 +43,26 @@ impl ValueReading {
 impl ShapeReader<'_> {
     fn group(&mut self, group: usize, depth: usize) -> Result<(), ValueReading> {
         if depth > DEPTH_MAX {
-            return Err(ValueReading::Unreliable);
+            return Err(self.give_up());
         }
         self.uses_reordered |= self.reordered.contains(&group);
 
         let groups = &self.shape.groups;
         for field in &groups[group] {
             let encoding = encoding(&field.kind);
-            let (class, number) = match encoding {
-                "u8" => ("integer", self.fixed(1)?),
-                "i8" => ("integer", self.fixed(1)? as i8 as u128),
-                "varint" => ("integer", self.varint()?),
-                "zigzag" => ("integer", self.varint().map(|bits| (bits >> 1) ^ (bits & 1).wrapping_neg())?),
-                "f32" => (encoding, self.fixed(4)?),
-                "f64" => (encoding, self.fixed(8)?),
-                "bool" | "enum" | "option" | "list" => ("selector", self.varint()?),
-                _ => return Err(ValueReading::Unreliable),
+            if self.input.is_empty() {
+                return Err(ValueReading::EndsEarly(self.digest.finish()));
+            }
+            let number = match encoding {
+                "u8" => self.fixed(1)?,
+                "i8" => self.fixed(1)? as i8 as u128,
+                "varint" | "bool" | "enum" | "option" | "list" => self.varint()?,
+                "zigzag" => self.varint().map(|bits| (bits >> 1) ^ (bits & 1).wrapping_neg())?,
+                "f32" => self.fixed(4)?,
+                "f64" => self.fixed(8)?,
+                _ => return Err(self.give_up()),
             };
-            (class, number).hash(&mut self.digest);
+            (depth, matches!(encoding, "f32" | "f64"), number).hash(&mut self.digest);
 
             match encoding {
                 "bool" | "option" if number > 1 => return Err(ValueReading::Invalid),
@@ -73,6 +79,10 @@ impl ShapeReader<'_> {
             }
         }
         Ok(())
+    }
+
+    fn give_up(&self) -> ValueReading {
+        if self.uses_reordered { ValueReading::Reordered } else { ValueReading::Partial(self.digest.finish()) }
     }
 
     fn fixed(&mut self, len: usize) -> Result<u128, ValueReading> {

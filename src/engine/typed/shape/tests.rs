@@ -17,12 +17,17 @@ serde_types! {
     struct Renamed { #[serde(alias = "x", alias = "a")] left: Id, top: u64 }
     struct Nested { point: Point }
     struct Longer { x: u32, y: u32, z: u32 }
+    struct Padded { x: u32, y: u32, #[serde(deserialize_with = "or_default")] z: u32 }
     struct Id(u32);
     enum Role { Guest, Admin, Owner(u32) }
     enum MoreRoles { Visitor, Admin, Owner { id: u32 }, Bot }
     enum SwappedRoles { Admin, Guest, Owner(u32) }
     enum FewerRoles { Guest, Owner(u32) }
     enum Tree<T> { Node(Vec<Tree<T>>, T), Leaf }
+}
+
+fn or_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    Ok(u32::deserialize(deserializer).unwrap_or_default())
 }
 
 type Definition<V> = MapDef<'static, u8, V, Postcard>;
@@ -46,6 +51,7 @@ fn misreading_types_are_refused() {
     let point = Point { x: 1, y: 2 };
     let tree = Tree::Node(vec![Tree::Leaf], 8u16);
     let cases = [
+        (reopen::<_, (u8, bool)>(&(true, 0u8)), "has u8 in place of bool"),
         (reopen::<_, (String, i64)>(&("Ada".to_owned(), 1000u64)), "has i64 in place of u64"),
         (reopen::<_, Swapped>(&point), "`x` has changed its position"),
         (reopen::<_, SwappedRoles>(&Role::Guest), "`Guest` has changed its position"),
@@ -77,7 +83,13 @@ fn harmless_changes_open() {
     }
 
     // These types read the stored value correctly, or reject it.
-    let tolerated = [reopen::<_, Id>(&7u8), reopen::<_, FewerRoles>(&Role::Guest), reopen::<_, Longer>(&point)];
+    let tolerated = [
+        reopen::<_, Padded>(&point),
+        reopen::<_, Id>(&Role::Admin),
+        reopen::<_, Id>(&7u8),
+        reopen::<_, FewerRoles>(&Role::Guest),
+        reopen::<_, Longer>(&point),
+    ];
     for [lenient, strict] in tolerated {
         lenient.unwrap();
         strict.unwrap_err();
@@ -105,6 +117,25 @@ fn a_map_from_an_earlier_release_adopts_a_type_that_reads_it() {
     db.map(Definition::<Longer>::new("map")).unwrap();
     db.map(Definition::<Point>::new("map").version(1)).unwrap();
     db.map(Definition::<Swapped>::new("map")).unwrap_err();
+
+    db.migrate(Definition::<Swapped>::new("map")).reset_shape().open().unwrap();
+    db.map(Definition::<Point>::new("map")).unwrap_err();
+}
+
+#[test]
+fn an_unversioned_map_drops_no_placeholder() {
+    static DROPS: AtomicU32 = AtomicU32::new(0);
+    serde_types! { struct Guard(u8); }
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            DROPS.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    let db = open();
+    db.map(Definition::<(Guard, u32)>::new("map")).unwrap();
+    assert_eq!(DROPS.load(Ordering::Relaxed), 0);
+    db.map(Definition::<(Guard, i32)>::new("map").version(1)).unwrap_err();
 }
 
 #[test]

@@ -14,21 +14,22 @@ const PROBES_MAX: usize = 20_000;
 const BYTE_GROUP: usize = 1;
 
 /// Never held while application code runs, so a simulated thread cannot be suspended with it.
-static SHAPES: Mutex<StdEnv, Vec<(TypeId, &'static Shape)>> = Mutex::<StdEnv, _>::new(Vec::new());
+static SHAPES: Mutex<StdEnv, Vec<((TypeId, bool), &'static Shape)>> = Mutex::<StdEnv, _>::new(Vec::new());
 
 impl Shape {
-    pub(in crate::typed) fn of<V: DeserializeOwned>() -> &'static Shape {
-        cached(typeid::of::<V>(), |probe| std::mem::forget(V::deserialize(probe)))
+    /// With `may_drop`, tracing can run the destructor of an application type on a placeholder.
+    pub(in crate::typed) fn of<V: DeserializeOwned>(may_drop: bool) -> &'static Shape {
+        cached(typeid::of::<V>(), may_drop, |probe| std::mem::forget(V::deserialize(probe)))
     }
 }
 
-fn cached(id: TypeId, run: RunProbe) -> &'static Shape {
-    if let Some((_, shape)) = SHAPES.lock().iter().find(|(other, _)| *other == id) {
+fn cached(id: TypeId, may_drop: bool, run: RunProbe) -> &'static Shape {
+    if let Some((_, shape)) = SHAPES.lock().iter().find(|(other, _)| *other == (id, may_drop)) {
         return shape;
     }
 
     let byte = ShapeField { label: String::new(), kind: "u8".into(), content: 0 };
-    let mut tracer = ShapeTracer { run, groups: vec![Vec::new(), vec![byte]], known: Vec::new(), probes: 0 };
+    let mut tracer = ShapeTracer { run, may_drop, groups: vec![Vec::new(), vec![byte]], known: Vec::new(), probes: 0 };
     let root = tracer.probe(&[]);
     tracer.append(0, "", &[], root);
 
@@ -42,12 +43,13 @@ fn cached(id: TypeId, run: RunProbe) -> &'static Shape {
         }
     }
     let shape = &*Box::leak(Box::new(Shape { groups: tracer.groups, encoded: encoded.as_ref().to_vec() }));
-    SHAPES.lock().push((id, shape));
+    SHAPES.lock().push(((id, may_drop), shape));
     shape
 }
 
 struct ShapeTracer {
     run: RunProbe,
+    may_drop: bool,
     groups: Vec<Vec<ShapeField>>,
     /// The content group of each option, list and enum so far, by the type of its visitor.
     known: Vec<(TypeId, usize)>,
@@ -63,7 +65,7 @@ impl ShapeTracer {
         if self.probes > PROBES_MAX || path.len() > DEPTH_MAX {
             Findings::default()
         } else {
-            probe::run(self.run, path)
+            probe::run(self.run, path, self.may_drop)
         }
     }
 

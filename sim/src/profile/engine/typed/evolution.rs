@@ -121,7 +121,7 @@ impl Evolution {
         let open = || {
             let builder = db.migrate(current).with(BY_ADDRESS).with(BY_TAG);
             match release % 3 {
-                0 => builder.without(BY_FIRST_ADDRESS.name()),
+                0 => builder.without(BY_FIRST_ADDRESS.name()).reset_shape(),
                 1 => builder.try_from(release.div_ceil(3), |account| Ok(converted(account))),
                 _ => builder.with(BY_FIRST_ADDRESS),
             }
