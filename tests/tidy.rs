@@ -373,6 +373,26 @@ fn internal_exports(source: &Source) -> Vec<String> {
     exports.filter(leaks).map(|path| format!("{}: `pub use {path}` releases internal items", source.path)).collect()
 }
 
+/// Finds conditions on a command's name, which belong in its table row. A `match` may still select per-command code.
+fn name_tests(source: &Source) -> Vec<String> {
+    let product = if source.path.contains("test") { "" } else { source.text.split("\nmod tests {").next().unwrap() };
+    let tests_name = |line: &str| {
+        ["command.name", "spec.name"].iter().filter_map(|name| line.split_once(name)).any(|(before, after)| {
+            ["contains(&", "matches!("].iter().any(|test| before.ends_with(test))
+                || [" == \"", " != \"", ".starts_with(\"", ".ends_with(\""].iter().any(|test| after.starts_with(test))
+        })
+    };
+    let found = (1..).zip(product.lines()).filter(|(_, line)| !is_comment(line) && tests_name(line));
+    found.map(|(number, _)| format!("{}:{number}: test a tag instead; see registry/tags.rs", source.path)).collect()
+}
+
+#[test]
+fn commands_are_described_by_their_rows() {
+    hold(&["src/server", "src/command"], name_tests);
+    let text = "spec.name == \"exec\"\nALL.contains(&command.name)\ncount(command.name)".into();
+    assert_eq!(name_tests(&Source { path: "src/x.rs".into(), text }).len(), 2);
+}
+
 /// No leftovers of work in progress.
 fn leftovers(source: &Source) -> Vec<String> {
     let marks = [concat!("FIX", "ME"), concat!("TO", "DO"), concat!("dbg", "!("), concat!("todo", "!(")];

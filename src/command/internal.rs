@@ -3,11 +3,15 @@
 //! `aidb` does not re-export this module, so its contents may change in any release.
 
 use crate::base::release::Need;
+use crate::command::registry::Spec;
 use crate::command::store::{Peers, Readers, Store};
-use crate::command::{self, Context, Databases, Plan, db};
+use crate::command::{self, Batch, CommandFn, Context, Ctx, Databases, Failure, Outcome, Plan, db};
 use crate::env::Env;
+use crate::resp::Encoder;
 use crate::{Engine, Result};
 
+pub use crate::command::model::failure::Stopped;
+pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
 };
@@ -15,6 +19,25 @@ pub use crate::command::store::fixed::FixedStore;
 pub use crate::command::store::tree::Tree;
 
 aidb_engine::expose! {
+    trait BatchExt<E> for Batch<'_, E> {
+        fn try_execute(
+            self: &mut Self, db: usize, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder
+        ) -> Result<Option<db::EmptyReply>, Stopped>;
+    }
+
+    trait CtxExt for Ctx<'_> {
+        fn reserve_script_memory(self: &mut Self, before: usize, now: usize) -> Outcome;
+        fn try_call(self: &mut Self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome;
+    }
+
+    trait FailureExt for Failure {
+        fn stopped(self: &Self) -> Option<Stopped>;
+    }
+
+    trait SpecExt for Spec {
+        fn has_tag(self: &Self, tag: Tags) -> bool;
+    }
+
     trait DatabasesExt<E> for Databases<E> {
         fn corrupt_keys(self: &Self) -> Result<Vec<(usize, Vec<u8>)>>;
         fn discard_if_corrupt(

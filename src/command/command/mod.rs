@@ -18,7 +18,7 @@
 
 pub mod db;
 mod keyspace;
-mod model;
+pub(crate) mod model;
 pub mod registry;
 pub(crate) mod repair;
 pub mod store;

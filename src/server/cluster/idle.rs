@@ -17,16 +17,12 @@ use tokio::sync::mpsc;
 
 use super::Cluster;
 use super::view::{Peer, Report};
+use crate::command::registry::Spec;
 use crate::membership::address::{ListedNode, PORT_OFFSET, random_name};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError};
 use crate::server::host::HostEnv;
-
-/// The commands that an idle server accepts, including all their subcommands.
-const ALLOWED_COMMANDS: [&str; 12] =
-    ["auth", "client", "cluster", "command", "echo", "hello", "info", "ping", "quit", "reset", "role", "time"];
-/// Commands accepted only until the server becomes a node. Restored libraries are replaced by the cluster's.
-const ALLOWED_BEFORE_JOIN: [&str; 5] = ["config|get", "function|dump", "function|list", "function|restore", "shutdown"];
+use aidb_command::internal::{BEFORE_JOIN, SpecExt, WHILE_IDLE};
 
 /// Maximum number of pending `CLUSTER MEET` addresses. The server joins the first and then invites the others.
 const INTRODUCTIONS_MAX: usize = 16;
@@ -71,10 +67,9 @@ impl Idle {
         Ok(idle)
     }
 
-    /// Returns whether the idle server accepts a command, given its full name (such as `config|get`).
-    pub(crate) fn serves(&self, name: &str) -> bool {
-        let container = name.split('|').next().unwrap_or(name);
-        ALLOWED_COMMANDS.contains(&container) || self.node().is_none() && ALLOWED_BEFORE_JOIN.contains(&name)
+    /// Returns whether the idle server accepts a command.
+    pub(crate) fn serves(&self, command: &Spec) -> bool {
+        command.has_tag(WHILE_IDLE) || self.node().is_none() && command.has_tag(BEFORE_JOIN)
     }
 
     /// Returns the cluster handle once this process has become a node.

@@ -14,6 +14,7 @@ use crate::server::user::commands::category_of;
 use crate::server::user::selector::Selector;
 use crate::server::user::set::is_name;
 use crate::server::user::{DEFAULT, User, hex};
+use aidb_command::internal::{REPEATABLE, tagged};
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 /// Maximum length of a generated password, in bits.
@@ -35,11 +36,11 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(SERVER, "7.0.0", "O(1)", "Checks whether a user may send a request, without executing it."),
     Command::new("acl|genpass", generate_password, "[bits:integer]", Keys::NONE, FLAGS)
         .docs(SERVER, "6.0.0", "O(1)", "Returns a random password of 256 bits, or of the number given."),
-    Command::new("acl|getuser", get_user, "username", Keys::NONE, ADMIN | FLAGS)
+    tagged(REPEATABLE, Command::new("acl|getuser", get_user, "username", Keys::NONE, ADMIN | FLAGS))
         .docs(SERVER, "6.0.0", "O(rules)", "Returns a user's flags, password hashes and permissions."),
     Command::new("acl|help", |_, state, _| { help(&mut state.out, SUBCOMMANDS); Flow::Continue }, "", Keys::NONE, LOADING | STALE)
         .docs(SERVER, "6.0.0", "O(1)", "Lists the subcommands."),
-    Command::new("acl|list", list, "", Keys::NONE, ADMIN | FLAGS)
+    tagged(REPEATABLE, Command::new("acl|list", list, "", Keys::NONE, ADMIN | FLAGS))
         .docs(SERVER, "6.0.0", "O(users)", "Returns every user as a line of an ACL file."),
     Command::new("acl|load", |server, state, _| task::begin(server, state, Task::LoadUsers), "", Keys::NONE, ADMIN | FLAGS)
         .docs(SERVER, "6.0.0", "O(users)", "Replaces all users with those in the ACL file."),
@@ -51,7 +52,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("acl|setuser", set_user, "username [rule]+", Keys::NONE, ADMIN | FLAGS)
         .docs(SERVER, "6.0.0", "O(rules)", "Creates a user, or changes its rules.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-    Command::new("acl|users", users, "", Keys::NONE, ADMIN | FLAGS).docs(SERVER, "6.0.0", "O(users)", "Lists the names of all users."),
+    tagged(REPEATABLE, Command::new("acl|users", users, "", Keys::NONE, ADMIN | FLAGS))
+        .docs(SERVER, "6.0.0", "O(users)", "Lists the names of all users."),
     Command::new("acl|whoami", who_am_i, "", Keys::NONE, FLAGS)
         .docs(SERVER, "6.0.0", "O(1)", "Returns the name of the connection's user."),
 ];

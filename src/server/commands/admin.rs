@@ -1,13 +1,14 @@
 //! Server administration commands: TIME, SHUTDOWN, LOLWUT and MODULE.
 
 use super::task::Task;
-use super::{Command, Flow, SYNTAX, SessionState, integer};
+use super::{Command, Flow, SYNTAX, SessionState, Wait, integer};
 use crate::command::registry::{
     ADMIN, ALLOW_BUSY, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, READONLY, SERVER, STALE, help,
 };
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::table::REDIS_VERSION;
+use aidb_command::internal::{BEFORE_JOIN, NO_LEASE, READS_CLOCK, RESTARTABLE, STOPS_SERVER, WHILE_IDLE, tagged};
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -15,11 +16,13 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SERVER, "5.0.0", "O(1)", "Returns a greeting with the server's version."),
     Command::container("module", MODULE)
         .docs(SERVER, "4.0.0", "", "Inspects modules. This server loads none."),
-    Command::new("time", time, "", Keys::NONE, LOADING | STALE | FAST)
+    tagged(RESTARTABLE | READS_CLOCK | NO_LEASE | WHILE_IDLE,
+        Command::new("time", time, "", Keys::NONE, LOADING | STALE | FAST))
         .docs(SERVER, "2.6.0", "O(1)", "Returns the server's Unix time in seconds and microseconds.")
         .tips(&["nondeterministic_output"]),
-    Command::new("shutdown", shutdown, "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]", Keys::NONE,
-        ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY)
+    tagged(STOPS_SERVER | BEFORE_JOIN,
+        Command::new("shutdown", shutdown, "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]", Keys::NONE,
+        ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY))
         .docs(SERVER, "1.0.0", "O(1)", "Syncs the data to disk and stops the server."),
 ];
 
@@ -80,7 +83,7 @@ fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     // As in Redis, a successful shutdown sends no reply and closes the connection.
     let waits = !has_option(b"now");
     if server.saves.saves_at_end() || waits && server.replication.has_lagging_replicas() {
-        return Flow::Run(Task::Shutdown { force: has_option(b"force"), waits });
+        return Flow::Wait(Wait::Task(Task::Shutdown { force: has_option(b"force"), waits }));
     }
     server.stop();
     Flow::Close

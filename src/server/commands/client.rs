@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::state::Replies;
 use super::task::Task;
-use super::{Command, Flow, SYNTAX, SessionState, integer, tracking};
+use super::{Command, Flow, SYNTAX, SessionState, Wait, integer, tracking};
 use crate::base::ErrorKind;
 use crate::command::registry::{ADMIN, CONNECTION, Flags, Keys, LOADING, NOSCRIPT, STALE, help};
 use crate::env::{Env, Mono};
@@ -15,13 +15,14 @@ use crate::server::clients::{Client, call};
 use crate::server::error::ReplyError;
 use crate::server::resume::kills::Kill;
 use crate::server::storage::leadership::term_number;
+use aidb_command::internal::{KEEPS_CACHING, NO_LEASE, REPEATABLE, WHILE_IDLE, tagged};
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
 const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::container("client", SUBCOMMANDS)
+    tagged(KEEPS_CACHING | WHILE_IDLE, Command::container("client", SUBCOMMANDS))
         .docs(CONNECTION, "2.4.0", "", "Inspects and manages client connections."),
 ];
 
@@ -31,16 +32,16 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(CONNECTION, "6.0.0", "O(1)", "Turns tracking on or off for the next command."),
     Command::new("client|capa", capa, "(capability)+", Keys::NONE, FLAGS)
         .docs(CONNECTION, "8.0.0", "O(1)", "Declares client capabilities. Only the filter CAPA uses them."),
-    Command::new("client|getname", get_name, "", Keys::NONE, FLAGS)
+    tagged(NO_LEASE, Command::new("client|getname", get_name, "", Keys::NONE, FLAGS))
         .docs(CONNECTION, "2.6.9", "O(1)", "Returns this connection's name."),
     Command::new("client|getredir", tracking::redirect, "", Keys::NONE, FLAGS)
         .docs(CONNECTION, "6.0.0", "O(1)",
             "Returns the ID of the client that receives this connection's invalidations."),
     Command::new("client|help", subcommands, "", Keys::NONE, LOADING | STALE)
         .docs(CONNECTION, "5.0.0", "O(1)", "Lists the subcommands."),
-    Command::new("client|id", id, "", Keys::NONE, FLAGS)
+    tagged(NO_LEASE, Command::new("client|id", id, "", Keys::NONE, FLAGS))
         .docs(CONNECTION, "5.0.0", "O(1)", "Returns this connection's ID."),
-    Command::new("client|info", info, "", Keys::NONE, FLAGS)
+    tagged(NO_LEASE, Command::new("client|info", info, "", Keys::NONE, FLAGS))
         .docs(CONNECTION, "6.2.0", "O(1)", "Describes this connection.").tips(NONDETERMINISTIC),
     Command::new("client|kill", kill, "(ip-port | (ID (client-id)+ | TYPE NORMAL|MASTER|SLAVE|REPLICA|PUBSUB | USER username \
         | ADDR ip-port | LADDR ip-port | SKIPME yes-no | MAXAGE maxage | NAME name | IDLE idle:integer | FLAGS flags \
@@ -48,11 +49,12 @@ const SUBCOMMANDS: &[Command] = &[
         | NOT-USER username | NOT-ADDR ip-port | NOT-LADDR ip-port | NOT-NAME name | NOT-FLAGS flags | NOT-LIB-NAME libname \
         | NOT-LIB-VER libver | NOT-DB db:integer | NOT-CAPA capa | NOT-IP ip)+)", Keys::NONE, ADMIN | FLAGS)
         .docs(CONNECTION, "2.4.0", "O(connections)", "Closes the connections that match the filters."),
-    Command::new("client|list", list, "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID (client-id)+] [filter value]+",
-        Keys::NONE, ADMIN | FLAGS)
+    tagged(REPEATABLE,
+        Command::new("client|list", list, "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID (client-id)+] [filter value]+",
+        Keys::NONE, ADMIN | FLAGS))
         .docs(CONNECTION, "2.4.0", "O(connections)", "Describes connections, one per line. It takes the filters of CLIENT KILL.")
         .tips(NONDETERMINISTIC),
-    Command::new("client|no-evict", no_evict, "ON|OFF", Keys::NONE, ADMIN | FLAGS)
+    tagged(REPEATABLE, Command::new("client|no-evict", no_evict, "ON|OFF", Keys::NONE, ADMIN | FLAGS))
         .docs(CONNECTION, "7.0.0", "O(1)", "Exempts this connection from client eviction."),
     Command::new("client|no-touch", no_touch, "ON|OFF", Keys::NONE, FLAGS)
         .docs(CONNECTION, "7.2.0", "O(1)", "Keeps this connection's commands from marking keys as used."),
@@ -60,7 +62,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(CONNECTION, "3.0.0", "O(1)", "Delays all commands, or only writes, for a number of milliseconds."),
     Command::new("client|reply", reply, "ON|OFF|SKIP", Keys::NONE, FLAGS)
         .docs(CONNECTION, "3.2.0", "O(1)", "Turns replies on or off, or skips the next one."),
-    Command::new("client|setinfo", set_info, "(LIB-NAME libname | LIB-VER libver)", Keys::NONE, FLAGS)
+    tagged(NO_LEASE, Command::new("client|setinfo", set_info, "(LIB-NAME libname | LIB-VER libver)", Keys::NONE, FLAGS))
         .docs(CONNECTION, "7.2.0", "O(1)", "Records the name or version of the client library.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("client|tracking", tracking::track, "ON|OFF [REDIRECT client-id] [PREFIX prefix]+ [BCAST] [OPTIN] [OPTOUT] \
@@ -72,7 +74,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(CONNECTION, "5.0.0", "O(connections)", "Interrupts another connection's blocking command."),
     Command::new("client|unpause", unpause, "", Keys::NONE, ADMIN | FLAGS)
         .docs(CONNECTION, "6.2.0", "O(connections)", "Ends a CLIENT PAUSE."),
-    Command::new("client|setname", rename, "connection-name", Keys::NONE, FLAGS)
+    tagged(NO_LEASE, Command::new("client|setname", rename, "connection-name", Keys::NONE, FLAGS))
         .docs(CONNECTION, "2.6.9", "O(1)", "Sets this connection's name."),
 ];
 
@@ -149,7 +151,7 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return state.ok();
     }
     server.pause.enter(&state.client);
-    if server.pause.is_drained(&server.clients) { state.ok() } else { Flow::Run(Task::Drain) }
+    if server.pause.is_drained(&server.clients) { state.ok() } else { Flow::Wait(Wait::Task(Task::Drain)) }
 }
 
 fn unpause(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
@@ -317,7 +319,7 @@ fn end(server: &Server, state: &mut SessionState, clients: &[Arc<Client>]) -> Fl
 
     // Delay the reply until no killed client's request is taking effect, including those from earlier kills.
     if server.clients.any_outlives_kill() {
-        Flow::Run(Task::Killed { ends_itself })
+        Flow::Wait(Wait::Task(Task::Killed { ends_itself }))
     } else if ends_itself {
         Flow::Close
     } else {

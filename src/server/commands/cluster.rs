@@ -16,16 +16,18 @@ use crate::server::cluster::view::{Health, Report};
 use crate::server::error::ReplyError;
 use crate::server::metrics::figures::FigureList;
 use crate::server::metrics::figures::FigureValue::{Decimal, Status};
+use aidb_command::internal::{NEEDS_LEASE, NO_LEASE, WHILE_IDLE, tagged};
 
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::container("cluster", SUBCOMMANDS).docs(CLUSTER, "3.0.0", "", "Inspects and manages the cluster."),
-    Command::new("readonly", no_effect, "", Keys::NONE, LOADING | STALE | FAST)
+    tagged(NO_LEASE | WHILE_IDLE, Command::container("cluster", SUBCOMMANDS))
+        .docs(CLUSTER, "3.0.0", "", "Inspects and manages the cluster."),
+    tagged(NO_LEASE, Command::new("readonly", no_effect, "", Keys::NONE, LOADING | STALE | FAST))
         .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: only the leader of a slot serves its reads.")
         .categories(acl::CONNECTION),
-    Command::new("readwrite", no_effect, "", Keys::NONE, LOADING | STALE | FAST)
+    tagged(NO_LEASE, Command::new("readwrite", no_effect, "", Keys::NONE, LOADING | STALE | FAST))
         .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: only the leader of a slot serves its reads.")
         .categories(acl::CONNECTION),
 ];
@@ -37,14 +39,16 @@ const SUBCOMMANDS: &[Command] = &[
             "Accepted without effect before a node joins: slots are assigned automatically."),
     Command::new("cluster|addslotsrange", add_slots, "(start-slot:integer end-slot:integer)+", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "7.0.0", "O(1)", "Behaves like CLUSTER ADDSLOTS."),
-    Command::new("cluster|countkeysinslot", |server, state, args| keys_in_slot(server, state, args, false), "slot:integer", Keys::NONE, STALE)
+    tagged(NEEDS_LEASE,
+        Command::new("cluster|countkeysinslot", |server, state, args| keys_in_slot(server, state, args, false), "slot:integer", Keys::NONE, STALE))
         .docs(CLUSTER, "3.0.0", "O(keys in the slot)", "Counts the keys in a hash slot."),
     Command::new("cluster|failover", reject_failover, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Returns an error: failover is automatic."),
-    Command::new("cluster|forget", forget, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+    tagged(NEEDS_LEASE, Command::new("cluster|forget", forget, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE))
         .docs(CLUSTER, "3.0.0", "O(1)", "Removes a node by its ID, its host or MYSELF: at once if it is down, else after its data has moved."),
-    Command::new("cluster|getkeysinslot", |server, state, args| keys_in_slot(server, state, args, true), "slot:integer count:integer",
-        Keys::NONE, STALE)
+    tagged(NEEDS_LEASE,
+        Command::new("cluster|getkeysinslot", |server, state, args| keys_in_slot(server, state, args, true), "slot:integer count:integer",
+        Keys::NONE, STALE))
         .docs(CLUSTER, "3.0.0", "O(count)", "Lists the keys in a hash slot.").tips(&["nondeterministic_output"]),
     Command::new("cluster|help", help_cluster, "", Keys::NONE, LOADING | STALE)
         .docs(CLUSTER, "5.0.0", "O(1)", "Lists the subcommands."),

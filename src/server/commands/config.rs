@@ -13,6 +13,7 @@ use crate::server::config::{Config, setting};
 use crate::server::error::ReplyError;
 use crate::server::host::run_blocking;
 use crate::server::{Server, tls};
+use aidb_command::internal::{BEFORE_JOIN, REPEATABLE, tagged};
 
 const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 
@@ -24,7 +25,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("config|get", get, "(parameter)+", Keys::NONE, FLAGS)
+    tagged(BEFORE_JOIN | REPEATABLE, Command::new("config|get", get, "(parameter)+", Keys::NONE, FLAGS))
         .docs(SERVER, "2.0.0", "O(settings)", "Returns the settings whose names match glob patterns."),
     Command::new("config|help", subcommands, "", Keys::NONE, LOADING | STALE)
         .docs(SERVER, "5.0.0", "O(1)", "Lists the subcommands."),

@@ -10,6 +10,7 @@ use crate::server::Server;
 use crate::server::auth::Principal;
 use crate::server::table::REDIS_VERSION;
 use crate::server::user::DEFAULT;
+use aidb_command::internal::{LOGIN, NO_LEASE, RESTARTABLE, UNQUEUED, WHILE_IDLE, WHILE_SUBSCRIBED, tagged};
 
 /// Flags for commands that are allowed before authentication.
 const PRE_AUTH_FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;
@@ -17,21 +18,26 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("ping", ping, "[message]", Keys::NONE, FAST)
+    tagged(RESTARTABLE | WHILE_SUBSCRIBED | NO_LEASE | WHILE_IDLE,
+        Command::new("ping", ping, "[message]", Keys::NONE, FAST))
         .docs(CONNECTION, "1.0.0", "O(1)", "Returns PONG, or the given message.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Command::new("echo", echo, "message", Keys::NONE, LOADING | STALE | FAST)
+    tagged(RESTARTABLE | NO_LEASE | WHILE_IDLE,
+        Command::new("echo", echo, "message", Keys::NONE, LOADING | STALE | FAST))
         .docs(CONNECTION, "1.0.0", "O(1)", "Returns its argument."),
-    Command::new("hello", hello, "[protover [AUTH username password] [SETNAME clientname]]", Keys::NONE, PRE_AUTH_FLAGS)
+    tagged(LOGIN | WHILE_IDLE,
+        Command::new("hello", hello, "[protover [AUTH username password] [SETNAME clientname]]", Keys::NONE, PRE_AUTH_FLAGS))
         .docs(CONNECTION, "6.0.0", "O(1)",
             "Selects the protocol version and describes the server. Can also authenticate."),
-    Command::new("auth", auth, "[username] password", Keys::NONE, PRE_AUTH_FLAGS)
+    tagged(LOGIN | WHILE_IDLE, Command::new("auth", auth, "[username] password", Keys::NONE, PRE_AUTH_FLAGS))
         .docs(CONNECTION, "1.0.0", "O(1)", "Logs in with a password and an optional user name."),
-    Command::new("select", select, "index", Keys::NONE, LOADING | STALE | FAST)
+    tagged(RESTARTABLE | NO_LEASE, Command::new("select", select, "index", Keys::NONE, LOADING | STALE | FAST))
         .docs(CONNECTION, "1.0.0", "O(1)", "Switches this connection to another database."),
-    Command::new("reset", reset, "", Keys::NONE, PRE_AUTH_FLAGS)
+    tagged(UNQUEUED | WHILE_SUBSCRIBED | NO_LEASE | WHILE_IDLE,
+        Command::new("reset", reset, "", Keys::NONE, PRE_AUTH_FLAGS))
         .docs(CONNECTION, "6.2.0", "O(1)", "Restores this connection's initial state."),
-    Command::new("quit", quit, "", Keys::NONE, PRE_AUTH_FLAGS)
+    tagged(UNQUEUED | WHILE_SUBSCRIBED | NO_LEASE | WHILE_IDLE,
+        Command::new("quit", quit, "", Keys::NONE, PRE_AUTH_FLAGS))
         .docs(CONNECTION, "1.0.0", "O(1)", "Asks the server to disconnect.").arity(-1),
 ];
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::task::Task;
-use super::{COMMANDS as ALL, Command, Flow, SYNTAX, SessionState, integer};
+use super::{COMMANDS as ALL, Command, Flow, SYNTAX, SessionState, Wait, integer};
 use crate::base::Error;
 use crate::command::registry::{ADMIN, Keys, LOADING, NOSCRIPT, SERVER, STALE, SYSCMD, help_lines};
 use crate::command::{Failure, dump, glob};
@@ -15,8 +15,8 @@ use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::config::DebugCommand;
 use crate::server::host::run_blocking;
-use crate::server::storage::run::CommandRun;
-use crate::server::table::request::Request;
+use crate::server::table::request::{Request, Requests};
+use aidb_command::internal::{NEEDS_DATA, tagged};
 
 /// Maximum `DEBUG SLEEP` duration.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
@@ -25,7 +25,7 @@ const POPULATE_BATCH_KEYS: usize = 1000;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("debug", debug, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE | SYSCMD)
+    tagged(NEEDS_DATA, Command::new("debug", debug, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE | SYSCMD))
         .docs(SERVER, "1.0.0", "", "Inspects and controls the server for tests.").arity(-2),
 ];
 
@@ -63,7 +63,7 @@ fn debug(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         (b"sleep", [seconds]) => {
             let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse::<f64>().ok()).unwrap_or(0.0);
             state.out.ok();
-            Flow::Sleep(Duration::try_from_secs_f64(seconds).unwrap_or_default().min(SLEEP_MAX))
+            Flow::Wait(Wait::Sleep(Duration::try_from_secs_f64(seconds).unwrap_or_default().min(SLEEP_MAX)))
         }
         (b"set-active-expire", [on]) => {
             server.expires_actively.store(*on != b"0", Ordering::Relaxed);
@@ -145,7 +145,7 @@ fn reload(state: &mut SessionState, options: &[&[u8]]) -> Flow {
         [option] if option.eq_ignore_ascii_case(b"nosave") => false,
         _ => return state.refuse(SYNTAX),
     };
-    Flow::Run(Task::Reload { saves })
+    Flow::Wait(Wait::Task(Task::Reload { saves }))
 }
 
 fn reply_digest(state: &mut SessionState, digest: Result<dump::Digest, Error>) {
@@ -228,30 +228,8 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
     let mut plan = crate::command::Plan::new();
     let mut done = 0;
     while done < requests.len() {
-        let context = state.context(server);
-        let client = state.client.id;
-        let run = CommandRun {
-            requests: &requests[done..],
-            args: &args,
-            group,
-            db: state.db,
-            context,
-            writes: None,
-            costs: &mut Vec::new(),
-            may_wait: false,
-            turn: None,
-            locks_all: false,
-            clock: &|| server.now_us(),
-            client,
-            listener: None,
-            tracking: &server.tracking,
-            announce: &|plan| server.publisher.announce(group, plan, client),
-            notes_reads: false,
-            admits_all: true,
-            principal: None,
-            journal: None,
-        };
-        let ran = server.backend.execute(&mut plan, run, &mut out);
+        let ran =
+            state.run_internal(server, &mut plan, Requests { list: &requests[done..], args: &args }, group, &mut out);
         state.wrote |= ran.stored;
         done += ran.requests;
     }

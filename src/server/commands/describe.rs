@@ -13,13 +13,14 @@ use crate::command::registry::{
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::table::Registered;
+use aidb_command::internal::{NO_LEASE, WHILE_IDLE, tagged};
 
 const FLAGS: Flags = LOADING | STALE;
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("command", every, "", Keys::NONE, FLAGS)
+    tagged(NO_LEASE | WHILE_IDLE, Command::new("command", every, "", Keys::NONE, FLAGS))
         .docs(SERVER, "2.8.13", "O(commands)", "Describes every command.").categories(acl::CONNECTION)
         .tips(UNORDERED).arity(-1).subcommands(SUBCOMMANDS),
 ];

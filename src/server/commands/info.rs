@@ -20,6 +20,7 @@ use crate::server::metrics::figures::FigureValue::{Decimal, Parts, Status};
 use crate::server::metrics::stats::Calls;
 use crate::server::os::{system_memory, version};
 use crate::server::table::REDIS_VERSION;
+use aidb_command::internal::{NO_LEASE, RESTARTABLE, WHILE_IDLE, tagged};
 
 pub(crate) mod disk;
 mod memory;
@@ -55,7 +56,7 @@ const SECTIONS: &[Section] = &[
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("info", info, "[section]+", Keys::NONE, LOADING | STALE)
+    tagged(RESTARTABLE | NO_LEASE | WHILE_IDLE, Command::new("info", info, "[section]+", Keys::NONE, LOADING | STALE))
         .docs(SERVER, "1.0.0", "O(1)",
             "Reports the server's state and counters, by section.").categories(acl::DANGEROUS)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),

@@ -4,6 +4,7 @@ use super::{COMMANDS as ALL, Command, Flow, SessionState};
 use crate::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, help};
 use crate::env::Env;
 use crate::server::Server;
+use aidb_command::internal::{REPEATABLE, tagged};
 
 const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 const TIPS: &[&str] = &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];
@@ -26,7 +27,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(SERVER, "7.0.0", "O(commands)", "Returns a latency histogram for each command.").tips(TIPS),
     Command::new("latency|history", history, "event", Keys::NONE, FLAGS)
         .docs(SERVER, "2.8.13", "O(1)", "Returns the time and duration of each spike of an event.").tips(TIPS),
-    Command::new("latency|latest", latest, "", Keys::NONE, FLAGS)
+    tagged(REPEATABLE, Command::new("latency|latest", latest, "", Keys::NONE, FLAGS))
         .docs(SERVER, "2.8.13", "O(1)", "Returns the latest and the longest spike of each event.").tips(TIPS),
     Command::new("latency|reset", reset, "[event]+", Keys::NONE, FLAGS)
         .docs(SERVER, "2.8.13", "O(1)", "Clears the spikes of the given events, or of all.")

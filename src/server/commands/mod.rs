@@ -37,6 +37,7 @@ use crate::command::registry::{self, Registry, Spec};
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::table::{CommandTable, Dispatch, HandlerId};
+use aidb_command::internal::{PUBLISHES, SpecExt};
 
 /// The index of all commands.
 pub(crate) static COMMANDS: LazyLock<Commands> = LazyLock::new(|| {
@@ -98,7 +99,7 @@ impl std::ops::Deref for Commands {
     }
 }
 
-pub(crate) use state::{Flow, SYNTAX, SessionState, integer};
+pub(crate) use state::{Flow, SYNTAX, SessionState, Wait, integer};
 
 /// A session command handler. The request has already passed the arity check.
 pub(super) type Handler = fn(&Server, &mut SessionState, &[&[u8]]) -> Flow;
@@ -112,7 +113,7 @@ pub(crate) fn find_data(args: &[&[u8]]) -> Option<(command::CommandFn, &'static 
     let command = COMMANDS.get(args[0])?.called(args).ok()?;
     match command.run {
         Dispatch::Data(run) => Some((run, command)),
-        Dispatch::Session(_) if matches!(command.name, "publish" | "spublish") => Some((publish_in_batch, command)),
+        Dispatch::Session(_) if command.has_tag(PUBLISHES) => Some((publish_in_batch, command)),
         Dispatch::Session(_) => None,
     }
 }

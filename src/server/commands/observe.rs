@@ -13,12 +13,13 @@ use crate::server::Server;
 use crate::server::config::parameters::Parameter;
 use crate::server::metrics::slowlog::{SlowCommand, SlowLog};
 use crate::server::table::Registered;
+use aidb_command::internal::{REPEATABLE, tagged};
 
 const FLAGS: Flags = ADMIN | LOADING | STALE;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("monitor", monitor, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE)
+    tagged(REPEATABLE, Command::new("monitor", monitor, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE))
         .docs(SERVER, "1.0.0", "", "Streams every executed command to this connection."),
     Command::container("slowlog", SUBCOMMANDS)
         .docs(SERVER, "2.2.12", "", "Inspects the log of slow commands."),
@@ -46,13 +47,15 @@ const COMMANDLOG: &[Command] = &[
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("slowlog|get", |server, state, args| reply_newest(&server.slowlog, state, args.get(2).copied()),
-        "[count]", Keys::NONE, FLAGS)
+    tagged(REPEATABLE,
+        Command::new("slowlog|get", |server, state, args| reply_newest(&server.slowlog, state, args.get(2).copied()),
+        "[count]", Keys::NONE, FLAGS))
         .docs(SERVER, "2.2.12", "O(entries)", "Returns the latest slow commands, 10 by default.")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     Command::new("slowlog|help", subcommands, "", Keys::NONE, LOADING | STALE)
         .docs(SERVER, "6.2.0", "O(1)", "Lists the subcommands."),
-    Command::new("slowlog|len", |server, state, _| reply_len(&server.slowlog, state), "", Keys::NONE, FLAGS)
+    tagged(REPEATABLE,
+        Command::new("slowlog|len", |server, state, _| reply_len(&server.slowlog, state), "", Keys::NONE, FLAGS))
         .docs(SERVER, "2.2.12", "O(1)", "Counts the entries of the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
     Command::new("slowlog|reset", |server, state, _| reset(&server.slowlog, state), "", Keys::NONE, FLAGS)

@@ -6,6 +6,7 @@ use crate::replication::annotation::HOST_BYTES_MAX;
 use crate::server::Server;
 use crate::server::config::value::Master;
 use crate::server::replication::replica::status::LinkState;
+use aidb_command::internal::{NO_LEASE, WHILE_IDLE, tagged};
 
 const REPLICAOF_FLAGS: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
 
@@ -13,7 +14,7 @@ const REPLICAOF_FLAGS: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replicaof", replicaof, "(host port | NO ONE)", Keys::NONE, REPLICAOF_FLAGS)
         .docs(SERVER, "5.0.0", "O(1)", "Starts replicating from a master, or stops with NO ONE."),
-    Command::new("role", role, "", Keys::NONE, NOSCRIPT | LOADING | STALE | FAST)
+    tagged(NO_LEASE | WHILE_IDLE, Command::new("role", role, "", Keys::NONE, NOSCRIPT | LOADING | STALE | FAST))
         .docs(SERVER, "2.8.12", "O(1)", "Returns whether the server is a master or a replica, and its offset.")
         .categories(acl::ADMIN | acl::DANGEROUS),
     Command::new("slaveof", replicaof, "(host port | NO ONE)", Keys::NONE, REPLICAOF_FLAGS)

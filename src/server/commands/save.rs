@@ -1,7 +1,7 @@
 //! `BACKUP`, `SAVE`, `BGSAVE`, `LASTSAVE`, `BGREWRITEAOF` and `COMPACT`.
 
 use super::task::Task;
-use super::{Command, Flow, SYNTAX, SessionState};
+use super::{Command, Flow, SYNTAX, SessionState, Wait};
 use crate::command::registry::{ADMIN, FAST, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, acl};
 use crate::server::Server;
 use crate::server::config::setting;
@@ -25,8 +25,8 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn backup(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     match args {
-        [_] => Flow::Run(Task::Backup { is_anew: false }),
-        [_, option] if option.eq_ignore_ascii_case(b"anew") => Flow::Run(Task::Backup { is_anew: true }),
+        [_] => Flow::Wait(Wait::Task(Task::Backup { is_anew: false })),
+        [_, option] if option.eq_ignore_ascii_case(b"anew") => Flow::Wait(Wait::Task(Task::Backup { is_anew: true })),
         [_, option] if option.eq_ignore_ascii_case(b"async") => state.reply(server.backups.request()),
         _ => state.refuse(SYNTAX),
     }
@@ -64,7 +64,7 @@ fn compact(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn save(_: &Server, _: &mut SessionState, _: &[&[u8]]) -> Flow {
-    Flow::Run(Task::Save)
+    Flow::Wait(Wait::Task(Task::Save))
 }
 
 fn bgsave(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

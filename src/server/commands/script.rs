@@ -13,6 +13,7 @@ use crate::server::Server;
 use crate::server::host::HostEnv;
 use crate::server::script::body::Body;
 use crate::server::script::library::{Edit, Library};
+use aidb_command::internal::{BEFORE_JOIN, RESTARTABLE, UNREPEATABLE, tagged};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
@@ -22,18 +23,18 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 #[rustfmt::skip]
 const SCRIPT: &[Command] = &[
-    Command::new("script|exists", exists, "(sha1)+", Keys::NONE, NOSCRIPT)
+    tagged(RESTARTABLE, Command::new("script|exists", exists, "(sha1)+", Keys::NONE, NOSCRIPT))
         .docs(SCRIPTING, "2.6.0", "O(digests)", "Checks which SHA-1 digests belong to cached scripts.")
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]),
-    Command::new("script|flush", flush_scripts, "[ASYNC|SYNC]", Keys::NONE, NOSCRIPT)
+    tagged(UNREPEATABLE, Command::new("script|flush", flush_scripts, "[ASYNC|SYNC]", Keys::NONE, NOSCRIPT))
         .docs(SCRIPTING, "2.6.0", "O(scripts)", "Empties the script cache.").arity(-2)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("script|help", help_scripts, "", Keys::NONE, LOADING | STALE)
         .docs(SCRIPTING, "5.0.0", "O(1)", "Lists the subcommands."),
-    Command::new("script|kill", kill_script, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY)
+    tagged(UNREPEATABLE, Command::new("script|kill", kill_script, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY))
         .docs(SCRIPTING, "2.6.0", "O(1)", "Stops a long-running script and discards its writes.")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
-    Command::new("script|load", load_script, "script", Keys::NONE, NOSCRIPT | STALE)
+    tagged(RESTARTABLE, Command::new("script|load", load_script, "script", Keys::NONE, NOSCRIPT | STALE))
         .docs(SCRIPTING, "2.6.0", "O(bytes)", "Caches a script and returns its SHA-1 digest.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
@@ -43,24 +44,25 @@ const FUNCTION: &[Command] = &[
     Command::new("function|delete", delete, "library-name", Keys::NONE, WRITE | NOSCRIPT)
         .docs(SCRIPTING, "7.0.0", "O(1)", "Removes a function library.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Command::new("function|dump", dump, "", Keys::NONE, NOSCRIPT)
+    tagged(BEFORE_JOIN, Command::new("function|dump", dump, "", Keys::NONE, NOSCRIPT))
         .docs(SCRIPTING, "7.0.0", "O(bytes)", "Serializes all libraries for FUNCTION RESTORE."),
     Command::new("function|flush", flush_functions, "[ASYNC|SYNC]", Keys::NONE, WRITE | NOSCRIPT)
         .docs(SCRIPTING, "7.0.0", "O(libraries)", "Removes all function libraries.").arity(-2)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("function|help", help_functions, "", Keys::NONE, LOADING | STALE)
         .docs(SCRIPTING, "7.0.0", "O(1)", "Lists the subcommands."),
-    Command::new("function|kill", kill_function, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY)
+    tagged(UNREPEATABLE, Command::new("function|kill", kill_function, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY))
         .docs(SCRIPTING, "7.0.0", "O(1)", "Stops a long-running function and discards its writes.")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
-    Command::new("function|list", list, "[LIBRARYNAME library-name-pattern] [WITHCODE]", Keys::NONE, NOSCRIPT)
+    tagged(BEFORE_JOIN,
+        Command::new("function|list", list, "[LIBRARYNAME library-name-pattern] [WITHCODE]", Keys::NONE, NOSCRIPT))
         .docs(SCRIPTING, "7.0.0", "O(functions)", "Lists the libraries and their functions.").arity(-2)
         .tips(&["nondeterministic_output_order"]),
     Command::new("function|load", load_library, "[REPLACE] function-code", Keys::NONE, WRITE | DENYOOM | NOSCRIPT)
         .docs(SCRIPTING, "7.0.0", "O(bytes)", "Loads a function library from its source code.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Command::new("function|restore", restore, "serialized-value [FLUSH|APPEND|REPLACE]", Keys::NONE,
-        WRITE | DENYOOM | NOSCRIPT)
+    tagged(BEFORE_JOIN, Command::new("function|restore", restore, "serialized-value [FLUSH|APPEND|REPLACE]", Keys::NONE,
+        WRITE | DENYOOM | NOSCRIPT))
         .docs(SCRIPTING, "7.0.0", "O(bytes)", "Loads libraries from the output of FUNCTION DUMP.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("function|stats", stats, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY)

@@ -10,6 +10,7 @@ use super::{Command, Flow, SessionState};
 use crate::command::registry::{CLUSTER, Keys, LOADING, NOSCRIPT, STALE, help};
 use crate::server::Server;
 use crate::server::cluster::view::{Peer, Report, SENTINEL_MASTER};
+use aidb_command::internal::{NO_LEASE, tagged};
 
 /// How long a node can be unresponsive before it is considered down, in milliseconds.
 const DOWN_AFTER_MS: u64 = 2000;
@@ -17,7 +18,8 @@ const FLAGS: u32 = NOSCRIPT | LOADING | STALE;
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::container("sentinel", SUBCOMMANDS).docs(CLUSTER, "2.8.4", "",
+    tagged(NO_LEASE, Command::container("sentinel", SUBCOMMANDS))
+        .docs(CLUSTER, "2.8.4", "",
         "Lets Redis Sentinel clients discover the leader."),
 ];
 

@@ -9,7 +9,7 @@ use super::task::Task;
 use super::tracking::ClientTracking;
 use super::transaction::{Queue, Watching};
 use super::wait::Wanted;
-use crate::command::Context;
+use crate::command::{Context, Plan};
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::auth::{Access, Principal};
@@ -20,7 +20,11 @@ use crate::server::metrics::slowlog::SlowCommand;
 use crate::server::replication::master::replicas::ReplicaOptions;
 use crate::server::replication::master::sender::SyncRequest;
 use crate::server::storage::lock_wait::{LockedOut, Turn};
+use crate::server::storage::pressure::Demand;
 use crate::server::storage::quick_scripts::QuickScripts;
+use crate::server::storage::run::{CommandRun, RunReport};
+use crate::server::table::request::Requests;
+use aidb_command::internal::Stopped;
 
 /// The error reply to invalid options.
 pub(crate) const SYNTAX: &str = "ERR syntax error";
@@ -102,30 +106,50 @@ pub(crate) enum Flow {
     Continue,
     /// Send the replies and close the connection.
     Close,
-    /// Send the replies after a pause.
-    Sleep(Duration),
-    /// Run this task, then reply.
-    Run(Task),
-    /// Wait until other nodes or replicas have the writes, then reply.
-    Copy(Wanted),
-    /// Turn the connection into a replication link.
-    ReplicaLink(SyncRequest),
-    /// Retry the request after an election in this slot group, or after a timeout.
-    Elect(usize),
-    /// Retry the request once this node holds a lease, or after a timeout.
-    Lease,
-    /// Retry the request once the cluster's write stall ends, or there is room under `maxdisk`.
-    Stalled,
-    /// Retry the request when its [`Turn`] comes.
-    Queue,
-    /// Retry the request once the memory pool has room for it.
-    Memory,
-    /// Retry the request after `CLIENT PAUSE`.
-    Paused,
-    /// Retry the request once the node that the client is connected to has acknowledged all earlier replies.
-    AwaitAck,
     /// End the session, leaving the request for the connection's next session.
     Detach,
+    /// Turn the connection into a replication link.
+    ReplicaLink(SyncRequest),
+    /// End the batch, and wait without holding any locks.
+    Wait(Wait),
+}
+
+/// What a request waits for. No stage waits by itself: it returns this value, which `session/wait.rs` acts on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wait {
+    // The request has had no effect, and passes through all stages again afterwards.
+    /// Its [`Turn`] in the lock queue.
+    Locks,
+    /// Room in the memory pool.
+    Memory(Demand),
+    /// The end of the cluster's write stall, or room under `maxdisk`.
+    Disk,
+    /// The end of `CLIENT PAUSE`.
+    Unpause,
+    /// This node's metadata lease, or a timeout.
+    Lease,
+    /// An election in this slot group, or a timeout.
+    Election(usize),
+    /// The acknowledgement of all earlier replies by the node that the client is connected to.
+    Ack,
+
+    // The request has been executed, and later requests wait until it is complete.
+    /// The time that `DEBUG SLEEP` asks for.
+    Sleep(Duration),
+    /// Blocking work on another thread.
+    Task(Task),
+    /// Other nodes or replicas that have the client's writes (`WAIT`).
+    Replicas(Wanted),
+}
+
+impl From<Stopped> for Wait {
+    fn from(stopped: Stopped) -> Wait {
+        match stopped {
+            Stopped::Locks => Wait::Locks,
+            // The command may need more than it has asked for so far. Doubling bounds the work that retries waste.
+            Stopped::Memory { needed } => Wait::Memory(Demand { needed, wanted: 2 * needed, is_retry: true }),
+        }
+    }
 }
 
 impl SessionState {
@@ -212,6 +236,40 @@ impl SessionState {
         Context { now_ms: server.now_ms(), seed: self.seed }
     }
 
+    /// Executes data commands that are already authorized and never block, on behalf of another command.
+    pub(crate) fn run_internal(
+        &mut self,
+        server: &Server,
+        plan: &mut Plan,
+        requests: Requests<'_>,
+        group: usize,
+        out: &mut Encoder,
+    ) -> RunReport {
+        let client = self.client.id;
+        let run = CommandRun {
+            requests: requests.list,
+            args: requests.args,
+            group,
+            db: self.db,
+            context: self.context(server),
+            writes: None,
+            costs: &mut Vec::new(),
+            may_wait: false,
+            turn: None,
+            locks_all: false,
+            clock: &|| server.now_us(),
+            client,
+            listener: None,
+            tracking: &server.tracking,
+            announce: &|plan| server.publisher.announce(group, plan, client),
+            notes_reads: false,
+            admits_all: true,
+            principal: None,
+            journal: None,
+        };
+        server.backend.execute(plan, run, out)
+    }
+
     /// Records the replication offset after this session's latest write, for `WAIT`.
     #[inline]
     pub(crate) fn note_write(&mut self, server: &Server) {
@@ -241,7 +299,7 @@ impl SessionState {
     /// Queues or rejects a request that could not acquire its locks.
     pub(crate) fn locked_out(&mut self, why: LockedOut) -> Flow {
         match why {
-            LockedOut::Queued => Flow::Queue,
+            LockedOut::Queued => Flow::Wait(Wait::Locks),
             LockedOut::Busy(text) => self.refuse(text),
         }
     }

@@ -6,33 +6,37 @@ use std::collections::BTreeSet;
 
 use super::state::Replies;
 use super::{Command, Flow, SessionState};
-use crate::command::registry::{FAST, Keys, LOADING, MESSAGES, NOSCRIPT, PUBSUB, STALE, acl, help};
+use crate::command::registry::{FAST, Keys, LOADING, MESSAGES, NOSCRIPT, PUBSUB, STALE, Spec, acl, help};
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::clients::call;
 use crate::server::clients::pubsub::{ChannelKind, Message};
+use aidb_command::internal::{
+    NO_LEASE, PUBLISHES, RESTARTABLE, SUBSCRIPTION, SpecExt, TO_SHARD, WHILE_SUBSCRIBED, tagged,
+};
 
 const LISTEN: u32 = PUBSUB | NOSCRIPT | LOADING | STALE;
 const INSPECT: u32 = PUBSUB | LOADING | STALE;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("subscribe", subscribe, "(channel)+", Keys::NONE, LISTEN)
+    tagged(SUBSCRIPTION, Command::new("subscribe", subscribe, "(channel)+", Keys::NONE, LISTEN))
         .docs(MESSAGES, "2.0.0", "O(channels)", "Subscribes to channels."),
-    Command::new("unsubscribe", unsubscribe, "[channel]+", Keys::NONE, LISTEN)
+    tagged(SUBSCRIPTION | NO_LEASE, Command::new("unsubscribe", unsubscribe, "[channel]+", Keys::NONE, LISTEN))
         .docs(MESSAGES, "2.0.0", "O(channels)", "Unsubscribes from the given channels, or from all."),
-    Command::new("psubscribe", psubscribe, "(pattern)+", Keys::NONE, LISTEN)
+    tagged(SUBSCRIPTION, Command::new("psubscribe", psubscribe, "(pattern)+", Keys::NONE, LISTEN))
         .docs(MESSAGES, "2.0.0", "O(patterns)", "Subscribes to the channels that match glob patterns."),
-    Command::new("punsubscribe", punsubscribe, "[pattern]+", Keys::NONE, LISTEN)
+    tagged(SUBSCRIPTION | NO_LEASE, Command::new("punsubscribe", punsubscribe, "[pattern]+", Keys::NONE, LISTEN))
         .docs(MESSAGES, "2.0.0", "O(patterns)", "Unsubscribes from the given patterns, or from all."),
-    Command::new("ssubscribe", ssubscribe, "(shardchannel)+", Keys::ALL, LISTEN)
+    tagged(SUBSCRIPTION, Command::new("ssubscribe", ssubscribe, "(shardchannel)+", Keys::ALL, LISTEN))
         .docs(MESSAGES, "7.0.0", "O(channels)", "Subscribes to shard channels.").key_flags(&["not_key"]),
-    Command::new("sunsubscribe", sunsubscribe, "[shardchannel]+", Keys::ALL, LISTEN)
+    tagged(SUBSCRIPTION, Command::new("sunsubscribe", sunsubscribe, "[shardchannel]+", Keys::ALL, LISTEN))
         .docs(MESSAGES, "7.0.0", "O(channels)", "Unsubscribes from the given shard channels, or from all.")
         .key_flags(&["not_key"]),
-    Command::new("publish", publish, "channel message", Keys::NONE, INSPECT | FAST)
+    tagged(RESTARTABLE | PUBLISHES, Command::new("publish", publish, "channel message", Keys::NONE, INSPECT | FAST))
         .docs(MESSAGES, "2.0.0", "O(subscribers + patterns)", "Sends a message to the subscribers of a channel."),
-    Command::new("spublish", spublish, "shardchannel message", Keys::FIRST, INSPECT | FAST)
+    tagged(RESTARTABLE | PUBLISHES | TO_SHARD,
+        Command::new("spublish", spublish, "shardchannel message", Keys::FIRST, INSPECT | FAST))
         .docs(MESSAGES, "7.0.0", "O(subscribers)", "Sends a message to the subscribers of a shard channel.")
         .key_flags(&["not_key"]),
     Command::container("pubsub", SUBCOMMANDS).docs(MESSAGES, "2.8.0", "", "Inspects channels and subscriptions."),
@@ -199,21 +203,10 @@ pub(crate) fn leave_moved(server: &Server, state: &mut SessionState) {
 
 /// Returns the reason for refusing a command while a RESP2 session is subscribed. The client could mistake its reply
 /// for a message.
-pub(crate) fn refusal(state: &SessionState, name: &str) -> Option<String> {
-    const ALLOWED: [&str; 9] = [
-        "ping",
-        "subscribe",
-        "unsubscribe",
-        "psubscribe",
-        "punsubscribe",
-        "ssubscribe",
-        "sunsubscribe",
-        "quit",
-        "reset",
-    ];
-
+pub(crate) fn refusal(state: &SessionState, command: &Spec) -> Option<String> {
     let listens = state.out.protocol == Protocol::Resp2 && !state.subscriptions.is_empty();
-    (listens && !ALLOWED.contains(&name)).then(|| {
+    (listens && !command.has_tag(SUBSCRIPTION | WHILE_SUBSCRIBED)).then(|| {
+let name = command.name;
         format!(
             "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
              context"

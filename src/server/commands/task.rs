@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::change_users::change_users;
-use super::{COMMANDS, Flow, SessionState};
+use super::{COMMANDS, Flow, SessionState, Wait};
 use crate::env::Env;
 use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::config::value::Setting;
@@ -46,7 +46,7 @@ pub(crate) enum Task {
 /// Defers `task`, except inside a transaction, where it runs inline to keep the replies in order.
 pub(super) fn begin(server: &Server, state: &mut SessionState, task: Task) -> Flow {
     if state.messages.is_none() {
-        return Flow::Run(task);
+        return Flow::Wait(Wait::Task(task));
     }
     state.reply(carry_out(server, task))
 }

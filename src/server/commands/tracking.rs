@@ -7,6 +7,7 @@ use crate::server::Server;
 use crate::server::clients::tracking::TrackingOptions;
 use crate::server::resume::format::{Properties, flag};
 use crate::server::table::Registered;
+use aidb_command::internal::{KEEPS_CACHING, SpecExt};
 
 /// The commands whose reads are tracked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,7 +48,7 @@ impl ClientTracking {
     /// Clears the `CLIENT CACHING` override once its command or transaction has finished.
     #[inline]
     pub(crate) fn command_ended(&mut self, command: Option<&Registered>, is_queued: bool) {
-        if self.has_override && !is_queued && !command.is_some_and(|command| command.name.starts_with("client|")) {
+        if self.has_override && !is_queued && !command.is_some_and(|command| command.has_tag(KEEPS_CACHING)) {
             self.has_override = false;
         }
     }

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use super::observe::{self, Execution};
 use super::task::Task;
-use super::{Command, Flow, SessionState};
+use super::{Command, Flow, SessionState, Wait};
 use crate::command::Commit;
-use crate::command::db::{Called, CommitFailure, Eviction, Executed, WatchFlag, WatchedKey, bytes_of};
+use crate::command::db::{Called, CommitFailure, Eviction, WatchFlag, WatchedKey, bytes_of};
 use crate::command::registry::{
     ALLOW_BUSY, DENYOOM, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, REACHES, SKIP_SLOWLOG, STALE, TRANSACTIONS, WHOLE,
     WRITE,
@@ -34,11 +34,11 @@ use crate::server::resume::format::{Properties, flag};
 use crate::server::script::{Scripts, changes_data};
 use crate::server::table::{Dispatch, Registered};
 use crate::server::user::selector::Denial;
+use aidb_command::internal::{
+    BatchExt, FLUSHES_ALL, NO_LEASE, RESTARTABLE, RUNS_QUEUE, SpecExt, Stopped, UNQUEUED, tagged,
+};
 
 const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
-/// The session commands that a transaction may execute twice.
-const REPEATABLE: [&str; 9] =
-    ["echo", "info", "ping", "publish", "script|exists", "script|load", "select", "spublish", "time"];
 /// Memory overhead per queued request and per argument.
 const QUEUED_REQUEST_BYTES: usize = 64;
 const QUEUED_ARG_BYTES: usize = 32;
@@ -48,16 +48,16 @@ pub(crate) const LACKS_MEMORY: &str =
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("multi", multi, "", Keys::NONE, FLAGS)
+    tagged(UNQUEUED | NO_LEASE, Command::new("multi", multi, "", Keys::NONE, FLAGS))
         .docs(TRANSACTIONS, "1.2.0", "O(1)", "Opens a transaction: later commands are queued until EXEC."),
-    Command::new("exec", exec, "", Keys::NONE, NOSCRIPT | LOADING | STALE | SKIP_SLOWLOG)
+    tagged(RUNS_QUEUE | UNQUEUED, Command::new("exec", exec, "", Keys::NONE, NOSCRIPT | LOADING | STALE | SKIP_SLOWLOG))
         .docs(TRANSACTIONS, "1.2.0", "Varies with the commands", "Runs the queued commands atomically."),
-    Command::new("discard", discard, "", Keys::NONE, FLAGS)
+    tagged(UNQUEUED | NO_LEASE, Command::new("discard", discard, "", Keys::NONE, FLAGS))
         .docs(TRANSACTIONS, "2.0.0", "O(commands)", "Drops the queued commands and ends the transaction."),
-    Command::new("watch", watch, "(key)+", Keys::ALL, FLAGS)
+    tagged(UNQUEUED, Command::new("watch", watch, "(key)+", Keys::ALL, FLAGS))
         .docs(TRANSACTIONS, "2.2.0", "O(keys)", "Makes the next EXEC fail if any of the given keys changes.")
         .key_flags(&["RO"]),
-    Command::new("unwatch", unwatch, "", Keys::NONE, FLAGS)
+    tagged(NO_LEASE, Command::new("unwatch", unwatch, "", Keys::NONE, FLAGS))
         .docs(TRANSACTIONS, "2.2.0", "O(keys)", "Stops watching all keys."),
 ];
 
@@ -121,11 +121,6 @@ impl Watching {
     }
 }
 
-/// Returns true if a command runs immediately inside `MULTI` instead of being queued.
-pub(crate) fn bypasses_queue(command: &Registered) -> bool {
-    matches!(command.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
-}
-
 /// Queues or rejects a request. Returns false if it must run immediately instead.
 pub(crate) fn queue(
     server: &Server,
@@ -136,7 +131,7 @@ pub(crate) fn queue(
     let context = state.context(server);
     let Some(queue) = &mut state.queue else { return false };
     match command {
-        Ok(command) if bypasses_queue(command) => return false,
+        Ok(command) if command.has_tag(UNQUEUED) => return false,
         Ok(command) if command.has(NO_MULTI) => {
             queue.broken = true;
             state.out.error("ERR Command not allowed inside a transaction");
@@ -168,7 +163,7 @@ pub(crate) fn queue(
 pub(crate) fn reject_for_memory(server: &Server, state: &mut SessionState, command: Option<&Registered>) -> Flow {
     if let Some(queue) = &mut state.queue {
         *queue = Queue { broken: true, is_dropped: true, ..Queue::default() };
-        if command.is_some_and(|command| command.name == "exec") {
+        if command.is_some_and(|command| command.has_tag(RUNS_QUEUE)) {
             abandon(server, state);
             return abort(state, LACKS_MEMORY.as_bytes());
         }
@@ -284,7 +279,7 @@ fn exec(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     }
     let flow = execute(server, state, &queue);
     match flow {
-        Flow::Queue | Flow::Memory => state.queue = Some(queue),
+        Flow::Wait(Wait::Locks | Wait::Memory(_)) => state.queue = Some(queue),
         _ => forget(server, state),
     }
     flow
@@ -304,7 +299,7 @@ fn add_locks(plan: &mut Plan, state: &SessionState, requests: &[(&'static Regist
                 plan.add(command, args);
                 command.has(WHOLE)
             }
-            Dispatch::Session(_) => may_start_again && !REPEATABLE.contains(&command.name),
+            Dispatch::Session(_) => may_start_again && !command.has_tag(RESTARTABLE),
         };
         planted!(HostEnv, "cmd_listing_unlocked" => let needs_all = false);
         if needs_all {
@@ -323,8 +318,7 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     let memory = state.client.memory();
     let needed = requests.iter().map(|(command, args)| footprint.of(command, args) + size_of::<Trace>()).sum();
     if needed > SMALL_BYTES_MAX && !memory.try_reserve(needed) {
-        memory.set_shortage(needed);
-        return Flow::Memory;
+        return Flow::Wait(Stopped::Memory { needed }.into());
     }
 
     let mut plan = Plan::charged_to(memory.clone(), footprint.copies);
@@ -361,36 +355,39 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
 
     let flow = loop {
         match attempt(server, state, &requests, &mut plan, context) {
-            Some(flow) => break flow,
-            None if plan.lacks_memory() => return Flow::Memory,
-            None => plan.widen(),
+            Ok(flow) => break flow,
+            Err(Stopped::Locks) => plan.widen(),
+            Err(stopped) => return Flow::Wait(stopped.into()),
         }
     };
 
     server.memory.evict_after(context, room);
-    let flushes = requests.iter().any(|(command, _)| command.name == "flushall");
-    if flow == Flow::Continue && server.saves.has_to_save(&plan, flushes) { Flow::Run(Task::Emptied) } else { flow }
+    let flushes = requests.iter().any(|(command, _)| command.has_tag(FLUSHES_ALL));
+    if flow == Flow::Continue && server.saves.has_to_save(&plan, flushes) {
+        Flow::Wait(Wait::Task(Task::Emptied))
+    } else {
+        flow
+    }
 }
 
-/// Executes the requests of a transaction. Returns `None`, with nothing changed, if one of them needs more locks or
-/// memory.
+/// Executes the requests of a transaction. Fails, with nothing changed, if one of them needs more locks or memory.
 fn attempt(
     server: &Server,
     state: &mut SessionState,
     requests: &[(&'static Registered, Vec<&[u8]>)],
     plan: &mut Plan,
     context: Context,
-) -> Option<Flow> {
+) -> Result<Flow, Stopped> {
     let databases = &server.backend.groups()[state.group];
     let held = match state.turn.hold(databases, plan) {
         Ok(held) => held,
-        Err(why) => return Some(state.locked_out(why)),
+        Err(why) => return Ok(state.locked_out(why)),
     };
 
     // Session commands take effect immediately, whereas data commands take effect on commit.
     let has_session_commands = requests.iter().any(|(command, _)| matches!(command.run, Dispatch::Session(_)));
     if has_session_commands && !state.client.begin_effects() {
-        return Some(Flow::Close);
+        return Ok(Flow::Close);
     }
 
     state.gather();
@@ -406,7 +403,7 @@ fn attempt(
         .is_some_and(|resumable| resumable.journal.attachment.opening != databases.openings() && !requests.is_empty());
     if is_deposed || state.watching.is_lost || !batch.unchanged(&state.watching.keys, &state.watching.watch) {
         state.out.null_array();
-        return Some(Flow::Continue);
+        return Ok(Flow::Continue);
     }
 
     batch.warm(state.db);
@@ -420,23 +417,23 @@ fn attempt(
         let errors = state.out.errors();
         let began = server.env.now();
         let start = state.out.len();
-        if matches!(command.run, Dispatch::Session(_)) && !REPEATABLE.contains(&command.name) {
+        if matches!(command.run, Dispatch::Session(_)) && !command.has_tag(RESTARTABLE) {
             batch.force_memory();
         }
         match command.run {
             _ if is_refused(state, command, args) => {}
             Dispatch::Data(run) => {
-                if batch.execute(state.db, run, command, args, &mut state.out) == Executed::Unlocked {
+                if let Err(stopped) = batch.try_execute(state.db, run, command, args, &mut state.out) {
                     state.out.truncate(state.reply_at);
                     HostEnv.reached("server.transaction_repeated");
                     state.db = db;
                     state.messages = None;
-                    return None;
+                    return Err(stopped);
                 }
             }
             Dispatch::Session(handler) => match super::COMMANDS.run(handler, server, state, args) {
                 Flow::Continue => {}
-                Flow::Sleep(pause) => server.env.sleep(pause),
+                Flow::Wait(Wait::Sleep(pause)) => server.env.sleep(pause),
                 other => flow = other,
             },
         }
@@ -455,7 +452,7 @@ fn attempt(
     if !has_session_commands && !state.client.begin_effects() {
         state.out.truncate(state.reply_at);
         state.messages = None;
-        return Some(Flow::Close);
+        return Ok(Flow::Close);
     }
 
     note(server, state, requests, &traces);
@@ -478,7 +475,7 @@ fn attempt(
         false => server.publisher.announce_without_group(plan, state.client.id),
     });
     conclude(server, state, committed, ran_write_command);
-    Some(flow)
+    Ok(flow)
 }
 
 /// Records a transaction's write, or replaces its reply with an error if the write failed.

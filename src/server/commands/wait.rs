@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use super::{Command, Flow, SessionState, integer};
+use super::{Command, Flow, SessionState, Wait, integer};
 use crate::command::registry::{BLOCKING, GENERIC, Keys, acl};
 use crate::resp::Encoder;
 use crate::server::Server;
@@ -111,7 +111,7 @@ fn wait_for_replicas(server: &Server, state: &mut SessionState, wanted: Wanted) 
     let databases = server.backend.databases();
     let may_wait = state.messages.is_none();
     let copies = match &server.cluster {
-        Some(_) if may_wait => return Flow::Copy(wanted),
+        Some(_) if may_wait => return Flow::Wait(Wait::Replicas(wanted)),
         #[cfg_attr(not(target_os = "linux"), expect(unreachable_code, reason = "this build has no cluster support"))]
         Some(cluster) => cluster.copies(&cluster.written()),
         None => wanted.replicas(server),
@@ -123,7 +123,7 @@ fn wait_for_replicas(server: &Server, state: &mut SessionState, wanted: Wanted) 
         if let Err(error) = databases.propagate(&["REPLCONF", "GETACK", "*"]) {
             server.backend.write_failed(&error);
         }
-        return Flow::Copy(wanted);
+        return Flow::Wait(Wait::Replicas(wanted));
     }
     wanted.reply(copies, &mut state.out);
     Flow::Continue

@@ -7,9 +7,10 @@
 use std::sync::atomic::Ordering;
 
 use super::vm::{MEMORY_BYTES_MAX, Vm, hook_instructions};
+use crate::command::Outcome;
 use crate::command::db::Ctx;
 use crate::command::request_memory::RequestMemory;
-use crate::command::{Failure, Outcome};
+use aidb_command::internal::{CtxExt, Stopped};
 
 /// A state may always grow by this much, which covers small scripts and their garbage.
 const FREE_BYTES: usize = 1 << 20;
@@ -44,7 +45,7 @@ impl ScriptHeap {
             if let Some(memory) = ctx.request_memory() {
                 memory.set_heap_bytes(grown);
             }
-            ctx.resize_script_memory(std::mem::replace(&mut self.charged, grown), grown)?;
+            ctx.reserve_script_memory(std::mem::replace(&mut self.charged, grown), grown)?;
             self.follow_pool(ctx, vm);
         }
         Ok(())
@@ -53,7 +54,7 @@ impl ScriptHeap {
     /// Like [`charge`](Self::charge), for `bytes` outside the state that are held until the script ends.
     pub(super) fn hold(&mut self, ctx: &mut Ctx<'_>, bytes: usize) -> Outcome {
         self.outside_bytes += bytes;
-        ctx.resize_script_memory(0, bytes)
+        ctx.reserve_script_memory(0, bytes)
     }
 
     /// Restores the state's limit. Fails if the script has to run again because it reached the lowered one.
@@ -69,14 +70,13 @@ impl ScriptHeap {
         {
             memory.set_heap_bytes(0);
         }
-        ctx.resize_script_memory(self.charged + self.outside_bytes, 0)?;
+        ctx.reserve_script_memory(self.charged + self.outside_bytes, 0)?;
 
         match ctx.request_memory() {
             Some(memory) if limit < MEMORY_BYTES_MAX && vm.control.is_starved.load(Ordering::Relaxed) => {
                 // Ask for more than the pool had, so that the retries end.
                 let had = limit.max(memory.work() + if self.is_pressed { memory.headroom() } else { 0 });
-                memory.set_shortage(had + had / 16);
-                Err(Failure::Unlocked)
+                Err(Stopped::Memory { needed: had + had / 16 }.into_error().into())
             }
             _ => Ok(()),
         }

@@ -48,6 +48,7 @@ use crate::server::clients::pubsub::Message;
 use crate::server::host::{Changes, HostEnv, Mutex};
 use crate::server::table::names::CommandNames;
 use crate::server::table::{HandlerId, Registered};
+use aidb_command::internal::{CACHES_RESULT, PUBLISHES, SpecExt};
 use body::{Bodies, Body};
 use library::Libraries;
 use vm::{Control, End, Vm};
@@ -303,13 +304,13 @@ impl Running {
 pub(crate) fn changes_data(scripts: &Scripts, command: &Registered, args: &[&[u8]]) -> bool {
     match command.name {
         "eval" | "evalsha" | "fcall" => scripts.may_write(command.name, args),
-        _ => command.has(WRITE) || has_side_effects(command.name),
+        _ => command.has(WRITE) || has_side_effects(command),
     }
 }
 
 /// Returns true if a command that is not a write still publishes a message or caches its result in a value.
-pub(crate) fn has_side_effects(command: &str) -> bool {
-    matches!(command, "publish" | "spublish" | "pfcount")
+pub(crate) fn has_side_effects(command: &Registered) -> bool {
+    command.has_tag(PUBLISHES | CACHES_RESULT)
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use crate::server::host::{self, HostEnv, Runtime};
 use crate::server::table::{Dispatch, HandlerId, Registered};
+use aidb_command::internal::{CtxExt, FailureExt, READS_CLOCK, SpecExt, Stopped};
 
 type Command = registry::Command<command::CommandFn>;
 
@@ -227,7 +228,8 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
     let ran = vm.run(&task.function, Invocation::new(&mut calls, control, task.given, out), task.named);
     let Calls { ctx, end, listed, heap, .. } = calls;
     drop(listed);
-    let end = end.or(heap.end(ctx, &vm).err());
+    // A starved heap has the last word, because it knows how much the next attempt needs.
+    let end = heap.end(ctx, &vm).err().or(end);
     ctx.select(db);
     let outcome = match (end, control.why()) {
         (None, End::No) => finish(scripts, vm, task, ran),
@@ -238,7 +240,7 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
         (Some(end), _) => {
             drop(ran);
             // The script will be retried. Discard the state after a function, which may have changed library variables.
-            let lacks_memory = ctx.request_memory().is_some_and(|memory| memory.shortage() > 0);
+            let lacks_memory = matches!(end.stopped(), Some(Stopped::Memory { .. }));
             if !task.named && !lacks_memory && vm.reset_hook().is_ok() {
                 scripts.keep(vm);
             }
@@ -327,8 +329,8 @@ impl Host for Calls<'_, '_, '_, '_> {
         }
         if self.end.is_none() {
             // The reservation stays, but the count must not, because the finished command counts its reply.
-            let reserved = self.ctx.resize_script_memory(0, bytes);
-            self.end = reserved.and(self.ctx.resize_script_memory(bytes, 0)).err();
+            let reserved = self.ctx.reserve_script_memory(0, bytes);
+            self.end = reserved.and(self.ctx.reserve_script_memory(bytes, 0)).err();
         }
         self.end.is_none()
     }
@@ -396,7 +398,7 @@ impl Calls<'_, '_, '_, '_> {
         if let Some(rights) = rights {
             rights.check_call(command, args)?;
         }
-        if self.task.reads && (command.has(WRITE) || has_side_effects(command.name)) {
+        if self.task.reads && (command.has(WRITE) || has_side_effects(command)) {
             return Err(WRITES.into());
         }
         if let Some(refusal) = self.stale_refusal
@@ -428,14 +430,14 @@ impl Calls<'_, '_, '_, '_> {
 
     fn carry_out(&mut self, command: &'static Registered, args: &[&[u8]], out: &mut Encoder) -> Result<(), Vec<u8>> {
         match command.run {
-            Dispatch::Data(run) => self.ctx.call(run, command, args, out).map_err(|failure| {
+            Dispatch::Data(run) => self.ctx.try_call(run, command, args, out).map_err(|failure| {
                 let text = failure.text().as_bytes().to_vec();
-                if matches!(failure, Failure::Unlocked) {
+                if failure.stopped().is_some() {
                     self.end = Some(failure);
                 }
                 text
             }),
-            Dispatch::Session(_) if command.name == "time" => {
+            Dispatch::Session(_) if command.has_tag(READS_CLOCK) => {
                 // All calls of a script see the same time, which also decides which keys have expired.
                 out.array(2);
                 out.bulk((self.ctx.now_us() / 1_000_000).to_string().as_bytes());

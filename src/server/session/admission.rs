@@ -7,10 +7,11 @@ use crate::command::registry::{DENYOOM, NO_AUTH, REACHES};
 use crate::server::Server;
 use crate::server::auth::Access;
 use crate::server::commands::state::Replies;
-use crate::server::commands::{Flow, SessionState, subscribe, transaction};
+use crate::server::commands::{Flow, SessionState, Wait, subscribe, transaction};
 use crate::server::script::changes_data;
 use crate::server::table::request::{Request, Requests};
 use crate::server::table::{Dispatch, HandlerId, Registered};
+use aidb_command::internal::{RUNS_QUEUE, SpecExt, UNQUEUED};
 
 /// The next requests to execute together.
 pub(super) enum Unit {
@@ -31,22 +32,22 @@ pub(super) fn admit<'r>(
         true => parsed.list.iter().take_while(|request| !is_held(server, state, request, parsed.args)).count(),
         false => parsed.list.len(),
     };
-    let first = parsed.list[..free].first().ok_or(Flow::Paused)?;
+    let first = parsed.list[..free].first().ok_or(Flow::Wait(Wait::Unpause))?;
 
     // Check the lease before permissions, because a node renews it after applying new users.
-    let has_lease = cluster_routing::has_lease(server, first).ok_or(Flow::Lease)?;
+    let has_lease = cluster_routing::has_lease(server, first).ok_or(Flow::Wait(Wait::Lease))?;
     if let Some(cluster) = &server.cluster
         && !std::mem::take(&mut state.has_awaited_disks)
         && cluster.holds_writes_back()
         && parsed.list[..free].iter().any(|request| writes(server, state, request, parsed.args))
     {
-        return Err(Flow::Stalled);
+        return Err(Flow::Wait(Wait::Disk));
     }
     if !std::mem::take(&mut state.has_awaited_disks)
         && server.disk.holds_writes_back()
         && parsed.list[..free].iter().any(|request| adds_data(server, state, request, parsed.args))
     {
-        return Err(Flow::Stalled);
+        return Err(Flow::Wait(Wait::Disk));
     }
 
     state.begin_reply();
@@ -111,8 +112,7 @@ fn authorize_one(
         |command| server.replication.admit_on_replica(server.loading.admit(check_permissions(state, command, args)?)?);
     let command = command.and_then(check);
     let command = cluster_routing::admit(server, state, command, has_lease);
-    let queued =
-        state.queue.as_ref().and(command.as_ref().ok()).filter(|command| !transaction::bypasses_queue(command));
+    let queued = state.queue.as_ref().and(command.as_ref().ok()).filter(|command| !command.has_tag(UNQUEUED));
     let moved =
         queued.and_then(|command| cluster_routing::refusal_in_queue(server, state.client.has_tls(), command, args));
     let command = moved.map_or(command, |text| Err(text.into_bytes()));
@@ -121,7 +121,7 @@ fn authorize_one(
     }
 
     let command = command.map_err(|text| refuse(state, args, text))?;
-    if let Some(text) = subscribe::refusal(state, command.name) {
+    if let Some(text) = subscribe::refusal(state, command) {
         return Err(state.refuse(text));
     }
 
@@ -165,7 +165,7 @@ fn writes(server: &Server, state: &SessionState, request: &Request, args: &[&[u8
     let scripts = &*server.scripts;
     let Some(command) = request.command else { return false };
     if let Some(queue) = &state.queue
-        && command.name == "exec"
+        && command.has_tag(RUNS_QUEUE)
         && queue.changes_data(scripts)
     {
         return true;
@@ -176,7 +176,7 @@ fn writes(server: &Server, state: &SessionState, request: &Request, args: &[&[u8
 /// Returns true if a request may add data, as opposed to only reading or deleting it.
 fn adds_data(server: &Server, state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
     let may_add = |command: &Registered| match state.queue {
-        Some(_) => command.name == "exec",
+        Some(_) => command.has_tag(RUNS_QUEUE),
         None => command.flags & (DENYOOM | REACHES) != 0,
     };
     request.command.is_some_and(may_add) && writes(server, state, request, args)

@@ -15,13 +15,12 @@ use crate::command::Plan;
 use crate::command::number::parse_cursor;
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::commands::SessionState;
 use crate::server::commands::transaction::LACKS_MEMORY;
-use crate::server::storage::run::CommandRun;
-use crate::server::table::request::Request;
+use crate::server::commands::{SessionState, Wait};
+use crate::server::table::request::{Request, Requests};
 
 /// Executes a request in `groups`, in ascending order, and appends one reply. Returns whether data was written, or
-/// `None` if the request has no reply yet because it has to wait for memory.
+/// what the request has to wait for if it has no reply yet.
 pub(super) fn execute(
     server: &Server,
     state: &mut SessionState,
@@ -29,14 +28,18 @@ pub(super) fn execute(
     request: &Request,
     args: &[&[u8]],
     groups: &[usize],
-) -> Option<bool> {
+) -> Result<bool, Wait> {
+    let requests = Requests { list: std::slice::from_ref(request), args };
+    let mut stopped = None;
     let mut wrote = false;
     let mut ask = |state: &mut SessionState, group: usize| {
         let mut out = Encoder::new(state.out.protocol);
-        if !plan.lacks_memory() {
-            wrote |= execute_in(server, state, plan, request, args, group, &mut out);
+        if stopped.is_none() {
+            let report = state.run_internal(server, plan, requests, group, &mut out);
+            wrote |= report.stored;
+            stopped = report.stopped;
         }
-        if plan.lacks_memory() {
+        if stopped.is_some() {
             out.error(LACKS_MEMORY);
         }
         out.bytes().to_vec()
@@ -57,50 +60,17 @@ pub(super) fn execute(
         _ => join(&groups.iter().map(|group| ask(state, *group)).collect::<Vec<_>>()),
     };
 
-    if plan.lacks_memory() && !wrote {
-        return None;
+    if let Some(stopped) = stopped
+        && !wrote
+    {
+        return Err(stopped.into());
     }
     if reply.starts_with(b"-") {
         state.out.error(reply[1..].trim_ascii_end());
     } else {
         state.out.raw(&reply);
     }
-    Some(wrote)
-}
-
-/// Executes a request in one group.
-fn execute_in(
-    server: &Server,
-    state: &mut SessionState,
-    plan: &mut Plan,
-    request: &Request,
-    args: &[&[u8]],
-    group: usize,
-    out: &mut Encoder,
-) -> bool {
-    let client = state.client.id;
-    let run = CommandRun {
-        requests: std::slice::from_ref(request),
-        args,
-        group,
-        db: state.db,
-        context: state.context(server),
-        writes: None,
-        costs: &mut Vec::new(),
-        may_wait: false,
-        turn: None,
-        locks_all: false,
-        clock: &|| server.now_us(),
-        client,
-        listener: None,
-        tracking: &server.tracking,
-        announce: &|plan| server.publisher.announce(group, plan, client),
-        notes_reads: false,
-        admits_all: true,
-        principal: None,
-        journal: None,
-    };
-    server.backend.execute(plan, run, out).stored
+    Ok(wrote)
 }
 
 /// Picks an index with probability proportional to its weight.

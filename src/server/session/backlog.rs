@@ -53,17 +53,20 @@ impl Session {
     #[cold]
     pub(super) fn take_backlog_chunk(&mut self) {
         let backlog = &mut self.backlog;
-        while self.output.len() < CHUNK_BYTES
-            && let Some(frame) = backlog.frames.front_mut()
-        {
-            let len = frame.len().min(CHUNK_BYTES - self.output.len());
-            self.output.extend_from_slice(&frame[..len]);
-            frame.advance(len);
-            backlog.bytes -= len;
-            if frame.is_empty() {
-                backlog.frames.pop_front();
+        self.transport.load_messages(|output| {
+            while output.len() < CHUNK_BYTES
+                && let Some(frame) = backlog.frames.front_mut()
+            {
+                let len = frame.len().min(CHUNK_BYTES - output.len());
+                output.extend_from_slice(&frame[..len]);
+                frame.advance(len);
+                backlog.bytes -= len;
+                if frame.is_empty() {
+                    backlog.frames.pop_front();
+                }
             }
-        }
+            backlog.is_empty()
+        });
 
         if backlog.is_empty() {
             *backlog = MessageBacklog::default();

@@ -42,10 +42,11 @@ use crate::server::storage::leadership::{LeadPin, LeaderBinding, LeaderTerm};
 use crate::server::storage::run::BlockedRequest;
 use crate::server::table::request::Request;
 use crate::server::table::{Dispatch, Registered};
+use aidb_command::internal::{
+    CROSS_DATABASE, LOGIN, NEEDS_LEASE, NO_LEASE, RUNS_QUEUE, STOPS_SERVER, SUBSCRIPTION, SpecExt,
+};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-/// Cross-database commands, which are rejected because a sharded cluster has only one database.
-const CROSS_DATABASE_COMMANDS: [&str; 2] = ["swapdb", "move"];
 /// The reply to a node-wide request if another node took over some of the slots while it ran.
 const AGAIN: &str = "TRYAGAIN This node has just lost some slots: ask again";
 
@@ -53,38 +54,7 @@ const AGAIN: &str = "TRYAGAIN This node has just lost some slots: ask again";
 const ADMIN_PORT_ERROR: &str =
     "ERR this port is for node administration: send data commands to the client port of any node";
 
-/// The commands that need no lease, and the containers whose subcommands need none.
-const WITHOUT_LEASE: [&str; 24] = [
-    "asking",
-    "client|getname",
-    "client|id",
-    "client|info",
-    "client|setinfo",
-    "client|setname",
-    "cluster",
-    "command",
-    "discard",
-    "echo",
-    "info",
-    "multi",
-    "ping",
-    "punsubscribe",
-    "quit",
-    "readonly",
-    "readwrite",
-    "reset",
-    "role",
-    "select",
-    "sentinel",
-    "time",
-    "unsubscribe",
-    "unwatch",
-];
-/// The subcommands of these containers that do need one.
-const WITH_LEASE: [&str; 3] = ["cluster|countkeysinslot", "cluster|forget", "cluster|getkeysinslot"];
-/// Commands that wait for a lease, but fall back to the last known users on timeout.
-const LOGINS: [&str; 2] = ["auth", "hello"];
-const NO_LEASE: &str = "this node cannot confirm a quorum: see CLUSTER INFO";
+const NO_QUORUM: &str = "this node cannot confirm a quorum: see CLUSTER INFO";
 
 /// Why a request cannot be executed now.
 #[derive(Debug, PartialEq, Eq)]
@@ -146,7 +116,7 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, RouteError> {
 
 /// Returns the keys that a request accesses. If `before` is a slot, they must belong to it too.
 fn scope_of(spec: &Spec, args: &[&[u8]], before: SlotScope) -> Result<SlotScope, RouteError> {
-    if CROSS_DATABASE_COMMANDS.contains(&spec.name) {
+    if spec.has_tag(CROSS_DATABASE) {
         return refuse(format!("ERR {} is not allowed in cluster mode", spec.name.to_uppercase()));
     }
     let mut scope = before;
@@ -217,14 +187,14 @@ pub(super) fn refusal_in_queue(server: &Server, has_tls: bool, command: &Registe
 fn depends_on_data(state: &SessionState, command: &Registered, args: &[&[u8]]) -> bool {
     let mut has_keys = false;
     command.key_positions(args, &mut |_| has_keys = true);
-    let executes = command.name == "exec" && state.queue.as_ref().is_some_and(|queue| queue.len() > 0);
+    let executes = command.has_tag(RUNS_QUEUE) && state.queue.as_ref().is_some_and(|queue| queue.len() > 0);
     has_keys || executes || command.has(WRITE) || command.has(WHOLE)
 }
 
 /// Rejects commands that an idle server does not support while waiting to join a cluster.
-fn refuse_while_idle(server: &Server, name: &str) -> Result<(), RouteError> {
+fn refuse_while_idle(server: &Server, command: Option<&Registered>) -> Result<(), RouteError> {
     match server.idle.get() {
-        Some(idle) if idle.serves(name) => Ok(()),
+        Some(idle) if command.is_some_and(|command| idle.serves(command)) => Ok(()),
         // The cluster node has started, so the client will reach it by reconnecting.
         Some(idle) if idle.node().is_some() => Err(RouteError::Ended),
         Some(_) => refuse(
@@ -235,9 +205,8 @@ fn refuse_while_idle(server: &Server, name: &str) -> Result<(), RouteError> {
     }
 }
 
-fn needs_lease(name: &str) -> bool {
-    let container = name.split('|').next().unwrap_or(name);
-    !WITHOUT_LEASE.contains(&name) && !WITHOUT_LEASE.contains(&container) || WITH_LEASE.contains(&name)
+fn needs_lease(command: &Spec) -> bool {
+    !command.has_tag(NO_LEASE) || command.has_tag(NEEDS_LEASE)
 }
 
 /// Returns whether this server's users and functions are known to be current, or `None` if `request` must wait for a
@@ -246,7 +215,7 @@ fn needs_lease(name: &str) -> bool {
 pub(super) fn has_lease(server: &Server, request: &Request) -> Option<bool> {
     match server.cluster.as_ref().map_or(LeaseState::Held, |cluster| cluster.lease_state()) {
         LeaseState::Held => Some(true),
-        LeaseState::Awaited if request.command.is_some_and(|command| needs_lease(command.name)) => None,
+        LeaseState::Awaited if request.command.is_some_and(|command| needs_lease(command)) => None,
         LeaseState::Awaited | LeaseState::Missing => Some(false),
     }
 }
@@ -265,16 +234,16 @@ pub(super) fn admit(
 
     let command = command?;
     let has_own_users = server.cluster.as_ref().is_some_and(|cluster| !cluster.has_shared_users());
-    let may_stop = command.name == "shutdown" && (state.client.is_local() || has_own_users);
+    let may_stop = command.has_tag(STOPS_SERVER) && (state.client.is_local() || has_own_users);
     let is_rescue = command.has(ADMIN) && server.config().value(setting::CLUSTER_IGNORE_USERS);
-    if !needs_lease(command.name) || LOGINS.contains(&command.name) || may_stop || is_rescue {
+    if !needs_lease(command) || command.has_tag(LOGIN) || may_stop || is_rescue {
         return Ok(command);
     }
-    if command.name == "exec" {
+    if command.has_tag(RUNS_QUEUE) {
         transaction::abandon(server, state);
     }
     // Clients of a single server retry after `LOADING`.
-    Err(format!("{} {NO_LEASE}", if server.is_sharded() { "CLUSTERDOWN" } else { "LOADING" }).into_bytes())
+    Err(format!("{} {NO_QUORUM}", if server.is_sharded() { "CLUSTERDOWN" } else { "LOADING" }).into_bytes())
 }
 
 fn first_slot(cluster: &Cluster, group: usize) -> u16 {
@@ -342,7 +311,7 @@ impl PendingReplies {
         args: &[&[u8]],
     ) -> Result<RoutedRequests, RouteError> {
         let Some(cluster) = &server.cluster else {
-            refuse_while_idle(server, "")?;
+            refuse_while_idle(server, None)?;
             return Ok(RoutedRequests { requests: requests.len(), group: Some(0) });
         };
         if cluster.has_one_group() {
@@ -412,7 +381,7 @@ impl PendingReplies {
         command: &Registered,
         args: &[&[u8]],
     ) -> Result<bool, RouteError> {
-        let Some(cluster) = &server.cluster else { return refuse_while_idle(server, command.name).map(|()| false) };
+        let Some(cluster) = &server.cluster else { return refuse_while_idle(server, Some(command)).map(|()| false) };
         if cluster.has_one_group() {
             let depends = depends_on_data(state, command, args);
             if depends {
@@ -427,14 +396,14 @@ impl PendingReplies {
             Some(_) => self.enter_any(cluster, state).map(|group| Some((group, first_slot(cluster, group)))),
             None => Ok(None),
         });
-        if command.name == "exec" && matches!(entered, Err(RouteError::Reply(_))) {
+        if command.has_tag(RUNS_QUEUE) && matches!(entered, Err(RouteError::Reply(_))) {
             transaction::abandon(server, state);
         }
 
         let Some((group, slot)) = entered? else { return Ok(false) };
         // A subscription takes effect immediately, so its reply cannot be withdrawn. A message ends it when its slot
         // moves.
-        if command.name.ends_with("subscribe") {
+        if command.has_tag(SUBSCRIPTION) {
             return Ok(false);
         }
 

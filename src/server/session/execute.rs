@@ -29,7 +29,7 @@ use crate::server::clients::Client;
 use crate::server::commands::observe::{self, Execution};
 use crate::server::commands::state::Replies;
 use crate::server::commands::task::Task;
-use crate::server::commands::{COMMANDS, Flow, SessionState};
+use crate::server::commands::{COMMANDS, Flow, SessionState, Wait};
 use crate::server::host::{HostEnv, run_blocking};
 use crate::server::metrics::stats::Calls;
 use crate::server::storage::blocking::{LONG, prefetch};
@@ -37,6 +37,7 @@ use crate::server::storage::lock_wait::Turn;
 use crate::server::storage::run::{BlockedRequest, CommandRun, RunCost, RunReport};
 use crate::server::table::request::{BATCH_BYTES_MAX, Request, Requests};
 use crate::server::table::{HandlerId, Registered};
+use aidb_command::internal::{FLUSHES_ALL, RUNS_QUEUE, SpecExt, Stopped};
 
 /// The largest argument list kept between batches: 128 KiB.
 const ARGS_KEPT_MAX: usize = 8192;
@@ -126,7 +127,7 @@ impl Executor {
         {
             flow = self.step(server, state, Requests { list: &requests[self.executed..], args: &args });
             state.client.end_effects();
-            if !matches!(flow, Flow::Queue) {
+            if !matches!(flow, Flow::Wait(Wait::Locks)) {
                 // Release any locks reserved for a request that was deferred or rejected.
                 state.turn = Turn::None;
                 state.key_wait = Duration::ZERO;
@@ -208,7 +209,7 @@ impl Executor {
             Ok(Destination::Group(admitted, group)) => self.run_batch(server, state, requests, admitted, group),
             Ok(Destination::Everywhere(groups)) => self.run_everywhere(server, state, requests, &groups),
             Ok(Destination::Session(call)) => self.run_session(server, state, requests.args_of(first), call),
-            Err(flow @ (Flow::Elect(_) | Flow::Detach)) => flow,
+            Err(flow @ (Flow::Wait(Wait::Election(_)) | Flow::Detach)) => flow,
             Err(flow) => {
                 let refused = first.command.or_else(|| COMMANDS.get(requests.args_of(first)[0]));
                 if let Some(command) = refused
@@ -252,7 +253,7 @@ impl Executor {
 
         routed.map_err(|refusal| match refusal {
             RouteError::Reply(text) => state.refuse(text),
-            RouteError::Later(group) => Flow::Elect(group),
+            RouteError::Later(group) => Flow::Wait(Wait::Election(group)),
             RouteError::Ended => Flow::Close,
             RouteError::Detached => Flow::Detach,
         })
@@ -272,14 +273,14 @@ impl Executor {
     /// Executes a session command, unless it has to queue for its locks.
     fn run_session(&mut self, server: &Server, state: &mut SessionState, args: &[&[u8]], call: SessionCall) -> Flow {
         // `EXEC` checks for a kill itself, after acquiring its locks.
-        if call.command.name != "exec" && !state.client.begin_effects() {
+        if !call.command.has_tag(RUNS_QUEUE) && !state.client.begin_effects() {
             return self.abandon(call.awaits_commit.then_some(state.group));
         }
 
         let errors = state.out.errors();
         let began = server.env.now();
         let flow = COMMANDS.run(call.handler, server, state, args);
-        let is_queued = matches!(flow, Flow::Queue | Flow::Memory);
+        let is_queued = matches!(flow, Flow::Wait(Wait::Locks | Wait::Memory(_)));
         let flow = if state.withdraw_unknown() { Flow::Close } else { flow };
         if is_queued {
             let group = call.awaits_commit.then_some(state.group);
@@ -304,7 +305,7 @@ impl Executor {
             self.writes.push(reply);
         }
 
-        let pause = if let Flow::Sleep(pause) = flow { pause } else { Duration::ZERO };
+        let pause = if let Flow::Wait(Wait::Sleep(pause)) = flow { pause } else { Duration::ZERO };
         let command = call.command;
         let took = server.env.now().since(began) + pause;
         self.count(server, command.name, state.out.errors() > errors, took);
@@ -375,17 +376,11 @@ impl Executor {
         planted!(HostEnv, "server_idle_write_unsynced" => report.ran_write_command = false);
         self.needs_sync |= (report.stored || report.ran_write_command) && always;
         self.pending_replies.note(report.start..state.out.len(), admitted, report.requests, report.stored);
-        if state.client.memory().shortage() > 0 {
-            if report.requests == 0 {
-                return Flow::Memory;
-            }
-            // The request may be small enough on its own.
-            state.client.memory().set_shortage(0);
-            self.is_cut_short = true;
-        }
         if report.requests == 0 {
-            return if report.is_locked_out { Flow::Queue } else { Flow::Continue };
+            return report.stopped.map_or(Flow::Continue, |stopped| Flow::Wait(stopped.into()));
         }
+        // A request that lacked memory behind others may be small enough on its own.
+        self.is_cut_short = matches!(report.stopped, Some(Stopped::Memory { .. }));
 
         self.executed += report.requests;
         self.blocked = report.waiting.take();
@@ -397,7 +392,7 @@ impl Executor {
         let saves = !report.is_refused
             && server.saves.has_to_save(
                 self.plan.get_or_insert_default(),
-                requests[..report.requests].iter().any(Request::flushes_all),
+                requests[..report.requests].iter().any(|request| request.has_tag(FLUSHES_ALL)),
             );
         if report.stored {
             state.note_write(server);
@@ -409,7 +404,7 @@ impl Executor {
             // Long commands may leave much memory to free.
             run_blocking(|| self.plan = None);
         }
-        if saves { Flow::Run(Task::Emptied) } else { Flow::Continue }
+        if saves { Flow::Wait(Wait::Task(Task::Emptied)) } else { Flow::Continue }
     }
 
     /// Executes the first request in each of `groups`, the groups that this node leads.
@@ -428,8 +423,9 @@ impl Executor {
         let errors = state.out.errors();
         let began = server.env.now();
         let plan = self.plan.get_or_insert_with(|| new_plan(server, &state.client));
-        let Some(wrote) = all_slots::execute(server, state, plan, request, requests.args, groups) else {
-            return Flow::Memory;
+        let wrote = match all_slots::execute(server, state, plan, request, requests.args, groups) {
+            Ok(wrote) => wrote,
+            Err(wait) => return Flow::Wait(wait),
         };
         self.pending_replies.note_everywhere(&(start..state.out.len()), groups, wrote);
 

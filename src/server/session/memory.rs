@@ -11,15 +11,16 @@
 
 use std::pin::Pin;
 
-use super::{BlockedOn, KEPT_BYTES_MAX, READ_BYTES_BUSY, Session, execute};
+use super::{KEPT_BYTES_MAX, Parked, READ_BYTES_BUSY, Session, execute};
 use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::env::Env;
 use crate::planted;
-use crate::server::commands::{Flow, transaction};
+use crate::server::commands::{Flow, Wait, transaction};
 use crate::server::host::HostEnv;
 use crate::server::storage::footprint::Footprint;
 use crate::server::storage::pressure::{Demand, Priority};
 use crate::server::table::request::BATCH_BYTES_MAX;
+use aidb_command::internal::{SpecExt, UNQUEUED};
 
 /// Buffers are charged in multiples of this size, rounded down, so that most batches leave the pool untouched.
 const GRANULE_BYTES: usize = 16 << 10;
@@ -45,7 +46,7 @@ enum Purpose {
     Request,
 }
 
-struct Wait {
+struct PoolWait {
     purpose: Purpose,
     demand: Demand,
     reserved: Pin<Box<dyn Future<Output = Option<Priority>> + Send>>,
@@ -54,7 +55,7 @@ struct Wait {
 /// A session's standing with the pool.
 #[derive(Default)]
 pub(super) struct SessionMemory {
-    wait: Option<Wait>,
+    wait: Option<PoolWait>,
     priority: Option<Priority>,
     priority_seconds: u32,
     /// Whether the pool was under pressure when the session last used it.
@@ -95,7 +96,7 @@ impl SessionMemory {
 
 /// Returns the resident size of a reply buffer. The spare capacity of a large one has never been touched.
 #[inline]
-fn resident_bytes(len: usize, capacity: usize) -> usize {
+pub(super) fn resident_bytes(len: usize, capacity: usize) -> usize {
     capacity.min(len + KEPT_BYTES_MAX)
 }
 
@@ -108,9 +109,7 @@ impl Session {
 
     #[inline]
     fn buffer_bytes(&self) -> usize {
-        let reply_bytes = resident_bytes(self.state.out.len(), self.state.out.capacity())
-            + resident_bytes(self.output.len(), self.output.capacity())
-            + self.stream.as_ref().map_or(0, |stream| stream.buffered_bytes());
+        let reply_bytes = resident_bytes(self.state.out.len(), self.state.out.capacity()) + self.transport.held_bytes();
         planted!(HostEnv, "server_replies_uncharged" => let reply_bytes = 0);
         let bytes = self.request_bytes()
             + reply_bytes
@@ -135,8 +134,9 @@ impl Session {
         self.memory.is_pressed = self.server.pressure.is_high();
         if self.memory.is_pressed {
             self.read_bytes = self.read_bytes.min(READ_BYTES_BUSY);
-            for buffer in [&mut self.output, self.state.out.buffer()].into_iter().filter(|buffer| buffer.is_empty()) {
-                buffer.shrink_to(PRESSED_IDLE_BYTES);
+            self.transport.shrink_to(PRESSED_IDLE_BYTES);
+            if self.state.out.is_empty() {
+                self.state.out.buffer().shrink_to(PRESSED_IDLE_BYTES);
             }
         }
 
@@ -225,29 +225,29 @@ impl Session {
         false
     }
 
-    /// Reserves the working set of the next parsed requests. Returns how many may run, which is 0 if the session waits.
+    /// Reserves the working set of the next parsed requests. Returns how many may run.
     #[inline]
-    pub(super) fn reserve_requests(&mut self) -> usize {
+    pub(super) fn reserve_requests(&mut self) -> Result<usize, Wait> {
         let (bytes, args) = self.parser.complete_size();
         let queued_bytes = self.state.queue.as_ref().map_or(0, transaction::Queue::bytes);
         if Footprint::MAX.of_any(bytes, args) + queued_bytes <= SMALL_BYTES_MAX && !self.memory.is_waiting() {
-            return self.parser.len() - self.next;
+            return Ok(self.parser.len() - self.next);
         }
         self.reserve_large_requests(queued_bytes)
     }
 
-    fn reserve_large_requests(&mut self, queued_bytes: usize) -> usize {
+    fn reserve_large_requests(&mut self, queued_bytes: usize) -> Result<usize, Wait> {
         // Executing requests frees input, so more of it may not be needed after all.
         self.memory.wait = None;
         if self.state.lacks_memory {
-            return 1;
+            return Ok(1);
         }
 
         self.charge_buffers();
         let footprint = self.server.footprint();
         let (bytes, args) = self.parser.complete_size();
         if self.state.client.memory().try_reserve(footprint.of_any(bytes, args)) {
-            return self.parser.len() - self.next;
+            return Ok(self.parser.len() - self.next);
         }
 
         // Fall back to as many requests as are small together, or to the first one alone.
@@ -261,42 +261,46 @@ impl Session {
             if self.state.queue.is_none() && index == self.next {
                 needed -= footprint.unused_by(command, &args, &self.server.pubsub);
             }
-            if needed + if transaction::bypasses_queue(command) { 0 } else { queued_bytes } <= SMALL_BYTES_MAX {
+            if needed + if command.has_tag(UNQUEUED) { 0 } else { queued_bytes } <= SMALL_BYTES_MAX {
                 continue;
             }
 
             if index > self.next || self.state.client.memory().try_reserve(needed) {
-                return (index - self.next).max(1);
+                return Ok((index - self.next).max(1));
             }
-            self.wait_for_memory(Purpose::Request, Demand { needed, wanted: needed, is_retry: false });
-            return 0;
+            return Err(Wait::Memory(Demand { needed, wanted: needed, is_retry: false }));
         }
-        self.parser.len() - self.next
+        Ok(self.parser.len() - self.next)
     }
 
-    /// Releases the working set of a finished batch, and starts to wait if the batch ended for lack of memory.
+    /// Releases the working set of a finished batch.
     #[inline]
     pub(super) fn release_requests(&mut self, flow: Flow) {
-        if self.state.client.memory().work() > 0 || self.memory.priority.is_some() || matches!(flow, Flow::Memory) {
-            self.release_large_requests(flow);
+        if self.state.client.memory().work() > 0 || self.memory.priority.is_some() {
+            // A request keeps its reservation in the lock queue.
+            if flow != Flow::Wait(Wait::Locks) || self.executor.executed > 0 {
+                self.release_working_set(self.server.pressure.is_high());
+            }
         } else if self.state.out.len() >= GRANULE_BYTES {
             self.charge_buffers();
         }
     }
 
-    fn release_large_requests(&mut self, flow: Flow) {
-        let executed = self.executor.executed;
-        if flow == Flow::Queue && executed == 0 {
-            return;
+    /// Queues for the memory of the next request, after freeing what its last attempt has left behind.
+    pub(super) fn wait_for_working_set(&mut self, demand: Demand) {
+        if demand.is_retry {
+            self.state.out.buffer().shrink_to(PRESSED_BATCH_BYTES);
+            self.release_working_set(true);
         }
+        self.wait_for_memory(Purpose::Request, demand);
+    }
 
+    fn release_working_set(&mut self, is_pool_short: bool) {
+        let executed = self.executor.executed;
         self.memory.retained_bytes = self.executor.retained_bytes();
-        if flow == Flow::Memory || self.memory.retained_bytes > RETAINED_BYTES_MAX || self.server.pressure.is_high() {
+        if is_pool_short || self.memory.retained_bytes > RETAINED_BYTES_MAX {
             self.memory.retained_bytes = 0;
             self.executor.free_memory();
-        }
-        if flow == Flow::Memory {
-            self.state.out.buffer().shrink_to(PRESSED_BATCH_BYTES);
         }
         self.set_charge(0);
 
@@ -304,13 +308,6 @@ impl Session {
         let continues_transaction = self.state.queue.as_ref().is_some_and(|queue| queue.len() >= executed);
         if executed > 0 && !continues_transaction {
             self.release_priority();
-        }
-
-        if flow == Flow::Memory {
-            // The command may need more than it has asked for so far. Doubling bounds the work that retries waste.
-            let needed = self.state.client.memory().shortage();
-            self.state.client.memory().set_shortage(0);
-            self.wait_for_memory(Purpose::Request, Demand { needed, wanted: 2 * needed, is_retry: true });
         }
     }
 
@@ -325,13 +322,13 @@ impl Session {
         let memory = self.state.client.memory().clone();
         let priority = self.memory.priority.take();
         let reserved = Box::pin(self.server.pressure.clone().reserve(memory, priority, demand, self.request_bytes()));
-        self.memory.wait = Some(Wait { purpose, demand, reserved });
+        self.memory.wait = Some(PoolWait { purpose, demand, reserved });
     }
 
     /// Continues after [`SessionMemory::reserved`]. If the memory was refused, the request is rejected.
     #[cold]
     pub(super) fn end_memory_wait(&mut self) {
-        let Some(Wait { purpose, demand, .. }) = self.memory.wait.take() else { return };
+        let Some(PoolWait { purpose, demand, .. }) = self.memory.wait.take() else { return };
         self.memory.has_progress = true;
         self.upkeep.schedule();
         if self.memory.priority.is_some() {
@@ -358,7 +355,7 @@ impl Session {
         match purpose {
             Purpose::Request => self.state.lacks_memory = true,
             // An error would be mistaken for the reply to an earlier request.
-            Purpose::Input if self.more || !matches!(self.hold, BlockedOn::No) => client.evict(),
+            Purpose::Input if self.more || !matches!(self.parked, Parked::No) => client.evict(),
             Purpose::Input => {
                 self.state.out.error(transaction::LACKS_MEMORY);
                 self.ending = true;
@@ -370,8 +367,8 @@ impl Session {
     /// while the session holds memory.
     pub(super) fn check_progress(&mut self) {
         let has_progress = std::mem::take(&mut self.memory.has_progress);
-        let has_output = !self.output.is_empty();
-        let waits_for_server = self.memory.is_waiting() || !matches!(self.hold, BlockedOn::No);
+        let has_output = !self.transport.is_empty();
+        let waits_for_server = self.memory.is_waiting() || !matches!(self.parked, Parked::No);
         self.state.client.note_second(!has_progress && (has_output || !waits_for_server));
         self.memory.is_write_only |= !has_progress && has_output;
 
@@ -396,8 +393,7 @@ impl Session {
         self.backlog = Default::default();
         self.executor.free_memory();
         self.input = Vec::new();
-        self.output = Vec::new();
-        self.stream = None;
+        self.transport.discard();
         self.state.out.clear(0);
         self.state.queue = None;
         self.state.client.set_backlog_bytes(0);

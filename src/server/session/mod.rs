@@ -7,14 +7,15 @@
 //! read -> parse every complete request -> execute in order -> (appendfsync always: wait for the sync) -> write -> read
 //! ```
 //!
-//! `Executor::step` takes a request through its stages: parse, authorize, route, execute, reply.
+//! `Executor::step` takes a request through its stages: parse, authorize, route, execute, reply. A stage that
+//! cannot continue returns what to [`wait`] for, and all output leaves through the [`transport`].
 //!
 //! **A peer that is not reading** its replies is still read from, because client libraries write an entire pipeline
 //! before reading the first reply. Its requests stay unexecuted in the input buffer, bounded by
 //! `client-query-buffer-limit`, since their replies would need more memory and disconnecting would not help the client.
 //! The output buffer therefore holds only one or two batches.
 //!
-//! **A blocked client**, whether on a key ([`BlockedRequest`]) or a pause, is also still read from while its later
+//! **A blocked client**, whether on a [key](blocked) or a pause, is also still read from while its later
 //! requests wait. This lets the session notice a disconnect and avoid popping an element for it. An element popped
 //! before the session ends is still sent.
 //!
@@ -34,44 +35,43 @@
 mod admission;
 mod all_slots;
 mod backlog;
+mod blocked;
 mod cluster_routing;
 mod execute;
 mod memory;
 mod resumable;
-mod streaming;
+mod transport;
 mod upkeep;
+mod wait;
 
-use crate::command::db::Observed;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 
+use crate::base::Error;
+use crate::command::db::Observed;
 use crate::env::Env;
 use crate::planted;
-use crate::resp::{Limits, Parser, ProtocolError, ReplyStream};
+use crate::resp::{Limits, Parser, ProtocolError};
 use crate::server::Server;
 use crate::server::auth::Principal;
 use crate::server::clients::{Client, Registration, call};
-use crate::server::commands::task::{self, Task};
-use crate::server::commands::wait::Copies;
-use crate::server::commands::{Flow, SessionState, observe, subscribe, transaction};
-use crate::server::error::ReplyError;
-use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep_until, timeout, unblock};
+use crate::server::commands::{Flow, SessionState, Wait, subscribe, transaction};
+use crate::server::host::{Host, HostEnv, Runtime, timeout};
 use crate::server::replication::master::sender::{self, SyncRequest};
-use crate::server::resume::attachments::Attachment;
-use crate::server::storage::run::BlockedRequest;
 use backlog::MessageBacklog;
+use blocked::Deadline;
 use execute::Executor;
 use memory::SessionMemory;
-use resumable::Framing;
 #[cfg(target_os = "linux")]
 pub(crate) use resumable::{Takeover, serve_resumable};
+use transport::{Progress, Transport};
 use upkeep::Upkeep;
+use wait::Parked;
 
 /// Maximum number of requests in one batch.
 const BATCH_REQUESTS_MAX: usize = 4096;
@@ -125,26 +125,6 @@ where
     let _ = timeout(CLOSE_TIME, writer.shutdown()).await;
 }
 
-/// The reason why a session cannot execute its next request.
-enum BlockedOn {
-    No,
-    /// `DEBUG SLEEP`, until the deadline.
-    Pause(Instant),
-    /// `CLIENT PAUSE`, for all clients or for those that write.
-    Paused,
-    /// The client is blocked on a key, with an optional deadline.
-    Key(BlockedRequest, Option<Instant>),
-    /// Other nodes or replicas do not have the last writes yet (`WAIT`).
-    Copies(Copies),
-    /// The client's node has not acknowledged the replies up to this input offset.
-    Ack(Arc<Attachment>, u64),
-}
-
-/// The timeout for a blocked request that is retried, such as one waiting to claim idle stream entries.
-struct Retry {
-    deadline: Option<Instant>,
-}
-
 struct Session {
     server: Arc<Server>,
     state: SessionState,
@@ -158,16 +138,10 @@ struct Session {
     /// The protocol error after the parsed requests, if there is one.
     broken: Option<ProtocolError>,
     read_bytes: usize,
-    /// Replies being sent, and the number of bytes sent so far.
-    output: Vec<u8>,
-    sent: usize,
-    /// The source of further output, while a large reply is being sent.
-    stream: Option<Box<ReplyStream>>,
-    /// Whether the stream still buffers written bytes, as TLS does when the peer is not reading.
-    unflushed: bool,
-    hold: BlockedOn,
-    /// Set if the blocked request is to be repeated before its timeout.
-    retry: Option<Retry>,
+    transport: Transport,
+    parked: Parked,
+    /// The timeout of a blocked request that is being executed again.
+    repeated: Option<Deadline>,
     /// The peer has closed its side. The session ends once it has executed the remaining requests and sent their
     /// replies.
     peer_closed: bool,
@@ -178,8 +152,6 @@ struct Session {
     upkeep: Upkeep,
     memory: SessionMemory,
     backlog: MessageBacklog,
-    /// Set if the peer is the entry node of a resumable connection.
-    framing: Option<Box<Framing>>,
 }
 
 impl Session {
@@ -198,28 +170,24 @@ impl Session {
             more: false,
             broken: None,
             read_bytes: READ_BYTES_MIN,
-            output: Vec::new(),
-            sent: 0,
-            stream: None,
-            unflushed: false,
-            hold: BlockedOn::No,
-            retry: None,
+            transport: Transport::default(),
+            parked: Parked::No,
+            repeated: None,
             peer_closed: false,
             ending: false,
             sync_request: None,
             upkeep: Upkeep::default(),
             memory: SessionMemory::default(),
             backlog: MessageBacklog::default(),
-            framing: None,
         }
     }
 
     async fn run<IO: AsyncRead + AsyncWrite>(&mut self, reader: &mut ReadHalf<IO>, writer: &mut WriteHalf<IO>) {
         loop {
-            while self.more && !self.ending && matches!(self.hold, BlockedOn::No) && self.has_room_for_replies() {
+            while self.more && !self.ending && matches!(self.parked, Parked::No) && self.has_room_for_replies() {
                 let has_waited = self.state.turn.is_queued();
                 if has_waited {
-                    Box::pin(self.wait_for_keys(writer)).await;
+                    Box::pin(self.wait_for_locks(writer)).await;
                 }
                 self.step().await;
                 if has_waited {
@@ -232,7 +200,7 @@ impl Session {
             if !self.exchange(reader, writer).await {
                 return;
             }
-            if self.stream.is_some() {
+            if self.transport.is_streaming() {
                 // A fast peer never makes the session wait, so let others run between chunks.
                 Host::yield_now().await;
             }
@@ -248,28 +216,6 @@ impl Session {
                 && !self.memory.blocks_requests()
                 && self.backlog.is_empty()
                 && (!self.state.client.has_large_outbox() || self.fill_backlog())
-    }
-
-    /// Waits for the next request's locks. During a long wait, it sends the replies to earlier requests.
-    async fn wait_for_keys<IO: AsyncWrite>(&mut self, writer: &mut WriteHalf<IO>) {
-        HostEnv.reached("server.queued_for_locks");
-        let client = self.state.client.clone();
-        client.begin_key_wait(self.server.env.now());
-
-        let has_replies = !self.state.out.bytes().is_empty();
-        if !self.state.turn.wait(&self.server.scripts, &client, has_replies).await {
-            if self.output.is_empty() {
-                self.take_output();
-            }
-            // Ignore the result: a broken connection fails the next write too.
-            let _ = self.send_at_once(writer).await;
-            self.state.turn.wait(&self.server.scripts, &client, false).await;
-        }
-
-        let waited = client.end_key_wait(self.server.env.now());
-        self.state.key_wait += waited;
-        self.server.stats.key_waits.add(1);
-        self.server.stats.key_wait_nanos.add(waited.as_nanos() as u64);
     }
 
     /// Parses and executes the next requests.
@@ -302,10 +248,10 @@ impl Session {
         }
 
         if self.next < self.parser.len() {
-            let admitted = self.next..self.next + self.reserve_requests();
-            if admitted.is_empty() {
-                return;
-            }
+            let admitted = match self.reserve_requests() {
+                Ok(count) => self.next..self.next + count,
+                Err(wait) => return Box::pin(self.wait(wait)).await,
+            };
 
             self.note_boundaries(admitted.end);
             self.server.pause.enter(&self.state.client);
@@ -336,62 +282,30 @@ impl Session {
         {
             HostEnv.reached("server.writes_denied");
             self.executor.deny_writes(&self.server, &mut self.state, &error);
-            if self.framing.is_some() {
+            if self.transport.is_resumable() {
                 // The receipts still have the original replies.
                 self.abandon();
             }
-            if matches!(flow, Flow::Copy(_)) {
+            if matches!(flow, Flow::Wait(Wait::Replicas(_))) {
                 flow = Flow::Continue;
             }
         }
 
         self.executor.count_errors(&self.server, &mut self.state, false);
         match flow {
-            Flow::Continue | Flow::Queue | Flow::Memory => {}
+            Flow::Continue => {}
             Flow::Close => self.ending = true,
             Flow::Detach => Box::pin(self.detach()).await,
-            Flow::AwaitAck => self.await_ack(),
-            Flow::Paused => self.hold = BlockedOn::Paused,
-            Flow::Sleep(pause) => self.hold = BlockedOn::Pause(Instant::now() + pause),
-            Flow::Run(task) => self.carry_out(task).await,
             Flow::ReplicaLink(request) => {
                 self.sync_request = Some(request);
                 self.ending = true;
             }
-            Flow::Copy(wanted) => self.hold = BlockedOn::Copies(wanted.begin(&self.server)),
-            Flow::Lease => self.server.cluster.as_ref().expect("only cluster nodes have leases").wait_for_lease().await,
-            Flow::Stalled => {
-                match &self.server.cluster {
-                    Some(cluster) => cluster.admit_writes().await,
-                    None => self.server.disk.wait_for_space().await,
-                }
-                self.state.has_awaited_disks = true;
-            }
-            Flow::Elect(group) => {
-                let cluster = self.server.cluster.as_ref().expect("only cluster nodes wait for a leader");
-                if !cluster.wait_for_leaders(&[group]).await {
-                    self.state.leaderless = cluster.leaderless();
-                }
-            }
+            Flow::Wait(wait) => self.wait(wait).await,
         }
 
-        let is_put_off =
-            matches!(flow, Flow::Paused) || executed == 0 && matches!(flow, Flow::Queue | Flow::Stalled | Flow::Memory);
-        let retry = if is_put_off { None } else { self.retry.take() };
-        let repeated = if executed == 1 { retry } else { None };
-        if let Some(waiting) = blocked {
-            let timeout = self.note_blocked(&waiting, Duration::from_millis(waiting.empty.timeout_ms));
-            let deadline =
-                repeated.map_or((!timeout.is_zero()).then(|| Instant::now() + timeout), |retry| retry.deadline);
-            let again = waiting.retry_after().map(|pause| Instant::now() + pause);
-            let again = again.filter(|again| deadline.is_none_or(|deadline| *again < deadline));
-            self.retry = again.map(|_| Retry { deadline });
-            self.state.client.withdraw(call::UNBLOCK | call::UNBLOCK_ERROR);
-            if waiting.binding.is_some() {
-                // The leadership may have ended already.
-                self.state.client.call(call::LEAD);
-            }
-            self.hold = BlockedOn::Key(waiting, again.or(deadline));
+        let repeated = if executed > 0 { self.repeated.take() } else { None };
+        if let Some(request) = blocked {
+            self.block(request, if executed == 1 { repeated } else { None });
         }
 
         let bytes_max = self.server.settings.reply_bytes_max();
@@ -405,13 +319,13 @@ impl Session {
 
     /// Updates the client info after a batch.
     fn note_batch(&self) {
-        self.state.client.set_held(matches!(self.hold, BlockedOn::Paused | BlockedOn::Copies(_)));
+        self.state.client.set_held(matches!(self.parked, Parked::Paused | Parked::Copies(_)));
         let now = self.server.env.now();
         let input_bytes = self.input.len();
         let state = &self.state;
         let command = self.executor.last_command;
-        let blocked = matches!(self.hold, BlockedOn::Key(..));
-        let buffer_bytes = self.input.capacity() - input_bytes + state.out.capacity() + self.output.capacity();
+        let blocked = matches!(self.parked, Parked::Key(..));
+        let buffer_bytes = self.input.capacity() - input_bytes + state.out.capacity() + self.transport.capacity();
         state.client.notes(|notes| {
             notes.db = state.db;
             notes.protocol = state.out.protocol;
@@ -424,47 +338,29 @@ impl Session {
         });
     }
 
-    /// Runs a blocking I/O task on another thread, then replies.
-    async fn carry_out(&mut self, task: Task) {
-        let server = self.server.clone();
-        let done = unblock("command", move || task::carry_out(&server, task)).await;
-        match done {
-            _ if let Task::Killed { ends_itself } = task => self.ending |= ends_itself,
-            Ok(Ok(())) if matches!(task, Task::Shutdown { .. }) => self.ending = true,
-            _ if task == Task::Emptied => {}
-            _ if self.executor.reply_off => {}
-            done => {
-                self.state.begin_reply();
-                self.state.reply(done.unwrap_or_else(|error| Err(ReplyError::because(error))));
-                self.ending |= self.state.withdraw_unknown();
-            }
-        }
-        self.executor.count_errors(&self.server, &mut self.state, true);
-    }
-
     /// Transfers bytes in both directions, or waits for another event. Returns false when the session has ended.
     async fn exchange<IO>(&mut self, reader: &mut ReadHalf<IO>, writer: &mut WriteHalf<IO>) -> bool
     where
         IO: AsyncRead + AsyncWrite,
     {
         let drains = self.state.client.called(call::DRAIN) != 0;
-        if self.framing.is_some() {
+        if self.transport.is_resumable() {
             if drains {
                 Box::pin(self.detach()).await;
             }
             self.ending |= self.peer_closed && !self.more;
         }
-        if matches!(self.hold, BlockedOn::Key(..)) && (self.peer_closed || drains) {
+        if matches!(self.parked, Parked::Key(..)) && (self.peer_closed || drains) {
             self.leave_key().await;
             self.ending = true;
         }
-        if self.output.is_empty() {
+        if self.transport.is_empty() {
             self.take_output();
         }
 
-        let mut idle = self.output.is_empty() && !self.unflushed;
+        let mut idle = self.transport.is_idle();
         // Drop paused requests on shutdown, because a new master may already have taken over.
-        let is_abandoned = drains && matches!(self.hold, BlockedOn::Paused);
+        let is_abandoned = drains && matches!(self.parked, Parked::Paused);
         if idle && (self.ending || is_abandoned || (drains || self.peer_closed) && !self.more) {
             return false;
         }
@@ -476,15 +372,15 @@ impl Session {
             if self.send_at_once(writer).await.is_err() {
                 return false;
             }
-            idle = self.output.is_empty() && !self.unflushed;
+            idle = self.transport.is_idle();
             let has_work = self.more || !self.backlog.is_empty() || !self.state.out.is_empty();
             if idle && (has_work || self.ending || drains || self.peer_closed) {
                 return true;
             }
         }
 
-        let waits = matches!(self.hold, BlockedOn::Key(..));
-        let awaits_ack = matches!(self.hold, BlockedOn::Ack(..));
+        let waits = matches!(self.parked, Parked::Key(..));
+        let awaits_ack = matches!(self.parked, Parked::Ack(..));
         let reads = !self.ending && (!self.peer_closed || awaits_ack);
         let takes_mail = idle;
         planted!(HostEnv, "srv_waits_deaf" => let reads = reads && !waits);
@@ -510,13 +406,13 @@ impl Session {
         tokio::select! {
             biased;
             () = self.memory.reserved(), if lacks_memory => self.end_memory_wait(),
-            written = send(writer, &self.output[self.sent..], &mut self.unflushed), if !idle => match written {
+            written = self.transport.send(writer), if !idle => match written {
                 Ok(written) => self.note_sent(written),
                 Err(_) => return false,
             },
             received = reader.read_buf(&mut self.input), if reads => read = Some(received.unwrap_or(0)),
             () = client.calls(calls) => {}
-            reply = self.hold.over(&self.server) => held = Some(reply),
+            reply = self.parked.over(&self.server) => held = Some(reply),
             () = self.upkeep.due() => {
                 self.run_upkeep();
                 self.check_progress();
@@ -556,29 +452,23 @@ impl Session {
             self.state.begin_reply();
         }
         if !self.backlog.is_empty() {
-            self.take_backlog_chunk();
-            return self.frame_chunk(self.backlog.is_empty());
+            return self.take_backlog_chunk();
         }
 
-        if self.state.out.has_deferred() {
-            return self.begin_stream();
-        }
-        let head = if self.framing.is_some() { self.frame_head() } else { None };
-        std::mem::swap(&mut self.output, self.state.out.buffer());
-        if !self.output.is_empty() {
-            self.server.backend.databases().observe(|| Observed::Sent(&self.output));
-            HostEnv.reached("server.replying");
-        }
-        if let Some((head, records)) = head {
-            self.frame_output(head, &records);
+        let progress = Progress {
+            parser: &self.parser,
+            executed: self.next,
+            is_pending: self.parked.owes_reply(),
+            is_last: self.ending,
+        };
+        if let Err(error) = self.transport.load_replies(&self.server, &mut self.state, progress) {
+            self.break_off(&error);
         }
     }
 
     /// Sends as much output as the stream accepts without blocking.
     async fn send_at_once<IO: AsyncWrite>(&mut self, writer: &mut WriteHalf<IO>) -> io::Result<()> {
-        let send =
-            |cx: &mut Context<'_>| Poll::Ready(poll_send(cx, writer, &self.output[self.sent..], &mut self.unflushed));
-        if let Poll::Ready(written) = poll_fn(send).await {
+        if let Poll::Ready(written) = poll_fn(|cx| Poll::Ready(self.transport.poll_send(cx, writer))).await {
             self.note_sent(written?);
         }
         Ok(())
@@ -586,27 +476,27 @@ impl Session {
 
     /// Records that `written` bytes of output were sent.
     fn note_sent(&mut self, written: usize) {
-        self.sent += written;
         self.memory.has_progress = true;
         self.memory.is_write_only = false;
-        self.server.stats.writes.add(1);
-        if self.sent == self.output.len() {
-            let overhead_bytes = self.framing.as_ref().map_or(0, |framing| framing.overhead_bytes);
-            self.server.stats.output_bytes.add(self.sent.saturating_sub(overhead_bytes) as u64);
-            self.output.clear();
-            self.output.shrink_to(KEPT_BYTES_MAX);
-            self.sent = 0;
-            if self.stream.is_some() {
-                self.continue_stream();
-            }
+        if let Err(error) = self.transport.advance(&self.server, &self.state.client, written) {
+            self.break_off(&error);
         }
+    }
+
+    /// Closes the connection in the middle of a reply, where the client would misread an error or any later reply.
+    #[cold]
+    fn break_off(&mut self, error: &Error) {
+        tracing::warn!(client = %self.state.client.id, %error, "client closed: cannot read the rest of its reply");
+        self.state.out.truncate(0);
+        self.state.client.kill();
+        self.ending = true;
     }
 
     /// Records received bytes. Returns false if the session must end.
     fn received(&mut self, received: usize, room: usize) -> bool {
         if received == 0 {
             self.peer_closed = true;
-            return !matches!(self.hold, BlockedOn::Copies(_));
+            return !matches!(self.parked, Parked::Copies(_));
         }
 
         self.more = true;
@@ -633,192 +523,9 @@ impl Session {
         true
     }
 
-    /// Unblocks the client to retry its request, if a retry is due. Returns false if the request already has a reply.
-    fn repeat(&mut self) -> bool {
-        let BlockedOn::Key(waiting, _) = &self.hold else { return false };
-        let is_unblocked = self.state.client.called(call::UNBLOCK | call::UNBLOCK_ERROR) != 0;
-        if self.retry.is_none() || is_unblocked || !self.server.backend.leave(waiting) {
-            return false;
-        }
-        // The request is still in the input buffer.
-        self.hold = BlockedOn::No;
-        self.next -= 1;
-        self.more = true;
-        true
-    }
-
-    /// Continues after a blocked request. `reply` is the reply that a key delivered, if there is one.
-    async fn release(&mut self, reply: Option<Result<Vec<u8>, String>>) {
-        self.state.client.set_held(false);
-        let waiting = match std::mem::replace(&mut self.hold, BlockedOn::No) {
-            BlockedOn::Key(waiting, _) => waiting,
-            BlockedOn::Copies(_) if self.executor.reply_off => return,
-            BlockedOn::Copies(copies) => return copies.reply(&self.server, &mut self.state.out),
-            _ => return,
-        };
-
-        self.retry = None;
-        self.state.begin_reply();
-        self.answer(waiting, reply).await;
-        if self.executor.reply_off {
-            self.state.out.truncate(self.state.reply_at);
-        }
-        self.state.client.reply_written();
-        observe::released(&self.server, &mut self.state);
-    }
-
-    /// Writes the reply to a request that was blocked on a key.
-    async fn answer(&mut self, mut waiting: BlockedRequest, reply: Option<Result<Vec<u8>, String>>) {
-        let now = self.server.env.now();
-        self.state.client.notes(|notes| {
-            notes.blocked = false;
-            notes.active = now;
-        });
-        let served = reply.is_some() || !self.server.backend.leave(&waiting);
-        planted!(HostEnv, "srv_served_taken_for_late" => let served = reply.is_some());
-        let reply = match reply {
-            Some(reply) => Some(reply),
-            None if served => {
-                HostEnv.reached("server.served_at_timeout");
-                let reply = (&mut waiting.reply).await.ok();
-                self.state.gather();
-                reply
-            }
-            None => None,
-        };
-
-        if served {
-            self.server.backend.leave(&waiting);
-        }
-
-        // A resumable connection retries a request that has failed only because the leadership ended.
-        if reply.as_ref().is_some_and(|reply| reply.is_ok() || self.framing.is_some()) {
-            HostEnv.reached("server.element_served");
-            if let Some((cluster, binding)) = self.server.cluster.as_ref().zip(waiting.binding)
-                && !binding.holds(cluster).await
-            {
-                // The element served to the client may be lost.
-                HostEnv.reached("server.element_in_doubt");
-                return self.abandon();
-            }
-        }
-
-        match reply {
-            None => waiting.empty.reply(&mut self.state.out),
-            Some(Err(text)) => self.state.out.error(text),
-            Some(Ok(reply)) => {
-                if self.server.awaits_syncs()
-                    && let Err(error) = self.server.syncer.synced().await
-                {
-                    self.server.backend.write_failed(&error);
-                    if self.framing.is_some() {
-                        return self.abandon();
-                    }
-                    return self.state.out.error(format!("MISCONF Errors writing to storage: {error}"));
-                }
-
-                self.state.note_write(&self.server);
-                match reply.strip_prefix(b"-") {
-                    Some(text) => self.state.out.error(text.trim_ascii_end()),
-                    None => waiting.waiter.write_reply(&reply, &mut self.state.out),
-                }
-                waiting.invalidate_outdated(&self.server.tracking, self.state.client.id);
-                self.note_served();
-            }
-        }
-    }
-
-    /// Cancels a blocking command. If it was already served, writes its reply and returns false.
-    async fn leave_key(&mut self) -> bool {
-        let BlockedOn::Key(waiting, _) = &self.hold else { return false };
-        if !self.server.backend.leave(waiting) {
-            self.release(None).await;
-            return false;
-        }
-        self.hold = BlockedOn::No;
-        self.retry = None;
-        self.state.client.notes(|notes| notes.blocked = false);
-        true
-    }
-
-    /// Unblocks the client after `CLIENT UNBLOCK`, or because another node leads the key's slot.
-    async fn unblock(&mut self) {
-        let client = self.state.client.clone();
-        let server = self.server.clone();
-        let asked = client.called(call::UNBLOCK | call::UNBLOCK_ERROR) != 0;
-        let with_error = client.called(call::UNBLOCK_ERROR) != 0;
-        client.withdraw(call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD);
-        let BlockedOn::Key(waiting, _) = &self.hold else { return };
-        let moved = server.cluster.as_ref().zip(waiting.binding).filter(|(cluster, binding)| binding.is_over(cluster));
-        if moved.is_some() && self.framing.is_some() {
-            client.drain();
-            if !asked {
-                return;
-            }
-        }
-        let moved = if self.framing.is_none() { moved } else { None };
-        if moved.is_none() && !with_error {
-            if asked {
-                self.release(None).await;
-            }
-            return;
-        }
-
-        if !self.leave_key().await {
-            return;
-        }
-        let text = match moved {
-            Some((cluster, binding)) => binding.redirection(cluster, client.has_tls()).await,
-            None if server.replication.follows() => Some(
-                "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
-                    .to_owned(),
-            ),
-            None => Some("UNBLOCKED client unblocked via CLIENT UNBLOCK".to_owned()),
-        };
-
-        match text {
-            Some(text) if !self.executor.reply_off => self.state.out.error(text),
-            Some(_) => {}
-            None => self.ending = true,
-        }
-    }
-
-    /// Rechecks subscriptions, monitoring and any blocked command after an ACL change. Returns false to close the
-    /// session.
-    fn observe_permissions(&mut self) -> bool {
-        self.state.client.withdraw(call::ACCESS);
-        if !self.state.refresh_permissions() || !subscribe::are_permitted(&self.state) {
-            return false;
-        }
-        if self.state.client.notes(|notes| notes.monitors) && !self.state.principal.may_still(&[b"monitor"]) {
-            return false;
-        }
-        let BlockedOn::Key(waiting, _) = &self.hold else { return true };
-
-        // The blocked request is still in the input buffer.
-        let mut args: Vec<&[u8]> = self.parser.request(self.next - 1, &self.input).iter().collect();
-        let command = self.server.names.find(&mut args).and_then(|command| command.called(&args).ok());
-        let principal = &self.state.principal;
-        let denied = command.and_then(|command| Some((command, principal.check(command, &args).err()?)));
-        if let Some((command, denial)) = denied
-            && self.server.backend.leave(waiting)
-        {
-            HostEnv.reached("server.waiter_lost_rights");
-            principal.note(denial, "toplevel", command, &args);
-            let text = denial.reply(&principal.user, command);
-            self.hold = BlockedOn::No;
-            self.retry = None;
-            self.state.client.notes(|notes| notes.blocked = false);
-            if !self.executor.reply_off {
-                self.state.out.error(text);
-            }
-        }
-        true
-    }
-
     /// Removes the session from all registries that send it messages.
     fn leave(&mut self) {
-        if let BlockedOn::Key(waiting, _) = &self.hold {
+        if let Parked::Key(waiting, _) = &self.parked {
             self.server.backend.leave(waiting);
         }
         subscribe::leave_all(&self.server, &mut self.state);
@@ -831,9 +538,7 @@ impl Session {
     fn consume(&mut self) {
         let consumed = self.parser.consume();
         self.next = 0;
-        if let Some(framing) = &mut self.framing {
-            framing.consumed += consumed as u64;
-        }
+        self.transport.consume(consumed);
         if consumed == self.input.len() {
             self.input.clear();
             if self.input.capacity() > self.kept_input_bytes() {
@@ -845,55 +550,6 @@ impl Session {
                 self.input.shrink_to(2 * self.input.len());
             }
         }
-    }
-}
-
-/// Writes part of `bytes`, and flushes the stream after the last byte. `unflushed` is set while the stream still
-/// buffers data, in which case the next call continues, even without new bytes.
-async fn send<IO: AsyncWrite>(writer: &mut WriteHalf<IO>, bytes: &[u8], unflushed: &mut bool) -> io::Result<usize> {
-    poll_fn(|cx| poll_send(cx, writer, bytes, unflushed)).await
-}
-
-fn poll_send<IO: AsyncWrite>(
-    cx: &mut Context<'_>,
-    writer: &mut WriteHalf<IO>,
-    bytes: &[u8],
-    unflushed: &mut bool,
-) -> Poll<io::Result<usize>> {
-    let written = match bytes {
-        [] => 0,
-        _ => ready!(Pin::new(&mut *writer).poll_write(cx, bytes))?,
-    };
-    if written == 0 && !bytes.is_empty() {
-        return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-    }
-    let flushes = written == bytes.len();
-    planted!(HostEnv, "tls_unflushed" => let flushes = false);
-    *unflushed = flushes && Pin::new(&mut *writer).poll_flush(cx)?.is_pending();
-    if *unflushed && bytes.is_empty() { Poll::Pending } else { Poll::Ready(Ok(written)) }
-}
-
-impl BlockedOn {
-    /// Completes when the session may continue, with the reply if a key delivered one. Never completes if nothing
-    /// blocks the session.
-    async fn over(&mut self, server: &Server) -> Option<Result<Vec<u8>, String>> {
-        match self {
-            BlockedOn::No => std::future::pending().await,
-            BlockedOn::Pause(until) => sleep_until(*until).await,
-            BlockedOn::Paused => server.pause.over(&server.env).await,
-            BlockedOn::Copies(copies) => copies.over(server).await,
-            // This needs no waker, because the session polls it after the read that receives the acknowledgement.
-            BlockedOn::Ack(attachment, offset) => {
-                poll_fn(|_| if attachment.acknowledged() >= *offset { Poll::Ready(()) } else { Poll::Pending }).await;
-            }
-            BlockedOn::Key(waiting, None) => return (&mut waiting.reply).await.ok(),
-            BlockedOn::Key(waiting, Some(until)) => tokio::select! {
-                biased;
-                reply = &mut waiting.reply => return reply.ok(),
-                () = sleep_until(*until) => {}
-            },
-        }
-        None
     }
 }
 

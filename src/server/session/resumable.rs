@@ -1,6 +1,6 @@
 //! The additions to a session whose connection can be [resumed](crate::server::resume) on another leader.
 //!
-//! Such a session frames its output, and ends in one of three ways:
+//! Such a session has a framed [`Transport`], and ends in one of three ways:
 //! - It *closes* the connection, for the same reasons as any session.
 //! - It *detaches* when it is drained or its term ends. It answers what it has executed, and leaves the rest of the
 //!   input, including a blocked request, to the next session.
@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use super::{BlockedOn, CLOSE_TIME, Session};
+use super::{CLOSE_TIME, Parked, Session, Transport};
 use crate::command::db::AttachmentEvent;
 use crate::command::registry::{ADMIN, REACHES, WRITE};
 use crate::env::Env;
 use crate::server::Server;
 use crate::server::clients::{Client, call};
-use crate::server::commands::{Flow, SessionState};
+use crate::server::commands::{Flow, SessionState, Wait};
 use crate::server::host::{HostEnv, Instant, sleep_until, timeout};
 use crate::server::resume::KEPT_INPUT_BYTES_MAX;
 use crate::server::resume::format::{Blocked, OutputHead, SavedState};
@@ -31,22 +31,7 @@ use crate::server::storage::leadership::{LeaderTerm, term_number};
 use crate::server::storage::run::BlockedRequest;
 use crate::server::table::request::{Request, Requests};
 use crate::server::table::{Dispatch, Registered};
-
-/// Administrative commands that are harmless to repeat.
-const REPEATABLE: [&str; 10] = [
-    "acl|getuser",
-    "acl|list",
-    "acl|users",
-    "client|list",
-    "client|no-evict",
-    "config|get",
-    "latency|latest",
-    "monitor",
-    "slowlog|get",
-    "slowlog|len",
-];
-/// Commands that affect other clients although they are neither administrative nor writes.
-const UNREPEATABLE: [&str; 3] = ["function|kill", "script|flush", "script|kill"];
+use aidb_command::internal::{PUBLISHES, REPEATABLE, RUNS_QUEUE, SpecExt, TO_SHARD, UNREPEATABLE};
 
 /// Everything that a session needs to take over a connection.
 pub(crate) struct Takeover {
@@ -61,35 +46,6 @@ pub(crate) struct Takeover {
     pub(crate) starts_at: Instant,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Exit {
-    #[default]
-    Close,
-    Detach,
-    /// The session has sent its last frame, or is abandoned.
-    Done,
-}
-
-/// The position of a session in its connection's input and output.
-#[derive(Default)]
-pub(super) struct Framing {
-    /// The input offset of the start of the input buffer.
-    pub(super) consumed: u64,
-    /// The input offset in the last frame.
-    answered: u64,
-    /// Whether the last executed request was withdrawn while it was blocked.
-    is_withdrawn: bool,
-    wants_ack: bool,
-    /// Whether the entry node (the one that the client is connected to) has the whole state as of the last frame.
-    is_state_saved: bool,
-    /// The frame to send after the replies that are being streamed.
-    trailer: Option<(OutputHead, Vec<u8>)>,
-    /// What the session does when it ends.
-    exit: Exit,
-    /// The number of bytes in the send buffer that the client will not see.
-    pub(super) overhead_bytes: usize,
-}
-
 /// Serves a resumable connection until it closes or moves on. `io` yields the client's input and takes frames, and must
 /// drain the client when it fails.
 pub(crate) async fn serve_resumable<IO>(server: Arc<Server>, client: Arc<Client>, io: IO, takeover: Takeover)
@@ -100,9 +56,7 @@ where
     let attachment = journal.attachment.clone();
     let is_resumed = replay.is_some();
     let mut session = Session::new(server, client.clone());
-    // The entry node withholds a resumed connection's input until it gets a frame, which `wants_ack` ensures.
-    let framing = Framing { consumed: offset, answered: offset, wants_ack: is_resumed, ..Framing::default() };
-    session.framing = Some(Box::new(framing));
+    session.transport = Transport::framed(offset, is_resumed);
     session.ending = !session.state.resume(&session.server, journal, lead, saved);
     session.state.out.allow_deferring();
     session.note_batch();
@@ -124,12 +78,12 @@ where
         session.server.tracking.resumed(client.id);
     }
     session.run(&mut reader, &mut writer).await;
-    let is_mid_frame = !session.output.is_empty();
+    let is_mid_frame = !session.transport.is_empty();
     session.leave();
     session.release_memory();
 
     // A session that was killed or has exceeded a limit must not come back as if its link had broken.
-    let is_done = session.framing.as_ref().is_some_and(|framing| framing.exit == Exit::Done);
+    let is_done = session.transport.has_ended();
     if client.called(call::KILL) != 0 || !is_done && client.called(call::DRAIN) == 0 {
         attachment.kill();
         if !is_done && !is_mid_frame {
@@ -149,9 +103,9 @@ pub(super) fn admit<'r>(
 ) -> Result<Requests<'r>, Flow> {
     let (Some(resumable), Some(cluster)) = (&mut state.resumable, &server.cluster) else { return Ok(parsed) };
     let first = &parsed.list[0];
-    let name = first.command.map_or("", |command| command.name);
     // Subscribers may already have moved to the next leader.
-    let would_miss_subscribers = name == "publish" && cluster.lead(0) != Some(resumable.lead);
+    let would_miss_subscribers =
+        first.has_tag(PUBLISHES) && !first.has_tag(TO_SHARD) && cluster.lead(0) != Some(resumable.lead);
     if state.client.called(call::DRAIN) != 0 || would_miss_subscribers {
         return Err(Flow::Detach);
     }
@@ -167,10 +121,11 @@ pub(super) fn admit<'r>(
 
     if journal.is_in_doubt() {
         let is_safe = match &state.queue {
-            Some(queue) => name != "exec" || queue.requests().all(|(command, _)| is_repeatable(command)),
+            Some(queue) => !first.has_tag(RUNS_QUEUE) || queue.requests().all(|(command, _)| is_repeatable(command)),
             None => first.command.is_none_or(is_repeatable),
         };
         if !is_safe {
+            let name = first.command.map_or("", |command| command.name);
             tracing::warn!(client = %state.client.id, command = name, "client closed: outcome unknown after a failover");
             return Err(Flow::Close);
         }
@@ -179,8 +134,8 @@ pub(super) fn admit<'r>(
     }
 
     if journal.blocks_writes(unsent_bytes(&state.out)) {
-        if name == "exec" || is_run && first.may_write() {
-            return Err(Flow::AwaitAck);
+        if first.has_tag(RUNS_QUEUE) || is_run && first.may_write() {
+            return Err(Flow::Wait(Wait::Ack));
         }
         list = run_until(list, Request::may_write);
     }
@@ -189,8 +144,8 @@ pub(super) fn admit<'r>(
 }
 
 fn is_repeatable(command: &Registered) -> bool {
-    let has_effects = command.has(ADMIN) || command.has(WRITE) || UNREPEATABLE.contains(&command.name);
-    matches!(command.run, Dispatch::Data(_)) || !has_effects || REPEATABLE.contains(&command.name)
+    let has_effects = command.has(ADMIN) || command.has(WRITE) || command.has_tag(UNREPEATABLE);
+    matches!(command.run, Dispatch::Data(_)) || !has_effects || command.has_tag(REPEATABLE)
 }
 
 /// Returns the arguments that the next request had resolved when it blocked on an earlier leader.
@@ -203,39 +158,39 @@ pub(super) fn resolved_args(state: &SessionState) -> Option<Vec<(u64, Vec<u8>)>>
 impl Session {
     /// Returns the input offset before the parsed request with this index.
     fn offset_of(&self, index: usize) -> u64 {
-        self.framing.as_ref().map_or(0, |framing| framing.consumed) + self.parser.bytes_before(index) as u64
+        self.transport.input_offset() + self.parser.bytes_before(index) as u64
     }
 
     /// Tells the journal where the requests that are about to be executed end.
     #[inline]
     pub(super) fn note_boundaries(&mut self, end: usize) {
-        let (Some(framing), Some(resumable)) = (&self.framing, &mut self.state.resumable) else { return };
+        let Some(resumable) = &mut self.state.resumable else { return };
         let journal = &mut resumable.journal;
         journal.current = 0;
         journal.boundaries.clear();
         for index in self.next..end + 1 {
-            journal.boundaries.push(framing.consumed + self.parser.bytes_before(index) as u64);
+            journal.boundaries.push(self.transport.input_offset() + self.parser.bytes_before(index) as u64);
         }
     }
 
     /// Holds the next request until the entry node has all earlier replies.
     pub(super) fn await_ack(&mut self) {
         let offset = self.offset_of(self.next);
-        let (Some(framing), Some(resumable)) = (&mut self.framing, &self.state.resumable) else { return };
-        framing.wants_ack = true;
-        self.hold = BlockedOn::Ack(resumable.journal.attachment.clone(), offset);
+        let Some(resumable) = &self.state.resumable else { return };
+        self.transport.request_ack();
+        self.parked = Parked::Ack(resumable.journal.attachment.clone(), offset);
     }
 
     /// Stops waiting for an acknowledgement that is stuck behind more input than the session should read.
     pub(super) fn gives_up_on_ack(&mut self, can_read: bool) -> bool {
-        let (BlockedOn::Ack(attachment, offset), Some(resumable)) = (&self.hold, &mut self.state.resumable) else {
+        let (Parked::Ack(attachment, offset), Some(resumable)) = (&self.parked, &mut self.state.resumable) else {
             return false;
         };
         if can_read && self.input.len() <= KEPT_INPUT_BYTES_MAX && attachment.acknowledged() < *offset {
             return false;
         }
         resumable.journal.waive(*offset);
-        self.hold = BlockedOn::No;
+        self.parked = Parked::No;
         true
     }
 
@@ -270,12 +225,13 @@ impl Session {
 
     /// Ends the session and leaves its unanswered requests to the next one.
     pub(super) async fn detach(&mut self) {
-        let is_withdrawn = self.leave_key().await || matches!(self.hold, BlockedOn::Copies(_));
-        self.hold = BlockedOn::No;
-        let Some(framing) = &mut self.framing else { return };
-        framing.is_withdrawn |= is_withdrawn;
+        let is_withdrawn = self.leave_key().await || matches!(self.parked, Parked::Copies(_));
+        self.parked = Parked::No;
+        if is_withdrawn {
+            self.transport.withdraw_request();
+        }
         if !self.ending {
-            framing.exit = Exit::Detach;
+            self.transport.detach();
             self.state.begin_reply();
             self.ending = true;
         }
@@ -284,85 +240,6 @@ impl Session {
     /// Ends the session because the outcome of its last requests is unknown.
     pub(super) fn abandon(&mut self) {
         self.ending = true;
-        if let Some(framing) = &mut self.framing {
-            framing.exit = Exit::Done;
-        }
-    }
-
-    /// Returns the header and state for a frame with the unsent replies, or `None` if there is no need for a frame.
-    pub(super) fn frame_head(&mut self) -> Option<(OutputHead, Vec<u8>)> {
-        let framing = self.framing.as_ref()?;
-        if framing.exit == Exit::Done {
-            self.state.out.truncate(0);
-            return None;
-        }
-        let is_pending = framing.is_withdrawn || matches!(self.hold, BlockedOn::Key(..) | BlockedOn::Copies(_));
-        let answered = self.offset_of(self.next - usize::from(is_pending));
-        if answered == 0 && !is_pending && !self.ending && !framing.wants_ack && self.state.out.is_empty() {
-            // A new connection's state can wait for its first reply.
-            return None;
-        }
-
-        let (records, mut flags) = self.state.take_state_changes(framing.answered, is_pending);
-        let (Some(framing), Some(resumable)) = (&mut self.framing, &mut self.state.resumable) else { return None };
-        let state_flags = flags;
-        if std::mem::take(&mut framing.wants_ack) {
-            flags |= OutputHead::WANTS_ACK;
-        }
-        if self.ending {
-            let detaches = framing.exit == Exit::Detach && self.state.client.called(call::KILL) == 0;
-            flags |= if detaches { OutputHead::DETACHES } else { OutputHead::CLOSES };
-            framing.exit = Exit::Done;
-        }
-
-        let replies = self.state.out.bytes();
-        if answered == framing.answered && replies.is_empty() && records.is_empty() && flags == state_flags {
-            return None;
-        }
-        framing.answered = answered;
-        framing.is_state_saved = flags & OutputHead::UNRESUMABLE == 0;
-        resumable.journal.note_sent(answered, self.state.out.complete_replies(replies.len()));
-        Some((OutputHead { flags, answered, ..OutputHead::default() }, records))
-    }
-
-    /// Frames a chunk of output that answers no input, and may end within a message unless it `is_last`.
-    pub(super) fn frame_chunk(&mut self, is_last: bool) {
-        let Some(framing) = &self.framing else { return };
-        let flags = if is_last && framing.is_state_saved { 0 } else { OutputHead::UNRESUMABLE };
-        self.frame_output(OutputHead { flags, answered: framing.answered, ..OutputHead::default() }, &[]);
-    }
-
-    /// Holds back the frame for replies that will be streamed, since their requests are unanswered until the last chunk.
-    pub(super) fn prepare_trailer(&mut self) {
-        let Some(answered) = self.framing.as_ref().map(|framing| framing.answered) else { return };
-        let trailer = self.frame_head();
-        if let Some(framing) = &mut self.framing {
-            framing.answered = answered;
-            framing.trailer = trailer;
-        }
-    }
-
-    /// Puts the frame that ends a stream into the empty send buffer.
-    pub(super) fn frame_trailer(&mut self) {
-        let Some(framing) = &mut self.framing else { return };
-        if let Some((head, records)) = framing.trailer.take() {
-            framing.answered = head.answered;
-            self.frame_output(head, &records);
-        }
-    }
-
-    /// Turns the send buffer into a frame.
-    pub(super) fn frame_output(&mut self, head: OutputHead, records: &[u8]) {
-        let Some(framing) = &mut self.framing else { return };
-        let reply_bytes = self.output.len();
-        let mut prefix =
-            OutputHead { state_bytes: records.len() as u32, reply_bytes: reply_bytes as u64, ..head }.encode();
-        prefix.extend_from_slice(records);
-        framing.overhead_bytes = prefix.len();
-
-        self.output.reserve_exact(prefix.len());
-        self.output.extend_from_slice(&prefix);
-        self.output.copy_within(..reply_bytes, prefix.len());
-        self.output[..prefix.len()].copy_from_slice(&prefix);
+        self.transport.abandon();
     }
 }

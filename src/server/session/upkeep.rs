@@ -7,7 +7,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use super::{BlockedOn, READ_BYTES_MIN, Session};
+use super::{Parked, READ_BYTES_MIN, Session};
 use crate::resp::{Limits, Parser};
 use crate::server::config::setting;
 use crate::server::host::sleep;
@@ -47,7 +47,7 @@ impl Upkeep {
 impl Session {
     /// Frees idle memory, or enforces the soft output limit if replies are pending.
     pub(super) fn run_upkeep(&mut self) {
-        let unsent = (self.output.len() - self.sent + self.state.out.len()) as u64;
+        let unsent = (self.transport.unsent_bytes() + self.state.out.len()) as u64;
         if unsent == 0 {
             self.upkeep.seconds_over_limit = 0;
             return self.free_memory();
@@ -69,7 +69,7 @@ impl Session {
         if let Some(resumable) = &mut self.state.resumable {
             resumable.journal.free_memory();
         }
-        self.output = Vec::new();
+        self.transport.shrink_to(0);
         *self.state.out.buffer() = Vec::new();
         if self.input.is_empty() {
             self.parser = Parser::new(Limits::default());
@@ -77,7 +77,7 @@ impl Session {
         }
 
         // A blocked client's input holds its request. Any other input is a partial request that is still growing.
-        if self.input.is_empty() || !matches!(self.hold, BlockedOn::No) {
+        if self.input.is_empty() || !matches!(self.parked, Parked::No) {
             self.input.shrink_to_fit();
             self.read_bytes = READ_BYTES_MIN;
         }

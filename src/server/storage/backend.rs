@@ -35,6 +35,7 @@ use crate::server::metrics::latency::LatencyLog;
 use crate::server::metrics::stats::Stats;
 use crate::server::os::{allocator, system_memory};
 use crate::server::script::Scripts;
+use aidb_command::internal::Stopped;
 
 /// All databases, over the chosen store.
 pub(crate) struct Backend {
@@ -257,7 +258,7 @@ impl Backend {
         run.execute(&mut batch, count, &mut report, out);
         if report.requests == 0 {
             drop(batch);
-            return (report.is_killed || plan.lacks_memory()).then_some(report);
+            return (report.stopped != Some(Stopped::Locks)).then_some(report);
         }
 
         run.tracking.read(run.client, batch.take_reads());

@@ -7,6 +7,7 @@ use super::backend::Backend;
 use crate::command::db::bytes_of;
 use crate::command::registry::{DENYOOM, HASH, LIST, SET, SORTED_SET, STRING, Spec};
 use crate::server::clients::pubsub::{ChannelKind, PubSub};
+use aidb_command::internal::{PUBLISHES, REENCODES, SpecExt, TO_SHARD};
 
 /// The largest [overhead](Footprint::stored_arg_bytes) of an argument that may become a key or an element.
 const STORED_ARG_BYTES_MAX: usize = 288;
@@ -55,7 +56,7 @@ impl Footprint {
         let bytes = bytes_of(args) as usize;
         if !spec.has(DENYOOM) {
             // A message is copied like a write, except into the store.
-            let copies = if spec.name.ends_with("publish") { self.copies - 1 } else { 1 };
+            let copies = if spec.has_tag(PUBLISHES) { self.copies - 1 } else { 1 };
             return bytes * copies + args.len() * OTHER_ARG_BYTES;
         }
 
@@ -74,7 +75,7 @@ impl Footprint {
         } else if skips_a_copy && [LIST, STRING].contains(&spec.group) {
             // A long value is copied only once, into the store. The remaining quarter covers the store's overhead.
             estimate - longest / 4 * 3
-        } else if skips_a_copy && spec.name == "json.set" {
+        } else if skips_a_copy && spec.has_tag(REENCODES) {
             estimate - reused / 4 * 3
         } else {
             estimate
@@ -83,11 +84,10 @@ impl Footprint {
 
     /// Returns the part of the estimate that a request does not need because it is a message without subscribers.
     pub(crate) fn unused_by(self, spec: &Spec, args: &[&[u8]], pubsub: &PubSub) -> usize {
-        let kind = match spec.name {
-            "publish" => ChannelKind::Channel,
-            "spublish" => ChannelKind::Shard,
-            _ => return 0,
-        };
+        if !spec.has_tag(PUBLISHES) {
+            return 0;
+        }
+        let kind = if spec.has_tag(TO_SHARD) { ChannelKind::Shard } else { ChannelKind::Channel };
         let is_unheard = args.get(1).is_some_and(|channel| pubsub.receivers(kind, channel) == 0);
         if is_unheard && !self.logs_to_files && self.copies < CLUSTER_COPIES { bytes_of(args) as usize } else { 0 }
     }

@@ -14,6 +14,7 @@ use crate::env::Env;
 use crate::planted;
 use crate::server::host::{HostEnv, Latch, sleep};
 use crate::server::table::Registered;
+use aidb_command::internal::{NEEDS_DATA, SpecExt};
 
 /// How long new connections wait for the load before the server starts answering them anyway.
 const GRACE_PERIOD: Duration = Duration::from_millis(100);
@@ -110,8 +111,7 @@ impl Loading {
     /// # Errors
     /// Returns the `LOADING` error reply if the command needs the data.
     pub(crate) fn admit(&self, command: &'static Registered) -> Result<&'static Registered, Vec<u8>> {
-        // DEBUG has subcommands that load and save data.
-        let is_allowed = command.has(LOADING) && command.name != "debug";
+        let is_allowed = command.has(LOADING) && !command.has_tag(NEEDS_DATA);
         if self.is_over() || is_allowed { Ok(command) } else { Err(REFUSAL.to_vec()) }
     }
 }

@@ -49,7 +49,7 @@ const CALM_SECONDS: u32 = 2;
 const MEASURED_BYTES_MIN: usize = 1 << 20;
 
 /// The working set that a request waits for, in bytes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Demand {
     /// The amount without which it cannot continue.
     pub(crate) needed: usize,

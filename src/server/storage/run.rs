@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::leadership::{LeadPin, LeaderBinding};
 use super::lock_wait::{LockedOut, Turn};
-use crate::command::db::{self, BlockedClient, Called, EmptyReply, Executed, KeyLocks, Rights};
+use crate::command::db::{self, BlockedClient, Called, EmptyReply, KeyLocks, Rights};
 use crate::command::registry::{REACHES, Spec, WHOLE, WRITE};
 use crate::command::{self, Batch, Context, Databases, Plan};
 use crate::env::Env;
@@ -24,6 +24,7 @@ use crate::server::host::{HostEnv, Mutex};
 use crate::server::resume::journal::{BACKLOG_BYTES_MAX, Journal, unsent_bytes};
 use crate::server::table::Dispatch;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request};
+use aidb_command::internal::{BatchExt, Stopped};
 
 /// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
 const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);
@@ -144,7 +145,7 @@ impl CommandRun<'_> {
         self.requests.len()
     }
 
-    /// Executes those of the first `count` requests that fit into `batch`, up to one that needs more locks.
+    /// Executes those of the first `count` requests that fit into `batch`, up to one that needs more locks or memory.
     #[inline]
     pub(super) fn execute(
         &mut self,
@@ -171,10 +172,13 @@ impl CommandRun<'_> {
                 self.read_clock(batch, spec.has(REACHES));
             }
 
-            let outcome = batch.execute(self.db, command, spec, args, out);
-            if outcome == Executed::Unlocked {
-                break;
-            }
+            let empty = match batch.try_execute(self.db, command, spec, args, out) {
+                Ok(empty) => empty,
+                Err(stopped) => {
+                    report.stopped = Some(stopped);
+                    break;
+                }
+            };
 
             // The client may have been killed during a slow script. The batch can be discarded until it serves other
             // clients.
@@ -202,7 +206,7 @@ impl CommandRun<'_> {
             }
 
             report.requests += 1;
-            if let Executed::Empty(empty) = outcome
+            if let Some(empty) = empty
                 && self.may_wait
             {
                 out.truncate(start);
@@ -266,8 +270,8 @@ pub(crate) struct RunReport {
     /// The number of requests executed. Execution stops early if the output grows large, and the count is 0 if
     /// permissions changed.
     pub(crate) requests: usize,
-    /// Whether none was executed, because a key is locked.
-    pub(crate) is_locked_out: bool,
+    /// What the next request has to wait for, if that ended the run.
+    pub(crate) stopped: Option<Stopped>,
     /// Whether none took effect, because the client was killed.
     pub(super) is_killed: bool,
     /// Whether the run wrote data.
@@ -370,7 +374,7 @@ fn block(
 pub(super) fn locked_out(run: &mut CommandRun<'_>, why: LockedOut, out: &mut Encoder) -> RunReport {
     let report = RunReport { start: out.len(), ..RunReport::default() };
     match why {
-        LockedOut::Queued => RunReport { is_locked_out: true, ..report },
+        LockedOut::Queued => RunReport { stopped: Some(Stopped::Locks), ..report },
         LockedOut::Busy(text) => {
             out.error(text);
             run.costs.push(RunCost::default());

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::{Dispatch, Registered};
 use crate::command::registry::{REACHES, READONLY, WRITE};
+use aidb_command::internal::{SpecExt, Tags};
 
 /// Bytes of input or output after which a batch of requests ends.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -27,8 +28,8 @@ impl Request {
         self.command.is_some_and(|command| command.has(WRITE) || command.has(REACHES) && !command.has(READONLY))
     }
 
-    pub(crate) fn flushes_all(&self) -> bool {
-        self.command.is_some_and(|command| command.name == "flushall")
+    pub(crate) fn has_tag(&self, tag: Tags) -> bool {
+        self.command.is_some_and(|command| command.has_tag(tag))
     }
 }
 

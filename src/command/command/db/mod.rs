@@ -91,6 +91,7 @@ pub(in crate::command) use batch::payload::RecordPayload;
 #[doc(hidden)]
 pub use batch::receipts::WaiterReceipt;
 pub use batch::record_access::Object;
+pub(in crate::command) use batch::reserve::Use;
 pub use batch::rights::Rights;
 pub(in crate::command) use batch::sort_order::RowOrder;
 pub(in crate::command) use batch::sorter::{SortRow, SortedRows, Sorter};
@@ -138,6 +139,7 @@ use crate::command::Failure;
 use crate::command::model::format::{self as records, Zone};
 use crate::command::model::limits::Limits;
 use crate::command::model::module_settings::ModuleSettings;
+use crate::command::registry::tags::CACHES_RESULT;
 use crate::command::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
 use crate::command::store::{ElementTrees, Position, Store};
 use crate::env::{Env, Mutex, RwLock};
@@ -426,11 +428,10 @@ impl Plan {
     }
 }
 
-/// Returns whether shared key locks suffice for a command. `PFCOUNT` is excluded because it caches its result in the
-/// value.
+/// Returns whether shared key locks suffice for a command.
 #[inline]
 fn only_reads(spec: &Spec) -> bool {
-    spec.flags & (READONLY | BLOCKING) == READONLY && spec.name != "pfcount"
+    spec.flags & (READONLY | BLOCKING) == READONLY && !spec.has_tag(CACHES_RESULT)
 }
 
 impl<E: Env> Databases<E> {

@@ -7,6 +7,7 @@
 
 use crate::command::db::Ctx;
 use crate::command::model::number::integer_32;
+use crate::command::registry::tags::{CROSS_DATABASE, FLUSHES_ALL, tagged};
 use crate::command::registry::{EXCLUSIVE, FAST, Keys, READONLY, SERVER, WHOLE, WRITE, acl};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -16,7 +17,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("dbsize", dbsize, "", Keys::NONE, READONLY | FAST | WHOLE)
         .docs(SERVER, "1.0.0", "O(1)", "Counts the keys in the selected database.").categories(acl::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"]),
-    Command::new("flushall", |ctx, args, out| flush(ctx, true, args, out), "[ASYNC|SYNC]", Keys::NONE, WRITE | EXCLUSIVE | WHOLE)
+    tagged(FLUSHES_ALL,
+        Command::new("flushall", |ctx, args, out| flush(ctx, true, args, out), "[ASYNC|SYNC]", Keys::NONE, WRITE | EXCLUSIVE | WHOLE))
         .docs(SERVER, "1.0.0", "O(1)",
             "Deletes every key in every database.").categories(acl::DANGEROUS | acl::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
@@ -24,7 +26,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SERVER, "1.0.0", "O(1)",
             "Deletes every key in the selected database.").categories(acl::DANGEROUS | acl::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Command::new("swapdb", swapdb, "index1 index2", Keys::NONE, WRITE | EXCLUSIVE | FAST | WHOLE)
+    tagged(CROSS_DATABASE,
+        Command::new("swapdb", swapdb, "index1 index2", Keys::NONE, WRITE | EXCLUSIVE | FAST | WHOLE))
         .docs(SERVER, "4.0.0", "O(1)",
             "Exchanges the contents of two databases.").categories(acl::DANGEROUS | acl::KEYSPACE),
 ];

@@ -8,6 +8,7 @@ use crate::command::db::{Class, Ctx, Object};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::format::Encoding;
 use crate::command::model::number::{integer_32, parse_integer};
+use crate::command::registry::tags::{CROSS_DATABASE, tagged};
 use crate::command::registry::{DENYOOM, FAST, GENERIC, Keys, LOADING, READONLY, SETS_EXPIRY, STALE, WRITE, help};
 use crate::command::types;
 use crate::command::{Command, Failure, Outcome};
@@ -25,7 +26,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("exists", exists, "(key)+", Keys::ALL, READONLY | FAST)
         .docs(GENERIC, "1.0.0", "O(keys)", "Counts how many of the given keys exist.").key_flags(&["RO"])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
-    Command::new("move", move_to, "key db", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
+    tagged(CROSS_DATABASE, Command::new("move", move_to, "key db", Keys::FIRST, WRITE | FAST | SETS_EXPIRY))
         .docs(GENERIC, "1.0.0", "O(1)", "Transfers a key to a different database.").key_flags(&["RW access update"]),
     Command::container("object", OBJECT)
         .docs(GENERIC, "2.2.3", "", "Inspects how a key is stored and used."),

@@ -13,7 +13,7 @@
 //!
 //! Source: `scanGenericCommand` of Redis 7.0, for options and error texts.
 
-use crate::command::db::Ctx;
+use crate::command::db::{Ctx, Use};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::format::{POSITION_END, first_position, key_hash, position};
 use crate::command::model::number::parse_cursor;
@@ -56,19 +56,19 @@ fn positions_of(pattern: &[u8]) -> Range<u64> {
 fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let pattern = args[1];
     let mut found = Found::default();
-    let collected = ctx.collected().clone();
+    let working_set = ctx.memory().fork();
     let mut reservation = Ok(());
     let now_ms = ctx.now_ms;
     ctx.walk_records(positions_of(pattern), &mut |_, key, header| {
         if !header.expired(now_ms) && glob::matches(pattern, key) {
             found.push(key);
-            reservation = collected.add(key.len());
+            reservation = working_set.count_element(key.len());
         }
         if reservation.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
 
-    reservation.map_err(|error| collected.explain(ctx.command, error.into()))?;
-    ctx.hold_reply(found.bytes() + found.text_bytes())?;
+    reservation.map_err(|error| working_set.explain(ctx.command, error.into()))?;
+    ctx.reserve(Use::Reply, found.bytes() + found.text_bytes())?.keep();
     out.array(found.len());
     found.reply(out);
     Ok(())
@@ -96,7 +96,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut examined = 0;
     let mut last = cursor;
     let mut next = end.unwrap_or(0);
-    let bytes_max = ctx.collected().scan_bytes_max();
+    let bytes_max = ctx.memory().scan_bytes_max();
     let now_ms = ctx.now_ms;
     ctx.walk_records(cursor..end.unwrap_or(positions.end), &mut |position, key, header| {
         if (examined >= count || found.text_bytes() >= bytes_max) && position != last {

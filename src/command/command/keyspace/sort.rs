@@ -168,9 +168,8 @@ impl<'a> Pattern<'a> {
             (Pattern::Key { field: None, .. }, Kind::String) => match Text::of(&object)? {
                 Text::Whole(bytes) => Ok(Some(bytes.to_vec())),
                 Text::Pieces(pieces) => {
-                    let held = ctx.collected().held();
                     let value = pieces.to_vec(ctx)?;
-                    ctx.collected().release_to(held);
+                    ctx.memory().release(value.len());
                     Ok(Some(value))
                 }
             },
@@ -356,7 +355,7 @@ fn store(ctx: &mut Ctx<'_>, key: &[u8], mut rows: SortedRows, out: &mut Encoder)
     let mut list = List::new(key);
     while rows.len() > 0 {
         let mut items = Found::default();
-        rows.visit(ctx.step_budget(), |row| items.push(row.name))?;
+        rows.visit(ctx.steps().budget(), |row| items.push(row.name))?;
         list.push_step(ctx, &items)?;
     }
     list.store(ctx)?;

@@ -2,10 +2,12 @@
 
 use super::data_errors;
 use super::refusals::{RAISED_BY_SCRIPT, STORE_FAILED, STORE_REPAIRS};
-use crate::base::Error;
+use crate::base::{Error, ErrorKind};
 use crate::resp::Encoder;
 use aidb_engine::internal::ErrorExt;
 use std::borrow::Cow;
+use std::error::Error as _;
+use std::fmt;
 use std::path::Path;
 
 /// The cause of an error reply, which decides how a replica or an AOF load continues.
@@ -95,6 +97,15 @@ impl Failure {
         Failure::Message(format!("ERR wrong number of arguments for '{command}' command"))
     }
 
+    /// Returns why the command has to run again, or `None` if this failure is its reply.
+    pub(crate) fn stopped(&self) -> Option<Stopped> {
+        match self {
+            Failure::Unlocked => Some(Stopped::Locks),
+            Failure::Store(error) => error.source()?.downcast_ref().copied(),
+            _ => None,
+        }
+    }
+
     /// Extracts the store error. Any other failure is unexpected, and is reported as corruption.
     pub fn into_error(self) -> Error {
         match self {
@@ -115,6 +126,37 @@ impl Failure {
         }
     }
 }
+
+/// Why a command was rolled back without a reply. Its caller gets what is missing, and runs it again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stopped {
+    /// The batch lacks a key lock.
+    Locks,
+    /// The memory pool has denied a reservation.
+    Memory {
+        /// The size of the working set that the batch asked for, in bytes.
+        needed: usize,
+    },
+}
+
+impl Stopped {
+    /// Returns an error that carries this value up through a handler, like any error from the store.
+    #[cold]
+    pub fn into_error(self) -> Error {
+        Error::wrap(ErrorKind::WouldBlock, self)
+    }
+}
+
+impl fmt::Display for Stopped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Stopped::Locks => f.write_str("a key is in use"),
+            Stopped::Memory { needed } => write!(f, "the memory pool has no room for {needed} bytes"),
+        }
+    }
+}
+
+impl std::error::Error for Stopped {}
 
 /// Describes how a blocking command waits and replies when it finds no data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

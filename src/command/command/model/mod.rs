@@ -4,7 +4,7 @@ pub(super) mod arguments;
 pub(super) mod data_errors;
 pub mod eviction;
 pub(super) mod expiry;
-pub(super) mod failure;
+pub(crate) mod failure;
 pub mod format;
 pub mod glob;
 pub mod limits;

@@ -1,8 +1,8 @@
 //! [`RequestMemory`]: one client's share of the [`MemoryPool`], for its buffers and its running request.
 //!
 //! The session reports the size of its buffers, and reserves an estimate of the working set before it executes a
-//! request. The command layer raises that estimate as it learns more. If the pool denies it, the *shortage* is recorded
-//! here and the command is rolled back, so that the session can wait without holding locks.
+//! request. The command layer raises that estimate as it learns more. If the pool denies it, the command is rolled
+//! back, so that the session can wait without holding locks.
 
 use crate::base::memory_pool::{MemoryPool, ProcessMemory, Reservation};
 use aidb_engine::internal::{ProcessMemoryExt, ReservationExt};
@@ -37,6 +37,7 @@ pub struct RequestMemory {
     reservation: Mutex<Reservation>,
     buffers: AtomicUsize,
     work: AtomicUsize,
+    /// Set only by the released methods whose results cannot tell a lack of memory from a lack of locks.
     shortage: AtomicUsize,
     has_priority: AtomicBool,
     /// The part of `work` that the running script has allocated.

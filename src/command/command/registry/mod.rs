@@ -19,6 +19,7 @@
 //! | [`syntax`] | the notation of arguments: arity and `COMMAND DOCS` |
 //! | [`keys`] | positions of keys, and key specs |
 //! | [`flags`] | flags, groups, ACL categories |
+//! | `tags` | properties that clients never see |
 //!
 //! **Invariants:** names are lower case and unique, and a subcommand's name begins with its container's (asserted when
 //! the registry is built). A lookup takes one hash and no allocation. No request can make it panic. **Checked by**
@@ -29,6 +30,7 @@ mod help;
 pub mod keys;
 pub mod row;
 pub mod syntax;
+pub(crate) mod tags;
 
 pub use flags::*;
 pub use help::{help, help_lines};
@@ -100,6 +102,9 @@ impl<F: Copy> Registry<F> {
         let mut id = 0;
         for command in &mut self.commands {
             command.assign_ids(&mut id);
+            for subcommand in &mut command.subcommands {
+                subcommand.spec.tags |= command.spec.tags;
+            }
         }
 
         self.index = vec![EMPTY_SLOT; (self.commands.len() * 2).next_power_of_two()];

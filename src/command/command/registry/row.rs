@@ -6,6 +6,7 @@
 use super::flags::{Categories, Flags, GENERIC, Group, MOVABLEKEYS, READONLY, WRITE, acl, categories_of, flag_names};
 use super::keys::{KeySpec, KeyUse, Keys};
 use super::syntax::{self, Argument};
+use super::tags::Tags;
 
 /// A command definition with a handler of type `F`.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +43,7 @@ pub struct Spec {
     pub tips: &'static [&'static str],
     /// The version that deprecated the command, and its replacement. Both are empty if it is not deprecated.
     pub deprecated: (&'static str, &'static str),
+    pub(in crate::command) tags: Tags,
     categories: Option<Categories>,
     key_uses: &'static [&'static str],
     key_use: Option<KeyUse>,
@@ -64,6 +66,7 @@ impl<F: Copy> Command<F> {
             summary: "",
             tips: &[],
             deprecated: ("", ""),
+            tags: 0,
             categories: None,
             key_uses: &[],
             key_use: None,

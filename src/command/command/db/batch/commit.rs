@@ -387,11 +387,11 @@ pub(in crate::command::db) struct Totals {
 
 /// Converts changed keys and elements into store operations.
 pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay) -> Totals {
-    let BatchOverlay { records, elements, writes, raw, layout, collected, .. } = work;
+    let BatchOverlay { records, elements, writes, raw, layout, working_set, .. } = work;
     // Nothing is undone from here on, so the write can take the place of the replaced values.
     if elements.saved_bytes() >= LARGE_WRITE_BYTES {
         elements.begin_command();
-        collected.working_set.make_room(elements.bytes());
+        working_set.make_room(elements.bytes());
     }
 
     // Range deletions come first, so that they hide no new data of this batch.

@@ -10,7 +10,8 @@
 //! [`put_element`](Ctx::put_element), and writes the record back.
 //!
 //! This file holds the per-command state and the database-wide methods. Key methods are in `record_access`, and element
-//! methods in `element_access`.
+//! methods in `element_access`. Other jobs have their own types, which `memory()`, `steps()` and `element_index()`
+//! return.
 //!
 //! **Invariants:** a key is accessed only under its lock (asserted). A batch that deletes a record or changes its
 //! collection id also deletes the old elements. **Tripped by** `cmd_expired_keeps_elements`.
@@ -27,6 +28,7 @@ use crate::command::model::eviction::Uses;
 use crate::command::model::limits::{Limit, Limits};
 use crate::command::model::module_settings::ModuleSettings;
 use crate::command::model::slot::SLOTS;
+use crate::command::registry::tags::Tags;
 use crate::command::store::{ElementTrees, Store};
 use crate::planted;
 use std::ops::Range;
@@ -71,6 +73,7 @@ pub struct Ctx<'c> {
     pub(in crate::command::db) rights: Option<&'c dyn Rights>,
     /// The running command's name, for error messages.
     pub command: &'static str,
+    pub(in crate::command::db) tags: Tags,
     /// The command's Unix timestamp in milliseconds.
     pub now_ms: u64,
     /// The sub-millisecond part of the timestamp, in microseconds.
@@ -111,6 +114,7 @@ impl<'c> Ctx<'c> {
             is_full: false,
             rights: None,
             command: "",
+            tags: 0,
             now_ms: context.now_ms,
             micros: 0,
             seed: context.seed,

@@ -12,6 +12,7 @@ use super::elements::Merged;
 use crate::command::Failure;
 use crate::command::db::Companion;
 use crate::command::model::format;
+use crate::command::registry::tags::COLLECTS;
 use crate::command::store::Edit;
 use crate::lsm::Value;
 use aidb_engine::internal::is_corrupt_blob;
@@ -61,7 +62,7 @@ impl Ctx<'_> {
     pub fn element(&self, raw: &[u8]) -> Result<Option<Value>, Failure> {
         match self.work.elements.get(raw) {
             Some(changed) => {
-                self.work.collected.check_undo(self.work.elements.saved_bytes())?;
+                self.work.working_set.check_undo(self.work.elements.saved_bytes())?;
                 Ok(changed.map(Value::from))
             }
             None => {
@@ -150,8 +151,8 @@ impl Ctx<'_> {
     /// Fails on a storage error.
     pub fn elements(&self, from: &[u8], to: &[u8], backward: bool) -> Result<Merged<'_>, Failure> {
         let walk = self.work.elements.walk(self.store, from, to, backward)?;
-        let collected = self.collects().then_some(&self.work.collected);
-        Ok(walk.counted(collected))
+        let is_counted = self.tags & COLLECTS != 0 && self.work.working_set.bytes_max != 0;
+        Ok(walk.counted(is_counted.then_some(&self.work.working_set)))
     }
 
     /// Returns the store key at which a scan for `count` entries reaches its tombstone limit; see

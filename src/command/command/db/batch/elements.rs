@@ -8,9 +8,9 @@
 //! writes range deletions before individual keys. Ranges never overlap or touch. An undo restores the exact state at
 //! its savepoint. **Tripped by** `cmd_range_last`. **Checked by** `reads_walks_undo_and_commit_agree_with_a_map`.
 
-use super::collected::Collected;
 use super::inline_key::InlineKey;
 use super::steps::ELEMENT_WEIGHT;
+use super::working_set::WorkingSet;
 use crate::base::Result;
 use crate::command::store::{Store, Walk};
 use crate::lsm::WriteBatch;
@@ -308,7 +308,7 @@ impl Elements {
         let mut changed = Changed { current: None, rest: self.entries.range::<[u8], _>(between(from, to)) };
         changed.advance(backward);
         let stored = store.walk(from, to, backward)?;
-        Ok(Merged { elements: self, stored, changed, backward, last: LastSource::None, collected: None })
+        Ok(Merged { elements: self, stored, changed, backward, last: LastSource::None, working_set: None })
     }
 }
 
@@ -340,13 +340,13 @@ pub struct Merged<'e> {
     backward: bool,
     last: LastSource,
     /// The memory accounting to charge for stored elements, if the command buffers them.
-    collected: Option<&'e Collected>,
+    working_set: Option<&'e WorkingSet>,
 }
 
 impl<'e> Merged<'e> {
-    /// Charges the returned elements to `collected`.
-    pub(in crate::command::db) fn counted(self, collected: Option<&'e Collected>) -> Merged<'e> {
-        Merged { collected, ..self }
+    /// Charges the returned elements to `working_set`.
+    pub(in crate::command::db) fn counted(self, working_set: Option<&'e WorkingSet>) -> Merged<'e> {
+        Merged { working_set, ..self }
     }
 
     /// Returns the next element: store key and value.
@@ -377,8 +377,8 @@ impl<'e> Merged<'e> {
                 self.last = LastSource::Stored;
                 let key = self.stored.key().expect("compared above");
                 let value = self.stored.value()?;
-                if let Some(collected) = self.collected {
-                    collected.add(key.len() + value.len())?;
+                if let Some(working_set) = self.working_set {
+                    working_set.count_element(key.len() + value.len())?;
                 }
                 return Ok(Some((key, value)));
             }

@@ -163,21 +163,28 @@ impl InPlace {
     }
 }
 
-impl Ctx<'_> {
+impl<'c> Ctx<'c> {
+    #[inline]
+    pub(in crate::command) fn element_index(&self) -> ElementIndex<'c> {
+        ElementIndex { store: self.store, trees: self.trees }
+    }
+}
+
+/// The lookups that only the in-memory store's trees support.
+pub(in crate::command) struct ElementIndex<'c> {
+    store: &'c dyn Store,
+    trees: Option<ElementTrees<'c>>,
+}
+
+impl ElementIndex<'_> {
     /// Counts one collection's elements between `from` (inclusive) and `to` (exclusive); `None` if they are not in
     /// memory.
-    pub(in crate::command) fn count_elements(&self, from: &[u8], to: &[u8]) -> Option<u64> {
+    pub(in crate::command) fn count(&self, from: &[u8], to: &[u8]) -> Option<u64> {
         self.read_tree(from, |tree| Some(tree.rank(to).saturating_sub(tree.rank(from)) as u64))
     }
 
-    /// Returns the key that an in-memory [scan](Self::elements) would reach after skipping `skipped` elements.
-    pub(in crate::command) fn nth_element(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        backward: bool,
-        skipped: u64,
-    ) -> Option<Vec<u8>> {
+    /// Returns the key that an in-memory [scan](Ctx::elements) would reach after skipping `skipped` elements.
+    pub(in crate::command) fn nth(&self, from: &[u8], to: &[u8], backward: bool, skipped: u64) -> Option<Vec<u8>> {
         self.read_tree(from, |tree| {
             if skipped == 0 {
                 let start = if backward { to } else { from };
@@ -193,7 +200,7 @@ impl Ctx<'_> {
     }
 
     /// Prefetches a few elements of one collection, if they are in memory.
-    pub(in crate::command) fn warm_elements(&self, keys: &[impl AsRef<[u8]>]) {
+    pub(in crate::command) fn warm(&self, keys: &[impl AsRef<[u8]>]) {
         let Some(trees) = self.trees else { return };
         let [first, _, ..] = keys else { return };
         trees.0.read(first.as_ref(), &mut |tree| tree.warm(keys.iter().map(AsRef::as_ref)));

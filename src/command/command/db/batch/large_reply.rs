@@ -13,7 +13,7 @@ use super::elements::Elements;
 use super::overlay::BatchOverlay;
 use super::steps::StepBudget;
 use crate::command::db::replication::snapshot::SnapshotServices;
-use crate::command::db::{Context, Ctx, Db, State, damaged, records};
+use crate::command::db::{Context, Ctx, Db, State, Use, damaged, records};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ impl ElementCursor {
             && let Some((raw, value)) = walk.next()?
         {
             visited_bytes += raw.len() - records::ELEMENT_PREFIX_BYTES + value.len();
-            ctx.reserve_visited(visited_bytes)?;
+            ctx.reserve(Use::Visited, visited_bytes)?;
             visit(raw, value)?;
             self.left -= u64::from(is_counted);
             if budget.spend(raw.len() + value.len()).is_break() {
@@ -105,17 +105,17 @@ impl Ctx<'_> {
         let mut elements =
             range.map_or_else(Elements::default, |(low, high)| self.work.elements.copy_range(&low, &high));
         let held_bytes = held_bytes + elements.bytes();
-        self.collected().hold(held_bytes)?;
+        self.reserve(Use::Scratch, held_bytes)?.keep();
 
         let snapshot = self.store.freeze()?;
         let state = State { dbs: vec![Arc::new(Db::new(self.epoch, (0, 0)))], next_epoch: 0 };
         let context = Context { now_ms: self.now_ms, seed: self.seed };
-        let budget = self.step_budget();
-        let bytes_max = self.work.collected.bytes_max;
+        let budget = self.steps().budget();
+        let bytes_max = self.work.working_set.bytes_max;
         let mut write_next = move |out: &mut Encoder| {
             let services = SnapshotServices::default();
             let mut work = BatchOverlay::default();
-            work.collected.bytes_max = bytes_max;
+            work.working_set.bytes_max = bytes_max;
             work.elements = std::mem::take(&mut elements);
             let is_complete =
                 write_chunk(&mut Ctx::unlocked(&*snapshot, &services, &state, &mut work, context, 0), budget, out);
@@ -142,19 +142,13 @@ impl Ctx<'_> {
             let bytes = out.len() - start;
             // Where the pool cannot refuse memory, the per-command limit applies instead.
             if self.request_memory().is_some() {
-                self.hold_reply(bytes)?;
+                self.reserve(Use::Reply, bytes)?.keep();
             } else {
-                self.collected().add(bytes)?;
+                self.reserve(Use::Element, bytes)?.keep();
             }
             if is_complete {
                 return Ok(());
             }
         }
-    }
-
-    /// Counts reply bytes that stay in memory. A script or a blocked client gets a second copy of them.
-    #[inline]
-    pub(in crate::command) fn hold_reply(&self, bytes: usize) -> Outcome {
-        Ok(self.collected().hold(if self.is_called || self.is_served { 2 * bytes } else { bytes })?)
     }
 }

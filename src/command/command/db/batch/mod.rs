@@ -7,7 +7,6 @@
 
 pub(super) mod changed_records;
 pub(super) mod changes;
-pub(super) mod collected;
 pub(super) mod commit;
 pub(super) mod ctx;
 pub(super) mod element_access;
@@ -24,6 +23,7 @@ pub(super) mod payload;
 pub(super) mod reads;
 pub(super) mod receipts;
 pub(super) mod record_access;
+pub(super) mod reserve;
 pub(super) mod rights;
 pub(super) mod services;
 pub(super) mod sort_order;
@@ -38,6 +38,7 @@ use self::overlay::CommandsRun;
 use super::locks::blocked::{BlockOptions, ServedClient};
 use super::locks::locking::{KeyLocks, Scope};
 use super::{Context, Databases, EmptyReply, Plan, WaitingLine, only_reads};
+use crate::command::model::failure::Stopped;
 use crate::command::model::slot::{SLOTS, slot};
 use crate::command::registry::{REACHES, READONLY, Spec};
 use crate::command::store::ElementTrees;
@@ -112,8 +113,8 @@ impl<'d, E: Env> Batch<'d, E> {
         plan.work.logged.on = databases.propagator.wants_commands();
 
         plan.work.output.changes.all = databases.common.records_all_events.load(Ordering::Relaxed);
-        plan.work.collected.bytes_max = databases.common.collected_bytes_max.load(Ordering::Relaxed);
-        plan.work.collected.changed_bytes_max = databases.common.changed_bytes_max.load(Ordering::Relaxed);
+        plan.work.working_set.bytes_max = databases.common.collected_bytes_max.load(Ordering::Relaxed);
+        plan.work.working_set.changed_bytes_max = databases.common.changed_bytes_max.load(Ordering::Relaxed);
         plan.work.output.changes.may_merge = databases.common.has_no_events.load(Ordering::Relaxed);
 
         Batch {
@@ -153,13 +154,33 @@ impl<'d, E: Env> Batch<'d, E> {
     /// # Panics
     /// The request is not in the plan, has too few arguments for `spec`, or there is no database `db`.
     pub fn execute(&mut self, db: usize, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Executed {
+        match self.try_execute(db, run, spec, args, out) {
+            Ok(None) => Executed::Done,
+            Ok(Some(empty)) => Executed::Empty(empty),
+            Err(stopped) => {
+                self.plan.work.working_set.record(stopped);
+                Executed::Unlocked
+            }
+        }
+    }
+
+    /// Like [`execute`](Self::execute), but says why a command has to run again. Returns how to wait if a blocking
+    /// command has found no data.
+    pub(crate) fn try_execute(
+        &mut self,
+        db: usize,
+        run: CommandFn,
+        spec: &Spec,
+        args: &[&[u8]],
+        out: &mut Encoder,
+    ) -> Result<Option<EmptyReply>, Stopped> {
         let start = out.len();
         self.begin_command();
         if self.is_limited {
             if !self.admits(spec, args) {
                 self.databases.reached("cmd.out_of_memory");
                 out.error(Failure::OUT_OF_MEMORY.text().as_bytes());
-                return Executed::Done;
+                return Ok(None);
             }
             self.charge_memory(args);
         }
@@ -184,7 +205,7 @@ impl<'d, E: Env> Batch<'d, E> {
             self.plan.locks.raise(Scope::Keys);
         }
 
-        let mut outcome = Executed::Done;
+        let mut outcome = None;
         if let Err(failure) = result {
             self.block_options = std::mem::take(&mut self.plan.work.output.block_options);
             self.retry_ms = self.plan.work.output.retry_ms;
@@ -199,12 +220,12 @@ impl<'d, E: Env> Batch<'d, E> {
             match failure {
                 Failure::Empty(empty) => {
                     empty.reply(out);
-                    outcome = Executed::Empty(empty);
+                    outcome = Some(empty);
                 }
-                Failure::Unlocked => {
+                _ if let Some(stopped) = failure.stopped() => {
                     self.databases.reached("cmd.lacked_lock");
                     self.plan.work.output.called.clear();
-                    return Executed::Unlocked;
+                    return Err(stopped);
                 }
                 failure => out.error(failure.text().as_bytes()),
             }
@@ -215,7 +236,7 @@ impl<'d, E: Env> Batch<'d, E> {
             self.plan.work.output.replies.push((start, out.len()));
         }
         self.databases.observe(|| Observed::Ran(self.ran(db, args, &out.bytes()[start..], out.protocol)));
-        outcome
+        Ok(outcome)
     }
 
     /// Takes the calls made by the last command.

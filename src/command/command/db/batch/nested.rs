@@ -21,6 +21,12 @@ impl Ctx<'_> {
     /// If the nested command fails, its changes are rolled back and its error is returned. The caller must propagate
     /// [`Failure::Unlocked`] unchanged.
     pub fn call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+        self.try_call(run, spec, args, out).map_err(|failure| self.work.working_set.to_unlocked(failure))
+    }
+
+    /// Like [`call`](Self::call), but the caller must propagate any failure that has [stopped](Failure::stopped) the
+    /// command.
+    pub(crate) fn try_call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         self.admit_call(spec)?;
 
         let reply_start = out.len();
@@ -70,6 +76,7 @@ impl Ctx<'_> {
         let outer_command = std::mem::replace(&mut self.command, spec.name);
         let outer_reading = std::mem::replace(&mut self.reading, spec.has(READONLY));
         let outer_no_touch = self.no_touch;
+        let outer_tags = self.tags;
         self.is_called = true;
 
         // The memo is keyed by address, and a previous call may have used the same addresses.
@@ -82,6 +89,7 @@ impl Ctx<'_> {
         self.command = outer_command;
         self.reading = outer_reading;
         self.no_touch = outer_no_touch;
+        self.tags = outer_tags;
         self.is_called = false;
         result
     }

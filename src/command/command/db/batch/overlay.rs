@@ -13,10 +13,10 @@
 
 use super::changed_records::{ChangedRecords, KeyState};
 use super::changes::RecordedChange;
-use super::collected::Collected;
 use super::elements::Elements;
 use super::in_place::InPlace;
 use super::output::BatchOutput;
+use super::working_set::WorkingSet;
 use crate::base::hash::Set;
 use crate::command::Failure;
 use crate::command::db::format::Layout;
@@ -117,7 +117,7 @@ pub(in crate::command::db) struct BatchOverlay {
     pub(in crate::command::db) refusal: Refusal,
     /// Whether the commands come from a log of Redis 8 or later. The flag persists across batches.
     pub(in crate::command::db) replays_redis_8: bool,
-    pub(in crate::command::db) collected: Collected,
+    pub(in crate::command::db) working_set: WorkingSet,
     pub(in crate::command::db) memo: Memo,
     /// The number of [steps](super::steps) that the batch has written.
     pub(super) steps: u64,
@@ -173,7 +173,7 @@ impl BatchOverlay {
         self.companions.clear();
         self.logged.clear();
         self.output.reset();
-        self.collected.working_set.reset();
+        self.working_set.reset();
         self.locks.lacked.clear();
         self.locks.planned.rewind();
         self.undo.states.shrink_to(KEPT_STATES_MAX);

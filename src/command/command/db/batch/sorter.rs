@@ -13,11 +13,11 @@
 
 use super::sort_order::RowOrder;
 use super::steps::{StepBudget, StepWriter};
-use crate::base::Error;
 use crate::base::coding::{Decoder, put_slice, put_u64};
 use crate::base::memory_pool::Reservation;
 use crate::command::db::format::{copy_key, sort_block_key};
 use crate::command::db::{Ctx, damaged, records};
+use crate::command::model::failure::Stopped;
 use crate::command::model::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 use crate::command::store::Store;
 use crate::command::{Failure, Outcome};
@@ -133,26 +133,26 @@ pub(in crate::command) struct Sorter<'c> {
 impl<'c> Sorter<'c> {
     /// Creates a sorter for a command that holds the lock of `key`.
     pub(in crate::command) fn new(ctx: &Ctx<'c>, key: &[u8], order: RowOrder) -> Sorter<'c> {
-        let step_bytes = ctx.step_budget().bytes();
-        let writer = ctx.step_writer();
+        let step_bytes = ctx.steps().budget().bytes();
+        let writer = ctx.steps().writer();
         // A command that may spill into the reserve of a nearly full disk does so as late as possible.
         let run_bytes_max = if writer.may_use_reserve && ctx.shared.is_disk_nearly_full() {
-            ctx.spare_bytes().max(1)
+            ctx.memory().spare_bytes().max(1)
         } else {
-            (ctx.spare_bytes() / RUN_SHARE).clamp(1, RUN_BYTES_MAX)
+            (ctx.memory().spare_bytes() / RUN_SHARE).clamp(1, RUN_BYTES_MAX)
         };
         Sorter {
             order,
             bytes: Vec::new(),
             buffered_rows: 0,
             len: 0,
-            granted_bytes: if ctx.takes_steps() { step_bytes } else { SMALL_BYTES_MAX },
-            may_spill: ctx.takes_steps(),
+            granted_bytes: if ctx.steps().are_taken() { step_bytes } else { SMALL_BYTES_MAX },
+            may_spill: ctx.steps().are_taken(),
             run_bytes_max: ctx.internal_limit("cmd.sort_run_bytes", run_bytes_max as u64) as usize,
             step_bytes,
             reservation: None,
-            memory: ctx.work.collected.working_set.repeatable().cloned(),
-            batch_bytes: ctx.work.collected.working_set.settled_bytes + ctx.work.collected.total(),
+            memory: ctx.work.working_set.repeatable().cloned(),
+            batch_bytes: ctx.work.working_set.settled_bytes + ctx.work.working_set.total(),
             writer,
             epoch: ctx.epoch,
             owner: key.to_vec(),
@@ -197,7 +197,7 @@ impl<'c> Sorter<'c> {
         self.granted_bytes = used + SMALL_BYTES_MAX;
         let total = self.batch_bytes + self.granted_bytes.max(2 * self.bytes.len());
         match &self.memory {
-            Some(memory) if !self.writer.may_use_reserve && !memory.try_reserve(total) => Err(shortage(memory, total)),
+            Some(memory) if !self.writer.may_use_reserve && !memory.try_reserve(total) => Err(shortage(total)),
             _ => Ok(()),
         }
     }
@@ -241,7 +241,7 @@ impl<'c> Sorter<'c> {
                 reservation.resize(reservation.bytes() + moved);
             } else if !reservation.try_resize(wanted) {
                 // Asking for more than the shared limit makes the server shrink its caches before the next attempt.
-                return Err(shortage(memory, pool.shared_limit().saturating_add(self.step_bytes)));
+                return Err(shortage(pool.shared_limit().saturating_add(self.step_bytes)));
             }
         }
 
@@ -334,10 +334,9 @@ impl<'c> Sorter<'c> {
     }
 }
 
-/// Records that the command has to wait for `bytes`, and returns the failure that ends this attempt.
-fn shortage(memory: &RequestMemory, bytes: usize) -> Failure {
-    memory.set_shortage(bytes);
-    Error::invalid_argument("the memory pool is exhausted").into()
+/// Returns the failure that makes the command wait for a working set of `needed` bytes.
+fn shortage(needed: usize) -> Failure {
+    Stopped::Memory { needed }.into_error().into()
 }
 
 impl Drop for Sorter<'_> {
@@ -475,7 +474,7 @@ impl SortedRows {
         out: &mut Encoder,
         encode: impl Fn(SortRow<'_>, &mut Encoder) + Send + Sync + 'static,
     ) -> Outcome {
-        if self.visit(ctx.step_budget(), |row| encode(row, out))? {
+        if self.visit(ctx.steps().budget(), |row| encode(row, out))? {
             return Ok(());
         }
         ctx.reply_rest(None, 0, out, move |_, budget, out| self.visit(budget, |row| encode(row, out)))

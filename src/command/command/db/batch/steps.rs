@@ -6,7 +6,7 @@
 //! The commit deletes it.
 //!
 //! A large removal uses the same mechanism: it copies the remaining elements to a new id, and the commit drops the old
-//! id with one range deletion. [`Ctx::should_rewrite`] chooses between that and deleting elements individually.
+//! id with one range deletion. [`StepPolicy::should_rewrite`] chooses between that and individual deletions.
 //!
 //! **Invariant:** elements without a record have a marker. A marker whose key is not locked belongs to a command that
 //! failed, was rolled back or was interrupted by a crash. [Maintenance](crate::command::db::upkeep::leftovers) deletes
@@ -17,7 +17,7 @@
 use super::elements::Elements;
 use super::services::BatchServices;
 use crate::command::db::format::copy_key;
-use crate::command::db::{Ctx, records};
+use crate::command::db::{Ctx, Use, records};
 use crate::command::store::Store;
 use crate::command::{Failure, Outcome};
 use crate::lsm::WriteBatch;
@@ -27,7 +27,7 @@ use std::ops::ControlFlow;
 
 /// The size of a step, and of a reply chunk.
 const STEP_BYTES: u64 = 256 << 10;
-/// The largest [string result](Ctx::keeps_in_batch) that a lone command commits at once, which delays other writers.
+/// The largest [string result](StepPolicy::keeps_in_batch) that a lone command commits at once, delaying other writers.
 const BATCHED_RESULT_BYTES_MAX: usize = 16 << 20;
 /// What an element counts in addition to its length. This also bounds the time that a step of tiny elements takes.
 pub(super) const ELEMENT_WEIGHT: usize = 64;
@@ -111,18 +111,24 @@ impl StepWriter<'_> {
     }
 }
 
-impl<'c> Ctx<'c> {
+/// Decides whether the running command works in steps, and how large they are.
+#[derive(Clone, Copy)]
+pub(in crate::command) struct StepPolicy<'a, 'c> {
+    ctx: &'a Ctx<'c>,
+}
+
+impl<'c> StepPolicy<'_, 'c> {
     /// Returns whether large commands work in steps. They do not if all data is in memory anyway.
     #[inline]
-    pub(in crate::command) fn takes_steps(&self) -> bool {
-        self.trees.is_none() && self.shared.writes_in_steps()
+    pub(in crate::command) fn are_taken(self) -> bool {
+        self.ctx.trees.is_none() && self.ctx.shared.writes_in_steps()
     }
 
-    /// Returns the budget for one step, which is unlimited unless the command [takes steps](Self::takes_steps).
+    /// Returns the budget for one step, which is unlimited unless the command [takes steps](Self::are_taken).
     #[inline]
-    pub(in crate::command) fn step_budget(&self) -> StepBudget {
-        StepBudget(if self.takes_steps() {
-            self.internal_limit("cmd.step_bytes", STEP_BYTES) as usize
+    pub(in crate::command) fn budget(self) -> StepBudget {
+        StepBudget(if self.are_taken() {
+            self.ctx.internal_limit("cmd.step_bytes", STEP_BYTES) as usize
         } else {
             usize::MAX
         })
@@ -130,26 +136,69 @@ impl<'c> Ctx<'c> {
 
     /// Returns whether a string result of `bytes` for `key` stays in the batch, and reserves memory for it if so. Steps
     /// reach the WAL even if the batch goes on to replace or delete the result, which is how temporary bitmaps are used.
-    pub(in crate::command) fn keeps_in_batch(&self, key: &[u8], bytes: usize) -> Result<bool, Failure> {
-        if bytes / 4 <= self.step_budget().bytes() {
+    pub(in crate::command) fn keeps_in_batch(self, key: &[u8], bytes: usize) -> Result<bool, Failure> {
+        if bytes / 4 <= self.budget().bytes() {
             return Ok(true);
         }
 
         // The undo log holds the replaced result until the commit makes its copies. A script's may hold two.
-        let copies = self.work.collected.working_set.copies.max(2) + usize::from(self.is_called);
-        let bytes_max = if self.is_atomic() || self.work.locks.planned.repeats(key) {
-            self.attainable_bytes() / copies
+        let copies = self.ctx.work.working_set.copies.max(2) + usize::from(self.ctx.is_called);
+        let bytes_max = if self.ctx.memory().is_atomic() || self.ctx.work.locks.planned.repeats(key) {
+            self.ctx.memory().attainable_bytes() / copies
         } else {
-            (self.spare_bytes() / 16).min(BATCHED_RESULT_BYTES_MAX)
+            (self.ctx.memory().spare_bytes() / 16).min(BATCHED_RESULT_BYTES_MAX)
         };
-        if bytes as u64 > self.internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64) {
+        if bytes as u64 > self.ctx.internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64) {
             return Ok(false);
         }
         // The first result reserves for its replacements too, because a later shortage would end the batch.
-        let reserved = self.work.changed_bytes() * self.work.collected.working_set.copies;
+        let reserved = self.ctx.work.changed_bytes() * self.ctx.work.working_set.copies;
         let needed = (bytes * copies).saturating_sub(reserved);
-        self.collected().hold_briefly(if self.is_called { needed.max(bytes) } else { needed })?;
+        self.ctx.reserve(Use::Scratch, if self.ctx.is_called { needed.max(bytes) } else { needed })?;
         Ok(true)
+    }
+
+    pub(super) fn writer(self) -> StepWriter<'c> {
+        let may_use_reserve = self.ctx.is_replayed() || self.ctx.work.working_set.is_cleanup;
+        StepWriter { store: self.ctx.store, shared: self.ctx.shared, may_use_reserve, steps: self.ctx.work.steps }
+    }
+
+    /// Returns how many more elements with names of `name_bytes` the batch can delete individually.
+    pub(in crate::command) fn deletions_max(self, name_bytes: usize) -> u64 {
+        if !self.are_taken() {
+            return u64::MAX;
+        }
+
+        // Small removals never cause a rewrite, however full the batch is.
+        let in_one_step = self.budget().bytes() / (name_bytes + ELEMENT_WEIGHT);
+        (self.ctx.memory().spare_bytes() / self.ctx.memory().deletion_bytes(name_bytes)).max(in_one_step) as u64
+    }
+
+    /// Returns whether to copy the `kept` elements of a collection instead of deleting the `removed` ones, either
+    /// because that is cheaper or because the deletions do not fit in memory. An average element has `element_bytes`,
+    /// of which `name_bytes` are in its store key.
+    pub(in crate::command) fn should_rewrite(
+        self,
+        removed: u64,
+        kept: u64,
+        element_bytes: usize,
+        name_bytes: usize,
+    ) -> bool {
+        let deleted_weight = removed.saturating_mul((ELEMENT_WEIGHT + name_bytes) as u64);
+        // Copying an element costs at least twice as much as deleting one.
+        let copied_weight = kept.saturating_mul(2 * (ELEMENT_WEIGHT + element_bytes) as u64);
+        if deleted_weight <= self.budget().bytes() as u64 {
+            return false;
+        }
+        removed > self.deletions_max(name_bytes)
+            || copied_weight <= deleted_weight && !self.ctx.shared.is_disk_nearly_full()
+    }
+}
+
+impl<'c> Ctx<'c> {
+    #[inline]
+    pub(in crate::command) fn steps(&self) -> StepPolicy<'_, 'c> {
+        StepPolicy { ctx: self }
     }
 
     /// Lets other sessions run on another thread, because this command will take long.
@@ -157,15 +206,10 @@ impl<'c> Ctx<'c> {
         self.store.yield_thread();
     }
 
-    pub(super) fn step_writer(&self) -> StepWriter<'c> {
-        let may_use_reserve = self.is_replayed() || self.work.collected.is_cleanup;
-        StepWriter { store: self.store, shared: self.shared, may_use_reserve, steps: self.work.steps }
-    }
-
     /// Writes the buffered elements of collection `id` to the store if they fill a step. The running command must have
     /// created that id for `key`, and must either store it in a record or fail.
     pub(in crate::command) fn step(&mut self, key: &[u8], id: u64) -> Outcome {
-        let step_bytes = self.step_budget().bytes();
+        let step_bytes = self.steps().budget().bytes();
         // Take smaller steps once the batch is large, because each command leaves its last one in memory.
         let is_batch_large = self.work.elements.weight() / 16 > step_bytes;
         if self.work.elements.weight_since_step() < if is_batch_large { step_bytes / 32 } else { step_bytes } {
@@ -192,40 +236,9 @@ impl<'c> Ctx<'c> {
             self.delete_element(&marker);
         }
 
-        self.step_writer().write(&mut writes)?;
+        self.steps().writer().write(&mut writes)?;
         self.work.steps += 1;
         Ok(())
-    }
-
-    /// Returns how many more elements with names of `name_bytes` the batch can delete individually.
-    pub(in crate::command) fn deletions_max(&self, name_bytes: usize) -> u64 {
-        if !self.takes_steps() {
-            return u64::MAX;
-        }
-
-        // Small removals never cause a rewrite, however full the batch is.
-        let in_one_step = self.step_budget().bytes() / (name_bytes + ELEMENT_WEIGHT);
-        (self.spare_bytes() / self.deletion_bytes(name_bytes)).max(in_one_step) as u64
-    }
-
-    /// Returns whether to copy the `kept` elements of a collection instead of deleting the `removed` ones, either
-    /// because that is cheaper or because the deletions do not fit in memory. An average element has `element_bytes`,
-    /// of which `name_bytes` are in its store key.
-    pub(in crate::command) fn should_rewrite(
-        &self,
-        removed: u64,
-        kept: u64,
-        element_bytes: usize,
-        name_bytes: usize,
-    ) -> bool {
-        let deleted_weight = removed.saturating_mul((ELEMENT_WEIGHT + name_bytes) as u64);
-        // Copying an element costs at least twice as much as deleting one.
-        let copied_weight = kept.saturating_mul(2 * (ELEMENT_WEIGHT + element_bytes) as u64);
-        if deleted_weight <= self.step_budget().bytes() as u64 {
-            return false;
-        }
-        removed > self.deletions_max(name_bytes)
-            || copied_weight <= deleted_weight && !self.shared.is_disk_nearly_full()
     }
 
     /// Copies collection `id` to a new id, under which any number of its elements can be changed in steps.
@@ -241,7 +254,7 @@ impl<'c> Ctx<'c> {
         let mut source = super::large_reply::ElementCursor::new(low, high, false, u64::MAX);
         let mut copies = Vec::new();
         loop {
-            let is_complete = source.visit(self, self.step_budget(), |raw, value| {
+            let is_complete = source.visit(self, self.steps().budget(), |raw, value| {
                 copies.push(([&prefix, &raw[prefix.len()..]].concat(), value.to_vec()));
                 Ok(())
             })?;

@@ -1,35 +1,59 @@
 //! [`WorkingSet`]: reserves a batch's memory in its client's share of the memory pool.
 //!
 //! The working set consists of the batch's replies, its changes with the copies that the commit will make, the Lua
-//! state of a running script, and whatever the running command has [collected](super::collected). A command whose
-//! reservation is denied ends like one that lacks a lock: it is rolled back, and its session runs it again later.
+//! state of a running script, and whatever the running command has [reserved](super::reserve). A command whose
+//! reservation is denied is rolled back with [`Stopped::Memory`], and its session runs it again later.
+//!
+//! Two *per-command limits* apply in addition, and exceeding one is an error. The first covers buffered elements,
+//! because an on-disk collection can be larger than RAM. Modified Bloom filter chunks and undo values have a higher
+//! one: clients have no other way to make such a change atomically, so it is rejected only if the process would not
+//! survive it. Neither limit applies on a replica, which must apply whatever its master executed.
 
 use super::Batch;
 use super::overlay::BatchOverlay;
 use crate::base::{Error, Result};
 use crate::command::db::{Ctx, Plan};
+use crate::command::model::failure::Stopped;
 use crate::command::model::request_memory::{RequestMemory, SMALL_BYTES_MAX};
+use crate::command::registry::{DENYOOM, Spec, WRITE};
 use crate::command::{Failure, Outcome};
 use crate::env::Env;
+use std::cell::Cell;
 use std::sync::Arc;
 
 /// The memory that a changed key or element takes besides its bytes, in each of its copies.
 pub(super) const CHANGE_BYTES: usize = 128;
+/// Memory overhead per buffered element.
+const ELEMENT_BYTES: u64 = 16;
+/// A write command holds several copies of each element: as read, as modified, and in the write batch.
+const COPIES_PER_WRITE: u64 = 4;
 
 /// The memory of one batch. Maintenance batches are not charged.
 #[derive(Clone, Debug, Default)]
-pub(in crate::command::db) struct WorkingSet {
+pub(in crate::command) struct WorkingSet {
     memory: Option<Arc<RequestMemory>>,
     /// How many copies of a change exist during the commit.
     pub(super) copies: usize,
     /// Whether the running command cannot be repeated, and therefore takes its memory regardless of the limits.
     pub(in crate::command::db) is_forced: bool,
-    /// How much a replica may take regardless of the limits, because it has no session that could wait.
+    /// How much a replica may take without waiting, regardless of the pool's limits.
     pub(in crate::command::db) replica_bytes_max: usize,
     /// The replies of completed commands and the Lua state.
-    other_bytes: usize,
+    pub(in crate::command::db) other_bytes: usize,
     /// The whole working set at the end of the last command.
     pub(super) settled_bytes: usize,
+
+    /// The per-command limits for `element_bytes` and `changed_bytes`; 0 means unlimited.
+    pub(in crate::command::db) bytes_max: u64,
+    pub(in crate::command::db) changed_bytes_max: u64,
+    /// What the running command has reserved. Only the pool limits `scratch_bytes`.
+    pub(super) element_bytes: Cell<u64>,
+    pub(super) changed_bytes: Cell<u64>,
+    pub(super) scratch_bytes: Cell<u64>,
+    /// How many copies of each buffered element are charged.
+    pub(super) element_copies: u64,
+    /// Whether the running command can only remove data.
+    pub(super) is_cleanup: bool,
 }
 
 impl WorkingSet {
@@ -42,6 +66,83 @@ impl WorkingSet {
         if let Some(memory) = &self.memory {
             memory.set_shortage(0);
         }
+    }
+
+    /// Starts a command.
+    #[inline]
+    pub(in crate::command::db) fn begin(&mut self, spec: &Spec) {
+        let writes = spec.has(WRITE);
+        self.is_cleanup = writes && !spec.has(DENYOOM);
+        self.element_bytes = Cell::new(0);
+        self.changed_bytes = Cell::new(0);
+        self.scratch_bytes = Cell::new(0);
+        self.element_copies = if writes { COPIES_PER_WRITE } else { 1 };
+    }
+
+    /// Adds `bytes` to one of the running command's counters.
+    ///
+    /// # Errors
+    /// The pool is short, or a limit is exceeded. The bytes stay counted, for [`explain`](Self::explain).
+    #[inline]
+    pub(super) fn count(&self, counter: &Cell<u64>, bytes: u64) -> Result<()> {
+        counter.set(counter.get() + bytes);
+        match self.exceeded_limit() {
+            Some(_) => Err(Error::invalid_argument("the command exceeds its memory limit")),
+            None => self.reserve(self.total()),
+        }
+    }
+
+    /// Returns what a buffered element of `bytes` is charged.
+    #[inline]
+    pub(super) fn element_weight(&self, bytes: usize) -> u64 {
+        (bytes as u64 + ELEMENT_BYTES) * self.element_copies
+    }
+
+    /// Counts a buffered element, for an iterator that has no access to the context.
+    #[inline]
+    pub(in crate::command) fn count_element(&self, bytes: usize) -> Result<()> {
+        self.count(&self.element_bytes, self.element_weight(bytes))
+    }
+
+    /// Checks that `bytes` of undo values fit in addition to the pending changes.
+    #[inline]
+    pub(super) fn check_undo(&self, bytes: usize) -> Result<()> {
+        let total = self.changed_bytes.get() + bytes as u64;
+        let fits = self.changed_bytes_max == 0 || total <= self.changed_bytes_max;
+        if fits { self.reserve(total as usize) } else { self.count(&self.changed_bytes, bytes as u64) }
+    }
+
+    /// Returns all memory that the running command has counted.
+    #[inline]
+    pub(super) fn total(&self) -> usize {
+        (self.element_bytes.get() + self.changed_bytes.get() + self.scratch_bytes.get()) as usize
+    }
+
+    /// Returns whether the last command exceeded a per-command limit.
+    pub(in crate::command::db) fn is_exceeded(&self) -> bool {
+        self.exceeded_limit().is_some()
+    }
+
+    /// Returns the limit that the command has exceeded.
+    #[inline]
+    fn exceeded_limit(&self) -> Option<u64> {
+        if self.bytes_max != 0 && self.element_bytes.get() > self.bytes_max {
+            return Some(self.bytes_max);
+        }
+        if self.changed_bytes_max != 0 && self.changed_bytes.get() > self.changed_bytes_max {
+            return Some(self.changed_bytes_max);
+        }
+        None
+    }
+
+    /// Replaces `failure` with an `OOM` error if the command exceeded a limit.
+    #[cold]
+    pub(in crate::command) fn explain(&self, command: &str, failure: Failure) -> Failure {
+        let (Some(bytes_max), Failure::Store(_)) = (self.exceeded_limit(), &failure) else { return failure };
+        Failure::Message(format!(
+            "OOM '{command}' would hold more than {bytes_max} bytes in memory: use smaller ranges or a scan, or \
+             give the server more memory; see maxmemory"
+        ))
     }
 
     /// Makes sure that the running command may hold `bytes` in total.
@@ -60,10 +161,7 @@ impl WorkingSet {
             Some(memory) if self.repeatable().is_some() && memory.try_continue(total) => {}
             Some(memory) if memory.try_reserve(total) => {}
             Some(memory) if self.is_forced || total <= self.replica_bytes_max => memory.set(memory.buffers(), total),
-            Some(memory) => {
-                memory.set_shortage(total);
-                return Err(Error::invalid_argument("the memory pool is exhausted"));
-            }
+            Some(_) => return Err(Stopped::Memory { needed: total }.into_error()),
             None => {}
         }
         Ok(())
@@ -87,8 +185,18 @@ impl WorkingSet {
         }
     }
 
-    fn is_denied(&self) -> bool {
-        !self.is_forced && self.memory.as_ref().is_some_and(|memory| memory.shortage() > 0)
+    /// Stores a shortage where callers of the released API look for it after an `Unlocked` result.
+    pub(super) fn record(&self, stopped: Stopped) {
+        if let (Stopped::Memory { needed }, Some(memory)) = (stopped, &self.memory) {
+            memory.set_shortage(needed);
+        }
+    }
+
+    /// Converts a shortage to the failure that the released API reports it as.
+    pub(super) fn to_unlocked(&self, failure: Failure) -> Failure {
+        let Some(stopped) = failure.stopped() else { return failure };
+        self.record(stopped);
+        Failure::Unlocked
     }
 }
 
@@ -97,109 +205,27 @@ impl BatchOverlay {
     pub(super) fn changed_bytes(&self) -> usize {
         // Records leave more free pages behind than elements. A replica counts them twice, because its limit has no
         // margin for that.
-        let record_bytes = self.records.bytes * if self.collected.working_set.replica_bytes_max > 0 { 2 } else { 1 };
+        let record_bytes = self.records.bytes * if self.working_set.replica_bytes_max > 0 { 2 } else { 1 };
         // A command that writes in steps may log far more than it buffers.
         (record_bytes + self.elements.bytes()).max(self.logged.bytes().len())
     }
 }
 
 impl Ctx<'_> {
-    /// Reserves the memory that a finished command leaves behind, and returns the command's final outcome.
+    /// Reserves the memory that a finished command leaves behind.
     #[inline]
-    pub(in crate::command::db) fn settle_memory(&mut self, outcome: Outcome, reply_bytes: usize) -> Outcome {
+    pub(in crate::command::db) fn settle_memory(&mut self, reply_bytes: usize) -> Outcome {
         let changed_bytes = self.work.changed_bytes();
         // The memory engine copies records into its store, which no estimate covers if a script wrote them.
         let stored_bytes = if self.is_called && self.is_in_place() { self.work.records.bytes } else { 0 };
-        let set = &mut self.work.collected.working_set;
-        if outcome.is_err() {
-            return if set.is_denied() { Err(Failure::Unlocked) } else { outcome };
-        }
+        let set = &mut self.work.working_set;
 
         // The reply to a script's call becomes part of the Lua state.
         if !self.is_called {
             set.other_bytes += reply_bytes;
         }
         set.settled_bytes = set.other_bytes + changed_bytes * set.copies;
-        set.reserve(stored_bytes).map_err(|_| Failure::Unlocked)
-    }
-
-    /// Returns how much the running command's changes have added to the working set.
-    #[inline]
-    fn unsettled_bytes(&self) -> usize {
-        let set = &self.work.collected.working_set;
-        (set.other_bytes + self.work.changed_bytes() * set.copies).saturating_sub(set.settled_bytes)
-    }
-
-    /// Reserves memory for the changes so far. Commands call this if their arguments do not bound their changes.
-    #[inline]
-    pub(in crate::command) fn reserve_changes(&self) -> Outcome {
-        self.reserve_deletions(0, 0)
-    }
-
-    /// Like [`reserve_changes`](Self::reserve_changes), plus `count` deletions of elements with names of `name_bytes`.
-    #[inline]
-    pub(in crate::command) fn reserve_deletions(&self, count: u64, name_bytes: usize) -> Outcome {
-        let bytes =
-            self.unsettled_bytes() + self.work.collected.total() + count as usize * self.deletion_bytes(name_bytes);
-        Ok(self.work.collected.working_set.reserve(bytes)?)
-    }
-
-    /// Returns the memory that deleting an element takes until the commit.
-    #[inline]
-    pub(super) fn deletion_bytes(&self, name_bytes: usize) -> usize {
-        const KEY_PREFIX_BYTES: usize = 24;
-        (CHANGE_BYTES + KEY_PREFIX_BYTES + name_bytes) * self.work.collected.working_set.copies.max(2)
-    }
-
-    /// Returns whether the running command is part of a transaction or script.
-    pub(super) fn is_atomic(&self) -> bool {
-        self.is_called || self.work.logged.is_transaction
-    }
-
-    /// Returns how much more memory the running command can count on, though it may have to wait for it.
-    pub(super) fn spare_bytes(&self) -> usize {
-        // With full caches, the hard limit is twice the shared limit.
-        let of_pool = self.shared.pool().map_or(usize::MAX, |pool| (pool.shared_limit() / 4).saturating_mul(7));
-        // A replica cannot wait for priority, so it has a fixed limit.
-        let of_pool = match self.work.collected.working_set.replica_bytes_max {
-            0 => of_pool,
-            bytes_max => of_pool.min(bytes_max / 8 * 7),
-        };
-        // A pipeline can commit its earlier commands first, but a transaction or script cannot.
-        let earlier = if self.is_atomic() { self.work.collected.working_set.settled_bytes } else { 0 };
-        of_pool.saturating_sub(earlier + self.unsettled_bytes()).min(self.work.collected.bytes_left().saturating_mul(2))
-    }
-
-    /// Like [`spare_bytes`](Self::spare_bytes), but includes what the server can free by shrinking its caches.
-    pub(super) fn attainable_bytes(&self) -> usize {
-        /// Matters only in the smallest containers, where the program itself takes half.
-        const FIXED_BYTES: u64 = 8 << 20;
-
-        let set = &self.work.collected.working_set;
-        // A batch that cannot wait, such as a replica's, cannot commit its earlier commands first either.
-        let Some(memory) = set.repeatable() else { return self.spare_bytes().saturating_sub(set.settled_bytes) };
-
-        // Half of the process's limit, of which `changed_bytes_max` is a third.
-        let of_process = (self.work.collected.changed_bytes_max / 2 * 3).saturating_sub(FIXED_BYTES) as usize;
-        let earlier = if self.is_atomic() { set.settled_bytes } else { 0 };
-        let bytes = self.spare_bytes().max(of_process.saturating_sub(earlier));
-        bytes.saturating_sub(memory.other_bytes() + memory.buffers())
-    }
-
-    /// Reserves memory for a reply that is about to grow to `bytes`.
-    #[inline]
-    pub(in crate::command) fn reserve_reply(&self, bytes: usize) -> Outcome {
-        Ok(self.work.collected.working_set.reserve(bytes)?)
-    }
-
-    /// Reserves memory for the `bytes` of elements that a command has read so far, if it keeps them all because it takes
-    /// no steps. A script gets a second copy. Removals are exempt, because they are the way to free memory.
-    #[inline]
-    pub(in crate::command) fn reserve_visited(&self, bytes: usize) -> Outcome {
-        if bytes <= SMALL_BYTES_MAX || self.takes_steps() || self.work.collected.is_cleanup {
-            return Ok(());
-        }
-        self.reserve_reply(if self.is_called { 2 * bytes } else { bytes })
+        Ok(set.reserve(stored_bytes)?)
     }
 
     /// Changes the memory reserved for the running script from `before` to `now` bytes.
@@ -208,16 +234,21 @@ impl Ctx<'_> {
     /// Returns [`Failure::Unlocked`] if the pool is short of memory. The script must end with that failure.
     #[doc(hidden)]
     pub fn resize_script_memory(&mut self, before: usize, now: usize) -> Outcome {
-        let set = &mut self.work.collected.working_set;
+        self.reserve_script_memory(before, now).map_err(|failure| self.work.working_set.to_unlocked(failure))
+    }
+
+    /// Like [`resize_script_memory`](Self::resize_script_memory), but fails with [`Stopped::Memory`].
+    pub(crate) fn reserve_script_memory(&mut self, before: usize, now: usize) -> Outcome {
+        let set = &mut self.work.working_set;
         set.other_bytes = set.other_bytes + now - before;
         set.settled_bytes = set.settled_bytes + now - before;
-        if now <= before { Ok(()) } else { set.reserve(0).map_err(|_| Failure::Unlocked) }
+        if now <= before { Ok(()) } else { Ok(set.reserve(0)?) }
     }
 
     /// Returns the client's share of the pool, if the running command can be repeated after a shortage.
     #[doc(hidden)]
     pub fn request_memory(&self) -> Option<&RequestMemory> {
-        self.work.collected.working_set.repeatable().map(Arc::as_ref)
+        self.work.working_set.repeatable().map(Arc::as_ref)
     }
 }
 
@@ -225,7 +256,7 @@ impl<E: Env> Batch<'_, E> {
     /// Lets the remaining commands exceed the pool's limits, because the batch can no longer be repeated.
     #[doc(hidden)]
     pub fn force_memory(&mut self) {
-        self.plan.work.collected.working_set.is_forced = true;
+        self.plan.work.working_set.is_forced = true;
     }
 }
 
@@ -235,7 +266,7 @@ impl Plan {
     #[doc(hidden)]
     pub fn charged_to(memory: Arc<RequestMemory>, copies: usize) -> Plan {
         let mut plan = Plan::new();
-        plan.work.collected.working_set = WorkingSet { memory: Some(memory), copies, ..WorkingSet::default() };
+        plan.work.working_set = WorkingSet { memory: Some(memory), copies, ..WorkingSet::default() };
         plan
     }
 
@@ -243,13 +274,14 @@ impl Plan {
     #[doc(hidden)]
     #[inline]
     pub fn set_copies(&mut self, copies: usize) {
-        self.work.collected.working_set.copies = copies;
+        self.work.working_set.copies = copies;
     }
 
     /// Returns whether the last command was rolled back because the pool is short of memory.
     #[doc(hidden)]
     pub fn lacks_memory(&self) -> bool {
-        self.work.collected.working_set.is_denied()
+        let set = &self.work.working_set;
+        !set.is_forced && set.memory.as_ref().is_some_and(|memory| memory.shortage() > 0)
     }
 
     /// Returns the size of the last batch's changes, which the plan keeps until its next batch.

@@ -396,9 +396,9 @@ impl<E: Env> Batch<'_, E> {
         let args = waiter.args_for(key);
 
         // Nothing would retry a blocked command that was denied memory.
-        let was_forced = std::mem::replace(&mut ctx.work.collected.working_set.is_forced, true);
+        let was_forced = std::mem::replace(&mut ctx.work.working_set.is_forced, true);
         let outcome = ctx.run(waiter.run, waiter.spec, &args, &mut out);
-        ctx.work.collected.working_set.is_forced = was_forced;
+        ctx.work.working_set.is_forced = was_forced;
 
         if let Err(failure) = outcome {
             self.undo();
@@ -406,7 +406,7 @@ impl<E: Env> Batch<'_, E> {
                 return Attempt::FoundNothing;
             }
             // A client whose reply is too large must be told, or it would stay blocked although there is data.
-            if !waiter.fails && !self.plan.work.collected.is_exceeded() {
+            if !waiter.fails && !self.plan.work.working_set.is_exceeded() {
                 // The key holds the wrong type for this client.
                 return Attempt::Skipped;
             }

@@ -119,7 +119,7 @@ impl<E: Env> Batch<'_, E> {
             append_suffix(&mut raw, element);
             raw
         });
-        ctx.warm_elements(&keys.collect::<Vec<_>>());
+        ctx.element_index().warm(&keys.collect::<Vec<_>>());
     }
 
     /// Prefetches the planned keys of database `db` into the CPU cache, without changing any data.

@@ -24,8 +24,8 @@ use crate::base::{Error, Result};
 use crate::command::CommandFn;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::observed::{Observed, ObservedCommand};
-use crate::command::db::{Context, Databases, Executed, Plan};
-use crate::command::model::failure::FailureKind;
+use crate::command::db::{Context, Databases, Plan};
+use crate::command::model::failure::{FailureKind, Stopped};
 use crate::command::model::number::parse_integer;
 use crate::command::model::propagation;
 use crate::command::model::request_memory::RequestMemory;
@@ -267,7 +267,7 @@ impl<'d, E: Env> Follower<'d, E> {
         // Give new keys the current time as their access time.
         databases.begin_uses(self.env.wall().millis());
         self.charge_memory(0);
-        self.plan.work.collected.working_set.replica_bytes_max = self.spare_bytes();
+        self.plan.work.working_set.replica_bytes_max = self.spare_bytes();
         self.plan.clear();
         for request in &self.requests {
             self.plan.add(request.spec, &args[request.args.clone()]);
@@ -354,12 +354,12 @@ fn run_all<E: Env>(
         let errors_before = replies.errors();
 
         let args = &args[request.args.clone()];
-        let executed = batch.execute(request.db, request.run, request.spec, args, replies);
-        if executed == Executed::Unlocked && batch.plan.lacks_memory() {
-            return Ok(BatchRun::Diverged(Diverged { command: request.spec.name, error: LACKS_MEMORY.to_owned() }));
-        }
-        if executed == Executed::Unlocked {
-            return Ok(BatchRun::LacksLocks);
+        match batch.try_execute(request.db, request.run, request.spec, args, replies) {
+            Ok(_) => {}
+            Err(Stopped::Locks) => return Ok(BatchRun::LacksLocks),
+            Err(Stopped::Memory { .. }) => {
+                return Ok(BatchRun::Diverged(Diverged { command: request.spec.name, error: LACKS_MEMORY.to_owned() }));
+            }
         }
 
         if replies.errors() > errors_before {

@@ -211,9 +211,12 @@ impl Ctx<'_> {
         let reply_start = out.len();
         let counted_before = self.work.output.tally.changed;
 
-        self.work.collected.begin(spec);
-        let result = run(self, args, out).map_err(|failure| self.work.collected.explain(spec.name, failure));
-        let result = self.settle_memory(result, out.len().saturating_sub(reply_start));
+        self.work.working_set.begin(spec);
+        self.tags = spec.tags;
+        let result = match run(self, args, out) {
+            Ok(()) => self.settle_memory(out.len().saturating_sub(reply_start)),
+            Err(failure) => Err(self.work.working_set.explain(spec.name, failure)),
+        };
 
         // A change counts once, unless the handler or the commands that it called have reported a number.
         let changed = self.work.changed;
@@ -258,8 +261,8 @@ impl<E: Env> Batch<'_, E> {
     /// of this server applies.
     pub(in crate::command) fn admit_logged(&mut self) {
         self.plan.work.refusal = Refusal::None;
-        self.plan.work.collected.bytes_max = 0;
-        self.plan.work.collected.changed_bytes_max = 0;
+        self.plan.work.working_set.bytes_max = 0;
+        self.plan.work.working_set.changed_bytes_max = 0;
         self.admit_all();
     }
 

@@ -4,11 +4,12 @@
 
 use super::{Receiver, ValueBuilder, export};
 use crate::base::{ErrorKind, Result};
-use crate::command::db::{Class, Ctx, damaged};
+use crate::command::db::{Class, Ctx, Use, damaged};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::module_settings::ForeignType;
 use crate::command::model::number::{integer, unsigned};
 use crate::command::model::propagation::words;
+use crate::command::registry::tags::{COLLECTS, tagged};
 use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, SETS_EXPIRY, WRITE, acl};
 use crate::command::types::hash;
 use crate::command::types::transfer::import_bytes_max;
@@ -20,7 +21,7 @@ use crate::resp::Encoder;
 
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
-    Command::new("dump", dump, "key", Keys::FIRST, READONLY)
+    tagged(COLLECTS, Command::new("dump", dump, "key", Keys::FIRST, READONLY))
         .docs(GENERIC, "2.6.0", "O(bytes of the value)", "Serializes a key's value for RESTORE.")
         .key_flags(&["RO access"]).tips(&["nondeterministic_output"]),
     Command::new("restore", restore, "key ttl:integer serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:integer] [FREQ frequency:integer]", Keys::FIRST, WRITE | DENYOOM | SETS_EXPIRY)
@@ -77,7 +78,7 @@ pub fn payload_of(ctx: &mut Ctx<'_>, key: &[u8], compresses: bool) -> Result<Opt
 fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     match payload_of(ctx, args[1], true)? {
         Some(payload) => {
-            ctx.hold_reply(payload.len())?;
+            ctx.reserve(Use::Reply, payload.len())?.keep();
             out.bulk(&payload);
         }
         None => out.null(),

@@ -153,7 +153,7 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
 
     let logs_result = operation.logs_result() && ctx.is_logged();
     let mut result = Vec::new();
-    if !ctx.keeps_in_batch(key, len)? {
+    if !ctx.steps().keeps_in_batch(key, len)? {
         store_in_steps(ctx, key, operation, &sources, len)?;
     } else if len <= WHOLE_BYTES_MAX || logs_result {
         operation.run(ctx, 0, len, &mut result, &sources)?;
@@ -178,7 +178,7 @@ fn store_in_steps(ctx: &mut Ctx<'_>, key: &[u8], operation: BitOperation, source
     // If the destination has expired, its deletion must be logged before the result.
     ctx.header(key)?;
 
-    let step_bytes = ctx.step_budget().bytes().next_multiple_of(PIECE_BYTES);
+    let step_bytes = ctx.steps().budget().bytes().next_multiple_of(PIECE_BYTES);
     let mut result = Body::new(key);
     let mut part = Vec::new();
     for from in (0..len).step_by(step_bytes) {

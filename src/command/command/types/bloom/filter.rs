@@ -5,7 +5,7 @@
 
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, PIECE_BYTES, piece_key, piece_start};
 use crate::base::Result;
-use crate::command::db::{Report, StoredValue, damaged};
+use crate::command::db::{Report, StoredValue, Use, damaged};
 use crate::command::model::data_errors;
 use crate::command::model::format::{Header, Kind};
 use crate::command::types::hyperloglog::murmur64;
@@ -144,7 +144,7 @@ impl BloomFilter {
         let prefix = ctx.element_prefix(self.id);
         let probes = Hashes::of(item).probes(end - last.bits / 8, *last);
         if ctx.is_in_place() && last.bits / 8 >= PREFETCH_BYTES_MIN {
-            ctx.warm_elements(&probes.clone().map(|(number, ..)| piece_key(prefix, number)).collect::<Vec<_>>());
+            ctx.element_index().warm(&probes.clone().map(|(number, ..)| piece_key(prefix, number)).collect::<Vec<_>>());
         }
 
         // In a large layer, one item's probes rarely share a chunk, so in-memory updates need no working copies.
@@ -164,13 +164,13 @@ impl BloomFilter {
                         continue;
                     }
                     // The batch takes ownership of this copy.
-                    ctx.collected().add_changed(DIRTY_CHUNK_OVERHEAD + stored.len())?;
+                    ctx.reserve(Use::Change, DIRTY_CHUNK_OVERHEAD + stored.len())?.keep();
                     unchanged.insert(stored.into_vec())
                 }
             };
 
             if piece.len() <= at {
-                ctx.collected().add_changed(at + 1 - piece.len())?;
+                ctx.reserve(Use::Change, at + 1 - piece.len())?.keep();
                 piece.reserve_exact(at + 1 - piece.len());
                 piece.resize(at + 1, 0);
             }

@@ -6,6 +6,7 @@
 use super::filter::BloomFilter;
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, SCALING};
 use crate::base::Error;
+use crate::command::db::Use;
 use crate::command::types::transfer::{Emit, GATHERED_BYTES_MAX, Importer, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::rdb::module::Field::{self, Double, Integer};
@@ -18,7 +19,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver)
     let Some(filter) = BloomFilter::open(ctx, key)? else { return Ok(()) };
     let chain = &filter.chain;
     // A `DUMP` payload is not sparse, so charge the filter's full size to the memory budget.
-    ctx.collected().add(if ctx.command == "dump" { chain.bytes() as usize } else { 0 })?;
+    ctx.reserve(Use::Element, if ctx.command == "dump" { chain.bytes() as usize } else { 0 })?.keep();
 
     let mut put = |fields: &[Field<'_>]| -> Result<(), Error> {
         for field in fields {

@@ -3,7 +3,7 @@
 //! Source: `t_hash.c` of Redis 7.4, for the order of checks and the error texts.
 
 use super::data::Hash;
-use crate::command::db::{Class, Ctx};
+use crate::command::db::{Class, Ctx, Use};
 use crate::command::model::format::Kind;
 use crate::command::types::member_table::MemberChange;
 use crate::command::types::member_table::format::Cell;
@@ -85,7 +85,7 @@ pub(super) fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
     for field in &args[2..] {
         let start = out.len();
         reply_value(ctx, hash.as_ref(), field, out)?;
-        ctx.hold_reply(out.len() - start)?;
+        ctx.reserve(Use::Reply, out.len() - start)?.keep();
     }
     Ok(())
 }

@@ -27,6 +27,7 @@ use self::sketch::Sketch;
 use self::union::RegisterUnion;
 use super::string::Body;
 use crate::command::db::Class;
+use crate::command::registry::tags::{CACHES_RESULT, tagged};
 use crate::command::registry::{ADMIN, DENYOOM, FAST, HYPERLOGLOG, Keys, READONLY, SYSCMD, WRITE};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
@@ -35,7 +36,7 @@ use crate::resp::Encoder;
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("pfadd", pfadd, "key [element]+", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HYPERLOGLOG, "2.8.9", "O(elements)", "Records elements in a HyperLogLog.").key_flags(&["RW insert"]),
-    Command::new("pfcount", pfcount, "(key)+", Keys::ALL, READONLY)
+    tagged(CACHES_RESULT, Command::new("pfcount", pfcount, "(key)+", Keys::ALL, READONLY))
         .docs(HYPERLOGLOG, "2.8.9", "O(keys)",
             "Estimates the number of distinct elements in HyperLogLogs.").key_flags(&["RW access"]),
     Command::new("pfdebug", debug::pfdebug, "subcommand key", Keys::SECOND, WRITE | DENYOOM | ADMIN | SYSCMD)

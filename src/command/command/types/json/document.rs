@@ -10,6 +10,7 @@ use super::shortcuts::Shortcuts;
 use super::stored::StoredText;
 use super::text::{self, Compact};
 use super::token;
+use crate::command::db::Use;
 use crate::command::{Ctx, Failure, Outcome};
 use std::borrow::Cow;
 use std::ops::ControlFlow;
@@ -243,7 +244,7 @@ impl<'d, 'c> Document<'d, 'c> {
             return self.rope.copy(node.at, self.end(node)?, out);
         }
         text::check_size(out.len() + first.len(), 0)?;
-        self.ctx().collected().hold_briefly(out.len() + first.len())?;
+        self.ctx().reserve(Use::Scratch, out.len() + first.len())?;
         out.extend_from_slice(first);
         Ok(())
     }

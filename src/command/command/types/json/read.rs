@@ -6,6 +6,7 @@ use super::stored::StoredText;
 use super::text::{self, Spacing};
 use super::token::{self, Number};
 use super::{NO_KEY, NO_PATH, expected, nearest, no_path_to, wrong_arity};
+use crate::command::db::Use;
 use crate::command::model::format::Kind;
 use crate::command::model::number::integer;
 use crate::command::registry::{JSON, Keys, LOADING, READONLY, STALE, help};
@@ -59,7 +60,8 @@ fn reply_whole(ctx: &mut Ctx<'_>, key: &[u8], is_legacy: bool, out: &mut Encoder
         out.raw(open.as_bytes());
         stored.copy_to(ctx, out.buffer())?;
         out.raw(close.as_bytes());
-        ctx.hold_reply(stored.len())
+        ctx.reserve(Use::Reply, stored.len())?.keep();
+        Ok(())
     })
 }
 
@@ -111,8 +113,8 @@ fn reply_text(ctx: &mut Ctx<'_>, key: &[u8], paths: &[Path<'_>], spacing: Spacin
     if !is_compact {
         text = spacing.apply(ctx, &text)?;
     }
-    ctx.hold_reply(text.len())?;
-    ctx.collected().hold_briefly(text.len())?;
+    ctx.reserve(Use::Reply, text.len())?.keep();
+    ctx.reserve(Use::Scratch, text.len())?;
     out.bulk(&text);
     Ok(())
 }
@@ -283,7 +285,7 @@ fn objkeys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.array(document.len(object)?);
         let visited = document.visit_children(object, &mut |member| {
             let name = document.name(member)?;
-            document.ctx().hold_reply(name.len() + VALUE_REPLY_BYTES)?;
+            document.ctx().reserve(Use::Reply, name.len() + VALUE_REPLY_BYTES)?.keep();
             out.bulk(&token::unquote(name));
             CONTINUE
         });
@@ -350,8 +352,8 @@ fn resp(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     inspect(ctx, args, out, LookupErrors { path: Some(NO_PATH), ..LookupErrors::default() }, &|document, node, out| {
         let text = document.text(node)?;
         let values_max = text.iter().filter(|byte| matches!(byte, b',' | b':' | b'[' | b'{')).count();
-        document.ctx().hold_reply(text.len() + values_max * VALUE_REPLY_BYTES)?;
-        document.ctx().collected().hold_briefly(text.len())?;
+        document.ctx().reserve(Use::Reply, text.len() + values_max * VALUE_REPLY_BYTES)?.keep();
+        document.ctx().reserve(Use::Scratch, text.len())?;
         encode(&text, out);
         Ok(())
     })

@@ -18,6 +18,7 @@ use super::format::{Link, MemberName, PAGE_LEAVES, Summary, cut};
 use super::sizes::PartSizes;
 use super::stored::{self, Parts, StoredText, malformed};
 use super::text;
+use crate::command::db::Use;
 use crate::command::db::features::Feature;
 use crate::command::{Ctx, Failure, Outcome};
 use crate::lsm::Value;
@@ -169,7 +170,7 @@ impl<'r, 'c> Rope<'r, 'c> {
                 vec![Page::new(vec![Leaf::new(LeafText::Owned(text))])]
             }
             StoredText::Whole(text) => {
-                ctx.collected().add(text.len())?;
+                ctx.reserve(Use::Element, text.len())?.keep();
                 let leaves = cut(&text, sizes.leaf_bytes).map(|text| {
                     let link = Link::to_leaf(0, text);
                     total = total.then(link.summary);
@@ -228,7 +229,7 @@ impl<'r, 'c> Rope<'r, 'c> {
 
     fn read_leaf<'l>(&self, leaf: &'l Leaf) -> Result<&'l [u8], Failure> {
         let (parts, link) = self.parts.zip(leaf.link.as_ref()).expect("a leaf without content is stored");
-        self.ctx.collected().add(link.summary.bytes)?;
+        self.ctx.reserve(Use::Element, link.summary.bytes)?.keep();
         let text = parts.read_leaf(self.ctx, link)?;
         Ok(leaf.content.get_or_init(|| LeafText::Shared(text)).bytes())
     }
@@ -340,7 +341,7 @@ impl<'r, 'c> Rope<'r, 'c> {
     pub(super) fn copy(&self, from: TextPosition, to: TextPosition, out: &mut Vec<u8>) -> Outcome {
         self.visit(from, to, |leaf, range| {
             text::check_size(out.len() + range.len(), 0)?;
-            self.ctx.collected().hold_briefly(out.len() + range.len())?;
+            self.ctx.reserve(Use::Scratch, out.len() + range.len())?;
             out.extend_from_slice(&self.text(leaf)?[range]);
             Ok(())
         })

@@ -10,6 +10,7 @@ use super::rope::STEP_BYTES;
 use super::token;
 use crate::base::hash::Map;
 use crate::command::Failure;
+use crate::command::db::Use;
 use std::cell::{OnceCell, RefCell};
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -58,7 +59,7 @@ impl Search<'_, '_> {
         let mut matches = Vec::new();
         let _ = self.follow(JsonNode::root(), segments, &mut |node| {
             self.document.spend(MATCH_STEPS)?;
-            self.document.ctx().collected().add(size_of::<JsonNode>())?;
+            self.document.ctx().reserve(Use::Element, size_of::<JsonNode>())?.keep();
             matches.push(node);
             CONTINUE
         })?;

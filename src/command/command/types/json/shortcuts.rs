@@ -18,6 +18,7 @@ use super::format::MemberName;
 use super::rope::{STEP_BYTES, TextPosition};
 use super::token;
 use crate::base::hash::hash64;
+use crate::command::db::Use;
 use crate::command::{Failure, Outcome};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -119,7 +120,7 @@ impl Document<'_, '_> {
     }
 
     fn count_long_search(&self, container: JsonNode, steps: usize) -> Outcome {
-        let memory = self.ctx().collected();
+        let memory = self.ctx().memory();
         let mut by_container = self.shortcuts.searches.borrow_mut();
         if !by_container.contains_key(&container.at) && !memory.can_spare((by_container.len() + 1) * ENTRY_BYTES) {
             return Ok(());
@@ -139,7 +140,7 @@ impl Document<'_, '_> {
         let index_threshold = if fits { bytes / STEP_BYTES + len * STEPS_PER_CHILD } else { usize::MAX };
         searches.index_threshold = Some(index_threshold);
         if searches.steps >= index_threshold {
-            memory.add(len * ENTRY_BYTES)?;
+            self.ctx().reserve(Use::Element, len * ENTRY_BYTES)?.keep();
             searches.children = Some(Rc::new(self.build_child_index(container, len)?));
         }
         Ok(())
@@ -163,7 +164,7 @@ impl Document<'_, '_> {
     /// Builds the index of container ends. The root must be a container. Entries that might exceed the memory budget
     /// are omitted.
     fn build_end_index(&self) -> Result<BTreeMap<TextPosition, TextPosition>, Failure> {
-        let memory = self.ctx().collected();
+        let memory = self.ctx().memory();
         let mut ends = BTreeMap::new();
         if !memory.can_spare(self.rope.len()) {
             return Ok(ends);

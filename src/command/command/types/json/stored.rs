@@ -5,7 +5,7 @@ use super::sizes::PartSizes;
 use super::text;
 use crate::base::Result;
 use crate::command::db::features::Feature;
-use crate::command::db::{Report, StoredValue, Upkeep, damaged};
+use crate::command::db::{Report, StoredValue, Upkeep, Use, damaged};
 use crate::command::model::format::{Header, Kind};
 use crate::command::types::SizeQuery;
 use crate::command::types::string::format::{PIECE_BYTES, parse_number, put_number};
@@ -186,7 +186,7 @@ impl StoredText {
         match self {
             StoredText::Whole(text) => out.extend_from_slice(text),
             StoredText::Leaves(parts, pages) => {
-                ctx.collected().hold_briefly(self.len())?;
+                ctx.reserve(Use::Scratch, self.len())?;
                 out.reserve(self.len());
                 for page in pages {
                     parts.copy_page(ctx, page, out)?;

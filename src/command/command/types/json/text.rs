@@ -8,6 +8,7 @@
 //! **Checked by** `compact_normalizes_and_deduplicates`.
 
 use super::token;
+use crate::command::db::Use;
 use crate::command::{Ctx, Failure, Outcome};
 use serde::de::IgnoredAny;
 use std::ops::Range;
@@ -33,7 +34,9 @@ impl Compact {
         let bytes = self.text.len().saturating_mul(copies);
         check_size(bytes, self.values.saturating_mul(copies))?;
         // The memory engine needs no write batch, and has no per-command limit.
-        Ok(if ctx.is_in_place() { ctx.collected().hold(9 * bytes / 4) } else { ctx.collected().add(bytes) }?)
+        let (purpose, bytes) = if ctx.is_in_place() { (Use::Scratch, 9 * bytes / 4) } else { (Use::Element, bytes) };
+        ctx.reserve(purpose, bytes)?.keep();
+        Ok(())
     }
 }
 
@@ -324,7 +327,7 @@ impl Spacing<'_> {
         let mut previous = 0;
         let reserve = |bytes: usize| -> Outcome {
             check_size(bytes, 0)?;
-            Ok(ctx.collected().hold_briefly(text.len() + bytes)?)
+            ctx.reserve(Use::Scratch, text.len() + bytes).map(drop)
         };
         for token in token::all(text) {
             let closes = matches!(token[0], b']' | b'}');

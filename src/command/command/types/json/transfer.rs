@@ -13,6 +13,7 @@ use super::format::Link;
 use super::incremental::IncrementalParser;
 use super::stored::{Parts, StoredText};
 use super::{cbor, stored, text, token};
+use crate::command::db::Use;
 use crate::command::db::features::Feature;
 use crate::command::types::transfer::{Emit, GATHERED_BYTES_MAX, Importer, NewImporter, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
@@ -39,7 +40,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver)
         StoredText::Whole(text) => receiver.field(Field::Bytes { len, at: 0, part: text })?,
         StoredText::Leaves(parts, pages) if len > WHOLE_BYTES_MAX => {
             // `DUMP` holds the text twice. Snapshots are not charged.
-            ctx.collected().hold_briefly(2 * stored.len())?;
+            ctx.reserve(Use::Scratch, 2 * stored.len())?;
             let mut at = 0;
             for page in pages {
                 part.clear();
@@ -157,7 +158,7 @@ impl Importer for StringImporter {
             return put_json(ctx, key, bytes);
         }
 
-        ctx.collected().hold_briefly(3 * self.bytes.len())?;
+        ctx.reserve(Use::Scratch, 3 * self.bytes.len())?;
         if self.parts.is_some() || self.content != Content::Cbor && Feature::JSON_LEAVES.is_usable(ctx) {
             self.put_chunk(ctx, key)?;
         }

@@ -11,6 +11,7 @@ use crate::base::hash::Map;
 use crate::base::release::Release;
 use crate::command::db::features::admit_logged_form;
 use crate::command::model::data_errors;
+use crate::command::registry::tags::{REENCODES, tagged};
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
@@ -27,7 +28,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(JSON, "8.0.0", "O(touched values)", "Applies a merge patch to the values at a path.").key_flags(&["RW access update"]),
     Command::new("json.mset", mset, "(key path json)+", Keys::Range { first: 1, last: -1, step: 3 }, WRITE | DENYOOM)
         .docs(JSON, "8.0.0", "O(touched values)", "Sets values in several documents at once.").key_flags(&["RW access update"]),
-    Command::new("json.set", set, "key path json [NX|XX] [FPHA BF16|FP16|FP32|FP64]", Keys::FIRST, WRITE | DENYOOM)
+    tagged(REENCODES,
+        Command::new("json.set", set, "key path json [NX|XX] [FPHA BF16|FP16|FP32|FP64]", Keys::FIRST, WRITE | DENYOOM))
         .docs(JSON, "8.0.0", "O(touched values)", "Sets a document, or the values at a path.").key_flags(&["RW access update"]),
 ];
 

@@ -5,7 +5,7 @@
 
 use super::handle::List;
 use super::span::End;
-use crate::command::db::{Class, Ctx};
+use crate::command::db::{Class, Ctx, Use};
 use crate::command::model::arguments::{from_start, within};
 use crate::command::model::data_errors;
 use crate::command::model::number::{at_least, integer, negatable};
@@ -170,6 +170,7 @@ impl LposOptions {
         let mut found = Vec::new();
         let mut skip = self.skip;
         let mut compared = 0;
+        let mut held = ctx.reserve(Use::Element, 0)?;
         let mut reservation = Ok(());
         let count = self.count.unwrap_or(1);
         let start = if self.from == End::Left { 0 } else { len - 1 };
@@ -179,7 +180,7 @@ impl LposOptions {
                     skip -= 1;
                 } else {
                     found.push(if self.from == End::Left { compared } else { len - 1 - compared });
-                    reservation = ctx.collected().add(size_of::<u64>());
+                    reservation = held.grow(size_of::<u64>());
                 }
             }
             compared += 1;
@@ -187,6 +188,7 @@ impl LposOptions {
             if done || reservation.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         reservation?;
+        held.keep();
         Ok(found)
     }
 }

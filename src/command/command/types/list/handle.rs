@@ -13,7 +13,7 @@ use super::format::{ElementPosition, LIMITS, ListLimits, Payload};
 use super::span::{End, Span};
 use super::weight::Weight;
 use crate::base::coding::varint_len;
-use crate::command::db::{Class, Ctx, ElementCursor, damaged};
+use crate::command::db::{Class, Ctx, ElementCursor, Use, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::types::member_table::Found;
 use crate::command::types::packed::{self, Opened, PackedItems};
@@ -193,7 +193,7 @@ impl<'k> List<'k> {
             return self.range(ctx, index, count, from, visit_item).map(|()| None);
         };
         let mut cursor = span.cursor(ctx, index, count, from)?;
-        let is_complete = cursor.visit(ctx, ctx.step_budget(), |_, item| {
+        let is_complete = cursor.visit(ctx, ctx.steps().budget(), |_, item| {
             visit_item(item);
             Ok(())
         })?;
@@ -460,7 +460,7 @@ impl<'k> List<'k> {
         let mut index = start;
         let mut found: Vec<(u64, ElementPosition)> = Vec::new();
         let found_max = if matches!(self.repr, Repr::Split(_)) {
-            ctx.deletions_max(size_of::<(u64, ElementPosition)>())
+            ctx.steps().deletions_max(size_of::<(u64, ElementPosition)>())
         } else {
             u64::MAX
         };
@@ -491,7 +491,7 @@ impl<'k> List<'k> {
         if start.abs_diff(last_match) + 1 == matches {
             self.cut(ctx, from, matches)?;
         } else if matches > found_max
-            || is_split && ctx.should_rewrite(matches, self.len() - matches, other_bytes / others.max(1), 0)
+            || is_split && ctx.steps().should_rewrite(matches, self.len() - matches, other_bytes / others.max(1), 0)
         {
             drop(found);
             self.rewrite(ctx, |index, other| other != item || !searched.contains(&index))?;
@@ -499,7 +499,7 @@ impl<'k> List<'k> {
             if from == End::Right {
                 found.reverse();
             }
-            ctx.reserve_deletions(matches, 0)?;
+            ctx.reserve(Use::Deletions(matches), 0)?;
             self.remove_found(ctx, &found)?;
         }
         Ok(matches)
@@ -564,7 +564,7 @@ impl<'k> List<'k> {
         let mut index = 0;
         loop {
             let mut items = Found::default();
-            let is_complete = cursor.visit(ctx, ctx.step_budget(), |_, item| {
+            let is_complete = cursor.visit(ctx, ctx.steps().budget(), |_, item| {
                 if should_keep(index, item) {
                     items.push(item);
                 }

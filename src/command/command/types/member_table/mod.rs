@@ -36,7 +36,7 @@ pub(in crate::command) use walk::{Found, Ordered};
 
 use self::format::{Cell, SORT_KEY_AT, decode_element, encode_element};
 use super::packed::{self, Opened, PackedItems};
-use crate::command::db::{Ctx, damaged};
+use crate::command::db::{Ctx, Use, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::propagation::words;
 use crate::command::{Failure, Outcome};
@@ -540,7 +540,7 @@ impl<'k> Table<'k> {
         let Some(((id, mut size), now_ms)) = self.header.split.zip(self.hidden_until) else { return self.len() };
         let low = time_key(ctx, id, self.header.fields.unwrap_or(0), &[]);
         let high = time_key(ctx, id, now_ms.saturating_add(1), &[]);
-        if let Some(hidden) = ctx.count_elements(&low, &high) {
+        if let Some(hidden) = ctx.element_index().count(&low, &high) {
             return Ok(size - hidden);
         }
         let mut walk = ctx.elements(&low, &high, false)?;
@@ -566,7 +566,7 @@ impl<'k> Table<'k> {
         while expired.len() < limit
             && let Some((raw, _)) = walk.next()?
         {
-            ctx.collected().hold(raw.len())?;
+            ctx.reserve(Use::Scratch, raw.len())?.keep();
             expired.push(raw);
         }
 

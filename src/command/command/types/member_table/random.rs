@@ -9,7 +9,7 @@ use super::Table;
 use super::format::{self, Cell, SORT_KEY_AT};
 use super::walk::wrong_length;
 use super::{Found, element};
-use crate::command::db::Ctx;
+use crate::command::db::{Ctx, Use};
 use crate::command::{Failure, Outcome};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -54,7 +54,7 @@ pub(in crate::command) fn check_reply(ctx: &Ctx<'_>, len: usize) -> Outcome {
     if len > REPLY_BYTES_MAX {
         return Err(Failure::Text("ERR reply is longer than 1 GiB, ask for fewer"));
     }
-    Ok(ctx.collected().hold_briefly(len)?)
+    ctx.reserve(Use::Scratch, len).map(drop)
 }
 
 /// Receives a member and its cell.
@@ -136,7 +136,7 @@ impl Table<'_> {
                         take(member, cell);
                     }
                 })?;
-                ctx.collected().hold(bytes)?;
+                ctx.reserve(Use::Scratch, bytes)?.keep();
             }
             return Ok(());
         }
@@ -178,12 +178,13 @@ impl Table<'_> {
         }
 
         let mut all = Found::default();
+        let mut held = ctx.reserve(Use::Element, 0)?;
         let mut reservation = Ok(());
         self.walk(ctx, 0, &mut |_, member, cell| {
             let value = if with_values { cell.value } else { &[] };
             all.push(member);
             all.push(value);
-            reservation = ctx.collected().add(member.len() + value.len());
+            reservation = held.grow(member.len() + value.len());
             if reservation.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         reservation?;

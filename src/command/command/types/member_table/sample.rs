@@ -13,7 +13,7 @@
 
 use super::random::{PICK_ATTEMPTS_MAX, PickRng, SEEN_BYTES, WINDOW_MEMBERS, window};
 use super::{Found, Table, element};
-use crate::command::db::{Companion, Ctx};
+use crate::command::db::{Companion, Ctx, Use};
 use crate::command::types::member::LONG_BYTES_MIN;
 use crate::command::types::member_table::format::SORT_KEY_AT;
 use crate::command::{Failure, Outcome};
@@ -61,10 +61,10 @@ impl Sample {
     }
 }
 
-/// Applies [`Ctx::should_rewrite`] to a set whose members resemble those in `sample`.
+/// Applies `StepPolicy::should_rewrite` to a set whose members resemble those in `sample`.
 fn should_rewrite(ctx: &Ctx<'_>, removed: u64, kept: u64, sample: &Found) -> bool {
     let bytes = sample.text_bytes() / sample.len();
-    ctx.should_rewrite(removed, kept, bytes, bytes.min(LONG_BYTES_MIN))
+    ctx.steps().should_rewrite(removed, kept, bytes, bytes.min(LONG_BYTES_MIN))
 }
 
 impl Table<'_> {
@@ -124,7 +124,7 @@ impl Table<'_> {
                     take(member);
                 }
             })?;
-            ctx.collected().hold(bytes)?;
+            ctx.reserve(Use::Scratch, bytes)?.keep();
         }
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Table<'_> {
         let mut popped = Found::default();
         let mut rewrites = false;
         while wanted > 0 && !rewrites && self.is_large_for(wanted)? {
-            let mut budget = ctx.step_budget();
+            let mut budget = ctx.steps().budget();
             while wanted > 0 {
                 self.pop(ctx, rng, &mut popped)?;
                 wanted -= 1;

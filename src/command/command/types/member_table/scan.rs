@@ -81,7 +81,7 @@ impl<'a> Options<'a> {
         let mut next_cursor = end.map_or(0, i64::from);
         let mut last_hash = cursor;
         let mut examined = 0;
-        let bytes_max = ctx.collected().scan_bytes_max();
+        let bytes_max = ctx.memory().scan_bytes_max();
         table.walk_below(ctx, cursor, end, &mut |hash, member, cell| {
             let is_full = examined >= self.count || (examined > 0 && found.bytes() >= bytes_max);
             if split && is_full && hash != last_hash {

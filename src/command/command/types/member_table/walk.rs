@@ -36,7 +36,7 @@ impl Table<'_> {
         from: u32,
         mut visit: impl FnMut(&[u8]),
     ) -> Result<Option<u32>, Failure> {
-        let mut budget = ctx.step_budget();
+        let mut budget = ctx.steps().budget();
         let mut last = None;
         let mut next = None;
         self.walk(ctx, from, &mut |hash, member, _| {
@@ -83,7 +83,7 @@ impl Table<'_> {
             })?;
             if encoded > len || is_complete && encoded < len { Err(wrong_length()) } else { Ok(is_complete) }
         };
-        if write_chunk(ctx, ctx.step_budget(), out)? {
+        if write_chunk(ctx, ctx.steps().budget(), out)? {
             return Ok(());
         }
         ctx.reply_rest(Some(id), 0, out, move |ctx, budget, out| write_chunk(ctx, budget, out))

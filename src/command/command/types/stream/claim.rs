@@ -7,9 +7,10 @@ use super::format::Pending;
 use super::group::{Group, open};
 use super::handle::Stream;
 use super::id::Id;
-use crate::command::db::Ctx;
+use crate::command::db::{Ctx, Use};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::parse_integer;
+use crate::command::registry::tags::{COLLECTS, tagged};
 use crate::command::registry::{FAST, Keys, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -17,12 +18,13 @@ use std::ops::ControlFlow;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("xautoclaim", xautoclaim, "key group consumer min-idle-time start:string [COUNT count] [JUSTID]", Keys::FIRST, WRITE | FAST)
+    tagged(COLLECTS,
+        Command::new("xautoclaim", xautoclaim, "key group consumer min-idle-time start:string [COUNT count] [JUSTID]", Keys::FIRST, WRITE | FAST))
         .docs(STREAM, "6.2.0", "O(count)", "Finds idle pending entries and assigns them to a consumer.")
         .key_flags(&["RW delete"]).tips(&["nondeterministic_output"]),
-    Command::new("xclaim", xclaim,
+    tagged(COLLECTS, Command::new("xclaim", xclaim,
         "key group consumer min-idle-time (id)+ [IDLE ms:integer] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]",
-        Keys::FIRST, WRITE | FAST)
+        Keys::FIRST, WRITE | FAST))
         .docs(STREAM, "5.0.0", "O(IDs)", "Assigns the given pending entries to a consumer.")
         .tips(&["nondeterministic_output"]),
 ];
@@ -95,7 +97,7 @@ impl Claim<'_> {
         if self.just_ids {
             id.reply(out);
         } else {
-            ctx.hold_reply(entry.len())?;
+            ctx.reserve(Use::Reply, entry.len())?.keep();
             reply_entry(out, id, &entry)?;
         }
         ctx.count_changes(1);

@@ -6,7 +6,7 @@ use super::id::Id;
 use super::idempotent;
 use super::trim::Trim;
 use crate::base::limits::VALUE_BYTES_MAX;
-use crate::command::db::{Class, Ctx, damaged};
+use crate::command::db::{Class, Ctx, Use, damaged};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::data_errors;
 use crate::command::model::number::{integer, unsigned};
@@ -176,7 +176,7 @@ pub(super) fn reply_range(
     let start = out.len();
     let mut emitted = 0;
     let mut outcome = Ok(());
-    let mut budget = ctx.step_budget();
+    let mut budget = ctx.steps().budget();
     let mut is_full = false;
     // The header needs the total, so the entries after the first step are counted now and encoded later.
     let mut rest = None;
@@ -184,7 +184,7 @@ pub(super) fn reply_range(
         if is_full {
             rest.get_or_insert((id, emitted));
         } else {
-            outcome = reply_entry(out, id, value).and_then(|()| ctx.reserve_visited(out.len() - start));
+            outcome = reply_entry(out, id, value).and_then(|()| ctx.reserve(Use::Visited, out.len() - start).map(drop));
             is_full = budget.spend(value.len()).is_break();
         }
         emitted += 1;

@@ -9,7 +9,7 @@
 
 use super::format::{Group, Keys, Names, Payload, behind, decode_entry, encode_entry, parse_entry};
 use super::id::Id;
-use crate::command::db::{Ctx, ElementCursor, damaged};
+use crate::command::db::{Ctx, ElementCursor, Use, damaged};
 use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
@@ -98,8 +98,8 @@ impl<'k> Stream<'k> {
     /// to a new id and returns it. The caller must then reopen its groups, take [steps](Ctx::step) and save the stream.
     pub(super) fn relocate_for(&mut self, ctx: &mut Ctx<'_>, count: u64) -> Result<Option<u64>, Failure> {
         const NAME_BYTES: usize = 64;
-        if count <= ctx.deletions_max(NAME_BYTES) {
-            ctx.reserve_deletions(count, NAME_BYTES)?;
+        if count <= ctx.steps().deletions_max(NAME_BYTES) {
+            ctx.reserve(Use::Deletions(count), NAME_BYTES)?;
             return Ok(None);
         }
 
@@ -259,9 +259,9 @@ impl<'k> Stream<'k> {
         let high = behind(self.keys.entry(self.head.last));
         let id_of = |raw: &[u8]| parse_entry(raw).ok_or_else(|| damaged("malformed stream element"));
         if ctx.is_in_place() {
-            let before = boundary.id.and_then(|id| ctx.count_elements(&low, &self.keys.entry(id)));
+            let before = boundary.id.and_then(|id| ctx.element_index().count(&low, &self.keys.entry(id)));
             let count = before.unwrap_or(self.len).min(boundary.number);
-            let first = ctx.nth_element(&low, &high, false, count).map(|raw| id_of(&raw)).transpose()?;
+            let first = ctx.element_index().nth(&low, &high, false, count).map(|raw| id_of(&raw)).transpose()?;
             return Ok(TrimPlan { count, first, point_deletes: (count == 1).then(|| vec![self.head.first]) });
         }
 

@@ -7,7 +7,7 @@ use super::groups::{malformed, no_group};
 use super::handle::Stream;
 use super::id::Id;
 use super::nodes;
-use crate::command::db::Ctx;
+use crate::command::db::{Ctx, Use};
 use crate::command::model::number::integer;
 use crate::command::registry::{Keys, LOADING, READONLY, STALE, STREAM, help};
 use crate::command::{Command, Failure, Outcome};
@@ -147,7 +147,7 @@ fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
     out.bulk(b"groups");
     out.array(stream.head.groups as usize);
     walk_groups(ctx, stream, &mut |group| {
-        ctx.collected().add(group.name.len() + PENDING_BYTES)?;
+        ctx.reserve(Use::Element, group.name.len() + PENDING_BYTES)?.keep();
         out.map(7);
         out.bulk(b"name");
         out.bulk(group.name);
@@ -157,6 +157,7 @@ fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
         out.bulk(b"pending");
         let start = out.len();
         let mut emitted = 0;
+        let mut held = ctx.reserve(Use::Element, 0)?;
         let mut reserved = Ok(());
         group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
             out.array(4);
@@ -164,10 +165,11 @@ fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
             out.bulk(&pending.consumer);
             reply_delivery(out, &pending);
             emitted += 1;
-            reserved = ctx.collected().add(PENDING_BYTES + pending.consumer.len());
+            reserved = held.grow(PENDING_BYTES + pending.consumer.len());
             if reserved.is_err() || count == Some(emitted) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         reserved?;
+        held.keep();
 
         out.before(start, |out| out.array(emitted as usize));
         out.bulk(b"consumers");
@@ -191,7 +193,7 @@ fn reply_consumer(
     out: &mut Encoder,
 ) -> Outcome {
     let listed = consumer.pending.min(count.unwrap_or(u64::MAX)) as usize;
-    ctx.collected().add(name.len() + (1 + listed) * PENDING_BYTES)?;
+    ctx.reserve(Use::Element, name.len() + (1 + listed) * PENDING_BYTES)?.keep();
     out.map(5);
     out.bulk(b"name");
     out.bulk(name);

@@ -7,6 +7,7 @@ use super::id::Id;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{at_least, integer, unsigned};
+use crate::command::registry::tags::{COLLECTS, tagged};
 use crate::command::registry::{FAST, Keys, READONLY, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -18,7 +19,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(STREAM, "5.0.0", "O(IDs)", "Acknowledges pending entries of a consumer group."),
     Command::new("xnack", xnack, "key group SILENT|FAIL|FATAL (IDS numids:integer (id)+) [RETRYCOUNT count] [FORCE]", Keys::FIRST, WRITE | FAST)
         .docs(STREAM, "8.8.0", "O(IDs)", "Releases pending entries, so that any consumer can claim them at once."),
-    Command::new("xpending", xpending, "key group [[IDLE min-idle-time:integer] start:string end:string count [consumer]]", Keys::FIRST, READONLY)
+    tagged(COLLECTS,
+        Command::new("xpending", xpending, "key group [[IDLE min-idle-time:integer] start:string end:string count [consumer]]", Keys::FIRST, READONLY))
         .docs(STREAM, "5.0.0", "O(entries returned)", "Lists a group's delivered but unacknowledged entries.")
         .tips(&["nondeterministic_output"]),
 ];

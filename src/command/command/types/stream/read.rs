@@ -14,10 +14,11 @@ use super::group::{Group, open};
 use super::handle::Stream;
 use super::id::Id;
 use crate::base::hash::hash64;
-use crate::command::db::{BlockOptions, Ctx, EmptyReply, WaitingLine};
+use crate::command::db::{BlockOptions, Ctx, EmptyReply, Use, WaitingLine};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::number::{integer, parse_integer};
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
+use crate::command::registry::tags::{COLLECTS, tagged};
 use crate::command::registry::{BLOCKING, Keys, READONLY, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
@@ -28,8 +29,9 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("xread", xread, "[COUNT count] [BLOCK milliseconds] (STREAMS (key)+ (id)+)", Keys::Found(keys), READONLY | BLOCKING)
         .docs(STREAM, "5.0.0", "O(entries returned)", "Returns the stream entries after an ID. Can block for new ones.")
         .key_specs(&[keys_after_streams(1)]),
-    Command::new("xreadgroup", xreadgroup, "(GROUP group consumer) [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time:integer] [NOACK] (STREAMS (key)+ (id)+)",
-        Keys::Found(keys), WRITE | BLOCKING)
+    tagged(COLLECTS,
+        Command::new("xreadgroup", xreadgroup, "(GROUP group consumer) [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time:integer] [NOACK] (STREAMS (key)+ (id)+)",
+        Keys::Found(keys), WRITE | BLOCKING))
         .docs(STREAM, "5.0.0", "O(entries returned)",
             "Delivers new or pending entries to a consumer of a group. Can block.")
         .key_specs(&[keys_after_streams(4)]),
@@ -371,7 +373,7 @@ impl GroupReader<'_> {
 
         for (delivered_ms, id) in idle {
             let (Some(entry), Some(old)) = (self.stream.get(ctx, id)?, self.group.pending(ctx, id)?) else { continue };
-            ctx.hold_reply(entry.len())?;
+            ctx.reserve(Use::Reply, entry.len())?.keep();
             reply_claimed(out, id, &entry, now_ms.saturating_sub(delivered_ms), old.count)?;
             let new = Pending { time: now_ms, count: old.next_count(), consumer: self.name.to_vec() };
             self.group.assign(ctx, id, Some(&old), &new)?;
@@ -396,7 +398,7 @@ impl GroupReader<'_> {
                 out.null_array();
                 continue;
             };
-            ctx.hold_reply(entry.len())?;
+            ctx.reserve(Use::Reply, entry.len())?.keep();
             reply_entry(out, id, &entry)?;
             if let Some(old) = self.group.pending(ctx, id)? {
                 let new = Pending { time: ctx.now_ms, count: old.next_count(), consumer: old.consumer.clone() };

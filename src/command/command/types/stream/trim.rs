@@ -10,6 +10,7 @@ use super::handle::{Stream, TrimBoundary};
 use super::id::Id;
 use super::nodes;
 use super::references::{Groups, References, log_removed};
+use crate::command::db::Use;
 use crate::command::model::number::unsigned;
 use crate::command::{Ctx, Failure, Outcome};
 use std::ops::ControlFlow;
@@ -163,14 +164,14 @@ impl Trim {
         let len = stream.len;
         let names = Groups::names(ctx, stream)?;
         let logged_mark = ctx.logged_mark();
-        let held = ctx.collected().held();
         let mut relocated = None;
         let mut next = Some(Id::MIN);
         while let Some(from) = next {
             let mut groups = Groups::open(ctx, stream, &names)?;
             let limit = self.removed_max(ctx) - (len - stream.len);
             let removals = self.find_removals(ctx, stream, keep, &groups, from, limit)?;
-            ctx.collected().hold(size_of_val(&removals.pending[..]) + size_of_val(&removals.later[..]))?;
+            let held_bytes = size_of_val(&removals.pending[..]) + size_of_val(&removals.later[..]);
+            ctx.reserve(Use::Scratch, held_bytes)?.keep();
             if relocated.is_none() {
                 // A pending entry has two elements in each of its groups.
                 let deletions = 2 * names.len() * removals.pending.len() + removals.later.len();
@@ -199,7 +200,7 @@ impl Trim {
                 stream.delete(ctx, ids)?;
                 step(ctx)?;
             }
-            ctx.collected().release_to(held);
+            ctx.memory().release(held_bytes);
             next = removals.next;
         }
         Ok(len - stream.len)
@@ -257,7 +258,7 @@ impl Trim {
     ) -> Result<Removals, Failure> {
         let acked_only = self.references == Some(References::Respect);
         // A full round has too many deletions for the batch, so the stream is relocated before any is made.
-        let ids_max = ctx.deletions_max(0);
+        let ids_max = ctx.steps().deletions_max(0);
         let mut removals = Removals::default();
         // With `ACKED`, only entries behind a kept one fill a round.
         let mut has_skipped = acked_only && from != Id::MIN;
@@ -277,8 +278,8 @@ impl Trim {
                 return ControlFlow::Break(());
             }
 
-            let held = ctx.collected().hold_briefly(ids * size_of::<Id>());
-            match held.map_err(Failure::from).and_then(|()| groups.have_pending(ctx, id)) {
+            let held = ctx.reserve(Use::Scratch, ids * size_of::<Id>());
+            match held.and_then(|_held| groups.have_pending(ctx, id)) {
                 Ok(true) if acked_only => has_skipped = true,
                 Ok(_) if has_skipped => removals.later.push(id),
                 Ok(is_pending) => {

@@ -9,7 +9,7 @@
 //! ranges.
 
 use super::{STRING_BYTES_MAX, Text};
-use crate::command::db::Ctx;
+use crate::command::db::{Ctx, Use};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::data_errors;
 use crate::command::model::number::integer;
@@ -68,7 +68,7 @@ impl Table {
             return Err(Failure::Text("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"));
         }
 
-        ctx.collected().hold(cells * size_of::<u32>())?;
+        ctx.reserve(Use::Scratch, cells * size_of::<u32>())?.keep();
         let mut lengths = vec![0u32; cells];
         for i in 1..=a.len() {
             for j in 1..=b.len() {

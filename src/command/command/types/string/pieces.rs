@@ -10,7 +10,7 @@
 use super::format::{ChunkLayout, PIECE_BYTES, WHOLE_BYTES_MAX, WIDE_BYTES, parse_number, put_number};
 use super::patches::{PATCH_BYTES_MAX, StringPatches, budget_bytes};
 use crate::command::db::features::Feature;
-use crate::command::db::{Ctx, Object, StepBudget, damaged};
+use crate::command::db::{Ctx, Object, StepBudget, Use, damaged};
 use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
@@ -157,8 +157,8 @@ impl Pieces {
     /// Replies with the bytes in `from..to`, which must exist.
     pub(super) fn reply(&self, ctx: &Ctx<'_>, from: u64, to: u64, out: &mut Encoder) -> Outcome {
         let len = (to - from) as usize;
-        if len / 2 <= ctx.step_budget().bytes() {
-            ctx.reserve_reply(if ctx.is_called() { 2 * len } else { len })?;
+        if len / 2 <= ctx.steps().budget().bytes() {
+            ctx.reserve(Use::Reply, len)?;
             return out.bulk_in_parts(len, |out| self.read(ctx, from, to, &mut |bytes| out.raw(bytes)));
         }
 
@@ -175,7 +175,7 @@ impl Pieces {
             Ok::<_, Failure>(at == to)
         };
         out.raw(format!("${len}\r\n").as_bytes());
-        write_chunk(ctx, ctx.step_budget(), out)?;
+        write_chunk(ctx, ctx.steps().budget(), out)?;
         ctx.reply_rest(Some(self.id), 0, out, move |ctx, budget, out| write_chunk(ctx, budget, out))
     }
 
@@ -188,7 +188,7 @@ impl Pieces {
     pub(in crate::command) fn to_vec(&self, ctx: &Ctx<'_>) -> Result<Vec<u8>, Failure> {
         // Like an inline value, a detached one is too short to count.
         if !self.is_detached() {
-            ctx.collected().hold(self.len as usize)?;
+            ctx.reserve(Use::Scratch, self.len as usize)?.keep();
         }
         self.copy(ctx, 0, self.len)
     }

@@ -3,6 +3,7 @@
 use super::body::Body;
 use super::format::WIDE_BYTES;
 use super::pieces::Text;
+use crate::command::db::Use;
 use crate::command::model::format::Encoding;
 use crate::command::types::transfer::{Importer, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
@@ -21,7 +22,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver)
         Text::Whole(bytes) => Ok(receiver.piece(Piece::Text(bytes))?),
         Text::Pieces(pieces) => {
             // `DUMP` holds the string twice. Snapshots are not charged.
-            ctx.collected().hold_briefly(2 * pieces.len() as usize)?;
+            ctx.reserve(Use::Scratch, 2 * pieces.len() as usize)?;
             let mut piece = Vec::with_capacity(PIECE_BYTES.min(pieces.len() as usize));
             for from in (0..pieces.len().max(1)).step_by(PIECE_BYTES) {
                 piece.clear();

@@ -2,7 +2,7 @@
 
 use super::compare::Comparison;
 use super::pieces::Text;
-use crate::command::db::{Class, Ctx};
+use crate::command::db::{Class, Ctx, Use};
 use crate::command::model::expiry::{self, When};
 use crate::command::model::format::Encoding;
 use crate::command::model::number::parse_integer;
@@ -301,7 +301,7 @@ fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     out.array(args.len() - 1);
     for key in &args[1..] {
         match reply_value(ctx, key, out) {
-            Ok(_) => ctx.reserve_reply(out.len() - start)?,
+            Ok(_) => drop(ctx.reserve(Use::Scratch, out.len() - start)?),
             Err(Failure::Text(_)) => out.null(),
             Err(failure) => return Err(failure),
         }

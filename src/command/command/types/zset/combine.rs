@@ -135,7 +135,7 @@ impl<'a> Input<'a> {
                 .map(u64::from));
         }
 
-        let budget = ctx.step_budget();
+        let budget = ctx.steps().budget();
         let Some(mut zset) = Zset::open(ctx, self.key)? else { return Ok(None) };
         let mut span = Span { skip: from, ..Span::ALL };
         let is_complete =
@@ -309,7 +309,7 @@ fn union(
     // Both sorts are stable, so the scores of a member stay in the order of their sets.
     let mut by_member = Sorter::new(ctx, inputs[0].key, RowOrder::NUMBER_AND_NAME);
     let mut found: Vec<ScoredMember> = Vec::new();
-    let mut budget = ctx.step_budget();
+    let mut budget = ctx.steps().budget();
     let mut grouping = None;
     let mut add = |score, name: &[u8]| {
         if budget.spend(name.len()).is_continue() {
@@ -342,7 +342,7 @@ fn union(
 
     let mut rows = by_member.finish()?;
     loop {
-        let is_complete = rows.visit(ctx.step_budget(), |row| match found.last_mut() {
+        let is_complete = rows.visit(ctx.steps().budget(), |row| match found.last_mut() {
             Some((score, name)) if name == row.name => *score = aggregate.join(*score, score_of(row.extra)),
             _ => found.push((score_of(row.extra), row.name.to_vec())),
         })?;

@@ -9,7 +9,7 @@ use super::long::{is_in_run, run_of};
 use super::packed::Packed;
 use super::pages::PageWriter;
 use super::span::Span;
-use crate::command::db::{StepBudget, damaged};
+use crate::command::db::{StepBudget, Use, damaged};
 use crate::command::types::member::LONG_BYTES_MIN;
 use crate::command::{Failure, Outcome};
 use crate::planted;
@@ -83,7 +83,8 @@ impl Zset<'_, '_> {
     ) -> Outcome {
         let start = out.len();
         let skipped = span.skip;
-        let is_complete = self.visit_step(&mut span, self.ctx.step_budget(), |score, name| encode(score, name, out))?;
+        let is_complete =
+            self.visit_step(&mut span, self.ctx.steps().budget(), |score, name| encode(score, name, out))?;
         let has_ended_early =
             is_complete && span.limit > 0 && matches!(self.body, Body::Pages(_, len) if span.skip < len);
         if has_ended_early && span.low == Span::ALL.low && span.high == Span::ALL.high {
@@ -117,7 +118,7 @@ impl Zset<'_, '_> {
     fn first_step(&mut self, mut span: Span<'_>) -> Result<(Vec<ScoredMember>, bool), Failure> {
         let mut found = Vec::new();
         let is_complete =
-            self.visit_step(&mut span, self.ctx.step_budget(), |score, name| found.push((score, name.to_vec())))?;
+            self.visit_step(&mut span, self.ctx.steps().budget(), |score, name| found.push((score, name.to_vec())))?;
         Ok((found, is_complete))
     }
 
@@ -136,12 +137,12 @@ impl Zset<'_, '_> {
 
             // Decide again for each step, because later members may be much longer.
             let bytes = found.iter().map(|(_, name)| name.len()).sum::<usize>() / found.len();
-            if self.ctx.should_rewrite(count, self.len() - count, bytes, bytes.min(LONG_BYTES_MIN)) {
+            if self.ctx.steps().should_rewrite(count, self.len() - count, bytes, bytes.min(LONG_BYTES_MIN)) {
                 self.rewrite_without(ranks)?;
                 return Ok(len - self.len());
             }
 
-            self.ctx.reserve_deletions(count, bytes.min(LONG_BYTES_MIN))?;
+            self.ctx.reserve(Use::Deletions(count), bytes.min(LONG_BYTES_MIN))?;
             self.remove(&found)?;
             planted!(self.ctx, "cmd_step_in_live_set" => if let Body::Pages(pages, _) = &self.body { self.ctx.step(self.key, pages.id)? });
             ranks.end -= found.len() as u64;
@@ -159,8 +160,9 @@ impl Zset<'_, '_> {
         let mut kept = Vec::new();
         for mut span in [Span::ranks(0, removed.start, false), Span::ranks(removed.end, len - removed.end, false)] {
             while span.limit > 0 {
-                let is_complete = self
-                    .visit_step(&mut span, self.ctx.step_budget(), |score, name| kept.push((score, name.to_vec())))?;
+                let is_complete = self.visit_step(&mut span, self.ctx.steps().budget(), |score, name| {
+                    kept.push((score, name.to_vec()))
+                })?;
                 if is_complete && span.limit > 0 {
                     return Err(missing_entries());
                 }

@@ -11,7 +11,7 @@ use super::format::{from_score, sort_key};
 use super::handle::{Body, ScoredMember, Visit, Zset};
 use super::run_index::{RunIndex, RunIndexes, RunReader, SortedChunks};
 use super::span::Span;
-use crate::command::db::damaged;
+use crate::command::db::{Use, damaged};
 use crate::command::types::member::{self, KEPT_BYTES};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::planted;
@@ -164,7 +164,7 @@ impl Zset<'_, '_> {
         visitor: &mut RunVisitor<'_, '_>,
     ) -> Result<Option<Vec<u8>>, Failure> {
         let members_max = self.unindexed_members_max();
-        let bytes_max = self.ctx.step_budget().bytes();
+        let bytes_max = self.ctx.steps().budget().bytes();
         let mut entries: Vec<ScoredMember> = Vec::new();
         let mut large_run = None;
         self.visit_stored(span, &mut |score, name| {
@@ -220,7 +220,7 @@ impl Zset<'_, '_> {
             }
             // Reserve before reading, because the run may be larger than memory.
             reserve_run(self.ctx, len * average_bytes)?;
-            entries = self.read_run(run, self.ctx.collected().bytes_left())?.0;
+            entries = self.read_run(run, self.ctx.memory().bytes_left())?.0;
         }
         if visitor.needs_few_of(entries.len()) {
             self.index_run(run, &entries)?;
@@ -235,9 +235,9 @@ impl Zset<'_, '_> {
 
     /// Returns how many bytes of a run are sorted at once to index it.
     fn chunk_bytes(&self) -> usize {
-        let bytes_left = self.ctx.collected().bytes_left();
+        let bytes_left = self.ctx.memory().bytes_left();
         match self.body {
-            Body::Pages(..) => self.ctx.step_budget().bytes().saturating_mul(CHUNK_STEPS).min(bytes_left / 4),
+            Body::Pages(..) => self.ctx.steps().budget().bytes().saturating_mul(CHUNK_STEPS).min(bytes_left / 4),
             _ => bytes_left,
         }
     }
@@ -245,7 +245,7 @@ impl Zset<'_, '_> {
     /// Caches the order of a run of `len` members that may not fit in memory.
     fn index_in_chunks(&mut self, run: &[u8], len: usize) -> Outcome {
         let chunk_bytes = self.chunk_bytes();
-        self.ctx.collected().hold_briefly(chunk_bytes + len * SortedChunks::MEMBER_BYTES)?;
+        self.ctx.reserve(Use::Scratch, chunk_bytes + len * SortedChunks::MEMBER_BYTES)?;
         self.ctx.yield_thread();
 
         let mut chunks = SortedChunks::default();
@@ -412,8 +412,8 @@ impl Zset<'_, '_> {
 
 /// Checks that `bytes` of a run fit in the command's memory.
 fn reserve_run(ctx: &Ctx<'_>, bytes: usize) -> Outcome {
-    if bytes > ctx.collected().bytes_left() {
-        ctx.collected().add(bytes)?;
+    if bytes > ctx.memory().bytes_left() {
+        ctx.reserve(Use::Element, bytes)?.keep();
     }
-    Ok(ctx.collected().hold_briefly(bytes)?)
+    ctx.reserve(Use::Scratch, bytes).map(drop)
 }

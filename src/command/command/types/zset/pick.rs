@@ -9,7 +9,7 @@
 use super::handle::Zset;
 use super::range::{entries_len, reply_entry, reply_span};
 use super::span::Span;
-use crate::command::db::{RowOrder, SortRow, Sorter};
+use crate::command::db::{RowOrder, SortRow, Sorter, Use};
 use crate::command::model::arguments::draw_count;
 use crate::command::model::format::Kind;
 use crate::command::model::glob;
@@ -81,7 +81,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
             unseen = unseen.saturating_sub(1);
         })?;
     } else {
-        zset.ctx.collected().hold(requested as usize * 2 * size_of::<u64>())?;
+        zset.ctx.reserve(Use::Scratch, requested as usize * 2 * size_of::<u64>())?.keep();
         for rank in sample_distinct(&mut rng, requested, len) {
             zset.visit_rank(rank, |score, name| picked.push(SortRow::new(score, name)))?;
         }
@@ -110,7 +110,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut next = 0;
     let mut count = 0;
     let mut found = Encoder::new(Protocol::Resp2);
-    let bytes_max = ctx.collected().scan_bytes_max();
+    let bytes_max = ctx.memory().scan_bytes_max();
 
     if let Some(zset) = Zset::open(ctx, args[1])? {
         let options = ScanOptions::parse(&args[3..], Kind::Zset)?;

@@ -9,7 +9,7 @@ use super::handle::{ScoredMember, Visit};
 use super::long::is_in_run;
 use super::members;
 use super::span::Span;
-use crate::command::db::damaged;
+use crate::command::db::{Use, damaged};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::planted;
 
@@ -32,7 +32,8 @@ impl Ranked {
 
     /// Counts the entries before a sort key.
     pub(super) fn count_before(&self, ctx: &Ctx<'_>, sort_key: &[u8]) -> Result<u64, Failure> {
-        let count = ctx.count_elements(&self.keys.entry(RANKED_PAGE, FIRST), &self.keys.entry(RANKED_PAGE, sort_key));
+        let count =
+            ctx.element_index().count(&self.keys.entry(RANKED_PAGE, FIRST), &self.keys.entry(RANKED_PAGE, sort_key));
         Ok(count.ok_or_else(|| damaged("a sorted set without pages is not in memory"))?)
     }
 
@@ -41,7 +42,7 @@ impl Ranked {
         let mut from = self.keys.entry(RANKED_PAGE, span.low);
         let mut to = self.keys.entry(RANKED_PAGE, span.high);
         if span.skip > 0 {
-            let Some(first) = ctx.nth_element(&from, &to, span.backward, span.skip) else { return Ok(()) };
+            let Some(first) = ctx.element_index().nth(&from, &to, span.backward, span.skip) else { return Ok(()) };
             if span.backward { to = [first, vec![0]].concat() } else { from = first }
         }
 
@@ -52,7 +53,7 @@ impl Ranked {
             let (_, score, name) =
                 format::parse_entry(key, value).ok_or_else(|| damaged("malformed sorted set entry"))?;
             visited_bytes += size_of_val(&score) + name.len();
-            ctx.reserve_visited(visited_bytes)?;
+            ctx.reserve(Use::Visited, visited_bytes)?;
             if visit(score, name).is_break() {
                 break;
             }
@@ -72,8 +73,12 @@ impl Ranked {
 
     /// Fast path for reading the first or last entry. Returns `None` if that member is long.
     pub(super) fn outermost(&self, ctx: &Ctx<'_>, from_end: bool) -> Option<ScoredMember> {
-        let key =
-            ctx.nth_element(&self.keys.entry(RANKED_PAGE, FIRST), &self.keys.entry(RANKED_PAGE, LAST), from_end, 0)?;
+        let key = ctx.element_index().nth(
+            &self.keys.entry(RANKED_PAGE, FIRST),
+            &self.keys.entry(RANKED_PAGE, LAST),
+            from_end,
+            0,
+        )?;
         let (_, score, name) = format::parse_entry(&key, &[])?;
         if is_in_run(&key) {
             return None;
@@ -90,7 +95,7 @@ impl Ranked {
             && !is_in_run(&last.1)
             && let from = key_of(first)
             && let to = [key_of(last), vec![0]].concat()
-            && ctx.count_elements(&from, &to) == Some(entries.len() as u64)
+            && ctx.element_index().count(&from, &to) == Some(entries.len() as u64)
         {
             ctx.delete_elements(&from, &to);
         } else {
@@ -101,7 +106,7 @@ impl Ranked {
 
         for entries in entries.chunks(PREFETCH_BATCH) {
             let members: Vec<_> = entries.iter().map(|(_, name)| self.keys.member(name)).collect();
-            ctx.warm_elements(&members);
+            ctx.element_index().warm(&members);
             for member in &members {
                 ctx.delete_element(member);
             }

@@ -82,7 +82,7 @@ pub(super) fn pop(
 ) -> Result<bool, Failure> {
     let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(false) };
     let count = count.min(zset.len());
-    if count > BUFFERED_POP_MAX && zset.ctx.takes_steps() {
+    if count > BUFFERED_POP_MAX && zset.ctx.steps().are_taken() {
         zset.reply(Span::ranks(0, count, from_end), out, header, encode)?;
         zset.remove_span(Span::ranks(if from_end { zset.len() - count } else { 0 }, count, false))?;
     } else {

@@ -12,7 +12,7 @@ use super::block_list::BlockList;
 use super::format::{self, Keys};
 use super::handle::ScoredMember;
 use super::long::{is_in_run, is_same_run, run_of};
-use crate::command::db::{Companion, damaged};
+use crate::command::db::{Companion, Use, damaged};
 use crate::command::types::member::{self, KEPT_BYTES, LONG_BYTES_MIN};
 use crate::command::{Ctx, Failure, Outcome};
 use std::cmp::Reverse;
@@ -99,7 +99,7 @@ impl SortedChunks {
         let mut head_bytes = 0;
         for chunk in 0..count {
             heads.extend(next_of(chunk)?.inspect(|Reverse((name, ..))| head_bytes += name.len()));
-            reader.ctx.collected().hold_briefly(head_bytes)?;
+            reader.ctx.reserve(Use::Scratch, head_bytes)?;
         }
 
         let Reverse((least, ..)) = heads.peek().ok_or_else(|| damaged("a sorted set run has no members"))?;
@@ -233,7 +233,7 @@ impl RunIndexes {
         index.sorted.insert(rank, slot);
 
         if index.len().is_multiple_of(SIZE_CHECK_INTERVAL)
-            && self.bytes() > BYTES_MAX.min(reader.ctx.collected().bytes_left() / 4)
+            && self.bytes() > BYTES_MAX.min(reader.ctx.memory().bytes_left() / 4)
         {
             self.indexes.remove(reader.run);
         }

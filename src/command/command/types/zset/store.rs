@@ -67,7 +67,7 @@ impl<'k, 'c> NewZset<'k, 'c> {
             return ctx.delete(self.key).map(drop);
         }
 
-        if let Some(rows) = rows.within(ctx.step_budget()) {
+        if let Some(rows) = rows.within(ctx.steps().budget()) {
             let mut entries: Vec<_> = rows.map(|row| (row.number + 0.0, member_of(row))).collect();
             if entries.iter().any(|(_, name)| member::is_long(name)) {
                 entries.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(b.1)));
