@@ -2,6 +2,7 @@
 //!
 //! `aidb` does not re-export this module, so its contents may change in any release.
 
+use crate::base::memory_pool::MemoryPool;
 use crate::base::release::Need;
 use crate::command::registry::Spec;
 use crate::command::store::{Peers, Readers, Store};
@@ -39,6 +40,7 @@ aidb_engine::expose! {
     }
 
     trait DatabasesExt<E> for Databases<E> {
+        fn set_await_memory(self: &Self, wait: db::AwaitMemory);
         fn corrupt_keys(self: &Self) -> Result<Vec<(usize, Vec<u8>)>>;
         fn discard_if_corrupt(
             self: &Self, db: usize, key: &[u8], context: Context, notify: &mut dyn FnMut(&Plan)
@@ -50,6 +52,10 @@ aidb_engine::expose! {
 
 pub fn feature_keys() -> (Vec<u8>, Vec<u8>) {
     db::format::feature_keys()
+}
+
+pub fn is_exhausted(pool: &MemoryPool) -> bool {
+    command::request_memory::is_exhausted(pool, 0)
 }
 
 pub fn need_of_key(key: &[u8]) -> Result<Option<Need<'static>>> {

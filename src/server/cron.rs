@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::base::ErrorKind;
 use crate::command::Context;
-use crate::env::Env;
+use crate::env::{Disk, Env};
 use crate::planted;
 use crate::server::Server;
 use crate::server::config::{EngineKind, setting};
@@ -19,6 +19,7 @@ use crate::server::host::{Host, Interval, Runtime};
 use crate::server::net;
 use crate::server::os::allocator;
 use crate::server::publisher::SERVER;
+use crate::server::storage::snapshots;
 use aidb_engine::internal::SharedSort;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -45,7 +46,7 @@ pub(super) async fn run(server: Arc<Server>) {
         }
         let is_second = tick % TICKS_PER_SECOND == 0;
         let databases = server.backend.databases();
-        if is_second || databases.stream().is_on() || databases.follows() {
+        if is_second || databases.stream().is_on() || databases.follows() || server.clients.has_snapshot_holders() {
             start_unless_running("maintain", &server, &checking, move |server| run_blocking_checks(server, tick));
         }
 
@@ -121,12 +122,18 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
         allocator::choose_pages(&server.config(), used.data);
         let cluster = server.cluster.clone().map(net::node::replicated);
         server.pressure.tick();
-        server.backend.charge_memory(used.buffers + used.lua, cluster.as_deref());
+        server.backend.charge_memory(used.buffers + used.lua + server.clients.state_bytes() as u64, cluster.as_deref());
         server.backend.check_disk(cluster.as_deref());
 
         server.scripts.collect_garbage();
         record_stalls(server);
         server.tls.renew(&server.settings);
+    }
+    if server.clients.has_snapshot_holders()
+        && server.backend.engine().is_some()
+        && let Ok(free_bytes) = server.env.disk().free_space(&server.config().data_dir)
+    {
+        snapshots::protect_disk(&server.backend, &server.clients, free_bytes);
     }
     server.replication.advance_failover();
     server.publisher.sync_for_replicas();

@@ -542,10 +542,14 @@ recent_kills: RecentKills::default(),
         if self.pressure.is_limited() {
             Host::spawn("memory", self.pressure.clone().relieve(self.stopping.clone()));
             if self.pressure.pool.process().is_some() {
-                Host::spawn("resident", self.pressure.clone().watch_process(self.stopping.clone()));
+                let replication = self.replication.clone();
+                let drop_replicas = move |bytes| replication.close_replicas_holding(bytes);
+                Host::spawn("resident", self.pressure.clone().watch_process(self.stopping.clone(), drop_replicas));
             }
             if let Some(cluster) = self.cluster.clone().map(net::node::replicated) {
                 self.pressure.charge_followers(&*cluster);
+            } else {
+                self.pressure.admit_replication(self.stopping.clone());
             }
         }
         Host::spawn("replica", replication::replica::link::run(self.replication.clone()));
@@ -639,6 +643,7 @@ recent_kills: RecentKills::default(),
         self.scripts.set_threshold(config.busy_threshold());
         self.backend.adopt(config, self.loading.is_over());
         self.tracking.fit_into(self.backend.process_limit());
+        self.clients.fit_state_into(self.backend.process_limit());
         self.disk.adopt(config);
         self.saves.adopt(config);
         self.replication.adopt(config, self.port());

@@ -252,3 +252,47 @@ fn accepted_writes_are_recovered_under_the_same_limit() {
     let server = Container::start_in(server.dir, &[]);
     server.process.connect().ask("DBSIZE", ":10000\r\n");
 }
+
+#[test]
+#[ignore = "long: sends requests that need nearly the whole container"]
+fn a_replica_applies_what_an_equal_master_accepts() {
+    let value = noise(10_000);
+    let sets: Vec<u8> = (0..4000).flat_map(|key| request(&["SET", &key.to_string(), &value])).collect();
+    let transaction = [b"MULTI\r\n", &sets[..], b"EXEC\r\n"].concat();
+    let replies = format!("+OK\r\n{}*4000\r\n{}", "+QUEUED\r\n".repeat(4000), "+OK\r\n".repeat(4000));
+    for (write, reply) in [(transaction, &*replies), (request(&["SET", "0", &value.repeat(4200)]), "+OK\r\n")] {
+        let master = Container::start(&[]);
+        let mut client = master.process.connect();
+        client.ask("SET key early", "+OK\r\n");
+        let _replica = Container::start(&["--replicaof", &format!("127.0.0.1 {}", master.process.address.port())]);
+        eventually("the replica connects", || client.line_after("WAIT 1 100").starts_with(":1"));
+
+        client.send(write);
+        client.expect(reply);
+        eventually("the replica catches up", || client.line_after("WAIT 1 100").starts_with(":1"));
+        client.send("INFO stats\r\n");
+        assert!(String::from_utf8(client.bulk().unwrap()).unwrap().contains("sync_full:1\r"));
+    }
+}
+
+#[test]
+#[ignore = "long: overwrites a cache that takes half of its container"]
+fn slow_replicas_do_not_kill_a_cache_in_memory() {
+    // A replica stalls in the stream if its snapshot is empty, and otherwise in the snapshot.
+    for connects_at in [0, 1200] {
+        let server = Container::start(&["--engine", "memory", "--save", "", "--repl-timeout", "600"]);
+        let mut client = server.process.connect();
+        let mut replica = server.process.connect();
+        let value = noise(100_000);
+        for number in 0..2600 {
+            if number == connects_at {
+                replica.ask("PSYNC ? -1", "+FULLRESYNC");
+                while !replica.line().contains('$') {}
+            }
+            client.send(request(&["SET", &(number % 1200).to_string(), &value]));
+            client.expect("+OK\r\n");
+        }
+        client.send("INFO stats\r\n");
+        assert!(String::from_utf8(client.bulk().unwrap()).unwrap().contains("evicted_clients:1\r"));
+    }
+}

@@ -14,6 +14,7 @@ use super::{Client, Clients, Outbox};
 use crate::base::memory_pool::{MemoryPool, Reservation};
 use crate::command::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 use crate::server::metrics::stats::Counter;
+use aidb_command::internal::is_exhausted;
 
 /// An outbox up to this size is not charged.
 const FREE_OUTBOX_BYTES: u64 = 16 << 10;
@@ -31,7 +32,7 @@ pub(super) struct ClientPool {
 }
 
 impl ClientPool {
-    fn pool(&self) -> &Arc<MemoryPool> {
+    pub(super) fn pool(&self) -> &Arc<MemoryPool> {
         self.pool.get_or_init(Arc::default)
     }
 
@@ -103,8 +104,13 @@ impl Client {
             return true;
         }
 
-        let pool = self.outbox_limit.memory.pool();
+        let pool = self.shared.memory.pool();
         if !std::mem::replace(&mut frame.is_charged, true) {
+            // Each matching pattern needs its own copy, so even one message can fill the process.
+            if frame.bytes.len() < pool.used() / 8 && is_exhausted(pool) {
+                frame.is_charged = false;
+                return false;
+            }
             let mut reservation = pool.reservation();
             reservation.resize(frame.bytes.len() + MESSAGE_OVERHEAD_BYTES);
             let bytes = std::mem::take(&mut frame.bytes);
@@ -119,7 +125,7 @@ impl Client {
 
     /// Asks for room if memory that was taken without waiting has nearly filled the pool.
     pub(crate) fn report_overdraft(&self) {
-        self.outbox_limit.memory.report_overdraft();
+        self.shared.memory.report_overdraft();
     }
 
     /// Returns whether the outbox is too large to copy to the send buffer at once.
@@ -154,21 +160,32 @@ impl Client {
 
     /// Returns whether the client holds a significant amount of memory without making progress.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.memory.stalled_seconds.load(Relaxed) >= STALLED_SECONDS && self.pooled_bytes() > SMALL_BYTES_MAX
+        self.is_unresponsive() && self.pooled_bytes() > SMALL_BYTES_MAX
+    }
+
+    /// Returns whether the session has been waiting for its peer for several seconds.
+    pub(crate) fn is_unresponsive(&self) -> bool {
+        self.memory.stalled_seconds.load(Relaxed) >= STALLED_SECONDS
     }
 
     /// Disconnects the client to free its memory.
     pub(crate) fn evict(&self) {
+        self.evict_because(
+            "the server is short of memory, and this client is not reading its output or finishing its request",
+        );
+    }
+
+    /// Disconnects the client to protect the others, and logs the `reason`.
+    pub(crate) fn evict_because(&self, reason: &str) {
         if self.is_killed() {
             return;
         }
-        self.outbox_limit.memory.evictions.add(1);
+        self.shared.memory.evictions.add(1);
         tracing::warn!(
             client = %self.id,
             address = %self.peer,
             bytes = %self.pooled_bytes(),
-            "client closed: the server is short of memory, and this client is not reading its output or finishing its \
-             request"
+            "client closed: {reason}"
         );
         self.kill();
     }
@@ -177,27 +194,27 @@ impl Client {
 impl Clients {
     /// Sets the pool that clients are charged to.
     pub(crate) fn set_pool(&self, pool: Arc<MemoryPool>) {
-        assert!(self.outbox_limit.memory.pool.set(pool).is_ok(), "the pool is set before the first client connects");
+        assert!(self.shared.memory.pool.set(pool).is_ok(), "the pool is set before the first client connects");
     }
 
     /// Like [`Client::report_overdraft`], for memory that belongs to no client.
     pub(crate) fn report_overdraft(&self) {
-        self.outbox_limit.memory.report_overdraft();
+        self.shared.memory.report_overdraft();
     }
 
     /// Completes after a client has [reported an overdraft](Client::report_overdraft).
     pub(crate) async fn overdrawn(&self) {
-        self.outbox_limit.memory.overdrawn.notified().await;
+        self.shared.memory.overdrawn.notified().await;
     }
 
     /// Returns how many clients were disconnected to free memory.
     pub(crate) fn evictions(&self) -> u64 {
-        self.outbox_limit.memory.evictions.get()
+        self.shared.memory.evictions.get()
     }
 
     /// Resets the disconnection counters, for `CONFIG RESETSTAT`.
     pub(crate) fn reset_counts(&self) {
-        self.outbox_limit.overflows.store(0, Relaxed);
-        self.outbox_limit.memory.evictions.set(0);
+        self.shared.overflows.store(0, Relaxed);
+        self.shared.memory.evictions.set(0);
     }
 }

@@ -19,6 +19,8 @@ pub(crate) mod monitors;
 pub(crate) mod notify;
 pub(crate) mod pause;
 pub(crate) mod pubsub;
+pub(crate) mod snapshot_hold;
+pub(crate) mod state_charge;
 pub(crate) mod tracking;
 
 use std::collections::BTreeMap;
@@ -128,7 +130,7 @@ pub struct Client {
     pub since: Mono,
     notes: Mutex<ClientInfo>,
     outbox: Mutex<Outbox>,
-    outbox_limit: Arc<OutboxLimit>,
+    shared: Arc<SharedLimits>,
     memory: ClientMemory,
     calls: AtomicU8,
     wake: Notify,
@@ -145,6 +147,8 @@ pub struct Client {
     key_wait_since: AtomicU64,
     /// Total duration of completed key lock waits, in nanoseconds.
     key_wait_nanos: AtomicU64,
+    /// Since when a snapshot has been waiting for the client to read it, in nanoseconds, or [`NOT_WAITING`].
+    snapshot_since: AtomicU64,
     /// Whether it has sent `CLIENT CAPA redirect`.
     can_redirect: AtomicBool,
     /// Whether this is the client-facing end of a resumable connection, whose session is registered separately.
@@ -155,14 +159,17 @@ pub struct Client {
 
 const NOT_WAITING: u64 = u64::MAX;
 
-/// The outbox size limit that applies to every client.
+/// The limits and counters that all clients share.
 #[derive(Debug, Default)]
-struct OutboxLimit {
+struct SharedLimits {
     /// Maximum bytes queued per client, or 0 for no limit.
     bytes_max: AtomicU64,
     /// Number of clients disconnected for exceeding the limit.
     overflows: AtomicU64,
     memory: ClientPool,
+    state: state_charge::StateBudget,
+    /// The number of clients that hold a snapshot.
+    snapshot_holders: AtomicUsize,
 }
 
 /// Messages for a client that are not replies to its requests.
@@ -207,7 +214,7 @@ impl Client {
         Arc::new(Client::new(0, String::new(), String::new(), Mono(0), Arc::default()))
     }
 
-    fn new(id: u64, peer: String, local: String, now: Mono, outbox_limit: Arc<OutboxLimit>) -> Client {
+    fn new(id: u64, peer: String, local: String, now: Mono, shared: Arc<SharedLimits>) -> Client {
         Client {
             id,
             peer,
@@ -215,8 +222,8 @@ impl Client {
             since: now,
             notes: Mutex::new(ClientInfo { active: now, ..ClientInfo::default() }),
             outbox: Mutex::new(Outbox::default()),
-            memory: ClientMemory::new(&outbox_limit.memory),
-            outbox_limit,
+            memory: ClientMemory::new(&shared.memory),
+            shared,
             calls: AtomicU8::new(0),
             wake: Notify::new(),
             route: OnceLock::new(),
@@ -226,6 +233,7 @@ impl Client {
             has_effects: AtomicBool::new(false),
             key_wait_since: AtomicU64::new(NOT_WAITING),
             key_wait_nanos: AtomicU64::new(0),
+            snapshot_since: AtomicU64::new(NOT_WAITING),
             can_redirect: AtomicBool::new(false),
             is_relayed: AtomicBool::new(false),
             is_hidden: AtomicBool::new(false),
@@ -376,7 +384,7 @@ impl Client {
     fn post_shared(&self, frame: &mut SharedFrame) {
         let mut outbox = self.outbox.lock();
         outbox.bytes += frame.bytes.len() as u64;
-        let bytes_max = self.outbox_limit.bytes_max.load(Ordering::Relaxed);
+        let bytes_max = self.shared.bytes_max.load(Ordering::Relaxed);
         planted!(HostEnv, "srv_outbox_unbounded" => let bytes_max = 0);
         if bytes_max != 0 && outbox.bytes > bytes_max {
             *outbox = Outbox::default();
@@ -435,7 +443,7 @@ impl Client {
     /// Disconnects the client for exceeding its output buffer limit.
     pub(super) fn give_up(&self) {
         let id = self.id;
-        self.outbox_limit.overflows.fetch_add(1, Ordering::Relaxed);
+        self.shared.overflows.fetch_add(1, Ordering::Relaxed);
         tracing::warn!(client = %id, "client closed: it reads its replies too slowly; see client-output-buffer-limit");
         self.kill();
     }
@@ -553,7 +561,7 @@ pub struct Clients {
     /// The number of connections that are lingering after their clients were unregistered.
     closing: AtomicUsize,
     next_id: AtomicU64,
-    outbox_limit: Arc<OutboxLimit>,
+    shared: Arc<SharedLimits>,
     /// Signalled when a client disconnects.
     left: Notify,
 }
@@ -611,7 +619,7 @@ impl Clients {
         while all.contains_key(&id) {
             id = self.new_id();
         }
-        let client = Arc::new(Client::new(id, peer, local, now, self.outbox_limit.clone()));
+        let client = Arc::new(Client::new(id, peer, local, now, self.shared.clone()));
         all.insert(client.id, client.clone());
         Some(Registration { clients: self.clone(), client })
     }
@@ -638,12 +646,12 @@ impl Clients {
 
     /// Sets the maximum bytes queued per client. 0 means no limit.
     pub(super) fn set_outbox_bytes_max(&self, bytes_max: u64) {
-        self.outbox_limit.bytes_max.store(bytes_max, Ordering::Relaxed);
+        self.shared.bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
     /// Returns how many clients were closed because they did not read their messages.
     pub(super) fn output_overflows(&self) -> u64 {
-        self.outbox_limit.overflows.load(Ordering::Relaxed)
+        self.shared.overflows.load(Ordering::Relaxed)
     }
 
     /// Returns a connection by its identifier.

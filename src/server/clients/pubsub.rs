@@ -84,7 +84,10 @@ impl Frames<'_> {
 impl PubSub {
     /// Subscribes a client.
     pub(crate) fn subscribe(&self, kind: ChannelKind, name: &[u8], client: &Arc<Client>) {
-        self.by_kind.lock()[kind as usize].entry(name.to_vec()).or_default().push(client.clone());
+        self.by_kind.lock()[kind as usize]
+            .entry(name.to_vec())
+            .or_insert_with(|| Vec::with_capacity(1))
+            .push(client.clone());
     }
 
     /// Unsubscribes a client.
@@ -150,10 +153,17 @@ impl PubSub {
         direct + if kind == ChannelKind::Channel { matching.map(|(_, clients)| clients.len()).sum() } else { 0 }
     }
 
-    /// Lists the names that have subscribers, limited to those that match `pattern`.
-    pub(crate) fn names(&self, kind: ChannelKind, pattern: Option<&[u8]>) -> Vec<Vec<u8>> {
+    /// Returns the number of names that have subscribers.
+    pub(crate) fn count(&self, kind: ChannelKind) -> usize {
+        self.by_kind.lock()[kind as usize].len()
+    }
+
+    /// Visits the names that have subscribers, limited to those that match `pattern`.
+    pub(crate) fn visit_names(&self, kind: ChannelKind, pattern: Option<&[u8]>, visit: &mut dyn FnMut(&[u8])) {
         let matches = |name: &&Vec<u8>| pattern.is_none_or(|pattern| glob::matches(pattern, name));
-        self.by_kind.lock()[kind as usize].keys().filter(matches).cloned().collect()
+        for name in self.by_kind.lock()[kind as usize].keys().filter(matches) {
+            visit(name);
+        }
     }
 
     /// Returns the number of subscribers of `name`.

@@ -26,8 +26,12 @@ use crate::command::Plan;
 use crate::resp::{Encoder, Protocol};
 use crate::server::host::Mutex;
 
-/// The memory that a tracked key takes besides its bytes.
-const KEY_OVERHEAD_BYTES: usize = 136;
+/// The memory that a tracked key takes besides its bytes and its readers.
+const KEY_OVERHEAD_BYTES: usize = 104;
+
+fn list_bytes(readers: usize) -> usize {
+    readers * size_of::<u64>()
+}
 
 /// A client's tracking options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -164,7 +168,9 @@ impl Tracking {
                 Vec::new()
             });
             if !readers.contains(&id) {
+                let before = list_bytes(readers.capacity());
                 readers.push(id);
+                table.bytes += list_bytes(readers.capacity()) - before;
             }
         }
         self.evict_excess(table);
@@ -293,7 +299,7 @@ impl Table {
     /// Notifies the readers of `key` of its change, and removes them from the table.
     fn notify_readers(&mut self, clients: &Clients, key: &[u8], author: Option<u64>) {
         let Some(readers) = self.readers.remove(key) else { return };
-        self.bytes -= key.len() + KEY_OVERHEAD_BYTES;
+        self.bytes -= key.len() + KEY_OVERHEAD_BYTES + list_bytes(readers.capacity());
         for id in readers {
             // A client that has switched to broadcast mode since its read is notified only by prefix.
             if self.trackers.get(&id).is_some_and(|tracker| !tracker.options.broadcast) {
@@ -380,6 +386,10 @@ mod tests {
             tracking.read(1, (0..10).map(|byte| vec![byte; 1000]).collect());
             assert_eq!(tracking.sizes().keys, 4);
         }
+        for reader in 0..1000 {
+            tracking.read(reader, vec![b"popular".to_vec()]);
+        }
+        assert!(tracking.sizes().items * size_of::<u64>() <= 5000);
     }
 
     #[test]

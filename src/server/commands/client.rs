@@ -9,8 +9,10 @@ use crate::base::ErrorKind;
 use crate::command::registry::{ADMIN, CONNECTION, Flags, Keys, LOADING, NOSCRIPT, STALE, help};
 use crate::env::{Env, Mono};
 use crate::server::Server;
+use crate::server::clients::ClientInfo;
 use crate::server::clients::filter::{ClientFilter, FilterPurpose, FilterScope};
 use crate::server::clients::pause::{PauseCause, PauseScope};
+use crate::server::clients::state_charge::TOO_MUCH_STATE;
 use crate::server::clients::{Client, call};
 use crate::server::error::ReplyError;
 use crate::server::resume::kills::Kill;
@@ -173,8 +175,21 @@ pub(crate) fn set_name(state: &mut SessionState, name: &[u8]) -> bool {
         state.out.error("ERR Client names cannot contain spaces, newlines or special characters.");
         return false;
     };
-    state.client.notes(|notes| notes.name = name.to_owned());
-    true
+    store_name(state, name, |notes| &mut notes.name)
+}
+
+/// Sets one `field` of the client info. If there is no memory for it, replies with an error and returns false.
+fn store_name(state: &mut SessionState, value: &str, field: fn(&mut ClientInfo) -> &mut String) -> bool {
+    state.client.notes(|notes| {
+        let other_bytes = notes.name.len() + notes.lib_name.len() + notes.lib_version.len() - field(notes).len();
+        let fits = state.names.try_resize(&state.client, other_bytes + value.len());
+        if fits {
+            *field(notes) = value.to_owned();
+        } else {
+            state.out.error(TOO_MUCH_STATE);
+        }
+        fits
+    })
 }
 
 /// Returns the text if it holds only printable ASCII without spaces, as client names require.
@@ -193,11 +208,9 @@ fn set_info(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let Some(value) = valid_name(args[3]) else {
         return state.refuse(format!("ERR {label} cannot contain spaces, newlines or special characters."));
     };
-    state.client.notes(|notes| {
-        let field = if is_name { &mut notes.lib_name } else { &mut notes.lib_version };
-        *field = value.to_owned();
-    });
-    state.ok()
+    let is_stored =
+        store_name(state, value, if is_name { |notes| &mut notes.lib_name } else { |notes| &mut notes.lib_version });
+    if is_stored { state.ok() } else { Flow::Continue }
 }
 
 fn no_evict(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

@@ -279,9 +279,9 @@ fn stats_section(server: &InfoSources<'_>, list: &mut FigureList) {
     list.counter("evicted_keys", server.backend.stats().evicted_keys.load(Ordering::Relaxed), "Keys evicted under maxmemory.");
     list.counter("keyspace_hits", server.backend.stats().keyspace_hits.load(Ordering::Relaxed), "Reads that have found their key.");
     list.counter("keyspace_misses", server.backend.stats().keyspace_misses.load(Ordering::Relaxed), "Reads of a missing key.");
-    list.gauge("pubsub_channels", server.pubsub.names(ChannelKind::Channel, None).len(), "Channels with subscribers.");
-    list.gauge("pubsub_patterns", server.pubsub.names(ChannelKind::Pattern, None).len(), "Patterns with subscribers.");
-    list.gauge("pubsubshard_channels", server.pubsub.names(ChannelKind::Shard, None).len(), "Sharded channels with subscribers.");
+    list.gauge("pubsub_channels", server.pubsub.count(ChannelKind::Channel), "Channels with subscribers.");
+    list.gauge("pubsub_patterns", server.pubsub.count(ChannelKind::Pattern), "Patterns with subscribers.");
+    list.gauge("pubsubshard_channels", server.pubsub.count(ChannelKind::Shard), "Sharded channels with subscribers.");
     let tracking = server.tracking.sizes();
     list.gauge("tracking_total_keys", tracking.keys, "Keys that clients track.");
     list.gauge("tracking_total_items", tracking.items, "Pairs of a tracked key and its client.");

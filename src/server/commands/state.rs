@@ -14,6 +14,7 @@ use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::auth::{Access, Principal};
 use crate::server::clients::pubsub::Message;
+use crate::server::clients::state_charge::StateCharge;
 use crate::server::clients::{Client, call};
 use crate::server::error::ReplyError;
 use crate::server::metrics::slowlog::SlowCommand;
@@ -45,6 +46,8 @@ pub(crate) enum Replies {
 pub(crate) struct SessionState {
     /// The client, as other sessions see it.
     pub(crate) client: Arc<Client>,
+    /// Covers the client's name and library information.
+    pub(super) names: StateCharge,
     /// Selected database.
     pub(crate) db: usize,
     /// The client's user and permissions.
@@ -146,8 +149,7 @@ impl From<Stopped> for Wait {
     fn from(stopped: Stopped) -> Wait {
         match stopped {
             Stopped::Locks => Wait::Locks,
-            // The command may need more than it has asked for so far. Doubling bounds the work that retries waste.
-            Stopped::Memory { needed } => Wait::Memory(Demand { needed, wanted: 2 * needed, is_retry: true }),
+            Stopped::Memory { needed } => Wait::Memory(Demand::retry(needed)),
         }
     }
 }
@@ -157,6 +159,7 @@ impl SessionState {
         principal.publish_user_name();
         SessionState {
             client,
+            names: StateCharge::default(),
             db: 0,
             principal: Arc::new(principal),
             replies: Replies::On,

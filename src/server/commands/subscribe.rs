@@ -5,12 +5,15 @@
 use std::collections::BTreeSet;
 
 use super::state::Replies;
-use super::{Command, Flow, SessionState};
+use super::{Command, Flow, SessionState, Wait};
 use crate::command::registry::{FAST, Keys, LOADING, MESSAGES, NOSCRIPT, PUBSUB, STALE, Spec, acl, help};
+use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::clients::call;
 use crate::server::clients::pubsub::{ChannelKind, Message};
+use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
+use crate::server::storage::pressure::Demand;
 use aidb_command::internal::{
     NO_LEASE, PUBLISHES, RESTARTABLE, SUBSCRIPTION, SpecExt, TO_SHARD, WHILE_SUBSCRIBED, tagged,
 };
@@ -60,20 +63,29 @@ const SUBCOMMANDS: &[Command] = &[
 
 /// A session's subscriptions, by kind.
 #[derive(Debug, Default)]
-pub(crate) struct Subscriptions([BTreeSet<Vec<u8>>; 3]);
+pub(crate) struct Subscriptions {
+    names: [BTreeSet<Vec<u8>>; 3],
+    charge: StateCharge,
+}
+
+/// Returns the memory of a subscription, which both the session and `PubSub` list.
+fn subscription_bytes(name: &[u8]) -> usize {
+    const OVERHEAD_BYTES: usize = 168;
+    2 * name.len() + OVERHEAD_BYTES
+}
 
 impl Subscriptions {
     /// Returns the number of subscriptions of each kind.
     pub(crate) fn counts(&self) -> [usize; 3] {
-        [0, 1, 2].map(|kind| self.0[kind].len())
+        [0, 1, 2].map(|kind| self.names[kind].len())
     }
 
     pub(crate) fn has_shard_channel(&self, name: &[u8]) -> bool {
-        self.0[ChannelKind::Shard as usize].contains(name)
+        self.names[ChannelKind::Shard as usize].contains(name)
     }
 
     pub(super) fn by_kind(&self) -> &[BTreeSet<Vec<u8>>; 3] {
-        &self.0
+        &self.names
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -102,7 +114,8 @@ fn confirm(state: &mut SessionState, word: &str, name: Option<&[u8]>, count: i64
 }
 
 fn add(server: &Server, state: &mut SessionState, kind: ChannelKind, name: &[u8]) {
-    if state.subscriptions.0[kind as usize].insert(name.to_vec()) {
+    if state.subscriptions.names[kind as usize].insert(name.to_vec()) {
+        state.subscriptions.charge.grow(&state.client, subscription_bytes(name));
         server.pubsub.subscribe(kind, name, &state.client);
         if let Some(resumable) = &mut state.resumable {
             resumable.note_subscription(kind, name, true);
@@ -112,6 +125,7 @@ fn add(server: &Server, state: &mut SessionState, kind: ChannelKind, name: &[u8]
 
 /// Ends a subscription that was just removed from the session's own list.
 fn unregister(server: &Server, state: &mut SessionState, kind: ChannelKind, name: &[u8]) {
+    state.subscriptions.charge.shrink(subscription_bytes(name));
     server.pubsub.unsubscribe(kind, name, &state.client);
     if let Some(resumable) = &mut state.resumable {
         resumable.note_subscription(kind, name, false);
@@ -129,6 +143,11 @@ pub(super) fn restore(server: &Server, state: &mut SessionState, by_kind: &[BTre
 }
 
 fn join(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str, names: &[&[u8]]) -> Flow {
+    let new = names.iter().filter(|name| !state.subscriptions.names[kind as usize].contains(**name));
+    if !state.subscriptions.charge.admits(&state.client, new.map(|name| subscription_bytes(name)).sum()) {
+        return state.refuse(TOO_MUCH_STATE);
+    }
+
     for name in names {
         add(server, state, kind, name);
         confirm(state, word, Some(name), count(state, kind));
@@ -138,25 +157,27 @@ fn join(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str
 }
 
 fn leave(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str, names: &[&[u8]]) -> Flow {
-    let all: Vec<Vec<u8>> = match names {
-        [] => state.subscriptions.0[kind as usize].iter().cloned().collect(),
-        names => names.iter().map(|name| name.to_vec()).collect(),
-    };
-    let leave = |name: &Vec<u8>| {
-        if state.subscriptions.0[kind as usize].remove(name) {
+    let mut left = Vec::new();
+    while names.is_empty()
+        && let Some(name) = state.subscriptions.names[kind as usize].pop_first()
+    {
+        unregister(server, state, kind, &name);
+        left.push((name, count(state, kind)));
+    }
+    for name in names {
+        if state.subscriptions.names[kind as usize].remove(*name) {
             unregister(server, state, kind, name);
         }
-        count(state, kind)
-    };
-    let counts: Vec<i64> = all.iter().map(leave).collect();
-    note(state);
-    state.gather();
-    for (name, count) in all.iter().zip(counts) {
-        confirm(state, word, Some(name), count);
+        left.push((name.to_vec(), count(state, kind)));
     }
 
-    if all.is_empty() {
+    note(state);
+    state.gather();
+    if left.is_empty() {
         confirm(state, word, None, count(state, kind));
+    }
+    for (name, count) in left {
+        confirm(state, word, Some(&name), count);
     }
     Flow::Continue
 }
@@ -174,7 +195,7 @@ fn note(state: &SessionState) {
 pub(crate) fn are_permitted(state: &SessionState) -> bool {
     let kinds = [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard];
     kinds.into_iter().all(|kind| {
-        let mut names = state.subscriptions.0[kind as usize].iter();
+        let mut names = state.subscriptions.names[kind as usize].iter();
         names.all(|name| state.principal.permits_channel(name, matches!(kind, ChannelKind::Pattern)))
     })
 }
@@ -182,7 +203,7 @@ pub(crate) fn are_permitted(state: &SessionState) -> bool {
 /// Removes all of a session's subscriptions without notifying the client.
 pub(crate) fn leave_all(server: &Server, state: &mut SessionState) {
     for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
-        for name in std::mem::take(&mut state.subscriptions.0[kind as usize]) {
+        for name in std::mem::take(&mut state.subscriptions.names[kind as usize]) {
             unregister(server, state, kind, &name);
         }
     }
@@ -193,7 +214,7 @@ pub(crate) fn leave_all(server: &Server, state: &mut SessionState) {
 /// when a slot moves. The client then subscribes at the leader.
 pub(crate) fn leave_moved(server: &Server, state: &mut SessionState) {
     let Some(cluster) = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group()) else { return };
-    let shard = state.subscriptions.0[ChannelKind::Shard as usize].iter();
+    let shard = state.subscriptions.names[ChannelKind::Shard as usize].iter();
     let moved: Vec<Vec<u8>> = shard.filter(|name| cluster.misses_shard_messages(name)).cloned().collect();
     if !moved.is_empty() {
         let names: Vec<&[u8]> = moved.iter().map(Vec::as_slice).collect();
@@ -273,11 +294,28 @@ fn list(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[
         let name = String::from_utf8_lossy(args[1]).to_lowercase();
         return state.refuse(format!("ERR wrong number of arguments for 'pubsub|{name}' command"));
     }
-    let names = server.pubsub.names(kind, args.get(2).copied());
-    state.out.array(names.len());
-    for name in &names {
-        state.out.bulk(name);
+
+    const FRAMING_BYTES: usize = 16;
+    let start = state.out.len();
+    let mut count = 0;
+    let mut needed = 0;
+    let mut fits = true;
+    server.pubsub.visit_names(kind, args.get(2).copied(), &mut |name| {
+        count += 1;
+        needed += name.len() + FRAMING_BYTES;
+        // A transaction or a script cannot wait here.
+        fits = fits
+            && (needed <= SMALL_BYTES_MAX || state.messages.is_some() || state.client.memory().try_reserve(needed));
+        if fits {
+            state.out.bulk(name);
+        }
+    });
+
+    if !fits {
+        state.out.truncate(start);
+        return Flow::Wait(Wait::Memory(Demand::retry(needed)));
     }
+    state.out.before(start, |out| out.array(count));
     Flow::Continue
 }
 
@@ -290,7 +328,7 @@ fn shard_channels(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> 
 }
 
 fn numpat(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    state.out.integer(server.pubsub.names(ChannelKind::Pattern, None).len() as i64);
+    state.out.integer(server.pubsub.count(ChannelKind::Pattern) as i64);
     Flow::Continue
 }
 

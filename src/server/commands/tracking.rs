@@ -4,6 +4,7 @@
 
 use super::{Flow, SYNTAX, SessionState, integer};
 use crate::server::Server;
+use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
 use crate::server::clients::tracking::TrackingOptions;
 use crate::server::resume::format::{Properties, flag};
 use crate::server::table::Registered;
@@ -27,6 +28,13 @@ pub(crate) struct ClientTracking {
     on: Option<(TrackingOptions, TrackingMode)>,
     /// Whether `CLIENT CACHING` makes an exception for the next command.
     has_override: bool,
+    charge: StateCharge,
+}
+
+/// Returns the memory of a client's prefixes, which the session holds once and the table twice.
+fn prefix_bytes(targets: &TrackingOptions) -> usize {
+    const OVERHEAD_BYTES: usize = 192;
+    targets.prefixes.iter().map(|prefix| 3 * prefix.len() + OVERHEAD_BYTES).sum()
 }
 
 impl ClientTracking {
@@ -91,7 +99,9 @@ pub(super) fn restore(server: &Server, state: &mut SessionState, saved: &Propert
         _ => TrackingMode::All,
     };
     server.tracking.begin(&state.client, &targets);
-    state.tracks = ClientTracking { on: Some((targets, choice)), has_override: saved.has(flag::CACHING) };
+    let mut charge = StateCharge::default();
+    charge.grow(&state.client, prefix_bytes(&targets));
+    state.tracks = ClientTracking { on: Some((targets, choice)), has_override: saved.has(flag::CACHING), charge };
     note(state);
 }
 
@@ -227,8 +237,12 @@ pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -
     if targets.broadcast && args[3..].iter().all(|arg| !arg.eq_ignore_ascii_case(b"prefix")) {
         targets.prefixes.push(Vec::new());
     }
+    if !state.tracks.charge.try_resize(&state.client, prefix_bytes(&targets)) {
+        return state.refuse(TOO_MUCH_STATE);
+    }
     server.tracking.begin(&state.client, &targets);
-    state.tracks = ClientTracking { on: Some((targets, choice)), has_override: false };
+    state.tracks.on = Some((targets, choice));
+    state.tracks.has_override = false;
     note(state);
     state.ok()
 }

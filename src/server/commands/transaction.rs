@@ -28,6 +28,7 @@ use crate::command::{Context, Failure, Plan};
 use crate::env::Env;
 use crate::planted;
 use crate::server::Server;
+use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
 use crate::server::host::HostEnv;
 use crate::server::metrics::stats::Calls;
 use crate::server::resume::format::{Properties, flag};
@@ -42,6 +43,8 @@ const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
 /// Memory overhead per queued request and per argument.
 const QUEUED_REQUEST_BYTES: usize = 64;
 const QUEUED_ARG_BYTES: usize = 32;
+/// Memory overhead per watched key, whose name is held twice.
+const WATCHED_KEY_BYTES: usize = 320;
 /// The error reply when a request does not fit in the memory pool.
 pub(crate) const LACKS_MEMORY: &str =
     "OOM not enough memory for this request: retry later, split it into smaller ones, or give the server more memory";
@@ -110,8 +113,9 @@ pub(crate) struct Watching {
     keys: Vec<WatchedKey>,
     /// The slot group that owns the keys.
     group: usize,
-    /// Whether the keys were watched on a previous leader, in which case they count as changed.
+    /// Whether the keys were watched on a previous leader or were refused, in which case they count as changed.
     is_lost: bool,
+    charge: StateCharge,
 }
 
 impl Watching {
@@ -238,6 +242,13 @@ fn watch(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             continue;
         }
 
+        let bytes = 2 * key.len() + WATCHED_KEY_BYTES;
+        if !watching.charge.admits(&state.client, bytes) {
+            // A pipelined `EXEC` must not succeed without this key.
+            watching.is_lost = true;
+            return state.refuse(TOO_MUCH_STATE);
+        }
+        watching.charge.grow(&state.client, bytes);
         watching.group = state.group;
         match batch.watch(state.db, key, &watching.watch) {
             Ok(watched) => {

@@ -3,7 +3,9 @@
 use super::tests::{Talk, server};
 use super::waiting_tests::Peer;
 use super::*;
+use crate::server::config::Config;
 use crate::server::host::sleep;
+use crate::server::storage::snapshots;
 
 const MIB: usize = 1 << 20;
 
@@ -208,4 +210,143 @@ async fn the_input_buffer_grows_when_a_read_ends_within_a_short_argument() {
     session.read_bytes = READ_BYTES_BUSY;
     assert!(session.make_room());
     assert!(session.input.capacity() >= READ_BYTES_BUSY);
+}
+
+/// Blocks a reader for each of `counts`, adds `entries` of `bytes` at once, and returns how many readers get theirs.
+async fn wake_readers(server: &Arc<Server>, counts: &[usize], entries: usize, bytes: usize) -> usize {
+    let mut writer = Peer::send(server, "MULTI").await;
+    let mut readers = Vec::new();
+    for count in counts {
+        readers.push(Peer::send(server, &format!("XREAD COUNT {count} BLOCK 0 STREAMS news $\nPING")).await);
+    }
+    until(|| readers.iter().all(|reader| reader.client.is_blocked())).await;
+
+    let value = "0123456789".repeat(bytes / 10);
+    let script =
+        format!("for _ = 1, {entries} do redis.call('XADD', 'news', '*', 'f', ('0123456789'):rep({bytes} / 10)) end");
+    writer.stream.write_all(format!("EVAL \"{script}\" 1 news\nEXEC\n").as_bytes()).await.unwrap();
+    let mut served = 0;
+    for (mut reader, count) in readers.into_iter().zip(counts) {
+        if !reader.line().await.starts_with("-OOM") {
+            served += 1;
+            for _ in 0..*count {
+                while reader.line().await != format!("${bytes}") {}
+                assert!(reader.line().await == value);
+            }
+        }
+        assert_eq!(reader.line().await, "+PONG");
+    }
+    served
+}
+
+#[tokio::test]
+async fn blocked_readers_share_one_copy_of_a_large_entry() {
+    for (readers, bytes) in [(300, 300), (200, 30_000), (20, 300_000)] {
+        let server = server();
+        server.pressure.fix_limits(MIB, 4 * MIB);
+        assert_eq!(wake_readers(&server, &vec![1; readers], 1, bytes).await, readers);
+        assert!(server.pressure.pool.peak() <= 3 * MIB, "{} for {bytes}", server.pressure.pool.peak());
+        until(|| server.clients.is_empty()).await;
+        assert_eq!(server.pressure.pool.used(), 0);
+    }
+}
+
+#[tokio::test]
+async fn different_replies_to_blocked_readers_are_refused_beyond_the_memory() {
+    let server = server();
+    server.pressure.fix_limits(MIB, MIB);
+    let served = wake_readers(&server, &Vec::from_iter(1..=60), 60, 3000).await;
+    assert!((20..45).contains(&served), "{served}");
+}
+
+#[tokio::test]
+async fn one_message_for_many_patterns_stays_within_the_memory() {
+    let server = server();
+    server.pressure.fix_limits(MIB, MIB);
+    let mut publisher = Talk::begin(&server);
+    let mut subscribers = Vec::new();
+    for number in 0..100 {
+        subscribers.push(Peer::send(&server, &format!("PSUBSCRIBE [n{number}]ews")).await);
+        subscribers[number].line().await;
+    }
+    publisher.say(&format!("PUBLISH news {}", "m".repeat(50_000)));
+    assert!(server.pressure.pool.peak() < 3 * MIB && (1..70).contains(&server.clients.evictions()));
+}
+
+#[tokio::test]
+async fn state_between_requests_is_bounded_and_released() {
+    const LIMIT: usize = 200_000;
+    let server = server();
+    server.clients.fit_state_into(Some(LIMIT as u64));
+    let requests = [
+        "SUBSCRIBE #",
+        "PSUBSCRIBE #",
+        "SSUBSCRIBE #",
+        "WATCH #",
+        "BLPOP # 0",
+        "CLIENT SETNAME #",
+        "CLIENT SETINFO LIB-VER #",
+        "CLIENT TRACKING ON BCAST PREFIX #",
+    ];
+    for request in requests {
+        let mut other = Talk::begin(&server);
+        let mut holders = Vec::new();
+        loop {
+            let mut peer = Peer::send(&server, &request.replace('#', &format!("{:010000}", holders.len()))).await;
+            until(|| peer.client.notes(|notes| !notes.command.is_empty())).await;
+            if !peer.client.is_blocked() && peer.line().await.starts_with("-OOM") {
+                break;
+            }
+            holders.push(peer);
+            assert!(holders.len() <= 10, "{request}");
+        }
+        assert!((LIMIT / 3..=LIMIT / 2).contains(&server.clients.state_bytes()), "{request}");
+
+        assert_eq!(other.say("WATCH k\nMULTI\nEXEC"), "+OK +OK *0 ");
+        assert!(other.say(&format!("WATCH {:030000}\nMULTI\nEXEC", 0)).ends_with("memory +OK *-1 "));
+        drop((holders, other));
+        until(|| server.clients.is_empty()).await;
+        assert_eq!(server.clients.state_bytes(), 0, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn a_long_channel_list_waits_for_memory() {
+    let server = server();
+    let mut subscriber = Talk::begin(&server);
+    for number in 0..5 {
+        subscriber.say(&format!("SUBSCRIBE {number:050000}"));
+    }
+    server.pressure.fix_limits(0, MIB);
+    assert_eq!(Peer::send(&server, "PUBSUB CHANNELS").await.line().await, "*5");
+    assert_eq!(server.stats.memory_waits.get(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_stalled_reader_is_closed_before_its_snapshot_fills_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::default();
+    config.set("port", "0").unwrap();
+    config.data_dir = dir.path().into();
+    let server = Server::start(config).unwrap();
+    let protect = |free_bytes| snapshots::protect_disk(&server.backend, &server.clients, free_bytes);
+    let engine = server.backend.engine().unwrap();
+    let mut writer = Peer::send(&server, &with_value("SET", "large", MIB)).await;
+    assert_eq!(writer.line().await, "+OK");
+    engine.flush().unwrap();
+
+    read_large(Peer::send(&server, "GET large").await).await;
+    until(|| !server.clients.has_snapshot_holders()).await;
+    let mut stalled = Peer::send(&server, "GET large").await;
+    stalled.line().await;
+    protect(0);
+    assert!(!stalled.client.is_killed(), "it pins nothing yet");
+
+    assert_eq!(Peer::send(&server, "DEL large").await.line().await, ":1");
+    engine.flush().unwrap();
+    protect(1 << 40);
+    assert!(!stalled.client.is_killed(), "there is room for what it pins");
+    protect(0);
+    assert!(stalled.client.is_killed() && !writer.client.is_killed());
+    until(|| engine.disk_usage().pinned_bytes == 0).await;
 }

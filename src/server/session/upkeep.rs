@@ -53,6 +53,10 @@ impl Session {
             return self.free_memory();
         }
 
+        if self.state.out.has_deferred() {
+            self.transport.hold_snapshot(&self.state.client);
+        }
+
         let limit = self.server.config().value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).for_normal_clients();
         let upkeep = &mut self.upkeep;
         let is_over = limit.soft != 0 && unsent > limit.soft && self.state.subscriptions.is_empty();

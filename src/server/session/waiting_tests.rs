@@ -17,7 +17,7 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) async fn send(server: &Arc<Server>, requests: &str) -> Peer {
-        let registration = server.clients.register("peer".into(), "here".into(), server.env.now(), 10).unwrap();
+        let registration = server.clients.register("peer".into(), "here".into(), server.env.now(), 1000).unwrap();
         let client = registration.client.clone();
         let (mut ours, theirs) = tokio::io::duplex(4096);
         tokio::spawn(serve(server.clone(), registration, theirs));

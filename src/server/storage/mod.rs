@@ -41,6 +41,7 @@ pub(crate) mod pressure;
 pub(crate) mod quick_scripts;
 pub(crate) mod run;
 pub(crate) mod save;
+pub(crate) mod snapshots;
 pub(crate) mod syncer;
 
 /// Takes a snapshot view and blocks until all its data is committed. The argument freezes the local data.

@@ -19,16 +19,17 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Replicated;
 use super::backend::Backend;
 use super::budget::{self, PoolLimits};
+use super::{Replicated, snapshots};
 use crate::base::memory_pool::MemoryPool;
 use crate::command::request_memory::RequestMemory;
 use crate::lsm::Engine;
 use crate::server::clients::{Client, Clients};
-use crate::server::host::{Instant, Latch, Mutex, sleep, unblock};
+use crate::server::host::{Host, Instant, Latch, Mutex, Runtime, sleep, unblock};
 use crate::server::metrics::stats::Stats;
 use crate::server::os::allocator;
+use aidb_command::internal::DatabasesExt;
 
 /// How often the request with priority checks for room. No other request polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -57,6 +58,14 @@ pub(crate) struct Demand {
     pub(crate) wanted: usize,
     /// Whether the request was rolled back for lack of memory, so that `wanted` is only a guess.
     pub(crate) is_retry: bool,
+}
+
+impl Demand {
+    /// Returns the demand of a command that was rolled back. It may need more than it has asked for so far, and
+    /// doubling bounds the work that retries waste.
+    pub(crate) fn retry(needed: usize) -> Demand {
+        Demand { needed, wanted: 2 * needed, is_retry: true }
+    }
 }
 
 /// The exclusive right to reserve beyond the pool's shared limit.
@@ -139,6 +148,23 @@ impl MemoryPressure {
             }
         };
         cluster.charge_entries_to(&self.pool, Arc::new(on_charge));
+    }
+
+    /// Lets the thread that applies a master's stream queue for memory like a session.
+    pub(crate) fn admit_replication(self: &Arc<Self>, stopping: Arc<Latch>) {
+        let pressure = Arc::downgrade(self);
+        let runtime = Host::current();
+        self.backend.databases().set_await_memory(Box::new(move |memory, needed| {
+            let reserved = pressure.upgrade()?.reserve(memory.clone(), None, Demand::retry(needed), memory.buffers());
+            let priority = runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    () = stopping.wait() => None,
+                    priority = reserved => priority,
+                }
+            });
+            Some(Box::new(priority?))
+        }));
     }
 
     /// Returns whether the pool has limits, which requires the process's own limit to be known.
@@ -287,8 +313,9 @@ impl MemoryPressure {
     }
 
     /// Frees memory whenever the process approaches its limit, until the server stops. The pool cannot do this, because
-    /// compactions and replication leave free pages behind without reserving anything.
-    pub(crate) async fn watch_process(self: Arc<Self>, stopping: Arc<Latch>) {
+    /// compactions and replication leave free pages behind without reserving anything. `drop_replicas` disconnects
+    /// those for which the backlog keeps more than the given bytes in memory.
+    pub(crate) async fn watch_process(self: Arc<Self>, stopping: Arc<Latch>, drop_replicas: impl Fn(u64)) {
         while let Some((process, allowed)) = self.pool.process().zip(self.backend.process_limit()) {
             tokio::select! {
                 biased;
@@ -298,8 +325,17 @@ impl MemoryPressure {
 
             if process.resident_bytes() > process.high_bytes() {
                 self.purge_for(0).await;
-                if self.backend.engine().is_some() && process.resident_bytes() > process.full_bytes() {
+                if process.resident_bytes() <= process.full_bytes() {
+                    continue;
+                }
+                if self.backend.engine().is_some() {
                     self.free_all().await;
+                } else {
+                    snapshots::protect_memory(&self.backend, &self.clients, allowed);
+                }
+                // While a large write is in progress, even a healthy replica is far behind.
+                if (self.pool.used() as u64) < allowed / 16 {
+                    drop_replicas(allowed / 16);
                 }
             }
         }
@@ -359,6 +395,8 @@ impl MemoryPressure {
             Some(parts) => (parts.total(), parts.memtables, parts.budget),
             None => (self.backend.held_bytes(), 0, 0),
         };
+
+        let counted = counted + self.clients.state_bytes() as u64;
 
         // The allocator also sees memory that nobody counts, but not the memtables, which are mapped.
         let active = figures.map_or(0, |figures| figures.active);

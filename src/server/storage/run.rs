@@ -18,6 +18,7 @@ use crate::env::Env;
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use crate::server::auth::{Access, Principal};
+use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
 use crate::server::clients::tracking::Tracking;
 use crate::server::clients::{Client, call};
 use crate::server::host::{HostEnv, Mutex};
@@ -28,6 +29,9 @@ use aidb_command::internal::{BatchExt, Stopped};
 
 /// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
 const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);
+
+/// Memory overhead per argument of a blocked request, which is mostly the wait queue of a key.
+const BLOCKED_ARG_BYTES: usize = 640;
 
 /// The cost of one executed request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -210,7 +214,15 @@ impl CommandRun<'_> {
                 && self.may_wait
             {
                 out.truncate(start);
-                let waiting = report.waiting.insert(block(self, batch, request, out.protocol, empty));
+                let mut charge = StateCharge::default();
+                let bytes = 2 * db::bytes_of(args) as usize + args.len() * BLOCKED_ARG_BYTES;
+                if self.principal.is_some_and(|principal| !charge.try_resize(principal.client(), bytes)) {
+                    out.error(TOO_MUCH_STATE);
+                    self.costs[report.requests - 1].reply_bytes = out.len() - start;
+                    report.failed.push(report.requests - 1);
+                    break;
+                }
+                let waiting = report.waiting.insert(block(self, batch, request, out.protocol, empty, charge));
                 if out.may_defer() {
                     waiting.waiter.allow_streaming();
                 }
@@ -302,6 +314,7 @@ pub(crate) struct BlockedRequest {
     pub(crate) reply: oneshot::Receiver<Result<Vec<u8>, String>>,
     /// The timeout, and the reply when it expires.
     pub(crate) empty: EmptyReply,
+    _charge: StateCharge,
 }
 
 impl BlockedRequest {
@@ -354,6 +367,7 @@ fn block(
     request: &Request,
     protocol: Protocol,
     empty: EmptyReply,
+    charge: StateCharge,
 ) -> BlockedRequest {
     let (deliver, reply) = mailbox(run, batch.take_awaited());
     let rights = run.principal.map(|principal| principal.clone() as Arc<dyn Rights>);
@@ -367,6 +381,7 @@ fn block(
         pin: None,
         reply,
         empty,
+        _charge: charge,
     }
 }
 

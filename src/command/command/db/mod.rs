@@ -68,6 +68,7 @@ mod locks;
 mod replication;
 mod upkeep;
 
+pub(crate) use self::replication::follow::AwaitMemory;
 pub(in crate::command) use self::replication::follow::selected_database;
 pub use self::replication::follow::{Diverged, FindCommand, Follower};
 pub(in crate::command) use self::replication::functions::{library_name, put_functions};
@@ -236,6 +237,7 @@ pub struct Common {
     /// Maximum bytes for one command's pending changes and undo values; 0 means unlimited.
     changed_bytes_max: AtomicU64,
     memory_pool: Arc<MemoryPool>,
+    await_memory: OnceLock<AwaitMemory>,
     /// The protocol version that all nodes support, or 0 if it is unknown or there is no cluster.
     cluster_version: AtomicU32,
     /// The release that must remain able to read all data.

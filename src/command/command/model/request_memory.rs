@@ -17,6 +17,16 @@ const STEP_BYTES: usize = 64 << 10;
 /// A [watched](RequestMemory::watch) request measures the process whenever its working set has grown by this much.
 const CHECK_INTERVAL_BYTES: usize = 512 << 10;
 
+/// Returns whether memory that cannot wait has to be refused, because the pool is overdrawn and the process could not
+/// take `upcoming_bytes` more.
+pub(crate) fn is_exhausted(pool: &MemoryPool, upcoming_bytes: usize) -> bool {
+    pool.used() > pool.hard_limit()
+        && match pool.process() {
+            Some(process) => process.resident_bytes() + upcoming_bytes > process.full_bytes(),
+            None => pool.used() + upcoming_bytes > pool.hard_limit().saturating_mul(2),
+        }
+}
+
 /// The state of a [watched](RequestMemory::watch) request.
 #[derive(Clone, Copy, Debug)]
 struct Watch {

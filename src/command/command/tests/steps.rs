@@ -422,3 +422,26 @@ fn the_memory_store_stops_building_a_reply_that_does_not_fit() {
         }
     }
 }
+
+#[test]
+fn a_replica_waits_for_memory_and_then_applies_a_large_transaction_once() {
+    let (mut client, _) = stepwise();
+    let databases = &client.databases;
+    databases.memory_pool().set_limits(0, 3 << 20);
+    databases.set_changed_bytes_max(400_000);
+    databases.set_await_memory(Box::new(|memory, needed| {
+        memory.set_priority(true);
+        memory.try_reserve(needed).then(|| Box::new(()) as _)
+    }));
+    let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20])).unwrap();
+    for (keys, fits) in [(40, true), (400, false)] {
+        let mut follower = Follower::new(StdEnv, databases, term, 0, find_command);
+        follower.take(&split("INCR applied")).unwrap();
+        for key in 0..keys {
+            follower.take(&split(&format!("SETRANGE {key} 15000 x"))).unwrap();
+        }
+        assert_eq!(follower.commit(keys, &mut |_| ()).unwrap().unwrap().is_empty(), fits);
+    }
+    assert_eq!((databases.size(0).0, databases.memory_pool().used()), (41, 0));
+    assert_eq!(client.reply("GET applied").into_bulk(), b"1");
+}

@@ -333,6 +333,19 @@ impl Replication {
         }
     }
 
+    /// Closes the replicas for which the backlog keeps more than `bytes_max` of additional memory.
+    pub(crate) fn close_replicas_holding(&self, bytes_max: u64) {
+        let config = self.config();
+        if config.logs_writes() && config.disk_backlog_bytes() > 0 {
+            return;
+        }
+        let written = self.backend.databases().stream().written();
+        let kept_from = written.saturating_sub(config.value(setting::REPL_BACKLOG_SIZE).saturating_add(bytes_max));
+        for link in self.replicas.online().iter().filter(|link| link.sent.load(Ordering::Relaxed) < kept_from) {
+            link.client.evict_because("the server is short of memory, and the backlog keeps growing for this replica");
+        }
+    }
+
     /// Connects the stream to the replica sessions and the on-disk backlog. Must be called before the stream starts.
     ///
     /// # Errors

@@ -10,8 +10,8 @@
 //! a replica needs the length up front (no `capa eof`), an extra pass over the same view computes it. A snapshot-only
 //! request, as from `redis-cli --rdb`, does not start a stream.
 //!
-//! A full resync is aborted if the backlog no longer reaches back to the snapshot, or if the disk fills up, since the
-//! view pins old data.
+//! A full resync is aborted if the backlog no longer reaches back to the snapshot, or if the disk or memory fills up,
+//! since the view pins old data.
 //!
 //! One task both sends data and receives acknowledgements. A replica without `capa eof` gets the stream immediately.
 //! Other replicas look for the EOF marker at the end of their last read, so the stream is held until their first
@@ -43,6 +43,8 @@ use crate::server::replication::Replication;
 /// Maximum size of one write to a replica.
 const WRITE_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 4 << 10;
+/// Maximum size of a request from a replica, whose input is not charged to the memory pool.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of snapshot chunks queued for the connection.
 const CHUNKS_MAX: usize = 4;
 /// Interval for keepalives while a snapshot is prepared, and for timeout checks.
@@ -129,6 +131,9 @@ async fn receive_acks(
             return error.to_string();
         }
 
+        if input.len() > REQUEST_BYTES_MAX {
+            return "it has sent a request that is too long for an acknowledgement".to_owned();
+        }
         input.reserve(READ_BYTES);
         match reader.read_buf(&mut input).await {
             Ok(read) if read > 0 => link.heard.store(replication.env.now().0, Ordering::Relaxed),
@@ -158,7 +163,7 @@ async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 
 /// The sending half of a replica connection.
 struct Sender<'s> {
     replication: &'s Arc<Replication>,
-    client: &'s Client,
+    client: &'s Arc<Client>,
     link: &'s ReplicaLink,
     options: &'s ReplicaOptions,
     writer: WriteHalf<'s>,
@@ -256,6 +261,7 @@ impl Sender<'_> {
             self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
         }
 
+        let _hold = self.client.hold_snapshot();
         let snapshot = Arc::new(snapshot);
         let parts = self.options.parts;
         let created = replication.env.wall().millis() / 1000;

@@ -11,6 +11,7 @@ mod framing;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::AsyncWrite;
@@ -24,6 +25,7 @@ use crate::planted;
 use crate::resp::{Parser, ReplyStream};
 use crate::server::Server;
 use crate::server::clients::Client;
+use crate::server::clients::snapshot_hold::SnapshotHold;
 use crate::server::commands::SessionState;
 use crate::server::host::HostEnv;
 use framing::Framing;
@@ -48,6 +50,8 @@ pub(super) struct Transport {
     sent: usize,
     /// The source of further output, while a large reply is being sent.
     stream: Option<Box<ReplyStream>>,
+    /// Set while that reply, or one that is stuck behind the send buffer, has deferred parts.
+    snapshot: Option<SnapshotHold>,
     /// Whether the writer still buffers bytes, as TLS does when the peer is not reading.
     unflushed: bool,
     framing: Option<Box<Framing>>,
@@ -86,6 +90,7 @@ impl Transport {
             if let Some(framing) = &mut self.framing {
                 framing.prepare_trailer(state, progress);
             }
+            self.hold_snapshot(&state.client);
             self.stream = Some(Box::new(state.out.take_replies()));
             return self.continue_stream(server, &state.client);
         }
@@ -100,6 +105,11 @@ impl Transport {
             framing.wrap(&mut self.output, &frame);
         }
         Ok(())
+    }
+
+    /// Lists `client` as holding a snapshot until the next streamed reply has been sent.
+    pub(super) fn hold_snapshot(&mut self, client: &Arc<Client>) {
+        self.snapshot.get_or_insert_with(|| client.hold_snapshot());
     }
 
     /// Takes the messages that `fill` writes. It returns whether it has written the last one completely.
@@ -164,6 +174,8 @@ impl Transport {
             // A client that is still receiving a reply is not idle.
             let now = server.env.now();
             client.notes(|notes| notes.active = now);
+        } else {
+            self.snapshot = None;
         }
 
         match &mut self.framing {

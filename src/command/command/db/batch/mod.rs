@@ -36,6 +36,7 @@ use self::ctx::Ctx;
 use self::observed::Observed;
 use self::overlay::CommandsRun;
 use super::locks::blocked::{BlockOptions, ServedClient};
+use super::locks::fan_out::FanOut;
 use super::locks::locking::{KeyLocks, Scope};
 use super::{Context, Databases, EmptyReply, Plan, WaitingLine, only_reads};
 use crate::command::model::failure::Stopped;
@@ -60,6 +61,7 @@ pub struct Batch<'d, E: Env> {
     /// The sub-millisecond part of the timestamp, in microseconds.
     pub(super) micros: u16,
     pub(super) served: Vec<ServedClient<E>>,
+    pub(super) fan_out: Option<Box<FanOut>>,
     /// The options for blocking the client of the last command.
     pub(super) block_options: BlockOptions,
     pub(super) retry_ms: Option<u64>,
@@ -125,6 +127,7 @@ impl<'d, E: Env> Batch<'d, E> {
             context,
             micros: 0,
             served: Vec::new(),
+            fan_out: None,
             block_options: BlockOptions::default(),
             retry_ms: None,
             line: None,

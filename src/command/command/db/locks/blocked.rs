@@ -397,8 +397,17 @@ impl<E: Env> Batch<'_, E> {
 
         // Nothing would retry a blocked command that was denied memory.
         let was_forced = std::mem::replace(&mut ctx.work.working_set.is_forced, true);
-        let outcome = ctx.run(waiter.run, waiter.spec, &args, &mut out);
+        let mut outcome = ctx.run(waiter.run, waiter.spec, &args, &mut out);
         ctx.work.working_set.is_forced = was_forced;
+
+        let has_data = outcome.is_ok();
+        if has_data {
+            // Receipts and the simulator's checks need the whole reply.
+            let may_share = out.may_defer() && receipt.is_none() && self.databases.observer().is_none();
+            let reply_bytes = out.len();
+            outcome = self.fan_out.get_or_insert_default().admit(self.databases.memory_pool(), &mut out, may_share);
+            self.plan.work.working_set.other_bytes -= reply_bytes - if outcome.is_ok() { out.len() } else { 0 };
+        }
 
         if let Err(failure) = outcome {
             self.undo();
@@ -406,7 +415,7 @@ impl<E: Env> Batch<'_, E> {
                 return Attempt::FoundNothing;
             }
             // A client whose reply is too large must be told, or it would stay blocked although there is data.
-            if !waiter.fails && !self.plan.work.working_set.is_exceeded() {
+            if !has_data && !waiter.fails && !self.plan.work.working_set.is_exceeded() {
                 // The key holds the wrong type for this client.
                 return Attempt::Skipped;
             }

@@ -1,6 +1,7 @@
 //! Key locks, watched keys and blocked clients.
 
 pub(super) mod blocked;
+pub(super) mod fan_out;
 pub(super) mod lock_table;
 pub(super) mod locking;
 pub(super) mod planned;

@@ -7,6 +7,9 @@
 //! **Time.** Commands run with a timestamp earlier than any expiry, so a key exists until the master deletes it.
 //! Relative TTLs, which older masters send, count from the command's arrival.
 //!
+//! **Memory.** A batch may take half of the process's limit without waiting. A larger one queues for memory like the
+//! request that its master accepted, so that a replica can keep up with a master of the same size.
+//!
 //! **Invariants**
 //! - The data reflects exactly the commands before its position, even after a crash, because both are written
 //!   atomically.
@@ -36,6 +39,7 @@ use crate::planted;
 use crate::replication::StreamPosition;
 use crate::resp::{Encoder, Protocol};
 use aidb_engine::internal::ErrorExt;
+use std::any::Any;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -48,10 +52,24 @@ const RETAINED_BYTES_MAX: usize = 4 << 20;
 
 /// Each change is held twice: in the overlay and in the write batch.
 const CHANGE_COPIES: usize = 2;
+/// The copies of a write that a master with replicas has room for, and the memory that its program needs besides.
+const MASTER_COPIES: usize = 5;
+const PROGRAM_BYTES: usize = 6 << 20;
 const LACKS_MEMORY: &str = "OOM this replica does not have enough memory for it";
 
 /// Looks up a request's handler. Returns `None` if it is not a known data command or has the wrong arity.
 pub type FindCommand = fn(&[&[u8]]) -> Option<(CommandFn, &'static Spec)>;
+
+/// Blocks until a working set of the given size is reserved. Returns a guard to hold while it is in use, or `None` if
+/// there is no way to make room.
+pub(crate) type AwaitMemory = Box<dyn Fn(&Arc<RequestMemory>, usize) -> Option<Box<dyn Any>> + Send + Sync>;
+
+impl<E: Env> Databases<E> {
+    /// Sets how a replicated batch waits for memory. Only the first call has an effect.
+    pub(crate) fn set_await_memory(&self, wait: AwaitMemory) {
+        let _ = self.common.await_memory.set(wait);
+    }
+}
 
 /// A command that succeeded on the master but failed on this replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,8 +107,8 @@ struct Request {
 /// The outcome of running a batch's commands.
 enum BatchRun {
     Complete,
-    /// The batch must be retried with more locks.
-    LacksLocks,
+    /// The batch must be retried once this command has what it lacks.
+    Stopped(&'static str, Stopped),
     Diverged(Diverged),
 }
 
@@ -169,16 +187,32 @@ impl<'d, E: Env> Follower<'d, E> {
         // While a transaction arrives, its buffers grow by doubling, and the allocator retains the outgrown ones.
         let growth = if self.is_in_transaction { 3 } else { 1 };
         let text_bytes = (self.bytes.len() + self.relayed.len()) * growth;
+        text_bytes + self.list_bytes()
+    }
+
+    fn list_bytes(&self) -> usize {
         // The commit adds a slice for each argument.
-        text_bytes + size_of_val(&self.requests[..]) + 3 * size_of_val(&self.ends[..])
+        size_of_val(&self.requests[..]) + 3 * size_of_val(&self.ends[..])
     }
 
     /// Charges the queued commands and `incoming_bytes` more to the memory pool.
     pub(in crate::command) fn charge_memory(&self, incoming_bytes: usize) {
-        self.memory.set(self.queued_bytes() + incoming_bytes, 0);
+        // By half of the limit the caches have shrunk and outgrown buffers are purged, so they no longer count.
+        let held_bytes = self.bytes.len() + self.relayed.len() + self.list_bytes();
+        let queued_bytes = if self.spare_bytes() > 0 { self.queued_bytes() } else { held_bytes };
+        self.memory.set(queued_bytes + incoming_bytes, 0);
     }
 
-    /// Returns the next batch's remaining memory allowance. A batch may use up to half of the process limit.
+    /// Returns whether a master of this size could have accepted the queued commands and `unparsed_bytes` more, so
+    /// that waiting for memory may help.
+    pub(in crate::command) fn can_await_memory(&self, unparsed_bytes: usize) -> bool {
+        let common = &self.databases.common;
+        let limit = (common.changed_bytes_max.load(Ordering::Relaxed) as usize).saturating_mul(3);
+        let needed = MASTER_COPIES * (self.bytes.len() + unparsed_bytes) + 2 * self.list_bytes();
+        common.await_memory.get().is_some() && needed + PROGRAM_BYTES <= limit - limit / 32
+    }
+
+    /// Returns how much more memory the next batch may take without waiting.
     pub(in crate::command) fn spare_bytes(&self) -> usize {
         match self.databases.common.changed_bytes_max.load(Ordering::Relaxed) as usize {
             0 => usize::MAX,
@@ -261,34 +295,50 @@ impl<'d, E: Env> Follower<'d, E> {
     pub fn commit(&mut self, offset: u64, notify: &mut dyn FnMut(&Plan)) -> Result<Option<Vec<Diverged>>> {
         let databases = self.databases;
         let position = StreamPosition { offset, database: self.db as u32 };
+        // The pool's limits would take spare capacity for memory in use.
+        self.bytes.shrink_to(RETAINED_BYTES_MAX);
+        self.relayed.shrink_to(RETAINED_BYTES_MAX);
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
         let args: Vec<&[u8]> = starts.zip(&self.ends).map(|(start, end)| &self.bytes[start..*end]).collect();
 
         // Give new keys the current time as their access time.
         databases.begin_uses(self.env.wall().millis());
         self.charge_memory(0);
-        self.plan.work.working_set.replica_bytes_max = self.spare_bytes();
-        self.plan.clear();
-        for request in &self.requests {
-            self.plan.add(request.spec, &args[request.args.clone()]);
-        }
+        self.plan.work.working_set.replica_bytes_max = self.spare_bytes().max(1);
+        self.plan.set_copies(CHANGE_COPIES);
+        let add_locks = |plan: &mut Plan| {
+            plan.clear();
+            for request in &self.requests {
+                plan.add(request.spec, &args[request.args.clone()]);
+            }
+        };
+        add_locks(&mut self.plan);
+        // Once the term has ended, the data may come from another master, so a failure does not imply divergence.
+        let fail = |diverged| Ok((databases.following.term() == self.term).then(|| vec![diverged]));
+        let mut priority = None;
 
         loop {
             let mut batch = databases.begin(&mut self.plan, BEFORE_ANY_EXPIRY);
             batch.follow(position);
             match run_all(&mut batch, &self.requests, &args, &mut self.replies)? {
                 BatchRun::Complete => {}
-                BatchRun::LacksLocks => {
+                BatchRun::Stopped(_, Stopped::Locks) => {
                     drop(batch);
                     self.plan.widen();
                     continue;
                 }
-                BatchRun::Diverged(diverged) => {
-                    // Once the term has ended, the data may come from another master, so a failure does not imply
-                    // divergence.
-                    let is_current = databases.following.term() == self.term;
-                    return Ok(if is_current { Some(vec![diverged]) } else { None });
+                BatchRun::Stopped(command, Stopped::Memory { needed }) => {
+                    drop(batch);
+                    let logs = usize::from(databases.propagator.log().is_on()) + usize::from(!self.relayed.is_empty());
+                    self.plan = Plan::charged_to(self.memory.clone(), CHANGE_COPIES + logs);
+                    add_locks(&mut self.plan);
+                    priority = self.await_memory(priority, needed);
+                    if priority.is_some() {
+                        continue;
+                    }
+                    return fail(Diverged { command, error: LACKS_MEMORY.to_owned() });
                 }
+                BatchRun::Diverged(diverged) => return fail(diverged),
             }
             batch.put_functions(&self.functions, &self.function_requests);
 
@@ -315,6 +365,16 @@ impl<'d, E: Env> Follower<'d, E> {
 
         self.clear();
         Ok(Some(Vec::new()))
+    }
+
+    /// Gives up the `earlier` attempt's memory, and waits for a working set of `needed` bytes.
+    fn await_memory(&self, earlier: Option<Box<dyn Any>>, needed: usize) -> Option<Box<dyn Any>> {
+        let has_exhausted_process = self.memory.end_watch();
+        // The first attempt counts records twice.
+        let needed = if earlier.is_some() { needed } else { needed / 2 };
+        drop(earlier);
+        self.charge_memory(0);
+        if has_exhausted_process { None } else { self.databases.common.await_memory.get()?(&self.memory, needed) }
     }
 
     /// Resets the buffers after a batch has been written.
@@ -354,12 +414,8 @@ fn run_all<E: Env>(
         let errors_before = replies.errors();
 
         let args = &args[request.args.clone()];
-        match batch.try_execute(request.db, request.run, request.spec, args, replies) {
-            Ok(_) => {}
-            Err(Stopped::Locks) => return Ok(BatchRun::LacksLocks),
-            Err(Stopped::Memory { .. }) => {
-                return Ok(BatchRun::Diverged(Diverged { command: request.spec.name, error: LACKS_MEMORY.to_owned() }));
-            }
+        if let Err(stopped) = batch.try_execute(request.db, request.run, request.spec, args, replies) {
+            return Ok(BatchRun::Stopped(request.spec.name, stopped));
         }
 
         if replies.errors() > errors_before {

@@ -31,6 +31,8 @@ const BATCH_COMMANDS_MAX: u64 = 4096;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of a command or a single argument.
 const COMMAND_BYTES_MAX: usize = 3 << 30;
+/// The input buffer is freed after a command of this size, so that the commit can use its memory.
+const LARGE_COMMAND_BYTES: usize = 8 << 20;
 /// Unparsed bytes are copied for the batch, and again for sub-replicas.
 const UNPARSED_COPIES: usize = 3;
 
@@ -109,11 +111,9 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     /// Returns whether the queued commands and `unparsed_bytes` more are too large for this replica's memory.
     #[doc(hidden)]
     pub fn lacks_memory(&self, unparsed_bytes: usize) -> bool {
-        self.router
-            .followers
-            .iter()
-            .flatten()
-            .any(|(follower, _)| follower.spare_bytes() <= UNPARSED_COPIES * unparsed_bytes)
+        self.router.followers.iter().flatten().any(|(follower, _)| {
+            follower.spare_bytes() <= UNPARSED_COPIES * unparsed_bytes && !follower.can_await_memory(unparsed_bytes)
+        })
     }
 
     /// Charges the queued commands and `unparsed_bytes` more to the memory pool, so that the caches can shrink before a
@@ -163,6 +163,9 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         }
 
         buffer.drain(..consumed);
+        if consumed > LARGE_COMMAND_BYTES {
+            buffer.shrink_to_fit();
+        }
         router.offset += consumed as u64;
         match consumed {
             0 if stop.is_some() => {

@@ -129,7 +129,7 @@ fn a_subscriber_follows_the_leader() {
 
         // The new leader publishes only to its own sessions, so a session that stayed here would miss messages.
         if bug.is_empty() {
-            until(|| (!next.pubsub.names(ChannelKind::Channel, None).is_empty()).then_some(()));
+            until(|| (next.pubsub.count(ChannelKind::Channel) > 0).then_some(()));
         }
         Client::of(next).ask("PUBLISH news moved", "");
         assert_eq!(listener.ask("PING still", "still").contains("moved"), bug.is_empty());
