@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::base::ErrorKind;
 use crate::command::Context;
-use crate::env::{Disk, Env};
+use crate::env::{Disk, Env, Mono};
 use crate::planted;
 use crate::server::Server;
 use crate::server::config::{EngineKind, setting};
@@ -38,6 +38,7 @@ pub(super) async fn run(server: Arc<Server>) {
     let [checking, expiring, evicting] = [(); 3].map(|()| Arc::new(AtomicBool::new(false)));
     let mut timer = Interval::new(TICK);
     let mut before = [0; 3];
+    let mut idle_since = Mono(0);
     for tick in 0_u64.. {
         tokio::select! {
             biased;
@@ -87,7 +88,7 @@ pub(super) async fn run(server: Arc<Server>) {
             }
 
             server.backend.appending().check_auto_rewrite();
-            close_clients(&server);
+            close_clients(&server, &mut idle_since);
             server.saves.check_save_points();
             server.backups.check_lateness();
         }
@@ -201,7 +202,7 @@ fn enforce_buffer_limit(server: &Server, bytes_max: u64) {
     if bytes_max == 0 {
         return;
     }
-    let clients = server.clients.all().into_iter().filter(|client| !client.notes(|notes| notes.no_evict));
+    let clients = server.clients.active().into_iter().filter(|client| !client.notes(|notes| notes.no_evict));
     let mut holding: Vec<_> = clients.map(|client| (client.held_bytes(), client)).collect();
     let mut sum: u64 = holding.iter().map(|(bytes, _)| bytes).sum();
     holding.order_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
@@ -216,25 +217,36 @@ fn enforce_buffer_limit(server: &Server, bytes_max: u64) {
     }
 }
 
-/// Closes clients that are idle, or do not read their messages.
-fn close_clients(server: &Server) {
+/// Closes clients that are idle, or do not read their messages. No client that can time out has been idle since before
+/// `idle_since`.
+fn close_clients(server: &Server, idle_since: &mut Mono) {
     let config = server.config();
     let messages = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).for_subscribers();
-    for client in &server.clients.all() {
+    for client in &server.clients.active() {
         client.check_outbox(messages);
     }
 
     enforce_buffer_limit(server, config.client_bytes_max());
+    server.clients.retire_idle();
+
     let limit = config.timeout_seconds;
     if limit == 0 {
         return;
     }
-
     let now = server.env.now();
+    if now.since(*idle_since).as_secs() <= limit {
+        return;
+    }
+
+    *idle_since = now;
     for client in server.clients.all() {
         let (active, waits) = client.notes(|notes| (notes.active, notes.waits()));
         // Only the leader knows whether a relayed client is waiting, and applies the timeout itself.
-        if !waits && !client.is_blocked() && !client.is_relayed() && now.since(active).as_secs() > limit {
+        if waits || client.is_relayed() {
+            continue;
+        }
+        *idle_since = active.min(*idle_since);
+        if !client.is_blocked() && now.since(active).as_secs() > limit {
             client.kill();
         }
     }

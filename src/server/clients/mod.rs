@@ -12,6 +12,7 @@
 //! registered exactly as long as its session runs: [`Registration`] removes it when dropped. **Checked by**
 //! `the_registry_is_bounded_and_drops_closed_clients`.
 
+mod active;
 mod closing;
 pub(crate) mod filter;
 mod memory;
@@ -23,7 +24,7 @@ pub(crate) mod snapshot_hold;
 pub(crate) mod state_charge;
 pub(crate) mod tracking;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -155,6 +156,8 @@ pub struct Client {
     is_relayed: AtomicBool,
     /// Whether that session is on this node, and is listed and counted in place of this client.
     is_hidden: AtomicBool,
+    /// Whether it is on the list of [`active`] clients.
+    is_active: AtomicBool,
 }
 
 const NOT_WAITING: u64 = u64::MAX;
@@ -170,6 +173,8 @@ struct SharedLimits {
     state: state_charge::StateBudget,
     /// The number of clients that hold a snapshot.
     snapshot_holders: AtomicUsize,
+    /// The IDs of the [`active`] clients. No other lock is taken under this one.
+    active: Mutex<BTreeSet<u64>>,
 }
 
 /// Messages for a client that are not replies to its requests.
@@ -237,6 +242,7 @@ impl Client {
             can_redirect: AtomicBool::new(false),
             is_relayed: AtomicBool::new(false),
             is_hidden: AtomicBool::new(false),
+            is_active: AtomicBool::new(false),
         }
     }
 
@@ -400,6 +406,7 @@ impl Client {
         outbox.frames.push(frame.bytes.clone());
         self.memory.outbox_bytes.store(outbox.bytes as usize, Ordering::Relaxed);
         drop(outbox);
+        self.note_active();
         self.call(call::MAIL);
     }
 

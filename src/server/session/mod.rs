@@ -336,6 +336,7 @@ impl Session {
             notes.queued = state.queue.as_ref().map(transaction::Queue::len);
             notes.blocked = blocked;
         });
+        state.client.note_active();
     }
 
     /// Transfers bytes in both directions, or waits for another event. Returns false when the session has ended.
@@ -506,6 +507,7 @@ impl Session {
         if input_bytes > LONG_INPUT_BYTES {
             // Count the memory of a long request before it is complete.
             self.state.client.notes(|notes| notes.input_bytes = input_bytes);
+            self.state.client.note_active();
         }
         if received == room {
             self.read_bytes = (self.read_bytes * 2).clamp(READ_BYTES_BUSY, READ_BYTES_MAX);

@@ -92,5 +92,6 @@ impl Session {
             notes.input_bytes = input_bytes;
             notes.buffer_bytes = buffer_bytes;
         });
+        self.state.client.note_active();
     }
 }

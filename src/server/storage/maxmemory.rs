@@ -143,7 +143,7 @@ impl MemoryLimit {
 
     /// Returns the memory in use.
     fn used_memory(&self, parts: Option<MemoryParts>) -> UsedMemory {
-        let buffers = self.clients.all().iter().map(|client| client.held_bytes()).sum();
+        let buffers = self.clients.active().iter().map(|client| client.held_bytes()).sum();
         UsedMemory { data: self.backend.held_bytes_with(parts), buffers, lua: self.backend.scripts.held_bytes() as u64 }
     }
 
@@ -163,7 +163,7 @@ impl MemoryLimit {
     fn overhead_bytes(&self) -> u64 {
         let limit = self.notifier.settings.get().max_memory().bytes;
         let counted =
-            self.clients.all().into_iter().filter(|client| client.notes(|notes| notes.input_bytes as u64 <= limit));
+            self.clients.active().into_iter().filter(|client| client.notes(|notes| notes.input_bytes as u64 <= limit));
         counted.map(|client| client.held_bytes()).sum::<u64>() + self.backend.scripts.lasting_bytes() as u64
     }
 
