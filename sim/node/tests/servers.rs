@@ -268,6 +268,17 @@ fn assert_detects(bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case)
 
 #[test]
 #[ignore = "long: run with --ignored"]
+fn the_allocator_reveals_uncharged_client_state() {
+    let case =
+        |seed, planted: &[&str]| case_without_faults(seed, Topology::Single, &["engine memory"], Vec::new(), planted);
+    assert_detects("server_state_uncharged", "unbounded", case);
+    for seed in 0..16 {
+        assert_eq!(Profile::Node.run(&case(seed, &[])).outcome.violation, None, "seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
 fn the_allocator_reveals_unreported_memory() {
     assert_detects("server_garbage_kept", "unbounded", |seed, planted| {
         case_without_faults(seed, Topology::Single, &["engine memory"], Vec::new(), planted)

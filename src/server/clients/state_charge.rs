@@ -6,11 +6,15 @@
 //!
 //! **Invariant:** all charges together stay within 9/16 of the memory limit, apart from a small allowance for each, and
 //! a closed session holds none. **Checked by** `state_between_requests_is_bounded_and_released`.
+//! **Tripped by** `server_state_uncharged`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::{Client, Clients, SharedLimits};
+use crate::env::Env;
+use crate::planted;
+use crate::server::host::HostEnv;
 
 /// The error reply when a charge is refused.
 pub(crate) const TOO_MUCH_STATE: &str = "OOM not enough memory for more subscriptions, watched or awaited keys, tracking \
@@ -57,6 +61,7 @@ impl StateCharge {
 
     /// Adds `bytes`, regardless of the budget.
     pub(crate) fn grow(&mut self, client: &Client, bytes: usize) {
+        planted!(HostEnv, "server_state_uncharged" => return);
         self.shared.get_or_insert_with(|| client.shared.clone()).state.used.fetch_add(bytes, Relaxed);
         self.bytes += bytes;
     }

@@ -141,6 +141,7 @@ fn run_driver(env: &SimEnv, shared: &Shared) {
         env.sleep(SERVICE_POLL_INTERVAL);
     }
     operator.audit();
+    operator.check_client_memory();
     shared.with(|state| state.is_over = true);
     add_exemption(Cause::Crash, Nodes::All, Lasts::ToTheEnd);
     operator.check_heaps();

@@ -42,7 +42,7 @@
 //! | backup consistency | `check/cut.rs` | `backup-gap` |
 //! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
 //! | automatic repairs | `fault_scenarios.rs`, `restores.rs` | `data-given-up` |
-//! | space and memory | `bounds.rs` | `unbounded` |
+//! | space and memory | `bounds.rs`, `client_memory.rs` | `unbounded` |
 //! | links | `impostors.rs` | `stranger-admitted` |
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
@@ -61,6 +61,7 @@ mod backups;
 mod bounds;
 pub mod case;
 mod client;
+mod client_memory;
 mod commands;
 mod conversation;
 mod corruption;

@@ -34,6 +34,7 @@ const RULES: &[&str] = &[
     "a resumed connection runs each command once",
     "a save point is reached",
     "a scheduled backup is taken",
+    "a server charges the memory that a client holds",
     "a server recovers from a disk error without a restart",
     "a server reports the memory that it holds",
     "a server that rejects writes is not ready",

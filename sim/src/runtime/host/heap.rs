@@ -61,3 +61,8 @@ pub(crate) fn freed_by(work: impl FnOnce()) -> u64 {
     work();
     before.wrapping_sub(BALANCE.get()).max(0) as u64
 }
+
+/// Returns this thread's allocated minus freed bytes, which is 0 unless [`CountingAllocator`] is the global allocator.
+pub(crate) fn heap_balance() -> isize {
+    BALANCE.get()
+}
