@@ -17,8 +17,8 @@ use crate::planted;
 use crate::server::host::HostEnv;
 
 /// The error reply when a charge is refused.
-pub(crate) const TOO_MUCH_STATE: &str = "OOM not enough memory for more subscriptions, watched or awaited keys, tracking \
-    prefixes or client names: use fewer, or give the server more memory";
+pub(crate) const TOO_MUCH_STATE: &str = "OOM not enough memory for more subscriptions, watched or awaited keys, \
+    tracking prefixes or client names: use fewer, or give the server more memory";
 /// A charge may always grow to this size.
 const GUARANTEED_BYTES: usize = 4 << 10;
 /// The process is measured whenever the total grows by this much.

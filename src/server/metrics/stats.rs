@@ -80,6 +80,9 @@ pub struct Stats {
 
 /// The number of per-command counter tables. Sessions are spread over them to reduce contention.
 const SHARDS: usize = 16;
+/// The limits on the error codes that one shard counts separately, since a script can invent any number of them.
+const ERROR_CODES_MAX: usize = 256;
+const ERROR_CODE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 struct ByName {
@@ -143,7 +146,10 @@ impl Stats {
             by_name.calls.entry(name).or_default().add(*calls);
         }
         for (code, count) in errors {
-            *by_name.errors.entry(code).or_default() += count;
+            let has_room = by_name.errors.len() < ERROR_CODES_MAX && code.len() <= ERROR_CODE_BYTES_MAX;
+            if has_room || by_name.errors.contains_key(&code) {
+                *by_name.errors.entry(code).or_default() += count;
+            }
         }
     }
 

@@ -350,3 +350,13 @@ async fn a_stalled_reader_is_closed_before_its_snapshot_fills_the_disk() {
     assert!(stalled.client.is_killed() && !writer.client.is_killed());
     until(|| engine.disk_usage().pinned_bytes == 0).await;
 }
+
+#[tokio::test]
+async fn error_codes_that_scripts_invent_are_not_all_kept() {
+    let server = server();
+    let mut client = Talk::begin(&server);
+    for order in 0..300 {
+        client.say(&format!("EVAL \"return {{err = ARGV[1] .. ' failed'}}\" 0 order:{order}"));
+    }
+    assert_eq!(server.stats.error_codes().len(), 256);
+}
