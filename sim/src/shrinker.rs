@@ -242,6 +242,29 @@ impl<T: Trial> Shrinker<T> {
         }
     }
 
+    /// Tries one long pause of a service's host in place of more than two faults, which may only add up to a timeout.
+    pub(crate) fn lengthen_pause(&mut self) {
+        const PAUSE_NS: u64 = 120_000_000_000;
+        const POSITIONS: u64 = 8;
+        let events = events(self.best.world());
+        if events.len() <= 2 {
+            return;
+        }
+
+        for shift in 0..POSITIONS {
+            for mut event in events.iter().copied() {
+                let FaultEvent { at: At::Frame { n, .. }, fault: Fault::Pause { ns, .. } } = &mut event else {
+                    continue;
+                };
+                *n += shift;
+                *ns = PAUSE_NS;
+                if self.change(|trial| trial.world_mut().plan = FaultPlan::Explicit(vec![event])) {
+                    return;
+                }
+            }
+        }
+    }
+
     fn try_each_alone(&mut self, events: &[FaultEvent], attempts: u64) {
         for attempt in 0..attempts {
             for mut event in events.iter().copied().rev() {

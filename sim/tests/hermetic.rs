@@ -289,10 +289,48 @@ fn a_file_from_before_the_run_is_an_escape_unless_allowed() {
 }
 
 #[test]
+fn looking_for_a_simulated_file_on_the_real_disk_is_an_escape() {
+    let lookups: [fn(&str) -> bool; 3] = [
+        |path| std::path::Path::new(path).exists(),
+        |path| std::fs::File::open(path).is_ok(),
+        |path| std::fs::read_dir(path).is_ok(),
+    ];
+    for lookup in lookups {
+        assert_fails(&["escape: api looked for its simulated file state", "try_exists"], || {
+            on_host(fault_free().hermetic(), move |_, _| async move {
+                fs::create_dir("state").await?;
+                assert!(lookup(env!("CARGO_MANIFEST_DIR")) && lookup("state"));
+                Ok(())
+            });
+        });
+    }
+}
+
+#[test]
+fn a_destructor_may_spawn_a_task_while_its_host_dies() {
+    struct Guard;
+
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            tokio::spawn(async { panic!("a dead host ran a task") });
+            spawn_blocking(|| panic!("a dead host ran a job"));
+        }
+    }
+
+    on_host(fault_free(), async |sim, _| {
+        if File::create_new("restarted").await.is_ok() {
+            let _guard = Guard;
+            sim.crash("api").await;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn misuse_is_explained() {
     assert_fails(&["needs a client"], || fault_free().hermetic().services(|_| ()));
     assert_fails(&["a task cannot block"], || on_host(fault_free(), async |_, _| Ok(fs::blocking::write("a", "")?)));
-    assert_fails(&["only hosts have"], || {
+    assert_fails(&["user: thread", "only hosts have"], || {
         fault_free().services(|sim| sim.client("user", async { Ok(fs::write("a", "").await?) }));
     });
     for builder in [std::thread::Builder::new(), std::thread::Builder::new().name("not a test".into())] {

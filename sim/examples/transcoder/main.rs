@@ -20,19 +20,18 @@ use std::time::Duration;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-/// Each planted bug, and its symptom.
-const BUGS: [(&str, &str); 5] = [
-    ("upload_not_synced", "wrong output"),
-    ("directory_not_synced", "wrong output"),
-    ("leased_job_not_recovered", "never finished"),
-    ("stale_lease_accepted", "billed twice"),
-    ("shutdown_reports_partial_output", "wrong output"),
+const BUGS: [&str; 5] = [
+    "upload_not_synced",
+    "directory_not_synced",
+    "leased_job_not_recovered",
+    "stale_lease_accepted",
+    "shutdown_reports_partial_output",
 ];
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let Some(test) = parse(&arguments) else {
-        eprintln!("usage: transcoder SEEDS [{}]", BUGS.map(|(bug, _)| bug).join(" | "));
+        eprintln!("usage: transcoder SEEDS [{}]", BUGS.join(" | "));
         eprintln!("SEEDS is a count, or a range such as 100..200.");
         return ExitCode::FAILURE;
     };
@@ -45,14 +44,15 @@ fn parse(arguments: &[String]) -> Option<Test> {
     let (first, end) = seeds.split_once("..").unwrap_or(("0", seeds));
     let mut test = aidb_sim::test(first.parse().ok()?..end.parse().ok()?).hermetic();
     for bug in bugs {
-        test = test.plant(BUGS.iter().find(|(known, _)| known == bug)?.0);
+        test = test.plant(BUGS.into_iter().find(|known| known == bug)?);
     }
     Some(test)
 }
 
 fn setup(sim: Sim) {
-    sim.set_tick(Duration::from_millis(50));
-    sim.set_timer_slack(0.03);
+    // Nothing here depends on precise timers, and coarse ones make the waiting cheap.
+    sim.set_tick(Duration::from_millis(100));
+    sim.set_timer_slack(0.5);
     sim.set_timeout(Duration::from_secs(600));
     sim.host("queue", queue::serve);
     sim.host("worker1", worker::work);
@@ -89,4 +89,51 @@ async fn wait_for_outputs(count: usize, attempts: u32) -> Status {
         }
     }
     status
+}
+
+#[cfg(all(test, target_os = "linux", target_env = "gnu"))]
+mod tests {
+    use super::*;
+    use aidb_sim::test_scale::{is_whole, scaled};
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    #[test]
+    fn every_job_is_finished_and_billed_once() {
+        let test = aidb_sim::test(0..scaled(4, 500)).hermetic();
+        if is_whole() { test } else { test.may_miss("a lease expired") }.services(setup);
+    }
+
+    /// To save time, only a full test run shrinks the failure and tries the seeds before `likely_seed`.
+    fn assert_found(bug: &str, likely_seed: u64, symptom: &str) {
+        let test = aidb_sim::test(scaled(likely_seed, 0)..1000).hermetic().plant(bug).shrink_runs(scaled(0, 1000));
+        let panic = catch_unwind(AssertUnwindSafe(|| test.services(setup))).expect_err("the bug was not found");
+        let report = panic.downcast::<String>().unwrap();
+        assert!(report.contains(symptom) && !report.contains("differs from run to run"), "{report}");
+        assert!(!is_whole() || (1..=3).any(|faults| report.contains(&format!("faults to {faults} in"))), "{report}");
+    }
+
+    #[test]
+    fn detects_upload_not_synced() {
+        assert_found("upload_not_synced", 4, "wrong output");
+    }
+
+    #[test]
+    fn detects_directory_not_synced() {
+        assert_found("directory_not_synced", 3, "wrong output");
+    }
+
+    #[test]
+    fn detects_leased_job_not_recovered() {
+        assert_found("leased_job_not_recovered", 1, "never finished");
+    }
+
+    #[test]
+    fn detects_stale_lease_accepted() {
+        assert_found("stale_lease_accepted", 44, "billed twice");
+    }
+
+    #[test]
+    fn detects_shutdown_reports_partial_output() {
+        assert_found("shutdown_reports_partial_output", 27, "wrong output");
+    }
 }

@@ -5,13 +5,15 @@
 //! task submits a job, and resolves only those that a fault needs. Other runs do nothing.
 
 use crate::fault::{At, Fault, FaultEvent};
+use crate::runtime::scheduler::Core;
 use crate::runtime::watchdog::unwatched;
 use crate::runtime::world::World;
 use aidb_engine::internal::JobEvent;
 use std::backtrace::Backtrace;
 
 /// Recognizes library frames in a build without debug information, where they have no file name.
-const LIBRARY_CRATES: [&str; 8] = ["aidb", "alloc", "axum", "core", "futures", "hyper", "std", "tokio"];
+const LIBRARY_CRATES: [&str; 10] =
+    ["aidb", "alloc", "axum", "core", "futures", "hyper", "mio", "socket2", "std", "tokio"];
 
 struct Call {
     node: u8,
@@ -73,6 +75,13 @@ impl CallSites {
     }
 }
 
+/// Returns a suffix for a message that names the application's current call. Only the traced run takes the time.
+#[cfg_attr(not(feature = "turmoil"), allow(dead_code, reason = "only services need it"))]
+pub(crate) fn here(core: &Core) -> String {
+    let site = if core.trace.recording { describe(&Backtrace::force_capture()) } else { None };
+    site.map(|site| format!(": {site}")).unwrap_or_default()
+}
+
 /// Returns whether Cargo or rustup downloaded this source file.
 pub(crate) fn is_dependency(file: &str) -> bool {
     let parts = || file.split(['/', '\\']);
@@ -82,7 +91,7 @@ pub(crate) fn is_dependency(file: &str) -> bool {
 }
 
 /// Names the application's innermost frame and the function that it called, as in "`put` at src/main.rs:22".
-pub(crate) fn describe(backtrace: &Backtrace) -> Option<String> {
+fn describe(backtrace: &Backtrace) -> Option<String> {
     describe_text(&unwatched(|| backtrace.to_string()))
 }
 
@@ -104,14 +113,19 @@ fn describe_text(backtrace: &str) -> Option<String> {
 
     // With line tables only, functions lack their crate's name, so recognize our own by their directories.
     let root_of = |file: &str| frames.iter().find_map(|frame| Some(frame.location.split_once(file)?.0));
-    let roots = [root_of("runtime/fiber.rs"), root_of("blocking/queue.rs")];
+    let simulator = concat!(env!("CARGO_MANIFEST_DIR"), "/src/").replace('\\', "/");
+    let roots = [Some(simulator.as_str()), root_of("runtime/fiber.rs"), root_of("blocking/queue.rs")];
     let is_ours = |frame: &Frame<'_>| roots.iter().flatten().any(|root| frame.location.starts_with(root));
 
     // The frames beyond the fiber's entry point belong to the test function.
-    let mut on_fiber = frames.iter().take_while(|frame| !frame.is_entry_point());
-    let index = on_fiber.position(|frame| !frame.is_library() && !is_ours(frame))?;
-    let callee = frames[..index].iter().rev().filter_map(Frame::name).find(|name| !name.starts_with("poll"));
-    let callee = callee.map_or("a call".to_owned(), |name| format!("`{name}`"));
+    let on_fiber = frames.iter().enumerate().take_while(|(_, frame)| !frame.is_entry_point());
+    let candidates = on_fiber.filter(|(_, frame)| !frame.is_library() && !is_ours(frame));
+    // If only some crates have debug information, the application is among them.
+    let (index, _) = candidates.min_by_key(|(_, frame)| frame.location.is_empty())?;
+    let is_plumbing = |name: &str| name.starts_with("poll") || name.starts_with("call");
+    let callee =
+        frames[..index].iter().rev().find(|frame| frame.name().map_or(is_ours(frame), |name| !is_plumbing(name)));
+    let callee = callee.and_then(Frame::name).map_or("a call".to_owned(), |name| format!("`{name}`"));
     Some(match frames[index].location {
         "" => format!("{callee} in `{}` (line numbers need debug info)", frames[index].name()?),
         location => format!("{callee} at {}", location.trim_start_matches("./")),
@@ -163,6 +177,9 @@ mod tests {
         assert_eq!(with("3: shop::sell::{{closure}}\nat ./src/main.rs:22:45").unwrap(), "`put` at src/main.rs:22");
         assert_eq!(with("3: {async_fn#0}\nat C:\\shop\\main.rs:22").unwrap(), "`put` at C:/shop/main.rs:22");
         assert_eq!(with("3: shop::sell::{{closure}}").unwrap(), "`put` in `sell` (line numbers need debug info)");
+        assert_eq!(with("3: pool::get\n4: shop::sell\nat ./src/main.rs:9:5").unwrap(), "`get` at src/main.rs:9");
+        let unnamed = concat!("3: {async_fn#0}\nat ", env!("CARGO_MANIFEST_DIR"), "/src/a.rs:1\n4: f\nat ./b.rs:9");
+        assert_eq!(with(unnamed).unwrap(), "a call at b.rs:9");
         assert_eq!(with("3: turmoil::rt::Rt::tick\n4: shop::test\nat ./src/main.rs:70:5"), None);
     }
 }

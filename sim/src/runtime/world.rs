@@ -180,9 +180,13 @@ pub(crate) fn note_panic(message: String) -> bool {
         Some(fiber) => {
             world.panicking.set(true);
             // The panic may come from within the simulator, while the core is borrowed.
-            let name =
-                world.core.try_borrow().map(|core| core.threads[fiber as usize].name.clone()).unwrap_or_default();
-            world.violate(Violation::PANIC, format!("thread {fiber} '{name}': {message}"));
+            let names = world.core.try_borrow().map(|core| {
+                let thread = &core.threads[fiber as usize];
+                let host = core.names.get(usize::from(thread.node).wrapping_sub(1));
+                (host.map(|host| format!("{host}: ")).unwrap_or_default(), thread.name.clone())
+            });
+            let (host, name) = names.unwrap_or_default();
+            world.violate(Violation::PANIC, format!("{host}thread {fiber} '{name}': {message}"));
         }
     }
     true

@@ -3,7 +3,7 @@
 //! Every item works and fails like its namesake in std. The [parent module](super) says what survives a power loss.
 
 use crate::api::services::is_client;
-use crate::runtime::{host, world};
+use crate::runtime::{call_sites, host, world};
 use crate::{SimDisk, SimFile};
 use aidb::env::{Disk, DiskFile, OpenMode, SyncKind};
 use std::ffi::OsString;
@@ -17,10 +17,12 @@ pub(super) fn assert_simulated() {
 
 fn disk() -> SimDisk {
     assert_simulated();
-    assert!(
-        !matches!(world::caller(), world::Caller::Task(_)),
-        "a task cannot block: use the async calls of aidb_sim::fs, or move this one into aidb_sim::spawn_blocking"
-    );
+    if let world::Caller::Task(world) = world::caller() {
+        let site = call_sites::here(&world.core.borrow());
+        panic!(
+            "a task cannot block{site}\n  Use the async calls of aidb_sim::fs, or aidb_sim::spawn_blocking. Detected"
+        );
+    }
     let process = host::process(&host::world());
     assert!(!is_client(process.node), "only hosts have a simulated disk: use std::fs in a client");
     SimDisk::new(process)

@@ -52,6 +52,8 @@ interpose! {
     fn open64(path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
     fn openat(dir: c_int, path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
     fn openat64(dir: c_int, path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
+    fn statx(dir: c_int, path: Text, flags: c_int, mask: c_uint, out: Opaque) -> c_int => check_read(path);
+    fn opendir(path: Text) -> Opaque => check_read(path).map(|_| std::ptr::null_mut());
     fn mkdir(path: Text, mode: mode_t) -> c_int => check_change("created", path);
     fn linkat(dir: c_int, from: Text, to_dir: c_int, to: Text, flags: c_int) -> c_int => check_change("created", to);
     fn symlink(from: Text, to: Text) -> c_int => check_change("created", to);
@@ -123,10 +125,19 @@ unsafe fn check_open(path: Text, flags: c_int) -> Option<c_int> {
     match unsafe { text(path) }.as_str() {
         "/dev/null" | "/dev/stdout" | "/dev/stderr" | "/dev/tty" => None,
         device @ ("/dev/random" | "/dev/urandom") => refuses(Escape::Entropy, &|| format!("read {device}")).then(deny),
-        _ if flags & (libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT) == 0 => None,
+        // SAFETY: guaranteed by the caller.
+        _ if flags & (libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT) == 0 => unsafe { check_read(path) },
         // SAFETY: guaranteed by the caller.
         _ => unsafe { check_change("wrote", path) },
     }
+}
+
+/// Reading real files, such as certificates, is harmless unless the host means one on its simulated disk.
+unsafe fn check_read(path: Text) -> Option<c_int> {
+    // SAFETY: guaranteed by the caller.
+    let path = sandbox::is_active().then(|| unsafe { text(path) })?;
+    let what = || format!("looked for its simulated file {path} on the real disk");
+    (sandbox::is_on_simulated_disk(path.as_ref()) && refuses(Escape::Lookup, &what)).then(deny)
 }
 
 unsafe fn check_change(verb: &str, path: Text) -> Option<c_int> {

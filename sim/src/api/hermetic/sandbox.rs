@@ -9,8 +9,8 @@ use crate::runtime::call_sites;
 use crate::runtime::scheduler::{Core, wall_start_us};
 use crate::runtime::tasks::TaskMode;
 use crate::runtime::world::{self, World};
-use std::backtrace::Backtrace;
 use std::cell::Cell;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 const NODES: usize = u8::MAX as usize + 1;
@@ -38,6 +38,7 @@ struct Sandbox {
 pub(super) enum Escape {
     Store,
     File,
+    Lookup,
     Entropy,
     Network,
     Thread,
@@ -49,7 +50,8 @@ impl Escape {
     fn remedy(self) -> &'static str {
         match self {
             Escape::Store => "Open it with `open_async_in(env)` or `open_in(env)`",
-            Escape::File => "Replace tokio::fs with aidb_sim::fs, and std::fs with aidb_sim::fs::blocking",
+            Escape::File => "Use aidb_sim::fs in a task, and aidb_sim::fs::blocking inside aidb_sim::spawn_blocking",
+            Escape::Lookup => "Use aidb_sim::fs, whose `try_exists` and `metadata` also replace the methods of Path",
             Escape::Entropy => "Use the rand or getrandom crate",
             Escape::Network => "Replace tokio::net and std::net with aidb_sim::net",
             Escape::Thread => {
@@ -162,6 +164,13 @@ pub(super) fn entropy(length: usize) -> Option<Vec<u8>> {
     })
 }
 
+pub(super) fn is_on_simulated_disk(path: &Path) -> bool {
+    let Some(world) = world::current() else { return false };
+    let Ok(core) = world.core.try_borrow() else { return false };
+    let disk = world.disks[usize::from(current_node(&core))].try_borrow();
+    path.file_name().is_some() && disk.is_ok_and(|disk| disk.find(path).is_ok())
+}
+
 /// Reports an escape if simulated code is running, and returns whether the call must fail. `what` is a past-tense verb
 /// phrase.
 pub(super) fn refuses(escape: Escape, what: &dyn Fn() -> String) -> bool {
@@ -177,13 +186,11 @@ pub(super) fn refuses(escape: Escape, what: &dyn Fn() -> String) -> bool {
         }
 
         let Ok(core) = world.core.try_borrow() else { return false };
-        // Resolving a backtrace is slow, so only the run for the report does it.
-        let site = if core.trace.recording { call_sites::describe(&Backtrace::force_capture()) } else { None };
         let message = format!(
             "{} {}, outside the simulation{}\n  {}. To accept this, call `allow_escapes`.",
             culprit(&core),
             what(),
-            site.map(|site| format!(": {site}")).unwrap_or_default(),
+            call_sites::here(&core),
             escape.remedy()
         );
         drop(core);

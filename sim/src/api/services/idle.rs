@@ -32,7 +32,7 @@ pub(super) struct Idle {
     /// The end of the last step in which something happened.
     since: Duration,
     has_jumped: bool,
-    /// The fewest parks that any runtime has needed for a step, which is what an idle one needs.
+    /// The fewest parks that any runtime has needed for a quiet step, which is what an idle one needs.
     parks_min: Option<u64>,
 }
 
@@ -63,7 +63,8 @@ impl Idle {
             let Some(runtime) = &node.runtime else { continue };
             let total = runtime.metrics().worker_park_count(0);
             let parks = total - std::mem::replace(&mut node.parks, total);
-            if parks > 0 {
+            // A busy step can park less than an idle one, after which every step would seem to fire a timer.
+            if parks > 0 && !state.is_active {
                 let parks_min = self.parks_min.map_or(parks, |min| min.min(parks));
                 self.parks_min = Some(parks_min);
                 has_extra |= parks > parks_min;

@@ -48,15 +48,26 @@ async fn run_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> SimResult {
     std::future::pending().await
 }
 
+/// Turmoil drops a main future outside its runtime, where a destructor that spawns a task would panic.
+struct DroppedInRuntime(Main, Handle);
+
+impl Drop for DroppedInRuntime {
+    fn drop(&mut self) {
+        let _context = self.1.enter();
+        self.0 = Box::pin(std::future::pending());
+    }
+}
+
 /// Polls `main` whenever its node is not paused.
-async fn run_main(node: u8, mut main: Main) -> SimResult {
+async fn run_main(node: u8, main: Main) -> SimResult {
+    let mut main = DroppedInRuntime(main, Handle::current());
     loop {
         let until_paused = poll_fn(|context| {
             if with_state(|state| state.is_paused(node)) {
                 return Poll::Ready(None);
             }
             with_state(|state| state.is_active = true);
-            main.as_mut().poll(context).map(Some)
+            main.0.as_mut().poll(context).map(Some)
         });
         if let Some(result) = until_paused.await {
             return result;

@@ -433,6 +433,7 @@ fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64)
         shrinker.losses();
         shrinker.preemptions();
         if test.is_service_test && shrinker.best == before {
+            shrinker.lengthen_pause();
             shrinker.relocate();
         }
     }))

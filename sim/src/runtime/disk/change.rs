@@ -80,9 +80,15 @@ impl Change {
     pub(super) fn apply(&self, image: &mut Vec<u8>) {
         match self {
             Change::Write { offset, bytes } => put(image, *offset, bytes),
-            Change::Truncate { bytes } => image.resize(*bytes as usize, 0),
+            Change::Truncate { bytes } => set_len(image, *bytes as usize),
         }
     }
+}
+
+/// Truncates `image` or extends it with zeros. In a debug build, `Vec::resize` would write them one by one.
+pub(super) fn set_len(image: &mut Vec<u8>, len: usize) {
+    image.truncate(len);
+    image.extend_from_slice(&vec![0; len - image.len()]);
 }
 
 /// Writes `bytes` into `image` at `offset`, filling any gap with zeros.
@@ -96,7 +102,7 @@ pub(super) fn put(image: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
         return;
     }
     if image.len() < offset + bytes.len() {
-        image.resize(offset + bytes.len(), 0);
+        set_len(image, offset + bytes.len());
     }
     image[offset..offset + bytes.len()].copy_from_slice(bytes);
 }

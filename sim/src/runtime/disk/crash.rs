@@ -2,7 +2,7 @@
 //!
 //! Each effect is a pure function of the disk state and a salt, which seeds its random choices. See [`LossMode`].
 
-use super::change::{Change, DirChange, put};
+use super::change::{Change, DirChange, put, set_len};
 use super::state::{DiskState, Node, SECTOR_BYTES};
 use crate::base::chooser::Salted;
 use crate::fault::{Fault, Loss, LossMode};
@@ -60,7 +60,7 @@ fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &
         SurvivingData::Length => {
             let end = *offset as usize + bytes.len();
             if durable.len() < end {
-                durable.resize(end, 0);
+                set_len(durable, end);
             }
         }
         SurvivingData::Prefix => put(durable, *offset, &bytes[..salted.below(bytes.len() as u64 + 1) as usize]),

@@ -13,7 +13,7 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Component, Path};
 
-use super::change::{Change, DirChange, DirPending, Pending, put};
+use super::change::{Change, DirChange, DirPending, Pending, put, set_len};
 use crate::base::trace::mix;
 use crate::runtime::config::Damage;
 
@@ -199,7 +199,7 @@ impl DiskState {
         if dir == ROOT && self.unmounted.is_some_and(|share| name == share) { "mount-point".as_ref() } else { name }
     }
 
-    pub(super) fn find(&self, path: &Path) -> io::Result<u32> {
+    pub(crate) fn find(&self, path: &Path) -> io::Result<u32> {
         let mut inode = ROOT;
         for component in path.components() {
             match component {
@@ -440,7 +440,7 @@ impl DiskState {
         let seq = self.next_seq();
         let file = self.file_mut(inode);
         let old_len = file.cached.len() as u64;
-        file.cached.resize(bytes as usize, 0);
+        set_len(&mut file.cached, bytes as usize);
         file.pending.push(Pending { seq, change: Change::Truncate { bytes } });
         self.used = self.used + bytes - old_len;
         self.write_back(inode);
