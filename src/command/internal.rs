@@ -2,12 +2,17 @@
 //!
 //! `aidb` does not re-export this module, so its contents may change in any release.
 
+use crate::base::memory_pool::MemoryPool;
 use crate::base::release::Need;
+use crate::command::registry::Spec;
 use crate::command::store::{Peers, Readers, Store};
-use crate::command::{self, Context, Databases, Plan, db};
+use crate::command::{self, Batch, CommandFn, Context, Ctx, Databases, Failure, Outcome, Plan, db};
 use crate::env::Env;
+use crate::resp::Encoder;
 use crate::{Engine, Result};
 
+pub use crate::command::model::failure::Stopped;
+pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
 };
@@ -15,7 +20,27 @@ pub use crate::command::store::fixed::FixedStore;
 pub use crate::command::store::tree::Tree;
 
 aidb_engine::expose! {
+    trait BatchExt<E> for Batch<'_, E> {
+        fn try_execute(
+            self: &mut Self, db: usize, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder
+        ) -> Result<Option<db::EmptyReply>, Stopped>;
+    }
+
+    trait CtxExt for Ctx<'_> {
+        fn reserve_script_memory(self: &mut Self, before: usize, now: usize) -> Outcome;
+        fn try_call(self: &mut Self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome;
+    }
+
+    trait FailureExt for Failure {
+        fn stopped(self: &Self) -> Option<Stopped>;
+    }
+
+    trait SpecExt for Spec {
+        fn has_tag(self: &Self, tag: Tags) -> bool;
+    }
+
     trait DatabasesExt<E> for Databases<E> {
+        fn set_await_memory(self: &Self, wait: db::AwaitMemory);
         fn corrupt_keys(self: &Self) -> Result<Vec<(usize, Vec<u8>)>>;
         fn discard_if_corrupt(
             self: &Self, db: usize, key: &[u8], context: Context, notify: &mut dyn FnMut(&Plan)
@@ -27,6 +52,10 @@ aidb_engine::expose! {
 
 pub fn feature_keys() -> (Vec<u8>, Vec<u8>) {
     db::format::feature_keys()
+}
+
+pub fn is_exhausted(pool: &MemoryPool) -> bool {
+    command::request_memory::is_exhausted(pool, 0)
 }
 
 pub fn need_of_key(key: &[u8]) -> Result<Option<Need<'static>>> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::base::ErrorKind;
 use crate::command::Context;
-use crate::env::Env;
+use crate::env::{Disk, Env, Mono};
 use crate::planted;
 use crate::server::Server;
 use crate::server::config::{EngineKind, setting};
@@ -19,6 +19,7 @@ use crate::server::host::{Host, Interval, Runtime};
 use crate::server::net;
 use crate::server::os::allocator;
 use crate::server::publisher::SERVER;
+use crate::server::storage::snapshots;
 use aidb_engine::internal::SharedSort;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -37,6 +38,7 @@ pub(super) async fn run(server: Arc<Server>) {
     let [checking, expiring, evicting] = [(); 3].map(|()| Arc::new(AtomicBool::new(false)));
     let mut timer = Interval::new(TICK);
     let mut before = [0; 3];
+    let mut idle_since = Mono(0);
     for tick in 0_u64.. {
         tokio::select! {
             biased;
@@ -45,7 +47,7 @@ pub(super) async fn run(server: Arc<Server>) {
         }
         let is_second = tick % TICKS_PER_SECOND == 0;
         let databases = server.backend.databases();
-        if is_second || databases.stream().is_on() || databases.follows() {
+        if is_second || databases.stream().is_on() || databases.follows() || server.clients.has_snapshot_holders() {
             start_unless_running("maintain", &server, &checking, move |server| run_blocking_checks(server, tick));
         }
 
@@ -86,7 +88,7 @@ pub(super) async fn run(server: Arc<Server>) {
             }
 
             server.backend.appending().check_auto_rewrite();
-            close_clients(&server);
+            close_clients(&server, &mut idle_since);
             server.saves.check_save_points();
             server.backups.check_lateness();
         }
@@ -121,12 +123,18 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
         allocator::choose_pages(&server.config(), used.data);
         let cluster = server.cluster.clone().map(net::node::replicated);
         server.pressure.tick();
-        server.backend.charge_memory(used.buffers + used.lua, cluster.as_deref());
+        server.backend.charge_memory(used.buffers + used.lua + server.clients.state_bytes() as u64, cluster.as_deref());
         server.backend.check_disk(cluster.as_deref());
 
         server.scripts.collect_garbage();
         record_stalls(server);
         server.tls.renew(&server.settings);
+    }
+    if server.clients.has_snapshot_holders()
+        && server.backend.engine().is_some()
+        && let Ok(free_bytes) = server.env.disk().free_space(&server.config().data_dir)
+    {
+        snapshots::protect_disk(&server.backend, &server.clients, free_bytes);
     }
     server.replication.advance_failover();
     server.publisher.sync_for_replicas();
@@ -194,7 +202,7 @@ fn enforce_buffer_limit(server: &Server, bytes_max: u64) {
     if bytes_max == 0 {
         return;
     }
-    let clients = server.clients.all().into_iter().filter(|client| !client.notes(|notes| notes.no_evict));
+    let clients = server.clients.active().into_iter().filter(|client| !client.notes(|notes| notes.no_evict));
     let mut holding: Vec<_> = clients.map(|client| (client.held_bytes(), client)).collect();
     let mut sum: u64 = holding.iter().map(|(bytes, _)| bytes).sum();
     holding.order_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
@@ -209,25 +217,36 @@ fn enforce_buffer_limit(server: &Server, bytes_max: u64) {
     }
 }
 
-/// Closes clients that are idle, or do not read their messages.
-fn close_clients(server: &Server) {
+/// Closes clients that are idle, or do not read their messages. No client that can time out has been idle since before
+/// `idle_since`.
+fn close_clients(server: &Server, idle_since: &mut Mono) {
     let config = server.config();
     let messages = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).for_subscribers();
-    for client in &server.clients.all() {
+    for client in &server.clients.active() {
         client.check_outbox(messages);
     }
 
     enforce_buffer_limit(server, config.client_bytes_max());
+    server.clients.retire_idle();
+
     let limit = config.timeout_seconds;
     if limit == 0 {
         return;
     }
-
     let now = server.env.now();
+    if now.since(*idle_since).as_secs() <= limit {
+        return;
+    }
+
+    *idle_since = now;
     for client in server.clients.all() {
         let (active, waits) = client.notes(|notes| (notes.active, notes.waits()));
         // Only the leader knows whether a relayed client is waiting, and applies the timeout itself.
-        if !waits && !client.is_blocked() && !client.is_relayed() && now.since(active).as_secs() > limit {
+        if waits || client.is_relayed() {
+            continue;
+        }
+        *idle_since = active.min(*idle_since);
+        if !client.is_blocked() && now.since(active).as_secs() > limit {
             client.kill();
         }
     }

@@ -204,6 +204,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("space_waits_for_idle", "deleted values keep their space while small writes go on"),
     ("server_message_after_withdrawal", "a closing session sends messages for an unconfirmed SSUBSCRIBE"),
     ("server_garbage_kept", "deleted collections are no longer counted, but are never freed"),
+    ("server_state_uncharged", "subscriptions and watched keys take memory that no budget counts"),
     ("recovery_forgets_metadata", "cluster-recover keeps the keys, but loses the users and shared settings"),
     ("server_denials_uncounted", "INFO does not count the requests that channel permissions deny"),
     ("server_expiring_keys_unreported", "INFO reports that no key has an expiry time"),
@@ -542,10 +543,14 @@ recent_kills: RecentKills::default(),
         if self.pressure.is_limited() {
             Host::spawn("memory", self.pressure.clone().relieve(self.stopping.clone()));
             if self.pressure.pool.process().is_some() {
-                Host::spawn("resident", self.pressure.clone().watch_process(self.stopping.clone()));
+                let replication = self.replication.clone();
+                let drop_replicas = move |bytes| replication.close_replicas_holding(bytes);
+                Host::spawn("resident", self.pressure.clone().watch_process(self.stopping.clone(), drop_replicas));
             }
             if let Some(cluster) = self.cluster.clone().map(net::node::replicated) {
                 self.pressure.charge_followers(&*cluster);
+            } else {
+                self.pressure.admit_replication(self.stopping.clone());
             }
         }
         Host::spawn("replica", replication::replica::link::run(self.replication.clone()));
@@ -639,6 +644,7 @@ recent_kills: RecentKills::default(),
         self.scripts.set_threshold(config.busy_threshold());
         self.backend.adopt(config, self.loading.is_over());
         self.tracking.fit_into(self.backend.process_limit());
+        self.clients.fit_state_into(self.backend.process_limit());
         self.disk.adopt(config);
         self.saves.adopt(config);
         self.replication.adopt(config, self.port());

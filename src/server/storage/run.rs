@@ -11,22 +11,27 @@ use tokio::sync::oneshot;
 
 use super::leadership::{LeadPin, LeaderBinding};
 use super::lock_wait::{LockedOut, Turn};
-use crate::command::db::{self, BlockedClient, Called, EmptyReply, Executed, KeyLocks, Rights};
+use crate::command::db::{self, BlockedClient, Called, EmptyReply, KeyLocks, Rights};
 use crate::command::registry::{REACHES, Spec, WHOLE, WRITE};
 use crate::command::{self, Batch, Context, Databases, Plan};
 use crate::env::Env;
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use crate::server::auth::{Access, Principal};
+use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
 use crate::server::clients::tracking::Tracking;
 use crate::server::clients::{Client, call};
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::resume::journal::{BACKLOG_BYTES_MAX, Journal, unsent_bytes};
 use crate::server::table::Dispatch;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request};
+use aidb_command::internal::{BatchExt, Stopped};
 
 /// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
 const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);
+
+/// Memory overhead per argument of a blocked request, which is mostly the wait queue of a key.
+const BLOCKED_ARG_BYTES: usize = 640;
 
 /// The cost of one executed request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -144,7 +149,7 @@ impl CommandRun<'_> {
         self.requests.len()
     }
 
-    /// Executes those of the first `count` requests that fit into `batch`, up to one that needs more locks.
+    /// Executes those of the first `count` requests that fit into `batch`, up to one that needs more locks or memory.
     #[inline]
     pub(super) fn execute(
         &mut self,
@@ -171,10 +176,13 @@ impl CommandRun<'_> {
                 self.read_clock(batch, spec.has(REACHES));
             }
 
-            let outcome = batch.execute(self.db, command, spec, args, out);
-            if outcome == Executed::Unlocked {
-                break;
-            }
+            let empty = match batch.try_execute(self.db, command, spec, args, out) {
+                Ok(empty) => empty,
+                Err(stopped) => {
+                    report.stopped = Some(stopped);
+                    break;
+                }
+            };
 
             // The client may have been killed during a slow script. The batch can be discarded until it serves other
             // clients.
@@ -202,11 +210,19 @@ impl CommandRun<'_> {
             }
 
             report.requests += 1;
-            if let Executed::Empty(empty) = outcome
+            if let Some(empty) = empty
                 && self.may_wait
             {
                 out.truncate(start);
-                let waiting = report.waiting.insert(block(self, batch, request, out.protocol, empty));
+                let mut charge = StateCharge::default();
+                let bytes = 2 * db::bytes_of(args) as usize + args.len() * BLOCKED_ARG_BYTES;
+                if self.principal.is_some_and(|principal| !charge.try_resize(principal.client(), bytes)) {
+                    out.error(TOO_MUCH_STATE);
+                    self.costs[report.requests - 1].reply_bytes = out.len() - start;
+                    report.failed.push(report.requests - 1);
+                    break;
+                }
+                let waiting = report.waiting.insert(block(self, batch, request, out.protocol, empty, charge));
                 if out.may_defer() {
                     waiting.waiter.allow_streaming();
                 }
@@ -266,8 +282,8 @@ pub(crate) struct RunReport {
     /// The number of requests executed. Execution stops early if the output grows large, and the count is 0 if
     /// permissions changed.
     pub(crate) requests: usize,
-    /// Whether none was executed, because a key is locked.
-    pub(crate) is_locked_out: bool,
+    /// What the next request has to wait for, if that ended the run.
+    pub(crate) stopped: Option<Stopped>,
     /// Whether none took effect, because the client was killed.
     pub(super) is_killed: bool,
     /// Whether the run wrote data.
@@ -298,6 +314,7 @@ pub(crate) struct BlockedRequest {
     pub(crate) reply: oneshot::Receiver<Result<Vec<u8>, String>>,
     /// The timeout, and the reply when it expires.
     pub(crate) empty: EmptyReply,
+    _charge: StateCharge,
 }
 
 impl BlockedRequest {
@@ -350,6 +367,7 @@ fn block(
     request: &Request,
     protocol: Protocol,
     empty: EmptyReply,
+    charge: StateCharge,
 ) -> BlockedRequest {
     let (deliver, reply) = mailbox(run, batch.take_awaited());
     let rights = run.principal.map(|principal| principal.clone() as Arc<dyn Rights>);
@@ -363,6 +381,7 @@ fn block(
         pin: None,
         reply,
         empty,
+        _charge: charge,
     }
 }
 
@@ -370,7 +389,7 @@ fn block(
 pub(super) fn locked_out(run: &mut CommandRun<'_>, why: LockedOut, out: &mut Encoder) -> RunReport {
     let report = RunReport { start: out.len(), ..RunReport::default() };
     match why {
-        LockedOut::Queued => RunReport { is_locked_out: true, ..report },
+        LockedOut::Queued => RunReport { stopped: Some(Stopped::Locks), ..report },
         LockedOut::Busy(text) => {
             out.error(text);
             run.costs.push(RunCost::default());

@@ -68,6 +68,7 @@ mod locks;
 mod replication;
 mod upkeep;
 
+pub(crate) use self::replication::follow::AwaitMemory;
 pub(in crate::command) use self::replication::follow::selected_database;
 pub use self::replication::follow::{Diverged, FindCommand, Follower};
 pub(in crate::command) use self::replication::functions::{library_name, put_functions};
@@ -91,6 +92,7 @@ pub(in crate::command) use batch::payload::RecordPayload;
 #[doc(hidden)]
 pub use batch::receipts::WaiterReceipt;
 pub use batch::record_access::Object;
+pub(in crate::command) use batch::reserve::Use;
 pub use batch::rights::Rights;
 pub(in crate::command) use batch::sort_order::RowOrder;
 pub(in crate::command) use batch::sorter::{SortRow, SortedRows, Sorter};
@@ -138,6 +140,7 @@ use crate::command::Failure;
 use crate::command::model::format::{self as records, Zone};
 use crate::command::model::limits::Limits;
 use crate::command::model::module_settings::ModuleSettings;
+use crate::command::registry::tags::CACHES_RESULT;
 use crate::command::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
 use crate::command::store::{ElementTrees, Position, Store};
 use crate::env::{Env, Mutex, RwLock};
@@ -234,6 +237,7 @@ pub struct Common {
     /// Maximum bytes for one command's pending changes and undo values; 0 means unlimited.
     changed_bytes_max: AtomicU64,
     memory_pool: Arc<MemoryPool>,
+    await_memory: OnceLock<AwaitMemory>,
     /// The protocol version that all nodes support, or 0 if it is unknown or there is no cluster.
     cluster_version: AtomicU32,
     /// The release that must remain able to read all data.
@@ -426,11 +430,10 @@ impl Plan {
     }
 }
 
-/// Returns whether shared key locks suffice for a command. `PFCOUNT` is excluded because it caches its result in the
-/// value.
+/// Returns whether shared key locks suffice for a command.
 #[inline]
 fn only_reads(spec: &Spec) -> bool {
-    spec.flags & (READONLY | BLOCKING) == READONLY && spec.name != "pfcount"
+    spec.flags & (READONLY | BLOCKING) == READONLY && !spec.has_tag(CACHES_RESULT)
 }
 
 impl<E: Env> Databases<E> {

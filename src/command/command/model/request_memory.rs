@@ -1,8 +1,8 @@
 //! [`RequestMemory`]: one client's share of the [`MemoryPool`], for its buffers and its running request.
 //!
 //! The session reports the size of its buffers, and reserves an estimate of the working set before it executes a
-//! request. The command layer raises that estimate as it learns more. If the pool denies it, the *shortage* is recorded
-//! here and the command is rolled back, so that the session can wait without holding locks.
+//! request. The command layer raises that estimate as it learns more. If the pool denies it, the command is rolled
+//! back, so that the session can wait without holding locks.
 
 use crate::base::memory_pool::{MemoryPool, ProcessMemory, Reservation};
 use aidb_engine::internal::{ProcessMemoryExt, ReservationExt};
@@ -16,6 +16,16 @@ pub const SMALL_BYTES_MAX: usize = 128 << 10;
 const STEP_BYTES: usize = 64 << 10;
 /// A [watched](RequestMemory::watch) request measures the process whenever its working set has grown by this much.
 const CHECK_INTERVAL_BYTES: usize = 512 << 10;
+
+/// Returns whether memory that cannot wait has to be refused, because the pool is overdrawn and the process could not
+/// take `upcoming_bytes` more.
+pub(crate) fn is_exhausted(pool: &MemoryPool, upcoming_bytes: usize) -> bool {
+    pool.used() > pool.hard_limit()
+        && match pool.process() {
+            Some(process) => process.resident_bytes() + upcoming_bytes > process.full_bytes(),
+            None => pool.used() + upcoming_bytes > pool.hard_limit().saturating_mul(2),
+        }
+}
 
 /// The state of a [watched](RequestMemory::watch) request.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +47,7 @@ pub struct RequestMemory {
     reservation: Mutex<Reservation>,
     buffers: AtomicUsize,
     work: AtomicUsize,
+    /// Set only by the released methods whose results cannot tell a lack of memory from a lack of locks.
     shortage: AtomicUsize,
     has_priority: AtomicBool,
     /// The part of `work` that the running script has allocated.
