@@ -68,7 +68,8 @@ fn every_codec_survives_export_and_import() {
     #[derive(Debug)]
     struct Email(String);
     aidb::key_newtype!(Email(String));
-    const PLAIN: MapDef<(f64, Option<Option<bool>>, [u8; 2]), Vec<u8>> = MapDef::new("plain");
+    type MixedKey = (f64, Option<Option<bool>>, [u8; 2]);
+    const PLAIN: MapDef<MixedKey, Vec<u8>> = MapDef::new("plain");
     const NEWTYPE: MapDef<SystemTime, Email> = MapDef::new("newtype");
     const JSON: MapDef<Vec<u8>, (u128, String), Json> = MapDef::new("json").version(3);
     const POSTCARD: MapDef<(), u64, Postcard> = MapDef::new("postcard");

@@ -127,6 +127,7 @@ fn heal(env: &SimEnv, shared: &Rc<Shared>) {
         if !Client::new(env, shared, group).wait(RECOVERY_POLLS, &has_recovered) {
             report_stuck(env, shared, group, "reach its target and commit a write");
         }
+        restore_last_copy(shared, group);
     }
 
     let mut polls = 0;
@@ -136,6 +137,20 @@ fn heal(env: &SimEnv, shared: &Rc<Shared>) {
             report_stuck(env, shared, group, "converge");
         }
         env.sleep(POLL_INTERVAL);
+    }
+}
+
+/// Makes a replica readable again, by restarting it, if the only other one may have discarded its data. No repair is
+/// possible from that state, which is why a server discards data only beside a healthy majority.
+fn restore_last_copy(shared: &Shared, group: usize) {
+    let (mut members, without_copy) =
+        shared.group(group, |group| (group.placement.nodes(), group.without_copy.clone()));
+    if members.len() != 2 || !members.iter().all(|node| without_copy.contains(node)) {
+        return;
+    }
+    members.retain(|node| Some(*node) != shared.discarding(group));
+    if let [last] = members[..] {
+        Request::Close.send(SimNet::new(DRIVER_ADDRESS, shared.cluster.workload.nodes), last);
     }
 }
 

@@ -233,10 +233,12 @@ impl Process {
             Request::Resync { group, is_unreadable } => {
                 internal::report_corrupt(&self.node, group, false);
                 if is_unreadable {
+                    self.shared.group(group, |group| group.without_copy.push(self.number));
                     internal::report_unreadable(&self.node, group);
                 }
             }
             Request::Discard { group } => {
+                self.shared.group(group, |group| group.without_copy.push(self.number));
                 internal::report_corrupt(&self.node, group, true);
                 self.env.sleep(DISCARD_TIME);
                 internal::report_corrupt(&self.node, group, false);

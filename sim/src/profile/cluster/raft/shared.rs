@@ -50,6 +50,8 @@ pub(super) struct Group {
     /// The index of the latest membership change that any replica has applied.
     pub(super) changed_at: u64,
     is_joint: bool,
+    /// The nodes that were ever told to discard their data or to treat it as unreadable.
+    pub(super) without_copy: Vec<u8>,
 }
 
 impl Group {
@@ -73,6 +75,7 @@ impl Shared {
             versions: Versions::new(keys),
             changed_at: 0,
             is_joint: false,
+            without_copy: Vec::new(),
         };
 
         let state = State {

@@ -43,6 +43,7 @@ struct OperationRef {
 
 impl SortedBatch {
     /// Sorts `batch`, which must not be empty. Hands it back as the error if it spans keyspaces or has range deletes.
+    #[allow(clippy::result_large_err, reason = "both variants hold the batch")]
     pub(in crate::lsm) fn new(batch: WriteBatch) -> std::result::Result<SortedBatch, WriteBatch> {
         let keyspace = batch.operation_at(0).keyspace;
         let is_supported =
