@@ -45,6 +45,8 @@ pub(crate) struct Tasks {
     /// Set unless the mode is [`TaskMode::Idle`].
     pub(crate) describe_panic: Cell<Option<DescribePanic>>,
     pub(crate) polled_node: Cell<Option<PolledNode>>,
+    /// Fixed readings of libc's monotonic clock, for the nodes whose runtimes are being frozen.
+    pub(crate) pinned_clocks: RefCell<Vec<(u8, std::time::Instant)>>,
     /// The processes that have crashed or exited.
     pub(crate) dead: RefCell<BTreeSet<u64>>,
     orphaned_jobs: RefCell<Vec<Box<dyn FnOnce()>>>,

@@ -193,6 +193,9 @@ fn faults_that_cannot_be_injected_cause_warnings() {
     }
     let output = run_child("faults_that_cannot_be_injected_cause_warnings", &[("AIDB_SIM_CHILD", "1")]);
     assert!(output.contains("raise `sim.set_timeout`") && output.contains("use aidb_sim::net"), "{output}");
+
+    let output = run_child("supervisor::sigterm_restarts_a_host_within_the_grace_period", &[]);
+    assert!(output.contains("still running 30 seconds after SIGTERM"), "{output}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use aidb::env::Env;
 use aidb::replicated::{AsyncReplicated, Cluster, Replicated, Txn};
 use aidb_sim::net::TcpListener;
 use aidb_sim::test_scale::{is_whole, scaled};
-use aidb_sim::{FaultConfig, Sim, SimEnv, SimResult, http};
+use aidb_sim::{FaultConfig, Rate, Sim, SimEnv, SimResult, http};
 use axum::{Router, http::StatusCode, routing::post};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -84,13 +84,15 @@ fn setup_with(sim: Sim, on_duplicate: Rc<dyn Fn(u8)>) {
 
 #[test]
 fn invoice_numbers_are_unique() {
-    aidb_sim::test(26..26 + scaled(1, 100)).services(setup);
+    aidb_sim::test(26..26 + scaled(1, 100)).hermetic().services(setup);
 }
 
 #[test]
 fn an_unfenced_write_is_found() {
+    // The default faults find it too, but pauses alone need fewer and cheaper runs.
+    let pauses = |_| FaultConfig { stall: Rate(1), pause_ns_max: 20_000_000_000, ..FaultConfig::default() };
     // A report takes several more runs, so only a full test run lets the test fail.
-    let test = |seed| aidb_sim::test(seed..seed + 1).shrink_runs(30).plant("unfenced_write");
+    let test = |seed| aidb_sim::test(seed..seed + 1).faults(pauses).shrink_runs(30).plant("unfenced_write");
     let has_duplicate = |seed: &u64| {
         let is_found = Rc::new(Cell::new(false));
         let flag = is_found.clone();
@@ -98,7 +100,7 @@ fn an_unfenced_write_is_found() {
         test(*seed).services(|sim| setup_with(sim, on_duplicate.clone()));
         is_found.get()
     };
-    let seed = (25..300).find(has_duplicate).expect("the bug was not found");
+    let seed = (28..300).find(has_duplicate).expect("the bug was not found");
 
     if is_whole() {
         let report = assert_fails(&["was issued twice"], || test(seed).services(setup));

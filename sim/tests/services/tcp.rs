@@ -99,6 +99,32 @@ fn large_reads_and_writes_are_short() {
 }
 
 #[test]
+fn the_rest_of_a_split_write_can_miss_a_timeout() {
+    assert_fails(&["deadline has elapsed", "returns only part of a write"], || {
+        with_echo(splitting(), async |_, mut stream| {
+            for _ in 0..10 {
+                stream.write_all(b"hi").await?;
+                timeout(SECOND / 6, stream.read_exact(&mut [0; 2])).await??;
+            }
+            Ok(())
+        });
+    });
+}
+
+#[test]
+fn connections_wait_in_a_backlog() {
+    with_echo(fault_free(), async |_, _| {
+        for _ in 0..2 {
+            let listener = TcpListener::bind("0.0.0.0:81").await?;
+            let mut stream = TcpStream::connect("user:81").await?;
+            stream.write_u8(7).await?;
+            assert_eq!(listener.accept().await?.0.read_u8().await?, 7);
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_reset_wakes_the_reader_and_spares_new_connections() {
     with_echo(fault_free(), async |sim, stream| {
         let (mut reader, mut writer) = stream.into_split();

@@ -17,6 +17,8 @@ fn one_fault_free_seed() -> aidb_sim::Test {
 fn an_idle_hour_takes_few_steps() {
     with_counter(one_fault_free_seed(), async |sim| {
         sim.crash("api").await;
+        // A step in which a task yields has fewer parks than an idle one.
+        tokio::spawn(tokio::task::yield_now());
         sleep(3600 * SECOND).await;
         timeout(SECOND / 20, call("api", READ)).await??;
         assert!(aidb_sim::turmoil::elapsed() >= 3600 * SECOND);
@@ -75,6 +77,41 @@ fn a_pause_freezes_storage_traffic_and_the_main_task() {
             assert!(timeout(SECOND, call("api", READ)).await.is_err());
             sim.settle().await;
             assert_eq!(call("api", ADD).await?, 1);
+            Ok(())
+        });
+    });
+}
+
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn a_hermetic_pause_stops_spawned_tasks() {
+    one_fault_free_seed().hermetic().services(|sim| {
+        sim.set_timer_slack(0.03);
+        let (sender, mut ticks) = tokio::sync::mpsc::unbounded_channel();
+        sim.host("api", move |env| {
+            let sender = sender.clone();
+            tokio::spawn(async move {
+                while sender.send(Instant::now()).is_ok() {
+                    sleep(SECOND / 1000).await;
+                }
+            });
+            counter(env)
+        });
+        sim.client("user", async move {
+            for (length, crashes) in [(SECOND / 10, false), (SECOND, true), (100 * SECOND, false)] {
+                sim.pause("api", length);
+                sleep(SECOND / 50).await;
+                while ticks.try_recv().is_ok() {}
+                sleep(length / 2).await;
+                assert!(ticks.is_empty(), "a task ran during the pause");
+                if crashes {
+                    sim.crash("api").await;
+                }
+
+                let tick = ticks.recv().await.ok_or("the host is gone")?;
+                assert!(tick.elapsed().max(tick - Instant::now()) <= SECOND / 20, "the clock has not caught up");
+                call("api", ADD).await?;
+            }
             Ok(())
         });
     });

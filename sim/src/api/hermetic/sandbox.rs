@@ -113,6 +113,10 @@ pub(super) fn culprit(core: &Core) -> &str {
 pub(super) fn time(is_wall: bool) -> Option<Duration> {
     with_sandbox(|sandbox| {
         let world = world::current();
+        let pinned = world.as_deref().and_then(|world| Some(pinned_clock(world)? - sandbox.origin?));
+        if !is_wall && let Some(pinned) = pinned {
+            return pinned;
+        }
         if !is_wall
             && let Some(world) = &world
             && is_tokio_itself(world)
@@ -126,7 +130,9 @@ pub(super) fn time(is_wall: bool) -> Option<Duration> {
 
         // A task must agree with its tokio timers, which also fire in the middle of a step.
         let (node, reading_ns) = match (polled_node(), sandbox.origin) {
-            (Some(node), Some(origin)) => (node, (tokio::time::Instant::now().into_std() - origin).as_nanos() as u64),
+            (Some(node), Some(origin)) => {
+                (node, pinned.unwrap_or_else(|| tokio::time::Instant::now().into_std() - origin).as_nanos() as u64)
+            }
             _ => (fiber_node(&core), core.now_ns),
         };
         let latest_ns = &mut sandbox.latest_ns[usize::from(node)];
@@ -139,6 +145,11 @@ pub(super) fn time(is_wall: bool) -> Option<Duration> {
         (monotonic + Duration::from_micros(core.wall_us(node)))
             .saturating_sub(Duration::from_micros(core.now_ns / 1000))
     })
+}
+
+fn pinned_clock(world: &World) -> Option<Instant> {
+    let clocks = world.tasks.pinned_clocks.try_borrow().ok()?;
+    clocks.iter().find(|(node, _)| Some(*node) == world.tasks.node()).map(|(_, reading)| *reading)
 }
 
 /// Returns whether a runtime is reading the clock outside its tasks. It does so constantly for its metrics, and once to

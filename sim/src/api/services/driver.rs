@@ -11,7 +11,7 @@ use super::idle::{self, Idle};
 use super::network::{self, Network};
 use super::programs::{run_client, start_host};
 use super::state::{self, Node, Phase, Program, State, Status, now_ns, with_state};
-use super::supervisor;
+use super::{freeze, supervisor};
 use crate::fault::service::ServiceFault;
 use crate::runtime::disk::DiskState;
 use crate::runtime::harness;
@@ -40,7 +40,7 @@ const TCP_CAPACITY: usize = 4096;
 const FAULTS_STOPPED: &str = "gap: ran for so long that the faults stopped before `settle`: raise `sim.set_timeout`";
 const PLAIN_SOCKETS: &str = "gap: uses turmoil's own TCP streams, which never split, merge or reset: use aidb_sim::net";
 
-pub(super) fn run(config: &WorldConfig, setup: impl FnOnce()) -> Outcome {
+pub(super) fn run(config: &WorldConfig, is_hermetic: bool, setup: impl FnOnce()) -> Outcome {
     assert!(Handle::try_current().is_err(), "a service test starts its own runtimes: use #[test], not #[tokio::test]");
     let _state = State::install(config);
     setup();
@@ -55,7 +55,7 @@ pub(super) fn run(config: &WorldConfig, setup: impl FnOnce()) -> Outcome {
 
     harness::run_named(config, names, |harness| {
         // The runtimes outlive the driver's fiber, so that their tasks are not dropped while it unwinds.
-        let driver = Rc::new(RefCell::new(Driver::new(harness.env())));
+        let driver = Rc::new(RefCell::new(Driver::new(harness.env(), is_hermetic)));
         let running = Rc::clone(&driver);
         harness.run_process(move |_| running.borrow_mut().run());
 
@@ -79,6 +79,7 @@ struct Driver {
     planner: Planner,
     idle: Idle,
     has_random_faults: bool,
+    is_hermetic: bool,
     /// The total length of the steps outside long faults.
     busy_time: Duration,
     /// The deadline for the clients to finish, which is set when fault injection stops.
@@ -87,7 +88,7 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(env: SimEnv) -> Driver {
+    fn new(env: SimEnv, is_hermetic: bool) -> Driver {
         let world = host::world();
         let turmoil = turmoil::Builder::new()
             .rng_seed(world.seed())
@@ -104,8 +105,9 @@ impl Driver {
         world.tasks.polled_node.set(Some(state::polled_node));
         Driver {
             planner: Planner::new(&world),
-            idle: Idle::default(),
+            idle: Idle::new(),
             has_random_faults,
+            is_hermetic,
             busy_time: Duration::ZERO,
             env,
             world,
@@ -194,7 +196,11 @@ impl Driver {
             self.network.release(&self.turmoil, state, now_ns());
             state.wake_waiters();
         });
-        self.enter(TaskMode::Polling, |turmoil| _ = turmoil.step().expect("only a panic fails a step"));
+        let is_hermetic = self.is_hermetic;
+        self.enter(TaskMode::Polling, |turmoil| {
+            let mut step = || _ = turmoil.step().expect("only a panic fails a step");
+            if is_hermetic { freeze::around_step(step) } else { step() }
+        });
 
         let planned_crash = with_state(|state| {
             state.clock += state.tick;

@@ -15,6 +15,7 @@ use super::state::State;
 use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
+use tokio::runtime::Builder;
 
 /// The default slack while a test can expect precise timing, while it cannot, and during a long fault.
 pub(super) const PRECISE_SLACK: f64 = 0.001;
@@ -27,16 +28,27 @@ const STRIDE_MS_MAX: u64 = 4096;
 /// Turmoil lets each new runtime sleep for this long.
 const WHEEL_OFFSET_MS: u64 = 1;
 
-#[derive(Default)]
 pub(super) struct Idle {
     /// The end of the last step in which something happened.
     since: Duration,
     has_jumped: bool,
-    /// The fewest parks that any runtime has needed for a quiet step, which is what an idle one needs.
-    parks_min: Option<u64>,
+    /// How often an idle runtime parks in a step.
+    idle_parks: u64,
 }
 
 impl Idle {
+    pub(super) fn new() -> Idle {
+        // The number of parks depends on tokio's version, so measure it.
+        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
+        let runtime = runtime.expect("a runtime without I/O needs no resources");
+        let step = || {
+            runtime.block_on(async { tokio::time::sleep(Duration::from_millis(1)).await });
+            runtime.metrics().worker_park_count(0)
+        };
+        let first_parks = step();
+        Idle { since: Duration::ZERO, has_jumped: false, idle_parks: step() - first_parks }
+    }
+
     /// Takes note of the step that has just ended, and advances tokio's clocks to the start of the next one.
     pub(super) fn skip(&mut self, state: &mut State, default_slack: f64) {
         let has_fired_timer = self.count_parks(state) && self.has_jumped;
@@ -49,7 +61,9 @@ impl Idle {
         if self.has_jumped {
             state.clock += jump;
             state.skipped += jump;
-            for runtime in state.nodes.iter().filter_map(|node| node.runtime.as_ref()) {
+            for runtime in
+                state.nodes.iter().filter(|node| node.frozen_at.is_none()).filter_map(|node| node.runtime.as_ref())
+            {
                 let _context = runtime.enter();
                 advance_clock(jump);
             }
@@ -57,18 +71,13 @@ impl Idle {
     }
 
     /// Returns whether any runtime has parked more often during the last step than an idle one does.
-    fn count_parks(&mut self, state: &mut State) -> bool {
+    fn count_parks(&self, state: &mut State) -> bool {
         let mut has_extra = false;
         for node in &mut state.nodes {
             let Some(runtime) = &node.runtime else { continue };
             let total = runtime.metrics().worker_park_count(0);
             let parks = total - std::mem::replace(&mut node.parks, total);
-            // A busy step can park less than an idle one, after which every step would seem to fire a timer.
-            if parks > 0 && !state.is_active {
-                let parks_min = self.parks_min.map_or(parks, |min| min.min(parks));
-                self.parks_min = Some(parks_min);
-                has_extra |= parks > parks_min;
-            }
+            has_extra |= parks > self.idle_parks;
         }
         has_extra
     }

@@ -6,6 +6,7 @@
 
 mod driver;
 mod faults;
+mod freeze;
 mod idle;
 mod logs;
 pub mod net;
@@ -79,7 +80,7 @@ impl Test {
         self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_services));
         self.is_service_test = true;
         let _logs = logs::capture(self.is_hermetic());
-        self.search(&|config| driver::run(config, || setup(Sim(()))), page::nodes::VIEW);
+        self.search(&|config| driver::run(config, self.is_hermetic(), || setup(Sim(()))), page::nodes::VIEW);
     }
 }
 
@@ -216,9 +217,10 @@ impl Sim {
             .await;
     }
 
-    /// Freezes the main task, threads, storage calls and traffic of `host` for `duration`, but not its clocks.
+    /// Freezes the tasks, threads, storage calls and traffic of `host` for `duration`, but not its clocks.
     ///
-    /// Timers in spawned tasks still fire, but whatever those tasks store or send waits until the pause is over.
+    /// Spawned tasks stop after the next step, and only in a hermetic test. Otherwise their timers still fire, but
+    /// whatever they store or send waits until the pause is over.
     pub fn pause(self, host: &str, duration: Duration) {
         let node = with_state(|state| state.find_host(host));
         with_state(|state| supervisor::pause(node, state.node(node), duration));

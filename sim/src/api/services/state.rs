@@ -116,6 +116,8 @@ pub(super) struct Node {
     pub(super) is_stop_requested: bool,
     pub(super) is_restart_delayed: bool,
     pub(super) paused_until_ns: Option<u64>,
+    /// The time at which the runtime's clock stands still during a pause.
+    pub(super) frozen_at: Option<Duration>,
     pub(super) isolated_until_ns: u64,
     /// Whether the node has sent or received a message during this step.
     pub(super) has_traffic: bool,
@@ -231,7 +233,7 @@ impl State {
             if let (Status::Starting { .. } | Status::Up | Status::Settling, Some(runtime)) =
                 (node.status, &node.runtime)
             {
-                self.is_active |= runtime.metrics().global_queue_depth() > 0;
+                self.is_active |= node.frozen_at.is_none() && runtime.metrics().global_queue_depth() > 0;
             }
         }
     }

@@ -17,6 +17,8 @@ const REACTION_MS_MAX: [u64; 4] = [10, 50, 200, 1000];
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// How long a store's background threads may take to notice that a full disk has space again.
 const DISK_FULL_RECOVERY: Duration = Duration::from_secs(5);
+/// A mark that makes a passing test print a warning.
+const IGNORED_SIGTERM: &str = "gap: had to kill a host that was still running 30 seconds after SIGTERM";
 
 pub(super) fn start(node: u8, host: &mut Node) {
     let world = host::world();
@@ -88,6 +90,9 @@ pub(super) fn supervise(state: &mut State, node: u8) {
         state.crashes.push((node, None));
     } else if host.kill_at_ns.is_some_and(|at_ns| at_ns <= now_ns) {
         state::log(node, || format!("has not exited {GRACE_PERIOD:?} after SIGTERM"));
+        if host.paused_until_ns.is_none() && host.isolated_until_ns <= now_ns {
+            world.core.borrow_mut().marks.insert(IGNORED_SIGTERM);
+        }
         state.crashes.push((node, None));
     } else if host.paused_until_ns.take_if(|until_ns| *until_ns <= now_ns).is_some() {
         world.core.borrow_mut().resume_node(node);
@@ -107,7 +112,7 @@ fn stalled_ns() -> u64 {
     core.faults.fired.iter().map(|event| if let Fault::Stall { ns } = event.fault { ns } else { 0 }).sum()
 }
 
-/// Freezes a running host's threads. Its main task and its traffic wait for them.
+/// Freezes a running host's threads. Its tasks and its traffic wait for them.
 pub(super) fn pause(node: u8, host: &mut Node, duration: Duration) {
     if host.status.is_running() {
         host::world().core.borrow_mut().pause_node(node);

@@ -4,10 +4,10 @@
 //! arrived, or only part of a write, and a healthy connection can be reset. With the `axum` feature, `axum::serve`
 //! accepts the listener.
 //!
-//! One read returns at most 64 KiB, and one write accepts at most 256 KiB.
-//! A writer blocks after 4 MiB or 4,096 writes that are unread. Unlike with real TCP, `connect` completes only when the
-//! peer calls `accept`. The network uses IPv4, so a listener on `[::]` is bound to `0.0.0.0`.
+//! One read returns at most 64 KiB, and one write accepts at most 256 KiB. A writer blocks after 4 MiB or 4,096 writes
+//! that are unread. The network uses IPv4, so a listener on `[::]` is bound to `0.0.0.0`.
 
+mod backlog;
 pub(super) mod endpoints;
 pub mod tcp;
 
@@ -15,6 +15,7 @@ pub use turmoil::ToSocketAddrs;
 pub use turmoil::net::{UdpSocket, lookup_host};
 
 use super::state::try_with_state;
+use backlog::Backlog;
 use endpoints::Owner;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
@@ -24,7 +25,10 @@ use tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A simulated TCP listener.
-pub struct TcpListener(turmoil::net::TcpListener);
+pub struct TcpListener {
+    address: SocketAddr,
+    backlog: Backlog,
+}
 
 impl TcpListener {
     /// Listens on the calling host, at an address such as `"0.0.0.0:80"`.
@@ -38,7 +42,8 @@ impl TcpListener {
         } else if address.is_ipv6() {
             return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, "IPv6 is not simulated: bind to 0.0.0.0"));
         }
-        turmoil::net::TcpListener::bind(address).await.map(TcpListener)
+        let listener = turmoil::net::TcpListener::bind(address).await?;
+        Ok(TcpListener { address: listener.local_addr()?, backlog: Backlog::new(listener) })
     }
 
     /// Waits for a connection, and returns it with the peer's address. This is cancel safe.
@@ -46,8 +51,7 @@ impl TcpListener {
     /// # Errors
     /// None; the signature matches tokio's.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
-        let (stream, peer) = self.0.accept().await?;
-        Ok((tcp::wrap(stream, Owner::Application)?, peer))
+        self.backlog.next().await
     }
 
     /// Returns the address that this listener is bound to.
@@ -55,7 +59,7 @@ impl TcpListener {
     /// # Errors
     /// None; the signature matches tokio's.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        Ok(self.address)
     }
 }
 

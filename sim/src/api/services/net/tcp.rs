@@ -18,8 +18,8 @@ use tokio::time::{Sleep, sleep};
 const SEGMENT_BYTES: usize = 1460;
 /// A longer read is always short.
 const READ_BYTES_MAX: usize = 64 << 10;
-/// The second part of a split write arrives less than this much later.
-const SPLIT_DELAY_MS_MAX: u64 = 40;
+/// The second part of a split write arrives after one of these delays. The long ones are retransmissions.
+const SPLIT_DELAYS_MS: [u64; 8] = [0, 0, 1, 5, 10, 40, 200, 600];
 
 /// The reading half of a [`TcpStream`].
 #[derive(Debug)]
@@ -90,7 +90,7 @@ impl AsyncRead for OwnedReadHalf {
             ready!(Pin::new(&mut self.inner).poll_read(context, &mut ReadBuf::new(&mut segment[..length])))?;
             buffer.advance(length);
             self.endpoint.note_read(length);
-            self.delay = Some(Box::pin(sleep(Duration::from_millis((salt >> 32) % SPLIT_DELAY_MS_MAX))));
+            self.delay = Some(Box::pin(sleep(Duration::from_millis(SPLIT_DELAYS_MS[(salt >> 61) as usize]))));
             return Poll::Ready(Ok(()));
         }
 
