@@ -222,6 +222,27 @@ fn a_deadlock_on_a_std_lock_is_reported() {
 }
 
 #[test]
+fn a_job_that_waits_on_a_channel_is_told_to_poll() {
+    let receive = |test: Test, wait: fn(&SimEnv, tokio::sync::oneshot::Receiver<()>)| {
+        on_host(test, move |_, env| async move {
+            let (sender, receiver) = tokio::sync::oneshot::channel();
+            let job = spawn_blocking(move || wait(&env, receiver));
+            sleep(20 * MS).await;
+            sender.send(()).unwrap();
+            Ok(job.await?)
+        });
+    };
+    assert_fails(&["api is blocked", "try_recv and env.sleep"], || {
+        receive(fault_free().hermetic().hang_timeout(80 * MS), |_, receiver| receiver.blocking_recv().unwrap());
+    });
+    receive(fault_free().hermetic(), |env, mut receiver| {
+        while receiver.try_recv().is_err() {
+            env.sleep(MS);
+        }
+    });
+}
+
+#[test]
 fn a_run_that_kills_its_process_is_shrunk() {
     fn recurse() {
         let frame = [0u8; 4096];

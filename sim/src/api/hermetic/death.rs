@@ -120,7 +120,7 @@ impl Remains<'_> {
             }
             Cause::Signal(BLOCKED) => {
                 "is blocked outside the simulation\n  Look for a std lock that is held across an await or a storage \
-                 call, or for a blocking wait on a channel, which is not supported even in spawn_blocking."
+                 call, or for a blocking wait on a channel. In spawn_blocking, use try_recv and env.sleep."
             }
             Cause::Signal(libc::SIGABRT) => "aborted the process",
             Cause::Signal(libc::SIGSEGV) => "overflowed its stack or used a bad pointer",
