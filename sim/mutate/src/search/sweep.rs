@@ -16,6 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// How many cases with the same signature later searches retry, since their causes may differ.
+const RETRIED_MAX: u64 = 10;
 /// After this many `node` runs, a rule that no case applies fails the search.
 const RUNS_FOR_ALL_RULES: u64 = 1000;
 
@@ -168,7 +170,7 @@ impl Sweep<'_> {
         let signature = signature.unwrap_or_else(|| format!("{} {why}", recipe::profile(recipe)));
         let State { findings, journal, .. } = &mut *self.state();
         let known = findings.iter_mut().find(|finding| finding.signature == signature);
-        if known.is_none() || origin == Origin::Stored {
+        if known.as_ref().is_none_or(|finding| finding.count < RETRIED_MAX) || origin == Origin::Stored {
             journal.append(&Record::Failed { recipe: recipe.to_owned() })?;
         }
         if let Some(finding) = known {
