@@ -127,7 +127,7 @@ impl<E: Env> LockedMap<'_, E> {
             let key = cursor.key();
             match cursor.expires_at() {
                 // Otherwise a clock that is set back could revive the row, unconverted or unindexed.
-                Some(expiry) if expiry <= now => output.batch.delete_in(self.rows, key),
+                Some(expiry) if expiry <= now => output.batch.delete_row(self.rows, key),
                 expiry => {
                     planted!(self.db.env(), "map_job_drops_expiry" => let expiry = None);
                     output.lifetime = expiry.map_or(Lifetime::Forever, Lifetime::Until);

@@ -84,7 +84,7 @@ impl<E: Env> RowWriter<'_, E> {
             }
             match new {
                 Some((value, lifetime)) => transaction.put_for(rows, key, value, lifetime)?,
-                None => transaction.delete_in(rows, key)?,
+                None => transaction.delete_row(rows, key)?,
             }
             Ok(true)
         };

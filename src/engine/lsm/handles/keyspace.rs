@@ -5,6 +5,7 @@
 //! created and dropped by the commit leader, and the change is durable before the call returns.
 
 use super::db::Engine;
+use super::map_support::note_indexes;
 use super::reader::TreeReader;
 use super::snapshot::Snapshot;
 use crate::base::key::ValueKind;
@@ -347,6 +348,7 @@ impl<E: Env> Engine<E> {
 }
 
 fn find<E: Env>(state: &State<E>, name: &str) -> Option<Arc<Tree<E>>> {
+    note_indexes(state, name);
     state.index.names.get(name).map(|id| Arc::clone(&state.trees[id].tree))
 }
 
@@ -411,6 +413,7 @@ impl<E: Env> Keyspace<E> {
             engine_state.next_keyspace = next;
             engine_state.index.add(&state, &engine_state.options);
             engine_state.trees.insert(id, state);
+            note_indexes(engine_state, name);
         })?;
 
         core.env.reached("lsm.keyspace_created");
@@ -433,6 +436,7 @@ impl<E: Env> Keyspace<E> {
             core.commit_edit(&mut manifest, &edit, |state| {
                 tree.set_dropped();
                 state.index.names.remove(name);
+                note_indexes(state, name);
                 if let Some(TreeState { version, .. }) = state.trees.remove(&tree.id) {
                     state.obsolete.extend(version.tables().map(|(_, table)| Arc::clone(table)));
                     state.obsolete_values.extend(version.values().files().map(Arc::clone));
@@ -493,7 +497,14 @@ impl WriteBatch {
         }
     }
 
-    pub(super) fn push_in<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
+    fn push_in<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
+        match keyspace.tree.check_unindexed() {
+            Ok(()) => self.push_row(keyspace, operation),
+            Err(error) => self.reject(error),
+        }
+    }
+
+    pub(super) fn push_row<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
         self.join(keyspace.identity(), &[keyspace.id()]);
         self.push(operation);
     }

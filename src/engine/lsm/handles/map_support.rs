@@ -7,11 +7,13 @@ use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::sort::SharedSort;
 use crate::env::{Env, MutexGuard};
+use crate::lsm::core::state::State;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ttl::format;
 use crate::lsm::versions::tree::{CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX};
 use std::borrow::Cow;
+use std::ops::Bound;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -38,6 +40,23 @@ impl Lifetime {
 
 pub(crate) fn index_keyspace_name(map_id: u32, index: &str) -> String {
     format!("{INDEX_KEYSPACE_PREFIX}{map_id}/{index}")
+}
+
+/// Updates `has_indexes` for the keyspace `name`, or for its map if it is an index.
+pub(super) fn note_indexes<E: Env>(state: &State<E>, name: &str) {
+    let map_id = match name.strip_prefix(INDEX_KEYSPACE_PREFIX) {
+        Some(rest) => rest.split_once('/').and_then(|(id, _)| id.parse().ok()),
+        None => state.index.names.get(name).copied(),
+    };
+    let Some(map) = map_id.and_then(|id| state.trees.get(&id)) else { return };
+
+    // Most databases have no index, and `find_keyspace` should stay cheap for them.
+    let has_name = |prefix: &str| {
+        let mut names = state.index.names.range::<str>((Bound::Included(prefix), Bound::Unbounded));
+        names.next().is_some_and(|(name, _)| name.starts_with(prefix))
+    };
+    let has_indexes = has_name(INDEX_KEYSPACE_PREFIX) && has_name(&index_keyspace_name(map.tree.id, ""));
+    map.tree.has_indexes.store(has_indexes, Ordering::Release);
 }
 
 /// Keeps transactions, typed batches and typed snapshot reads out of a keyspace. Once it is dropped, those that begin
@@ -121,9 +140,15 @@ impl<E: Env> Keyspace<E> {
 }
 
 impl WriteBatch {
+    /// Writes a row even if it is indexed. The caller maintains the indexes.
     pub(crate) fn put_for<E: Env>(&mut self, keyspace: &Keyspace<E>, key: &[u8], value: &[u8], lifetime: Lifetime) {
         let (kind, value) = lifetime.encode(value);
-        self.push_in(keyspace, Operation { keyspace: keyspace.id(), kind, key, value: &value });
+        self.push_row(keyspace, Operation { keyspace: keyspace.id(), kind, key, value: &value });
+    }
+
+    /// Deletes a row even if it is indexed.
+    pub(crate) fn delete_row<E: Env>(&mut self, keyspace: &Keyspace<E>, key: &[u8]) {
+        self.push_row(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value: &[] });
     }
 
     /// Makes the commit fail if one of the batch's keyspaces changes its format from now on.

@@ -63,6 +63,8 @@ pub(in crate::lsm) struct Tree<E: Env> {
     pub(in crate::lsm) map_handles: Mutex<E, Option<Weak<str>>>,
     /// The sequence number since which the map has had its version and indexes, or `u64::MAX` while they change.
     pub(in crate::lsm) format_seq: AtomicU64,
+    /// Whether the map has an index keyspace. Valid once the keyspace has a handle.
+    pub(in crate::lsm) has_indexes: AtomicBool,
 }
 
 impl<E: Env> Tree<E> {
@@ -83,6 +85,7 @@ impl<E: Env> Tree<E> {
             dropped: AtomicBool::new(false),
             map_handles: Mutex::<E, _>::new(None),
             format_seq: AtomicU64::new(0),
+            has_indexes: AtomicBool::new(false),
             ingests: AtomicU64::new(0),
             dead: Arc::new(SkipRanges::new()),
             merged_by: merge_operator.map_or_else(OnceLock::new, |name| OnceLock::from(Arc::from(name))),
@@ -210,6 +213,20 @@ impl<E: Env> Tree<E> {
     #[inline]
     pub(in crate::lsm) fn check_format_at(&self, seq: SeqNum) -> Result<()> {
         if seq.0 < self.format_seq.load(Ordering::Acquire) { Err(self.format_changed_error()) } else { Ok(()) }
+    }
+
+    /// Fails if a write that does not maintain indexes would leave some out of date.
+    #[inline]
+    pub(in crate::lsm) fn check_unindexed(&self) -> Result<()> {
+        if self.has_indexes.load(Ordering::Acquire) { Err(self.indexed_error()) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn indexed_error(&self) -> Error {
+        Error::invalid_argument(format_args!(
+            "an untyped write would bypass the indexes of map {:?}; write through the handle that `indexed` returns",
+            self.name
+        ))
     }
 
     #[cold]

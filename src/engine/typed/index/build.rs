@@ -108,6 +108,8 @@ impl<E: Env> LockedMap<'_, E> {
     pub(in crate::typed) fn open_indexes(&mut self, request: &MapRequest<'_>) -> Result<Vec<Keyspace<E>>> {
         let specs = request.specs();
         if specs.is_empty() && self.record.indexes.is_none() {
+            // An interrupted dry run leaves its keyspace behind, which would block plain writes.
+            self.rows.drop_indexes()?;
             return Ok(Vec::new());
         }
 

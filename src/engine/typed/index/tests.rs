@@ -1,5 +1,6 @@
 //! Declaring, changing and checking indexes. The simulator compares their contents with a model.
 
+use crate::lsm::Lifetime;
 use crate::typed::migrate_tests::assert_fails;
 use crate::{DB, ErrorKind, Index, IndexedMap, MapDef, Result, TransactionOptions};
 use std::time::Duration;
@@ -82,17 +83,46 @@ fn a_failed_write_leaves_nothing_in_its_transaction() {
 }
 
 #[test]
+fn untyped_writes_are_refused_while_the_map_has_indexes() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || DB::builder(dir.path()).open().unwrap();
+    let accepted = |db: &DB, raw: &crate::lsm::Keyspace| {
+        let in_transaction = db.try_transact(|transaction| transaction.delete_in(raw, [0; 4]));
+        [raw.put([0; 4], ""), raw.ingest([([0; 4], "")]).map(drop), raw.clear(), in_transaction]
+            .map(|write| write.is_ok())
+    };
+
+    let db = open();
+    let older = db.map(NAMES).unwrap().raw().clone();
+    db.indexed(NAMES).with(BY_NAME).open().unwrap();
+    assert_eq!(accepted(&db, &older), [false; 4]);
+    db.close().unwrap();
+
+    let db = open();
+    let raw = db.find_keyspace("names").unwrap();
+    assert_eq!(accepted(&db, &raw), [false; 4]);
+    db.indexed(NAMES).without("name").open().unwrap();
+    assert_eq!(accepted(&db, &raw), [true; 4]);
+
+    db.internal_keyspace(&format!("__aidb_index/{}/leftover", raw.id())).unwrap();
+    db.map(NAMES).unwrap().put(&1, "Ada").unwrap();
+}
+
+#[test]
 fn the_check_finds_untyped_writes_and_a_rebuild_fixes_them() {
     let (db, names) = open();
     let raw = db.find_keyspace("names").unwrap();
-    raw.put([0, 0, 0, 1], [0xff]).unwrap();
+    // Release 0.3.0 does not refuse such writes.
+    let put =
+        |id, value: &[u8], lifetime| db.try_transact(|tx| tx.put_for(&raw, &[0, 0, 0, id], value, lifetime)).unwrap();
+    put(1, &[0xff], Lifetime::Forever);
     assert!(names.check_indexes().unwrap().problems[0].contains("cannot decode"));
     names.put(&1, "Al").unwrap();
     assert!(names.check_indexes().unwrap().is_ok(), "a row that does not decode can be overwritten");
 
-    raw.delete([0, 0, 0, 1]).unwrap();
-    raw.put_with_ttl([0, 0, 0, 2], "Bob", Duration::MAX).unwrap();
-    raw.put([0, 0, 0, 3], "Cy").unwrap();
+    db.try_transact(|tx| tx.delete_row(&raw, &[0, 0, 0, 1])).unwrap();
+    put(2, b"Bob", Lifetime::For(Duration::MAX));
+    put(3, b"Cy", Lifetime::Forever);
     let problems = names.check_indexes().unwrap().problems;
     for problem in ["a stale entry for row 1", "the wrong expiry for row 2", "no entry for row 3"] {
         assert!(problems.contains(&format!("index \"name\" has {problem}")), "{problems:?}");

@@ -13,8 +13,11 @@ const PROBES_MAX: usize = 20_000;
 /// The group of a single `u8`, which is the content of all strings.
 const BYTE_GROUP: usize = 1;
 
+/// A type, and whether tracing may drop its placeholders.
+type ShapeKey = (TypeId, bool);
+
 /// Never held while application code runs, so a simulated thread cannot be suspended with it.
-static SHAPES: Mutex<StdEnv, Vec<((TypeId, bool), &'static Shape)>> = Mutex::<StdEnv, _>::new(Vec::new());
+static SHAPES: Mutex<StdEnv, Vec<(ShapeKey, &'static Shape)>> = Mutex::<StdEnv, _>::new(Vec::new());
 
 impl Shape {
     /// With `may_drop`, tracing can run the destructor of an application type on a placeholder.

@@ -209,6 +209,11 @@ impl WriteBatch {
         self.first_error.as_ref().map_or(Ok(()), |error| Err(error.clone()))
     }
 
+    /// Makes the commit fail with `error`, unless an earlier operation has failed.
+    pub(in crate::lsm) fn reject(&mut self, error: Error) {
+        self.first_error.get_or_insert(error);
+    }
+
     /// Fails if an operation exceeded a limit, or belongs to an engine other than `engine`.
     pub(in crate::lsm) fn check(&self, engine: &Arc<()>) -> Result<()> {
         self.accepted()?;

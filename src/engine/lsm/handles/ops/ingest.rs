@@ -93,6 +93,7 @@ impl<E: Env> Keyspace<E> {
         &self,
         entries: impl IntoIterator<Item = (K, V)>,
     ) -> Result<CommitInfo> {
+        self.tree().check_unindexed()?;
         ingest(self.core(), self.tree(), entries.into_iter().map(Ok))
     }
 

@@ -395,7 +395,7 @@ impl<E: Env> Transaction<E> {
         let key = key.as_ref();
         let value = value.as_ref();
         let operation = Operation { keyspace: keyspace.id(), kind: ValueKind::Put, key, value };
-        self.write(self.tree_of(keyspace)?, operation)
+        self.write(self.unindexed_tree(keyspace)?, operation)
     }
 
     /// Removes `key`, whether it exists or not. Other readers see the removal after the commit.
@@ -417,7 +417,7 @@ impl<E: Env> Transaction<E> {
         let key = key.as_ref();
         let value = &[][..];
         let operation = Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value };
-        self.write(self.tree_of(keyspace)?, operation)
+        self.write(self.unindexed_tree(keyspace)?, operation)
     }
 
     /// Sets `key` to `value`, which expires `ttl` after the commit; see [`Engine::put_with_ttl`]. Before the commit it
@@ -447,7 +447,7 @@ impl<E: Env> Transaction<E> {
         let value = ttl::format::encode(ttl, value.as_ref());
         let operation =
             Operation { keyspace: keyspace.id(), kind: ValueKind::PutTtl, key: key.as_ref(), value: &value };
-        self.write(self.tree_of(keyspace)?, operation)
+        self.write(self.unindexed_tree(keyspace)?, operation)
     }
 
     /// Merges `operand` onto the value of `key`; see [`Engine::merge`].
@@ -467,7 +467,7 @@ impl<E: Env> Transaction<E> {
     /// # Errors
     /// Same as [`merge`](Transaction::merge) and [`put_in`](Transaction::put_in).
     pub fn merge_in(&mut self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
-        self.merge_at(self.tree_of(keyspace)?, key.as_ref(), operand.as_ref())
+        self.merge_at(self.unindexed_tree(keyspace)?, key.as_ref(), operand.as_ref())
     }
 
     /// Removes every key in `range`; an empty range has no effect. Other readers see the removal after the commit.
@@ -493,7 +493,7 @@ impl<E: Env> Transaction<E> {
         keyspace: &Keyspace<E>,
         range: impl RangeBounds<K>,
     ) -> Result<()> {
-        self.write_range(self.tree_of(keyspace)?, &range)
+        self.write_range(self.unindexed_tree(keyspace)?, &range)
     }
 
     /// Sets a savepoint, to which [`rollback_to`](Transaction::rollback_to) can return any number of times.

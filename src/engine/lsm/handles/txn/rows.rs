@@ -9,6 +9,8 @@ use crate::lsm::data::ttl::format;
 use crate::lsm::handles::keyspace::Keyspace;
 use crate::lsm::handles::map_support::Lifetime;
 use crate::lsm::parts::value::Value;
+use crate::lsm::versions::tree::Tree;
+use std::sync::Arc;
 
 impl<E: Env> Transaction<E> {
     /// Like [`get_for_update_in`](Self::get_for_update_in), with the lifetime that keeps the value's expiry.
@@ -36,6 +38,21 @@ impl<E: Env> Transaction<E> {
         Ok(Some((value, lifetime.unwrap_or(Lifetime::Forever))))
     }
 
+    /// Returns the tree for a write that does not maintain indexes.
+    pub(super) fn unindexed_tree<'a>(&self, keyspace: &'a Keyspace<E>) -> Result<&'a Arc<Tree<E>>> {
+        keyspace.tree().check_unindexed()?;
+        self.tree_of(keyspace)
+    }
+
+    /// Deletes a row even if it is indexed.
+    pub(crate) fn delete_row(&mut self, keyspace: &Keyspace<E>, key: &[u8]) -> Result<()> {
+        self.write(
+            self.tree_of(keyspace)?,
+            Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value: &[] },
+        )
+    }
+
+    /// Writes a row even if it is indexed. The caller maintains the indexes.
     pub(crate) fn put_for(
         &mut self,
         keyspace: &Keyspace<E>,
