@@ -201,7 +201,9 @@ pub(crate) fn until_blocked(client: &mut Raw, count: usize) {
 pub(crate) fn free_port() -> SocketAddr {
     // Stay below the ephemeral range, so that the system does not assign the port to another socket.
     static NEXT: AtomicU16 = AtomicU16::new(9300);
-    let next = || SocketAddr::from(([127, 0, 0, 1], NEXT.fetch_add(1, Ordering::Relaxed)));
+    // `cargo mutate` runs each test in its own process, and several at once.
+    let offset = (std::process::id() % 61) as u16 * 10;
+    let next = || SocketAddr::from(([127, 0, 0, 1], offset + NEXT.fetch_add(1, Ordering::Relaxed)));
     // Probe by connecting, because a child forked by another test would briefly inherit a listening socket.
     std::iter::repeat_with(next).take(100).find(|address| TcpStream::connect(address).is_err()).expect("a free port")
 }
