@@ -487,7 +487,10 @@ impl Session {
     /// Closes the connection in the middle of a reply, where the client would misread an error or any later reply.
     #[cold]
     fn break_off(&mut self, error: &Error) {
-        tracing::warn!(client = %self.state.client.id, %error, "client closed: cannot read the rest of its reply");
+        tracing::warn!(
+            target: "aidb::server::session::streaming",
+            client = %self.state.client.id, %error, "client closed: cannot read the rest of its reply"
+        );
         self.state.out.truncate(0);
         self.state.client.kill();
         self.ending = true;
