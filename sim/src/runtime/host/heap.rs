@@ -63,6 +63,7 @@ pub(crate) fn freed_by(work: impl FnOnce()) -> u64 {
 }
 
 /// Returns this thread's allocated minus freed bytes, which is 0 unless [`CountingAllocator`] is the global allocator.
+#[cfg(feature = "profiles")]
 pub(crate) fn heap_balance() -> isize {
     BALANCE.get()
 }

@@ -21,7 +21,9 @@ pub use crate::runtime::fiber::STACK_BYTES;
 #[cfg(feature = "replicated")]
 pub use fibers::Fibers;
 pub use heap::CountingAllocator;
-pub(crate) use heap::{freed_by, heap_balance};
+pub(crate) use heap::freed_by;
+#[cfg(feature = "profiles")]
+pub(crate) use heap::heap_balance;
 pub(crate) use machine::Machines;
 #[cfg(feature = "profiles")]
 pub(crate) use machine::{OUTSIDE, name_of};
