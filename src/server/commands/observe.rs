@@ -179,7 +179,7 @@ pub(crate) fn executed(server: &Server, state: &mut SessionState, execution: &Ex
     let Execution { command, args, took, reply_bytes, called, .. } = *execution;
     server.latency.note(if command.has(FAST) { "fast-command" } else { "command" }, took);
 
-    let took = took + std::mem::take(&mut state.key_wait);
+    let took = took + std::mem::take(&mut state.waited.lock_time);
     // An upper bound is cheaper than the exact size, which `record` checks.
     const FRAMING_BYTES_MAX: usize = 32;
     let request_bytes_max: usize = args.iter().map(|arg| arg.len() + FRAMING_BYTES_MAX).sum();

@@ -70,12 +70,8 @@ pub(crate) struct SessionState {
     pub(crate) tracks: ClientTracking,
     /// Messages to publish once the running transaction is stored.
     pub(crate) messages: Option<Vec<Message>>,
-    /// The next request's place in the lock queue.
-    pub(crate) turn: Turn,
-    /// How long the next request has waited for its key locks.
-    pub(crate) key_wait: Duration,
-    /// Whether to reject the next request because its wait for memory failed.
-    pub(crate) lacks_memory: bool,
+    /// The results of the next request's waits.
+    pub(crate) waited: Waited,
     /// The scripts that may share a batch with other requests.
     pub(crate) quick_scripts: QuickScripts,
     /// The slow command that blocks the client: its arguments and its log entry.
@@ -88,8 +84,6 @@ pub(crate) struct SessionState {
     pub(crate) wrote: bool,
     /// Slot groups for which the session timed out waiting for an election.
     pub(crate) leaderless: Vec<usize>,
-    /// Whether the next requests have already waited out a write stall, and so need not wait again.
-    pub(crate) has_awaited_disks: bool,
     /// The running session command's slot group.
     pub(crate) group: usize,
     /// Whether the reply to the running command must wait until everything written so far is on disk.
@@ -145,6 +139,19 @@ pub(crate) enum Wait {
     Replicas(Wanted),
 }
 
+/// What a request brings back from a [`Wait`] when it starts over. The stage that made it wait takes its field.
+#[derive(Debug, Default)]
+pub(crate) struct Waited {
+    /// Its claim to its key locks.
+    pub(crate) turn: Turn,
+    /// How long it has waited for them.
+    pub(crate) lock_time: Duration,
+    /// Whether it must be rejected, because no memory could be found.
+    pub(crate) lacks_memory: bool,
+    /// Whether it has already waited out a write stall, and so need not wait again.
+    pub(crate) has_awaited_disks: bool,
+}
+
 impl From<Stopped> for Wait {
     fn from(stopped: Stopped) -> Wait {
         match stopped {
@@ -171,16 +178,13 @@ impl SessionState {
             subscriptions: Subscriptions::default(),
             tracks: ClientTracking::default(),
             messages: None,
-            turn: Turn::None,
-            key_wait: Duration::ZERO,
-            lacks_memory: false,
+            waited: Waited::default(),
             quick_scripts: QuickScripts::default(),
             slow: None,
             has_unknown_outcome: false,
             seed,
             wrote: false,
             leaderless: Vec::new(),
-            has_awaited_disks: false,
             group: 0,
             syncs: false,
             written_offset: 0,

@@ -232,7 +232,7 @@ fn watch(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         plan.add_key(key);
     }
 
-    let mut batch = match state.turn.hold(databases, &mut plan) {
+    let mut batch = match state.waited.turn.hold(databases, &mut plan) {
         Ok(held) => databases.begin_with(held, &mut plan, state.context(server)),
         Err(why) => return state.locked_out(why),
     };
@@ -390,7 +390,7 @@ fn attempt(
     context: Context,
 ) -> Result<Flow, Stopped> {
     let databases = &server.backend.groups()[state.group];
-    let held = match state.turn.hold(databases, plan) {
+    let held = match state.waited.turn.hold(databases, plan) {
         Ok(held) => held,
         Err(why) => return Ok(state.locked_out(why)),
     };

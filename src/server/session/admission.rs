@@ -37,13 +37,13 @@ pub(super) fn admit<'r>(
     // Check the lease before permissions, because a node renews it after applying new users.
     let has_lease = cluster_routing::has_lease(server, first).ok_or(Flow::Wait(Wait::Lease))?;
     if let Some(cluster) = &server.cluster
-        && !std::mem::take(&mut state.has_awaited_disks)
+        && !std::mem::take(&mut state.waited.has_awaited_disks)
         && cluster.holds_writes_back()
         && parsed.list[..free].iter().any(|request| writes(server, state, request, parsed.args))
     {
         return Err(Flow::Wait(Wait::Disk));
     }
-    if !std::mem::take(&mut state.has_awaited_disks)
+    if !std::mem::take(&mut state.waited.has_awaited_disks)
         && server.disk.holds_writes_back()
         && parsed.list[..free].iter().any(|request| adds_data(server, state, request, parsed.args))
     {
@@ -66,7 +66,7 @@ pub(super) fn authorize(
     requests: Requests<'_>,
     has_lease: bool,
 ) -> Result<Unit, Flow> {
-    if std::mem::take(&mut state.lacks_memory) {
+    if std::mem::take(&mut state.waited.lacks_memory) {
         return Err(transaction::reject_for_memory(server, state, requests.list[0].command));
     }
 

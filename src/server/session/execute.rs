@@ -123,14 +123,15 @@ impl Executor {
             && matches!(flow, Flow::Continue)
             && self.blocked.is_none()
             && !self.is_cut_short
-            && state.out.len() < BATCH_BYTES_MAX
+            // Messages may have filled the output while the request queued, but others wait for it to take its turn.
+            && (state.out.len() < BATCH_BYTES_MAX || state.waited.turn.is_queued())
         {
             flow = self.step(server, state, Requests { list: &requests[self.executed..], args: &args });
             state.client.end_effects();
             if !matches!(flow, Flow::Wait(Wait::Locks)) {
                 // Release any locks reserved for a request that was deferred or rejected.
-                state.turn = Turn::None;
-                state.key_wait = Duration::ZERO;
+                state.waited.turn = Turn::None;
+                state.waited.lock_time = Duration::ZERO;
             }
         }
 
@@ -350,7 +351,7 @@ impl Executor {
             writes: always.then_some(&mut self.writes),
             costs: &mut self.costs,
             may_wait: true,
-            turn: Some(&mut state.turn),
+            turn: Some(&mut state.waited.turn),
             locks_all: room.locks_all,
             clock: &|| server.now_us(),
             client,

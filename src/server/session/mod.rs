@@ -38,6 +38,7 @@ mod backlog;
 mod blocked;
 mod cluster_routing;
 mod execute;
+mod input;
 mod memory;
 mod resumable;
 mod transport;
@@ -71,7 +72,7 @@ use memory::SessionMemory;
 pub(crate) use resumable::{Takeover, serve_resumable};
 use transport::{Progress, Transport};
 use upkeep::Upkeep;
-use wait::Parked;
+use wait::{MemoryTicket, Parked};
 
 /// Maximum number of requests in one batch.
 const BATCH_REQUESTS_MAX: usize = 4096;
@@ -140,6 +141,7 @@ struct Session {
     read_bytes: usize,
     transport: Transport,
     parked: Parked,
+    memory_ticket: Option<MemoryTicket>,
     /// The timeout of a blocked request that is being executed again.
     repeated: Option<Deadline>,
     /// The peer has closed its side. The session ends once it has executed the remaining requests and sent their
@@ -172,6 +174,7 @@ impl Session {
             read_bytes: READ_BYTES_MIN,
             transport: Transport::default(),
             parked: Parked::No,
+            memory_ticket: None,
             repeated: None,
             peer_closed: false,
             ending: false,
@@ -184,8 +187,8 @@ impl Session {
 
     async fn run<IO: AsyncRead + AsyncWrite>(&mut self, reader: &mut ReadHalf<IO>, writer: &mut WriteHalf<IO>) {
         loop {
-            while self.more && !self.ending && matches!(self.parked, Parked::No) && self.has_room_for_replies() {
-                let has_waited = self.state.turn.is_queued();
+            while self.more && !self.ending && self.may_step() {
+                let has_waited = matches!(self.parked, Parked::Locks);
                 if has_waited {
                     Box::pin(self.wait_for_locks(writer)).await;
                 }
@@ -209,13 +212,17 @@ impl Session {
 
     /// Returns whether more requests may run before the pending output is sent.
     #[inline]
-    fn has_room_for_replies(&mut self) -> bool {
-        // A session in a lock queue has to take its turn, or it would block those behind it.
-        self.state.turn.is_queued()
-            || self.state.out.len() < self.memory.batch_bytes_max()
-                && !self.memory.blocks_requests()
-                && self.backlog.is_empty()
-                && (!self.state.client.has_large_outbox() || self.fill_backlog())
+    fn may_step(&mut self) -> bool {
+        match self.parked {
+            Parked::No => {
+                self.state.out.len() < self.memory.batch_bytes_max()
+                    && self.backlog.is_empty()
+                    && (!self.state.client.has_large_outbox() || self.fill_backlog())
+            }
+            // It has to take its turn, or it would block those behind it.
+            Parked::Locks => true,
+            _ => false,
+        }
     }
 
     /// Parses and executes the next requests.
@@ -399,14 +406,14 @@ impl Session {
             return true;
         }
         self.charge_buffers();
-        let lacks_memory = self.memory.is_waiting();
+        let lacks_memory = self.memory_ticket.is_some();
         let room = self.input.capacity() - self.input.len();
         let client = self.state.client.clone();
         let mut read = None;
         let mut held = None;
         tokio::select! {
             biased;
-            () = self.memory.reserved(), if lacks_memory => self.end_memory_wait(),
+            priority = MemoryTicket::reserved(&mut self.memory_ticket), if lacks_memory => self.end_memory_wait(priority),
             written = self.transport.send(writer), if !idle => match written {
                 Ok(written) => self.note_sent(written),
                 Err(_) => return false,

@@ -81,7 +81,7 @@ impl Session {
         }
 
         // A blocked client's input holds its request. Any other input is a partial request that is still growing.
-        if self.input.is_empty() || !matches!(self.parked, Parked::No) {
+        if self.input.is_empty() || !matches!(self.parked, Parked::No | Parked::Memory) {
             self.input.shrink_to_fit();
             self.read_bytes = READ_BYTES_MIN;
         }

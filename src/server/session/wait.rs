@@ -1,29 +1,52 @@
 //! Carries out a [`Wait`], after the batch that returned it has released its locks.
 //!
 //! Waits for the server itself, such as an election, are awaited on the spot. Others can take any time, so the session
-//! is [`Parked`]: it executes nothing, but `Session::exchange` keeps sending its replies and notices a disconnect.
+//! is [`Parked`], which is the only state that keeps it from executing its next request.
+//!
+//! | Parked for | Meanwhile | Ends in |
+//! |---|---|---|
+//! | key locks | it only tries to send earlier replies, because it must be ready for its turn | `wait_for_locks` |
+//! | memory | `Session::exchange` sends replies and notices a disconnect | `end_memory_wait` |
+//! | anything else | the same | `release` |
+//!
+//! A request that has not been executed then starts over, and finds the result in `SessionState::waited`.
 
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use tokio::io::{AsyncWrite, WriteHalf};
 
 use super::Session;
 use super::blocked::KeyTimer;
 use crate::env::Env;
+use crate::planted;
 use crate::server::Server;
+use crate::server::clients::call;
 use crate::server::commands::task::{self, Task};
 use crate::server::commands::wait::Copies;
-use crate::server::commands::{Wait, observe};
+use crate::server::commands::{Wait, observe, transaction};
 use crate::server::error::ReplyError;
-use crate::server::host::{HostEnv, Instant, sleep_until, unblock};
+use crate::server::host::{HostEnv, Instant, sleep, sleep_until, unblock};
 use crate::server::resume::attachments::Attachment;
+use crate::server::storage::lock_wait::Turn;
+use crate::server::storage::pressure::{Demand, Priority};
 use crate::server::storage::run::BlockedRequest;
+
+/// Minimum wait for locks before replying BUSY, so that briefly held locks do not cause that error.
+const LOCK_WAIT_MIN: Duration = Duration::from_millis(20);
+/// Maximum interval between checks, so that waiters notice a lowered `busy-reply-threshold`.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A wait in progress.
 pub(super) enum Parked {
     No,
+    /// The next request has a [`Turn`] in the lock queue.
+    Locks,
+    /// The next request has a [`MemoryTicket`].
+    Memory,
     /// `DEBUG SLEEP`, until the deadline.
     Sleep(Instant),
     /// `CLIENT PAUSE`, for all clients or for those that write.
@@ -44,10 +67,10 @@ impl Parked {
     }
 
     /// Completes when the session may continue, with the reply if a key delivered one. Never completes if the session
-    /// is not parked.
+    /// is not parked, or is waiting on a ticket.
     pub(super) async fn over(&mut self, server: &Server) -> Option<Result<Vec<u8>, String>> {
         match self {
-            Parked::No => std::future::pending().await,
+            Parked::No | Parked::Locks | Parked::Memory => std::future::pending().await,
             Parked::Sleep(until) => sleep_until(*until).await,
             Parked::Paused => server.pause.over(&server.env).await,
             Parked::Copies(copies) => copies.over(server).await,
@@ -68,14 +91,33 @@ impl Parked {
     }
 }
 
+/// A place in the queue for memory. It is for the next request if the session is parked for memory, and otherwise for a
+/// larger input buffer, which only holds up reading.
+pub(super) struct MemoryTicket {
+    needed_bytes: usize,
+    reserved: Pin<Box<dyn Future<Output = Option<Priority>> + Send>>,
+}
+
+impl MemoryTicket {
+    /// Completes once the memory is reserved, or with `None` if it is refused. Never completes without a ticket.
+    pub(super) async fn reserved(ticket: &mut Option<MemoryTicket>) -> Option<Priority> {
+        match ticket {
+            Some(ticket) => ticket.reserved.as_mut().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
 impl Session {
     /// Waits, or arranges for the session's loop to do so.
     pub(super) async fn wait(&mut self, wait: Wait) {
         let cluster = self.server.cluster.as_ref();
         match wait {
-            // The request has its ticket already, so the loop calls `wait_for_locks` next.
-            Wait::Locks => {}
-            Wait::Memory(demand) => self.wait_for_working_set(demand),
+            Wait::Locks => self.parked = Parked::Locks,
+            Wait::Memory(demand) => {
+                self.queue_for_memory(demand);
+                self.parked = Parked::Memory;
+            }
             Wait::Unpause => self.parked = Parked::Paused,
             Wait::Ack => self.await_ack(),
             Wait::Sleep(time) => self.parked = Parked::Sleep(Instant::now() + time),
@@ -88,7 +130,7 @@ impl Session {
                     Some(cluster) => cluster.admit_writes().await,
                     None => self.server.disk.wait_for_space().await,
                 }
-                self.state.has_awaited_disks = true;
+                self.state.waited.has_awaited_disks = true;
             }
             Wait::Election(group) => {
                 let cluster = cluster.expect("only cluster nodes wait for a leader");
@@ -99,6 +141,60 @@ impl Session {
         }
     }
 
+    /// Gives up the session's locks and working set, and takes a ticket for `demand`.
+    pub(super) fn queue_for_memory(&mut self, demand: Demand) {
+        if demand.is_retry {
+            self.release_attempt();
+        }
+        self.state.waited.turn = Turn::None;
+        self.set_charge(0);
+
+        let memory = self.state.client.memory().clone();
+        let priority = self.memory.priority.take();
+        let reserved = Box::pin(self.server.pressure.clone().reserve(memory, priority, demand, self.request_bytes()));
+        self.memory_ticket = Some(MemoryTicket { needed_bytes: demand.needed, reserved });
+    }
+
+    /// Continues with the result of [`MemoryTicket::reserved`].
+    #[cold]
+    pub(super) fn end_memory_wait(&mut self, priority: Option<Priority>) {
+        let Some(MemoryTicket { needed_bytes, .. }) = self.memory_ticket.take() else { return };
+        let is_for_request = matches!(self.parked, Parked::Memory);
+        if is_for_request {
+            self.parked = Parked::No;
+        }
+        self.memory.priority = priority;
+        self.memory.has_progress = true;
+        self.upkeep.schedule();
+        // If the session is ending, the next leader may still execute the request, so it must not get an error here.
+        if self.memory.priority.is_some() || self.ending {
+            return;
+        }
+
+        self.server.stats.memory_rejections.add(1);
+        let client = &self.state.client;
+        let pool = &self.server.pressure.pool;
+        tracing::warn!(
+            target: "aidb::server::session::memory",
+            client = %client.id,
+            address = %client.peer,
+            %needed_bytes,
+            pool_used_bytes = %pool.used(),
+            pool_limit_bytes = %pool.hard_limit(),
+            "request rejected: the server does not have enough memory for it"
+        );
+
+        if is_for_request {
+            self.state.waited.lacks_memory = true;
+        } else if self.more || !matches!(self.parked, Parked::No) {
+            // An error would be mistaken for the reply to an earlier request.
+            client.evict();
+        } else {
+            self.state.out.error(transaction::LACKS_MEMORY);
+            self.ending = true;
+        }
+    }
+
     /// Waits for the next request's locks. During a long wait, it sends the replies to earlier requests.
     pub(super) async fn wait_for_locks<IO: AsyncWrite>(&mut self, writer: &mut WriteHalf<IO>) {
         HostEnv.reached("server.queued_for_locks");
@@ -106,19 +202,47 @@ impl Session {
         client.begin_key_wait(self.server.env.now());
 
         let has_replies = !self.state.out.bytes().is_empty();
-        if !self.state.turn.wait(&self.server.scripts, &client, has_replies).await {
+        if !self.await_turn(has_replies).await {
             if self.transport.is_empty() {
                 self.take_output();
             }
             // Ignore the result: a broken connection fails the next write too.
             let _ = self.send_at_once(writer).await;
-            self.state.turn.wait(&self.server.scripts, &client, false).await;
+            self.await_turn(false).await;
         }
 
+        self.parked = Parked::No;
         let waited = client.end_key_wait(self.server.env.now());
-        self.state.key_wait += waited;
+        self.state.waited.lock_time += waited;
         self.server.stats.key_waits.add(1);
         self.server.stats.key_wait_nanos.add(waited.as_nanos() as u64);
+    }
+
+    /// Waits until the locks are reserved, the client is killed, or a script has run for `busy-reply-threshold`. If
+    /// `is_brief` is set, returns false after [`LOCK_WAIT_MIN`] without leaving the queue.
+    async fn await_turn(&mut self, is_brief: bool) -> bool {
+        let Turn::Ticket(ticket) = &mut self.state.waited.turn else { return true };
+        let scripts = &self.server.scripts;
+        let kill = call::KILL;
+        planted!(HostEnv, "server_killed_client_goes_on" => let kill = 0);
+        loop {
+            let time = if is_brief { Duration::ZERO } else { scripts.time_until_busy() };
+            tokio::select! {
+                biased;
+                () = &mut *ticket => return true,
+                () = self.state.client.calls(kill) => return true,
+                () = sleep(time.clamp(LOCK_WAIT_MIN, LOCK_WAIT_MAX)) => {}
+            }
+
+            if let Some(text) = scripts.busy() {
+                HostEnv.reached("server.busy");
+                self.state.waited.turn = Turn::Busy(text);
+                return true;
+            }
+            if is_brief {
+                return false;
+            }
+        }
     }
 
     /// Runs a blocking I/O task on another thread, then replies.
