@@ -4,7 +4,8 @@
 Usage: .ci/snippets.py [PAGE.md ...]
 
 Cargo unifies features across a workspace, so a doctest can compile although a reader who copies it gets an error.
-This script checks each page as a standalone crate. docs/testing/suite.md has the rules for authors.
+This script checks each page as a standalone crate. As in rustdoc, `main` is optional, hidden lines are compiled, and
+`ignore` blocks are skipped. Only blocks that contain a test or use `aidb_sim` get the dev-dependencies.
 """
 
 import copy

@@ -1,5 +1,8 @@
 """Checks that the paths, signatures, features and tracing targets of the last release are intact, and that the hidden
 API has not grown. See docs/internals/releases.md.
+
+Unlike cargo-semver-checks, this follows re-exports into the lower crates. It reads the rustdoc JSON of Rust 1.95,
+including hidden items, and the listing describes Linux.
 """
 
 import argparse
