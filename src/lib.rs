@@ -63,7 +63,8 @@
 //! | `async` | with `server` | `async_aof` and `LSMStorageEngine`; [`AsyncDb`] needs it only under tokio's paused clock |
 //! | `command` | with `server` | the server's data commands, and `persistence` for Redis RDB and AOF files |
 //! | `json` | with `server` | the server's `JSON.*` commands (not the codec) |
-//! | `replicated` | with `server` | the `replicated` module, on Linux; needs tokio and a C compiler |
+//! | `replicated-map` | with `replicated` | the `replicated` module, on Linux; needs tokio and a C compiler |
+//! | `replicated` | with `server` | `replicated-map`, `cluster` and `command` |
 //! | `cluster` | with `replicated` | Raft without networking, on Linux |
 //! | `uuid` | no | `uuid::Uuid` as a map key |
 //! | `s3` | no | `aof::archive::s3`, which archives the record log to S3 |
@@ -91,7 +92,7 @@ pub use aidb_command::persistence;
 #[doc(hidden)]
 pub use aidb_command::{command, replication, repository, resp};
 
-#[cfg(all(feature = "replicated", target_os = "linux"))]
+#[cfg(all(feature = "replicated-map", target_os = "linux"))]
 #[doc(inline)]
 pub use aidb_cluster::replicated;
 #[cfg(feature = "runtime")]
@@ -155,6 +156,6 @@ impl aidb_cluster::internal::ServerConfig for server::config::Config {
 #[doc = include_str!("../docs/library/record-log.md")]
 struct Readme;
 
-#[cfg(all(doctest, feature = "replicated", target_os = "linux"))]
+#[cfg(all(doctest, feature = "replicated-map", target_os = "linux"))]
 #[doc = include_str!("../docs/library/replicated.md")]
 struct ReplicatedPage;

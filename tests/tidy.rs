@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 const CODE: &[&str] = &["src", "sim", "tests", "benches", "examples", "fuzz"];
 
 /// The directories of the crates below `aidb`.
-const LOWER_CRATES: &[&str] = &["src/engine", "src/command", "src/cluster"];
+const LOWER_CRATES: &[&str] = &["src/engine", "src/store", "src/command", "src/cluster"];
 
 const FILE_LINES_MAX: usize = 1000;
 const OPENING_LINES_MAX: usize = 60;
@@ -111,7 +111,8 @@ fn with_crate_paths(line: &str) -> String {
     if !line.contains("aidb_") {
         return line.to_owned();
     }
-    line.replace("aidb_engine::", "crate::").replace("aidb_command::", "crate::").replace("aidb_cluster::", "crate::")
+    let crates = ["aidb_engine::", "aidb_store::", "aidb_command::", "aidb_cluster::"];
+    crates.iter().fold(line.to_owned(), |line, name| line.replace(name, "crate::"))
 }
 
 /// Finds `crate::module` paths that the table forbids, headers with the wrong layer number, and any mention of the

@@ -112,7 +112,7 @@ pub mod dose {
 
 #[cfg(feature = "axum")]
 pub use api::http;
-#[cfg(all(feature = "replicated", target_os = "linux"))]
+#[cfg(all(feature = "replicated-map", target_os = "linux"))]
 pub use api::replicated_map::{map, map_with};
 pub use api::scenario as story;
 #[cfg(feature = "turmoil")]

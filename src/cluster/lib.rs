@@ -23,8 +23,10 @@ pub mod replicated;
 #[doc(hidden)]
 pub mod runtime;
 
-// A module has the same `crate::` path in every crate, which is also its path in `aidb`.
-#[cfg(all(feature = "cluster", target_os = "linux"))]
+// A module has the same `crate::` path in every crate.
+#[cfg(all(feature = "databases", target_os = "linux"))]
 use aidb_command::command;
 #[cfg(any(feature = "runtime", all(feature = "cluster", target_os = "linux")))]
 use aidb_engine::*;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+use aidb_store::store;

@@ -2,22 +2,20 @@
 //!
 //! `aidb` does not re-export this module, so its contents may change in any release.
 
+use crate::Result;
 use crate::base::memory_pool::MemoryPool;
 use crate::base::release::Need;
 use crate::command::registry::Spec;
-use crate::command::store::{Peers, Readers, Store};
+use crate::command::store::Store;
 use crate::command::{self, Batch, CommandFn, Context, Ctx, Databases, Failure, Outcome, Plan, db};
 use crate::env::Env;
 use crate::resp::Encoder;
-use crate::{Engine, Result};
 
 pub use crate::command::model::failure::Stopped;
 pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
 };
-pub use crate::command::store::fixed::FixedStore;
-pub use crate::command::store::tree::Tree;
 
 aidb_engine::expose! {
     trait BatchExt<E> for Batch<'_, E> {
@@ -50,20 +48,12 @@ aidb_engine::expose! {
 
 // These functions are in released modules, where they cannot be `pub`.
 
-pub fn feature_keys() -> (Vec<u8>, Vec<u8>) {
-    db::format::feature_keys()
-}
-
 pub fn is_exhausted(pool: &MemoryPool) -> bool {
     command::request_memory::is_exhausted(pool, 0)
 }
 
 pub fn need_of_key(key: &[u8]) -> Result<Option<Need<'static>>> {
     command::need_of_key(key)
-}
-
-pub fn readers_of<E: Env>(engine: &Engine<E>, peers: Peers) -> Readers {
-    Readers::of(engine, peers)
 }
 
 pub fn recount_copy(env: &impl Env, store: &dyn Store) -> Result<u64> {

@@ -16,7 +16,7 @@ use syn::visit::{self, Visit};
 use syn::{BinOp, Block, Expr, Ident, Pat, Signature, Stmt};
 
 /// The directories of the crates below `aidb`.
-const CRATES: [&str; 3] = ["src/cluster", "src/command", "src/engine"];
+const CRATES: [&str; 4] = ["src/cluster", "src/command", "src/engine", "src/store"];
 
 /// The modules that the simulator is mainly responsible for.
 const CORE: [&str; 7] = [

@@ -8,7 +8,7 @@ mod hermetic;
 pub mod http;
 #[cfg(feature = "turmoil")]
 pub(crate) mod jobs;
-#[cfg(all(feature = "replicated", target_os = "linux"))]
+#[cfg(all(feature = "replicated-map", target_os = "linux"))]
 pub(crate) mod replicated_map;
 pub mod scenario;
 #[cfg(feature = "turmoil")]

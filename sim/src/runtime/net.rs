@@ -178,7 +178,7 @@ pub(crate) fn preview(bytes: &[u8]) -> String {
 }
 
 /// Replicated map nodes communicate over simulated TCP, which is subject to the same partitions, delays and losses.
-#[cfg(all(feature = "replicated", target_os = "linux"))]
+#[cfg(all(feature = "replicated-map", target_os = "linux"))]
 impl aidb::replicated::KnownNodes for SimNet {
     fn own_address(&self) -> String {
         address_of(self.address)
@@ -189,7 +189,7 @@ impl aidb::replicated::KnownNodes for SimNet {
     }
 }
 
-#[cfg(all(feature = "replicated", target_os = "linux"))]
+#[cfg(all(feature = "replicated-map", target_os = "linux"))]
 pub(crate) fn address_of(node: u8) -> String {
     format!("{}:7000", crate::host::world().machines.borrow().address(node))
 }

@@ -1,7 +1,7 @@
 //! Tests the runtime behind `Test::services`: its faults, its reports, and its explanations for common mistakes.
 #![expect(clippy::disallowed_methods, reason = "reads reports from the real disk")]
 
-#[cfg(all(feature = "replicated", target_os = "linux"))]
+#[cfg(all(feature = "replicated-map", target_os = "linux"))]
 mod replicated;
 mod shop;
 mod supervisor;

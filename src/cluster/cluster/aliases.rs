@@ -7,9 +7,9 @@ use super::bus::format::{FrameKind, Greeting};
 use super::cut::CutId;
 use super::metadata::{ClusterMetadata, Member, NodeState};
 use super::{Node, ReplicaStore};
-use crate::command::store::Store;
 use crate::env::Env;
 use crate::raft::{Generation, TargetMembership};
+use crate::store::Store;
 use std::sync::Arc;
 
 pub mod moment {

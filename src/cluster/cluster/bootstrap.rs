@@ -21,15 +21,15 @@ use super::replica::Pending;
 use crate::base::key::ValueKind;
 use crate::base::release::Need;
 use crate::base::{Error, Result};
-use crate::command::store::{Peers, Readers};
-use crate::command::store::{Position, Store, Walk};
 use crate::env::{Disk, Env};
 use crate::log::KeyRing;
 use crate::lsm::{Durability, Engine, Options, Value, WriteBatch};
 use crate::planted;
 use crate::raft::{self, EntryId, Generation, GroupId, NodeConfig};
-use aidb_command::internal::readers_of;
+use crate::store::{Peers, Readers};
+use crate::store::{Position, Store, Walk};
 use aidb_engine::internal::WriteBatchExt;
+use aidb_store::internal::readers_of;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

@@ -26,10 +26,10 @@
 //! **Tripped by** `cluster_moment_not_held` and `cluster_moment_in_batch`.
 
 use super::Node;
-use crate::command::store::Store;
 use crate::env::{Env, Mono, Mutex};
 use crate::planted;
 use crate::raft::{Confirmation, OnConfirmed};
+use crate::store::Store;
 use aidb_engine::internal::SortedMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -12,8 +12,10 @@ use crate::base::Result;
 use crate::base::release::Need;
 use crate::env::Env;
 use crate::planted;
-use aidb_command::internal::{feature_keys, need_of_key};
+#[cfg(feature = "databases")]
+use aidb_command::internal::need_of_key;
 use aidb_engine::internal::unless_full;
+use aidb_store::key_layout::feature_keys;
 
 /// Keys that belong to a feature, in a store without databases.
 pub(crate) struct FeatureKeys {
@@ -76,4 +78,15 @@ impl<E: Env> ReplicaStore<E> {
         }
         Ok(())
     }
+}
+
+/// Rejects the feature keys of the Redis databases, because only the commands know which format marker each one needs.
+#[cfg(not(feature = "databases"))]
+fn need_of_key(key: &[u8]) -> Result<Option<Need<'static>>> {
+    if key.starts_with(aidb_store::key_layout::FEATURE_PREFIX) {
+        return Err(crate::Error::invalid_argument(
+            "the data belongs to an aikv server, not to a replicated map: open it with aikv",
+        ));
+    }
+    Ok(None)
 }

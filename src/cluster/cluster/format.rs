@@ -10,8 +10,8 @@
 //! | ... | store key, or the start of a range |
 //! | ... | value, or the exclusive end of a range (empty if unbounded) |
 //!
-//! An engine key is the replica's *generation* (4 bytes, big-endian) followed by the [store
-//! key](crate::command::format). A generation numbers one copy of the data, and each installed snapshot starts a new
+//! An engine key is the replica's *generation* (4 bytes, big-endian) followed by the store
+//! key. A generation numbers one copy of the data, and each installed snapshot starts a new
 //! one. The group's log records the current generation, and data in other generations is dropped.
 //!
 //! A snapshot chunk is encoded as an entry that contains only puts, in key order.

@@ -4,11 +4,11 @@ use super::format::engine_key;
 use super::merged_walk::MergedWalk;
 use super::replica::Pending;
 use crate::base::{Error, Result};
-use crate::command::store::{EngineSlice, Store, Walk};
 use crate::env::Env;
 use crate::lsm::{Snapshot, Value};
 use crate::raft::Generation;
-use aidb_command::internal::FixedStore;
+use crate::store::{EngineSlice, Store, Walk};
+use aidb_store::internal::FixedStore;
 use std::sync::Arc;
 
 /// A read-only engine snapshot, overlaid with the writes that were pending when it was taken.

@@ -4,9 +4,9 @@
 
 use super::format::{GENERATION_BYTES, engine_key};
 use crate::base::Result;
-use crate::command::store::Walk;
 use crate::lsm::Cursor;
 use crate::raft::Generation;
+use crate::store::Walk;
 use ::bytes::Bytes;
 use std::cmp::Ordering;
 

@@ -6,6 +6,7 @@
 //! | file | content |
 //! |---|---|
 //! | [`node`] | one process of the cluster, and the groups that it serves |
+//! | `databases` | serves the Redis databases on a node, with the `databases` feature |
 //! | [`replica`] | a group's store: uncommitted writes layered over the engine |
 //! | `merged_walk` | a scan over both |
 //! | `frozen` | a snapshot of both |
@@ -36,6 +37,8 @@ mod apply;
 mod bootstrap;
 pub mod bus;
 pub mod cut;
+#[cfg(feature = "databases")]
+mod databases;
 mod features;
 pub mod format;
 mod frozen;
@@ -50,7 +53,7 @@ pub(crate) mod repair;
 pub mod replica;
 mod spliced;
 mod stopped;
-#[cfg(test)]
+#[cfg(all(test, feature = "databases"))]
 mod tests;
 #[cfg(feature = "replicated")]
 pub(crate) mod unquarantine;
@@ -58,6 +61,8 @@ pub(crate) mod unquarantine;
 #[doc(hidden)]
 pub use aliases::{Founding, moment, roster};
 pub use bootstrap::Bootstrap;
+#[cfg(feature = "databases")]
+pub use databases::Latest;
 #[cfg(feature = "replicated")]
 pub(crate) use features::FeatureKeys;
 pub use lossy_marker::{has_tables_of_node, repair_tables_of_node};
@@ -65,7 +70,7 @@ pub use node::Node;
 #[cfg(feature = "replicated")]
 pub(crate) use replica::PositionedWrites;
 pub use replica::ReplicaStore;
-pub use stopped::{Latest, Stopped, find_node};
+pub use stopped::{Stopped, find_node};
 
 /// Planted bugs that tests can enable in this layer, with a description of each.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[

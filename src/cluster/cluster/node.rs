@@ -18,7 +18,6 @@
 
 use super::replica::ReplicaStore;
 use crate::base::{Error, Result};
-use crate::command::Databases;
 use crate::env::{Disk, Env, EnvJoin, Mutex, Net, NodeId};
 use crate::lsm::{Durability, Engine, Options};
 use crate::planted;
@@ -27,8 +26,8 @@ use crate::raft::{
 };
 use aidb_engine::internal::{ErrorExt, report_panic};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 #[cfg(doc)]
@@ -51,11 +50,15 @@ pub struct Node<E: Env> {
     raft: raft::Node<E>,
     failure: Mutex<E, Option<Error>>,
     threads: Mutex<E, Vec<E::Join>>,
-    prepare: OnceLock<Box<PrepareHook<E>>>,
+    #[cfg(feature = "databases")]
+    pub(super) prepare: std::sync::OnceLock<Box<super::databases::PrepareHook<E>>>,
 }
 
-/// A hook that loads extra state from a group's databases before this node serves them.
-type PrepareHook<E> = dyn Fn(&Databases<E>) -> Result<()> + Send + Sync;
+/// State that an application derives from a group's store, and has to rebuild whenever leadership changes.
+pub(crate) trait ServedState<E: Env>: Send + Sync {
+    /// Calls `switch_store` while nothing uses the store, and then reloads the state from it.
+    fn reload(&self, node: &Node<E>, is_leader: bool, switch_store: &dyn Fn()) -> Result<()>;
+}
 
 struct Group<E: Env> {
     store: Arc<ReplicaStore<E>>,
@@ -124,7 +127,8 @@ impl<E: Env> Node<E> {
             raft,
             failure: Mutex::<E, _>::new(None),
             threads: Mutex::<E, _>::new(Vec::new()),
-            prepare: OnceLock::new(),
+            #[cfg(feature = "databases")]
+            prepare: Default::default(),
         })
     }
 
@@ -133,20 +137,12 @@ impl<E: Env> Node<E> {
         self.raft.keep_leads();
     }
 
-    /// Sets a hook that loads extra state from a group's databases after this node becomes leader and before it serves.
-    ///
-    /// # Panics
-    /// Panics if a hook is already set.
-    pub fn before_serving(&self, prepare: impl Fn(&Databases<E>) -> Result<()> + Send + Sync + 'static) {
-        assert!(self.prepare.set(Box::new(prepare)).is_ok(), "`before_serving` may be called only once");
-    }
-
     /// Returns the number of groups.
     pub fn groups(&self) -> usize {
         self.groups.len()
     }
 
-    /// Returns the store that backs a group's databases. It is empty until [`follow`](Self::follow) reopens them.
+    /// Returns the store that backs a group's databases. It is empty until this node leads the group.
     pub fn store(&self, group: usize) -> &Arc<ReplicaStore<E>> {
         &self.groups[group].store
     }
@@ -297,16 +293,8 @@ impl<E: Env> Node<E> {
         self.raft.confirm(GroupId::at(group), lead, on_confirmed);
     }
 
-    /// Reopens a group's `databases` on its [`store`](Self::store) if this node has gained or lost leadership. Returns
-    /// whether leadership changed.
-    ///
-    /// # Errors
-    /// Fails on an I/O error or corruption. Losing leadership meanwhile is not an error.
-    pub fn follow(&self, group: usize, databases: &Databases<E>) -> Result<bool> {
-        self.follow_with(group, Some(databases))
-    }
-
-    fn follow_with(&self, group: usize, databases: Option<&Databases<E>>) -> Result<bool> {
+    /// Switches a group's store and `state` to the current term. Returns whether leadership changed.
+    pub(super) fn follow_with(&self, group: usize, state: Option<&dyn ServedState<E>>) -> Result<bool> {
         let id = GroupId::at(group);
         let Group { store, served, .. } = &self.groups[group];
         let lead = self.raft.lead(id).unwrap_or_default();
@@ -317,11 +305,8 @@ impl<E: Env> Node<E> {
         served.store(NEEDS_REOPEN, Ordering::Release);
         let is_leader = lead.0 != 0;
         let begin = || store.begin(is_leader.then_some(lead));
-        let opened = match databases {
-            Some(databases) => databases.reopen(begin).and_then(|()| match self.prepare.get() {
-                Some(prepare) if is_leader => prepare(databases),
-                _ => Ok(()),
-            }),
+        let opened = match state {
+            Some(state) => state.reload(self, is_leader, &begin),
             None => {
                 begin();
                 Ok(())
@@ -338,20 +323,15 @@ impl<E: Env> Node<E> {
         Ok(true)
     }
 
-    /// Starts the node's threads. `databases` belong to the first groups, and any remaining groups have only a store.
-    /// `changed` is called when a group's leader changes or is lost, when this node starts or stops serving a group,
-    /// and when the node stops, in which case [`failure`](Self::failure) gives the reason.
-    ///
-    /// # Errors
-    /// Fails if a thread cannot be spawned.
+    /// Starts the node's threads. `states` belong to the first groups. `changed` is called when a group's leader
+    /// changes, when this node starts or stops serving a group, and when the node stops.
     #[inline(never)]
-    pub fn start(
+    pub(crate) fn start_with(
         self: &Arc<Self>,
-        databases: Vec<Arc<Databases<E>>>,
-        changed: impl Fn() + Send + Sync + 'static,
+        states: Vec<Arc<dyn ServedState<E>>>,
+        changed: Arc<dyn Fn() + Send + Sync>,
     ) -> std::io::Result<()> {
-        assert!(databases.len() <= self.groups.len(), "more database sets than groups");
-        let changed = Arc::new(changed);
+        assert!(states.len() <= self.groups.len(), "more database sets than groups");
         for worker in 0..self.raft.workers() {
             let on_exit = changed.clone();
             self.spawn("aikv-raft", "runs Raft", move |node| {
@@ -361,7 +341,7 @@ impl<E: Env> Node<E> {
             })?;
         }
         self.spawn("aikv-raft-aside", "truncates the Raft log", |node| node.raft.run_background())?;
-        self.spawn("aikv-lead", "opens the databases", move |node| node.run_follow(&databases, &*changed))
+        self.spawn("aikv-lead", "opens the databases", move |node| node.run_follow(&states, &*changed))
     }
 
     /// Spawns a thread that stops the node if it fails or panics.
@@ -390,7 +370,7 @@ impl<E: Env> Node<E> {
         }
     }
 
-    fn run_follow(&self, databases: &[Arc<Databases<E>>], changed: &dyn Fn()) -> Result<()> {
+    fn run_follow(&self, states: &[Arc<dyn ServedState<E>>], changed: &dyn Fn()) -> Result<()> {
         let mut seen = None;
         loop {
             let read_state = || {
@@ -409,7 +389,7 @@ impl<E: Env> Node<E> {
             let ended = current.1;
             seen = Some(current);
             for group in 0..self.groups.len() {
-                self.follow_with(group, databases.get(group).map(|databases| &**databases))?;
+                self.follow_with(group, states.get(group).map(Arc::as_ref))?;
             }
 
             changed();

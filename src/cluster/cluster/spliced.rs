@@ -5,9 +5,9 @@
 //! `a_further_directory_fills_the_damage_of_the_survivor`.
 
 use crate::base::Result;
-use crate::command::store::{Store, Walk};
 use crate::lsm::Value;
-use aidb_command::internal::FixedStore;
+use crate::store::{Store, Walk};
+use aidb_store::internal::FixedStore;
 use std::sync::Arc;
 
 /// A read-only store over one or more identical replicas.

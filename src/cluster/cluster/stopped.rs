@@ -5,7 +5,7 @@
 //! contain a write whose client never learned the outcome. Nothing is modified, so the node can be restarted
 //! afterwards.
 //!
-//! A node may host only some groups. Combining several nodes yields the [`Latest`] replica of each group. By Raft's
+//! A node may host only some groups. Combining several nodes yields the latest replica of each group. By Raft's
 //! election rule, that replica has every committed entry that any of them has. The other replicas are rolled forward to
 //! the same entry and used wherever the latest is corrupt.
 
@@ -16,11 +16,10 @@ use super::node::LOG_DIR;
 use super::replica::{Pending, ReplicaStore};
 use super::spliced::SplicedStore;
 use crate::base::{Error, Result};
-use crate::command::db::DatabaseSnapshot;
-use crate::command::store::Store;
 use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::{Durability, Engine, Options};
 use crate::raft::{EntryId, StoppedGroup, StoppedLog};
+use crate::store::Store;
 use aidb_engine::internal::SharedSort;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -35,7 +34,7 @@ pub struct Stopped<E: Env> {
     /// The node's replica of each group, if it has one.
     groups: Vec<Option<StoppedReplica<E>>>,
     /// Number of data groups, which are those that own slots.
-    data_groups: usize,
+    pub(super) data_groups: usize,
     /// The cluster ID, if the node has metadata.
     cluster: Option<u64>,
     lacks_past: bool,
@@ -50,14 +49,6 @@ struct StoppedReplica<E: Env> {
     /// Index of the last entry applied to the engine. The log continues up to `last`.
     applied: u64,
     last: EntryId,
-}
-
-/// The most up-to-date replica of each group across a set of nodes.
-pub struct Latest {
-    /// Snapshots of every group found on any node, and of the function libraries.
-    pub moments: Vec<DatabaseSnapshot>,
-    /// Each data group's last entry, or `None` if no node hosts the group.
-    pub last: Vec<Option<EntryId>>,
 }
 
 /// Returns how many of a node's groups own slots. A cluster has one or 32, optionally followed by the meta group.
@@ -106,27 +97,6 @@ impl<E: Env> Stopped<E> {
         Ok(Stopped { engine, log, groups, data_groups, cluster, lacks_past, is_lossy: is_lossy(env, dir) })
     }
 
-    /// Takes a snapshot of the most up-to-date replica of each group found on `nodes`.
-    ///
-    /// # Errors
-    /// Fails if the nodes belong to different clusters or the data cannot be read.
-    pub fn latest(nodes: &[Stopped<E>], now_ms: u64) -> Result<Latest> {
-        Stopped::check_same_cluster(nodes)?;
-        let data_groups = nodes.first().map_or(0, |node| node.data_groups);
-        let all: Vec<&Stopped<E>> = nodes.iter().collect();
-        let mut latest = Latest { moments: Vec::new(), last: Vec::new() };
-        for group in 0..=data_groups {
-            let copy = Stopped::latest_replica(&all, group);
-            if group < data_groups {
-                latest.last.push(copy.as_ref().map(|(_, last)| *last));
-            }
-            if let Some((store, _)) = copy {
-                latest.moments.push(DatabaseSnapshot::of(store, now_ms)?);
-            }
-        }
-        Ok(latest)
-    }
-
     /// Returns a group's most up-to-date replica and its last index, ignoring nodes that never finished catching up.
     #[cfg(feature = "replicated")]
     pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<(Arc<dyn Store>, u64)>> {
@@ -136,7 +106,7 @@ impl<E: Env> Stopped<E> {
     }
 
     /// Returns a group's latest data and last entry, falling back to the other replicas where it is corrupt.
-    fn latest_replica(nodes: &[&Stopped<E>], group: usize) -> Option<(Arc<dyn Store>, EntryId)> {
+    pub(super) fn latest_replica(nodes: &[&Stopped<E>], group: usize) -> Option<(Arc<dyn Store>, EntryId)> {
         let mut replicas: Vec<_> =
             nodes.iter().filter_map(|node| Some((*node, node.groups.get(group)?.as_ref()?))).collect();
         replicas.order_by_key(|(_, copy)| (copy.last.term, copy.last.index));
@@ -182,7 +152,7 @@ impl<E: Env> Stopped<E> {
         Some(Arc::new(Frozen { data: self.engine.snapshot(), generation: store.generation(), pending }))
     }
 
-    fn check_same_cluster(nodes: &[Stopped<E>]) -> Result<()> {
+    pub(super) fn check_same_cluster(nodes: &[Stopped<E>]) -> Result<()> {
         let differ = |one: &Stopped<E>, other: &Stopped<E>| {
             one.data_groups != other.data_groups
                 || one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other)

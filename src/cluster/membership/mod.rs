@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `node` | [`Membership`]: opens, starts and stops a node, and tracks leaders |
 //! | `service`, `settings` | the two traits that the application implements |
+//! | `databases` | the entry points for the Redis databases, with the `databases` feature |
 //! | `join` | a node with an empty directory joins a cluster |
 //! | `split_brain` | split-brain detection: stops a node that meets a conflicting cluster |
 //! | `changes` | requests to the meta group leader, such as adding and removing nodes |
@@ -51,6 +52,8 @@ pub(crate) mod aliases;
 pub mod bus;
 #[cfg(target_os = "linux")]
 pub mod changes;
+#[cfg(all(feature = "databases", target_os = "linux"))]
+mod databases;
 #[cfg(target_os = "linux")]
 mod health;
 #[cfg(target_os = "linux")]

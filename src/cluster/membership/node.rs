@@ -28,7 +28,7 @@ use crate::cluster::Node;
 use crate::cluster::bus::format::{FrameKind, Hello, PassedClient, Status};
 use crate::cluster::bus::gossip::format::{Gossip, GroupView};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::command::Databases;
+use crate::cluster::node::ServedState;
 use crate::env::{Mutex, NodeId};
 use crate::lsm::Options;
 use crate::lsm::set_aside::SetAside;
@@ -175,21 +175,14 @@ impl<P: Platform> Membership<P> {
         }))
     }
 
-    /// Starts the node and its connections, with the `databases` of the first groups.
-    pub fn start(
-        self: &Arc<Self>,
-        service: &Arc<impl Service<P> + 'static>,
-        databases: Vec<Arc<Databases<P>>>,
-    ) -> Result<(), Failure> {
-        self.start_serving(&(service.clone() as _), databases)
-    }
-
+    /// Starts the node and its connections, with the `states` of the first groups.
+    ///
     /// Generic only over the platform, so that the server reuses the copy that `Replicated` instantiates.
     #[inline(never)]
-    fn start_serving(
+    pub(crate) fn start_serving(
         self: &Arc<Self>,
         service: &Arc<dyn Service<P>>,
-        databases: Vec<Arc<Databases<P>>>,
+        states: Vec<Arc<dyn ServedState<P>>>,
     ) -> Result<(), Failure> {
         assert!(self.service.set(Arc::downgrade(service)).is_ok(), "a node starts once");
         let mut watch = HealthWatch::default();
@@ -206,7 +199,9 @@ impl<P: Platform> Membership<P> {
 
         let own = self.clone();
         let changed = move || own.lead_changed();
-        self.node.start(databases, changed.clone()).map_err(|error| failure!("cannot start a thread: {error}"))?;
+        self.node
+            .start_with(states, Arc::new(changed.clone()))
+            .map_err(|error| failure!("cannot start a thread: {error}"))?;
         let node = self.node.clone();
         let opened = Arc::downgrade(&self.node);
         let listener = self.listener.lock().take().expect("a node starts once");

@@ -36,16 +36,16 @@ use crate::cluster::bus::format::{LedGroup, Status};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeReport, NodeState, Seen, format, plan, stored};
-use crate::command::MemoryStore;
-use crate::command::db::format::function_keys;
-use crate::command::store::Store;
 use crate::env::{Disk, Mono, Mutex, NodeId};
 use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::raft::GroupId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{run_blocking, sleep, timeout};
+use crate::store::MemoryStore;
+use crate::store::Store;
 use aidb_engine::internal::{EngineExt, logging};
+use aidb_store::key_layout::function_keys;
 
 /// The setting for how many seconds a node may be unresponsive before its replicas are rebuilt elsewhere.
 const REPLACE_AFTER: &str = "cluster-replace-after";

@@ -33,9 +33,6 @@ use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
 use crate::cluster::metadata::{ClusterMetadata, stored};
 use crate::cluster::unquarantine::Losses;
 use crate::cluster::{Bootstrap, Stopped, find_node};
-use crate::command::db::format::RECEIPT_KEYS;
-use crate::command::slot::slots_of;
-use crate::command::store::Store;
 use crate::env::{Disk, OpenMode, read_file, write_file_atomic};
 use crate::failure;
 use crate::lsm::set_aside::SetAside;
@@ -44,8 +41,9 @@ use crate::planted;
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Latch;
-use aidb_command::internal::{recount_copy, repair_copy};
+use crate::store::Store;
 use aidb_engine::internal::logging;
+use aidb_store::key_layout::{RECEIPT_KEYS, slots_of};
 
 pub(super) const RECOVERED: &str = "RECOVERED";
 /// The setting that lists the IDs of clusters replaced by recoveries, in hexadecimal, oldest first.
@@ -71,8 +69,9 @@ pub struct Recovery<'r, P: Platform> {
 /// A group's most up-to-date store and its last log index.
 type LatestCopy = (Arc<dyn Store>, u64);
 
-/// Adapts a group's recovered data, given its last index. May return the index at which the new log has to start.
-type Reseed<'a> = &'a dyn Fn(&dyn Store, u64) -> crate::Result<Option<u64>>;
+/// Adapts a group's recovered data, given its last index and whether a repair has dropped entries from it.
+/// May return the index at which the new log has to start.
+type Reseed<'a> = &'a dyn Fn(&dyn Store, u64, bool) -> crate::Result<Option<u64>>;
 
 fn sibling_dir<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
     let mut name = dir.0.as_os_str().to_owned();
@@ -169,15 +168,7 @@ pub(super) fn inherit(first: &mut ClusterMetadata, store: &dyn Store) -> Result<
 }
 
 impl<P: Platform> Recovery<'_, P> {
-    /// Re-creates the cluster, unless this node has already recovered. Blocks.
-    ///
-    /// # Errors
-    /// Fails if recovery is refused or on an I/O error. The message gives the remedy.
-    pub fn run(self) -> Result<(), Failure> {
-        self.run_with(&|_, _| Ok(None))
-    }
-
-    /// Like [`run`](Self::run), for an application whose data refers to log positions.
+    /// Re-creates the cluster, unless this node has already recovered, and lets the application `reseed` each group.
     #[inline(never)]
     pub(crate) fn run_with(self, reseed: Reseed<'_>) -> Result<(), Failure> {
         let setting = self.applicant.settings.program().names().recover;
@@ -350,14 +341,7 @@ impl<P: Platform> Recovery<'_, P> {
         for (group, (store, last)) in copies.iter().enumerate() {
             let new_store = bootstrap.store(group);
             copy(&**store, &*new_store, is_obsolete).map_err(|error| self.with_remedy(error))?;
-            first_index = first_index.max(reseed(&*new_store, *last)?);
-            if is_server && is_lossy {
-                repair_copy(&*new_store)?;
-            }
-            if is_server {
-                // Recount, because `aidb repair` may have dropped some of the survivor's keys.
-                recount_copy(&env, &*new_store)?;
-            }
+            first_index = first_index.max(reseed(&*new_store, *last, is_lossy)?);
         }
 
         // The meta group also holds the function libraries.

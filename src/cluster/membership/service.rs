@@ -12,10 +12,10 @@ use super::changes::Unchanged;
 use crate::cluster::bus::format::{FrameKind, PassedClient, Status};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::cluster::metadata::ClusterMetadata;
-use crate::command::store::Store;
 use crate::env::NodeId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::Instant;
+use crate::store::Store;
 
 /// A future that resolves to a request's result.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

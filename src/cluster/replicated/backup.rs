@@ -18,13 +18,12 @@ use super::supervisor::Shared;
 use super::{Revision, View};
 use crate::base::{Error, Result};
 use crate::cluster::{Bootstrap, Stopped};
-use crate::command::MemoryStore;
-use crate::command::store::Store;
 use crate::env::{DirEntry, Disk, Mono, NodeId, OpenMode, StdEnv};
 use crate::lsm::{Durability, Engine, Entry, Options, WriteBatch};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
+use crate::store::{MemoryStore, Store};
 use aidb_engine::internal::ReadOnlyExt;
 
 /// Write batch size for copying data.

@@ -2,7 +2,7 @@
 //! fails.
 //!
 //! Each process opens a [`Replicated`] on its own directory and can use it from any thread. The nodes replicate with
-//! Raft and forward calls to the leader. This module requires Linux and the `replicated` feature. See
+//! Raft and forward calls to the leader. This module requires Linux and the `replicated-map` feature. See
 //! `docs/library/replicated.md` for operations and limits.
 //!
 //! ```no_run

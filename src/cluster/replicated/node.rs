@@ -23,7 +23,6 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::bus::format::FrameKind;
 use crate::cluster::format::{APPLIED, Applied};
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
-use crate::command::store::Store;
 use crate::env::{Disk, EnvJoin, Mutex, NodeId, OpenMode};
 use crate::failure;
 use crate::lsm::{Durability, Options};
@@ -37,6 +36,7 @@ use crate::membership::{Failure, Membership, NodeSettings, Place, Program, Servi
 use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
 use crate::runtime::tasks::{Instant, Latch, sleep};
 use crate::runtime::{Platform, Runtime};
+use crate::store::Store;
 
 /// Index of the group that holds the map. The meta group follows it.
 pub(crate) const GROUP: usize = 0;
@@ -121,7 +121,7 @@ impl<P: Platform> MapNode<P> {
                 applicant: &Applicant::new(cluster.clone(), &guard, Passwords::default()),
             };
             recovery
-                .run_with(&|store, last| continue_after_recovery::<P>(store, last, &shared.options).map(Some))
+                .run_with(&|store, last, _| continue_after_recovery::<P>(store, last, &shared.options).map(Some))
                 .map_err(io_error)?;
         }
 
@@ -186,7 +186,7 @@ impl<P: Platform> MapNode<P> {
         self.start_thread("aidb-writes", |node| node.writes.run(node, true))?;
         self.start_thread("aidb-reads", |node| node.reads.run(node, false))?;
         self.start_thread("aidb-leases", |node| node.renewals.run(node))?;
-        self.membership.start(self, Vec::new()).map_err(io_error)
+        self.membership.start_serving(&(self.clone() as _), Vec::new()).map_err(io_error)
     }
 
     /// Spawns a thread. If it panics, the node stops.

@@ -9,7 +9,7 @@
 //! | module | content |
 //! |---|---|
 //! | `model`, `registry` | store keys, records, slots, numbers and errors; the command table |
-//! | `store` | an ordered key-value store, backed by the engine or by memory |
+//! | `store` | an ordered key-value store, re-exported from `aidb-store` |
 //! | `db` | type-independent database logic: locks, batches, counters, epochs and expiry |
 //! | `types` | strings, lists and the other types, each with its format and its commands |
 //! | `keyspace` | the commands on keys of any type |
@@ -21,10 +21,10 @@ mod keyspace;
 pub(crate) mod model;
 pub mod registry;
 pub(crate) mod repair;
-pub mod store;
 mod transfer;
 mod types;
 
+pub use aidb_store::store;
 pub use db::{Batch, Change, Class, Commit, CommitFailure, Context, Ctx, Databases, Message, Plan};
 pub use model::failure::Failure;
 #[doc(hidden)]

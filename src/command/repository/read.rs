@@ -10,7 +10,6 @@ use super::format::{BackupManifest, DAMAGED, PieceId, StoredPiece, manifest_key}
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::{Loaded, export_all, load_from};
-use crate::command::store::SliceStore;
 use crate::command::{Context, Databases};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode};
 use crate::log::sealed::format::unseal;
@@ -18,6 +17,7 @@ use crate::lsm::{Compression, Engine, MEMORY_BYTES_MIN, Options};
 use crate::persistence::rdb::module::ModuleHead;
 use crate::persistence::rdb::{Input, read_front};
 use crate::persistence::value::{Content, Head, Piece, PieceResult};
+use aidb_store::internal::SliceStore;
 use std::cell::RefCell;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};

@@ -22,7 +22,7 @@ HERE = Path(__file__).resolve().parent
 PROJECT = HERE.parents[2]
 
 ROOTS = ["aidb", "aidb_sim"]
-PARTS = ["aidb-engine", "aidb-command", "aidb-cluster"]
+PARTS = ["aidb-engine", "aidb-store", "aidb-command", "aidb-cluster"]
 PACKAGES = ["aidb", "aidb-sim", *PARTS]
 
 # Only the binaries use this feature, so its dependencies need not be built.

@@ -130,7 +130,7 @@ impl Sim {
     /// Returns the configuration of a `Replicated` node on the calling host, in a cluster that consists of `hosts`.
     ///
     /// Pass it to `Replicated::open_async_in`. The nodes need no secret, and suffer the same faults as their hosts.
-    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    #[cfg(all(feature = "replicated-map", target_os = "linux"))]
     pub fn cluster(self, hosts: impl IntoIterator<Item: AsRef<str>>) -> aidb::replicated::Cluster {
         use crate::runtime::net::address_of;
 

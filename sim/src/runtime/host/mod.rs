@@ -10,7 +10,7 @@
 //! | `tcp.rs` | connections |
 //! | `fibers.rs` | the async runtime built from these parts |
 
-#[cfg(feature = "replicated")]
+#[cfg(feature = "replicated-map")]
 mod fibers;
 mod heap;
 mod machine;
@@ -18,7 +18,7 @@ mod task;
 mod tcp;
 
 pub use crate::runtime::fiber::STACK_BYTES;
-#[cfg(feature = "replicated")]
+#[cfg(feature = "replicated-map")]
 pub use fibers::Fibers;
 pub use heap::CountingAllocator;
 pub(crate) use heap::freed_by;

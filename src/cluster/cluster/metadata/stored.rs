@@ -2,8 +2,8 @@
 
 use super::{ClusterMetadata, format};
 use crate::base::{Error, Result};
-use crate::command::store::Store;
 use crate::lsm::WriteBatch;
+use crate::store::Store;
 
 /// Reads the metadata, or `None` if the cluster has none yet.
 ///
@@ -57,8 +57,8 @@ mod tests {
     use super::super::tests::members;
     use super::super::{COPIES, NodeState};
     use super::*;
-    use crate::command::store::MemoryStore;
     use crate::env::{NodeId, StdEnv};
+    use crate::store::MemoryStore;
 
     #[test]
     fn only_changes_are_written() {

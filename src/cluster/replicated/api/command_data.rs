@@ -7,15 +7,15 @@ use std::time::{Duration, SystemTime};
 
 use super::scan::{Scan, SharedHidden, span, split_put};
 use crate::base::{Error, Result};
-use crate::command::store::Store;
 use crate::lsm::Value;
 use crate::replicated::LeaseId;
 use crate::replicated::format::{NEVER, NO_LEASE, numbered, successor, user_key};
 use crate::replicated::storage::expiry::{deadline_of, millis, system_time};
 use crate::replicated::storage::staging::Staging;
 use crate::replicated::storage::versions::is_lease_live;
-use aidb_command::internal::Tree;
+use crate::store::Store;
 use aidb_engine::internal::Bounds;
+use aidb_store::internal::Tree;
 
 /// Maximum key length. The engine allows slightly more, which leaves room for prefixes.
 pub(crate) const KEY_BYTES_MAX: usize = 65_000;
@@ -250,10 +250,10 @@ impl fmt::Debug for Data<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::MemoryStore;
     use crate::env::StdEnv;
     use crate::lsm::{Entry, WriteBatch};
     use crate::replicated::storage::staging::StagingRules;
+    use crate::store::MemoryStore;
     use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
 

@@ -7,11 +7,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::base::Result;
-use crate::command::store::{Store, Walk};
 use crate::lsm::{Entry, Value};
 use crate::replicated::format::{USER_KEYS, split_number, successor, user_key};
-use aidb_command::internal::Tree;
+use crate::store::{Store, Walk};
 use aidb_engine::internal::Bounds;
+use aidb_store::internal::Tree;
 
 /// Ranges in which a command has deleted every stored key, as a map from start to end. Ranges never touch. Cheap to
 /// clone.

@@ -7,12 +7,12 @@ use std::time::SystemTime;
 
 use super::command_data::checked;
 use crate::base::{Error, Result};
-use crate::command::store::Store;
 use crate::lsm::{Entry, Value};
 use crate::replicated::format::user_key;
 use crate::replicated::storage::expiry::{deadline_of, system_time};
 use crate::replicated::storage::versions::{read_versioned, recording_of};
 use crate::replicated::{Revision, Scan, Versioned};
+use crate::store::Store;
 use aidb_engine::internal::Bounds;
 
 /// A snapshot of the map, read from this node's disk; see [`snapshot`](crate::replicated::Replicated::snapshot) and

@@ -22,7 +22,6 @@ use super::term::{LateWrites, Term};
 use super::term_store::TermStore;
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::format::{Write, writes};
-use crate::command::store::Store;
 use crate::env::NodeId;
 use crate::lsm::WriteBatch;
 use crate::planted;
@@ -42,6 +41,7 @@ use crate::replicated::storage::expiry::{
 use crate::replicated::storage::staging::Staging;
 use crate::replicated::storage::versions::{holds, read_versioned};
 use crate::runtime::Platform;
+use crate::store::Store;
 use aidb_engine::internal::logging;
 
 /// Maximum size of a command's reply.

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::base::{Error, Result};
 use crate::cluster::ReplicaStore;
-use crate::command::store::{Position, Store, Walk};
 use crate::env::Env;
 use crate::lsm::{Value, WriteBatch};
 use crate::raft::LeaderTerm;
+use crate::store::{Position, Store, Walk};
 
 /// A store whose reads fail once the leader's term has ended.
 #[derive(Clone)]

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use super::table::{EndedLease, LeaseTable};
 use crate::base::Result;
-use crate::command::store::Store;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::planted;
@@ -22,6 +21,7 @@ use crate::replicated::format::{
 use crate::replicated::format::{NO_LEASE, TTL_OF_ENDED};
 use crate::replicated::format::{attachment_key, lease_key, malformed, numbered, queue_key, silence_key, version_key};
 use crate::replicated::storage::expiry::{leading_number, stored_number};
+use crate::store::Store;
 
 /// Maximum number of locks whose holders the leader caches.
 const HOLDERS_MAX: usize = 4096;

@@ -15,12 +15,12 @@ use std::path::Path;
 use super::expiry::stored_number;
 use crate::base::release::Release;
 use crate::base::{Error, Result};
-use crate::command::store::Store;
 use crate::env::{read_file, write_file_atomic};
 use crate::lsm::{Options, WriteBatch};
 use crate::replicated::format::{HighWaterMarks, LAST_LEASE, LEASES, NO_LEASE, RECORDING, numbered, put_revision};
 use crate::replicated::{Revision, View};
 use crate::runtime::Platform;
+use crate::store::Store;
 
 /// The file in a backup that holds its [`HighWaterMarks`].
 const MARKS_FILE: &str = "REVISION";

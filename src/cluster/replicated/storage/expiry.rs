@@ -21,13 +21,13 @@ use std::time::{Duration, SystemTime};
 use super::staging::Staging;
 use crate::base::Result;
 use crate::base::coding::get_u64;
-use crate::command::store::{Store, Walk};
 use crate::env::Env;
 use crate::lsm::{Value, WriteBatch};
 use crate::planted;
 use crate::replicated::format::{self, NEVER, PROVISIONAL_KEYS, SCHEDULE_KEYS, USER_KEYS};
 use crate::replicated::format::{deadline_key, deadline_record, malformed, schedule_key, scheduled, successor};
-use aidb_command::internal::FixedStore;
+use crate::store::{Store, Walk};
+use aidb_store::internal::FixedStore;
 
 /// Target size of an expiry batch.
 pub(crate) const EXPIRY_BATCH_BYTES: usize = 64 << 10;
@@ -270,8 +270,8 @@ impl Walk for UnexpiredWalk<'_> {
 mod tests {
     use super::super::staging::StagingRules;
     use super::*;
-    use crate::command::MemoryStore;
     use crate::env::StdEnv;
+    use crate::store::MemoryStore;
 
     const RULES: StagingRules = StagingRules { has_deadlines: true, ..StagingRules::PLAIN };
 

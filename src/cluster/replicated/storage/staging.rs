@@ -12,7 +12,6 @@ use super::expiry::{deadline_of, put_deadline, stored_number};
 use super::versions::{is_lease_live, stored_version};
 use crate::base::{Error, Result};
 use crate::cluster::format::{Write, writes};
-use crate::command::store::Store;
 use crate::lsm::WriteBatch;
 use crate::replicated::Revision;
 use crate::replicated::api::scan::Hidden;
@@ -20,6 +19,7 @@ use crate::replicated::format::{self, KeyVersion, NEVER, NO_LEASE, SCHEDULE_KEYS
 use crate::replicated::format::{
     attachment_key, deadline_key, malformed, numbered, provisional_key, schedule_key, version_key,
 };
+use crate::store::Store;
 
 /// Per-write overhead in a batch.
 const WRITE_OVERHEAD_BYTES: usize = 16;

@@ -5,12 +5,12 @@
 
 use super::expiry::stored_number;
 use crate::base::Result;
-use crate::command::store::Store;
 use crate::lsm::Value;
 use crate::replicated::format::{
     self, Check, KeyVersion, NO_LEASE, Predicate, RECORDING, TTL_OF_ENDED, lease_key, malformed, version_key,
 };
 use crate::replicated::{LeaseId, Revision};
+use crate::store::Store;
 
 /// A value with the revisions of its key; see
 /// [`Replicated::get_versioned`](crate::replicated::Replicated::get_versioned).

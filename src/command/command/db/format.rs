@@ -20,6 +20,10 @@
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::command::model::format::Zone;
+use aidb_store::key_layout::{FEATURE_PREFIX, FUNCTION_PREFIX};
+
+pub(crate) use aidb_store::key_layout::feature_keys;
+pub use aidb_store::key_layout::{RECEIPT_KEYS, function_keys};
 
 const _: () = assert!(Zone::System as u8 == 0, "each key here begins with that zone");
 
@@ -29,13 +33,8 @@ pub const LAYOUT_KEY: &[u8] = b"\x00layout";
 pub const IDS_KEY: &[u8] = b"\x00ids";
 /// Store key for the replication id of a Redis 8 or later master.
 pub(super) const REDIS_8_KEY: &[u8] = b"\x00redis8";
-/// The half-open range of receipt keys.
-#[doc(hidden)]
-pub const RECEIPT_KEYS: (&[u8], &[u8]) = (b"\x00receipt", b"\x00receipu");
 const COPY_PREFIX: &[u8] = b"\x00copy";
-const FEATURE_PREFIX: &[u8] = b"\x00feature";
 const COUNT_PREFIX: &[u8] = b"\x00count";
-const FUNCTION_PREFIX: &[u8] = b"\x00function";
 const LAYOUT_VERSION: u8 = 2;
 const LAYOUT_VERSION_WITH_DEAD: u8 = 1;
 
@@ -169,21 +168,11 @@ pub(super) fn feature_name(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(FEATURE_PREFIX)
 }
 
-/// Returns the half-open range of feature keys.
-pub(crate) fn feature_keys() -> (Vec<u8>, Vec<u8>) {
-    (feature_key(""), b"\x00featurf".to_vec())
-}
-
 const LIBRARY_VERSION: u8 = 1;
 
 /// Returns a function library's store key.
 pub fn function_key(library: &[u8]) -> Vec<u8> {
     [FUNCTION_PREFIX, library].concat()
-}
-
-/// Returns the half-open store key range that holds the function libraries.
-pub fn function_keys() -> (Vec<u8>, Vec<u8>) {
-    (function_key(b""), b"\x00functioo".to_vec())
 }
 
 /// Encodes a function library.

@@ -41,6 +41,8 @@ use crate::base::coding::{Decoder, put_u64};
 use crate::base::hash::hash64;
 use crate::base::limits;
 
+pub use aidb_store::key_layout::Zone;
+
 /// The longest user key in bytes. Its store key adds up to 64 bytes.
 pub const USER_KEY_BYTES_MAX: usize = limits::KEY_BYTES_MAX - 64;
 /// The exclusive upper bound on positions.
@@ -54,22 +56,6 @@ const FLAGS_KNOWN: u8 = 0b1_1111;
 pub const ELEMENT_PREFIX_BYTES: usize = 13;
 /// Length of a record's store key before the user key: zone, epoch and position.
 pub(in crate::command) const RECORD_PREFIX_BYTES: usize = 11;
-
-/// First byte of a store key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Zone {
-    /// Database metadata.
-    System = 0,
-    /// One record for each key.
-    Record = 1,
-    /// Elements of split collections and strings.
-    Element = 2,
-    /// Keys by expiry time.
-    Expiry = 3,
-    /// Hashes by earliest field expiry.
-    Fields = 4,
-}
 
 /// The type of a key.
 #[expect(missing_docs, reason = "each is the type of that name")]

@@ -4,10 +4,7 @@
 //! mapping never changes.
 //! Source: the Redis Cluster specification, "Key distribution model" and "Hash tags"; CRC-16/XMODEM.
 
-use std::ops::Range;
-
-/// Number of slots.
-pub const SLOTS: u16 = 16384;
+pub use aidb_store::key_layout::{SLOTS, slots_of};
 
 /// Table `n` holds the CRC of each byte followed by `n` zeros, which makes the lookups for eight bytes independent.
 static TABLES: [[u16; 256]; 8] = tables();
@@ -43,16 +40,6 @@ fn crc16(bytes: &[u8]) -> u16 {
 #[inline]
 pub fn slot(key: &[u8]) -> u16 {
     crc16(tag(key).unwrap_or(key)) % SLOTS
-}
-
-/// Divides the slots into `parts` equal ranges and returns the one at index `part`.
-///
-/// # Panics
-/// Panics if `part` is out of range or there are more parts than slots.
-pub fn slots_of(part: usize, parts: usize) -> Range<u16> {
-    assert!(part < parts && parts <= usize::from(SLOTS), "part {part} of {parts}");
-    let first = |part: usize| (part * usize::from(SLOTS) / parts) as u16;
-    first(part)..first(part + 1)
 }
 
 /// Returns the index of the part that contains `slot`.

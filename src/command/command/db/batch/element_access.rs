@@ -13,9 +13,9 @@ use crate::command::Failure;
 use crate::command::db::Companion;
 use crate::command::model::format;
 use crate::command::registry::tags::COLLECTS;
-use crate::command::store::Edit;
 use crate::lsm::Value;
 use aidb_engine::internal::is_corrupt_blob;
+use aidb_store::internal::Edit;
 use std::any::Any;
 
 /// Initial buffer capacity for an element's store key, enough for most keys.

@@ -21,9 +21,10 @@
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
 use crate::command::db::Ctx;
-use crate::command::store::{Edit, ElementTrees, LogId, Position, Store, Tree};
+use crate::command::store::{ElementTrees, Position, Store};
 use crate::lsm::{Value, WriteBatch};
 use aidb_engine::internal::SortedMap;
+use aidb_store::internal::{Edit, LogId, Tree, locked};
 
 /// Maximum step capacity retained between batches.
 const RETAINED_STEPS_MAX: usize = 4096;
@@ -76,7 +77,7 @@ impl InPlace {
         }
 
         for (log, count) in &mut counts {
-            self.replaced_bytes -= trees.0.compact(*log, count);
+            self.replaced_bytes -= locked(trees).compact(*log, count);
         }
 
         // Each key belongs to a single log, so only the number of steps per log matters, not their order.
@@ -96,7 +97,7 @@ impl InPlace {
         key: &[u8],
         edit: Edit<'_>,
     ) -> Option<Value> {
-        let (log, old) = trees.0.change(&self.logs, key, edit);
+        let (log, old) = locked(trees).change(&self.logs, key, edit);
         let opened_log = !self.logs.contains(&log);
         if opened_log {
             self.logs.push(log);
@@ -121,7 +122,7 @@ impl InPlace {
             && let Some(step) = self.steps.pop()
             && let Some(trees) = trees
         {
-            trees.0.revert_last(step.log);
+            locked(trees).revert_last(step.log);
             if step.opened_log {
                 self.logs.pop();
             }
@@ -145,7 +146,7 @@ impl InPlace {
             && let Some(memory) = store.in_memory()
             && let Some(trees) = memory.element_trees()
         {
-            return trees.0.commit(writes, &self.logs);
+            return locked(trees).commit(writes, &self.logs);
         }
         store.write(writes)
     }
@@ -203,14 +204,14 @@ impl ElementIndex<'_> {
     pub(in crate::command) fn warm(&self, keys: &[impl AsRef<[u8]>]) {
         let Some(trees) = self.trees else { return };
         let [first, _, ..] = keys else { return };
-        trees.0.read(first.as_ref(), &mut |tree| tree.warm(keys.iter().map(AsRef::as_ref)));
+        locked(trees).read(first.as_ref(), &mut |tree| tree.warm(keys.iter().map(AsRef::as_ref)));
     }
 
     /// Reads the tree that holds `key`, in the live store or in a snapshot.
     fn read_tree<R>(&self, key: &[u8], read: impl Fn(&Tree) -> Option<R>) -> Option<R> {
         let trees = self.store.in_memory()?.element_trees()?;
         let mut found = None;
-        trees.0.read(key, &mut |tree| found = read(tree));
+        locked(trees).read(key, &mut |tree| found = read(tree));
         found
     }
 }

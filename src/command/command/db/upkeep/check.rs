@@ -32,7 +32,7 @@ pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<
         violations.push(format!("stale cached record at {raw:?}"));
     }
 
-    let open_logs = databases.element_trees().map_or(0, |trees| trees.0.open_logs());
+    let open_logs = databases.element_trees().map_or(0, |trees| aidb_store::internal::locked(trees).open_logs());
     if open_logs > 0 {
         violations.push(format!("{open_logs} undo logs have outlived their batches"));
     }

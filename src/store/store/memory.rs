@@ -39,7 +39,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use walk::{MemoryWalk, TreeWalk};
 
 pub(super) use partition::{Partition, SHARDS};
-pub(in crate::command) use undo::{Edit, LogId};
+pub use undo::{Edit, LogId};
 
 /// Stores databases in memory.
 pub struct MemoryStore<E: Env = StdEnv> {

@@ -11,10 +11,10 @@ use super::memory::Partition;
 use super::{EngineSlice, FixedStore, Position, Store, Walk};
 use crate::base::Result;
 use crate::base::release::Need;
-use crate::command::store::{Peers, Readers};
 use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Cursor, Durability, Engine, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
 use crate::planted;
+use crate::store::{Peers, Readers};
 use aidb_engine::internal::{BlockCacheExt, DbIteratorExt, EngineExt, ReadOnlyExt};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,7 +39,7 @@ impl<E: Env> EngineStore<E> {
         EngineStore { engine, cache: None, lent: AtomicUsize::new(0) }
     }
 
-    /// Like [`new`](Self::new), but with a record cache. Only [`Databases`](crate::command::Databases) may use the
+    /// Like [`new`](Self::new), but with a record cache. Only `Databases` may use the
     /// store or write to the engine.
     #[doc(hidden)]
     pub fn with_cache(engine: Engine<E>) -> EngineStore<E> {
@@ -258,13 +258,13 @@ impl<E: Env> FixedStore for StoppedEngine<E> {
 
 /// An earlier snapshot, read from a copy of its engine.
 #[derive(Clone)]
-pub(crate) struct SliceStore<E: Env> {
+pub struct SliceStore<E: Env> {
     engine: ReadOnly<E>,
     prefix: Vec<u8>,
 }
 
 impl<E: Env> SliceStore<E> {
-    pub(crate) fn new(engine: &ReadOnly<E>, slice: &EngineSlice) -> SliceStore<E> {
+    pub fn new(engine: &ReadOnly<E>, slice: &EngineSlice) -> SliceStore<E> {
         SliceStore { engine: engine.as_of(slice.seq), prefix: slice.prefix.clone() }
     }
 }

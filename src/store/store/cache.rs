@@ -223,17 +223,24 @@ impl<E: Env> RecordCache<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::model::format::{key_hash, position, put_record_key};
+    use crate::base::hash::hash64;
     use crate::env::StdEnv;
+    use crate::key_layout::{SLOTS, Zone};
     use std::cell::Cell;
 
     const BYTES_MAX: usize = 256 << 10;
 
+    fn crc16(bytes: &[u8]) -> u16 {
+        let shift = |crc: u16, _| (crc << 1) ^ ((crc >> 15) * 0x1021);
+        bytes.iter().fold(0, |crc, byte| (0..8).fold(crc ^ (u16::from(*byte) << 8), shift))
+    }
+
+    /// Returns the record key that the databases use for the user key `number`.
     fn key(number: usize) -> Vec<u8> {
         let name = number.to_string().into_bytes();
-        let mut raw = Vec::new();
-        put_record_key(&mut raw, 0, position(&name, key_hash(&name)), &name);
-        raw
+        let hash = hash64(&name, 0);
+        let slot = crc16(&name) % SLOTS;
+        [&[Zone::Record as u8, 0, 0, 0, 0][..], &slot.to_be_bytes(), &hash.to_be_bytes()[..4], &name].concat()
     }
 
     fn cache() -> RecordCache<StdEnv> {

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 const PATH_MAX: u64 = (1 << BITS) - 1;
 
 /// A cursor over a snapshot of the table. It is initially unpositioned.
-pub(in crate::command::store) struct RecordCursor {
+pub(in crate::store) struct RecordCursor {
     table: RecordTable,
     bucket: Bucket,
     /// The current bucket's root, and the range of paths that the bucket covers.
@@ -44,7 +44,7 @@ impl RecordCursor {
 
     /// Returns the current key, if any.
     #[inline]
-    pub(in crate::command::store) fn key(&self) -> Option<&[u8]> {
+    pub(in crate::store) fn key(&self) -> Option<&[u8]> {
         self.at.map(|_| &self.key[..])
     }
 
@@ -53,19 +53,19 @@ impl RecordCursor {
     /// # Panics
     /// Panics if the cursor is unpositioned.
     #[inline]
-    pub(in crate::command::store) fn value(&self) -> &[u8] {
+    pub(in crate::store) fn value(&self) -> &[u8] {
         self.bucket.entry(self.sorted[self.at.expect("the cursor is positioned on an entry")].1).value()
     }
 
     /// Moves to the first entry at or after `key`, if there is one.
-    pub(in crate::command::store) fn seek(&mut self, key: &[u8]) {
+    pub(in crate::store) fn seek(&mut self, key: &[u8]) {
         if self.load_bucket(Path::of(key), false) {
             self.go_to(self.count_below(key));
         }
     }
 
     /// Moves to the last entry before `key`, if there is one.
-    pub(in crate::command::store) fn seek_below(&mut self, key: &[u8]) {
+    pub(in crate::store) fn seek_below(&mut self, key: &[u8]) {
         if self.load_bucket(Path::of(key), true) {
             self.at = Some(self.count_below(key));
             self.prev();
@@ -73,14 +73,14 @@ impl RecordCursor {
     }
 
     /// Moves to the next entry, or becomes unpositioned after the last one.
-    pub(in crate::command::store) fn next(&mut self) {
+    pub(in crate::store) fn next(&mut self) {
         if let Some(at) = self.at {
             self.go_to(at + 1);
         }
     }
 
     /// Moves to the previous entry, or becomes unpositioned before the first one.
-    pub(in crate::command::store) fn prev(&mut self) {
+    pub(in crate::store) fn prev(&mut self) {
         let before = match (self.at.take(), self.root, *self.paths.start()) {
             (None, ..) | (Some(0), 0, 0) => return,
             (Some(0), root, 0) => Path { root: root - 1, below: PATH_MAX },

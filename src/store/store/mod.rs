@@ -1,26 +1,26 @@
-//! The storage below the databases: an ordered map of byte strings with atomic batches.
+//! Layer 4: an ordered map of byte strings with atomic batches, on which the Redis databases and the cluster build.
 //!
 //! [`EngineStore`] is backed by the AiDb engine, while [`MemoryStore`] keeps everything in memory and loses it on exit.
-//! `db` calls the store from session threads while holding key locks, so no two threads write the same key
+//! The databases call a store from session threads while holding key locks, so no two threads write the same key
 //! concurrently.
 //!
 //! **Contract:** batches are atomic, and the last operation on a key wins. A completed write is visible to every later
 //! read. An iterator (a *walk*) sees a point-in-time snapshot.
 
 mod cache;
-mod engine;
+pub(crate) mod engine;
 pub(crate) mod fixed;
 mod garbage;
-mod memory;
+pub(crate) mod locked_trees;
+pub(crate) mod memory;
 mod records;
 pub(crate) mod tree;
 
-pub(crate) use engine::SliceStore;
 pub use engine::{EngineStore, StoppedEngine};
-pub(crate) use fixed::FixedStore;
+use fixed::FixedStore;
+use locked_trees::LockedTrees;
 pub use memory::MemoryStore;
-pub(in crate::command) use memory::{Edit, LogId};
-pub(crate) use tree::Tree;
+use tree::Tree;
 
 use crate::base::Result;
 use crate::base::key::SeqNum;
@@ -237,7 +237,7 @@ pub trait Store: Send + Sync {
         usual
     }
 
-    /// Returns whether a [planted bug](crate::command::PLANTED_BUGS) is enabled, which happens only in tests.
+    /// Returns whether a planted bug is enabled, which happens only in tests.
     fn planted(&self, _name: &'static str) -> bool {
         false
     }
@@ -269,27 +269,7 @@ pub trait InMemory {
 /// The in-memory store's element trees. All elements of a collection are in the same tree.
 #[doc(hidden)]
 #[derive(Clone, Copy)]
-pub struct ElementTrees<'s>(pub(in crate::command) &'s dyn LockedTrees);
-
-/// Provides locked access to the tree that contains a store key.
-pub(in crate::command) trait LockedTrees: Sync {
-    fn read(&self, key: &[u8], read: &mut dyn FnMut(&Tree));
-
-    /// Modifies an element, and records its old state in one of the batch's undo `logs` or in a new one. Returns that
-    /// log and the previous value.
-    fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, Option<Value>);
-
-    /// Like [`Store::write`], but atomically commits the changes in `logs` as well.
-    fn commit(&self, writes: &mut WriteBatch, logs: &[LogId]) -> Result<Position>;
-
-    fn revert_last(&self, log: LogId);
-
-    /// Deduplicates the last `count` entries in an undo log by element, and updates `count`. Returns the bytes freed.
-    fn compact(&self, log: LogId, count: &mut usize) -> usize;
-
-    /// Returns the number of logs that are neither committed nor reverted.
-    fn open_logs(&self) -> usize;
-}
+pub struct ElementTrees<'s>(pub(crate) &'s dyn LockedTrees);
 
 /// An iterator over the entries of a range, in one direction.
 pub trait Walk {

@@ -14,8 +14,7 @@
 //!
 //! All keys in a partition belong to one shard, so ordered iteration proceeds one partition at a time.
 
-use crate::command::model::format::Zone;
-use crate::command::model::slot::SLOTS;
+use crate::key_layout::{SLOTS, Zone};
 use aidb_engine::internal::head_behind;
 use std::ops::RangeInclusive;
 
@@ -23,7 +22,7 @@ use std::ops::RangeInclusive;
 const SLOT_SHARDS: usize = 64;
 const _: () = assert!(SLOT_SHARDS * 256 == SLOTS as usize);
 /// The total number of shards, including one for keys without a slot.
-pub(in crate::command::store) const SHARDS: usize = SLOT_SHARDS + 1;
+pub(in crate::store) const SHARDS: usize = SLOT_SHARDS + 1;
 
 /// In a store key, the slot follows the zone and epoch. Its high byte selects the shard.
 const ZONE_SHIFT: u32 = 40;
@@ -32,12 +31,12 @@ const SLOT_ZONES: RangeInclusive<u64> = Zone::Record as u64..=Zone::Element as u
 
 /// A range of keys that lies in one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::command::store) struct Partition(u64);
+pub(in crate::store) struct Partition(u64);
 
 impl Partition {
     /// Returns the partition that contains `key`.
     #[inline]
-    pub(in crate::command::store) fn of(key: &[u8]) -> Partition {
+    pub(in crate::store) fn of(key: &[u8]) -> Partition {
         Partition::from_prefix(head_behind(key, 0) >> 16)
     }
 
@@ -54,11 +53,11 @@ impl Partition {
         }
     }
 
-    pub(in crate::command::store) fn has_records(self) -> bool {
+    pub(in crate::store) fn has_records(self) -> bool {
         self.0 >> ZONE_SHIFT == Zone::Record as u64
     }
 
-    pub(in crate::command::store) fn is_after_records(self) -> bool {
+    pub(in crate::store) fn is_after_records(self) -> bool {
         self.0 >> ZONE_SHIFT > Zone::Record as u64
     }
 
@@ -69,7 +68,7 @@ impl Partition {
 
     /// Returns the index of the shard that holds this partition.
     #[inline]
-    pub(in crate::command::store) fn shard(self) -> usize {
+    pub(in crate::store) fn shard(self) -> usize {
         if self.has_slots() { (self.0 & SHARD_MASK) as usize } else { SLOT_SHARDS }
     }
 

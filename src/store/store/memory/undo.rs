@@ -15,7 +15,7 @@ const RETAINED_STEPS_MAX: usize = 128;
 
 /// Identifies one batch's undo log in one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::command) struct LogId(u64);
+pub struct LogId(u64);
 
 impl LogId {
     pub(super) fn shard(self) -> usize {
@@ -25,7 +25,7 @@ impl LogId {
 
 /// An in-place modification to an element.
 #[derive(Clone, Copy)]
-pub(in crate::command) enum Edit<'a> {
+pub enum Edit<'a> {
     Set(&'a [u8]),
     /// See [`Tree::set_bits`].
     SetBits {

@@ -6,7 +6,7 @@ use super::super::tree::{Cursor, Tree};
 use super::undo::UndoLogs;
 use crate::base::hash::scatter;
 use crate::base::key::ValueKind;
-use crate::command::model::format::Zone;
+use crate::key_layout::Zone;
 use crate::lsm::Value;
 use crate::lsm::batch::format::Operation;
 

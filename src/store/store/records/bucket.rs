@@ -11,7 +11,7 @@
 //! clone may see an older or newer value.
 //!
 //! **Invariants:** there is no free slot between an entry and its home slot. An allocated bucket has at least one free
-//! slot. **Checked by** `src/command/command/store/records/tests.rs`.
+//! slot. **Checked by** `src/store/store/records/tests.rs`.
 
 use super::super::allocated;
 use super::{ROOT_BYTES, name_of};
@@ -55,7 +55,7 @@ impl Probe<'_> {
 
 /// A key and its record, or a free slot. The bytes hold the key length, the key without its root prefix, and the
 /// record.
-pub(in crate::command::store) enum Entry {
+pub(in crate::store) enum Entry {
     Owned(Tag, AtomicU32, Box<[u8]>),
     Shared(Tag, AtomicU32, Arc<[u8]>),
     /// The record is followed by padding, whose last two bytes hold the padding length.
@@ -199,7 +199,7 @@ impl Entry {
 
     /// Returns an owned value: copied if it is short, shared if it is long.
     #[inline]
-    pub(in crate::command::store) fn owned_value(&self) -> Value {
+    pub(in crate::store) fn owned_value(&self) -> Value {
         match (self, self.value()) {
             (Entry::Shared(.., bytes) | Entry::Padded(.., bytes), value)
                 if value.len() >= Value::ZERO_COPY_BYTES_MIN =>
@@ -213,12 +213,12 @@ impl Entry {
     }
 
     #[inline]
-    pub(in crate::command::store) fn touch(&self) -> u32 {
+    pub(in crate::store) fn touch(&self) -> u32 {
         self.touch_cell().load(Ordering::Relaxed)
     }
 
     #[inline]
-    pub(in crate::command::store) fn update_touch(&self, update: &dyn Fn(u32) -> u32) {
+    pub(in crate::store) fn update_touch(&self, update: &dyn Fn(u32) -> u32) {
         let before = self.touch();
         let after = update(self.touch());
         // Most accesses leave the touch unchanged. Skipping the store keeps the cache line shared.
