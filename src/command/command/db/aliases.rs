@@ -3,7 +3,8 @@
 
 use super::batch::changes::Changes;
 use super::{
-    Batch, Change, Class, Commit, CommitFailure, Context, Ctx, Databases, Eviction, KeyLocks, Maintained, Message, Plan,
+    Batch, BlockOptions, Change, Class, Commit, CommitFailure, Context, Ctx, Databases, Eviction, KeyLocks, Maintained,
+    Message, Plan, VisitKey,
 };
 use crate::base::Result;
 use crate::command::Failure;
@@ -126,6 +127,42 @@ impl Plan {
 
 #[doc(hidden)]
 impl Ctx<'_> {
+    pub fn walk_keys(&mut self, from: u64, visit: &mut VisitKey<'_>) -> Result<(), Failure> {
+        self.scan().keys(from, visit)
+    }
+
+    pub fn copy(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
+        self.mover().copy(from, to, to_db)
+    }
+
+    pub fn rename(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
+        self.mover().rename(from, to, to_db)
+    }
+
+    pub fn set_use(&mut self, key: &[u8], idle_seconds: Option<u32>, frequency: Option<u8>) -> Result<(), Failure> {
+        self.usage().set(key, idle_seconds, frequency)
+    }
+
+    pub fn idle_seconds(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
+        self.usage().idle_seconds(key)
+    }
+
+    pub fn use_frequency(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
+        self.usage().frequency(key)
+    }
+
+    pub fn flush(&mut self) {
+        self.databases().flush();
+    }
+
+    pub fn swap(&mut self, a: usize, b: usize) {
+        self.databases().swap(a, b);
+    }
+
+    pub fn while_waiting(&mut self, block_options: BlockOptions) {
+        self.blocking().set_options(block_options);
+    }
+
     pub fn only_looks(&mut self) {
         self.no_touch();
     }

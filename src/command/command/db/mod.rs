@@ -580,7 +580,7 @@ impl<E: Env> Databases<E> {
         let mut plan = Plan::new();
         let mut batch = self.begin(&mut plan, context);
         batch.begin_command();
-        batch.ctx(db).walk_slot(slot, visit)
+        batch.ctx(db).scan().slot(slot, visit)
     }
 
     /// Returns why write commands are refused.

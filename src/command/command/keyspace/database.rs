@@ -46,15 +46,15 @@ fn flush(ctx: &mut Ctx<'_>, all: bool, args: &[&[u8]], out: &mut Encoder) -> Out
     }
 
     let selected_db = ctx.db();
-    ctx.note_flush((!all).then_some(selected_db));
+    ctx.databases().note_flush((!all).then_some(selected_db));
     if all {
         for db in 0..ctx.db_count() {
             ctx.select(db);
-            ctx.flush();
+            ctx.databases().flush();
         }
         ctx.select(selected_db);
     } else {
-        ctx.flush();
+        ctx.databases().flush();
     }
     out.ok();
     Ok(())
@@ -67,7 +67,7 @@ fn swapdb(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let check_index =
         |number: i32| usize::try_from(number).ok().filter(|&db| db < ctx.db_count()).ok_or(Failure::DB_RANGE);
     let (a, b) = (check_index(a)?, check_index(b)?);
-    ctx.swap(a, b);
+    ctx.databases().swap(a, b);
     out.ok();
     Ok(())
 }

@@ -119,7 +119,8 @@ fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encode
     }
 
     if !same {
-        ctx.rename(from, to, ctx.db())?;
+        let db = ctx.db();
+        ctx.mover().rename(from, to, db)?;
         ctx.notify(from, Class::Generic, "rename_from");
         ctx.notify(to, Class::Generic, "rename_to");
     }
@@ -169,7 +170,7 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.reads(false);
     let should_copy = exists && (replace || in_db(ctx, to_db, |ctx| ctx.header(to))?.is_none());
     if should_copy {
-        ctx.copy(from, to, to_db)?;
+        ctx.mover().copy(from, to, to_db)?;
         in_db(ctx, to_db, |ctx| ctx.notify(to, Class::Generic, "copy_to"));
     } else if replace && ctx.may_lack_keys() {
         in_db(ctx, to_db, |ctx| delete_overwritten_key(ctx, to))?;
@@ -200,7 +201,7 @@ fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     let should_move = ctx.header(key)?.is_some() && in_db(ctx, to_db, |ctx| ctx.header(key))?.is_none();
     if should_move {
-        ctx.rename(key, key, to_db)?;
+        ctx.mover().rename(key, key, to_db)?;
         ctx.notify(key, Class::Generic, "move_from");
         in_db(ctx, to_db, |ctx| ctx.notify(key, Class::Generic, "move_to"));
     }
@@ -259,7 +260,7 @@ const FREQUENCY_ON_DISK: Failure = Failure::Text(
 fn object_idletime(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.no_touch();
     match ctx.header(args[2])? {
-        Some(_) => out.integer(ctx.idle_seconds(args[2])?.ok_or(IDLE_UNKNOWN)?.into()),
+        Some(_) => out.integer(ctx.usage().idle_seconds(args[2])?.ok_or(IDLE_UNKNOWN)?.into()),
         None => out.null(),
     }
     Ok(())
@@ -269,7 +270,7 @@ fn object_freq(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
     let unknown = if ctx.lacks_frequency() { FREQUENCY_ON_DISK } else { FREQUENCY_UNKNOWN };
     ctx.no_touch();
     match ctx.header(args[2])? {
-        Some(_) => out.integer(ctx.use_frequency(args[2])?.ok_or(unknown)?.into()),
+        Some(_) => out.integer(ctx.usage().frequency(args[2])?.ok_or(unknown)?.into()),
         None => out.null(),
     }
     Ok(())

@@ -49,7 +49,7 @@ fn random_slot(ctx: &mut Ctx<'_>) -> Result<u64, Failure> {
 fn next_slot(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, bool)>, Failure> {
     for start in [from, 0] {
         let mut found = None;
-        ctx.walk_keys(start << 32, &mut |position, _, _| match &mut found {
+        ctx.scan().keys(start << 32, &mut |position, _, _| match &mut found {
             None => {
                 found = Some((position >> 32, false));
                 ControlFlow::Continue(())
@@ -73,7 +73,7 @@ fn reply_nth(ctx: &mut Ctx<'_>, mut from: u64, mut to_skip: u64, out: &mut Encod
     // The database size includes expired keys, so a full pass may find fewer keys than we need to skip.
     loop {
         let mut seen = 0;
-        ctx.walk_keys(from, &mut |_, key, _| {
+        ctx.scan().keys(from, &mut |_, key, _| {
             seen += 1;
             if seen <= to_skip {
                 return ControlFlow::Continue(());

@@ -59,7 +59,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let working_set = ctx.memory().fork();
     let mut reservation = Ok(());
     let now_ms = ctx.now_ms;
-    ctx.walk_records(positions_of(pattern), &mut |_, key, header| {
+    ctx.scan().records(positions_of(pattern), &mut |_, key, header| {
         if !header.expired(now_ms) && glob::matches(pattern, key) {
             found.push(key);
             reservation = working_set.count_element(key.len());
@@ -91,14 +91,14 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     let positions = pattern.map_or(0..POSITION_END, positions_of);
     let cursor = cursor.max(positions.start);
-    let end = ctx.scan_end(cursor..positions.end, count)?;
+    let end = ctx.scan().end(cursor..positions.end, count)?;
     let mut found = Found::default();
     let mut examined = 0;
     let mut last = cursor;
     let mut next = end.unwrap_or(0);
     let bytes_max = ctx.memory().scan_bytes_max();
     let now_ms = ctx.now_ms;
-    ctx.walk_records(cursor..end.unwrap_or(positions.end), &mut |position, key, header| {
+    ctx.scan().records(cursor..end.unwrap_or(positions.end), &mut |position, key, header| {
         if (examined >= count || found.text_bytes() >= bytes_max) && position != last {
             next = position;
             return ControlFlow::Break(());

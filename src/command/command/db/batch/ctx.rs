@@ -9,9 +9,20 @@
 //! [`collection`](Ctx::collection), accesses elements with methods such as [`element`](Ctx::element) and
 //! [`put_element`](Ctx::put_element), and writes the record back.
 //!
-//! This file holds the per-command state and the database-wide methods. Key methods are in `record_access`, and element
-//! methods in `element_access`. Other jobs have their own types, which `memory()`, `steps()` and `element_index()`
-//! return.
+//! `Ctx` itself has what most handlers need: keys (`record_access`), elements (`element_access`), limits and events.
+//! Other jobs have their own types, which borrow the context:
+//!
+//! | method | type | job |
+//! |---|---|---|
+//! | `scan` | `KeyScan` | lists keys |
+//! | `mover` | `KeyMover` | copies and renames keys |
+//! | `usage` | `KeyUsage` | reads and sets idle times and access frequencies |
+//! | `databases` | `DatabaseSet` | flushes and swaps databases |
+//! | `element_index` | `ElementIndex` | counts and ranks elements in memory |
+//! | `blocking` | `BlockingTerms` | describes how the client waits |
+//! | `log` | `CommandLog` | logs side effects |
+//! | `memory` | `CommandMemory` | answers questions about the memory limits |
+//! | `steps` | `StepPolicy` | writes large results in steps |
 //!
 //! **Invariants:** a key is accessed only under its lock (asserted). A batch that deletes a record or changes its
 //! collection id also deletes the old elements. **Tripped by** `cmd_expired_keeps_elements`.
@@ -30,7 +41,6 @@ use crate::command::model::module_settings::ModuleSettings;
 use crate::command::model::slot::SLOTS;
 use crate::command::registry::tags::Tags;
 use crate::command::store::{ElementTrees, Store};
-use crate::planted;
 use std::ops::Range;
 
 /// On disk, payloads longer than this are not rewritten for every small change.
@@ -294,45 +304,6 @@ impl<'c> Ctx<'c> {
         let delta = self.work.records.deltas.iter().find(|delta| delta.epoch == self.epoch);
         let added = delta.map_or(0, |delta| delta.keys);
         stored.checked_add_signed(added).expect("the key count is never negative")
-    }
-
-    /// Records a `FLUSHDB` of `db`, or a `FLUSHALL`, for the server's log.
-    pub(in crate::command) fn note_flush(&mut self, db: Option<usize>) {
-        self.work.output.flushes.push(db);
-    }
-
-    /// Removes all keys of this database.
-    pub fn flush(&mut self) {
-        assert!(self.exclusive, "flush without the exclusive lock");
-        if self.size() == 0 {
-            // Caching clients are notified of every flush, even of an empty database.
-            self.work.output.exchanged = true;
-            return;
-        }
-
-        self.count_changes(self.size());
-
-        // The database gets a new, empty epoch. The commit deletes the old one.
-        let layout = self.work.layout.get_or_insert_with(|| self.state.layout());
-        layout.epochs[self.db] = layout.next_epoch;
-        layout.next_epoch = layout.next_epoch.checked_add(1).expect("epoch counter overflow");
-        planted!(self, "cmd_epoch_reused" => if let Some(layout) = &mut self.work.layout { layout.next_epoch -= 1 });
-
-        self.work.changed = true;
-        self.select(self.db);
-    }
-
-    /// Swaps two databases.
-    pub fn swap(&mut self, a: usize, b: usize) {
-        assert!(self.exclusive, "swap without the exclusive lock");
-        if a == b {
-            return;
-        }
-
-        let layout = self.work.layout.get_or_insert_with(|| self.state.layout());
-        layout.epochs.swap(a, b);
-        self.work.changed = true;
-        self.select(self.db);
     }
 }
 

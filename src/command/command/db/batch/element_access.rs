@@ -24,9 +24,6 @@ pub(in crate::command::db) const ELEMENT_KEY_CAPACITY: usize = 64;
 const NUMBER_BITS: u32 = 48;
 /// Up to this many elements are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
-/// Tombstones that one scan call may skip per unit of `COUNT`, which is first raised to at least [`SCAN_COUNT_MIN`].
-const TOMBSTONES_EACH: usize = 32;
-const SCAN_COUNT_MIN: usize = 10;
 
 impl Ctx<'_> {
     /// Returns a new id for the elements of a collection at `key`.
@@ -155,13 +152,9 @@ impl Ctx<'_> {
         Ok(walk.counted(is_counted.then_some(&self.work.working_set)))
     }
 
-    /// Returns the store key at which a scan for `count` entries reaches its tombstone limit; see
-    /// [`Store::horizon`](crate::command::Store::horizon).
+    /// Returns the store key at which a scan for `count` elements reaches its tombstone limit.
     pub(in crate::command) fn horizon(&self, from: &[u8], to: &[u8], count: i64) -> Result<Option<Vec<u8>>, Failure> {
-        let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let usual = count.max(SCAN_COUNT_MIN).saturating_mul(TOMBSTONES_EACH);
-        let tombstones = self.internal_limit("cmd.scan_tombstones", usual as u64);
-        Ok(self.store.horizon(from, to, count.saturating_add(1), tombstones as usize)?)
+        super::keys::horizon(self.store, from, to, count)
     }
 
     /// Takes the companion of collection `id`; `None` if none is cached.

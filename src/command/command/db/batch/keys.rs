@@ -1,21 +1,42 @@
-//! Iterates over a database's keys for `SCAN` and `KEYS`, merging the store with the batch's uncommitted changes.
+//! [`KeyScan`]: lists a database's keys for `SCAN` and `KEYS`, including the batch's uncommitted changes.
 
+use super::changed_records::ChangedRecords;
 use crate::command::Failure;
 use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{self, Header, POSITION_END, Zone};
+use crate::command::store::Store;
 use std::ops::{ControlFlow, Range};
+
+/// Tombstones that one scan call may skip per unit of `COUNT`, which is first raised to at least [`SCAN_COUNT_MIN`].
+const TOMBSTONES_EACH: usize = 32;
+const SCAN_COUNT_MIN: usize = 10;
 
 /// A callback that receives each key's position, name and header.
 pub type VisitKey<'v> = dyn FnMut(u64, &[u8], &Header) -> ControlFlow<()> + 'v;
 
 impl Ctx<'_> {
+    #[inline]
+    pub(in crate::command) fn scan(&mut self) -> KeyScan<'_> {
+        KeyScan { store: self.store, changed: &mut self.work.records, epoch: self.epoch, now_ms: self.now_ms }
+    }
+}
+
+/// A view of the selected database, in key position order.
+pub(in crate::command) struct KeyScan<'a> {
+    store: &'a dyn Store,
+    changed: &'a mut ChangedRecords,
+    epoch: u32,
+    now_ms: u64,
+}
+
+impl KeyScan<'_> {
     /// Visits the keys in a hash slot until `visit` breaks.
-    pub(in crate::command::db) fn walk_slot(
+    pub(in crate::command::db) fn slot(
         &mut self,
         slot: u16,
         visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
-        self.walk_keys(format::first_position(slot), &mut |position, key, _| {
+        self.keys(format::first_position(slot), &mut |position, key, _| {
             if format::slot_of_position(position) == slot { visit(key) } else { ControlFlow::Break(()) }
         })
     }
@@ -24,28 +45,28 @@ impl Ctx<'_> {
     ///
     /// # Errors
     /// Returns an error if a store read fails. Some keys may already have been visited.
-    pub fn walk_keys(&mut self, from: u64, visit: &mut VisitKey<'_>) -> Result<(), Failure> {
+    pub(in crate::command) fn keys(&mut self, from: u64, visit: &mut VisitKey<'_>) -> Result<(), Failure> {
         let now_ms = self.now_ms;
-        self.walk_records(from..POSITION_END, &mut |position, key, header| {
+        self.records(from..POSITION_END, &mut |position, key, header| {
             if header.expired(now_ms) { ControlFlow::Continue(()) } else { visit(position, key, header) }
         })
     }
 
     /// Returns the position at which a scan for `count` keys must stop, if it would pass many tombstones.
-    pub(in crate::command) fn scan_end(&self, positions: Range<u64>, count: i64) -> Result<Option<u64>, Failure> {
+    pub(in crate::command) fn end(&self, positions: Range<u64>, count: i64) -> Result<Option<u64>, Failure> {
         if positions.is_empty() {
             return Ok(None);
         }
 
         let (low, high) = record_range(self.epoch, &positions);
-        let Some(horizon) = self.horizon(&low, &high, count)? else { return Ok(None) };
+        let Some(horizon) = horizon(self.store, &low, &high, count)? else { return Ok(None) };
         let Some((last, _)) = format::parse_record_key(&horizon) else { return Ok(None) };
         let end = last + 1;
         Ok((end < positions.end).then_some(end))
     }
 
-    /// Like [`walk_keys`](Self::walk_keys), but includes expired keys and covers only `positions`.
-    pub(in crate::command) fn walk_records(
+    /// Like [`keys`](Self::keys), but includes expired keys and covers only `positions`.
+    pub(in crate::command) fn records(
         &mut self,
         positions: Range<u64>,
         visit: &mut VisitKey<'_>,
@@ -60,7 +81,7 @@ impl Ctx<'_> {
         };
 
         let (low, high) = record_range(self.epoch, &positions);
-        let mut changed = self.work.records.listed_from(low.clone()).take_while(|(raw, _)| *raw < high).peekable();
+        let mut changed = self.changed.listed_from(low.clone()).take_while(|(raw, _)| *raw < high).peekable();
         let mut stored = self.store.walk(&low, &high, false)?;
 
         loop {
@@ -105,4 +126,13 @@ fn record_range(epoch: u32, positions: &Range<u64>) -> (Vec<u8>, Vec<u8>) {
         raw
     };
     (bound(positions.start), bound(positions.end))
+}
+
+/// Returns the store key at which a scan for `count` entries reaches its tombstone limit; see
+/// [`Store::horizon`].
+pub(super) fn horizon(store: &dyn Store, from: &[u8], to: &[u8], count: i64) -> Result<Option<Vec<u8>>, Failure> {
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    let usual = count.max(SCAN_COUNT_MIN).saturating_mul(TOMBSTONES_EACH);
+    let tombstones = store.limit("cmd.scan_tombstones", usual as u64);
+    Ok(store.horizon(from, to, count.saturating_add(1), tombstones as usize)?)
 }

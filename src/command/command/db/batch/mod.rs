@@ -8,13 +8,17 @@
 pub(super) mod changed_records;
 pub(super) mod changes;
 pub(super) mod commit;
+mod corrupt_record;
 pub(super) mod ctx;
+mod database_set;
+pub(super) mod dispatch;
 pub(super) mod element_access;
 pub(super) mod elements;
 pub(super) mod in_place;
 pub(super) mod inline_key;
 pub(super) mod keys;
 pub(super) mod large_reply;
+mod mover;
 pub(super) mod nested;
 pub(super) mod observed;
 pub(super) mod output;
@@ -201,7 +205,7 @@ impl<'d, E: Env> Batch<'d, E> {
             ctx.slots = named_slot(spec, args);
         }
 
-        let result = ctx.run(run, spec, args, out);
+        let result = dispatch::run_command(&mut ctx, run, spec, args, out);
         ctx.work.output.reads.note(spec, args);
         let has_upgraded = shares && !ctx.shares;
         if has_upgraded {

@@ -5,6 +5,7 @@
 
 use super::changes::{Called, Message};
 use super::ctx::{Ctx, epoch_of};
+use super::dispatch::run_command;
 use super::overlay::{Memo, SurvivingEffects, UndoPoint};
 use crate::command::db::locks::locking::Scope;
 use crate::command::model::slot::SLOTS;
@@ -27,11 +28,11 @@ impl Ctx<'_> {
     /// Like [`call`](Self::call), but the caller must propagate any failure that has [stopped](Failure::stopped) the
     /// command.
     pub(crate) fn try_call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-        self.admit_call(spec)?;
+        admit_call(self, spec)?;
 
         let reply_start = out.len();
         let mark = self.work.mark();
-        let Err(failure) = self.run_nested(run, spec, args, out) else { return Ok(()) };
+        let Err(failure) = run_nested(self, run, spec, args, out) else { return Ok(()) };
 
         out.truncate(reply_start);
         let block_options = std::mem::take(&mut self.work.output.block_options);
@@ -44,54 +45,6 @@ impl Ctx<'_> {
         let Failure::Empty(empty) = failure else { return Err(failure) };
         empty.reply(out);
         Ok(())
-    }
-
-    /// Checks that a nested call is allowed, and locks all keys if the callee requires it.
-    #[inline]
-    fn admit_call(&mut self, spec: &Spec) -> Outcome {
-        if spec.flags & WHOLE != 0 && self.slots != (0..SLOTS) {
-            return Err(Failure::ALL_SLOTS);
-        }
-        if spec.has(EXCLUSIVE) && !self.exclusive {
-            self.work.locks.lacked.raise(Scope::Layout);
-            return Err(Failure::Unlocked);
-        }
-        if spec.has(WHOLE)
-            && let Some(locks) = &mut self.locks
-            && !locks.reach_all(&mut self.work.locks.lacked)
-        {
-            return Err(Failure::Unlocked);
-        }
-
-        // A caller that has already written is allowed to finish, even over the memory limit.
-        if self.is_full && spec.has(DENYOOM) && !self.work.changed {
-            return Err(Failure::OUT_OF_MEMORY);
-        }
-        Ok(())
-    }
-
-    /// Runs a nested command with its own name and flags, then restores the caller's.
-    #[inline]
-    fn run_nested(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-        let outer_command = std::mem::replace(&mut self.command, spec.name);
-        let outer_reading = std::mem::replace(&mut self.reading, spec.has(READONLY));
-        let outer_no_touch = self.no_touch;
-        let outer_tags = self.tags;
-        self.is_called = true;
-
-        // The memo is keyed by address, and a previous call may have used the same addresses.
-        self.work.memo = Memo::default();
-        self.work.output.changes.begin_call();
-        let result = self.run(run, spec, args, out);
-        self.work.output.reads.note(spec, args);
-        self.work.memo = Memo::default();
-
-        self.command = outer_command;
-        self.reading = outer_reading;
-        self.no_touch = outer_no_touch;
-        self.tags = outer_tags;
-        self.is_called = false;
-        result
     }
 
     /// Returns a savepoint within the running command.
@@ -143,4 +96,52 @@ impl<'c> Ctx<'c> {
     pub fn attached<T: Any>(&self) -> Option<&'c T> {
         self.shared.attached()?.downcast_ref()
     }
+}
+
+/// Checks that a nested call is allowed, and locks all keys if the callee requires it.
+#[inline]
+fn admit_call(ctx: &mut Ctx<'_>, spec: &Spec) -> Outcome {
+    if spec.flags & WHOLE != 0 && ctx.slots != (0..SLOTS) {
+        return Err(Failure::ALL_SLOTS);
+    }
+    if spec.has(EXCLUSIVE) && !ctx.exclusive {
+        ctx.work.locks.lacked.raise(Scope::Layout);
+        return Err(Failure::Unlocked);
+    }
+    if spec.has(WHOLE)
+        && let Some(locks) = &mut ctx.locks
+        && !locks.reach_all(&mut ctx.work.locks.lacked)
+    {
+        return Err(Failure::Unlocked);
+    }
+
+    // A caller that has already written is allowed to finish, even over the memory limit.
+    if ctx.is_full && spec.has(DENYOOM) && !ctx.work.changed {
+        return Err(Failure::OUT_OF_MEMORY);
+    }
+    Ok(())
+}
+
+/// Runs a nested command with its own name and flags, then restores the caller's.
+#[inline]
+fn run_nested(ctx: &mut Ctx<'_>, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let outer_command = std::mem::replace(&mut ctx.command, spec.name);
+    let outer_reading = std::mem::replace(&mut ctx.reading, spec.has(READONLY));
+    let outer_no_touch = ctx.no_touch;
+    let outer_tags = ctx.tags;
+    ctx.is_called = true;
+
+    // The memo is keyed by address, and a previous call may have used the same addresses.
+    ctx.work.memo = Memo::default();
+    ctx.work.output.changes.begin_call();
+    let result = run_command(ctx, run, spec, args, out);
+    ctx.work.output.reads.note(spec, args);
+    ctx.work.memo = Memo::default();
+
+    ctx.command = outer_command;
+    ctx.reading = outer_reading;
+    ctx.no_touch = outer_no_touch;
+    ctx.tags = outer_tags;
+    ctx.is_called = false;
+    result
 }

@@ -12,13 +12,14 @@
 
 use super::changed_records::{Key, KeyState};
 use super::changes::Class;
+use super::corrupt_record::remove_corrupt_record;
 use super::ctx::Ctx;
 use super::overlay::Memo;
 use super::payload::RecordPayload;
 use crate::base::hash::scatter;
 use crate::command::Failure;
 use crate::command::db::damaged;
-use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX, Zone};
+use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX};
 use crate::lsm::Value;
 use crate::planted;
 use aidb_engine::internal::is_corrupt_blob;
@@ -268,7 +269,7 @@ impl Ctx<'_> {
         self.reading = reading;
 
         let exists = match found {
-            Err(Failure::Store(error)) if is_corrupt_blob(&error) => return self.remove_corrupt_record(key),
+            Err(Failure::Store(error)) if is_corrupt_blob(&error) => return remove_corrupt_record(self, key),
             found => found?,
         };
         if exists {
@@ -276,37 +277,6 @@ impl Ctx<'_> {
             self.stage(&key, KeyState::Absent)?;
         }
         Ok(exists)
-    }
-
-    /// Removes a key whose record is in a blob file and corrupt, such as a long string from release 0.1.0.
-    ///
-    /// The expiry indexes supply the parts of the header that the commit needs. Such a large record rarely has
-    /// elements, but if it does, their id is lost and they stay on disk until the database is flushed.
-    #[cold]
-    fn remove_corrupt_record(&mut self, key: &[u8]) -> Result<bool, Failure> {
-        let expiry = self.indexed_time(Zone::Expiry, key)?;
-        let fields = self.indexed_time(Zone::Fields, key)?;
-        let header = Header { expiry, fields, ..Header::new(Kind::Hash) };
-
-        let key = self.key(key)?;
-        self.work.memo.seen = Some(Some(header));
-        self.stage(&key, KeyState::Absent)?;
-        Ok(!self.has_expired(&header))
-    }
-
-    /// Searches a whole expiry index for `key`.
-    fn indexed_time(&self, zone: Zone, key: &[u8]) -> Result<Option<u64>, Failure> {
-        let (low, high) = format::epoch_range(zone, self.epoch);
-        let mut walk = self.store.walk(&low, &high, false)?;
-        while let Some(raw) = walk.key() {
-            if let Some((time, _, indexed)) = format::parse_time_key(zone, raw)
-                && indexed == key
-            {
-                return Ok(Some(time));
-            }
-            walk.next()?;
-        }
-        Ok(None)
     }
 
     /// Like [`remove`](Self::remove), but also records a `del` event if the key existed.
@@ -327,68 +297,6 @@ impl Ctx<'_> {
         let key = self.key(key)?;
         self.stage_record(&key, KeyState::Absent)?;
         Ok(())
-    }
-
-    /// Copies `from`, with its expiry, to key `to` of database `to_db`, and replaces any value there. `from` must
-    /// exist.
-    ///
-    /// # Errors
-    /// Fails on a storage error, or if the key is too long.
-    pub fn copy(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
-        self.put_elsewhere(from, to, to_db, true)
-    }
-
-    /// Writes the record at `from` to key `to` in `to_db`. If `copies` is set, its elements are duplicated too.
-    fn put_elsewhere(&mut self, from: &[u8], to: &[u8], to_db: usize, copies: bool) -> Result<(), Failure> {
-        let (mut header, mut payload, is_expensive) = self.record(from)?;
-        // A copy is treated as a fresh write, so a small value is stored inline again.
-        if copies
-            && let Some((id, size)) = header.split
-            && let Some(whole) = (self.shared.upkeep(header.kind).gather)(self, id, size, &payload)?
-        {
-            header.split = None;
-            payload = whole;
-        }
-
-        self.work.output.changes.replaces = true;
-        let from_db = self.db;
-        let from_epoch = self.epoch;
-
-        // The command's database must be reselected even on failure.
-        self.select(to_db);
-        let result = if copies {
-            self.put_copy(to, from_epoch, header, &payload)
-        } else {
-            self.rewrite_record(to, header, &payload, is_expensive)
-        };
-        self.select(from_db);
-        result
-    }
-
-    /// Sets a key to a record of `from_epoch`, with a copy of its elements.
-    fn put_copy(&mut self, key: &[u8], from_epoch: u32, mut header: Header, payload: &[u8]) -> Result<(), Failure> {
-        if let Some((id, size)) = header.split {
-            let copied_id = self.copy_elements(from_epoch, id, key)?;
-            header.split = Some((copied_id, size));
-        }
-        self.put(key, header, &[payload])
-    }
-
-    /// Renames `from` to `to` in database `to_db`, and replaces any value there. `from` must exist, and be another key.
-    ///
-    /// # Errors
-    /// Fails on a storage error, or if the key is too long.
-    pub fn rename(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
-        // Within a database, the elements keep their id. Moving to another database changes the store key prefix (the
-        // epoch), so they must be copied.
-        let keeps_elements = to_db == self.db;
-        self.put_elsewhere(from, to, to_db, !keeps_elements)?;
-        if keeps_elements {
-            return self.remove_record(from);
-        }
-
-        let key = self.key(from)?;
-        self.stage(&key, KeyState::Absent)
     }
 
     /// Removes a key if it has expired, and otherwise up to `limit` of its expired fields. Returns the number of
@@ -458,7 +366,7 @@ impl Ctx<'_> {
     }
 
     #[inline]
-    fn has_expired(&self, header: &Header) -> bool {
+    pub(super) fn has_expired(&self, header: &Header) -> bool {
         planted!(self, "cmd_expired_written_to" => if !self.reading { return false });
         header.expired(self.now_ms)
     }
@@ -483,7 +391,7 @@ impl Ctx<'_> {
         self.work.records.expired.push(at);
         self.work.set(at, KeyState::Absent);
         planted!(self, "cmd_expiry_unlogged" => return);
-        self.also_propagate(&[b"DEL", key]);
+        self.log().push(&[b"DEL", key]);
     }
 
     /// Reads a record from the store.
@@ -520,7 +428,7 @@ impl Ctx<'_> {
     }
 
     /// Returns an existing key's record, and whether it is expensive to rewrite and not yet modified by the batch.
-    fn record(&mut self, key: &[u8]) -> Result<(Header, RecordPayload, bool), Failure> {
+    pub(super) fn record(&mut self, key: &[u8]) -> Result<(Header, RecordPayload, bool), Failure> {
         let object = self.get(key)?.expect("the caller checked that the key exists");
         let header = object.header;
         let is_stored = object.is_stored();
@@ -531,7 +439,13 @@ impl Ctx<'_> {
     }
 
     /// Rewrites a payload under a new header or name. If `may_split` is set, the type may move it out of the record.
-    fn rewrite_record(&mut self, key: &[u8], header: Header, payload: &[u8], may_split: bool) -> Result<(), Failure> {
+    pub(super) fn rewrite_record(
+        &mut self,
+        key: &[u8],
+        header: Header,
+        payload: &[u8],
+        may_split: bool,
+    ) -> Result<(), Failure> {
         if may_split {
             (self.shared.upkeep(header.kind).put_apart)(self, key, header, payload.to_vec())
         } else {
@@ -555,7 +469,7 @@ impl Ctx<'_> {
 
     /// Changes a key in the batch. Elements of the old record that the new one does not have are deleted.
     #[inline]
-    fn stage(&mut self, key: &Key<'_>, now: KeyState) -> Result<(), Failure> {
+    pub(super) fn stage(&mut self, key: &Key<'_>, now: KeyState) -> Result<(), Failure> {
         let kept_id = match &now {
             KeyState::Present { header, .. } => header.split.map(|(id, _)| id),
             _ => None,

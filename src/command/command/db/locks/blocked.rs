@@ -17,7 +17,9 @@ use super::waiters::{WaiterPlace, WaitingLine};
 use crate::command::db::EmptyReply;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::changes::Class;
+use crate::command::db::batch::dispatch::run_command;
 use crate::command::db::batch::observed::{Observed, ObservedCommand};
+use crate::command::db::batch::output::BatchOutput;
 use crate::command::db::batch::receipts::WaiterReceipt;
 use crate::command::db::batch::rights::Rights;
 use crate::command::db::{Ctx, Databases};
@@ -32,7 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The options for blocking a client; see [`Ctx::while_waiting`].
+/// The options for blocking a client.
 #[derive(Debug, Default)]
 pub struct BlockOptions {
     /// Replacement arguments, by position. For example, `$` is resolved to an id.
@@ -44,20 +46,32 @@ pub struct BlockOptions {
 }
 
 impl Ctx<'_> {
+    #[inline]
+    pub(in crate::command) fn blocking(&mut self) -> BlockingTerms<'_> {
+        BlockingTerms { output: &mut self.work.output }
+    }
+}
+
+/// Describes how the client waits if the running command finds no data.
+pub(in crate::command) struct BlockingTerms<'a> {
+    output: &'a mut BatchOutput,
+}
+
+impl BlockingTerms<'_> {
     /// Sets the options for blocking the client. The command must then fail with
     /// [`Failure::Empty`](crate::command::Failure).
-    pub fn while_waiting(&mut self, block_options: BlockOptions) {
-        self.work.output.block_options = block_options;
+    pub(in crate::command) fn set_options(&mut self, block_options: BlockOptions) {
+        self.output.block_options = block_options;
     }
 
     /// Places the client in `line`, whose members all compete for the same data.
-    pub(in crate::command) fn wait_in_line(&mut self, line: WaitingLine) {
-        self.work.output.line = Some(line);
+    pub(in crate::command) fn join(&mut self, line: WaitingLine) {
+        self.output.line = Some(line);
     }
 
     /// Makes the blocked client retry the running command after `millis`, even if none of its keys changes.
     pub(in crate::command) fn retry_after(&mut self, millis: u64) {
-        self.work.output.retry_ms = Some(millis);
+        self.output.retry_ms = Some(millis);
     }
 }
 
@@ -397,7 +411,7 @@ impl<E: Env> Batch<'_, E> {
 
         // Nothing would retry a blocked command that was denied memory.
         let was_forced = std::mem::replace(&mut ctx.work.working_set.is_forced, true);
-        let mut outcome = ctx.run(waiter.run, waiter.spec, &args, &mut out);
+        let mut outcome = run_command(&mut ctx, waiter.run, waiter.spec, &args, &mut out);
         ctx.work.working_set.is_forced = was_forced;
 
         let has_data = outcome.is_ok();

@@ -9,23 +9,19 @@
 //! values, never an edited request. An undo drops all entries since its savepoint. Replaying the log at any time
 //! therefore produces the same data. **Tripped by** `cmd_first_expiry_logged`.
 //!
-//! A script, or another command that calls commands, is not logged itself. Each command that it calls is logged
-//! ([`Ctx::run`]).
+//! A script, or another command that calls commands, is not logged itself. Each command that it calls is logged.
 //!
-//! A removal whose effect does not fit in memory leaves a *gap* instead ([`Ctx::limit_logged`]). Its batch then starts a
+//! A removal whose effect does not fit in memory leaves a *gap* instead ([`CommandLog::limit`]). Its batch then starts a
 //! new replication history, so that every replica needs a full resync.
 //!
 //! Without a log and a stream, nothing is recorded here, and each command only checks a flag.
 
-use crate::command::db::batch::overlay::{CommandsRun, Refusal};
+use crate::command::db::batch::overlay::Refusal;
 use crate::command::db::{Batch, Ctx};
-use crate::command::registry::{DENYOOM, Spec, WRITE};
-use crate::command::{CommandFn, Failure, Outcome};
 use crate::env::Env;
 use crate::persistence::append_only::LoggedCommand;
 use crate::persistence::append_only::format::put_command;
 use crate::replication::{ReplicationId, StreamCommand, StreamPosition};
-use crate::resp::Encoder;
 use std::ops::Range;
 
 #[derive(Debug)]
@@ -44,7 +40,7 @@ pub(in crate::command::db) struct Logged {
     commands: Vec<Command>,
     bytes: Vec<u8>,
     /// Whether to skip logging the running command verbatim.
-    replaced: bool,
+    pub(in crate::command::db) replaced: bool,
     /// The current group number. All commands in a transaction share it.
     group: u32,
     pub(in crate::command::db) is_transaction: bool,
@@ -123,7 +119,7 @@ impl Logged {
     }
 }
 
-impl Ctx<'_> {
+impl<'c> Ctx<'c> {
     /// Returns whether commands are logged. If not, [`propagate_as`](Self::propagate_as) does nothing.
     #[inline]
     pub fn is_logged(&self) -> bool {
@@ -140,7 +136,7 @@ impl Ctx<'_> {
     /// replayed. Repeated calls log several commands in order. Call this after accessing the key, because the access
     /// may log an expiry that has to come first.
     pub fn propagate_as(&mut self, args: &[&[u8]]) {
-        self.also_propagate(args);
+        self.log().push(args);
         self.work.logged.replaced = true;
     }
 
@@ -149,109 +145,48 @@ impl Ctx<'_> {
         self.work.logged.replaced = true;
     }
 
-    /// Returns the current position in the batch's log, for [`limit_logged`](Self::limit_logged).
-    pub(in crate::command) fn logged_mark(&self) -> usize {
-        self.work.logged.mark()
+    #[inline]
+    pub(in crate::command) fn log(&mut self) -> CommandLog<'_, 'c> {
+        CommandLog { ctx: self }
+    }
+}
+
+/// Adds a command's side effects to the batch's log, and bounds their size.
+pub(in crate::command) struct CommandLog<'a, 'c> {
+    ctx: &'a mut Ctx<'c>,
+}
+
+impl CommandLog<'_, '_> {
+    /// Returns the current position in the batch's log, for [`limit`](Self::limit).
+    pub(in crate::command) fn mark(&self) -> usize {
+        self.ctx.work.logged.mark()
     }
 
     /// Drops what the running command has logged since `mark` if that has outgrown memory, at the price of a full
     /// resync. Removals call this after each step, so that they succeed at any size.
-    pub(in crate::command) fn limit_logged(&mut self, mark: usize) {
-        let logged = &mut self.work.logged;
+    pub(in crate::command) fn limit(&mut self, mark: usize) {
+        let logged = &mut self.ctx.work.logged;
         if let Some((at, _)) = logged.gap {
             return logged.undo_to(mark.max(at + 1));
         }
         let Some(first) = logged.commands.get(mark) else { return };
-        if logged.bytes.len() - first.bytes.start <= self.shared.logged_bytes_max() {
+        if logged.bytes.len() - first.bytes.start <= self.ctx.shared.logged_bytes_max() {
             return;
         }
 
-        let id = ReplicationId::random(|| self.random());
-        let logged = &mut self.work.logged;
+        let id = ReplicationId::random(|| self.ctx.random());
+        let logged = &mut self.ctx.work.logged;
         logged.undo_to(mark);
         logged.bytes.shrink_to_fit();
         // The placeholder is never sent. It separates the savepoints before the gap from those after it.
-        logged.push(self.db, &[b"PING"]);
+        logged.push(self.ctx.db, &[b"PING"]);
         logged.gap = Some((mark, id));
     }
 
     /// Logs another command before the running one, which is logged too.
-    pub(in crate::command) fn also_propagate(&mut self, args: &[&[u8]]) {
-        if self.is_logged() {
-            self.work.logged.push(self.db, args);
-        }
-    }
-
-    /// Runs a command, and logs it if it changed any data. Both batches and scripts run their commands this way.
-    ///
-    /// # Errors
-    /// Returns the command's error. Nothing is logged in that case, and the caller must roll the command back.
-    #[inline]
-    pub(in crate::command::db) fn run(
-        &mut self,
-        run: CommandFn,
-        spec: &Spec,
-        args: &[&[u8]],
-        out: &mut Encoder,
-    ) -> Outcome {
-        let writes = spec.has(WRITE);
-        let ran = if writes { CommandsRun::Write } else { CommandsRun::OnlyReads };
-        self.work.ran = self.work.ran.max(ran);
-        if self.work.refusal != Refusal::None
-            && writes
-            && let Some(failure) = self.write_rejection(spec)
-        {
-            return Err(failure);
-        }
-
-        // Both flags may be set by an earlier command, or by the script that calls this one. Clear them to see what
-        // this command does.
-        let outer_changed = std::mem::replace(&mut self.work.changed, false);
-        let outer_replaced = std::mem::replace(&mut self.work.logged.replaced, false);
-        let reply_start = out.len();
-        let counted_before = self.work.output.tally.changed;
-
-        self.work.working_set.begin(spec);
-        self.tags = spec.tags;
-        let result = match run(self, args, out) {
-            Ok(()) => self.settle_memory(out.len().saturating_sub(reply_start)),
-            Err(failure) => Err(self.work.working_set.explain(spec.name, failure)),
-        };
-
-        // A change counts once, unless the handler or the commands that it called have reported a number.
-        let changed = self.work.changed;
-        if changed && result.is_ok() && self.work.output.tally.changed == counted_before {
-            self.work.output.tally.changed += 1;
-        }
-
-        self.work.changed |= outer_changed;
-        if result.is_err() {
-            self.work.logged.replaced = outer_replaced;
-        } else if self.is_logged() {
-            self.log_if_changed(changed, spec, args);
-            self.work.logged.replaced |= outer_replaced;
-        }
-        result
-    }
-
-    /// Returns the error with which to reject a write command, if any.
-    #[cold]
-    fn write_rejection(&self, spec: &Spec) -> Option<Failure> {
-        let lacks_space = match self.work.refusal {
-            // A script that has already written must run to completion.
-            Refusal::LacksSpace | Refusal::LacksSpaceForScripts if self.is_called => !self.work.changed,
-            Refusal::LacksSpace => true,
-            refusal => return refusal.failure(),
-        };
-        (lacks_space && spec.has(DENYOOM)).then(|| self.shared.space_refusal())
-    }
-
-    /// Logs a command verbatim if it changed data and did not log a replacement.
-    fn log_if_changed(&mut self, changed: bool, spec: &Spec, args: &[&[u8]]) {
-        let logged = &mut self.work.logged;
-        if changed && !logged.replaced && spec.has(WRITE) {
-            logged.push(self.db, args);
-            logged.replaced = true;
+    pub(in crate::command) fn push(self, args: &[&[u8]]) {
+        if self.ctx.is_logged() {
+            self.ctx.work.logged.push(self.ctx.db, args);
         }
     }
 }

@@ -73,7 +73,7 @@ fn delete_if_corrupt(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
 
     let is_deleted = is_corrupt && ctx.delete(key)?;
     if is_deleted {
-        ctx.also_propagate(&[b"DEL", key]);
+        ctx.log().push(&[b"DEL", key]);
     }
     Ok(is_deleted)
 }

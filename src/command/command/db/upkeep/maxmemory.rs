@@ -406,7 +406,7 @@ fn evict_chosen<E: Env>(
     notify: &mut dyn FnMut(&Plan),
 ) -> Result<u64> {
     evict_if(batch, policy, chosen, notify, |ctx, candidate, _| {
-        Ok(!is_by_use(policy) || ctx.touch(&candidate.key)? == Some(candidate.touch))
+        Ok(!is_by_use(policy) || ctx.usage().touch(&candidate.key)? == Some(candidate.touch))
     })
 }
 
@@ -437,7 +437,7 @@ pub(super) fn evict_if<E: Env>(
         evicted += 1;
         databases.reached("cmd.evicted");
         planted!(databases, "cmd_eviction_unlogged" => continue);
-        ctx.also_propagate(&[b"DEL", key]);
+        ctx.log().push(&[b"DEL", key]);
     }
 
     // Stream consumers blocked on an evicted key must be woken with an error.

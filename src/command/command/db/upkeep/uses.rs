@@ -106,7 +106,7 @@ pub(super) fn unpack(packed: u64) -> Option<Frequency> {
     Some(Frequency { log_factor, decay_minutes: packed as u32 })
 }
 
-impl Ctx<'_> {
+impl<'c> Ctx<'c> {
     /// Stops the running command's reads from updating key access times.
     pub fn no_touch(&mut self) {
         self.no_touch = true;
@@ -117,18 +117,35 @@ impl Ctx<'_> {
         self.no_touch = false;
     }
 
+    /// Returns whether an LFU policy is selected although the store does not track access frequency.
+    pub fn lacks_frequency(&self) -> bool {
+        self.shared.last_uses().is_some_and(|uses| uses.lfu().is_some() && uses.sketch_bytes() == 0)
+    }
+
+    #[inline]
+    pub(in crate::command) fn usage(&mut self) -> KeyUsage<'_, 'c> {
+        KeyUsage { ctx: self }
+    }
+}
+
+/// Reads and sets the idle time or access frequency of keys.
+pub(in crate::command) struct KeyUsage<'a, 'c> {
+    ctx: &'a mut Ctx<'c>,
+}
+
+impl KeyUsage<'_, '_> {
     /// Returns the store key of a key's record.
     fn record_key(&mut self, key: &[u8]) -> Result<Vec<u8>, Failure> {
-        let key = self.key(key)?;
+        let key = self.ctx.key(key)?;
         let mut raw = Vec::new();
-        records::put_record_key(&mut raw, self.epoch, key.position, key.bytes);
+        records::put_record_key(&mut raw, self.ctx.epoch, key.position, key.bytes);
         Ok(raw)
     }
 
     /// Returns a key's touch, or `None` if the key is not stored or the store keeps no touches.
     pub(super) fn touch(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
         let raw = self.record_key(key)?;
-        Ok(self.store.in_memory().and_then(|memory| memory.touch_of(&raw)))
+        Ok(self.ctx.store.in_memory().and_then(|memory| memory.touch_of(&raw)))
     }
 
     /// Sets the idle time or the frequency of a key that the running command writes. It has no effect if the policy
@@ -136,8 +153,13 @@ impl Ctx<'_> {
     ///
     /// # Errors
     /// The key is locked.
-    pub fn set_use(&mut self, key: &[u8], idle_seconds: Option<u32>, frequency: Option<u8>) -> Result<(), Failure> {
-        let Some(uses) = self.uses else { return Ok(()) };
+    pub(in crate::command) fn set(
+        &mut self,
+        key: &[u8],
+        idle_seconds: Option<u32>,
+        frequency: Option<u8>,
+    ) -> Result<(), Failure> {
+        let Some(uses) = self.ctx.uses else { return Ok(()) };
         let touch = match (idle_seconds, frequency) {
             (Some(idle), _) => uses.idle(idle),
             (None, Some(frequency)) => uses.used(frequency),
@@ -146,49 +168,48 @@ impl Ctx<'_> {
 
         if let Some(touch) = touch {
             let raw = self.record_key(key)?;
-            self.work.records.touches.push((raw, touch));
+            self.ctx.work.records.touches.push((raw, touch));
         }
         Ok(())
     }
 
     /// Returns a key's idle time or frequency for an RDB file, under an LRU or LFU policy.
-    pub(in crate::command) fn saved_use(&mut self, key: &[u8]) -> Result<KeyUse, Failure> {
-        if self.uses.is_none() {
+    pub(in crate::command) fn saved(&mut self, key: &[u8]) -> Result<KeyUse, Failure> {
+        if self.ctx.uses.is_none() {
             return Ok(KeyUse::default());
         }
         let idle_seconds = self.idle_seconds(key)?;
-        let frequency = self.use_frequency(key)?.map(|count| count as u8);
+        let frequency = self.frequency(key)?.map(|count| count as u8);
         Ok(KeyUse { idle_seconds, frequency })
-    }
-
-    /// Returns whether an LFU policy is selected although the store does not track access frequency.
-    pub fn lacks_frequency(&self) -> bool {
-        self.shared.last_uses().is_some_and(|uses| uses.lfu().is_some() && uses.sketch_bytes() == 0)
     }
 
     /// Returns a key's idle time, or `None` if the policy tracks frequency instead.
     ///
     /// # Errors
     /// The key is locked.
-    pub fn idle_seconds(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
+    pub(in crate::command) fn idle_seconds(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
         let touch = self.touch(key)?;
-        if let Some(uses) = self.uses {
+        if let Some(uses) = self.ctx.uses {
             return Ok(uses.idle_seconds(touch.unwrap_or(uses.first())));
         }
 
         // The call to `touch` above memoized the key's hash.
-        let Some(last_uses) = self.shared.last_uses() else { return Ok(Some(0)) };
-        Ok(Some(last_uses.idle_seconds(self.work.memo.hash, self.now_ms)))
+        let Some(last_uses) = self.ctx.shared.last_uses() else { return Ok(Some(0)) };
+        Ok(Some(last_uses.idle_seconds(self.ctx.work.memo.hash, self.ctx.now_ms)))
     }
 
     /// Returns a key's access frequency, if the policy tracks it.
     ///
     /// # Errors
     /// The key is locked.
-    pub fn use_frequency(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
+    pub(in crate::command) fn frequency(&mut self, key: &[u8]) -> Result<Option<u32>, Failure> {
         let touch = self.touch(key)?;
-        let Some(uses) = self.uses else {
-            return Ok(self.shared.last_uses().and_then(|uses| uses.frequency(self.work.memo.hash, self.now_ms)));
+        let Some(uses) = self.ctx.uses else {
+            return Ok(self
+                .ctx
+                .shared
+                .last_uses()
+                .and_then(|uses| uses.frequency(self.ctx.work.memo.hash, self.ctx.now_ms)));
         };
         Ok(uses.frequency(touch.unwrap_or(uses.first())))
     }

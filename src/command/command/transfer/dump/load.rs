@@ -578,7 +578,7 @@ impl<E: Env> Content for Loader<'_, E> {
         self.gathered += builder.gathered();
         let exists = self.with_part(part, |loading| {
             let ctx = &mut loading.ctx(db);
-            ctx.set_use(&key, idle_seconds, frequency).and_then(|()| builder.end(ctx, &key)).map_err(refusal)
+            ctx.usage().set(&key, idle_seconds, frequency).and_then(|()| builder.end(ctx, &key)).map_err(refusal)
         })?;
         self.loaded.keys += u64::from(exists);
         self.flush_if_full()

@@ -166,7 +166,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         if ctx.is_logged() {
             log_restored(ctx, key, payload, expiry, &options)?;
         }
-        ctx.set_use(key, options.idle_seconds, options.frequency)?;
+        ctx.usage().set(key, options.idle_seconds, options.frequency)?;
         ctx.notify(key, Class::Generic, "restore");
     }
     out.ok();

@@ -362,7 +362,7 @@ fn write_keys<E: Env>(
         }
 
         let mut writer =
-            Writer { saver, key, expiry: header.expiry, used: ctx.saved_use(key)?, body: None, has_fields: false };
+            Writer { saver, key, expiry: header.expiry, used: ctx.usage().saved(key)?, body: None, has_fields: false };
         export(ctx, key, header.kind, &mut writer)?;
         if writer.body.is_none() && !writer.has_fields {
             return Ok(());

@@ -49,7 +49,7 @@ fn pop(ctx: &mut Ctx<'_>, end: End, args: &[&[u8]], out: &mut Encoder) -> Outcom
             return take(ctx, key, list, end, 1, out);
         }
     }
-    ctx.wait_in_line(WaitingLine::List);
+    ctx.blocking().join(WaitingLine::List);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
 }
 
@@ -83,8 +83,8 @@ fn move_or_block(
         return Ok(());
     }
 
-    ctx.while_waiting(BlockOptions { fails: true, ..BlockOptions::default() });
-    ctx.wait_in_line(WaitingLine::List);
+    ctx.blocking().set_options(BlockOptions { fails: true, ..BlockOptions::default() });
+    ctx.blocking().join(WaitingLine::List);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: true, array: false }))
 }
 
@@ -93,6 +93,6 @@ fn blmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if pop_many(ctx, &args[2..], out)? {
         return Ok(());
     }
-    ctx.wait_in_line(WaitingLine::List);
+    ctx.blocking().join(WaitingLine::List);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
 }

@@ -389,7 +389,7 @@ impl<'k> Table<'k> {
         let mut expired = self.entries().collect::<Result<Vec<_>, _>>()?;
         expired.retain(|entry| entry.cell.expiry.is_some_and(|expiry| expiry <= ctx.now_ms));
         if ctx.is_logged() {
-            ctx.also_propagate(&words(b"HDEL", self.key, expired.iter().map(|entry| entry.member)));
+            ctx.log().push(&words(b"HDEL", self.key, expired.iter().map(|entry| entry.member)));
         }
 
         // Remove back to front, so that the remaining ranges stay valid.
@@ -573,7 +573,7 @@ impl<'k> Table<'k> {
         drop(walk);
         if expired.len() as u64 == size {
             // Saving the table removes the key with all its elements.
-            ctx.also_propagate(&[b"DEL", self.key]);
+            ctx.log().push(&[b"DEL", self.key]);
             self.header.split = Some((id, 0));
             self.header.fields = None;
             return Ok(expired.len());
@@ -586,7 +586,7 @@ impl<'k> Table<'k> {
             if ctx.is_logged()
                 && let Some(stored) = ctx.element(&member)?
             {
-                ctx.also_propagate(&[b"HDEL", self.key, element(self.header.kind, &member[SORT_KEY_AT..], &stored)?.0]);
+                ctx.log().push(&[b"HDEL", self.key, element(self.header.kind, &member[SORT_KEY_AT..], &stored)?.0]);
             }
             ctx.delete_element(&member);
             ctx.reserve_changes()?;

@@ -124,7 +124,7 @@ impl<'a> ReadArgs<'a> {
             out.null_array();
             return Ok(());
         };
-        ctx.while_waiting(block_options);
+        ctx.blocking().set_options(block_options);
         Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
     }
 }
@@ -277,12 +277,12 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         && !ctx.is_served()
     {
         let millis = millis_until_idle(ctx, request.keys, group, min_idle)?;
-        ctx.retry_after(millis.max(RETRY_MS_MIN));
+        ctx.blocking().retry_after(millis.max(RETRY_MS_MIN));
     }
 
     // Only queue without `CLAIM`. With it, a consumer may find entries even though the one ahead found none.
     if request.min_idle.is_none() {
-        ctx.wait_in_line(WaitingLine::Group(hash64(group, 0)));
+        ctx.blocking().join(WaitingLine::Group(hash64(group, 0)));
     }
     request.block_or_reply_null(ctx, block_options, out)
 }

@@ -41,7 +41,7 @@ fn first(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -
             return Ok(());
         }
     }
-    ctx.wait_in_line(WaitingLine::SortedSet);
+    ctx.blocking().join(WaitingLine::SortedSet);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
 }
 
@@ -50,6 +50,6 @@ fn bzmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if pop_many(ctx, &args[2..], out)? {
         return Ok(());
     }
-    ctx.wait_in_line(WaitingLine::SortedSet);
+    ctx.blocking().join(WaitingLine::SortedSet);
     Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
 }
