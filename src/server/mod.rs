@@ -37,6 +37,7 @@ mod http;
 mod metrics;
 mod net;
 mod os;
+mod planted;
 mod process;
 mod publisher;
 mod replication;
@@ -56,6 +57,8 @@ pub use os::allocator;
 pub use os::daemon::{begin_log, log_to_stderr, start_in_background, starts_in_background};
 #[doc(hidden)]
 pub use os::{log_format::log_line, umask::exclude_others, umask::restrict_files, version::set_commit};
+#[doc(hidden)]
+pub use planted::{MARKS, PLANTED_BUGS};
 pub use process::run;
 
 use std::fmt;
@@ -130,156 +133,6 @@ pub type PeerIdentities = crate::membership::bus::peer_ids::PeerIdentities<HostE
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub use self::{NodeList as Members, PeerIdentities as Known};
-
-/// The name and effect of each planted bug that the simulator finds by running the whole server. Bugs that need a saved
-/// case to be found in time are listed in `corpus/sim/node`.
-#[doc(hidden)]
-pub const PLANTED_BUGS: &[(&str, &str)] = &[
-    ("acl_exec_free", "EXEC runs a command whose permission was revoked after it was queued"),
-    ("acl_old_rights", "a session keeps the permissions that its user had at login"),
-    ("acl_reader_writes", "a user with %R~ may run a command that reads and writes"),
-    ("acl_script_free", "a script may call commands that its user may not"),
-    ("cluster_acknowledged_before_leases", "a node behind a broken link runs a function that has been replaced"),
-    ("cluster_departure_drops_replies", "a forgotten node's clients lose the replies to their committed commands"),
-    ("cluster_empty_node_stays", "an empty node that starts before the others waits for its data for ever"),
-    ("cluster_event_before_commit", "subscribers get the event of a write that is not committed"),
-    ("cluster_forget_trusts_leader", "a dead node is removed although its group has just lost its majority"),
-    ("cluster_handover_unpinned", "a leadership transfer loses the reply to a committed command"),
-    ("cluster_messages_await_other_group", "messages published by a keyless transaction are never sent"),
-    ("cluster_messages_by_session", "each session sends its own messages after the commit, in any order"),
-    ("cluster_newcomer_refused", "a node that was away refuses the nodes that have joined meanwhile"),
-    ("cluster_open_outcome_refused", "a metadata change that may still commit is reported as refused"),
-    ("cluster_own_clock", "keys expire by the leader's own clock"),
-    ("cluster_passed_on_late", "a forwarded client is served by a deposed leader"),
-    ("cluster_read_unconfirmed", "a leader answers a read without confirming that it still leads"),
-    ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
-    ("cluster_short_write_dropped", "a node that forwards a connection drops bytes after a short write"),
-    ("cluster_start_never_renewed", "a node restored from a stale copy goes undetected and loses acknowledged writes"),
-    ("gate_follower_unmarked", "a follower applies data of a later release, and does not mark its directory"),
-    ("gate_ignores_old_nodes", "a cluster uses an encoding that one of its nodes cannot read"),
-    ("gate_mark_not_written", "a directory has data from a later release but no format marker"),
-    ("gate_old_node_admitted", "a node of an earlier release gets data that it would misread"),
-    ("gate_version_of_newest_node", "the version of a cluster follows its newest node"),
-    ("link_message_repeated", "a link delivers a published message twice"),
-    ("link_not_renewed", "a node does not connect again after a link has broken"),
-    ("link_silence_unnoticed", "a node counts a silent peer as connected"),
-    ("link_stranger_admitted", "a node listens to a server with a different node list"),
-    ("resume_reads_unreceipted", "a receipt omits the unacknowledged replies to earlier reads"),
-    ("resume_receipts_expire", "the leader deletes the receipts of a connection that is still open"),
-    ("resume_replay_unconfirmed", "a leader replays a receipt without confirming that it still leads"),
-    ("resume_unfenced", "a session keeps running after its connection has resumed on the same leader"),
-    ("resume_waiter_unreceipted", "the batch that serves a blocked client stores no receipt for it"),
-    ("server_budget_ignored", "with data on disk, the caches grow beyond maxmemory"),
-    ("server_failover_to_lagging", "FAILOVER TO does not wait until its target has all writes"),
-    ("server_killed_client_goes_on", "a client writes after the reply to the CLIENT KILL that has ended it"),
-    ("server_restores_over_files", "backup-restore-if-empty restores over the memory engine's files"),
-    ("health_hanging_leader_stays", "a leader whose reads hang does not step down"),
-    ("server_clock_before_locks", "a command sees a time from before it had its locks"),
-    ("server_expiry_untracked", "a client that tracks a key is not told of its expiry"),
-    ("server_failover_taken_back", "a failover times out after the replica has become the master"),
-    ("server_promotion_unsynced", "a power loss after a failover makes the new master follow the old one again"),
-    ("health_ready_without_copies", "a node reports ready before it has its replicas, so the next one is stopped"),
-    ("health_all_lag_unready", "no node is ready for reads when a write stall makes each fall behind"),
-    ("health_stall_unnoticed", "a node whose disk hangs stays ready"),
-    ("cluster_spares_vote", "nodes without replicas vote in the meta group, so their loss costs its majority"),
-    ("cluster_stall_in_round", "a node waits for a write stall on the thread that sends its heartbeats"),
-    ("repair_keeps_last_entries", "a node without tables never passes on the entries that only its log has"),
-    ("repair_skips_unreadable_range", "a snapshot from several corrupt replicas stops at the leader's corruption"),
-    ("repair_trusts_first_error", "a node quarantines its files after a single failed read"),
-    (
-        "replica_follows_restored_master",
-        "a replica gives up its data for the older backup that its master has restored",
-    ),
-    ("repair_drops_table_early", "a corrupt table is deleted before a resync has replaced it"),
-    ("repair_unfit_leader_stays", "a leader with a corrupt or slow disk does not step down"),
-    ("server_everysec_unbounded", "under everysec, writes are acknowledged however long the disk hangs"),
-    ("server_forgets_backup_target", "a backup goes to the mount point of a share that is not mounted"),
-    ("server_pause_undrained", "a write commits after the reply to CLIENT PAUSE, or after a failover has begun"),
-    ("server_replica_reloads", "a replica resumes its master's stream on a different dataset"),
-    ("server_served_read_untracked", "a served client is not told of later changes in the same pipeline"),
-    ("server_settings_unlocked", "concurrent configuration changes undo each other"),
-    ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
-    ("server_sync_answers_late_write", "a sync answers a write that arrived after it began"),
-    ("server_wait_counts_loading", "WAIT counts a replica that has not loaded its snapshot"),
-    ("space_waits_for_idle", "deleted values keep their space while small writes go on"),
-    ("server_message_after_withdrawal", "a closing session sends messages for an unconfirmed SSUBSCRIBE"),
-    ("server_garbage_kept", "deleted collections are no longer counted, but are never freed"),
-    ("server_state_uncharged", "subscriptions and watched keys take memory that no budget counts"),
-    ("recovery_forgets_metadata", "cluster-recover keeps the keys, but loses the users and shared settings"),
-    ("server_denials_uncounted", "INFO does not count the requests that channel permissions deny"),
-    ("server_expiring_keys_unreported", "INFO reports that no key has an expiry time"),
-    ("server_ready_without_replicas", "/readyz succeeds while min-replicas-to-write rejects all writes"),
-    ("server_reset_keeps_name", "a connection keeps its name after RESET"),
-    ("server_disk_stays_full", "a flush that failed on a full disk is not retried until a restart"),
-];
-
-/// Coverage points on the server's recovery paths, which simulated runs must reach.
-#[doc(hidden)]
-pub const MARKS: &[&str] = &[
-    "cmd.batch_refused",
-    "cmd.data_replaced",
-    "cmd.evicted",
-    "cmd.expired_kept",
-    "cmd.expiry_due",
-    "cmd.expiry_overtaken",
-    "cmd.lacked_lock",
-    "cmd.load_overtaken",
-    "cmd.load_staged",
-    "cmd.log_switched",
-    "cmd.out_of_memory",
-    "cmd.stored_before_stream",
-    "cmd.waiter_left",
-    "cmd.waiter_served",
-    "cmd.watch_expired",
-    "cmd.watch_raised",
-    "cmdlog.base_written",
-    "cmdlog.history_removed",
-    "cmdlog.manifest_replaced",
-    "cmdlog.prepared",
-    "cmdlog.truncated",
-    "raft.cluster_found_new",
-    "raft.snapshot_given_up",
-    "raft.snapshot_part_stored",
-    "server.append_only_loaded",
-    "server.append_only_torn",
-    "server.append_only_written",
-    "server.asking_leader",
-    "server.backed_up",
-    "server.busy",
-    "server.confirming",
-    "server.copy_begun",
-    "server.copy_outrun",
-    "server.copy_sent",
-    "server.directory_replaced",
-    "server.engine_set_aside",
-    "server.lost_directory_replaced",
-    "server.replica_repairs",
-    "raft.repaired",
-    "server.element_in_doubt",
-    "server.element_served",
-    "server.failed_over",
-    "server.full_copy",
-    "server.joined",
-    "server.loaded",
-    "server.node_forgotten",
-    "server.pause_draining",
-    "server.queued_for_locks",
-    "server.read_withdrawn",
-    "server.receipt_replayed",
-    "server.receipts_deleted",
-    "server.replicas_caught_up",
-    "server.replying",
-    "server.resumed",
-    "server.saving",
-    "server.served_at_timeout",
-    "server.stream_resumed",
-    "server.syncing",
-    "server.transaction_repeated",
-    "server.waiter_lost_rights",
-    "server.write_in_doubt",
-    "server.writes_again",
-    "server.writes_denied",
-];
 
 /// Lists the commands and subcommands that a request can call, for the simulator.
 #[doc(hidden)]

@@ -60,6 +60,7 @@ pub mod format;
 mod leader;
 mod leases;
 mod node;
+mod planted;
 mod storage;
 mod supervisor;
 mod sync;
@@ -79,6 +80,8 @@ pub use backup::rescue;
 pub use config::{Cluster, KnownNodes};
 pub use leases::handle::{Lease, LeaseId};
 pub use leases::lock::{Elected, Election, Lock};
+#[doc(hidden)]
+pub use planted::PLANTED_BUGS;
 pub use storage::versions::Versioned;
 pub use sync::promise::Call;
 pub use sync::wait::Wait;
@@ -103,46 +106,6 @@ use crate::runtime::Runtime;
 use aidb_engine::internal::{ErrorExt, while_dropping};
 use node::{check_presence, node_dir, node_options};
 use supervisor::{Shared, supervise};
-
-/// The planted bugs that tests can enable in this layer, and their effects.
-#[doc(hidden)]
-pub const PLANTED_BUGS: &[(&str, &str)] = &[
-    ("replicated_open_call_refused", "a call that may have taken effect is reported as refused"),
-    ("replicated_repeated_after_expiry", "a call is executed again under a new session"),
-    ("replicated_reply_unconfirmed", "a leader answers a read before a majority has confirmed it"),
-    ("replicated_session_not_recorded", "a repeated call is executed again"),
-    ("replicated_watch_repeats_entry", "a watch that resumes within an entry repeats its first writes"),
-    ("replicated_watch_skips_gap", "a watch leaves out the entries that are not in memory"),
-    ("replicated_expiry_early", "a key expires before its deadline"),
-    ("replicated_equal_value_keeps_deadline", "a put without a time to live keeps the deadline of an equal value"),
-    ("replicated_schedule_not_loaded", "keys written under an earlier leader never expire"),
-    ("replicated_time_not_stored", "a new leader's time may be earlier than the last write"),
-    ("repair_counts_empty_peer", "a damaged node sends its clients to one that has no data"),
-    ("repair_discards_last_copy", "damaged data is deleted although no healthy majority has it"),
-    ("repair_trusts_lossy_tables", "a node serves tables from which a manual repair has dropped entries"),
-    ("repair_copies_at_once", "a node resyncs without confirming the corruption by a second read"),
-    ("recovery_spares_former_nodes", "nodes from before a recovery keep running alongside the new cluster"),
-    ("repair_forgets_set_aside", "a node never rechecks its quarantined tables"),
-    ("repair_follower_truncates", "only the leader retains the entries that a lagging peer lacks"),
-    ("repair_keeps_last_entries", "a node without tables never passes on the entries that only its log has"),
-    ("repair_stops_logging", "a corrupt node acknowledges no entries during its resync"),
-    ("replicated_writes_under_later_lead", "a command writes what it has computed under an earlier leadership"),
-    ("replicated_overdue_key_seen", "a call sees an expired key that waits for its removal"),
-    ("replicated_clock_dispute_ignored", "a TTL that is set while one of two clocks is slow ends when a third arrives"),
-    ("replicated_revision_kept", "a put leaves the revision of its key as it was"),
-    ("replicated_lease_not_restarted", "a new leader does not restart the lease timers"),
-    ("replicated_silence_forgotten", "a lease that nobody renews outlasts repeated elections"),
-    ("replicated_holder_trusts_too_long", "a holder relies on its lease after the leader may have ended it"),
-    ("replicated_lock_jumps_queue", "a waiter takes the lock when the one before it gives up"),
-    ("replicated_lagging_waiter_stays", "a waiter on a node with a full or hung disk blocks the lock queue"),
-    ("replicated_unlock_not_retried", "a lock stays held after an unlock that failed during an outage"),
-    ("replicated_orphans_kept", "a restarted node leaves its previous locks in place"),
-    ("replicated_lock_owner_not_loaded", "a new leader does not know which process owns each lock"),
-    ("replicated_plain_lease_orphaned", "a restart revokes the node's plain leases along with its locks"),
-    ("replicated_live_lock_orphaned", "taking a lock revokes the other locks of the same process"),
-    ("replicated_cache_never_reloads", "a cache does not reload after its revision is compacted away"),
-    ("replicated_dispatch_misses_range", "a watch misses a deleted range that begins before its prefix"),
-];
 
 /// The local node of a [replicated map](self). Threads can share it by reference.
 ///
