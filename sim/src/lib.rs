@@ -119,7 +119,7 @@ pub use api::scenario as story;
 pub use api::services::{Sim, SimResult, net, signal, turmoil};
 pub use api::test::{NodesTest, SimNode, Test, test};
 #[cfg(feature = "turmoil")]
-pub use api::{fs, jobs::spawn_blocking};
+pub use api::{fs, jobs::block_on, jobs::spawn_blocking};
 pub use base::chooser::{Chooser, ChooserConfig, Draw, Explorer, Stream, roll};
 pub use base::test_scale;
 pub use base::trace::{Event, TraceEvent};

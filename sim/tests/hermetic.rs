@@ -222,7 +222,7 @@ fn a_deadlock_on_a_std_lock_is_reported() {
 }
 
 #[test]
-fn a_job_that_waits_on_a_channel_is_told_to_poll() {
+fn a_job_that_waits_on_a_channel_is_told_to_use_block_on() {
     let receive = |test: Test, wait: fn(&SimEnv, tokio::sync::oneshot::Receiver<()>)| {
         on_host(test, move |_, env| async move {
             let (sender, receiver) = tokio::sync::oneshot::channel();
@@ -232,9 +232,15 @@ fn a_job_that_waits_on_a_channel_is_told_to_poll() {
             Ok(job.await?)
         });
     };
-    assert_fails(&["api is blocked", "try_recv and env.sleep"], || {
-        receive(fault_free().hermetic().hang_timeout(80 * MS), |_, receiver| receiver.blocking_recv().unwrap());
+    assert_fails(&["api is blocked in a spawn_blocking job", "aidb_sim::block_on"], || {
+        receive(fault_free().hermetic(), |_, receiver| receiver.blocking_recv().unwrap());
     });
+    assert_fails(&["has no tokio runtime", "aidb_sim::block_on"], || {
+        receive(fault_free(), |_, receiver| tokio::runtime::Handle::current().block_on(receiver).unwrap());
+    });
+    for test in [fault_free().hermetic(), fault_free()] {
+        receive(test, |_, receiver| aidb_sim::block_on(receiver).unwrap());
+    }
     receive(fault_free().hermetic(), |env, mut receiver| {
         while receiver.try_recv().is_err() {
             env.sleep(MS);
@@ -270,7 +276,9 @@ fn a_run_that_kills_its_process_is_shrunk() {
 #[test]
 fn escapes_are_refused_and_explained() {
     const PATH: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/escaped");
-    let escapes: [(fn(), &str); 9] = [
+    let escapes: [(fn(), &str); 11] = [
+        (|| drop(tokio::net::UnixStream::pair()), "used a real socket or pipe"),
+        (|| drop(tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())), "aidb_sim::signal"),
         (|| drop(std::fs::write(PATH, "data")), "aidb_sim::fs::blocking"),
         (|| drop(std::fs::create_dir(PATH)), "escaped on the real disk"),
         (|| drop(DB::open(PATH, aidb::Options::default())), "open_async_in"),

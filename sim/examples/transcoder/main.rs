@@ -12,6 +12,7 @@
 mod queue;
 mod worker;
 
+use aidb_sim::signal::unix::{SignalKind, signal};
 use aidb_sim::{Sim, SimResult, Test};
 use queue::{Status, Upload};
 use std::collections::HashMap;
@@ -27,6 +28,22 @@ const BUGS: [&str; 5] = [
     "stale_lease_accepted",
     "shutdown_reports_partial_output",
 ];
+
+/// How long a process finishes its work after SIGTERM. Its supervisor would kill it after 30 seconds.
+const DRAIN_TIME: Duration = Duration::from_secs(20);
+
+/// Runs `main`, but limits its graceful shutdown, which could otherwise wait forever for a peer that is gone.
+async fn with_drain_limit(main: impl Future<Output = SimResult>) -> SimResult {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let overdue = async {
+        terminate.recv().await;
+        sleep(DRAIN_TIME).await;
+    };
+    tokio::select! {
+        result = main => result,
+        () = overdue => Ok(()),
+    }
+}
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -50,13 +67,12 @@ fn parse(arguments: &[String]) -> Option<Test> {
 }
 
 fn setup(sim: Sim) {
-    // Nothing here depends on precise timers, and coarse ones make the waiting cheap.
+    // No timeout here is shorter than a second, and longer steps make a run cheaper.
     sim.set_tick(Duration::from_millis(100));
-    sim.set_timer_slack(0.5);
     sim.set_timeout(Duration::from_secs(600));
-    sim.host("queue", queue::serve);
-    sim.host("worker1", worker::work);
-    sim.host("worker2", worker::work);
+    sim.host("queue", |env| with_drain_limit(queue::serve(env)));
+    sim.host("worker1", |env| with_drain_limit(worker::work(env)));
+    sim.host("worker2", |env| with_drain_limit(worker::work(env)));
     sim.client("customer", upload_and_verify(sim));
 }
 
@@ -119,7 +135,7 @@ mod tests {
 
     #[test]
     fn detects_directory_not_synced() {
-        assert_found("directory_not_synced", 3, "wrong output");
+        assert_found("directory_not_synced", 4, "wrong output");
     }
 
     #[test]
@@ -129,7 +145,7 @@ mod tests {
 
     #[test]
     fn detects_stale_lease_accepted() {
-        assert_found("stale_lease_accepted", 44, "billed twice");
+        assert_found("stale_lease_accepted", 54, "billed twice");
     }
 
     #[test]

@@ -439,6 +439,16 @@ impl Core {
         self.timers.push(Reverse((at, self.timer_count, fiber, self.threads[fiber as usize].wait)));
     }
 
+    /// Returns the earliest time at which another fiber may run.
+    #[cfg(feature = "turmoil")]
+    pub(crate) fn next_run_ns(&self) -> u64 {
+        if self.runnable.is_empty() {
+            self.timers.peek().map_or(u64::MAX, |Reverse((at, ..))| *at)
+        } else {
+            self.now_ns
+        }
+    }
+
     fn fire_timers(&mut self) {
         while let Some(Reverse((at, _, fiber, wait))) = self.timers.peek().copied() {
             if at > self.now_ns {

@@ -21,6 +21,9 @@ use std::rc::Rc;
 /// The thread name for `Env::spawn_blocking` jobs.
 pub(crate) const JOB_THREAD: &str = "aidb-blocking";
 
+/// Part of every panic message with which the simulator refuses to block a task.
+pub(crate) const BLOCKING_CALL: &str = "which the simulator cannot suspend";
+
 /// A task that waits for a lock retries at doubling intervals within this range.
 const LOCK_RETRY_NS: Range<u64> = 1_000..60_000_000_000;
 
@@ -38,9 +41,24 @@ pub(crate) enum TaskMode {
 type DescribePanic = fn(&str) -> String;
 /// Returns the node whose tokio runtime is current.
 type PolledNode = fn() -> Option<u8>;
+/// Returns whether the test tolerates a task's panic with this message.
+type SurvivesPanic = fn(&str) -> bool;
+
+/// The system calls of tokio's I/O drivers, which a hermetic run counts instead of making them.
+#[derive(Default)]
+pub(crate) struct IoDrivers {
+    pub(crate) is_watched: Cell<bool>,
+    /// The eventfds through which the runtimes are woken.
+    #[allow(dead_code, reason = "only some systems and features have hermetic tests")]
+    pub(crate) wakers: RefCell<Vec<i32>>,
+    pub(crate) wakeups: Cell<u64>,
+    pub(crate) polls: Cell<u64>,
+}
 
 #[derive(Default)]
 pub(crate) struct Tasks {
+    pub(crate) io: IoDrivers,
+    pub(crate) survives_panic: Cell<Option<SurvivesPanic>>,
     pub(crate) mode: Cell<TaskMode>,
     /// Set unless the mode is [`TaskMode::Idle`].
     pub(crate) describe_panic: Cell<Option<DescribePanic>>,
@@ -157,7 +175,7 @@ pub(crate) fn blocking_fiber() -> Option<(Rc<World>, u32)> {
 #[cold]
 pub(crate) fn refuse_blocking() -> ! {
     panic!(
-        "a tokio task made a blocking call to a store or its Env, which the simulator cannot suspend. Use the async \
+        "a tokio task made a blocking call to a store or its Env, {BLOCKING_CALL}. Use the async \
          API (`open_async_in`, `close_async`, `append_durable`), or move the call into `AsyncDb::run` or \
          `Aof::run`. Detected"
     )

@@ -100,7 +100,7 @@ impl Heartbeat {
              simulated thread can run.\n\
              The usual cause is a std::sync::Mutex that another thread holds across a call to the store. Use \
              aidb::env::Mutex, or release the lock before the call. The same applies to std channels and condition \
-             variables.\n\
+             variables. In a spawn_blocking job, replace tokio's blocking calls with aidb_sim::block_on.\n\
              Aborting the test binary.\n  replay:  {}={seed} cargo test {test}\n",
             crate::REPLAY
         );

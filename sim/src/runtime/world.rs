@@ -22,7 +22,7 @@ use crate::runtime::harness::Exit;
 use crate::runtime::net::Network;
 use crate::runtime::scheduler::{Core, Process, Reason, State, Stop};
 use crate::runtime::survey::Surveys;
-use crate::runtime::tasks::{TaskMode, Tasks};
+use crate::runtime::tasks::{JOB_THREAD, TaskMode, Tasks};
 use crate::runtime::watchdog::Heartbeat;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
@@ -34,6 +34,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const DYING_OPS_MAX: u32 = 100_000;
 /// How much simulated time the other threads have to exit after the main thread returns.
 pub(crate) const LINGER_NS: u64 = 60_000_000_000;
+/// Part of tokio's panic message outside a runtime.
+pub(crate) const NO_RUNTIME: &str = "there is no reactor running";
+const NO_RUNTIME_HINT: &str = "\n  A simulated job has no tokio runtime. Pass it a Handle, and replace \
+    `handle.block_on(future)` with `aidb_sim::block_on(handle.spawn(future))`.";
 
 mod current {
     use super::{Cell, Rc, RefCell, World};
@@ -131,7 +135,10 @@ pub(crate) fn caller() -> Caller {
         Some(world) => {
             match world.tasks.mode.get() {
                 TaskMode::Idle => {}
-                TaskMode::Polling if !std::thread::panicking() => return Caller::Task(Rc::clone(world)),
+                // Destructors work as usual after a panic that the host survives.
+                TaskMode::Polling if !std::thread::panicking() || world.violation.borrow().is_none() => {
+                    return Caller::Task(Rc::clone(world));
+                }
                 TaskMode::Polling | TaskMode::Dropping => return Caller::Dying,
             }
             if world.killing.get() || world.panicking.get() {
@@ -168,7 +175,9 @@ pub(crate) fn note_panic(message: String) -> bool {
 
     if let Some(describe_panic) = world.tasks.describe_panic.get() {
         // Tokio catches the panic, so the fiber that polls the task does not unwind.
-        world.violate(Violation::PANIC, describe_panic(&message));
+        if !world.tasks.survives_panic.get().is_some_and(|survives| survives(&message)) {
+            world.violate(Violation::PANIC, describe_panic(&message));
+        }
         return true;
     }
 
@@ -186,7 +195,8 @@ pub(crate) fn note_panic(message: String) -> bool {
                 (host.map(|host| format!("{host}: ")).unwrap_or_default(), thread.name.clone())
             });
             let (host, name) = names.unwrap_or_default();
-            world.violate(Violation::PANIC, format!("{host}thread {fiber} '{name}': {message}"));
+            let hint = if name == JOB_THREAD && message.contains(NO_RUNTIME) { NO_RUNTIME_HINT } else { "" };
+            world.violate(Violation::PANIC, format!("{host}thread {fiber} '{name}': {message}{hint}"));
         }
     }
     true
@@ -538,7 +548,7 @@ impl World {
     pub(crate) fn drop_orphaned_jobs(&self) {
         while let Some(job) = self.tasks.take_orphaned_job() {
             self.killing.set(true);
-            self.unwind(Fiber::new(job), 0, crate::runtime::tasks::JOB_THREAD);
+            self.unwind(Fiber::new(job), 0, JOB_THREAD);
             self.killing.set(false);
         }
     }

@@ -6,6 +6,7 @@ mod replicated;
 mod shop;
 mod supervisor;
 mod tcp;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod time;
 
 use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
@@ -193,6 +194,7 @@ fn faults_that_cannot_be_injected_cause_warnings() {
     }
     let output = run_child("faults_that_cannot_be_injected_cause_warnings", &[("AIDB_SIM_CHILD", "1")]);
     assert!(output.contains("raise `sim.set_timeout`") && output.contains("use aidb_sim::net"), "{output}");
+    assert!(output.starts_with("warning:") && output.contains("call `.hermetic()`"), "{output}");
 
     let output = run_child("supervisor::sigterm_restarts_a_host_within_the_grace_period", &[]);
     assert!(output.contains("still running 30 seconds after SIGTERM"), "{output}");

@@ -8,7 +8,7 @@ use aidb_sim::net::TcpListener;
 use aidb_sim::test_scale::{is_whole, scaled};
 use aidb_sim::{FaultConfig, Rate, Sim, SimEnv, SimResult, http};
 use axum::{Router, http::StatusCode, routing::post};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use tokio::time::{sleep, timeout};
 
@@ -25,15 +25,17 @@ async fn next_number(env: SimEnv, db: AsyncReplicated<SimEnv>) -> aidb::Result<O
     Ok(db.transact(write).await?.succeeded.then_some(number))
 }
 
-async fn serve(env: SimEnv, cluster: Cluster) -> SimResult {
-    let node = Replicated::open_async_in(env.clone(), "/data", cluster, Options::default()).await?;
-    let db = node.to_async();
+fn router(env: SimEnv, db: AsyncReplicated<SimEnv>) -> Router {
     let issue = move || async move {
         let number = next_number(env, db).await.ok().flatten();
         number.map(|number| number.to_string()).ok_or(StatusCode::SERVICE_UNAVAILABLE)
     };
+    Router::new().route("/invoices", post(issue))
+}
 
-    let server = axum::serve(TcpListener::bind("0.0.0.0:80").await?, Router::new().route("/invoices", post(issue)));
+async fn serve(env: SimEnv, cluster: Cluster) -> SimResult {
+    let node = Replicated::open_async_in(env.clone(), "/data", cluster, Options::default()).await?;
+    let server = axum::serve(TcpListener::bind("0.0.0.0:80").await?, router(env, node.to_async()));
     tokio::select! {
         biased;
         stopped = aidb_sim::signal::ctrl_c() => stopped?,
@@ -83,29 +85,33 @@ fn setup_with(sim: Sim, on_duplicate: Rc<dyn Fn(u8)>) {
 }
 
 #[test]
+fn the_manual_quotes_this_file() {
+    let (_, section) = include_str!("../../../docs/library/replicated.md").split_once("### Test a service").unwrap();
+    let code = section.split("```").nth(1).unwrap().trim_start_matches("rust,ignore");
+    for item in code.split("\n\n") {
+        assert!(include_str!("replicated.rs").contains(item), "{item}");
+    }
+}
+
+#[test]
 fn invoice_numbers_are_unique() {
     aidb_sim::test(26..26 + scaled(1, 100)).hermetic().services(setup);
 }
 
 #[test]
+#[cfg(target_env = "gnu")]
 fn an_unfenced_write_is_found() {
-    // The default faults find it too, but pauses alone need fewer and cheaper runs.
-    let pauses = |_| FaultConfig { stall: Rate(1), pause_ns_max: 20_000_000_000, ..FaultConfig::default() };
-    // A report takes several more runs, so only a full test run lets the test fail.
-    let test = |seed| aidb_sim::test(seed..seed + 1).faults(pauses).shrink_runs(30).plant("unfenced_write");
-    let has_duplicate = |seed: &u64| {
-        let is_found = Rc::new(Cell::new(false));
-        let flag = is_found.clone();
-        let on_duplicate = Rc::new(move |_| flag.set(true));
-        test(*seed).services(|sim| setup_with(sim, on_duplicate.clone()));
-        is_found.get()
-    };
-    let seed = (28..300).find(has_duplicate).expect("the bug was not found");
-
+    let test = |seeds| aidb_sim::test(seeds).hermetic().shrink_runs(30).plant("unfenced_write");
     if is_whole() {
-        let report = assert_fails(&["was issued twice"], || test(seed).services(setup));
+        let report = assert_fails(&["was issued twice"], || test(0..1000).services(setup));
         assert!(!report.contains("differs from run to run"), "{report}");
+        return;
     }
+
+    // Pauses alone make for a cheaper run, and a report would take several more.
+    let pauses = |_| FaultConfig { stall: Rate(1), pause_ns_max: 20_000_000_000, ..FaultConfig::default() };
+    let test = test(28..29).faults(pauses).must_reach("a duplicate");
+    test.services(|sim| setup_with(sim, Rc::new(|_| aidb::sometimes!(true, "a duplicate"))));
 }
 
 #[test]
@@ -130,7 +136,7 @@ fn requested_faults_reach_the_cluster() {
 
 #[test]
 fn a_task_waits_for_a_thread_that_holds_a_lock() {
-    crate::fault_free().services(|sim| {
+    crate::fault_free().hermetic().services(|sim| {
         sim.host("a", move |env| async move {
             let _node = Replicated::open_async_in(env.clone(), "/data", sim.cluster(["a"]), Options::default()).await?;
             let mutex = std::sync::Arc::new(aidb::env::Mutex::<SimEnv, _>::new(0));

@@ -97,8 +97,7 @@ async fn graceful(env: SimEnv) -> SimResult {
 
 #[test]
 fn sigterm_restarts_a_host_within_the_grace_period() {
-    fault_free().services(|sim| {
-        sim.set_timer_slack(0.03);
+    fault_free().hermetic().services(|sim| {
         sim.host("graceful", graceful);
         sim.host("abrupt", counter);
         sim.host("stubborn", async |env| {
@@ -129,6 +128,46 @@ fn sigterm_is_sent_at_random() {
                 }
                 Ok(())
             });
+        });
+    });
+}
+
+#[test]
+#[cfg(not(tokio_unstable))]
+fn an_allowed_panic_ends_a_task_or_restarts_the_host() {
+    fault_free().services(|sim| {
+        sim.host("api", async |env| {
+            let db = aidb::DB::builder("/data").open_async_in(env.clone()).await?;
+            let snapshot = db.snapshot().await?;
+            let task = tokio::spawn(async move {
+                let _snapshot = snapshot;
+                panic!("in a task")
+            });
+            assert!(task.await.unwrap_err().is_panic());
+            assert!(aidb_sim::spawn_blocking(|| panic!("in a job")).await.unwrap_err().is_panic());
+            db.close().await?;
+            assert!(blocking(&env, |env| execute(&env, ADD)).await? > 1, "in main");
+            counter(env).await
+        });
+        sim.allow_panics("api");
+        sim.client("user", async move {
+            sim.settle().await;
+            assert_eq!(call("api", READ).await?, 2);
+            Ok(())
+        });
+    });
+}
+
+#[test]
+fn allowing_panics_does_not_hide_a_refused_call() {
+    assert_fails(&["a task called `block_on`"], || {
+        fault_free().services(|sim| {
+            sim.host("api", |env| {
+                tokio::spawn(async { aidb_sim::block_on(async {}) });
+                counter(env)
+            });
+            sim.allow_panics("api");
+            sim.client("user", async { Ok(()) });
         });
     });
 }

@@ -2,11 +2,13 @@
 
 use crate::{ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free, with_counter};
 use aidb::env::Env;
-use aidb_sim::{FaultConfig, Rate};
+use aidb_sim::{FaultConfig, Rate, Sim, SimEnv};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 fn one_fault_free_seed() -> aidb_sim::Test {
@@ -15,9 +17,8 @@ fn one_fault_free_seed() -> aidb_sim::Test {
 
 #[test]
 fn an_idle_hour_takes_few_steps() {
-    with_counter(one_fault_free_seed(), async |sim| {
+    with_counter(one_fault_free_seed().hermetic(), async |sim| {
         sim.crash("api").await;
-        // A step in which a task yields has fewer parks than an idle one.
         tokio::spawn(tokio::task::yield_now());
         sleep(3600 * SECOND).await;
         timeout(SECOND / 20, call("api", READ)).await??;
@@ -25,44 +26,105 @@ fn an_idle_hour_takes_few_steps() {
 
         // A runtime parks twice in each step, and an hour has 720,000 steps.
         let parks = Handle::current().metrics().worker_park_count(0);
-        assert!(parks < 12_000, "{parks} parks");
+        assert!(parks < 200, "{parks} parks");
         Ok(())
     });
 }
 
+/// Sleeps for random times below `2^bits` ms. Many of them end together with a step, or follow a yield.
+async fn check_timers(sim: Sim, env: SimEnv, bits: u64) {
+    let origin = (Instant::now(), env.now(), aidb_sim::turmoil::elapsed());
+    for _ in 0..60 {
+        let duration = Duration::from_millis(sim.random(0..1 << sim.random(1..bits)));
+        for duration in [duration, SECOND / 200, SECOND / 200] {
+            let start = Instant::now();
+            if sim.random(0..2) == 0 {
+                tokio::task::yield_now().await;
+            }
+            sleep(duration).await;
+            assert_eq!(start.elapsed(), duration);
+            assert_eq!(origin.2 + origin.0.elapsed(), aidb_sim::turmoil::elapsed());
+            assert!(origin.0.elapsed().abs_diff(env.now().since(origin.1)) <= SECOND / 100);
+        }
+    }
+}
+
 #[test]
-fn timers_are_late_by_at_most_the_slack() {
-    one_fault_free_seed().services(|sim| {
-        sim.set_timer_slack(0.03);
-        sim.host("api", counter);
-        let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
-        sim.host("timers", move |env| {
-            let done = done.clone();
-            // The driver cannot see this task being polled.
-            tokio::spawn(async move {
-                let origin = (Instant::now(), env.now());
-                for ms in [100_000, 10, 100, 30_000, 1_000, 1_000, 7, 4_096, 300_000, 1] {
-                    let duration = Duration::from_millis(ms);
-                    let start = Instant::now();
-                    sleep(duration).await;
-                    let allowed = duration..=duration.mul_f64(1.03) + Duration::from_millis(1);
-                    assert!(allowed.contains(&start.elapsed()), "{duration:?} took {:?}", start.elapsed());
-                    assert!(origin.0.elapsed().abs_diff(env.now().since(origin.1)) <= SECOND / 100);
+fn timers_are_exact() {
+    for (test, bits) in [(fault_free().hermetic(), 20), (one_fault_free_seed(), 9)] {
+        test.services(|sim| {
+            let (done, mut finished) = unbounded_channel();
+            for host in ["a", "b"] {
+                let done = done.clone();
+                sim.host(host, move |env| {
+                    let done = done.clone();
+                    // The driver cannot see these tasks being polled.
+                    let spawned = tokio::spawn(check_timers(sim, env.clone(), bits));
+                    let local = spawn_local(check_timers(sim, env.clone(), bits));
+                    tokio::spawn(async move { done.send(spawned.await.and(local.await)) });
+                    counter(env)
+                });
+            }
+            sim.client("user", async move {
+                sim.crash("a").await;
+                for _ in 0..2 {
+                    finished.recv().await.ok_or("the hosts are gone")??;
                 }
-                done.send(())
+                Ok(())
             });
-            std::future::pending()
         });
-        sim.client("user", async move {
-            sim.crash("timers").await;
-            Ok(finished.recv().await.ok_or("the host is gone")?)
+    }
+}
+
+#[test]
+fn wakeups_from_outside_end_idle_time() {
+    async fn takes(expected: Duration, steps_max: u32, work: impl Future) {
+        let start = Instant::now();
+        work.await;
+        assert!(start.elapsed().abs_diff(expected) <= SECOND / 200 * steps_max, "{:?}", start.elapsed());
+    }
+
+    one_fault_free_seed().hermetic().services(|sim| {
+        let (sender, mut hosts) = unbounded_channel();
+        sim.host("api", move |env| {
+            sender.send((env.clone(), Handle::current())).unwrap();
+            counter(env)
+        });
+        let checks = async move {
+            let (env, runtime) = hosts.recv().await.unwrap();
+            for length in [SECOND / 10, 7 * SECOND, 1000 * SECOND] {
+                takes(length, 1, blocking(&env, move |env| env.sleep(length))).await;
+                takes(length, 2, runtime.spawn(async move { sleep(length).await })).await;
+                sim.partition("api", "user", length);
+                takes(length, 6, call("api", READ)).await;
+                sim.pause("api", length);
+                takes(length, 6, call("api", READ)).await;
+            }
+        };
+        sim.client("user", async { Ok(spawn_local(checks).await?) });
+    });
+}
+
+#[test]
+fn only_a_hermetic_test_is_paused() {
+    let pauses = |_| FaultConfig { stall: Rate(1), pause_ns_max: 120_000_000_000, ..FaultConfig::default() };
+    with_counter(aidb_sim::test(0..20).faults(pauses), async |_| {
+        for _ in 0..10 {
+            timeout(SECOND / 20, call("api", ADD)).await??;
+        }
+        Ok(())
+    });
+    assert_fails(&["`sim.pause` cannot stop spawned tasks", "call `.hermetic()`"], || {
+        with_counter(one_fault_free_seed(), async |sim| {
+            sim.pause("api", SECOND);
+            Ok(())
         });
     });
 }
 
 #[test]
 fn a_pause_freezes_storage_traffic_and_the_main_task() {
-    fault_free().services(|sim| {
+    fault_free().hermetic().services(|sim| {
         sim.host("api", move |env| async move {
             let job_env = env.clone();
             let start = Instant::now();
@@ -83,11 +145,9 @@ fn a_pause_freezes_storage_traffic_and_the_main_task() {
 }
 
 #[test]
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn a_hermetic_pause_stops_spawned_tasks() {
     one_fault_free_seed().hermetic().services(|sim| {
-        sim.set_timer_slack(0.03);
-        let (sender, mut ticks) = tokio::sync::mpsc::unbounded_channel();
+        let (sender, mut ticks) = unbounded_channel();
         sim.host("api", move |env| {
             let sender = sender.clone();
             tokio::spawn(async move {
@@ -126,12 +186,15 @@ fn pauses_and_downtime_can_outlast_a_lease() {
     ];
     for (fault, config) in kinds {
         assert_fails(&["the lease expired", fault], || {
-            with_counter(aidb_sim::test(0..300).shrink_runs(0).faults(move |_| config.clone()), async |_| {
-                for _ in 0..10 {
-                    assert!(timeout(30 * SECOND, call("api", ADD)).await.is_ok(), "the lease expired");
-                }
-                Ok(())
-            });
+            with_counter(
+                aidb_sim::test(0..300).hermetic().shrink_runs(0).faults(move |_| config.clone()),
+                async |_| {
+                    for _ in 0..10 {
+                        assert!(timeout(30 * SECOND, call("api", ADD)).await.is_ok(), "the lease expired");
+                    }
+                    Ok(())
+                },
+            );
         });
     }
 }

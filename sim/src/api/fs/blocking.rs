@@ -3,6 +3,7 @@
 //! Every item works and fails like its namesake in std. The [parent module](super) says what survives a power loss.
 
 use crate::api::services::is_client;
+use crate::runtime::tasks::BLOCKING_CALL;
 use crate::runtime::{call_sites, host, world};
 use crate::{SimDisk, SimFile};
 use aidb::env::{Disk, DiskFile, OpenMode, SyncKind};
@@ -20,7 +21,8 @@ fn disk() -> SimDisk {
     if let world::Caller::Task(world) = world::caller() {
         let site = call_sites::here(&world.core.borrow());
         panic!(
-            "a task cannot block{site}\n  Use the async calls of aidb_sim::fs, or aidb_sim::spawn_blocking. Detected"
+            "a task cannot block{site}\n  This is a call {BLOCKING_CALL}. Use the async calls of aidb_sim::fs, \
+             or aidb_sim::spawn_blocking. Detected"
         );
     }
     let process = host::process(&host::world());

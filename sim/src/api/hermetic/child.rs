@@ -83,12 +83,25 @@ pub(super) fn run_here(run: RunFn<'_>, world: &WorldConfig, isolation: Isolation
 }
 
 fn run_sandboxed(job: Job<'_>, world: &WorldConfig, isolation: Isolation) -> Ending<'static> {
+    raise_file_limit();
     sandbox::enter(world.seed, isolation.allows_escapes);
     let result = catch_unwind(AssertUnwindSafe(|| job(world)));
     let escape = sandbox::leave();
     match result {
         Ok((outcome, points)) => Ending::Finished { outcome: Box::new(outcome), points, escape },
         Err(panic) => Ending::Panicked(message(&*panic).to_owned()),
+    }
+}
+
+/// Each host's runtime has up to four file descriptors, so a large test would exceed the usual limit of 1,024.
+fn raise_file_limit() {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: `limit` outlives both calls.
+    unsafe {
+        if libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 {
+            limit.rlim_cur = limit.rlim_max;
+            libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
+        }
     }
 }
 

@@ -32,6 +32,7 @@ thread_local! {
 pub(super) enum Cause {
     Signal(c_int),
     Exit(c_int),
+    JobWaits,
     /// The world already has a violation.
     Violation,
 }
@@ -109,7 +110,7 @@ pub(super) fn report(cause: Cause) {
 
 impl Remains<'_> {
     pub(super) fn has_hung(&self) -> bool {
-        matches!(self.cause, Cause::Signal(SPINNING | BLOCKED))
+        matches!(self.cause, Cause::Signal(SPINNING | BLOCKED) | Cause::JobWaits)
     }
 
     fn describe(&self) -> Option<String> {
@@ -120,7 +121,12 @@ impl Remains<'_> {
             }
             Cause::Signal(BLOCKED) => {
                 "is blocked outside the simulation\n  Look for a std lock that is held across an await or a storage \
-                 call, or for a blocking wait on a channel. In spawn_blocking, use try_recv and env.sleep."
+                 call, or for a blocking wait on a channel. In spawn_blocking, use aidb_sim::block_on."
+            }
+            Cause::JobWaits => {
+                "is blocked in a spawn_blocking job, on a channel or lock that the simulator cannot suspend\n  This need \
+                 not be a bug. Replace `blocking_recv()` with `aidb_sim::block_on(receiver.recv())`, and likewise \
+                 `blocking_send`, `blocking_lock`, `Handle::block_on` and std's channels and locks."
             }
             Cause::Signal(libc::SIGABRT) => "aborted the process",
             Cause::Signal(libc::SIGSEGV) => "overflowed its stack or used a bad pointer",

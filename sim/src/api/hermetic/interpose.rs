@@ -8,6 +8,9 @@
 
 use super::death::{self, Cause};
 use super::sandbox::{self, Escape, refuses};
+use crate::runtime::tasks::{JOB_THREAD, TaskMode};
+use crate::runtime::world::{self, World};
+use std::rc::Rc;
 use libc::{c_char, c_int, c_long, c_uint, c_void, clockid_t, mode_t, timespec};
 use std::ffi::CStr;
 use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
@@ -45,8 +48,20 @@ interpose! {
     fn getrandom(out: *mut u8, length: usize, flags: c_uint) -> isize => fill(out, length).then_some(length as isize);
     fn getentropy(out: *mut u8, length: usize) -> c_int => fill(out, length).then_some(0);
     // Version 0.2 of the getrandom crate, which rand 0.8 and ring use, takes this path.
-    fn syscall(number: c_long, a: *mut u8, b: usize, c: usize, d: usize, e: usize, f: usize) -> c_long =>
-        (number == libc::SYS_getrandom && fill(a, b)).then_some(b as c_long);
+    fn syscall(number: c_long, a: *mut u8, b: usize, c: usize, d: usize, e: usize, f: usize) -> c_long => {
+        if number == libc::SYS_futex {
+            check_futex(b as c_int);
+        }
+        (number == libc::SYS_getrandom && fill(a, b)).then_some(b as c_long)
+    };
+
+    fn eventfd(count: c_uint, flags: c_int) -> c_int => create_waker(count, flags);
+    fn epoll_wait(epoll: c_int, out: Opaque, capacity: c_int, timeout_ms: c_int) -> c_int => count_poll(timeout_ms);
+    fn close(file: c_int) -> c_int => forget_waker(file);
+    fn epoll_ctl(epoll: c_int, operation: c_int, file: c_int, event: Opaque) -> c_int =>
+        (is_in_task() && refuses(Escape::Network, &|| "used a real socket or pipe".to_owned())).then(deny);
+    fn sigaction(signal: c_int, action: Opaque, previous: Opaque) -> c_int =>
+        (is_in_task() && refuses(Escape::Signal, &|| "listened for a real signal".to_owned())).then(deny);
 
     fn open(path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
     fn open64(path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
@@ -62,7 +77,7 @@ interpose! {
     fn unlink(path: Text) -> c_int => check_change("removed", path);
     fn unlinkat(dir: c_int, path: Text, flags: c_int) -> c_int => check_change("removed", path);
     // These catch the files and sockets that were opened before the run.
-    fn write(file: c_int, bytes: Opaque, length: usize) -> isize => check_write(file);
+    fn write(file: c_int, bytes: Opaque, length: usize) -> isize => count_wakeup(file).or_else(|| check_write(file));
     fn writev(file: c_int, slices: Opaque, count: c_int) -> isize => check_write(file);
     fn pwrite64(file: c_int, bytes: Opaque, length: usize, offset: i64) -> isize => check_write(file);
     fn send(socket: c_int, bytes: Opaque, length: usize, flags: c_int) -> isize => check_send();
@@ -85,6 +100,55 @@ interpose! {
         death::report(Cause::Exit(code));
         None
     };
+}
+
+/// Returns the calling thread's world, if it watches the I/O drivers of its runtimes.
+fn watching() -> Option<Rc<World>> {
+    sandbox::is_active().then(world::current)?.filter(|world| world.tasks.io.is_watched.get())
+}
+
+/// Like [`watching`], but not on a simulated thread, which may have a runtime of its own.
+fn driving() -> Option<Rc<World>> {
+    watching().filter(|world| world.tasks.mode.get() != TaskMode::Idle)
+}
+
+fn is_in_task() -> bool {
+    driving().is_some() && tokio::task::try_id().is_some()
+}
+
+fn create_waker(count: c_uint, flags: c_int) -> Option<c_int> {
+    let world = driving()?;
+    // SAFETY: the call takes no pointers.
+    let file = unsafe { libc::syscall(libc::SYS_eventfd2, count, flags) } as c_int;
+    world.tasks.io.wakers.borrow_mut().push(file);
+    Some(file)
+}
+
+fn forget_waker(file: c_int) -> Option<c_int> {
+    watching()?.tasks.io.wakers.borrow_mut().retain(|waker| *waker != file);
+    None
+}
+
+fn count_wakeup(file: c_int) -> Option<isize> {
+    let world = watching().filter(|world| world.tasks.io.wakers.borrow().contains(&file))?;
+    world.tasks.io.wakeups.update(|count| count + 1);
+    Some(size_of::<u64>() as isize)
+}
+
+fn count_poll(timeout_ms: c_int) -> Option<c_int> {
+    driving()?.tasks.io.polls.update(|count| count + 1);
+    (timeout_ms == 0).then_some(0)
+}
+
+/// Ends the run if a job is about to block the only real thread, which nothing could then wake.
+fn check_futex(operation: c_int) {
+    if matches!(operation & libc::FUTEX_CMD_MASK, libc::FUTEX_WAIT | libc::FUTEX_WAIT_BITSET)
+        && let Some(world) = watching()
+        && let Some(fiber) = world.running()
+        && world.core.try_borrow().is_ok_and(|core| core.threads[fiber as usize].name == JOB_THREAD)
+    {
+        death::report(Cause::JobWaits);
+    }
 }
 
 fn read_clock(clock: clockid_t) -> Option<timespec> {

@@ -50,7 +50,7 @@ impl Test {
     /// `std::time` shows the simulated time, and the seed determines `HashMap` order, random numbers, UUIDs and
     /// `select!`. A run fails if it spins, aborts, or uses real files, sockets or threads. Seeds run on all cores, or
     /// on as many as the environment variable `SIM_JOBS` says, and a few are repeated to confirm that they are
-    /// deterministic.
+    /// deterministic. A service test also skips idle time, and gets long pauses, partitions and downtime.
     ///
     /// The test function is started again in a second process, so **the code before the test runs twice, and changes
     /// that a run makes to captured variables or statics are lost.** Count events with [`aidb::sometimes!`] instead.
@@ -58,12 +58,13 @@ impl Test {
     /// This needs Linux with glibc, on x86-64 or AArch64. Elsewhere, or with `SIM_HERMETIC=0`, it only prints a warning.
     pub fn hermetic(mut self) -> Test {
         let is_disabled = std::env::var_os(ENABLED).is_some_and(|value| value == "0");
+        self.isolation.is_requested = true;
         self.isolation.search = if is_disabled { None } else { SEARCH };
         if !self.is_hermetic() {
             let cause = if is_disabled { "SIM_HERMETIC is 0" } else { "it needs Linux with glibc" };
             warn(&format!(
-                "{} is not hermetic, because {cause}: std::time is real, failures may not replay, and real files, \
-                 sockets and threads go unnoticed",
+                "{} is not hermetic, because {cause}: std::time is real, failures may not replay, no random fault is \
+                 long, a pause does not stop spawned tasks, and real files, sockets and threads go unnoticed",
                 test_name()
             ));
         }
@@ -71,6 +72,7 @@ impl Test {
     }
 
     /// Lets a [hermetic](Self::hermetic) test use real files, sockets and threads, with a warning instead of a failure.
+    /// Idle time is then no longer skipped.
     pub fn allow_escapes(mut self) -> Test {
         self.isolation.allows_escapes = true;
         self

@@ -41,6 +41,7 @@ pub(super) enum Escape {
     Lookup,
     Entropy,
     Network,
+    Signal,
     Thread,
     Sleep,
     Process,
@@ -54,6 +55,7 @@ impl Escape {
             Escape::Lookup => "Use aidb_sim::fs, whose `try_exists` and `metadata` also replace the methods of Path",
             Escape::Entropy => "Use the rand or getrandom crate",
             Escape::Network => "Replace tokio::net and std::net with aidb_sim::net",
+            Escape::Signal => "Replace tokio::signal with aidb_sim::signal",
             Escape::Thread => {
                 "Replace tokio::fs with aidb_sim::fs, and threads with aidb_sim::spawn_blocking or env.spawn"
             }

@@ -7,11 +7,12 @@
 //! **Checked by** `a_host_can_crash_at_an_exact_line`.
 
 use super::faults::Planner;
-use super::idle::{self, Idle};
+use super::idle::{self, Quiet};
 use super::network::{self, Network};
 use super::programs::{run_client, start_host};
 use super::state::{self, Node, Phase, Program, State, Status, now_ns, with_state};
 use super::{freeze, supervisor};
+use crate::api::test::runner::Isolation;
 use crate::fault::service::ServiceFault;
 use crate::runtime::disk::DiskState;
 use crate::runtime::harness;
@@ -38,11 +39,12 @@ const TCP_CAPACITY: usize = 4096;
 
 // Marks that make a passing test print a warning.
 const FAULTS_STOPPED: &str = "gap: ran for so long that the faults stopped before `settle`: raise `sim.set_timeout`";
+const NO_SKIPPING: &str = "gap: cannot skip idle time with this version of tokio, so it may be slow";
 const PLAIN_SOCKETS: &str = "gap: uses turmoil's own TCP streams, which never split, merge or reset: use aidb_sim::net";
 
-pub(super) fn run(config: &WorldConfig, is_hermetic: bool, setup: impl FnOnce()) -> Outcome {
+pub(super) fn run(config: &WorldConfig, isolation: Isolation, setup: impl FnOnce()) -> Outcome {
     assert!(Handle::try_current().is_err(), "a service test starts its own runtimes: use #[test], not #[tokio::test]");
-    let _state = State::install(config);
+    let _state = State::install(config, isolation.is_requested);
     setup();
     let names = with_state(|state| {
         assert!(
@@ -55,7 +57,7 @@ pub(super) fn run(config: &WorldConfig, is_hermetic: bool, setup: impl FnOnce())
 
     harness::run_named(config, names, |harness| {
         // The runtimes outlive the driver's fiber, so that their tasks are not dropped while it unwinds.
-        let driver = Rc::new(RefCell::new(Driver::new(harness.env(), is_hermetic)));
+        let driver = Rc::new(RefCell::new(Driver::new(harness.env(), isolation)));
         let running = Rc::clone(&driver);
         harness.run_process(move |_| running.borrow_mut().run());
 
@@ -77,10 +79,10 @@ struct Driver {
     network: Network,
     hosts: Vec<(u8, IpAddr)>,
     planner: Planner,
-    idle: Idle,
+    skips_idle_time: bool,
     has_random_faults: bool,
     is_hermetic: bool,
-    /// The total length of the steps outside long faults.
+    /// The total length of the steps outside long faults, except for quiet ones.
     busy_time: Duration,
     /// The deadline for the clients to finish, which is set when fault injection stops.
     deadline_ns: Option<u64>,
@@ -88,9 +90,18 @@ struct Driver {
 }
 
 impl Driver {
-    fn new(env: SimEnv, is_hermetic: bool) -> Driver {
+    fn new(env: SimEnv, isolation: Isolation) -> Driver {
         let world = host::world();
-        let turmoil = turmoil::Builder::new()
+        let is_hermetic = isolation.search.is_some();
+        // A real thread could wake a task unnoticed.
+        let skips_idle_time =
+            is_hermetic && !isolation.allows_escapes && with_state(|state| !state.is_legacy) && watch_runtimes(&world);
+
+        let mut builder = turmoil::Builder::new();
+        if skips_idle_time {
+            builder.enable_tokio_io();
+        }
+        let turmoil = builder
             .rng_seed(world.seed())
             .epoch(UNIX_EPOCH + Duration::from_micros(world.core.borrow().wall_start_us))
             .tick_duration(with_state(|state| state.tick))
@@ -102,10 +113,11 @@ impl Driver {
         let has_random_faults = world.core.borrow().faults.config != FaultConfig::default();
         world.core.borrow_mut().faults.is_service = with_state(|state| !state.is_legacy);
         world.machines.borrow_mut().prepare(with_state(|state| state.nodes.len() as u8));
+        world.tasks.survives_panic.set(Some(state::survives_panic));
         world.tasks.polled_node.set(Some(state::polled_node));
         Driver {
-            planner: Planner::new(&world),
-            idle: Idle::new(),
+            planner: Planner::new(&world, is_hermetic),
+            skips_idle_time,
             has_random_faults,
             is_hermetic,
             busy_time: Duration::ZERO,
@@ -121,9 +133,11 @@ impl Driver {
 
     fn run(&mut self) {
         self.register_nodes();
-        let fiber = self.world.running().expect("the driver runs on a fiber");
         loop {
-            self.step();
+            let is_quiet = self.step();
+            if !is_quiet && now_ns() >= self.planner.long_faults_end_ns {
+                self.busy_time += with_state(|state| state.tick);
+            }
             if all_nodes(|node| node.is_host || node.status == Status::Finished) {
                 if self.network.connects > with_state(|state| state.endpoints.connects) {
                     self.warn(PLAIN_SOCKETS);
@@ -132,23 +146,53 @@ impl Driver {
             }
             self.advance_phase();
 
-            let next_step_ns = with_state(|state| {
-                if !state.is_legacy {
-                    self.idle.skip(state, self.default_slack(state.phase));
-                }
-                state.clock.as_nanos() as u64
-            });
-            self.world.block_for(fiber, next_step_ns.saturating_sub(now_ns()).max(1), Reason::Sleep);
+            let is_active = with_state(|state| std::mem::take(&mut state.is_active));
+            self.run_threads();
+            if is_quiet && !is_active {
+                self.skip_idle_steps();
+            }
         }
     }
 
-    fn default_slack(&self, phase: Phase) -> f64 {
-        match self.deadline_ns {
-            None if now_ns() < self.planner.long_faults_end_ns => idle::LONG_FAULT_SLACK,
-            None if self.has_random_faults => idle::COARSE_SLACK,
-            _ if phase == Phase::Settling => idle::COARSE_SLACK,
-            _ => idle::PRECISE_SLACK,
+    /// Lets the threads run until the start of the next step.
+    fn run_threads(&self) {
+        let fiber = self.world.running().expect("the driver runs on a fiber");
+        let next_step_ns = with_state(|state| state.clock.as_nanos() as u64);
+        self.world.block_for(fiber, next_step_ns.saturating_sub(now_ns()).max(1), Reason::Sleep);
+    }
+
+    /// Runs only the threads, for as long as neither the tasks nor the driver have anything to do.
+    fn skip_idle_steps(&self) {
+        let mut steps_left = with_state(|state| {
+            let steps_max = self.steps_without_events(state);
+            idle::steps_without_timers(state, steps_max)
+        });
+
+        let start = with_state(|state| state.clock);
+        while steps_left > 0 {
+            // A thread can wake a task or crash its host, so look again whenever one has run.
+            let thread_ns = self.world.core.borrow().next_run_ns();
+            let steps = with_state(|state| state.steps_until(thread_ns)).clamp(1, steps_left);
+            with_state(|state| state.clock += state.tick * steps);
+            self.run_threads();
+            steps_left = (steps_left - steps).min(with_state(|state| self.steps_without_events(state)));
         }
+        with_state(|state| idle::catch_up(state, state.clock - start));
+    }
+
+    /// Returns how many steps pass before a task is woken, a message arrives or the supervisor acts.
+    fn steps_without_events(&self, state: &mut State) -> u32 {
+        state.wake_waiters();
+        if state.is_active || self.world.tasks.io.wakeups.get() > 0 || !state.crashes.is_empty() {
+            return 0;
+        }
+
+        let overdue_ns = TOTAL_TIME_MAX.saturating_add(state.timeout).as_nanos().try_into().unwrap_or(u64::MAX);
+        let mut next_ns = self.deadline_ns.unwrap_or(overdue_ns.max(self.planner.long_faults_end_ns));
+        for (node, _) in &self.hosts {
+            next_ns = next_ns.min(supervisor::next_action_ns(state, *node));
+        }
+        state.steps_until(next_ns.min(self.network.next_arrival_ns(state)))
     }
 
     fn warn(&self, mark: &'static str) {
@@ -186,7 +230,8 @@ impl Driver {
         }
     }
 
-    fn step(&mut self) {
+    /// Returns whether the step was [quiet](idle).
+    fn step(&mut self) -> bool {
         // No host can crash from here to the end of turmoil's step, so no crash can go unnoticed.
         for index in 0..self.hosts.len() {
             let (node, address) = self.hosts[index];
@@ -196,11 +241,13 @@ impl Driver {
             self.network.release(&self.turmoil, state, now_ns());
             state.wake_waiters();
         });
+        let expected = if self.skips_idle_time { with_state(|state| Quiet::expect(state)) } else { None };
         let is_hermetic = self.is_hermetic;
         self.enter(TaskMode::Polling, |turmoil| {
             let mut step = || _ = turmoil.step().expect("only a panic fails a step");
             if is_hermetic { freeze::around_step(step) } else { step() }
         });
+        let is_quiet = self.skips_idle_time && expected == Some(with_state(|state| Quiet::observe(state)));
 
         let planned_crash = with_state(|state| {
             state.clock += state.tick;
@@ -220,6 +267,7 @@ impl Driver {
             with_state(|state| state.node(node).is_stop_requested = true);
             self.env.crash_nodes(Some(node), loss);
         }
+        is_quiet
     }
 
     /// Applies the plan to each host that was busy during this step.
@@ -245,9 +293,7 @@ impl Driver {
         }
         self.world.core.borrow_mut().faults.spares_disk = is_spared;
 
-        if now_ns() >= self.planner.long_faults_end_ns {
-            self.busy_time += state.tick;
-        } else if self.network.backlog() > BACKLOG_MAX {
+        if now_ns() < self.planner.long_faults_end_ns && self.network.backlog() > BACKLOG_MAX {
             end_long_faults(state);
         }
     }
@@ -270,6 +316,7 @@ impl Driver {
             }
             (Status::Down { until_ns, .. }, _) if until_ns <= now_ns() => {
                 with_state(|state| supervisor::start(node, state.node(node)));
+                with_state(|state| state.is_active = true);
                 self.enter(TaskMode::Polling, |turmoil| turmoil.bounce(address));
             }
             _ => {}
@@ -298,7 +345,7 @@ impl Driver {
             }
             phase => phase,
         };
-        with_state(|state| state.phase = phase);
+        with_state(|state| state.is_active |= std::mem::replace(&mut state.phase, phase) != phase);
 
         match self.deadline_ns {
             None if with_state(|state| self.may_be_stuck(state)) => {
@@ -351,6 +398,17 @@ impl Driver {
     }
 }
 
+/// Starts to count the wakeups of tokio's runtimes, and returns whether they reveal idle time.
+fn watch_runtimes(world: &World) -> bool {
+    let is_watched = &world.tasks.io.is_watched;
+    is_watched.set(true);
+    world.tasks.enter(TaskMode::Polling, state::describe_panic, || is_watched.set(idle::can_find_timers()));
+    if !is_watched.get() {
+        world.core.borrow_mut().marks.insert(NO_SKIPPING);
+    }
+    is_watched.get()
+}
+
 fn all_nodes(condition: impl Fn(&Node) -> bool) -> bool {
     with_state(|state| state.nodes.iter().all(condition))
 }
@@ -375,6 +433,9 @@ fn describe_stall(state: &State) -> String {
             None if !is_host && is_running => lines.push(format!("client {name} is still running")),
             None => {}
         }
+    }
+    if state.phase == Phase::Running {
+        lines.push("If the workload is merely long, raise `sim.set_timeout`.".to_owned());
     }
     lines.join("\n  ")
 }

@@ -22,8 +22,8 @@ impl FaultConfig {
     /// errors and stalls, full disks, wall clock jumps, delayed or lost messages, partitions and pauses.
     ///
     /// In a service test, `frame_late` also enables split reads, `frame_lost` connection resets, and `crash` `SIGTERM`.
-    /// `pause_ns_max` limits long pauses, partitions and downtime, and 0 disables them. `crashes_max` is renewed as the
-    /// workload goes on, unless you change any field.
+    /// `pause_ns_max` limits the long pauses, partitions and downtime of a hermetic test, and 0 disables them.
+    /// `crashes_max` is renewed as the workload goes on, unless you change any field.
     ///
     /// The rates suit a test of a few dozen requests. Synced data is never corrupted.
     pub fn survivable_by_services(seed: u64) -> FaultConfig {
@@ -64,6 +64,8 @@ pub(super) struct Planner {
     config: FaultConfig,
     /// Whether `crashes_max` applies to each period, because the test has not chosen it.
     is_default_mix: bool,
+    /// Only a hermetic run can freeze every task and wait cheaply.
+    has_long_faults: bool,
     busy_steps: u64,
     /// The current period ends at this number of busy steps, or at this time.
     period_end: (u64, u64),
@@ -74,7 +76,7 @@ pub(super) struct Planner {
 }
 
 impl Planner {
-    pub(super) fn new(world: &World) -> Planner {
+    pub(super) fn new(world: &World, has_long_faults: bool) -> Planner {
         let seed = world.seed();
         let config = world.core.borrow().faults.config.clone();
         // Each seed has different periods, so that together they cover the workload evenly.
@@ -83,6 +85,7 @@ impl Planner {
             seed,
             is_default_mix: config == FaultConfig::survivable_by_services(seed),
             config,
+            has_long_faults,
             busy_steps: 0,
             period_end: (stretch(FIRST_PERIOD_STEPS), stretch(FIRST_PERIOD_NS)),
             host_faults_left: HOST_FAULTS_PER_PERIOD,
@@ -144,7 +147,7 @@ impl Planner {
         let is_unbounded = self.random("long faults", 0, 0).below(UNBOUNDED_ONE_IN) == 0;
         let ns_max = if is_unbounded { u64::MAX } else { 8 * self.workload_ns() + 200_000_000 };
         let ns = ns_max.min(self.config.pause_ns_max) >> (1 + random.below(5));
-        (ns > 0).then(|| ns + random.below(ns))
+        (self.has_long_faults && ns > 0).then(|| ns + random.below(ns))
     }
 
     /// Returns the time so far, excluding long faults.

@@ -43,6 +43,7 @@ fn update(state: &mut State) -> Vec<(u8, Handle)> {
         if is_paused && host.frozen_at.is_none() {
             host.frozen_at = Some(clock);
             freezing.push((node, runtime.clone()));
+            state.is_active = true;
         } else if !is_paused && let Some(frozen_at) = host.frozen_at.take() {
             let _context = runtime.enter();
             advance_clock(clock - frozen_at);

@@ -1,96 +1,110 @@
-//! Skips idle time, so that long leases and long faults are cheap to simulate.
+//! Finds the steps of a hermetic run in which no task would run, so that the driver can skip them.
 //!
-//! Tokio does not reveal its next deadline, so we cannot jump straight to it. Instead, once nothing has happened for a
-//! while, all clocks jump ahead together before each step, by a fraction of the idle time so far. Whatever falls due
-//! during a jump happens at its end. This resembles the timer slack of Linux, which is 0.1% of a poll's timeout.
+//! Tokio reveals neither its next deadline nor its run queue. But a runtime with an I/O driver wakes itself through an
+//! eventfd, which a hermetic run [counts](crate::runtime::tasks::IoDrivers). That happens when a task is woken from
+//! outside, and when a new timer is earlier than all others, so we can search for the next deadline with trial timers.
 //!
-//! A timer in a spawned task must end the idle period too, and its only trace is that the runtime parks once more than
-//! usual. Turmoil's own timer would cause the same extra park if it had to move between the levels of tokio's timer
-//! wheel. All wheels are therefore kept aligned, and a step after a jump ends on a multiple of a power of two.
+//! A step leaves tasks in the run queue only if a timer fires together with turmoil's own. This cannot happen in a
+//! *quiet* step: no timer was due at its start, turmoil's timer caused the only wakeup, and no task yielded.
 //!
-//! **Invariant:** a timer is never early, and is late by at most the slack. **Checked by**
-//! `timers_are_late_by_at_most_the_slack`.
+//! **Invariant:** skipping changes no time that a task can observe. **Checked by** `timers_are_exact` and
+//! `wakeups_from_outside_end_idle_time`.
 
-use super::state::State;
+use super::state::{State, Status};
+use crate::host;
 use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Handle};
+use tokio::time::sleep;
 
-/// The default slack while a test can expect precise timing, while it cannot, and during a long fault.
-pub(super) const PRECISE_SLACK: f64 = 0.001;
-pub(super) const COARSE_SLACK: f64 = 0.03;
-pub(super) const LONG_FAULT_SLACK: f64 = 0.125;
-/// Idle periods that are longer than this use at least the coarse slack.
-const PRECISE_IDLE_MAX: Duration = Duration::from_secs(61);
-/// The longest step, including its jump.
-const STRIDE_MS_MAX: u64 = 4096;
-/// Turmoil lets each new runtime sleep for this long.
-const WHEEL_OFFSET_MS: u64 = 1;
-
-pub(super) struct Idle {
-    /// The end of the last step in which something happened.
-    since: Duration,
-    has_jumped: bool,
-    /// How often an idle runtime parks in a step.
-    idle_parks: u64,
+/// The counters that a step must leave behind if it is quiet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Quiet {
+    wakeups: u64,
+    /// How often the I/O drivers were polled without parking, plus an arbitrary offset.
+    yields: u64,
 }
 
-impl Idle {
-    pub(super) fn new() -> Idle {
-        // The number of parks depends on tokio's version, so measure it.
-        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
-        let runtime = runtime.expect("a runtime without I/O needs no resources");
-        let step = || {
-            runtime.block_on(async { tokio::time::sleep(Duration::from_millis(1)).await });
-            runtime.metrics().worker_park_count(0)
-        };
-        let first_parks = step();
-        Idle { since: Duration::ZERO, has_jumped: false, idle_parks: step() - first_parks }
+impl Quiet {
+    /// Returns `None` if the next step cannot be quiet.
+    pub(super) fn expect(state: &State) -> Option<Quiet> {
+        let is_possible = !state.is_active
+            && take_wakeups() == 0
+            && running(state).all(|runtime| has_no_timer_within(runtime, state.tick));
+        is_possible.then(|| Quiet { wakeups: running(state).count() as u64, yields: yields(state) })
     }
 
-    /// Takes note of the step that has just ended, and advances tokio's clocks to the start of the next one.
-    pub(super) fn skip(&mut self, state: &mut State, default_slack: f64) {
-        let has_fired_timer = self.count_parks(state) && self.has_jumped;
-        if std::mem::take(&mut state.is_active) || has_fired_timer {
-            self.since = state.clock;
+    /// Returns the counters of the step that has just ended.
+    pub(super) fn observe(state: &State) -> Quiet {
+        Quiet { wakeups: take_wakeups(), yields: yields(state) }
+    }
+}
+
+/// Returns the runtimes whose clocks advance in a step.
+fn running(state: &State) -> impl Iterator<Item = &Handle> {
+    let is_alive = |status: Status| status.is_running() || status == Status::Settling;
+    let nodes = state.nodes.iter().filter(move |node| is_alive(node.status) && node.frozen_at.is_none());
+    nodes.filter_map(|node| node.runtime.as_ref())
+}
+
+fn take_wakeups() -> u64 {
+    host::world().tasks.io.wakeups.take()
+}
+
+fn yields(state: &State) -> u64 {
+    let parks: u64 = running(state).map(|runtime| runtime.metrics().worker_park_count(0)).sum();
+    host::world().tasks.io.polls.get().wrapping_sub(parks)
+}
+
+/// Returns false if a timer may be due. Tokio rounds distant deadlines down, so a long sleep takes a few jumps.
+fn has_no_timer_within(runtime: &Handle, duration: Duration) -> bool {
+    let _context = runtime.enter();
+    let _ = pin!(sleep(duration)).poll(&mut Context::from_waker(Waker::noop()));
+    take_wakeups() > 0
+}
+
+/// Returns whether this version of tokio wakes its runtimes as described above.
+pub(super) fn can_find_timers() -> bool {
+    const MS: Duration = Duration::from_millis(1);
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
+    let runtime = runtime.expect("out of file descriptors");
+    runtime.spawn(async { sleep(11 * MS).await });
+    runtime.block_on(async { sleep(MS).await });
+
+    take_wakeups();
+    has_no_timer_within(runtime.handle(), 9 * MS) && !has_no_timer_within(runtime.handle(), 10 * MS)
+}
+
+/// Returns how many steps pass without a timer, up to `steps_max`. The last step must have been quiet.
+pub(super) fn steps_without_timers(state: &State, steps_max: u32) -> u32 {
+    running(state).fold(steps_max, |steps_max, runtime| {
+        let is_free = |steps: u32| has_no_timer_within(runtime, state.tick * steps);
+        if steps_max == 0 || is_free(steps_max) {
+            return steps_max;
         }
 
-        let jump = self.next_jump(state, default_slack);
-        self.has_jumped = !jump.is_zero();
-        if self.has_jumped {
-            state.clock += jump;
-            state.skipped += jump;
-            for runtime in
-                state.nodes.iter().filter(|node| node.frozen_at.is_none()).filter_map(|node| node.runtime.as_ref())
-            {
-                let _context = runtime.enter();
-                advance_clock(jump);
+        // Most timers are near, so the guesses grow geometrically before they bisect.
+        let mut free = 0;
+        let mut taken = steps_max;
+        while taken - free > 1 {
+            let guess = u32::midpoint(free, taken).min(free.saturating_mul(8).max(1));
+            if is_free(guess) {
+                free = guess;
+            } else {
+                taken = guess;
             }
         }
-    }
+        free
+    })
+}
 
-    /// Returns whether any runtime has parked more often during the last step than an idle one does.
-    fn count_parks(&self, state: &mut State) -> bool {
-        let mut has_extra = false;
-        for node in &mut state.nodes {
-            let Some(runtime) = &node.runtime else { continue };
-            let total = runtime.metrics().worker_park_count(0);
-            let parks = total - std::mem::replace(&mut node.parks, total);
-            has_extra |= parks > self.idle_parks;
-        }
-        has_extra
-    }
-
-    fn next_jump(&self, state: &State, default_slack: f64) -> Duration {
-        let idle = state.clock - self.since;
-        let default_slack = if idle > PRECISE_IDLE_MAX { default_slack.max(COARSE_SLACK) } else { default_slack };
-        let slack = state.timer_slack.unwrap_or(default_slack);
-        let slack_ms = (idle.as_millis() as f64 * slack) as u64;
-        let stride_ms = 1 << slack_ms.clamp(1, STRIDE_MS_MAX).ilog2();
-
-        let wheel_ms = state.clock.as_millis() as u64 + WHEEL_OFFSET_MS;
-        Duration::from_millis(stride_ms - wheel_ms % stride_ms).saturating_sub(state.tick)
+/// Adds skipped time to tokio's clocks.
+pub(super) fn catch_up(state: &mut State, skipped: Duration) {
+    state.skipped += skipped;
+    for runtime in running(state) {
+        let _context = runtime.enter();
+        advance_clock(skipped);
     }
 }
 

@@ -17,7 +17,7 @@ mod state;
 mod supervisor;
 pub mod turmoil;
 
-pub(crate) use state::is_client;
+pub(crate) use state::{allows_panics, is_client};
 #[cfg(feature = "axum")]
 pub(crate) use {net::endpoints::Owner, state::check_name};
 
@@ -80,7 +80,7 @@ impl Test {
         self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_services));
         self.is_service_test = true;
         let _logs = logs::capture(self.is_hermetic());
-        self.search(&|config| driver::run(config, self.is_hermetic(), || setup(Sim(()))), page::nodes::VIEW);
+        self.search(&|config| driver::run(config, self.isolation, || setup(Sim(()))), page::nodes::VIEW);
     }
 }
 
@@ -111,7 +111,7 @@ impl Sim {
     /// Stops the supervisor from restarting `host` after an I/O error, which a real one cannot see. A service that
     /// neither exits nor reopens its store then stays stuck, as it would in production.
     pub fn restart_only_on_exit(self, host: &str) {
-        with_state(|state| state.set_policy(host, RestartPolicy::Never));
+        with_state(|state| state.host_in_setup(host).policy = RestartPolicy::Never);
     }
 
     /// Restarts `host` when `check` fails, instead of after an I/O error.
@@ -124,7 +124,16 @@ impl Sim {
     {
         assert!(!period.is_zero(), "the period of a health check must not be zero");
         let policy = RestartPolicy::HealthCheck(period, Rc::new(move || Box::pin(check())));
-        with_state(|state| state.set_policy(host, policy));
+        with_state(|state| state.host_in_setup(host).policy = policy);
+    }
+
+    /// Treats a panic on `host` as production does, instead of failing the test.
+    ///
+    /// A panic in a spawned task or in [`spawn_blocking`](crate::spawn_blocking) ends only that task, and one in `main`
+    /// restarts the host. This includes failed assertions, so keep the test's checks in its clients. With
+    /// `--cfg tokio_unstable`, turmoil still fails the test if a spawned task panics.
+    pub fn allow_panics(self, host: &str) {
+        with_state(|state| state.host_in_setup(host).allows_panics = true);
     }
 
     /// Returns the configuration of a `Replicated` node on the calling host, in a cluster that consists of `hosts`.
@@ -158,20 +167,10 @@ impl Sim {
 
     /// Sets the simulated time within which the clients must finish once the faults stop. The default is a minute.
     ///
-    /// So that a stuck test ends, the faults also stop if the workload exceeds this timeout by 30 seconds, not counting
-    /// idle time and long faults, or by two hours in total.
+    /// So that a stuck test ends, the faults also stop if the workload exceeds this timeout by 30 seconds. A hermetic
+    /// test does not count idle time and long faults, for up to two hours.
     pub fn set_timeout(self, timeout: Duration) {
         with_state(|state| state.in_setup().timeout = timeout);
-    }
-
-    /// Sets how late a timer or message may be, as a fraction from 0 to 1 of the time for which all tasks have been
-    /// idle. The delay is at most 4.1 seconds.
-    ///
-    /// More slack makes idle time cheaper to simulate, and 0 simulates every step. The default is 0.001, which rises to
-    /// 0.03 while random faults are injected or after an idle minute, and to 0.125 during a long random fault.
-    pub fn set_timer_slack(self, fraction: f64) {
-        assert!((0.0..=1.0).contains(&fraction), "the timer slack must be between 0 and 1, not {fraction}");
-        with_state(|state| state.in_setup().timer_slack = Some(fraction));
     }
 
     /// Returns a number in `range`, which must not be empty, determined by the seed.
@@ -219,9 +218,12 @@ impl Sim {
 
     /// Freezes the tasks, threads, storage calls and traffic of `host` for `duration`, but not its clocks.
     ///
-    /// Spawned tasks stop after the next step, and only in a hermetic test. Otherwise their timers still fire, but
-    /// whatever they store or send waits until the pause is over.
+    /// Spawned tasks stop after the next step.
+    ///
+    /// # Panics
+    /// Panics unless the test is hermetic, because there is no other way to stop the timers of spawned tasks.
     pub fn pause(self, host: &str, duration: Duration) {
+        with_state(|state| assert!(state.wants_hermetic, "`sim.pause` cannot stop spawned tasks without `hermetic()`"));
         let node = with_state(|state| state.find_host(host));
         with_state(|state| supervisor::pause(node, state.node(node), duration));
     }

@@ -59,6 +59,14 @@ struct InFlight {
     is_teardown: bool,
 }
 
+impl InFlight {
+    /// Returns `None` if the message is lost, or is waiting for a pause to end.
+    fn arrival_ns(&self, state: &State) -> Option<u64> {
+        let at_ns = self.due_ns?.max(partition_end_ns(state, self.link));
+        (!state.is_paused(self.link.0) && !state.is_paused(self.link.1)).then_some(at_ns)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Network {
     pub(super) nodes: BTreeMap<IpAddr, u8>,
@@ -142,7 +150,7 @@ impl Network {
 
         let nodes = self.nodes.len() as u8;
         let delay_ns = match header.kind {
-            Kind::Datagram if is_partitioned(state, link, core.now_ns) => None,
+            Kind::Datagram if core.now_ns < partition_end_ns(state, link) => None,
             Kind::Datagram => core.faults.frame(link, core.now_ns, nodes).first().copied(),
             _ => core.faults.segment(link, core.now_ns, nodes).or(Some(RETRANSMIT_NS)),
         };
@@ -185,17 +193,16 @@ impl Network {
         self.queues.iter().map(Vec::len).sum()
     }
 
+    pub(super) fn next_arrival_ns(&self, state: &State) -> u64 {
+        self.queues.iter().flatten().filter_map(|message| message.arrival_ns(state)).min().unwrap_or(u64::MAX)
+    }
+
     /// Lets the next step deliver the messages that are due.
     pub(super) fn release(&mut self, turmoil: &turmoil::Sim<'_>, state: &mut State, now_ns: u64) {
         if self.backlog() == 0 {
             return;
         }
-        let is_due = |message: &InFlight| {
-            message.due_ns.is_some_and(|due_ns| due_ns <= now_ns)
-                && !is_partitioned(state, message.link, now_ns)
-                && !state.is_paused(message.link.0)
-                && !state.is_paused(message.link.1)
-        };
+        let is_due = |message: &InFlight| message.arrival_ns(state).is_some_and(|at_ns| at_ns <= now_ns);
         let mut receivers = Vec::new();
         let mut only_lost = Vec::new();
         turmoil.links(|links| {
@@ -241,9 +248,9 @@ impl Network {
     }
 }
 
-fn is_partitioned(state: &State, link: (u8, u8), now_ns: u64) -> bool {
-    let is_isolated = |node: u8| now_ns < state.nodes[usize::from(node) - 1].isolated_until_ns;
-    is_isolated(link.0) || is_isolated(link.1) || state.partitions.get(&link).is_some_and(|until_ns| now_ns < *until_ns)
+fn partition_end_ns(state: &State, link: (u8, u8)) -> u64 {
+    let isolation_end_ns = |node: u8| state.nodes[usize::from(node) - 1].isolated_until_ns;
+    isolation_end_ns(link.0).max(isolation_end_ns(link.1)).max(state.partitions.get(&link).copied().unwrap_or(0))
 }
 
 /// Cuts `node` off from all others, also on the network that carries `Replicated`.

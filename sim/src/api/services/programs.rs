@@ -3,9 +3,11 @@
 use super::state::{self, HealthCheck, Main, Phase, RestartPolicy, Status, with_state};
 use super::{SimResult, idle};
 use crate::{SimEnv, host};
+use aidb_engine::internal::message;
 use std::error::Error;
 use std::future::poll_fn;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -14,16 +16,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Returns the main task of a host's new process. Must be called in its runtime, outside a step.
 pub(super) fn start_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> impl Future<Output = SimResult> {
-    // Skipping idle time requires every runtime's clock to have advanced by the same amount.
+    // A new runtime's clock starts at zero, but the host's clock must not go back.
     idle::advance_clock(with_state(|state| if state.is_legacy { Duration::ZERO } else { state.clock }));
     run_host(node, main)
 }
 
 fn register_runtime(node: u8) {
-    with_state(|state| {
-        state.node(node).runtime = Some(Handle::current());
-        state.node(node).parks = 0;
-    });
+    with_state(|state| state.node(node).runtime = Some(Handle::current()));
 }
 
 async fn run_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> SimResult {
@@ -67,7 +66,13 @@ async fn run_main(node: u8, main: Main) -> SimResult {
                 return Poll::Ready(None);
             }
             with_state(|state| state.is_active = true);
-            main.0.as_mut().poll(context).map(Some)
+            // The panic hook has already failed the test, unless the host may panic.
+            let polled = catch_unwind(AssertUnwindSafe(|| main.0.as_mut().poll(context)));
+            match polled {
+                Ok(poll) => poll.map(Some),
+                Err(panic) if state::allows_panics(node) => Poll::Ready(Some(Err(message(&*panic).into()))),
+                Err(panic) => resume_unwind(panic),
+            }
         });
         if let Some(result) = until_paused.await {
             return result;

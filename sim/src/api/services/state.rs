@@ -6,6 +6,7 @@
 use super::SimResult;
 use super::net::endpoints::Endpoints;
 use super::signal::unix::SignalKind;
+use crate::runtime::tasks::BLOCKING_CALL;
 use crate::{Loss, SimEnv, WorldConfig, host};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -92,8 +93,6 @@ pub(super) struct Node {
     pub(super) is_host: bool,
     pub(super) status: Status,
     pub(super) runtime: Option<Handle>,
-    /// How often the runtime had parked by the end of the last step.
-    pub(super) parks: u64,
     pub(super) address: Option<IpAddr>,
     pub(super) starts: u64,
     /// Set when the host's main future completes. The value is true if it returned `Ok`.
@@ -106,12 +105,15 @@ pub(super) struct Node {
     /// When the supervisor will restart this host because of a disk error.
     pub(super) restart_at_ns: Option<u64>,
     pub(super) policy: RestartPolicy,
+    pub(super) allows_panics: bool,
     /// Whether `settle` is waiting for this host to pass a health check.
     pub(super) needs_health_check: bool,
     /// The signal on which the process shuts down gracefully.
     pub(super) stop_signal: Option<SignalKind>,
     /// The end of the grace period, once that signal has been sent.
     pub(super) kill_at_ns: Option<u64>,
+    /// Whether a pause has used up part of the grace period.
+    pub(super) is_shutdown_delayed: bool,
     /// Whether the test or the supervisor has ended the process, as opposed to a random fault.
     pub(super) is_stop_requested: bool,
     pub(super) is_restart_delayed: bool,
@@ -133,7 +135,8 @@ pub(super) struct State {
     /// The time on tokio's clocks between steps, and how much of it was skipped.
     pub(super) clock: Duration,
     pub(super) skipped: Duration,
-    pub(super) timer_slack: Option<f64>,
+    /// Whether the test has asked to be hermetic, even if this system cannot do that.
+    pub(super) wants_hermetic: bool,
     /// Whether anything has happened during this step.
     pub(super) is_active: bool,
     pub(super) tick: Duration,
@@ -161,10 +164,11 @@ impl Drop for StateGuard {
 }
 
 impl State {
-    pub(super) fn install(config: &WorldConfig) -> StateGuard {
+    pub(super) fn install(config: &WorldConfig, wants_hermetic: bool) -> StateGuard {
         let state = State {
             seed: config.seed,
             is_legacy: !config.planted.contains(CURRENT_RULES),
+            wants_hermetic,
             tick: Duration::from_millis(5),
             timeout: Duration::from_secs(60),
             ..State::default()
@@ -210,16 +214,22 @@ impl State {
         node
     }
 
-    pub(super) fn set_policy(&mut self, name: &str, policy: RestartPolicy) {
+    pub(super) fn host_in_setup(&mut self, name: &str) -> &mut Node {
         let host = self.in_setup().nodes.iter_mut().find(|node| node.is_host && node.name == name);
-        host.unwrap_or_else(|| panic!("no host is named {name:?}: add it with `sim.host` first")).policy = policy;
+        host.unwrap_or_else(|| panic!("no host is named {name:?}: add it with `sim.host` first"))
+    }
+
+    /// Returns how many steps start before `time_ns`.
+    pub(super) fn steps_until(&self, time_ns: u64) -> u32 {
+        let steps = u128::from(time_ns).saturating_sub(self.clock.as_nanos()).div_ceil(self.tick.as_nanos());
+        steps.try_into().unwrap_or(u32::MAX)
     }
 
     pub(super) fn is_paused(&self, node: u8) -> bool {
         !self.is_legacy && host::world().core.borrow().is_paused(node)
     }
 
-    /// Wakes the tasks whose conditions hold, and notes whether any task has been woken since the last step.
+    /// Wakes the tasks whose conditions hold.
     pub(super) fn wake_waiters(&mut self) {
         self.is_active |= self.endpoints.wake_writers();
         for (condition, sender) in std::mem::take(&mut self.waiters) {
@@ -227,13 +237,6 @@ impl State {
                 self.is_active |= sender.send(()).is_ok();
             } else if !sender.is_closed() {
                 self.waiters.push((condition, sender));
-            }
-        }
-        for node in &self.nodes {
-            if let (Status::Starting { .. } | Status::Up | Status::Settling, Some(runtime)) =
-                (node.status, &node.runtime)
-            {
-                self.is_active |= node.frozen_at.is_none() && runtime.metrics().global_queue_depth() > 0;
             }
         }
     }
@@ -301,12 +304,28 @@ pub(crate) fn describe_panic(message: &str) -> String {
     // The panic may come from a method of `Sim`, which has borrowed the state.
     let name =
         try_with_state(|state| state.current_node().map(|node| format!("{}: ", state.node(node).name))).flatten();
-    let hint = if message.contains("IO is disabled") || message.contains("no signal driver") {
+    let hint = if is_about_real_io(message) {
         "\n  Replace tokio::net with aidb_sim::net in tests, and tokio::signal with aidb_sim::signal."
     } else {
         ""
     };
     format!("{}{message}{hint}", name.unwrap_or_default())
+}
+
+fn is_about_real_io(panic: &str) -> bool {
+    panic.contains("IO is disabled") || panic.contains("no signal driver")
+}
+
+/// Returns whether the test goes on after this panic in a task. It never does if the simulator is the cause.
+pub(super) fn survives_panic(message: &str) -> bool {
+    let is_own = tokio::task::try_id().is_some() && !is_about_real_io(message) && !message.contains(BLOCKING_CALL);
+    let Some(node) = polled_node().filter(|node| is_own && allows_panics(*node)) else { return false };
+    log(node, || format!("panics: {message}"));
+    true
+}
+
+pub(crate) fn allows_panics(node: u8) -> bool {
+    node > 0 && try_with_state(|state| state.node(node).allows_panics) == Some(true)
 }
 
 /// Like [`State::current_node`], but it works anywhere, even in a signal handler.

@@ -16,7 +16,8 @@ const REACTION_MS_MAX: [u64; 4] = [10, 50, 200, 1000];
 /// How long a process may take to exit after `SIGTERM`. This is the default of Kubernetes.
 const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// How long a store's background threads may take to notice that a full disk has space again.
-const DISK_FULL_RECOVERY: Duration = Duration::from_secs(5);
+const DISK_FULL_RECOVERY_MIN: Duration = Duration::from_millis(250);
+const DISK_FULL_RECOVERY_MAX: Duration = Duration::from_secs(5);
 /// A mark that makes a passing test print a warning.
 const IGNORED_SIGTERM: &str = "gap: had to kill a host that was still running 30 seconds after SIGTERM";
 
@@ -24,7 +25,7 @@ pub(super) fn start(node: u8, host: &mut Node) {
     let world = host::world();
     world.begin(node);
     let mut machines = world.machines.borrow_mut();
-    machines.get(node).has_disk_error = false;
+    machines.get(node).disk_errors_ns = None;
     machines.get(node).has_io_error = false;
 
     host.status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
@@ -80,7 +81,8 @@ pub(super) fn supervise(state: &mut State, node: u8) {
     }
 
     let mut machines = world.machines.borrow_mut();
-    let has_failed = if is_legacy { machines.get(node).has_disk_error } else { machines.get(node).has_io_error };
+    let has_failed =
+        if is_legacy { machines.get(node).disk_errors_ns.is_some() } else { machines.get(node).has_io_error };
     if has_failed && host.restart_at_ns.is_none() && matches!(host.policy, RestartPolicy::AfterIoError) {
         host.restart_at_ns = Some(reaction_time(node, host));
     }
@@ -90,7 +92,7 @@ pub(super) fn supervise(state: &mut State, node: u8) {
         state.crashes.push((node, None));
     } else if host.kill_at_ns.is_some_and(|at_ns| at_ns <= now_ns) {
         state::log(node, || format!("has not exited {GRACE_PERIOD:?} after SIGTERM"));
-        if host.paused_until_ns.is_none() && host.isolated_until_ns <= now_ns {
+        if !host.is_shutdown_delayed {
             world.core.borrow_mut().marks.insert(IGNORED_SIGTERM);
         }
         state.crashes.push((node, None));
@@ -99,6 +101,33 @@ pub(super) fn supervise(state: &mut State, node: u8) {
         state::log(node, || "resumes".to_owned());
         state.is_active = true;
     }
+}
+
+/// Returns when a host will next need the driver's attention, unless one of its tasks or threads runs before that.
+pub(super) fn next_action_ns(state: &mut State, node: u8) -> u64 {
+    let world = host::world();
+    let is_paused = state.is_paused(node);
+    let last_step_ns = state.clock.saturating_sub(state.tick).as_nanos() as u64;
+    let host = state.node(node);
+    let has_failed = matches!(host.policy, RestartPolicy::AfterIoError)
+        && world.machines.borrow_mut().get(node).has_io_error
+        && host.restart_at_ns.is_none();
+
+    let status_ns = match host.status {
+        _ if world.core.borrow().crashed[usize::from(node)].is_some() => 0,
+        Status::Down { until_ns, .. } => until_ns,
+        Status::Finished => u64::MAX,
+        _ if has_failed || is_paused != host.frozen_at.is_some() => 0,
+        Status::Starting { .. } if host.paused_until_ns.is_some() => u64::MAX,
+        Status::Starting { deadline_ns } if has_jobs(node) => deadline_ns + stalled_ns(),
+        Status::Starting { .. } => 0,
+        Status::Up | Status::Settling => u64::MAX,
+    };
+    let stable_at_ns = Some(host.stable_at_ns).filter(|at_ns| *at_ns > last_step_ns);
+    [host.restart_at_ns, host.kill_at_ns, host.paused_until_ns, stable_at_ns]
+        .into_iter()
+        .flatten()
+        .fold(status_ns, u64::min)
 }
 
 fn has_jobs(node: u8) -> bool {
@@ -116,6 +145,7 @@ fn stalled_ns() -> u64 {
 pub(super) fn pause(node: u8, host: &mut Node, duration: Duration) {
     if host.status.is_running() {
         host::world().core.borrow_mut().pause_node(node);
+        host.is_shutdown_delayed = true;
         host.paused_until_ns = host.paused_until_ns.max(Some(state::after(duration)));
         state::log(node, || format!("is paused for {duration:.1?}"));
     }
@@ -129,6 +159,7 @@ pub(super) fn terminate(state: &mut State, node: u8) {
     }
     state::log(node, || "is sent SIGTERM".to_owned());
     host.kill_at_ns = Some(state::after(GRACE_PERIOD));
+    host.is_shutdown_delayed = host.paused_until_ns.is_some();
     if host.stop_signal.is_none() {
         state.crashes.push((node, None));
     }
@@ -158,9 +189,15 @@ pub(super) fn repair(node: u8, host: &mut Node, is_legacy: bool) -> Duration {
     }
 
     let mut recovery = if host.kill_at_ns.is_some() { GRACE_PERIOD } else { Duration::ZERO };
-    if machine.has_disk_error && !machine.has_io_error && !is_legacy {
-        host.stable_at_ns = host.stable_at_ns.max(state::after(DISK_FULL_RECOVERY));
-        recovery += DISK_FULL_RECOVERY;
+    if let Some((first_ns, last_ns)) = machine.disk_errors_ns
+        && !machine.has_io_error
+        && !is_legacy
+    {
+        // A store backs off exponentially, so it recovers quickly from a disk that was full only briefly.
+        let backoff = Duration::from_nanos(last_ns - first_ns + stalled_ns());
+        let delay = (DISK_FULL_RECOVERY_MIN + backoff).min(DISK_FULL_RECOVERY_MAX);
+        host.stable_at_ns = host.stable_at_ns.max(last_ns + delay.as_nanos() as u64);
+        recovery += delay;
     }
     if let RestartPolicy::HealthCheck(period, _) = host.policy {
         host.needs_health_check = true;

@@ -1,7 +1,7 @@
 //! The network simulator behind [`Test::services`](crate::Test::services).
 //!
-//! This is the `turmoil` crate, except that its clock functions include [skipped idle
-//! time](crate::Sim::set_timer_slack). Prefer [`aidb_sim::net`](crate::net) to its sockets, which have fewer faults.
+//! This is the `turmoil` crate, except that its clock functions include the idle time that a hermetic test skips.
+//! Prefer [`aidb_sim::net`](crate::net) to its sockets, which have fewer faults.
 
 pub use ::turmoil::*;
 

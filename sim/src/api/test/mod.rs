@@ -32,6 +32,7 @@ use std::ops::Range;
 use std::panic::Location;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Once;
 use std::time::Duration;
 
 /// Fault injection stops once the program has been started this many times.
@@ -101,7 +102,12 @@ pub fn test(seeds: Range<u64>) -> Test {
         enumerates_pairs: false,
         shrink_runs: SHRINK_RUNS,
         is_service_test: false,
-        isolation: Isolation { search: None, allows_escapes: false, hang_timeout: Duration::from_secs(10) },
+        isolation: Isolation {
+            search: None,
+            is_requested: false,
+            allows_escapes: false,
+            hang_timeout: Duration::from_secs(10),
+        },
         required: BTreeSet::new(),
         optional: BTreeSet::new(),
     }
@@ -217,10 +223,20 @@ impl Test {
             search(self, &name, Location::caller(), run, view)
         } else {
             let _watchdog = Watchdog::begin(&name);
-            if self.is_service_test {
-                eprintln!("{NOT_HERMETIC}");
+            if self.is_service_test && !self.isolation.is_requested {
+                static WARNED: Once = Once::new();
+                WARNED.call_once(|| coverage::warn(&format!("{name} {NOT_HERMETIC}")));
             }
-            self.first_failure(&name, self.seeds.clone(), &InProcess(run), view)
+            let failure = self.first_failure(&name, self.seeds.clone(), &InProcess(run), view);
+            match failure {
+                Some(text) if self.is_service_test => Some(format!(
+                    "{}
+  This test {NOT_HERMETIC}
+",
+                    text.trim_end()
+                )),
+                failure => failure,
+            }
         };
         if let Some(failure) = failure {
             panic!("{failure}");
@@ -315,8 +331,9 @@ pub(crate) fn test_name() -> String {
     std::thread::current().name().unwrap_or("test").to_owned()
 }
 
-const NOT_HERMETIC: &str = "note: without `hermetic()`, std::time shows the real clock, and real files, sockets and \
-    threads run outside the simulation unnoticed";
+const NOT_HERMETIC: &str = "is not hermetic: std::time shows the real clock, HashMap order and UUIDs ignore the seed, \
+    tokio::fs, std::fs and threads run outside the simulation, and no fault is long. Enable the `hermetic` feature of \
+    aidb-sim, and call `.hermetic()` before `.services(..)`.";
 
 const HERMETIC_NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. Look for real files \
     or threads, the process ID, and memory addresses, which also seed ahash and hashbrown's default hasher.";

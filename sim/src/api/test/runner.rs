@@ -20,6 +20,8 @@ pub(crate) type Search = fn(&Test, &str, &Location<'_>, RunFn<'_>, View) -> Opti
 pub(crate) struct Isolation {
     /// `None` unless the test is hermetic.
     pub(crate) search: Option<Search>,
+    /// Also set on a system that cannot run hermetic tests.
+    pub(crate) is_requested: bool,
     pub(crate) allows_escapes: bool,
     pub(crate) hang_timeout: Duration,
 }

@@ -201,7 +201,8 @@ impl World {
         let node = self.core.borrow().threads[me as usize].node;
         let has_quota = self.disks[usize::from(node)].borrow().quota.is_some_and(|(dir, _)| dir != DATA_DIR);
         if error.raw_os_error() == Some(EIO) || (error.raw_os_error() == Some(ENOSPC) && !has_quota) {
-            self.machines.borrow_mut().get(node).has_disk_error = true;
+            let now_ns = self.core.borrow().now_ns;
+            self.machines.borrow_mut().get(node).disk_errors_ns.get_or_insert((now_ns, now_ns)).1 = now_ns;
             self.machines.borrow_mut().get(node).has_io_error |= error.raw_os_error() == Some(EIO);
             add_exemption(Cause::DiskError, Nodes::One(node), Lasts::UntilRestart);
         }

@@ -32,8 +32,8 @@ pub(crate) struct Machine {
     pub(crate) disk_full_until_ns: u64,
     /// Whether the test has requested that the next sync fail.
     pub(crate) fails_next_sync: bool,
-    /// Set whenever the disk returns an injected error.
-    pub(crate) has_disk_error: bool,
+    /// When the disk first and last returned an injected error.
+    pub(crate) disk_errors_ns: Option<(u64, u64)>,
     /// Set when a sync fails, or another operation fails for a reason other than a full disk.
     pub(crate) has_io_error: bool,
     /// Set when a tokio task starts a thread or takes a lock.
