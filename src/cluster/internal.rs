@@ -40,6 +40,18 @@ pub fn transfer_leader<E: Env>(node: &Node<E>, group: usize, lead: LeaderTerm) {
     node.raft().hand_over(GroupId::at(group), lead);
 }
 
+/// Asks a group's leader once to transfer leadership to `node`.
+#[cfg(feature = "replicated")]
+pub fn request_lead<E: Env>(node: &Node<E>, group: usize) {
+    node.raft().request_lead(GroupId::at(group));
+}
+
+/// Returns the snapshot bytes that `node` has received since startup.
+#[cfg(feature = "replicated")]
+pub fn snapshot_bytes_received<E: Env>(node: &Node<E>) -> u64 {
+    node.raft().received_bytes()
+}
+
 /// Reports a group's current data as corrupt, so that the replica requests a snapshot. With `discards`, it drops the
 /// data instead, and requests the snapshot after the next call.
 #[cfg(feature = "replicated")]

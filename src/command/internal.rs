@@ -9,6 +9,7 @@ use crate::command::registry::Spec;
 use crate::command::store::Store;
 use crate::command::{self, Batch, CommandFn, Context, Ctx, Databases, Failure, Outcome, Plan, db};
 use crate::env::Env;
+use crate::replication::ReplicationId;
 use crate::resp::Encoder;
 
 pub use crate::command::model::failure::Stopped;
@@ -16,6 +17,13 @@ pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
 };
+
+/// A Raft term, together with the cluster's ID because a restored cluster counts its terms from the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClusterTerm {
+    pub cluster: u64,
+    pub term: u64,
+}
 
 aidb_engine::expose! {
     trait BatchExt<E> for Batch<'_, E> {
@@ -39,6 +47,8 @@ aidb_engine::expose! {
 
     trait DatabasesExt<E> for Databases<E> {
         fn set_await_memory(self: &Self, wait: db::AwaitMemory);
+        fn stream_in_cluster(self: &Self, current_term: db::CurrentTermFn, new_id: fn() -> ReplicationId);
+        fn release_unused_stream(self: &Self);
         fn corrupt_keys(self: &Self) -> Result<Vec<(usize, Vec<u8>)>>;
         fn discard_if_corrupt(
             self: &Self, db: usize, key: &[u8], context: Context, notify: &mut dyn FnMut(&Plan)
@@ -58,4 +68,8 @@ pub fn need_of_key(key: &[u8]) -> Result<Option<Need<'static>>> {
 
 pub fn recount_copy(env: &impl Env, store: &dyn Store) -> Result<u64> {
     db::recount_copy(env, store)
+}
+
+pub fn stored_offset(store: &dyn Store, id: ReplicationId) -> Result<u64> {
+    db::stored_offset(store, id)
 }

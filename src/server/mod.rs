@@ -384,6 +384,7 @@ recent_kills: RecentKills::default(),
             databases.show(crate::command::db::Occasion::Start);
         }
         self.backend.appending().begin_if_missing()?;
+        self.replication.prepare_stream()?;
         net::node::start(self)?;
         self.replication.resume()?;
         self.backups.start()?;

@@ -69,6 +69,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_settings_unlocked", "concurrent configuration changes undo each other"),
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
     ("server_sync_answers_late_write", "a sync answers a write that arrived after it began"),
+    ("server_uncommitted_streamed", "a cluster sends its replicas writes that have not committed"),
     ("server_wait_counts_loading", "WAIT counts a replica that has not loaded its snapshot"),
     ("space_waits_for_idle", "deleted values keep their space while small writes go on"),
     ("server_message_after_withdrawal", "a closing session sends messages for an unconfirmed SSUBSCRIBE"),

@@ -14,6 +14,8 @@ mod capacity;
 mod cgroup;
 mod cluster;
 #[cfg(target_os = "linux")]
+mod cluster_replicas;
+#[cfg(target_os = "linux")]
 mod cluster_users;
 mod commands;
 mod corrupt_values;

@@ -208,6 +208,9 @@ pages! {
     cluster_membership: "cluster/membership.md",
     #[cfg(target_os = "linux")]
     #[ignore = "long: run with --ignored"]
+    cluster_replicas: "cluster/replicas.md",
+    #[cfg(target_os = "linux")]
+    #[ignore = "long: run with --ignored"]
     cluster_tutorial: "cluster/tutorial.md",
 }
 

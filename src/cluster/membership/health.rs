@@ -276,7 +276,9 @@ impl<P: Platform> Membership<P> {
         };
         let lacking = (0..self.node.groups()).filter(lacks).count();
         if lacking > 0 {
-            return Some(format!("{lacking} of its Raft replicas are not ready yet"));
+            let received = self.node.raft().received_bytes() >> 20;
+            let progress = if received > 0 { format!(", with {received} MiB received") } else { String::new() };
+            return Some(format!("{lacking} of its Raft replicas are not ready yet{progress}"));
         }
 
         // The planner assigns groups to a new node a few at a time, and an unresponsive node may block it indefinitely.

@@ -254,8 +254,18 @@ impl<P: Platform> Membership<P> {
         let is_lost = |node| self.time_until_replaced(&metadata, node) == Some(Duration::ZERO);
         let unresponsive = metadata.present().filter(|(node, _)| !self.answers(*node));
         self.node.follow_metadata_without(&metadata, &unresponsive.map(|(node, _)| (node, is_lost(node))).collect());
+        if self.groups() == 1 {
+            self.node.raft().set_keeps_leads(!self.yields_to_leader_zone(&metadata));
+        }
         self.reconciler.revision.store(metadata.revision, Ordering::Release);
         Ok(())
+    }
+
+    /// Returns whether the only group's preferred leader is in the leader zone, and this node is not.
+    fn yields_to_leader_zone(&self, metadata: &ClusterMetadata) -> bool {
+        let Some(zone) = metadata.leader_zone() else { return false };
+        let preferred = self.links.status(metadata.groups[0].home);
+        preferred.is_some_and(|status| status.zone == *zone) && self.own_state().zone != *zone
     }
 
     fn read_metadata(&self) -> crate::Result<()> {

@@ -23,7 +23,8 @@
 //! | skips or rejects parts of an invalid change | [`RaftCore::changed_by`] reports it before it is applied |
 //! | stops acknowledging entries while it requests a snapshot | [`repair`] uses its own request |
 //! | panics if it cannot read an entry | the follower gets a snapshot, or [`RaftCore::check_log`] stops the node |
-//! | resends entries after every heartbeat reply | [`backlog`] holds them back while the link is busy |
+//! | resends entries after every heartbeat reply | [`backlog`] sends an empty append instead |
+//! | sends a lagging follower more than its link can queue | [`backlog`] opens the window gradually |
 //! | resends acknowledged entries after a delayed rejection | [`rejections`] bounds the hint by the match index |
 //! | loads all unapplied entries before an election | [`RaftStorage`] returns them without their data |
 //! | lets an empty replica vote for any candidate | [`RecoveringReplica`] ignores elections (D13) |

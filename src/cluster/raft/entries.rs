@@ -112,6 +112,12 @@ impl EntryIndex {
         self.locations.get(usize::try_from(at).ok()?).copied()
     }
 
+    /// Returns the distance in the log from entry `index` to the end of the last entry, or 0 if there is no such entry.
+    pub(super) fn span_from(&self, index: u64) -> u64 {
+        let Some((first, last)) = self.location(index).zip(self.locations.back()) else { return 0 };
+        (last.at().0 + u64::from(last.bytes)).saturating_sub(first.at().0)
+    }
+
     /// Returns the cached data for entry `index`, if any.
     pub(super) fn recent(&self, index: u64) -> Option<Bytes> {
         let from_end = usize::try_from(self.last().index.checked_sub(index)?).ok()?;

@@ -200,6 +200,8 @@ pub(super) struct GroupDriver<E: Env> {
     catching_up: SortedMap<ReplicaId, u64>,
     pub(super) transfer: Option<LeaderTransfer>,
     transfer_delay: TransferDelay,
+    /// The follower that has asked for leadership since the last tick.
+    requested_by: Option<ReplicaId>,
     splice: Splice,
 }
 
@@ -224,6 +226,7 @@ impl<E: Env> GroupDriver<E> {
             catching_up: SortedMap::new(),
             transfer: None,
             transfer_delay: TransferDelay::default(),
+            requested_by: None,
             splice: Splice::default(),
         }
     }
@@ -305,6 +308,13 @@ impl<E: Env> GroupDriver<E> {
     /// Handles a message from another node, unless it is for a replica that was replaced since it arrived.
     pub(super) fn step(&mut self, message: Message, net: &dyn Net) -> Result<()> {
         if message.receiver() != self.core.own() {
+            return Ok(());
+        }
+
+        if message.kind == MessageKind::TimeoutNow && message.refuses {
+            if self.lead == Some(LeaderTerm(message.term)) {
+                self.requested_by = Some(message.sender());
+            }
             return Ok(());
         }
 
@@ -391,6 +401,7 @@ impl<E: Env> GroupDriver<E> {
         } else {
             self.consider_transfer(is_stopping, keeps_lead);
         }
+        self.requested_by = None;
 
         self.offer_repairs();
         self.tick_splice();

@@ -7,9 +7,11 @@ pub const MARKS: &[&str] = &["raft.log_cut", "raft.replica_renewed", "raft.snaps
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("raft_ack_before_sync", "a follower acknowledges entries or votes before they are durable (D1)"),
     ("raft_change_before_known", "a membership change starts before a majority knows of the previous one (D16)"),
+    ("raft_chunk_resent_early", "a follower requests a snapshot chunk again while a slow link is still carrying it"),
     ("raft_cut_past_quiet_group", "log truncation deletes segments that hold an idle group's state"),
     ("raft_cut_to_applied", "the log drops entries that the state machine could lose in a crash (D5)"),
     ("raft_empty_replica_votes", "a replica without data gives its vote to any candidate (D13)"),
+    ("raft_entries_resent_early", "a leader sends entries again while a slow link is still carrying them"),
     ("raft_leads_before_applied", "a leader serves before it has applied earlier committed entries"),
     ("raft_learner_promoted_early", "a new member votes before it has the data (D14)"),
     ("raft_life_named_early", "the log records a snapshot's generation before the snapshot is complete (D6)"),

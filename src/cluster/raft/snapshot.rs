@@ -9,14 +9,18 @@
 //!
 //! The Raft worker offers snapshots and switches to completed ones. Everything else runs on the
 //! [`Node::run_background`](super::Node::run_background) thread so that elections and writes continue. Lost, duplicate
-//! and late messages are harmless, because only the most recently requested chunk is accepted, and requests and offers
-//! are retried every second.
+//! and late messages are harmless, because only the most recently requested chunk is accepted.
+//!
+//! **Slow links.** No timeout can tell a lost chunk from one that is still in transit. A follower that has waited for
+//! a second therefore sends a *probe*, whose small reply queues behind the chunk. It repeats its request only if that
+//! reply arrives first. Everything else overtakes the queue, including a second reply that serves as a keepalive.
 //!
 //! **Invariants:** an offered snapshot holds exactly the data as of its index. A generation that the log does not refer
 //! to is garbage, and is dropped when its transfer is abandoned and at startup. **Tripped by**
 //! `raft_snapshot_beside_index`, `raft_snapshot_keeps_unfinished` and `raft_life_named_early`.
 //!
-//! **Limits:** a group receives one snapshot at a time, the latest one offered.
+//! **Limits:** a group receives one snapshot at a time, the latest one offered. Releases up to 0.3.0 neither send nor
+//! recognize probes, so a transfer with one of them repeats its chunk every second.
 
 mod relay;
 
@@ -35,10 +39,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How long to wait before resending an unanswered offer or request.
+/// How long to wait before resending an unanswered offer, or probing for a chunk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Inactivity timeout for a transfer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a transfer logs its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A group's incoming and outgoing snapshot transfers.
 pub(super) struct Snapshots<E: Env> {
@@ -49,6 +55,8 @@ pub(super) struct Snapshots<E: Env> {
     outgoing: Mutex<E, SortedMap<ReplicaId, OutgoingSnapshot>>,
     incoming: Mutex<E, Option<IncomingSnapshot>>,
     anchored: Mutex<E, Option<AnchorSnapshot>>,
+    /// The index of the last snapshot that was installed.
+    installed_index: AtomicU64,
     /// Total size of the chunks received.
     pub(super) received_bytes: AtomicU64,
     /// Whether reading a snapshot has run into corruption.
@@ -72,9 +80,14 @@ struct IncomingSnapshot {
     generation: Generation,
     /// The position of the next chunk.
     next: Bytes,
+    /// Identifies the latest request in probes, so that late replies about an earlier one are ignored.
+    request_number: u64,
+    /// When the last request or probe was sent.
     requested_at: Mono,
-    /// When the last chunk arrived from the leader.
+    /// When the leader last answered one.
     last_contact: Mono,
+    bytes: u64,
+    reported_at: Mono,
     is_complete: bool,
 }
 
@@ -88,6 +101,11 @@ fn chunk_for(request: &Message, payload: Bytes) -> Message {
     reply(request, MessageKind::SnapshotChunk, request.context.clone(), payload)
 }
 
+/// Returns the reply to `probe` that follows the chunk for request `number`, or a keepalive if `number` is 0.
+fn probe_reply(probe: &Message, number: u64) -> Message {
+    Message { refuses: true, refusal_hint: number, ..chunk_for(probe, Bytes::new()) }
+}
+
 impl<E: Env> Snapshots<E> {
     pub(super) fn new(env: E, group: GroupId, net: Arc<dyn Net>, machine: Arc<dyn StateMachine>) -> Snapshots<E> {
         Snapshots {
@@ -98,6 +116,7 @@ impl<E: Env> Snapshots<E> {
             outgoing: Mutex::<E, _>::new(SortedMap::new()),
             incoming: Mutex::<E, _>::new(None),
             anchored: Mutex::<E, _>::new(None),
+            installed_index: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             is_unreadable: AtomicBool::new(false),
             lacks_space: AtomicBool::new(false),
@@ -108,10 +127,19 @@ impl<E: Env> Snapshots<E> {
         self.group
     }
 
-    fn send(&self, message: &Message) {
+    fn encode(&self, message: &Message) -> Bytes {
         let mut bytes = Vec::new();
         put_message(&mut bytes, self.group, message);
-        self.net.send(message.receiver().node(), bytes.into());
+        bytes.into()
+    }
+
+    fn send(&self, message: &Message) {
+        self.net.send(message.receiver().node(), self.encode(message));
+    }
+
+    /// Sends a message ahead of all groups' chunks, which could otherwise delay it beyond the timeout.
+    fn send_urgent(&self, message: &Message) {
+        self.net.send_urgent(message.receiver().node(), self.encode(message));
     }
 
     /// Offers the data held at the anchor (the index agreed on for a repair), or else the current data, in which case
@@ -123,7 +151,7 @@ impl<E: Env> Snapshots<E> {
         self.outgoing.lock().insert(offer.receiver(), outgoing);
 
         self.env.reached("raft.snapshot_offered");
-        self.send(offer);
+        self.send_urgent(offer);
     }
 
     /// Resends unanswered offers, and drops those for which `is_awaited` returns false. Returns the replicas that timed
@@ -140,7 +168,7 @@ impl<E: Env> Snapshots<E> {
             let last_activity = outgoing.offered_at.max(outgoing.last_contact);
             if now.since(last_activity) >= RETRY_INTERVAL {
                 outgoing.offered_at = now;
-                self.send(&outgoing.offer);
+                self.send_urgent(&outgoing.offer);
             }
             is_awaited(*replica)
         });
@@ -163,12 +191,19 @@ impl<E: Env> Snapshots<E> {
         snapshot.is_complete.then(|| (snapshot.offer.clone(), snapshot.generation))
     }
 
+    /// Returns whether a snapshot is arriving. Never blocks on a chunk write.
+    pub(super) fn is_receiving(&self) -> bool {
+        self.incoming.try_lock().is_none_or(|incoming| incoming.is_some())
+    }
+
     /// Finishes a [completed](Self::completed) transfer. The data is dropped unless its generation is the one that the
     /// log has `installed`.
     pub(super) fn end(&self, installed: Option<Generation>) {
         let mut incoming = self.incoming.lock();
         let Some(snapshot) = incoming.take() else { return };
-        if installed != Some(snapshot.generation) {
+        if installed == Some(snapshot.generation) {
+            self.installed_index.store(snapshot.offer.index, Ordering::Relaxed);
+        } else {
             self.forget(snapshot.generation);
         }
     }
@@ -182,10 +217,8 @@ impl<E: Env> Snapshots<E> {
             MessageKind::InstallSnapshot => self.accept_offer(message),
             MessageKind::FetchSnapshot => self.send_chunk(&message),
             _ => {
-                // The chunk may come from a holder and be destined for one of this node's followers. A refusal has no
-                // data.
-                let is_relayed = self.relay_chunk(&message);
-                if !is_relayed && !message.refuses {
+                // The chunk may come from a holder and be destined for one of this node's followers.
+                if !self.relay_chunk(&message) {
                     self.receive_chunk(&message)?;
                 }
             }
@@ -193,8 +226,8 @@ impl<E: Env> Snapshots<E> {
         Ok(())
     }
 
-    /// Resends an unanswered chunk request, or abandons the transfer if the leader has timed out.
-    pub(super) fn repeat_request(&self) {
+    /// Probes for an overdue chunk, or abandons the transfer if the leader has timed out.
+    pub(super) fn probe_if_overdue(&self) {
         let mut incoming = self.incoming.lock();
         let Some(current) = incoming.as_mut() else { return };
         if current.is_complete {
@@ -207,13 +240,21 @@ impl<E: Env> Snapshots<E> {
             *incoming = None;
             self.forget(generation);
         } else if now.since(current.requested_at) >= RETRY_INTERVAL {
-            self.request_chunk(current);
+            planted!(self.env, "raft_chunk_resent_early" => return self.request_chunk(current));
+            self.fetch(current, current.request_number);
         }
     }
 
     fn request_chunk(&self, incoming: &mut IncomingSnapshot) {
+        incoming.request_number += 1;
+        self.fetch(incoming, 0);
+    }
+
+    /// Sends a probe for request `probed`, or a request if that is 0.
+    fn fetch(&self, incoming: &mut IncomingSnapshot, probed: u64) {
         incoming.requested_at = self.env.now();
-        self.send(&reply(&incoming.offer, MessageKind::FetchSnapshot, incoming.next.clone(), Bytes::new()));
+        let request = reply(&incoming.offer, MessageKind::FetchSnapshot, incoming.next.clone(), Bytes::new());
+        self.send_urgent(&Message { commit: probed, ..request });
     }
 
     fn forget(&self, generation: Generation) {
@@ -246,15 +287,22 @@ impl<E: Env> Snapshots<E> {
         let generation = self.machine.new_life();
         let now = self.env.now();
         logging::debug!(entry = offer.index, "fetching a snapshot from the leader");
-        let snapshot = IncomingSnapshot {
+        let snapshot = incoming.insert(IncomingSnapshot {
             offer,
             generation,
             next: Bytes::new(),
+            request_number: 1,
             requested_at: now,
             last_contact: now,
+            bytes: 0,
+            reported_at: now,
             is_complete: false,
-        };
-        self.request_chunk(incoming.insert(snapshot));
+        });
+
+        // An offer of the installed snapshot is usually a late duplicate. If it is not, the first probe gets a reply.
+        if snapshot.offer.index != self.installed_index.load(Ordering::Relaxed) {
+            self.request_chunk(snapshot);
+        }
     }
 
     /// Returns the offered data that `request` is for, and records that its follower is active.
@@ -269,12 +317,19 @@ impl<E: Env> Snapshots<E> {
         Some(snapshot.data.clone())
     }
 
-    /// Handles a chunk request.
+    /// Handles a chunk request or a probe.
     fn send_chunk(&self, request: &Message) {
         let Some(data) = self.offered_data(request) else {
             // There is no matching offer, so the sender may be a leader that is splicing a snapshot.
             return self.send_chunk_to_leader(request);
         };
+        if request.commit != 0 {
+            self.send_urgent(&probe_reply(request, 0));
+            if !self.probe_holders(request) {
+                self.send(&probe_reply(request, request.commit));
+            }
+            return;
+        }
         planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
 
         match data.read(&request.context) {
@@ -287,7 +342,7 @@ impl<E: Env> Snapshots<E> {
         }
     }
 
-    /// Stores a chunk, if it is the one requested last, and requests the next one.
+    /// Stores a chunk, if it is the one requested last, and requests the next one. Also handles replies to probes.
     fn receive_chunk(&self, chunk: &Message) -> Result<()> {
         let mut incoming = self.incoming.lock();
         let Some(current) = incoming.as_mut() else { return Ok(()) };
@@ -297,6 +352,18 @@ impl<E: Env> Snapshots<E> {
         }
 
         current.last_contact = self.env.now();
+        current.bytes += chunk.data.len() as u64;
+        if current.last_contact.since(current.reported_at) >= PROGRESS_INTERVAL {
+            current.reported_at = current.last_contact;
+            logging::info!(group = self.group.0, received_bytes = current.bytes, "resyncing from the leader");
+        }
+        if chunk.refuses {
+            if chunk.refusal_hint == current.request_number {
+                self.request_chunk(current);
+            }
+            return Ok(());
+        }
+
         self.received_bytes.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
 
         match self.store_chunk(current, &chunk.data) {

@@ -782,9 +782,11 @@ fn planted_bugs_are_found() {
     let find = |bug| (0..200).find(|seed| catch_unwind(AssertUnwindSafe(|| cluster(*seed, bug).run())).is_err());
 
     // These bugs are left to the simulator. Here, power is only lost between rounds, read index replies are rarely late
-    // enough, and leaders never fail during a snapshot.
+    // enough, links are never slow, and leaders never fail during a snapshot.
     let is_simulated = |bug: &str| {
-        bug.starts_with("raft_vote_") || ["raft_old_proof_counts", "raft_snapshot_keeps_unfinished"].contains(&bug)
+        bug.starts_with("raft_vote_")
+            || bug.ends_with("_resent_early")
+            || ["raft_old_proof_counts", "raft_snapshot_keeps_unfinished"].contains(&bug)
     };
     let is_elsewhere = |bug: &&str| is_simulated(bug) || UNIT_TESTED_BUGS.contains(bug) || changes::BUGS.contains(bug);
     let bugs = super::PLANTED_BUGS.iter().map(|(bug, _)| *bug).filter(|bug| !is_elsewhere(bug));

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::backup::found;
+use super::client::retransmissions::{LARGE_FRAME_BYTES, Retransmissions};
 use super::format::{Answer, Attempt, DEADLINE_KEYS, EXPIRY, LEASES, Lookup, RECORDING, SILENCE_KEYS, TIME};
 use super::leader::command_runner::CommandRunner;
 use super::leader::executor::Executor;
@@ -18,12 +19,13 @@ use super::storage::expiry::stored_number;
 use super::supervisor::Shared;
 use super::watch::feed::{Feed, Promptness};
 use super::{Cluster, Revision, View};
+use crate::base::coding::get_u64;
 use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::bus::format::FrameKind;
 use crate::cluster::format::{APPLIED, Applied};
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
-use crate::env::{Disk, EnvJoin, Mutex, NodeId, OpenMode};
+use crate::env::{Disk, EnvJoin, Mutex, Net, NodeId, OpenMode};
 use crate::failure;
 use crate::lsm::{Durability, Options};
 use crate::membership::address::ListedNode;
@@ -65,6 +67,7 @@ pub(crate) struct MapNode<P: Platform> {
     writes: Executor<P>,
     reads: Executor<P>,
     pub(crate) renewals: Renewals<P>,
+    retransmissions: Mutex<P, Retransmissions>,
     threads: Mutex<P, Vec<P::Join>>,
     /// The log's commit index when the node was opened, and whether the log had entries.
     committed: u64,
@@ -168,6 +171,7 @@ impl<P: Platform> MapNode<P> {
             writes: Executor::default(),
             reads: Executor::default(),
             renewals: Renewals::default(),
+            retransmissions: Default::default(),
             threads: Default::default(),
             term_state: Default::default(),
             commands: CommandRunner::default(),
@@ -410,8 +414,22 @@ impl<P: Platform> MapNode<P> {
         if leader == self.membership.number {
             self.executor(writes).push(leader, attempt);
         } else {
-            self.membership.links.ask(leader, FrameKind::Ask, attempt);
+            self.transmit(leader, FrameKind::Ask, attempt);
         }
+    }
+
+    /// Sends an attempt or an answer to another node, unless a copy of it is probably still in transit.
+    fn transmit(&self, to: NodeId, kind: FrameKind, body: Vec<u8>) {
+        let links = &self.membership.links;
+        if body.len() >= LARGE_FRAME_BYTES
+            && let Some((connection, attempt)) = self.connection(to).zip(get_u64(&body, 0))
+        {
+            let is_backlogged = links.is_backlogged(to);
+            if !self.retransmissions.lock().admit((to, connection, attempt), P::current().now(), is_backlogged) {
+                return;
+            }
+        }
+        links.ask(to, kind, body);
     }
 
     /// Sends a lease renewal to the leader. Delivery is not guaranteed.
@@ -426,7 +444,7 @@ impl<P: Platform> MapNode<P> {
     /// Sends an answer to the node that made the attempt. Delivery is not guaranteed.
     pub(crate) fn send_answer(&self, to: NodeId, answer: Answer) {
         if to != self.membership.number {
-            return self.membership.links.ask(to, FrameKind::Told, answer.encode());
+            return self.transmit(to, FrameKind::Told, answer.encode());
         }
 
         // Offer the answer to each queue in turn. A queue that is not waiting for it hands it back.

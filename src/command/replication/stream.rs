@@ -297,6 +297,26 @@ impl<E: Env> Stream<E> {
         self.wake_readers();
     }
 
+    /// Disables the stream, but lets its readers finish. The caller must ensure that no write is in progress.
+    pub(crate) fn retire(&self) {
+        self.is_on.store(false, Ordering::Release);
+    }
+
+    /// Frees both backlogs of a stream that is disabled and has no readers.
+    pub(crate) fn release_if_unused(&self) {
+        let _turn = self.turn();
+        if self.is_on() || !self.inner.lock().readers.is_empty() {
+            return;
+        }
+
+        self.end();
+        let backlog = self.disk.lock().backlog.take();
+        self.disk_start.store(u64::MAX, Ordering::Release);
+        if let Some(Err(error)) = backlog.map(DiskBacklog::remove) {
+            logging::warn!(%error, "failed to remove the on-disk backlog");
+        }
+    }
+
     /// Returns whether the stream is enabled, in which case writes must be appended to it.
     #[inline]
     pub fn is_on(&self) -> bool {

@@ -8,6 +8,7 @@
 //! | `metadata/` | cluster-wide users, functions and settings, and their lease |
 //! | `backup/` | one consistent snapshot of all slots |
 //! | `shard_channels` | delivers `SPUBLISH` messages to a slot's replicas |
+//! | `failover` | moves leadership to this node for `CLUSTER FAILOVER` |
 //! | `idle` | a server that waits for `CLUSTER MEET` |
 //! | `data_dir_check` | detects whether a directory holds cluster or standalone data |
 //! | `unsupported` | stubs for non-Linux platforms, where the Raft library is unavailable |
@@ -23,6 +24,7 @@ use crate::server::resume::format::NodeNotice;
 
 mod backup;
 pub(crate) mod data_dir_check;
+mod failover;
 pub(crate) mod idle;
 pub(crate) mod membership;
 mod metadata;

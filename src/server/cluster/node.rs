@@ -43,6 +43,7 @@ use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, run_blocking, 
 use crate::server::storage::opening::engine_options;
 use crate::server::storage::{Replicated, TakeView};
 use crate::server::user::set::UserSet;
+use aidb_command::internal::ClusterTerm;
 
 /// How long a request waits for an election.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -368,6 +369,16 @@ impl Cluster {
     /// Returns the term in which this node leads the single group, even during a transfer.
     pub(crate) fn held_lead(&self) -> Option<LeaderTerm> {
         Some(LeaderTerm(self.node.term(0))).filter(|lead| self.holds(0, *lead))
+    }
+
+    /// Returns the cluster ID and the single group's current term.
+    pub(crate) fn cluster_term(&self) -> ClusterTerm {
+        ClusterTerm { cluster: self.links.cluster(), term: self.node.term(0) }
+    }
+
+    /// Returns the single group's committed data, as far as this node has applied it.
+    pub(crate) fn applied_data(&self) -> Arc<dyn Store> {
+        self.node.store(0).applied_data()
     }
 
     /// Completes when this node stops leading the single group in term `lead`.

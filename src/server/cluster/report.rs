@@ -82,6 +82,7 @@ impl Cluster {
             differing: self.differing_settings().into_keys().collect(),
             sent: traffic(self.links.sent.read()),
             received: traffic(self.links.received.read()),
+            snapshot_bytes_received: aidb_cluster::internal::snapshot_bytes_received(&self.node),
         }
     }
 

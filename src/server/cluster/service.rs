@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use super::Cluster;
 use super::membership::settings::passwords_of;
-use super::metadata::shared::SETTINGS;
+use super::metadata::shared::{LEADER_ZONE, SETTINGS};
 use super::view::LeaseState;
 use crate::cluster::bus::format::{FrameKind, PassedClient, Status, decode_ask};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
@@ -29,7 +29,7 @@ impl Service<HostEnv> for Cluster {
 
     fn first_settings(&self, metadata: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         let config = self.parts.settings.get();
-        for common in SETTINGS {
+        for common in SETTINGS.into_iter().chain(config.has(LEADER_ZONE).then_some(LEADER_ZONE)) {
             if config.has(common) || !metadata.settings.contains_key(common.name) {
                 metadata.set(common.name, Some(&config.get(common)));
             }

@@ -68,8 +68,10 @@ impl Cluster {
 
     unreachable_methods! {
         async fn admit_writes() -> ();
+        fn applied_data() -> Arc<dyn crate::command::store::Store>;
         fn backup_origin() -> Result<u64, ServerError>;
         fn can_forward_clients() -> bool;
+        fn cluster_term() -> aidb_command::internal::ClusterTerm;
         fn close() -> crate::Result<()>;
         fn common_among(&[(&str, &str)], &Config) -> Vec<(&'static str, String)>;
         fn confirm_blocking(Vec<(usize, LeaderTerm)>) -> Vec<usize>;
@@ -86,6 +88,7 @@ impl Cluster {
         fn has_one_group() -> bool;
         fn has_shared_users() -> bool;
         fn health() -> Health;
+        fn held_lead() -> Option<LeaderTerm>;
         fn holds_writes_back() -> bool;
         fn ignores_a_password() -> bool;
         fn invite(&ListedNode) -> Result<(), ReplyError>;
@@ -96,6 +99,7 @@ impl Cluster {
         fn kept_users(&Config) -> Result<Option<UserSet>, ServerError>;
         fn lags_with_others() -> bool;
         fn lead(usize) -> Option<LeaderTerm>;
+        async fn lead_ends(LeaderTerm) -> ();
         fn leaderless() -> Vec<usize>;
         fn leads() -> Vec<(usize, LeaderTerm)>;
         fn lease_state() -> LeaseState;
@@ -121,6 +125,7 @@ impl Cluster {
         fn spread_to_shard(&[u8], &[u8]) -> ();
         fn stored_keys() -> Vec<(u64, u64)>;
         fn syncs() -> (u64, std::time::Duration);
+        fn take_lead() -> Result<(), ReplyError>;
         fn view_for_backup() -> Result<(View, UserSet), ServerError>;
         async fn wait_for_leaders(&[usize]) -> bool;
         async fn wait_for_lease() -> ();

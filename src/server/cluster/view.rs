@@ -73,6 +73,7 @@ pub(crate) struct Health {
     pub(crate) differing: Vec<String>,
     pub(crate) sent: Traffic,
     pub(crate) received: Traffic,
+    pub(crate) snapshot_bytes_received: u64,
 }
 
 /// Cluster bus traffic in one direction since startup.

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::{Command, Flow, SessionState, integer};
+use super::{Command, Flow, SYNTAX, SessionState, integer};
 use crate::command::registry::{ADMIN, CLUSTER, FAST, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE, acl, help};
 use crate::command::slot::{SLOTS, part_of, slot};
 use crate::membership::address::ListedNode;
@@ -42,8 +42,8 @@ const SUBCOMMANDS: &[Command] = &[
     tagged(NEEDS_LEASE,
         Command::new("cluster|countkeysinslot", |server, state, args| keys_in_slot(server, state, args, false), "slot:integer", Keys::NONE, STALE))
         .docs(CLUSTER, "3.0.0", "O(keys in the slot)", "Counts the keys in a hash slot."),
-    Command::new("cluster|failover", reject_failover, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Returns an error: failover is automatic."),
+    Command::new("cluster|failover", failover, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Makes this node the leader of a single-group cluster. Rejects both options."),
     tagged(NEEDS_LEASE, Command::new("cluster|forget", forget, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE))
         .docs(CLUSTER, "3.0.0", "O(1)", "Removes a node by its ID, its host or MYSELF: at once if it is down, else after its data has moved."),
     tagged(NEEDS_LEASE,
@@ -117,8 +117,14 @@ fn no_effect(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-fn reject_failover(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    refuse(server, state, "ERR failover is automatic: SHUTDOWN transfers a node's leadership")
+fn failover(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    change(server, state, || match args[2..] {
+        [] => cluster_of(server).ok_or("ERR this server is in no cluster yet")?.take_lead(),
+        [option] if option.eq_ignore_ascii_case(b"force") || option.eq_ignore_ascii_case(b"takeover") => {
+            Err("ERR failover is automatic when a leader is down: without a quorum, see cluster-recover".into())
+        }
+        _ => Err(SYNTAX.into()),
+    })
 }
 
 /// Runs a membership change, which may block on other nodes, and writes the reply.
@@ -240,6 +246,7 @@ pub(crate) fn add_figures(server: &Server, report: &Report, list: &mut FigureLis
     list.gauge("aidb_cluster_nodes_ready", ready.count(), "Connected nodes whose replicas are all up to date.");
     let behind = report.nodes.get(report.own).and_then(|own| own.health.as_ref()).map_or(0, |(_, behind)| *behind);
     list.gauge("aidb_cluster_entries_behind", behind, "Entries that the leaders have applied and this node has not.");
+    list.counter("aidb_cluster_resync_bytes", health.snapshot_bytes_received, "Snapshot bytes received from peers.");
     list.gauge("aidb_cluster_groups",  report.leaders.len(), "Groups of hash slots.");
     list.gauge("aidb_cluster_copies", health.copies, "Replication factor of each group.");
     list.gauge("aidb_cluster_copies_missing", health.copies_missing, "Group replicas that are unavailable.");

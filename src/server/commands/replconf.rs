@@ -26,9 +26,20 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// Returns an error reply if this server cannot serve a replica now. `known` is the replica's position.
-fn sync_error(server: &Server, known: Option<(ReplicationId, u64)>) -> Option<&'static str> {
-    if server.cluster.is_some() {
-        return Some("ERR a cluster node cannot have external replicas. BGSAVE on any node saves all slots");
+fn sync_error(server: &Server, state: &SessionState, known: Option<(ReplicationId, u64)>) -> Option<&'static str> {
+    if let Some(cluster) = &server.cluster {
+        return if !cluster.has_one_group() {
+            Some("ERR only a cluster with cluster-groups 1 can have replicas. BGSAVE on any node saves all slots")
+        } else if state.client.is_at_node() {
+            Some("ERR this port is for node administration: point the replica at the client port of any node")
+        } else if server.backend.databases().follows() {
+            Some(
+                "NOMASTERLINK this cluster is a replica itself: replicate from its master, or send it REPLICAOF NO ONE",
+            )
+        } else {
+            // After any other error code, Redis would give up its position.
+            cluster.lead(0).is_none().then_some("NOMASTERLINK the cluster's leader is changing: try again")
+        };
     }
     let is_down = server.replication.replica.role().is_some_and(|(_, link, _)| link != LinkState::Up);
     // After a power loss this server may be behind its own replica until it catches up with its master.
@@ -39,7 +50,7 @@ fn sync_error(server: &Server, known: Option<(ReplicationId, u64)>) -> Option<&'
 }
 
 fn sync(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    match sync_error(server, None) {
+    match sync_error(server, state, None) {
         Some(text) => state.refuse(text),
         None => Flow::ReplicaLink(SyncRequest { known: None, is_sync: true }),
     }
@@ -48,6 +59,9 @@ fn sync(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 /// Promotes this server for `PSYNC FAILOVER`. The replication IDs must match.
 fn promote(server: &Server, known: Option<(ReplicationId, u64)>) -> Result<(), ReplyError> {
     let databases = server.backend.databases();
+    if server.cluster.is_some() {
+        return Err("ERR FAILOVER not allowed in cluster mode.".into());
+    }
     if !databases.follows() {
         return Err("ERR PSYNC FAILOVER can't be sent to a master.".into());
     }
@@ -66,7 +80,7 @@ fn psync(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     {
         return state.refuse(text);
     }
-    match sync_error(server, known) {
+    match sync_error(server, state, known) {
         Some(text) => state.refuse(text),
         None => Flow::ReplicaLink(SyncRequest { known, is_sync: false }),
     }

@@ -18,6 +18,7 @@ use crate::resp::Protocol;
 use crate::server::Server;
 use crate::server::clients::pubsub::ChannelKind;
 use crate::server::host::HostEnv;
+use crate::server::replication::master::replicas::ReplicaOptions;
 use crate::server::resume::format::{self, Blocked, OutputHead, Properties, STATE_BYTES_MAX, SavedState, flag};
 use crate::server::resume::journal::Journal;
 use crate::server::storage::leadership::LeaderTerm;
@@ -264,7 +265,8 @@ impl SessionState {
 
         let log_bytes = resumable.log_bytes.take().map(|bytes| bytes + records.len());
         let unresumable = (Vec::new(), OutputHead::REPLACES_STATE | OutputHead::UNRESUMABLE);
-        if live_bytes > LIVE_BYTES_MAX {
+        // A replica repeats its handshake on a new connection.
+        if live_bytes > LIVE_BYTES_MAX || self.replica != ReplicaOptions::default() {
             return unresumable;
         }
         if log_bytes.is_some_and(|bytes| bytes <= LOG_BYTES_MIN + 2 * live_bytes) {

@@ -145,6 +145,8 @@ settings! {
         "seconds before an unreachable node's replicas are rebuilt elsewhere, cluster-wide; 0 = never";
     AVAILABILITY_ZONE: String = compat "availability-zone", Text, Live, "",
         "this node's failure domain; replicas are spread across zones";
+    CLUSTER_LEADER_ZONE: String = cluster "cluster-leader-zone", Text, Live, "",
+        "the availability-zone whose nodes lead whenever they can, cluster-wide";
     CLUSTER_KEYSPACE_EVENTS: EventScope = cluster "cluster-keyspace-events", Word(EventScope::WORDS), Live, "own",
         "send this node's keyspace notifications to its own clients (own) or to clients on all nodes (all)";
     CLUSTER_IGNORE_USERS: bool = cluster "cluster-ignore-users", Flag, AtStart, "no",

@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `master/replicas` | the replicas of this server |
 //! | `master/sender` | sends a replica the snapshot and the replication stream |
+//! | `master/commit_gate` | in a cluster, holds back what has not committed |
 //! | `master/shutdown` | waits for replicas before shutdown |
 //! | `failover` | a replica becomes the master |
 //! | `replica/state` | the master and the state of the link, for commands and INFO |
@@ -119,10 +120,9 @@ impl Replication {
     /// Resumes the master or replica role once the data is loaded.
     ///
     /// # Errors
-    /// Fails on a storage error or if the key file is unreadable.
+    /// Fails on a storage error.
     pub(crate) fn resume(self: &Arc<Self>) -> Result<(), ServerError> {
         self.read_restore()?;
-        self.prepare_stream()?;
         self.follow_at_start()?;
         self.lead_at_start()
     }

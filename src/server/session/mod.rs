@@ -98,21 +98,7 @@ where
     let (mut reader, mut writer) = tokio::io::split(io);
     session.run(&mut reader, &mut writer).await;
     if let Some(request) = session.sync_request.take() {
-        session.consume();
-        let input = std::mem::take(&mut session.input);
-        session.release_memory();
-        let server = &session.server;
-        let state = &session.state;
-        Box::pin(sender::serve(
-            &server.replication,
-            &state.client,
-            &state.principal,
-            &state.replica,
-            request,
-            input,
-            (&mut reader, &mut writer),
-        ))
-        .await;
+        Box::pin(session.serve_replica(request, &mut reader, &mut writer)).await;
     }
 
     session.leave();
@@ -210,6 +196,20 @@ impl Session {
         }
     }
 
+    /// Turns the connection into a replication link.
+    async fn serve_replica(
+        &mut self,
+        request: SyncRequest,
+        reader: &mut (dyn AsyncRead + Send + Unpin),
+        writer: &mut (dyn AsyncWrite + Send + Unpin),
+    ) {
+        self.consume();
+        let input = std::mem::take(&mut self.input);
+        self.release_memory();
+        let SessionState { client, principal, replica, .. } = &self.state;
+        sender::serve(&self.server.replication, client, principal, replica, request, input, (reader, writer)).await;
+    }
+
     /// Returns whether more requests may run before the pending output is sent.
     #[inline]
     fn may_step(&mut self) -> bool {
@@ -305,6 +305,7 @@ impl Session {
             Flow::Detach => Box::pin(self.detach()).await,
             Flow::ReplicaLink(request) => {
                 self.sync_request = Some(request);
+                self.transport.keep_open();
                 self.ending = true;
             }
             Flow::Wait(wait) => self.wait(wait).await,

@@ -50,7 +50,7 @@ pub(crate) struct Takeover {
 /// drain the client when it fails.
 pub(crate) async fn serve_resumable<IO>(server: Arc<Server>, client: Arc<Client>, io: IO, takeover: Takeover)
 where
-    IO: AsyncRead + AsyncWrite + Unpin,
+    IO: AsyncRead + AsyncWrite + Send + Unpin,
 {
     let Takeover { journal, lead, saved, offset, replay, starts_at } = takeover;
     let attachment = journal.attachment.clone();
@@ -78,6 +78,11 @@ where
         session.server.tracking.resumed(client.id);
     }
     session.run(&mut reader, &mut writer).await;
+    if let Some((request, head)) = session.sync_request.take().zip(session.transport.replication_head())
+        && writer.write_all(&head.encode()).await.is_ok()
+    {
+        Box::pin(session.serve_replica(request, &mut reader, &mut writer)).await;
+    }
     let is_mid_frame = !session.transport.is_empty();
     session.leave();
     session.release_memory();

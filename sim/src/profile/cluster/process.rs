@@ -355,16 +355,15 @@ impl CheckedTransport {
         let mut cache = self.durable.lock().expect("the checker does not panic");
         self.env.durable_log_of(self.env.process().node, &self.log, |files| cache.update(files).clone())
     }
-}
 
-impl Net for CheckedTransport {
-    fn send(&self, to: NodeId, message: Bytes) {
+    /// Checks a frame that the node is about to send.
+    pub(super) fn check(&self, frame: &[u8]) {
         let durable = self.durable();
         if let Err(what) = durable.is_sound() {
             self.env.violation("broken-promise", what);
         }
 
-        for (group, message) in decode_messages(&message).expect("nodes send valid messages") {
+        for (group, message) in decode_messages(frame).expect("nodes send valid messages") {
             let allowed = || self.promises.allows(group, &message, &durable);
             if let Err(what) = durable.covers(group, &message).and_then(|()| allowed()) {
                 self.env.violation("broken-promise", what);
@@ -376,6 +375,12 @@ impl Net for CheckedTransport {
                 self.env.violation("part-out-of-turn", what);
             }
         }
+    }
+}
+
+impl Net for CheckedTransport {
+    fn send(&self, to: NodeId, message: Bytes) {
+        self.check(&message);
         self.net.post(u8::try_from(to.0).expect("a valid node number"), message);
     }
 }

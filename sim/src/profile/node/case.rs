@@ -369,6 +369,8 @@ pub enum Trouble {
     FormerRelease(bool),
     /// Interrupts the clients of a single-group cluster twice, while their requests are in flight.
     Failovers(Interruption, Interruption),
+    /// Attaches a replica to a single-group cluster, then transfers leadership and interrupts the next leader.
+    Standby,
 }
 
 /// What separates a node's clients from their sessions on the leader.

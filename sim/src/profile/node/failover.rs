@@ -52,6 +52,12 @@ pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     let first = INTERRUPTIONS[(turn / 2) as usize % INTERRUPTIONS.len()];
     let action = Action::Trouble(Trouble::Failovers(first, random.pick(&INTERRUPTIONS)));
     production::insert(workload, 0, Op { pause_ms: 0, node: MASTER, action });
+
+    // The same operator continues, so that the two scenarios do not overlap.
+    if let Step::Client { id, client, .. } = workload.steps[0] {
+        let op = Op { pause_ms: 0, node: MASTER, action: Action::Trouble(Trouble::Standby) };
+        workload.steps.push(Step::Client { id: id + 1, client, op });
+    }
 }
 
 /// Why the test of one interruption has ended early.

@@ -70,6 +70,9 @@ impl Client {
         if let Trouble::Failovers(first, second) = trouble {
             return self.interrupt_clients(step, [first, second]);
         }
+        if trouble == Trouble::Standby {
+            return self.attach_standby();
+        }
 
         // A fault or a handover may refuse the write.
         let has_table = (0..FILLS_MAX).any(|_| self.await_health() && self.fill_table(step));
@@ -95,7 +98,7 @@ impl Client {
             Trouble::TwoDamaged(loses_manifests) => self.corrupt_two((step, node), loses_manifests),
             Trouble::DamagedFile(number, harm, thousandths) => self.corrupt_file(node, number, harm, thousandths),
             Trouble::Turnover(pages, keys, removal) => self.churn(step, pages, keys, removal),
-            Trouble::Failovers(..) => unreachable!("it needs no table"),
+            Trouble::Failovers(..) | Trouble::Standby => unreachable!("it needs no table"),
             Trouble::FormerRelease(joins) => self.start_previous_release(node, joins),
         }
     }

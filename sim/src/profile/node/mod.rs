@@ -24,6 +24,7 @@
 //! | `operator.rs`, `admin_requests.rs` | operator steps; generated admin requests |
 //! | `procedures.rs` | sequences of restores, recoveries and other operator procedures |
 //! | `failover.rs` | exactly-once execution across leader changes and broken links |
+//! | `standby.rs` | a replica of a cluster whose leader changes |
 //! | `fencing.rs` | clients that are killed while they write |
 //! | `backups.rs`, `restores.rs` | backups and health checks; restoring a master from backup |
 //! | `disks.rs` | corrupted, slow and hung disks; stopping each node as soon as the previous one is ready |
@@ -92,6 +93,7 @@ pub(crate) mod rules;
 mod settings;
 mod shared;
 mod staging;
+mod standby;
 mod supervisor;
 
 #[doc(hidden)]

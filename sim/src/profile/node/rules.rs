@@ -6,6 +6,8 @@ const RULES: &[&str] = &[
     "DUMP and RESTORE change nothing",
     "FLUSHALL saves before its reply",
     "a cluster has the version of its oldest node",
+    "a cluster's replica follows its leaders",
+    "a cluster's replica receives only committed writes",
     "a command agrees with the independent model",
     "a command has the reply of the reference",
     "a command keeps the laws of its row",

@@ -43,6 +43,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("cluster-ignore-users", "it drops the guarantee that all nodes have the same users"),
     ("cluster-join", SET_BY_SUPERVISOR),
     ("cluster-keyspace-events", SET_BY_GENERATOR),
+    ("cluster-leader-zone", "it needs availability-zone"),
     ("cluster-load", NEW_CLUSTER),
     ("cluster-load-backup", NEW_CLUSTER),
     ("cluster-nodes", SET_BY_SUPERVISOR),

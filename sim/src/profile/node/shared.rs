@@ -149,6 +149,7 @@ pub(super) struct State {
     /// Whether a write burst triggered by a coverage point or operator is running.
     pub(super) has_burst: bool,
 
+    pub(super) standby: super::standby::Standby,
     pub(super) model: ServerModel,
     /// The replica checker for each group.
     #[cfg(target_os = "linux")]

@@ -21,6 +21,26 @@ pub(super) fn next_preferred(groups: &[Placement], nodes: &BTreeSet<NodeId>) -> 
     levels.into_iter().rev().find_map(|level| last_transfer_in_chain(groups, &counts, level))
 }
 
+/// Like [`next_preferred`], but a group with replicas in the leader zone is only led by one of those.
+pub(super) fn next_preferred_in_zone(
+    groups: &[Placement],
+    nodes: &BTreeSet<NodeId>,
+    is_in_zone: &dyn Fn(NodeId) -> bool,
+) -> Option<(GroupId, NodeId)> {
+    let led_by = |node: &NodeId| groups.iter().filter(|placement| placement.home == *node).count();
+    let mut candidates = groups.to_vec();
+    for (index, placement) in candidates.iter_mut().enumerate() {
+        let Some(least_loaded) = placement.nodes().filter(|node| is_in_zone(*node)).min_by_key(led_by) else {
+            continue;
+        };
+        if !is_in_zone(placement.home) {
+            return Some((GroupId::at(index), least_loaded));
+        }
+        placement.replicas.retain(|replica| is_in_zone(replica.node()));
+    }
+    next_preferred(&candidates, nodes)
+}
+
 /// Finds a shortest chain of leadership transfers from a node that leads `level` groups to one that leads at least two
 /// fewer, and returns the last transfer.
 fn last_transfer_in_chain(

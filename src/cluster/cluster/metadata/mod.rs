@@ -39,6 +39,7 @@ pub const NODES_MAX: usize = 16;
 pub const NODES_MIN: usize = 3;
 /// Name of the [setting](ClusterMetadata::settings) that holds the replication factor.
 pub const COPIES: &str = "cluster-copies";
+const LEADER_ZONE: &str = "cluster-leader-zone";
 
 /// A group's target replica placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,6 +181,11 @@ impl ClusterMetadata {
     pub fn copies(&self) -> usize {
         let set = self.settings.get(COPIES).and_then(|copies| copies.parse().ok());
         set.unwrap_or(NODES_MIN).max(NODES_MIN).min(self.staying().count())
+    }
+
+    /// Returns the zone in which leaders should be, if there is one.
+    pub(crate) fn leader_zone(&self) -> Option<&String> {
+        self.settings.get(LEADER_ZONE).filter(|zone| !zone.is_empty())
     }
 
     /// Estimates how many replicas remain to be created, by summing each node's shortfall from an even share.

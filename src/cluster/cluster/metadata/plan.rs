@@ -11,7 +11,7 @@
 //! 4. an under-replicated group gains a replica, a draining node gives one up, and an over-replicated group drops one;
 //! 5. a replica that shares a zone with another moves to a zone that has none;
 //! 6. while one node has two more replicas than another, one replica moves;
-//! 7. the preferred leaders are [spread](super::leaders).
+//! 7. the preferred leaders move to the leader zone, if one is set, and are [spread](super::leaders).
 //!
 //! A replica goes to the emptiest responsive node that has twice the space it needs, preferring zones without a
 //! replica. Load is ignored because all groups have the same number of slots. Only [a few](CONCURRENT_CHANGES_MAX)
@@ -22,7 +22,7 @@
 //! zones as possible. Without zones, replicas and leaders are evenly balanced. **Checked by**
 //! `planner_converges_from_any_metadata`.
 
-use super::leaders::next_preferred;
+use super::leaders::{next_preferred, next_preferred_in_zone};
 use super::{ClusterMetadata, NODES_MIN, NodeState, Placement};
 use crate::env::NodeId;
 use crate::raft::GroupId;
@@ -276,7 +276,13 @@ impl<'p> Planner<'p> {
     fn balance_leaders(&self) -> Option<Change> {
         // Leave out the meta group, because leading it adds negligible load.
         let groups = &self.metadata.groups[..self.metadata.meta_group()];
-        let (group, home) = next_preferred(groups, &self.ready)?;
+        let (group, home) = match self.metadata.leader_zone() {
+            Some(zone) => {
+                let is_in_zone = |node: NodeId| self.ready.contains(&node) && self.seen.answering[&node].zone == *zone;
+                next_preferred_in_zone(groups, &self.ready, &is_in_zone)?
+            }
+            None => next_preferred(groups, &self.ready)?,
+        };
         if !self.seen.unsettled.is_empty() {
             return None;
         }

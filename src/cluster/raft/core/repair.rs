@@ -39,6 +39,8 @@ use std::cmp::Reverse;
 /// After this many ticks, a leader that has not reported its condition is assumed to run an older release, and one that
 /// has sent no heartbeat is assumed dead.
 const LEADER_TIMEOUT_TICKS: u64 = 20;
+/// The timeout for heartbeats while a snapshot is arriving, because they share a possibly slow link with its chunks.
+const RECEIVING_TIMEOUT_TICKS: u64 = 150;
 /// Ticks between snapshot requests, during which the leader drops its last offer.
 const BACK_OFF_TICKS: u64 = 10;
 /// An empty leader steps down after this many ticks without a successor.
@@ -63,6 +65,8 @@ pub(super) struct Repair {
     source: Option<LeaderStatus>,
     /// The term in which this replica requested a snapshot, while the request is pending.
     requested_in: Option<u64>,
+    /// Whether the requested snapshot is arriving.
+    is_receiving: bool,
     backs_off_until: u64,
     /// The applied entry and membership reported by a candidate whose log is behind this empty replica's.
     candidate: Option<(EntryId, Members)>,
@@ -81,6 +85,8 @@ struct LeaderStatus {
     anchor: u64,
     first_tick: u64,
     last_tick: u64,
+    /// Whether another replica has campaigned since the last heartbeat.
+    is_contested: bool,
 }
 
 impl<E: Env> RaftCore<E> {
@@ -93,6 +99,10 @@ impl<E: Env> RaftCore<E> {
         if !fitness.has_damaged_data() {
             self.repair.steps_aside = 0;
         }
+    }
+
+    pub(in crate::raft) fn set_receiving(&mut self, is_receiving: bool) {
+        self.repair.is_receiving = is_receiving;
     }
 
     pub(in crate::raft) fn set_stalled(&mut self, is_stalled: bool) {
@@ -144,7 +154,9 @@ impl<E: Env> RaftCore<E> {
         if source.term != self.node.raft.term {
             return false;
         }
-        self.ticks - source.last_tick <= LEADER_TIMEOUT_TICKS || self.suspended_ticks > 0
+        let may_be_delayed = self.repair.is_receiving && !source.is_contested;
+        let timeout_ticks = if may_be_delayed { RECEIVING_TIMEOUT_TICKS } else { LEADER_TIMEOUT_TICKS };
+        self.ticks - source.last_tick <= timeout_ticks || self.suspended_ticks > 0
     }
 
     /// Returns a follower's last reported condition.
@@ -300,10 +312,11 @@ impl<E: Env> RaftCore<E> {
         let now = self.ticks;
         let mut source = match self.repair.source {
             Some(source) if source.term == term => source,
-            _ => LeaderStatus { term, fitness: None, anchor: 0, first_tick: now, last_tick: now },
+            _ => LeaderStatus { term, fitness: None, anchor: 0, first_tick: now, last_tick: now, is_contested: false },
         };
 
         source.last_tick = now;
+        source.is_contested = false;
         if let Some(condition) = Condition::decode(&heartbeat.data) {
             source.fitness = Some(condition.fitness);
             source.anchor = condition.anchor;
@@ -311,8 +324,11 @@ impl<E: Env> RaftCore<E> {
         self.repair.source = Some(source);
     }
 
-    /// Records a candidate whose log is behind this empty replica's.
+    /// Records a campaign, and remembers the candidate if its log is behind this empty replica's.
     fn record_candidate(&mut self, pre_vote: &Message) {
+        if let Some(source) = &mut self.repair.source {
+            source.is_contested = true;
+        }
         if self.lacks_data()
             && !self.node.raft.raft_log.is_up_to_date(pre_vote.index, pre_vote.log_term)
             && let Some(candidate) = decode_members(&pre_vote.data)

@@ -12,9 +12,9 @@ use ::raft::{Config, GetEntriesContext, RaftState, RawNode, Storage, StorageErro
 use std::cell::OnceCell;
 
 /// Maximum entry bytes per message, unless a single entry is larger.
-const MESSAGE_BYTES_MAX: u64 = 1 << 20;
+pub(super) const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 /// Maximum number of unacknowledged append messages per follower.
-const MESSAGES_IN_FLIGHT_MAX: usize = 64;
+pub(super) const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 /// Maximum bytes of committed entries that raft-rs returns at once, unless a single entry is larger.
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
 

@@ -181,6 +181,44 @@ fn a_backlogged_link_gets_urgent_heartbeats_and_few_resends() {
 }
 
 #[test]
+fn a_lagging_followers_window_grows_only_while_its_link_keeps_up() {
+    struct Link(bool);
+    impl crate::env::Net for Link {
+        fn send(&self, _: NodeId, _: Bytes) {}
+        fn is_backlogged(&self, _: NodeId) -> bool {
+            self.0
+        }
+    }
+
+    let mut leader = elected();
+    let first = leader.last();
+    leader.node.raft.max_msg_size = 1;
+    let commit_with_node_3 = |leader: &mut TestNode| {
+        let reply = Message { from: NodeId(3), index: leader.last(), ..message(MessageKind::AppendEntriesReply, 2) };
+        leader.step(reply).unwrap();
+        settle(leader);
+    };
+    commit_with_node_3(&mut leader);
+    for _ in 0..40 {
+        leader.propose(vec![1; 40_000]);
+        settle(&mut leader);
+        commit_with_node_3(&mut leader);
+    }
+
+    let mut entries_sent = |kind, acknowledged, is_backlogged| {
+        let reply = Message { index: first + acknowledged, ..message(kind, 2) };
+        leader.step_with_backpressure(reply, &Link(is_backlogged)).unwrap();
+        settle(&mut leader).0.iter().map(|message| message.entries.len()).collect::<Vec<_>>()
+    };
+
+    assert_eq!(entries_sent(MessageKind::AppendEntriesReply, 0, false), [1]);
+    assert_eq!(entries_sent(MessageKind::HeartbeatReply, 0, false), [0]);
+    assert_eq!(entries_sent(MessageKind::AppendEntriesReply, 1, false), [1, 1]);
+    assert!(entries_sent(MessageKind::AppendEntriesReply, 2, true).is_empty());
+    assert_eq!(entries_sent(MessageKind::AppendEntriesReply, 3, true), [1]);
+}
+
+#[test]
 fn applied_entries_count_as_committed() {
     // The log only knows that its base is committed.
     assert_eq!(RaftCore::new(log(3).1, replica(), 3, 7).unwrap().applied_to(), 3);

@@ -56,6 +56,7 @@ impl<E: Env> GroupDriver<E> {
 
         let order = self.group.repair.order.load(Relaxed);
         let needs_resync = self.core.fitness() >= Fitness::Damaged;
+        self.core.set_receiving(needs_resync && self.group.snapshots.is_receiving());
         let may_discard = is_damaged && !self.core.is_leader() && self.core.applied_to() > BASE.index;
 
         if needs_resync

@@ -5,6 +5,8 @@
 //! work in this term. The leader commits in-flight work, waits for callers to release their leadership
 //! [pins](crate::raft::pin), and then sends TimeoutNow to the target. If the target is not elected, the leader resumes.
 //!
+//! A follower may also ask for leadership, which it gets on the next tick if it has caught up and is as fit.
+//!
 //! The time for which the preferred leader must be reachable doubles after each transfer, so a flapping node causes few
 //! elections.
 
@@ -54,6 +56,12 @@ impl TransferDelay {
         self.elapsed_ticks = 0;
     }
 
+    /// Shortens the delay by one tick, so that transfers long ago do not hold up the next one.
+    fn relax(&mut self) {
+        self.restart();
+        self.needed_ticks = (self.needed_ticks - 1).max(DELAY_TICKS_MIN);
+    }
+
     fn restart_doubled(&mut self) {
         self.restart();
         self.needed_ticks = (self.needed_ticks * 2).min(DELAY_TICKS_MAX);
@@ -77,7 +85,9 @@ impl<E: Env> GroupDriver<E> {
         }
         let Some(to) = self.choose_successor(is_stopping, keeps_lead) else { return };
 
-        self.transfer_delay.restart_doubled();
+        if self.requested_by != Some(to) {
+            self.transfer_delay.restart_doubled();
+        }
         // A stopping node does not wait for the first tick.
         self.transfer = Some(LeaderTransfer { to, ticks: u32::from(is_stopping), is_handed_over: false });
         self.group.is_transferring.store(true, Ordering::SeqCst);
@@ -113,7 +123,14 @@ impl<E: Env> GroupDriver<E> {
             }
             return if is_due { best } else { None };
         }
+        if let Some(requester) = self.requested_by
+            && core.successors().any(|successor| successor == requester)
+            && core.condition_of(requester).fitness <= core.fitness()
+        {
+            return Some(requester);
+        }
         if keeps_lead {
+            self.transfer_delay.relax();
             return None;
         }
 

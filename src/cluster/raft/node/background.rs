@@ -93,7 +93,7 @@ impl<E: Env> Node<E> {
             self.group(group).snapshots.handle(message)?;
         }
         for group in &self.groups {
-            group.snapshots.repeat_request();
+            group.snapshots.probe_if_overdue();
         }
         Ok(())
     }

@@ -2,9 +2,11 @@
 
 use super::Node;
 use crate::base::Result;
-use crate::env::Env;
+use crate::env::{Env, NodeId};
 use crate::raft::core::RaftCore;
 use crate::raft::members::without_change;
+use crate::raft::outbox::Outbox;
+use crate::raft::wire::format::{Message, MessageKind};
 use crate::raft::{Entry, GroupId, LeaderTerm};
 use std::sync::atomic::Ordering;
 
@@ -52,6 +54,23 @@ impl<E: Env> Node<E> {
     /// Requests a single attempt, on the next tick, to transfer leadership away from this node.
     pub(crate) fn hand_over(&self, group: GroupId, lead: LeaderTerm) {
         self.group(group).unwanted_lead.store(lead.0, Ordering::Relaxed);
+    }
+
+    /// Asks the group's leader to transfer leadership to this node. The request may be lost or ignored.
+    pub(crate) fn request_lead(&self, group: GroupId) {
+        let leader = self.leader(group).filter(|leader| *leader != self.number());
+        let Some(leader) = self.members(group).all().find(|replica| Some(replica.node()) == leader) else { return };
+
+        let own = NodeId(self.replica(group).0);
+        let request = Message::new(MessageKind::TimeoutNow, own, NodeId(leader.0), self.term(group));
+        let mut outbox = Outbox::new(&*self.net);
+        outbox.send(group, &Message { refuses: true, ..request });
+        outbox.flush();
+    }
+
+    /// Turns [`keep_leads`](Self::keep_leads) on or off.
+    pub(crate) fn set_keeps_leads(&self, keeps_leads: bool) {
+        self.keeps_leads.store(keeps_leads, Ordering::Relaxed);
     }
 
     /// Returns the size of the log in bytes.

@@ -5,10 +5,10 @@
 //! follower  PULL -> leader hits corruption -> forwards the PULL to all holders -> relays the first CHUNK back
 //! ```
 //!
-//! A holder refuses if the same range is corrupt in its data. The follower retries every second, so lost messages need
-//! no timer here.
+//! A holder refuses if the same range is corrupt in its data. The follower's probes take the same path, so lost
+//! messages need no timer here.
 
-use super::{Snapshots, chunk_for};
+use super::{Snapshots, chunk_for, probe_reply};
 use crate::env::{Env, NodeId};
 use crate::planted;
 use crate::raft::machine::SnapshotReader;
@@ -85,9 +85,29 @@ impl<E: Env> Snapshots<E> {
         }
     }
 
+    /// Forwards a probe to the holders that may still be sending its chunk. Returns whether there are any.
+    pub(super) fn probe_holders(&self, probe: &Message) -> bool {
+        let Some(AnchorSnapshot { holders, relayed, .. }) = &*self.anchored.lock() else { return false };
+        let is_probed = |request: &Message| request.index == probe.index && request.context == probe.context;
+        let Some(relayed) = relayed.get(&probe.sender()).filter(|relayed| is_probed(&relayed.request)) else {
+            return false;
+        };
+
+        let mut is_forwarded = false;
+        for holder in holders.iter().filter(|holder| !relayed.refused_by.contains(holder)) {
+            // An older leader forwards probes unchanged and expects a chunk, so this kind uses another field.
+            self.send(&Message { from: probe.to, to: NodeId(holder.0), commit_term: probe.commit, ..probe.clone() });
+            is_forwarded = true;
+        }
+        is_forwarded
+    }
+
     /// Serves a leader's chunk request, if this replica holds a snapshot at the same anchor.
     pub(super) fn send_chunk_to_leader(&self, request: &Message) {
         let Some(data) = self.data_at_anchor(request.index) else { return };
+        if request.commit_term != 0 {
+            return self.send(&probe_reply(request, request.commit_term));
+        }
         let chunk = match data.read(&request.context) {
             Ok(part) => Message { refuses: false, ..chunk_for(request, part) },
             Err(_) => Message { refuses: true, ..chunk_for(request, Bytes::new()) },
@@ -106,6 +126,10 @@ impl<E: Env> Snapshots<E> {
         // A request stays open until some holder has sent its chunk.
         anchored.relayed.retain(|_, relayed| {
             if relayed.request.context != chunk.context {
+                return true;
+            }
+            if chunk.refusal_hint != 0 {
+                self.send(&probe_reply(&relayed.request, chunk.refusal_hint));
                 return true;
             }
             if chunk.refuses {

@@ -32,6 +32,12 @@
 //! A leader may send FETCH_SNAPSHOT to a replica that has reported an *anchor*, the index at which it holds its data
 //! for a repair. The SNAPSHOT_CHUNK reply is a refusal if that chunk is corrupt on the replica.
 //!
+//! Releases after 0.3.0 add two variants, which earlier ones treat like the plain message:
+//!
+//! - A FETCH_SNAPSHOT with a number as its commit index is a *probe*. A relaying leader repeats the number as the
+//!   commit term. The reply is a refused SNAPSHOT_CHUNK whose hint is that number, or 0 in a keepalive.
+//! - A TIMEOUT_NOW that is marked as a refusal asks the leader to transfer leadership to the sender.
+//!
 //! **Validity.** The receiver validates a whole message before using any of it. A malformed message closes the
 //! connection and has no other effect, since Raft retransmits lost messages.
 //!

@@ -4,3 +4,4 @@ pub(super) mod backlog;
 pub(super) mod call_queue;
 pub(super) mod driver;
 pub(super) mod queries;
+pub(super) mod retransmissions;

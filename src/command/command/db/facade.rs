@@ -4,6 +4,7 @@
 //! without adding any logic.
 
 use super::batch::observed::{self, Observer, Occasion};
+use super::replication::cluster_stream::{ClusterStream, CurrentTermFn};
 use super::replication::logged::Logged;
 use super::replication::stream_records;
 use super::upkeep::check;
@@ -255,7 +256,7 @@ impl<E: Env> Databases<E> {
         self.following.follow(&self.propagator, master, id)
     }
 
-    /// Like [`follow`](Self::follow), for a cluster group, which has no stream of its own. Replication directives have
+    /// Like [`follow`](Self::follow), for a cluster group, which relays nothing. Replication directives have
     /// increasing sequence numbers and the latest is stored with the data, so a new leader that has not yet seen a
     /// directive cannot revert it.
     ///
@@ -265,7 +266,11 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// Fails on a storage error, in which case nothing is changed.
     pub fn obey(&self, term: u64, number: u64, master: Option<&(String, u16)>) -> Result<Option<u64>> {
-        self.following.obey(&self.locks, term, number, master)
+        let term = self.following.obey(&self.locks, term, number, master)?;
+        if self.propagator.cluster.get().is_some() && self.follows() && self.stream().is_on() {
+            self.end_stream()?;
+        }
+        Ok(term)
     }
 
     /// Resumes replication from the master recorded in the group's data, if any. A new leader calls this before serving
@@ -322,6 +327,16 @@ impl<E: Env> Databases<E> {
     /// Fails on a storage error, in which case there is no stream.
     pub fn lead(&self, id: ReplicationId) -> Result<()> {
         self.propagator.lead(&self.locks, &self.following, id)
+    }
+
+    /// Makes the stream follow the leadership of a single-group cluster. Only the first call has an effect.
+    pub(crate) fn stream_in_cluster(&self, current_term: CurrentTermFn, new_id: fn() -> ReplicationId) {
+        let _ = self.propagator.cluster.set(ClusterStream { current_term, new_id });
+    }
+
+    /// Frees the backlog of a stream that has ended, once its replicas have left.
+    pub(crate) fn release_unused_stream(&self) {
+        self.stream().release_if_unused();
     }
 
     /// Relays the master's stream to sub-replicas, starting at the data's position. [`Follower`](super::Follower)

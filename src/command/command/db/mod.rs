@@ -124,6 +124,7 @@ use self::locks::lock_table::LockTable;
 use self::locks::locking::{LockManager, LockSet, Scope};
 use self::locks::releases::Releases;
 use self::locks::watchers::KeyWatchers;
+pub(crate) use self::replication::cluster_stream::{CurrentTermFn, stored_offset};
 use self::replication::following::Following;
 use self::replication::propagator::Propagator;
 use self::upkeep::UpkeepOf;
@@ -491,6 +492,7 @@ impl<E: Env> Databases<E> {
     pub fn reopen(&self, exchange: impl FnOnce()) -> Result<()> {
         let mut exclusive_lock = self.locks.lock_exclusive();
         let state = exclusive_lock.access.state_mut();
+        let turn = self.propagator.retire();
         self.following.end_opening();
         exchange();
 
@@ -509,6 +511,9 @@ impl<E: Env> Databases<E> {
 
         *self.sizes.lock() = new_state.dbs.clone();
         *state = new_state;
+        if let Some(turn) = turn {
+            self.propagator.inherit(&turn);
+        }
         show_locked(self, Occasion::Replacement, state);
         Ok(())
     }

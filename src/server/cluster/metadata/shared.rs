@@ -25,6 +25,8 @@ use crate::server::host::{HostEnv, Instant};
 /// Settings whose authoritative value is in the cluster metadata, where `CONFIG SET` updates it.
 pub(crate) const SETTINGS: [&Parameter; 2] =
     [setting::CLUSTER_COPIES.parameter, setting::CLUSTER_REPLACE_AFTER.parameter];
+/// This cluster-wide setting is absent from the metadata until it is first set.
+pub(crate) const LEADER_ZONE: &Parameter = setting::CLUSTER_LEADER_ZONE.parameter;
 /// This setting is also cluster-wide if there is only one slot group, because applications expect it to survive a
 /// failover.
 const EVENTS: &Parameter = setting::NOTIFY_KEYSPACE_EVENTS.parameter;
@@ -34,7 +36,7 @@ const ATTEMPTS: usize = 16;
 impl Cluster {
     /// Lists the settings that `CONFIG SET` changes for all nodes.
     fn cluster_wide_settings(&self) -> impl Iterator<Item = &'static Parameter> {
-        SETTINGS.into_iter().chain(self.has_one_group().then_some(EVENTS))
+        SETTINGS.into_iter().chain([LEADER_ZONE]).chain(self.has_one_group().then_some(EVENTS))
     }
 
     /// Sets or removes a cluster-wide setting, and blocks until the change commits.
@@ -174,10 +176,10 @@ impl Cluster {
     /// Applies the shared settings in `metadata`. `is_first` is true for the first metadata since startup.
     fn apply_settings(&self, metadata: &ClusterMetadata, is_first: bool) {
         let config = self.parts.settings.get();
-        for (common, value) in
-            self.cluster_wide_settings().filter_map(|common| Some((common, metadata.settings.get(common.name)?)))
-        {
+        for common in self.cluster_wide_settings() {
             let name = common.name;
+            let stored = metadata.settings.get(name).map(String::as_str);
+            let Some(value) = stored.or((name == LEADER_ZONE.name).then_some("")) else { continue };
             if config.get(common) == *value {
                 continue;
             }

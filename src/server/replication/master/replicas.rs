@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 use crate::command::dump::SnapshotParts;
-use crate::env::{Env, Mono};
+use crate::env::{Disk, Env, Mono};
 use crate::log::LogOptions;
 use crate::replication::{DiskBacklog, Reader, ReplicationId};
 use crate::server::clients::Client;
@@ -22,6 +22,7 @@ use crate::server::metrics::figures::FigureValue::Parts;
 use crate::server::metrics::stats::Counter;
 use crate::server::replication::Replication;
 use crate::server::storage::opening::keys;
+use aidb_command::internal::DatabasesExt;
 use aidb_engine::internal::SortedMap;
 
 /// The options that a replica has sent with `REPLCONF`.
@@ -303,7 +304,7 @@ impl Replication {
             config.value(setting::REPL_BACKLOG_SIZE),
             config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas().hard,
         );
-        stream.set_shows_synced(self.settings.syncs_always());
+        stream.set_shows_synced(self.settings.syncs_always() && self.cluster.is_none());
         *self.replicas.required.lock() = RequiredReplicas {
             count: config.value(setting::MIN_REPLICAS_TO_WRITE),
             lag_seconds_max: config.value(setting::MIN_REPLICAS_MAX_LAG),
@@ -354,7 +355,13 @@ impl Replication {
         let databases = self.backend.databases();
         let replication = Arc::downgrade(self);
         let config = self.config();
-        if config.logs_writes() && self.cluster.is_none() {
+        let cluster = self.cluster.as_ref().filter(|cluster| cluster.has_one_group());
+        if let Some(cluster) = cluster.map(Arc::downgrade) {
+            let term = move || cluster.upgrade().map(|cluster| cluster.cluster_term()).unwrap_or_default();
+            databases.stream_in_cluster(Box::new(term), || ReplicationId::random(|| HostEnv.rand_u64()));
+        }
+
+        if config.logs_writes() && self.backend.has_one_group() {
             // Memory-engine servers may share a directory, but each holds a lock on its own append-only file.
             let dir = config.data_dir.join(match config.engine {
                 EngineKind::Aidb => "replication/backlog".to_owned(),
@@ -362,11 +369,16 @@ impl Replication {
             });
             let options = LogOptions { keys: keys(&self.env, &config.key_file)?, ..LogOptions::default() };
             let replication = replication.clone();
+            let is_left_over = cluster.is_some() && self.env.disk().list(&dir).is_ok_and(|files| !files.is_empty());
             databases.stream().keep_on_disk(move || {
                 let bytes_max =
                     replication.upgrade().map_or(0, |replication| replication.config().disk_backlog_bytes());
                 DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone())
             });
+            if is_left_over {
+                // Open the backlog of an earlier leadership, so that it gets released.
+                databases.stream().prepare(0, None);
+            }
         }
 
         databases.stream().on_append(move || {
@@ -401,6 +413,10 @@ impl Replication {
         self.close_lagging_replicas(&config);
         databases.stream().resize_disk(config.disk_backlog_bytes());
         databases.stream().trim_disk();
+        if self.cluster.is_some() && !databases.stream().is_on() {
+            *self.replicas.idle_since.lock() = None;
+            databases.release_unused_stream();
+        }
         if !databases.stream().is_on() || databases.follows() {
             return;
         }

@@ -25,6 +25,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
+use super::commit_gate::{CommitGate, LEADER_CHANGED};
 use super::replicas::{ReplicaLink, ReplicaOptions, SyncPhase};
 use crate::base::{Error, Result};
 use crate::command::db::{DatabaseSnapshot, ReplicaCopy};
@@ -49,6 +50,8 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 const CHUNKS_MAX: usize = 4;
 /// Interval for keepalives while a snapshot is prepared, and for timeout checks.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a cluster node that is stopping keeps sending its last writes.
+const LAST_WRITES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A `SYNC` or `PSYNC` request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,17 +76,35 @@ pub(crate) async fn serve(
     input: Vec<u8>,
     (reader, writer): (ReadHalf<'_>, WriteHalf<'_>),
 ) {
+    let gate = replication.cluster.as_ref().and_then(CommitGate::new);
+    if replication.cluster.is_some() && gate.is_none() {
+        return;
+    }
     let registration = replication.replicas.add(client.clone(), options);
     let link = &registration.link;
     client.notes(|notes| notes.is_replica = true);
-    let mut sender = Sender { replication, client, link, options, writer };
+    let mut sender = Sender { replication, client, link, options, writer, gate: gate.clone() };
+
+    // Without a cluster leader's last writes, the replica could not resume on the next leader.
+    let owes_last_writes = || gate.as_ref().is_some_and(|gate| !gate.is_leading() || replication.stopping.is_set());
+    let receive = async {
+        let why = tokio::select! {
+            biased;
+            () = replication.stopping.wait(), if gate.is_some() => "this node is stopping".to_owned(),
+            why = receive_acks(replication, link, reader, input) => why,
+        };
+        if owes_last_writes() {
+            sleep(LAST_WRITES_TIMEOUT).await;
+        }
+        why
+    };
     let why = tokio::select! {
         biased;
-        ended = wait_for_termination(client, principal, request) => match ended {
+        ended = wait_for_termination(client, principal, request, &owes_last_writes) => match ended {
             Some(why) => why.to_owned(),
             None => return,
         },
-        ended = receive_acks(replication, link, reader, input) => ended,
+        ended = receive => ended,
         ended = sender.run(request) => match ended {
             Ok(()) => return,
             Err(why) => why,
@@ -94,16 +115,24 @@ pub(crate) async fn serve(
 
 /// Waits until this session must end. Returns `None` if it was killed or drained, or the reason if its user lost
 /// permission to replicate.
-async fn wait_for_termination(client: &Client, principal: &Principal, request: SyncRequest) -> Option<&'static str> {
+async fn wait_for_termination(
+    client: &Client,
+    principal: &Principal,
+    request: SyncRequest,
+    ignores_drain: &(dyn Fn() -> bool + Sync),
+) -> Option<&'static str> {
     let command: &[&[u8]] = if request.is_sync { &[b"sync"] } else { &[b"psync", b"?", b"-1"] };
-    while client.called(call::KILL | call::DRAIN) == 0 {
+    loop {
+        let is_drained = client.called(call::DRAIN) != 0;
+        if client.called(call::KILL) != 0 || is_drained && !ignores_drain() {
+            return None;
+        }
         client.withdraw(call::ACCESS);
         if !principal.may_still(command) {
             return Some("its user was deleted or lost permission to replicate");
         }
-        client.calls(call::KILL | call::DRAIN | call::ACCESS).await;
+        client.calls(call::KILL | call::ACCESS | if is_drained { 0 } else { call::DRAIN }).await;
     }
-    None
 }
 
 /// Processes acknowledgements until the connection ends, and returns why it ended.
@@ -167,6 +196,8 @@ struct Sender<'s> {
     link: &'s ReplicaLink,
     options: &'s ReplicaOptions,
     writer: WriteHalf<'s>,
+    /// Set in a cluster.
+    gate: Option<CommitGate<'s>>,
 }
 
 impl Sender<'_> {
@@ -183,26 +214,35 @@ impl Sender<'_> {
         on_thread(move || leading.lead(id)).await?;
         let resumed = request.known.and_then(|(id, offset)| databases.stream().resume(id, offset));
         let replicas = &self.replication.replicas;
-        let reader = match resumed {
+        let (id, reader) = match resumed {
             Some((id, reader)) => {
+                self.await_commit().await?;
                 replicas.partial.add(1);
-                let id = if self.options.knows_ids { format!(" {id}") } else { String::new() };
-                self.send(format!("+CONTINUE{id}\r\n").as_bytes()).await?;
+                let new_id = if self.options.knows_ids { format!(" {id}") } else { String::new() };
+                self.send(format!("+CONTINUE{new_id}\r\n").as_bytes()).await?;
                 tracing::info!(replica = %self.link.name(), offset = %reader.offset(), "partial resync accepted");
                 // The `PSYNC` offset counts as an acknowledgement. A full resync counts only after the replica reports
                 // that it has loaded the snapshot.
                 replicas.note_acked(self.link, reader.offset(), None);
-                reader
+                (id, reader)
             }
             None => {
                 replicas.refused.add(u64::from(request.known.is_some()));
-                let Some(reader) = self.full_resync(request).await? else { return Ok(()) };
-                reader
+                let Some(resynced) = self.full_resync(request).await? else { return Ok(()) };
+                resynced
             }
         };
         self.link.sent.store(reader.offset(), Ordering::Relaxed);
         replicas.note_online(self.link, &reader);
-        self.send_stream(reader).await
+        self.send_stream(id, reader).await
+    }
+
+    /// In a cluster, waits until everything that has been read is committed.
+    async fn await_commit(&mut self) -> Result<(), ServerError> {
+        match &self.gate {
+            Some(gate) if !gate.confirm().await => Err(LEADER_CHANGED.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Sends bytes, failing if the replica reads nothing for `repl-timeout`.
@@ -220,8 +260,11 @@ impl Sender<'_> {
         flushed.map_err(ServerError::from)
     }
 
-    /// Runs a full resync. Returns a stream reader at the snapshot's offset, unless only a snapshot was requested.
-    async fn full_resync(&mut self, request: SyncRequest) -> Result<Option<Reader<HostEnv>>, ServerError> {
+    /// Runs a full resync. Returns the stream's ID and a reader, unless only a snapshot was requested.
+    async fn full_resync(
+        &mut self,
+        request: SyncRequest,
+    ) -> Result<Option<(ReplicationId, Reader<HostEnv>)>, ServerError> {
         let databases = self.replication.backend.databases().clone();
         HostEnv.reached("server.copy_begun");
         let ReplicaCopy { moment: snapshot, id, position, reader } =
@@ -241,7 +284,7 @@ impl Sender<'_> {
                 self.check_timeout()?;
             }
         }
-        Ok(reader)
+        Ok(reader.map(|reader| (id, reader)))
     }
 
     /// Sends a snapshot taken at `position`. `reader` is used to detect a backlog overflow in the meantime.
@@ -255,6 +298,7 @@ impl Sender<'_> {
     ) -> Result<(), ServerError> {
         let replication = self.replication.clone();
         let started = self.replication.env.now();
+        self.await_commit().await?;
         replication.replicas.full.add(1);
         let was_refusing = replication.backend.refuses_writes();
         if !request.is_sync {
@@ -331,7 +375,7 @@ impl Sender<'_> {
     }
 
     /// Tails the replication stream and sends it to the replica.
-    async fn send_stream(&mut self, mut reader: Reader<HostEnv>) -> Result<(), ServerError> {
+    async fn send_stream(&mut self, id: ReplicationId, mut reader: Reader<HostEnv>) -> Result<(), ServerError> {
         let replication = self.replication.clone();
         let mut bytes = Vec::new();
         loop {
@@ -339,8 +383,18 @@ impl Sender<'_> {
             tokio::pin!(news);
             news.as_mut().enable();
             bytes.clear();
+            let has_lead_ended = self.gate.as_ref().is_some_and(|gate| !gate.is_leading());
             let has_progress = reader.read(&mut bytes, WRITE_BYTES_MAX);
             if has_progress.map_err(|_| "the stream has changed, or it lags too far behind; it must resync")? {
+                let mut is_cut_short = false;
+                if let Some(gate) = &mut self.gate {
+                    let start = self.link.sent.load(Ordering::Relaxed);
+                    let end = start + bytes.len() as u64;
+                    let committed = gate.admit(replication.backend.databases().stream(), id, end).await?;
+                    bytes.truncate(committed.saturating_sub(start) as usize);
+                    is_cut_short = committed < end;
+                }
+
                 while self.client.called(call::ACCESS) != 0 {
                     // These bytes may postdate a permission change, so let that check run first.
                     Host::yield_now().await;
@@ -348,12 +402,24 @@ impl Sender<'_> {
                 self.send(&bytes).await?;
                 self.link.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                 replication.stats.output_bytes.add(bytes.len() as u64);
+                if is_cut_short {
+                    return Err(LEADER_CHANGED.into());
+                }
                 continue;
             }
+            if has_lead_ended {
+                return Err(LEADER_CHANGED.into());
+            }
 
+            let gate = &self.gate;
+            let lead_ends = async {
+                let Some(gate) = gate else { return std::future::pending().await };
+                gate.lead_ends().await;
+            };
             tokio::select! {
                 biased;
                 () = news => {}
+                () = lead_ends => {}
                 () = sleep(HEARTBEAT_INTERVAL) => {}
             }
             self.check_timeout()?;

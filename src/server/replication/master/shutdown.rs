@@ -30,10 +30,10 @@ impl PendingShutdown {
 }
 
 impl Replication {
-    /// Returns whether a shutdown has to wait for a replica.
+    /// Returns whether a shutdown has to wait for a replica. A cluster's writes continue on its other nodes.
     pub(crate) fn has_lagging_replicas(&self) -> bool {
         let databases = self.backend.databases();
-        databases.stream().is_on() && !databases.follows() && !self.replicas.is_empty()
+        self.cluster.is_none() && databases.stream().is_on() && !databases.follows() && !self.replicas.is_empty()
     }
 
     /// Blocks until every replica has caught up or `shutdown-timeout` expires.

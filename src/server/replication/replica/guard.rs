@@ -1,7 +1,8 @@
 //! [`CopyGuard`]: stops a replica from replacing its data with a full resync that is known to be worse.
 //!
 //! A master reports its [condition](MasterCondition) in the handshake. A restore writes a random restore ID to the data
-//! directory, and each replica records the ID of the master that its data came from.
+//! directory, and each replica records the ID of the master that its data came from. A cluster reports its own ID,
+//! which changes when it is restored, recovered or created again.
 //!
 //! | the master | a replica with keys |
 //! |---|---|
@@ -77,7 +78,11 @@ impl Replication {
 
     /// Returns the condition that this server reports to its replicas.
     pub(crate) fn own_condition(&self) -> MasterCondition {
-        MasterCondition { restore: self.guard.restore.load(Relaxed), is_damaged: !self.damaged_tables().is_empty() }
+        let cluster = self.cluster.as_ref().map(|cluster| cluster.cluster_term().cluster);
+        MasterCondition {
+            restore: cluster.unwrap_or(self.guard.restore.load(Relaxed)),
+            is_damaged: !self.damaged_tables().is_empty(),
+        }
     }
 
     /// Checks that a full resync from `master` may replace the data.

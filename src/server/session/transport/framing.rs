@@ -15,6 +15,10 @@ enum Exit {
     #[default]
     Close,
     Detach,
+    /// The connection becomes a replication link.
+    Replicate,
+    /// The last frame has said so.
+    Replicating,
     /// The session has sent its last frame, or is abandoned.
     Done,
 }
@@ -67,7 +71,7 @@ impl Transport {
 
     /// Returns whether the last frame has been loaded, or the session is abandoned.
     pub(in crate::server::session) fn has_ended(&self) -> bool {
-        self.framing.as_ref().is_some_and(|framing| framing.exit == Exit::Done)
+        self.framing.as_ref().is_some_and(|framing| matches!(framing.exit, Exit::Done | Exit::Replicating))
     }
 
     /// Records that `bytes` were removed from the input buffer.
@@ -102,6 +106,19 @@ impl Transport {
         }
     }
 
+    /// Makes the last frame leave the connection open for a replica.
+    pub(in crate::server::session) fn keep_open(&mut self) {
+        if let Some(framing) = self.framing.as_mut().filter(|framing| framing.exit == Exit::Close) {
+            framing.exit = Exit::Replicate;
+        }
+    }
+
+    /// If that frame has been sent, returns the head of an endless one, which carries everything for the replica.
+    pub(in crate::server::session) fn replication_head(&self) -> Option<OutputHead> {
+        let framing = self.framing.as_ref().filter(|framing| framing.exit == Exit::Replicating && self.is_empty())?;
+        Some(OutputHead { answered: framing.answered, reply_bytes: u64::MAX, ..OutputHead::default() })
+    }
+
     /// Drops all further replies, so that the receipts decide what has happened.
     #[inline]
     pub(in crate::server::session) fn abandon(&mut self) {
@@ -114,7 +131,7 @@ impl Transport {
 impl Framing {
     /// Returns the prefix for the session's unsent replies, or `None` if there is no need for a frame.
     pub(super) fn next_frame(&mut self, state: &mut SessionState, progress: Progress<'_>) -> Option<FramePrefix> {
-        if self.exit == Exit::Done {
+        if matches!(self.exit, Exit::Done | Exit::Replicating) {
             state.out.truncate(0);
             return None;
         }
@@ -131,7 +148,10 @@ impl Framing {
         if std::mem::take(&mut self.wants_ack) {
             flags |= OutputHead::WANTS_ACK;
         }
-        if progress.is_last {
+        if progress.is_last && self.exit == Exit::Replicate {
+            flags |= OutputHead::UNRESUMABLE;
+            self.exit = Exit::Replicating;
+        } else if progress.is_last {
             let detaches = self.exit == Exit::Detach && state.client.called(call::KILL) == 0;
             flags |= if detaches { OutputHead::DETACHES } else { OutputHead::CLOSES };
             self.exit = Exit::Done;

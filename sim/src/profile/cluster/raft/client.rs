@@ -64,6 +64,7 @@ impl Client {
                 let polls = self.random.below(10) as u32;
                 self.wait(polls, &|| false);
             }
+            Action::TransferLeader if self.random.one_in(3) => Request::TakeLead { group }.send(self.net, member),
             Action::TransferLeader => self.send_to_leaders(group, Request::TransferLeader { group }),
             Action::Lag => self.lag(member),
             Action::Interrupt => self.interrupt(),
@@ -138,7 +139,7 @@ impl Client {
         }
     }
 
-    fn lag(&mut self, node: u8) {
+    pub(super) fn lag(&mut self, node: u8) {
         self.shared.with(|state| state.lagging = Some(node));
         for _ in 0..LAG_WRITES {
             self.write(self.group, LAG_WRITE_BYTES);

@@ -4,7 +4,7 @@
 use super::client::Client;
 use super::process::{self, Request};
 use super::shared::Shared;
-use super::{data, observe};
+use super::{data, observe, slow_link};
 use crate::base::chooser::Salted;
 use crate::check::errors;
 use crate::host::world;
@@ -72,6 +72,7 @@ fn drive(env: &SimEnv, shared: &Rc<Shared>) {
     }
 
     heal(env, shared);
+    slow_link::run(env, shared);
     shared.cluster.with(|state| state.is_over = true);
     for supervisor in supervisors {
         supervisor.join();
@@ -115,7 +116,7 @@ fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
     }
 }
 
-fn heal(env: &SimEnv, shared: &Rc<Shared>) {
+pub(super) fn heal(env: &SimEnv, shared: &Rc<Shared>) {
     env.end_faults(shared.cluster.workload.nodes);
     env.end_left();
     shared.with(|state| state.crashes.clear());
@@ -155,7 +156,7 @@ fn restore_last_copy(shared: &Shared, group: usize) {
 }
 
 /// Returns whether all members have applied the leader's whole log, and all released replicas are gone.
-fn has_converged(shared: &Shared, group: usize) -> bool {
+pub(super) fn has_converged(shared: &Shared, group: usize) -> bool {
     let Some(leader) = shared.leaders(group).pop().and_then(|leader| shared.process(leader)) else { return false };
     let (_, last) = leader.node.progress(group);
     let placement = shared.group(group, |group| group.placement.clone());
@@ -166,7 +167,7 @@ fn has_converged(shared: &Shared, group: usize) -> bool {
     })
 }
 
-fn report_stuck(env: &SimEnv, shared: &Shared, group: usize, goal: &str) -> ! {
+pub(super) fn report_stuck(env: &SimEnv, shared: &Shared, group: usize, goal: &str) -> ! {
     let target = shared.group(group, |group| group.placement.target());
     let mut message = format!("group {group} does not {goal} after the last fault\n  {target:?}");
     for process in shared.nodes().into_iter().filter_map(|node| shared.process(node)) {

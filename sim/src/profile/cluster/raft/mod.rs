@@ -17,6 +17,7 @@
 //! | `data.rs` | generates writes and verifies scans |
 //! | `inspect.rs` | checks a replica's applied state |
 //! | `observe.rs` | checks events as they happen, and crashes nodes at them |
+//! | `slow_link.rs` | makes a follower catch up over a slow link |
 //!
 //! **Limits:** corruption is only reported to a replica, never injected, so no snapshot chunk is relayed. The `node`
 //! profile covers that, along with backups and seed data.
@@ -37,6 +38,8 @@ mod placement;
 mod process;
 #[cfg(target_os = "linux")]
 mod shared;
+#[cfg(target_os = "linux")]
+mod slow_link;
 
 #[cfg(target_os = "linux")]
 pub(super) use drive::run;
@@ -56,6 +59,8 @@ pub(crate) const SEEDS: Range<u64> = 900_000_000_000_000..replicated::FIRST_SEED
 /// The planted bugs that the rest of `cluster` cannot reach. If any is enabled, every seed runs this part.
 pub(super) const PLANTED: &[&str] = &[
     "raft_change_before_known",
+    "raft_chunk_resent_early",
+    "raft_entries_resent_early",
     "raft_learner_promoted_early",
     "raft_life_named_early",
     "raft_member_commit_not_synced",

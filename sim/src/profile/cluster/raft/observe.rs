@@ -9,6 +9,7 @@
 use super::data;
 use super::process::Process;
 use super::shared::{Shared, enforce};
+use super::slow_link::LinkCall;
 use crate::SimEnv;
 use crate::check::versions::Version;
 use crate::fault::Loss;
@@ -75,6 +76,8 @@ pub(super) fn on_event(shared: &Shared, event: &dyn Any) {
             _ => return,
         };
         reach(shared, stage);
+    } else if let Some(call) = event.downcast_ref::<LinkCall>() {
+        shared.with(|state| state.slow_link.handle(call));
     } else if let Some((group, event)) = event.downcast_ref::<(GroupId, MemberEvent)>()
         && let Some(process) = process()
     {

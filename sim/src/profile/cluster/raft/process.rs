@@ -3,6 +3,7 @@
 use super::data;
 use super::observe::Confirmed;
 use super::shared::{INITIAL_NODES, Shared, enforce};
+use super::slow_link::ThrottledTransport;
 use crate::base::chooser::Salted;
 use crate::check::versions::Version;
 use crate::profile::cluster::process::{CheckedTransport, encode};
@@ -36,6 +37,7 @@ pub(super) enum Request {
     Read { group: usize, salt: u64 },
     Inspect { group: usize },
     TransferLeader { group: usize },
+    TakeLead { group: usize },
     Resync { group: usize, is_unreadable: bool },
     Discard { group: usize },
     PeerExited(u8),
@@ -112,7 +114,8 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Pr
         log_bytes: workload.log_bytes,
     };
     let transport = Arc::new(CheckedTransport::new(env, &shared.cluster, net, &disk(0)));
-    let node = Arc::new(Node::open(env.clone(), &disk(0), options, shared.groups().len(), config, transport.clone())?);
+    let throttled = Arc::new(ThrottledTransport { node: number, net, checker: transport.clone() });
+    let node = Arc::new(Node::open(env.clone(), &disk(0), options, shared.groups().len(), config, throttled)?);
 
     let group = |group| LocalGroup {
         lock: Mutex::<SimEnv, _>::new(()),
@@ -139,6 +142,11 @@ impl Process {
         while !self.node.has_ended() && !self.shared.cluster.with(|state| state.is_over) {
             let frame = net.wait(Some(POLL_INTERVAL));
             self.follow_placements();
+            for frame in self.shared.with(|state| state.slow_link.take_arrived(self.number)) {
+                // The slow link does not reorder frames.
+                delayed.clear();
+                self.receive(&frame);
+            }
             let Some(frame) = frame else { continue };
 
             if frame.from > self.shared.cluster.workload.nodes {
@@ -228,6 +236,7 @@ impl Process {
             Request::TransferLeader { group } => {
                 internal::transfer_leader(&self.node, group, self.node.lead(group).unwrap_or_default());
             }
+            Request::TakeLead { group } => internal::request_lead(&self.node, group),
             // Only a replica that has data can find it corrupt.
             Request::Resync { group, .. } | Request::Discard { group } if self.node.progress(group).0 <= 1 => {}
             Request::Resync { group, is_unreadable } => {

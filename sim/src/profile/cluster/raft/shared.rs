@@ -3,6 +3,7 @@
 use super::observe::{ArmedCrash, Stage};
 use super::placement::Placement;
 use super::process::Process;
+use super::slow_link::SlowLink;
 use crate::check::promise::Durable;
 use crate::check::replicas::Replicas;
 use crate::check::versions::Versions;
@@ -39,6 +40,8 @@ pub(super) struct State {
     pub(super) lagging: Option<u8>,
     /// The stage at which a node starts lagging, and that node if it is not the one that reaches the stage.
     pub(super) lags_at: Option<(Stage, Option<u8>)>,
+    /// The default link connects no nodes.
+    pub(super) slow_link: SlowLink,
     pub(super) crashes: Vec<(Stage, ArmedCrash)>,
     /// The process on each node. A fiber on another node must not hold one across an environment call.
     pub(super) processes: [Weak<Process>; NODES_MAX + 1],
@@ -85,6 +88,7 @@ impl Shared {
             is_replacing: false,
             lagging: None,
             lags_at: None,
+            slow_link: SlowLink::default(),
             crashes: Vec::new(),
             processes: Default::default(),
         };

@@ -1,7 +1,7 @@
 //! Planner tests with fixed and random metadata.
 
-use super::super::COPIES;
 use super::super::tests::{candidate, members};
+use super::super::{COPIES, LEADER_ZONE};
 use super::*;
 use proptest::prelude::*;
 
@@ -341,5 +341,20 @@ proptest! {
         }
         world.finish();
         world.check();
+    }
+}
+
+#[test]
+fn leaders_move_to_their_zone_and_back() {
+    let mut world = World::new(6, 3);
+    let mut led_by_zone_one = |zone: &str| {
+        world.metadata.set(LEADER_ZONE, Some(zone));
+        world.finish();
+        [1, 4].map(|node| world.count(|placement| placement.home == NodeId(node)))
+    };
+    assert_eq!(led_by_zone_one("zone 1"), [16, 16]);
+    assert_eq!(led_by_zone_one("zone 2"), [0, 0]);
+    for zone in ["unknown", ""] {
+        assert!(led_by_zone_one(zone).iter().all(|count| (5..=6).contains(count)));
     }
 }

@@ -135,9 +135,8 @@ impl<E: Env> BatchServices for Databases<E> {
     }
 
     fn logged_bytes_max(&self) -> usize {
-        // A command log must be complete, and only a standalone master can start a new history.
-        let is_standalone_master = !self.following.has_master() && self.following.openings() == 0;
-        if !self.writes_in_steps() || self.propagator.log().is_on() || !is_standalone_master {
+        // A command log must be complete, and only a master can start a new history.
+        if !self.writes_in_steps() || self.propagator.log().is_on() || self.following.has_master() {
             return usize::MAX;
         }
         let process_limit = (self.common.changed_bytes_max.load(Ordering::Relaxed) as usize).saturating_mul(3);

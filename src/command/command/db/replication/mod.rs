@@ -5,11 +5,13 @@
 //! |---|---|
 //! | [`Following`](following::Following) | whether the databases follow a master, and the term |
 //! | [`Propagator`](propagator::Propagator) | the replication stream; writes each batch to stream, log and store |
+//! | [`ClusterStream`](cluster_stream::ClusterStream) | lets a cluster's next leader continue the stream |
 //! | [`CurrentLog`](current_log::CurrentLog) | the command log, if there is one |
 //! | [`Follower`](follow::Follower) | commands from a master that are not yet committed |
 //! | [`Loading`](loading::Loading) | databases that will replace the current ones |
 //! | [`DatabaseSnapshot`](snapshot::DatabaseSnapshot) | a snapshot of all keys |
 
+pub(super) mod cluster_stream;
 pub(super) mod current_log;
 pub(super) mod follow;
 pub(super) mod following;

@@ -12,6 +12,7 @@
 //! With the in-memory store, each position or history change is written to the command log as an [`Annotation`] during
 //! the same turn.
 
+use super::cluster_stream::ClusterStream;
 use super::current_log::{CurrentLog, defer_annotations};
 use super::following::Following;
 use super::logged::Logged;
@@ -27,11 +28,11 @@ use crate::lsm::WriteBatch;
 use crate::persistence::append_only::CommandLog;
 use crate::persistence::append_only::format::put_command;
 use crate::planted;
-use crate::replication::position::POSITION_KEY;
+use crate::replication::position::{CLUSTER_POSITION_KEY, POSITION_KEY};
 use crate::replication::{Annotation, History, Reader, ReplicationId, Stream, StreamPosition, Turn};
 use aidb_engine::internal::{WriteBatchExt, logging};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 /// A new stream's initial offset. Zero is reserved to mean that a replication id has no end offset.
 const FIRST_OFFSET: u64 = 1;
@@ -42,6 +43,8 @@ pub(in crate::command::db) struct Propagator<E: Env> {
     /// The replication stream. It is only started or stopped while no batch is running.
     stream: Arc<Stream<E>>,
     log: CurrentLog<E>,
+    /// Set if the store belongs to a single-group cluster.
+    pub(in crate::command::db) cluster: OnceLock<ClusterStream>,
 }
 
 /// A snapshot of the data for a replica; see [`Databases::copy_for_replica`].
@@ -84,7 +87,7 @@ impl<E: Env> Propagator<E> {
     pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Propagator<E> {
         let bug_source = store.clone();
         let stream = Arc::new(Stream::new(move |name| bug_source.planted(name)));
-        Propagator { store, stream, log: CurrentLog::none() }
+        Propagator { store, stream, log: CurrentLog::none(), cluster: OnceLock::new() }
     }
 
     #[inline(always)]
@@ -111,6 +114,11 @@ impl<E: Env> Propagator<E> {
     /// Returns whether commands are written to an append-only file or an on-disk backlog.
     pub(in crate::command::db) fn logs_to_files(&self) -> bool {
         self.log.is_on() || self.stream.has_disk()
+    }
+
+    /// Returns the key for the position. A cluster relays nothing, so an active stream is its own.
+    fn position_key(&self) -> &'static [u8] {
+        if self.cluster.get().is_some() && self.stream.is_on() { CLUSTER_POSITION_KEY } else { POSITION_KEY }
     }
 
     // --- writes ------------------------------------------------------------------------------------------------------
@@ -146,7 +154,7 @@ impl<E: Env> Propagator<E> {
         let mut turn = self.stream.turn();
         let position = turn.append(logged.stream_commands());
         self.log.append(logged, Some(position))?;
-        writes.put(POSITION_KEY, position.encode());
+        writes.put(self.position_key(), position.encode());
 
         // Release the turn as soon as the write is ordered, so that the next writer need not wait for the memtable
         // insert.
@@ -172,7 +180,10 @@ impl<E: Env> Propagator<E> {
         // Advance the offset, so that no earlier acknowledgment satisfies a `WAIT` for this batch.
         let position = StreamPosition { offset: turn.state().1.offset + 1, database: 0 };
         let history = History::new(id);
-        put_records(writes, Some(&history), Some(position));
+        match self.cluster.get() {
+            Some(cluster) => cluster.put_records(writes, Some((position, &history))),
+            None => put_records(writes, Some(&history), Some(position)),
+        }
         let written = self.store.write(writes)?;
 
         self.begin_stream(position, history);
@@ -202,7 +213,7 @@ impl<E: Env> Propagator<E> {
         let logged = Logged::aside(commands);
         let position = if self.stream.is_on() { Some(turn.append_bytes(logged.bytes())) } else { None };
         if let Some(position) = position {
-            writes.put(POSITION_KEY, position.encode());
+            writes.put(self.position_key(), position.encode());
         }
 
         observe_aside(databases, commands, || {
@@ -246,7 +257,7 @@ impl<E: Env> Propagator<E> {
         self.log.append(&Logged::default(), Some(position))?;
 
         let mut writes = WriteBatch::new();
-        writes.put(POSITION_KEY, position.encode());
+        writes.put(self.position_key(), position.encode());
         self.store.write(&mut writes)?;
         Ok(())
     }
@@ -285,7 +296,52 @@ impl<E: Env> Propagator<E> {
         if self.stream.is_on() || following.has_master() {
             return Ok(());
         }
-        self.take_over(id)
+        match self.cluster.get() {
+            Some(cluster) => self.lead_in_cluster(&self.stream.turn(), cluster, None, id),
+            None => self.take_over(id),
+        }
+    }
+
+    /// Starts a cluster's stream with an empty backlog, because what this node wrote earlier may not have committed.
+    fn lead_in_cluster(
+        &self,
+        _turn: &Turn<'_, E>,
+        cluster: &ClusterStream,
+        previous: Option<(StreamPosition, History)>,
+        id: ReplicationId,
+    ) -> Result<()> {
+        let (position, history) = self.next_stream(previous, id);
+        let mut writes = WriteBatch::new();
+        cluster.put_records(&mut writes, Some((position, &history)));
+        self.store.write(&mut writes)?;
+
+        self.stream.end();
+        self.stream.prepare(position.offset, None);
+        self.stream.begin(history, position);
+        Ok(())
+    }
+
+    /// Stops appending to a cluster's stream when leadership changes. The caller has exclusive access, and holds the
+    /// returned turn until it has called [`inherit`](Self::inherit).
+    pub(in crate::command::db) fn retire(&self) -> Option<Turn<'_, E>> {
+        self.cluster.get()?;
+        let turn = self.stream.turn();
+        self.stream.retire();
+        Some(turn)
+    }
+
+    /// Continues the previous leader's stream, if possible. A failure must not keep this node from leading.
+    pub(in crate::command::db) fn inherit(&self, turn: &Turn<'_, E>) {
+        let Some(cluster) = self.cluster.get() else { return };
+        let continued = cluster.inherited(&*self.store).and_then(|previous| {
+            if previous.is_none() || stream_history(&*self.store)?.is_some_and(|history| history.master.is_some()) {
+                return Ok(());
+            }
+            self.lead_in_cluster(turn, cluster, previous, (cluster.new_id)())
+        });
+        if let Err(error) = continued {
+            logging::debug!(%error, "cannot continue the replication stream");
+        }
     }
 
     /// Starts relaying the master's stream to sub-replicas at the data's position.
@@ -301,11 +357,16 @@ impl<E: Env> Propagator<E> {
     pub(in crate::command::db) fn end_stream(&self, locks: &LockManager<E>, following: &Following<E>) -> Result<()> {
         let _exclusive_lock = locks.lock_exclusive();
         let turn = self.stream.turn();
-        if !self.has_own_stream(following) {
-            return Ok(());
+        match self.cluster.get() {
+            Some(cluster) if self.stream.is_on() => {
+                let mut writes = WriteBatch::new();
+                cluster.put_records(&mut writes, None);
+                self.store.write(&mut writes)?;
+            }
+            None if self.has_own_stream(following) => self.write_records(&turn, None, None)?,
+            _ => return Ok(()),
         }
 
-        self.write_records(&turn, None, None)?;
         self.stream.end();
         self.stream.prepare(0, None);
         Ok(())

@@ -6,6 +6,7 @@ use crate::command::model::slot::{part_of, slot, slots_of};
 use crate::command::testing::{called, execute, split};
 use crate::command::{Context, MemoryStore, Plan};
 use crate::env::StdEnv;
+use crate::internal::{ClusterTerm, stored_offset};
 use crate::persistence::append_only::format::put_command;
 use crate::resp::{Encoder, Protocol};
 use std::sync::{Arc, OnceLock};
@@ -203,4 +204,35 @@ fn load_writes_nothing_for_a_later_leader() {
     groups[0].reopen(|| ()).unwrap();
     assert!(!loading.finish_if(&|| true).unwrap());
     assert_eq!(query(&groups[0], "GET b"), "1");
+}
+
+#[test]
+fn only_the_next_term_continues_a_stream() {
+    const NEXT_ID: ReplicationId = ReplicationId([2; 20]);
+    for (cluster, term, continues) in [(7, 3, true), (7, 4, false), (8, 3, false)] {
+        let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
+        let elect = |current: ClusterTerm| {
+            let databases = Databases::<StdEnv>::open_part(store.clone(), 1, Arc::default(), slots_of(0, 1)).unwrap();
+            databases.stream_in_cluster(Box::new(move || current), || NEXT_ID);
+            databases.reopen(|| ()).unwrap();
+            databases
+        };
+
+        let first = elect(ClusterTerm { cluster: 7, term: 2 });
+        assert!(!first.logs_commands(), "there is no stream before the first replica");
+        first.lead(ID).unwrap();
+        assert_eq!(query(&first, "SET b 1"), "+OK");
+        let offset = first.stream().written();
+        assert!(!first.has_stream().unwrap(), "an older release must find no position");
+
+        let next = elect(ClusterTerm { cluster, term });
+        assert_eq!(query(&next, "SET b 2"), "+OK");
+        assert_eq!(stored_offset(&*store, ID).unwrap(), offset);
+        next.lead(NEXT_ID).unwrap();
+        assert_eq!(next.stream().resume(ID, offset).is_some(), continues);
+        assert!(next.stream().resume(ID, offset - 1).is_none());
+
+        next.obey(next.term(), 1, Some(&("master".to_owned(), 1))).unwrap();
+        assert_eq!((next.logs_commands(), stored_offset(&*store, NEXT_ID).unwrap()), (false, 0));
+    }
 }

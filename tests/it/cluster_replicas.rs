@@ -1,0 +1,165 @@
+//! Moves data out of a single-group cluster under load, as the manual describes, and chooses that cluster's leader.
+//!
+//! One test needs `redis-server`.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::Instant;
+
+use crate::cluster::{Client, Cluster, Stop, text, until};
+use crate::commands::Redis;
+use crate::support::{Process, Raw};
+
+const WRITERS: u64 = 4;
+const KEYS: u64 = 64;
+
+fn field(address: SocketAddr, request: &str, name: &str) -> String {
+    let info = text(&mut Raw::connect(address), request);
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().to_owned()
+}
+
+fn offset(address: SocketAddr, name: &str) -> u64 {
+    field(address, "INFO replication", name).parse().unwrap_or(0)
+}
+
+fn own_port(cluster: &Cluster, node: usize) -> SocketAddr {
+    SocketAddr::new(cluster.addresses[node].ip(), cluster.addresses[node].port() + 20_000)
+}
+
+fn leads(cluster: &Cluster, node: usize) -> bool {
+    field(own_port(cluster, node), "CLUSTER INFO", "aidb_cluster_groups_led_here") == "1"
+}
+
+fn make_leader(cluster: &Cluster, node: usize) {
+    let mut admin = Raw::connect(own_port(cluster, node));
+    until(|| (leads(cluster, node) || admin.line_after("CLUSTER FAILOVER") == "+OK\r\n").then_some(()));
+    assert!(leads(cluster, node));
+}
+
+/// Starts a single-group cluster whose first node leads.
+fn source() -> Cluster {
+    let cluster = Cluster::start_with(&["--cluster-groups", "1"]);
+    for node in 0..3 {
+        until(|| (field(own_port(&cluster, node), "CLUSTER INFO", "cluster_state") == "ok").then_some(()));
+    }
+    make_leader(&cluster, 0);
+    cluster
+}
+
+fn catch_up(master: SocketAddr, destination: &[SocketAddr]) {
+    let end = offset(master, "master_repl_offset");
+    for node in destination {
+        let is_up = || field(*node, "INFO replication", "master_link_status") == "up";
+        until(|| (is_up() && offset(*node, "slave_repl_offset") >= end).then_some(()));
+    }
+}
+
+/// Increments counters until the cluster refuses that.
+fn write(address: SocketAddr, writer: u64, acknowledged: &AtomicU64, stop: &AtomicBool) {
+    let mut client = Raw::connect(address);
+    for key in (writer..KEYS).cycle().take_while(|_| !stop.load(SeqCst)) {
+        let reply = client.line_after(&format!("INCR count{key}"));
+        if reply.starts_with("-NOPERM") {
+            return;
+        }
+        assert!(reply.starts_with(':'), "{reply}");
+        acknowledged.fetch_add(1, SeqCst);
+    }
+}
+
+/// Replicates through the last node while the leader changes in every possible way, and then switches over.
+fn move_to(destination: &[SocketAddr]) {
+    let mut cluster = source();
+    let entry = cluster.addresses[2];
+    let acknowledged = &AtomicU64::new(0);
+    let stop = &AtomicBool::new(false);
+    let make_progress = || {
+        let goal = acknowledged.load(SeqCst) + 100;
+        until(|| (acknowledged.load(SeqCst) >= goal).then_some(()));
+        catch_up(entry, destination);
+    };
+
+    std::thread::scope(|scope| {
+        let _stop = Stop(stop);
+        for writer in 0..WRITERS {
+            scope.spawn(move || write(entry, writer, acknowledged, stop));
+        }
+        assert_eq!(field(entry, "INFO replication", "repl_backlog_active"), "0");
+        Raw::connect(destination[0]).ask(&format!("REPLICAOF 127.0.0.1 {}", entry.port()), "+OK\r\n");
+        make_progress();
+
+        // Each node counts its own full resyncs.
+        assert_eq!(cluster.nodes[0].take().expect("it runs").terminate(), Some(0));
+        make_progress();
+        cluster.revive(0);
+        for node in [2, 1] {
+            make_leader(&cluster, node);
+            make_progress();
+            assert_eq!(field(entry, "INFO stats", "sync_full"), "0");
+        }
+        cluster.nodes[1].take().expect("it runs").kill();
+        make_progress();
+        cluster.revive(1);
+        until(|| (field(own_port(&cluster, 1), "CLUSTER INFO", "cluster_state") == "ok").then_some(()));
+        make_progress();
+
+        let began = Instant::now();
+        let mut operator = Raw::connect(entry);
+        for request in ["ACL SETUSER default -@write", "CLIENT PAUSE 30000 WRITE", "CLIENT UNPAUSE"] {
+            operator.ask(request, "+OK\r\n");
+        }
+        catch_up(entry, destination);
+        Raw::connect(destination[0]).ask("REPLICAOF NO ONE", "+OK\r\n");
+        println!("the switch took {:?}", began.elapsed());
+    });
+
+    let mut client = Client::new(destination);
+    let mut sum = 0;
+    for key in 0..KEYS {
+        until(|| client.ask(&["INCRBY", &format!("count{key}"), "0"]).then_some(()));
+        sum += client.reply[1..].trim_end().parse::<u64>().expect("a number");
+    }
+    assert_eq!(sum, acknowledged.load(SeqCst));
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn one_group_grows_to_32() {
+    let sharded = Cluster::start();
+    sharded.settle();
+    assert!(sharded.node(0).connect().line_after("PSYNC ? -1").contains("BGSAVE on any node"));
+    move_to(&sharded.addresses);
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_standby_takes_over() {
+    let dir = tempfile::tempdir().expect("a directory");
+    move_to(&[Process::start(dir.path(), &[]).address]);
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn data_moves_back_to_redis() {
+    move_to(&[Redis::start().address]);
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn leadership_returns_to_its_zone() {
+    let mut cluster = source();
+    let admin = |cluster: &Cluster, node| Raw::connect(own_port(cluster, node));
+    admin(&cluster, 1).ask("CONFIG SET cluster-leader-zone east", "+OK\r\n");
+    for _ in 0..2 {
+        let mut node = admin(&cluster, 2);
+        until(|| (node.line_after("CONFIG SET availability-zone east") == "+OK\r\n").then_some(()));
+        until(|| leads(&cluster, 2).then_some(()));
+        assert!(node.line_after("CLUSTER FAILOVER").contains("already leads"));
+        until(|| admin(&cluster, 0).line_after("CLUSTER FAILOVER").contains("outside the").then_some(()));
+
+        cluster.nodes[2].take().expect("it runs").kill();
+        until(|| (leads(&cluster, 0) || leads(&cluster, 1)).then_some(()));
+        cluster.revive(2);
+    }
+}
