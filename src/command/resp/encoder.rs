@@ -297,7 +297,7 @@ impl Encoder {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    #[inline]
+    #[inline(always)]
     fn length(&mut self, kind: u8, len: usize) {
         if len < 10 {
             self.out.extend_from_slice(&[kind, b'0' + len as u8, b'\r', b'\n']);

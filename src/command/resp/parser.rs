@@ -102,7 +102,7 @@ pub(super) struct Span {
 impl Span {
     #[inline]
     pub(super) fn new(start: usize, end: usize) -> Span {
-        assert!(start <= end && end <= u32::MAX as usize, "invalid read buffer range {start}..{end}");
+        assert!(start <= end && end <= u32::MAX as usize, "invalid read buffer range");
         Span { start: start as u32, end: end as u32 }
     }
 
@@ -235,14 +235,17 @@ impl Parser {
     }
 
     fn step(&mut self, buffer: &mut [u8]) -> Result<Step, ProtocolError> {
-        if self.args_left > 0 {
-            return self.argument(buffer);
+        if self.args_left == 0 {
+            let step = match buffer.get(self.at) {
+                None => Step::NeedMore,
+                Some(b'*') => self.multibulk(buffer)?,
+                Some(_) => self.inline(buffer)?,
+            };
+            if self.args_left == 0 {
+                return Ok(step);
+            }
         }
-        match buffer.get(self.at) {
-            None => Ok(Step::NeedMore),
-            Some(b'*') => self.multibulk(buffer),
-            Some(_) => self.inline(buffer),
-        }
+        self.argument(buffer)
     }
 
     /// `*<count>\r\n`
@@ -289,7 +292,7 @@ impl Parser {
         Ok(Step::Progress)
     }
 
-    #[inline]
+    #[inline(always)]
     fn bulk_line(&mut self, buffer: &[u8]) -> Result<Option<u32>, ProtocolError> {
         let Some((len, next)) = self.count_line(buffer, ProtocolError::BulkLineTooBig)? else { return Ok(None) };
         if buffer[self.at] != b'$' {
@@ -306,14 +309,30 @@ impl Parser {
 
     /// Reads the number after the type byte of the line that begins at `at`, and returns it with the start of the next
     /// line. Returns `None` if the line is not complete. The inner `None` is a line without a valid number.
-    #[inline]
+    #[inline(always)]
     fn count_line(
         &mut self,
         buffer: &[u8],
         too_big: ProtocolError,
     ) -> Result<Option<(Option<i64>, usize)>, ProtocolError> {
+        let (count, len) = match buffer[self.at..] {
+            [_, ones @ b'1'..=b'9', b'\r', _, ..] => (ones - b'0', 4),
+            [_, tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..] => ((tens - b'0') * 10 + (ones - b'0'), 5),
+            _ => return self.long_count_line(buffer, too_big),
+        };
+        self.scanned = 0;
+        Ok(Some((Some(count.into()), self.at + len)))
+    }
+
+    /// Implements [`count_line`](Self::count_line) for anything but a complete line with one or two digits.
+    #[inline(always)]
+    fn long_count_line(
+        &mut self,
+        buffer: &[u8],
+        too_big: ProtocolError,
+    ) -> Result<Option<(Option<i64>, usize)>, ProtocolError> {
         let line = &buffer[self.at..];
-        // Almost every count has one to four digits, so read it in one pass.
+        // Read up to five digits in one pass.
         if let [_, first @ b'1'..=b'9', rest @ ..] = line {
             let mut value = i64::from(first - b'0');
             for (index, &byte) in rest.iter().take(5).enumerate() {
@@ -342,6 +361,7 @@ impl Parser {
         Ok(Some((integer(line.get(1..end).unwrap_or_default()), self.at + end + 2)))
     }
 
+    #[inline(never)]
     fn inline(&mut self, buffer: &mut [u8]) -> Result<Step, ProtocolError> {
         let line = &mut buffer[self.at..];
         let window = line.len().min(self.limits.line_bytes_max + 1);

@@ -174,7 +174,7 @@ pub(crate) fn is_seen(server: &Server, command: &Registered, took: Duration) -> 
 }
 
 /// Reports an executed command. For `SLOWLOG`, its duration includes the wait for key locks.
-#[inline]
+#[inline(always)]
 pub(crate) fn executed(server: &Server, state: &mut SessionState, execution: &Execution<'_>) {
     let Execution { command, args, took, reply_bytes, called, .. } = *execution;
     server.latency.note(if command.has(FAST) { "fast-command" } else { "command" }, took);

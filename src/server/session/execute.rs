@@ -446,20 +446,30 @@ impl Executor {
     }
 
     /// Counts a call.
+    #[inline(always)]
     fn count(&mut self, server: &Server, name: &'static str, failed: bool, time: Duration) {
         self.calls_of(name).count(failed, time, server.stats.histograms());
     }
 
+    #[inline(always)]
     fn calls_of(&mut self, name: &'static str) -> &mut Calls {
-        let at = self.calls.iter().position(|(known, _)| *known == name).unwrap_or_else(|| {
-            self.calls.push((name, Calls::default()));
-            self.calls.len() - 1
-        });
+        // Comparing addresses is enough, because the statistics merge entries with the same name.
+        match self.calls.iter().position(|(known, _)| std::ptr::eq(*known, name)) {
+            Some(at) => &mut self.calls[at].1,
+            None => self.add_calls(name),
+        }
+    }
+
+    #[inline(never)]
+    fn add_calls(&mut self, name: &'static str) -> &mut Calls {
+        let at = self.calls.len();
+        self.calls.push((name, Calls::default()));
         &mut self.calls[at].1
     }
 
     /// Counts the requests of a run, and reports them to `MONITOR` and `SLOWLOG`. `waits` tells whether the last one
     /// blocks.
+    #[inline(never)]
     fn record(
         &mut self,
         server: &Server,
@@ -469,14 +479,16 @@ impl Executor {
         waits: bool,
     ) {
         let mut called: Vec<Called> = Vec::new();
+        let has_failures = !report.failed.is_empty();
+        let has_calls = !report.called.is_empty();
         for (number, request) in requests[..report.requests].iter().enumerate() {
             if let Some(command) = request.command {
                 let RunCost { time: took, reply_bytes } = self.costs[number];
-                self.count(server, command.name, report.failed.contains(&number), took);
+                self.count(server, command.name, has_failures && report.failed.contains(&number), took);
                 let args = &args[request.args.clone()];
                 let waits = waits && number + 1 == report.requests;
-                called.clear();
-                if !report.called.is_empty() {
+                if has_calls {
+                    called.clear();
                     called.extend(report.called.extract_if(.., |(by, _)| *by == number).map(|(_, one)| one));
                 }
                 if command.has(REACHES) {
@@ -505,7 +517,7 @@ fn new_plan(server: &Server, client: &Client) -> Box<Plan> {
 }
 
 /// Appends the arguments of a request to `args`, and finds its command.
-#[inline]
+#[inline(always)]
 pub(super) fn request<'a>(server: &Server, own: impl Iterator<Item = &'a [u8]>, args: &mut Vec<&'a [u8]>) -> Request {
     let start = args.len();
     args.extend(own);

@@ -159,7 +159,7 @@ impl CommandRun<'_> {
         out: &mut Encoder,
     ) {
         let mut before = HostEnv.now();
-        let mut clock_read = before;
+        let mut clock_expiry = before.after(CLOCK_AGE_MAX);
         for request in &self.requests[..count] {
             let start = out.len();
             let changes = batch.changes();
@@ -197,9 +197,9 @@ impl CommandRun<'_> {
                 report.called.extend(called.into_iter().map(|called| (report.requests, called)));
             }
             let now = HostEnv.now();
-            if now.since(clock_read) >= CLOCK_AGE_MAX {
+            if now >= clock_expiry {
                 self.read_clock(batch, false);
-                clock_read = now;
+                clock_expiry = now.after(CLOCK_AGE_MAX);
             }
 
             batch.serve(changes);

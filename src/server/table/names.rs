@@ -44,16 +44,21 @@ impl CommandNames {
     }
 
     /// Finds a command by the name that clients use.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn get(&self, name: &[u8]) -> Option<&'static Registered> {
         if self.renamed.is_empty() {
             return self.table.get(name);
         }
+        self.get_renamed(name)
+    }
+
+    #[inline(never)]
+    fn get_renamed(&self, name: &[u8]) -> Option<&'static Registered> {
         self.renamed.get(&name.to_ascii_lowercase()).copied().unwrap_or_else(|| self.table.get(name))
     }
 
     /// Like [`get`](Self::get), but takes a request and restores the command's original name in it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn find(&self, args: &mut [&[u8]]) -> Option<&'static Registered> {
         let command = self.get(args[0]);
         if let Some(command) = command

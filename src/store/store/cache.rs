@@ -16,7 +16,7 @@
 //! access a record only under its key lock. **Tripped by** `cmd_removed_record_cached` and `cmd_refused_record_cached`.
 
 use super::garbage::{Garbage, GarbageQueue};
-use super::memory::{Partition, SHARDS, warm};
+use super::memory::{Partition, SHARDS, shard_of, warm};
 use super::records::{Hand, RecordTable};
 use crate::base::Result;
 use crate::base::key::ValueKind;
@@ -98,7 +98,7 @@ impl<E: Env> RecordCache<E> {
     /// Returns the cached record, falling back to `read`.
     #[inline]
     pub(super) fn get_or(&self, key: &[u8], read: impl FnOnce() -> Result<Option<Value>>) -> Result<Option<Value>> {
-        let shard = Partition::of(key).shard();
+        let shard = shard_of(key);
         if let Some(entry) = self.shards[shard].read().get(key) {
             entry.update_touch(&|_| REFERENCED);
             return Ok(Some(entry.owned_value()));
@@ -111,11 +111,11 @@ impl<E: Env> RecordCache<E> {
     }
 
     pub(super) fn peek(&self, key: &[u8]) -> Option<Value> {
-        Some(self.shards[Partition::of(key).shard()].read().get(key)?.owned_value())
+        Some(self.shards[shard_of(key)].read().get(key)?.owned_value())
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
-        self.shards[Partition::of(key).shard()].read().get(key).is_some()
+        self.shards[shard_of(key)].read().get(key).is_some()
     }
 
     /// See [`Store::warm`](super::Store::warm).

@@ -33,12 +33,12 @@ use crate::planted;
 use aidb_engine::internal::WriteBatchExt;
 use partition::ShardSet;
 use shard::{Shard, end_of};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use walk::{MemoryWalk, TreeWalk};
 
-pub(super) use partition::{Partition, SHARDS};
+pub(super) use partition::{Partition, SHARDS, shard_of};
 pub use undo::{Edit, LogId};
 
 /// Stores databases in memory.
@@ -144,7 +144,9 @@ impl<E: Env> MemoryStore<E> {
         }
 
         for operation in writes.iter() {
-            operations.extend(shards_of(&operation)?.map(|shard| (operation, shard)));
+            for shard in shards_of(&operation)? {
+                operations.push((operation, shard));
+            }
         }
 
         // Build a linked list per shard by replacing each shard number with the index of its next operation.
@@ -165,15 +167,15 @@ impl<E: Env> MemoryStore<E> {
         for number in touched.iter() {
             let mut shard = self.shards[number].write();
             let mut at = list_heads[number];
-            before += shard.held_bytes();
             for log in logs.iter().filter(|log| log.shard() == number) {
                 shard.undo.commit(*log, &mut garbage.others);
             }
             while let Some((operation, next)) = operations.get(at) {
+                before = shard.affected_bytes(operation).wrapping_add(before);
                 shard.apply(operation, touch, &mut garbage);
+                after = shard.affected_bytes(operation).wrapping_add(after);
                 at = *next;
             }
-            after += shard.held_bytes();
         }
 
         self.count(before, after);
@@ -190,39 +192,48 @@ impl<E: Env> Default for MemoryStore<E> {
 }
 
 /// Returns the shards that an operation changes.
-fn shards_of(operation: &Operation<'_>) -> Result<RangeInclusive<usize>> {
+#[inline(always)]
+fn shards_of(operation: &Operation<'_>) -> Result<Range<usize>> {
     match operation.kind {
         _ if operation.keyspace != 0 => Err(Error::invalid_argument("memory storage has no keyspaces")),
         ValueKind::Put | ValueKind::Delete => {
-            let shard = Partition::of(operation.key).shard();
-            Ok(shard..=shard)
+            let shard = shard_of(operation.key);
+            Ok(shard..shard + 1)
         }
-        ValueKind::RangeDelete => Ok(partition::shards_between(operation.key, end_of(operation))),
+        ValueKind::RangeDelete => {
+            let (first, last) = partition::shards_between(operation.key, end_of(operation)).into_inner();
+            Ok(first..last + 1)
+        }
         other => Err(Error::invalid_argument(format_args!("memory storage does not support {other:?} operations"))),
     }
 }
 
 /// Implements [`Store::warm`] for any shard type. `records_of` returns a shard's record table.
 pub(super) fn warm<E: Env, S>(shards: &[RwLock<E, S>], keys: &[&[u8]], records_of: impl Fn(&S) -> &RecordTable) {
-    let shard_of = |key| Partition::of(key).shard();
-    let mut used = ShardSet::default();
-    for key in keys {
-        used.insert(shard_of(key));
-    }
     // Prefetching is only a hint, so skip any shard that a writer has locked.
-    let locked: Vec<_> = used.iter().map(|shard| shards[shard].try_read()).collect();
-    let table_of = |key| locked[used.index_of(shard_of(key))].as_deref().map(&records_of);
+    let mut locked = Vec::with_capacity(keys.len());
+    let mut indexes = [u8::MAX; SHARDS];
+    for key in keys {
+        let shard = shard_of(key);
+        if indexes[shard] == u8::MAX
+            && let Some(guard) = shards[shard].try_read()
+        {
+            indexes[shard] = locked.len() as u8;
+            locked.push(guard);
+        }
+    }
+    let table_of = |key| locked.get(usize::from(indexes[shard_of(key)])).map(|shard| records_of(shard));
     records::warm(keys.len(), keys.iter().filter_map(|key| Some((table_of(key)?, *key))));
 }
 
 impl<E: Env> Store for MemoryStore<E> {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        Ok(self.shards[Partition::of(key).shard()].read().get(key))
+        Ok(self.shards[shard_of(key)].read().get(key))
     }
 
     #[inline]
     fn get_touched(&self, key: &[u8], touch: &dyn Fn(u32) -> u32) -> Result<Option<Value>> {
-        Ok(self.shards[Partition::of(key).shard()].read().get_touched(key, touch))
+        Ok(self.shards[shard_of(key)].read().get_touched(key, touch))
     }
 
     fn warm(&self, keys: &[&[u8]]) {

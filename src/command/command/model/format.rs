@@ -156,7 +156,7 @@ impl Header {
     }
 
     /// Reads the header of a record; `None` if it is malformed.
-    #[inline]
+    #[inline(always)]
     pub fn decode(record: &[u8]) -> Option<Header> {
         let mut decoder = Decoder::new(record);
         let kind = Kind::from_u8(decoder.u8()?)?;
@@ -183,13 +183,16 @@ impl Header {
     }
 
     /// Appends the header of a record.
-    #[inline]
+    #[inline(always)]
     pub fn encode(&self, out: &mut Vec<u8>) {
         let expiry = if self.expiry.is_some() { FLAG_EXPIRY } else { 0 };
         let fields = if self.fields.is_some() { FLAG_FIELDS } else { 0 };
         let split = if self.split.is_some() { FLAG_SPLIT } else { 0 };
         out.extend_from_slice(&[self.kind as u8, expiry | fields | split | (self.encoding as u8) << ENCODING_SHIFT]);
-        for time in [self.expiry, self.fields].into_iter().flatten() {
+        if let Some(time) = self.expiry {
+            put_u64(out, time);
+        }
+        if let Some(time) = self.fields {
             put_u64(out, time);
         }
         if let Some((id, size)) = self.split {

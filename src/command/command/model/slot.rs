@@ -6,6 +6,8 @@
 
 pub use aidb_store::key_layout::{SLOTS, slots_of};
 
+use crate::base::coding::get_u64;
+
 /// Table `n` holds the CRC of each byte followed by `n` zeros, which makes the lookups for eight bytes independent.
 static TABLES: [[u16; 256]; 8] = tables();
 
@@ -51,10 +53,20 @@ pub fn part_of(slot: u16, parts: usize) -> usize {
 
 /// Returns a key's hash tag.
 pub(in crate::command) fn tag(key: &[u8]) -> Option<&[u8]> {
-    let open = key.iter().position(|&byte| byte == b'{')?;
+    let (words, _) = key.as_chunks::<8>();
+    let skipped = 8 * words.iter().take_while(|word| !has_opening_brace(word)).count();
+    let open = skipped + key[skipped..].iter().position(|&byte| byte == b'{')?;
     let inside = &key[open + 1..];
     let close = inside.iter().position(|&byte| byte == b'}')?;
     (close > 0).then(|| &inside[..close])
+}
+
+/// Tests eight bytes at once: the XOR turns a brace into zero, which is the only byte that borrows in the subtraction.
+#[inline]
+fn has_opening_brace(bytes: &[u8; 8]) -> bool {
+    const ONES: u64 = u64::MAX / 0xff;
+    let word = get_u64(bytes, 0).expect("it has eight bytes") ^ (ONES * u64::from(b'{'));
+    word.wrapping_sub(ONES) & !word & (ONES << 7) != 0
 }
 
 #[cfg(test)]
@@ -76,6 +88,17 @@ mod tests {
             assert!((0..parts).all(|part| slots_of(part, parts).all(|slot| part_of(slot, parts) == part)));
         }
         assert_eq!((slots_of(31, 32), part_of(511, 32), part_of(512, 32)), (15872..16384, 0, 1));
+    }
+
+    #[test]
+    fn a_hash_tag_is_found_at_any_offset() {
+        for filler in (0..=u8::MAX).filter(|byte| *byte != b'{') {
+            for offset in 0..26 {
+                let front = vec![filler; offset];
+                assert_eq!(tag(&front), None);
+                assert_eq!(tag(&[&front[..], b"{a}", &front].concat()), Some(&b"a"[..]));
+            }
+        }
     }
 
     #[test]

@@ -61,8 +61,13 @@ impl Keys {
             Keys::Range { first, last, step } => {
                 let end =
                     if last < 0 { (args.len() + 1).saturating_sub(last.unsigned_abs()) } else { last as usize + 1 };
-                for (number, at) in (first..end.min(args.len())).step_by(step.max(1)).enumerate() {
+                // `step_by` would cost every request a division.
+                let mut at = first;
+                let mut number = 0;
+                while at < end.min(args.len()) {
                     found(at, number.min(specs.saturating_sub(1)));
+                    at = at.saturating_add(step.max(1));
+                    number += 1;
                 }
             }
             Keys::Counted(count) => {

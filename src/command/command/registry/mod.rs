@@ -57,6 +57,8 @@ pub struct Registered<F> {
     /// The command handler.
     pub run: F,
     spec: Spec,
+    /// The [`fingerprint`] of the name.
+    fingerprint: u64,
     /// The subcommands, if any.
     pub subcommands: Vec<Registered<F>>,
 }
@@ -111,7 +113,7 @@ impl<F: Copy> Registry<F> {
         for (number, command) in self.commands.iter().enumerate() {
             let name = command.name.as_bytes();
             assert!(!name.is_empty() && name.len() <= NAME_BYTES_MAX, "{}: invalid command name", command.name);
-            let mut slot = hash(name) & (self.index.len() - 1);
+            let mut slot = hash(command.fingerprint) & (self.index.len() - 1);
             while self.index[slot] != EMPTY_SLOT {
                 assert!(
                     self.commands[self.index[slot] as usize].name != command.name,
@@ -128,15 +130,19 @@ impl<F: Copy> Registry<F> {
 
 impl<F> Registry<F> {
     /// Looks up a command by name, ignoring case.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, name: &[u8]) -> Option<&Registered<F>> {
         if name.len() > NAME_BYTES_MAX || self.commands.is_empty() {
             return None;
         }
-        let mut slot = hash(name) & (self.index.len() - 1);
+        let wanted = fingerprint(name);
+        let mut slot = hash(wanted) & (self.index.len() - 1);
         while self.index[slot] != EMPTY_SLOT {
             let command = &self.commands[self.index[slot] as usize];
-            if command.name.as_bytes().eq_ignore_ascii_case(name) {
+            if command.fingerprint == wanted
+                && command.name.len() == name.len()
+                && (name.len() <= size_of::<u64>() || command.name.as_bytes().eq_ignore_ascii_case(name))
+            {
                 return Some(command);
             }
             slot = (slot + 1) & (self.index.len() - 1);
@@ -168,7 +174,7 @@ impl<F: Copy> Registered<F> {
             assert!(short_name.is_some(), "{} is not a subcommand of {}", sub.spec.name, spec.name);
             subcommands.push(Registered::new(sub, wrap));
         }
-        Registered { run: wrap(row.run), spec, subcommands }
+        Registered { run: wrap(row.run), fingerprint: fingerprint(spec.name.as_bytes()), spec, subcommands }
     }
 }
 
@@ -211,12 +217,15 @@ impl<F> Registered<F> {
     }
 }
 
-/// Hashes a name case-insensitively.
+/// Packs a name into a word, ignoring case. Together with its length, this identifies a name of up to eight bytes.
 #[inline]
-fn hash(name: &[u8]) -> usize {
-    let state =
-        name.iter().fold(name.len() as u32, |state, byte| (state ^ u32::from(byte | 0x20)).wrapping_mul(0x0100_0193));
-    (state ^ state >> 15) as usize
+fn fingerprint(name: &[u8]) -> u64 {
+    name.iter().fold(0, |word: u64, byte| word.rotate_left(8) ^ u64::from(byte.to_ascii_lowercase()))
+}
+
+#[inline]
+fn hash(fingerprint: u64) -> usize {
+    (fingerprint.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize
 }
 
 #[cfg(test)]

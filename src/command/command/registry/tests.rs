@@ -67,6 +67,14 @@ fn a_command_is_found_in_any_case() {
 }
 
 #[test]
+fn a_name_with_the_fingerprint_of_a_command_is_unknown() {
+    for (known, unknown) in [("hset", "\0hset"), ("zunionstore", "ounionstzre")] {
+        assert_eq!(fingerprint(known.as_bytes()), fingerprint(unknown.as_bytes()));
+        assert!(registry().get(unknown.as_bytes()).is_none(), "{unknown:?}");
+    }
+}
+
+#[test]
 fn handlers_of_different_types_share_a_registry() {
     const OTHER: &[super::Command<&str>] = &[super::Command::new("ping", "pong", "[message]", Keys::NONE, FAST)];
     let both = Registry::new(&[FAMILY]).and(&[OTHER], |_| || 99);

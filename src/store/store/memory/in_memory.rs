@@ -2,7 +2,7 @@
 
 use super::super::{ElementTrees, InMemory, LockedTrees, Position, Tree};
 use super::MemoryStore;
-use super::partition::{self, Partition};
+use super::partition::{self, shard_of};
 use super::shard::Shard;
 use super::undo::{Edit, LogId, UndoLogs};
 use crate::base::Result;
@@ -13,11 +13,11 @@ use std::sync::atomic::Ordering;
 
 impl<E: Env> LockedTrees for MemoryStore<E> {
     fn read(&self, key: &[u8], read: &mut dyn FnMut(&Tree)) {
-        read(&self.shards[Partition::of(key).shard()].read().others);
+        read(&self.shards[shard_of(key)].read().others);
     }
 
     fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, Option<Value>) {
-        let shard = Partition::of(key).shard();
+        let shard = shard_of(key);
         let log = logs.iter().rfind(|log| log.shard() == shard).copied();
         self.change_tree(shard, |undo, tree| undo.change(shard, log, tree, key, edit))
     }
@@ -65,7 +65,7 @@ impl<E: Env> InMemory for MemoryStore<E> {
     }
 
     fn touch_of(&self, key: &[u8]) -> Option<u32> {
-        self.shards[Partition::of(key).shard()].read().touch_of(key)
+        self.shards[shard_of(key)].read().touch_of(key)
     }
 
     fn element_trees(&self) -> Option<ElementTrees<'_>> {

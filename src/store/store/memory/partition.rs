@@ -25,6 +25,7 @@ const _: () = assert!(SLOT_SHARDS * 256 == SLOTS as usize);
 pub(in crate::store) const SHARDS: usize = SLOT_SHARDS + 1;
 
 /// In a store key, the slot follows the zone and epoch. Its high byte selects the shard.
+const SLOT_AT: usize = 5;
 const ZONE_SHIFT: u32 = 40;
 const SHARD_MASK: u64 = 0xff;
 const SLOT_ZONES: RangeInclusive<u64> = Zone::Record as u64..=Zone::Element as u64;
@@ -100,6 +101,13 @@ impl Partition {
     }
 }
 
+/// Returns the shard of the partition that contains `key`.
+#[inline]
+pub(in crate::store) fn shard_of(key: &[u8]) -> usize {
+    let has_slot = key.first().is_some_and(|zone| SLOT_ZONES.contains(&u64::from(*zone)));
+    if has_slot { key.get(SLOT_AT).map_or(0, |high| usize::from(*high).min(SLOT_SHARDS - 1)) } else { SLOT_SHARDS }
+}
+
 /// A bit set of shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ShardSet(u128);
@@ -124,12 +132,6 @@ impl ShardSet {
             remaining &= remaining - 1;
             shard as usize
         })
-    }
-
-    /// Returns `shard`'s position in [`iter`](Self::iter).
-    #[inline]
-    pub(super) fn index_of(self, shard: usize) -> usize {
-        (self.0 & ((1 << shard) - 1)).count_ones() as usize
     }
 }
 
@@ -164,6 +166,7 @@ mod tests {
             let (a, b) = (a.clone().min(b.clone()), a.max(b));
             let (low, high) = (Partition::of(&a), Partition::of(&b));
             prop_assert!(low <= high);
+            prop_assert_eq!(shard_of(&a), low.shard());
             prop_assert!(low.first_key() <= a && Partition::of(&low.first_key()) == low);
             if let Some(next) = low.next() {
                 prop_assert_eq!(next.prev(), Some(low));

@@ -49,6 +49,13 @@ impl Shard {
         self.records.held_bytes() + self.others.held_bytes()
     }
 
+    /// Returns the size of the parts that `operation` may change. Measuring the tree would cost a record a cache miss.
+    #[inline]
+    pub(super) fn affected_bytes(&self, operation: &Operation<'_>) -> usize {
+        let is_one_record = operation.kind != ValueKind::RangeDelete && is_record(operation.key);
+        if is_one_record { self.records.held_bytes() } else { self.held_bytes() }
+    }
+
     #[inline]
     pub(super) fn get(&self, key: &[u8]) -> Option<Value> {
         if is_record(key) { self.records.get(key).map(Entry::owned_value) } else { self.others.get(key) }

@@ -88,7 +88,7 @@ impl Entry {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn encode(key: &[u8], value: &[u8], capacity: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(capacity);
         put_u16(&mut bytes, u16::try_from(key.len()).expect("write batches limit the key length"));
@@ -192,13 +192,13 @@ impl Entry {
         key.truncate(self.key_len());
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn value(&self) -> &[u8] {
         &self.bytes()[LENGTH_BYTES + self.name().len()..]
     }
 
     /// Returns an owned value: copied if it is short, shared if it is long.
-    #[inline]
+    #[inline(always)]
     pub(in crate::store) fn owned_value(&self) -> Value {
         match (self, self.value()) {
             (Entry::Shared(.., bytes) | Entry::Padded(.., bytes), value)
@@ -273,16 +273,29 @@ fn place(slots: &mut [Entry], entry: Entry) {
     slots[at] = entry;
 }
 
+/// Builds the slots for `len` entries.
+#[inline]
+fn slots_with(len: usize, entries: impl Iterator<Item = Entry>) -> Arc<[Entry]> {
+    let mut slots: Arc<[Entry]> = (0..len + len / 2 + 2).map(|_| Entry::default()).collect();
+    let free = Arc::make_mut(&mut slots);
+    for entry in entries {
+        place(free, entry);
+    }
+    slots
+}
+
 impl Bucket {
     pub(super) fn of(entries: Vec<Entry>) -> Bucket {
         let len = entries.len();
         let bytes = entries.iter().map(Entry::held_bytes).sum();
-        let mut slots: Arc<[Entry]> = (0..len + len / 2 + 2).map(|_| Entry::default()).collect();
-        let free = Arc::make_mut(&mut slots);
-        for entry in entries {
-            place(free, entry);
-        }
-        Bucket { slots, len, bytes }
+        Bucket { slots: slots_with(len, entries.into_iter()), len, bytes }
+    }
+
+    /// Moves the entries to a table of the right size for their number.
+    #[inline(never)]
+    fn resize(&mut self) {
+        let used = Arc::make_mut(&mut self.slots).iter_mut().filter(|entry| entry.tag() != FREE);
+        self.slots = slots_with(self.len, used.map(std::mem::take));
     }
 
     #[inline]
@@ -366,7 +379,7 @@ impl Bucket {
         }
 
         if (self.len + 1) * 8 > self.slots.len() * 7 {
-            *self = Bucket::of(self.take_entries());
+            self.resize();
         }
         let entry = Entry::new(probe, value, touch);
         self.len += 1;
@@ -393,7 +406,7 @@ impl Bucket {
         }
 
         if count > 3 * self.len + 2 {
-            *self = Bucket::of(self.take_entries());
+            self.resize();
         }
     }
 }

@@ -97,7 +97,7 @@ impl Node {
             return Node::Bucket(Bucket::of(entries));
         }
         let len = entries.len();
-        let mut parts = [const { Vec::new() }; CHILDREN];
+        let mut parts = [(); CHILDREN].map(|()| Vec::with_capacity(2 * len / CHILDREN));
         for entry in &entries {
             entry.warm();
         }
@@ -158,8 +158,14 @@ impl Node {
             }
         };
         if needs_rebuild {
-            *self = Node::of(self.take_entries(), bits);
+            self.rebuild(bits);
         }
+    }
+
+    /// Splits a bucket, or collapses a branch.
+    #[cold]
+    fn rebuild(&mut self, bits: u32) {
+        *self = Node::of(self.take_entries(), bits);
     }
 
     /// Takes all entries out of a node that is about to be replaced.
@@ -259,7 +265,7 @@ impl RecordTable {
         self.roots.binary_search_by_key(&path.root, |(root, _)| *root)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
         let path = Path::of(key);
         self.roots[self.root_of(path).ok()?].1.bucket_of(path.below).0.get(Probe::new(key, self.seed))

@@ -55,6 +55,10 @@ impl Key<'_> {
         let hash = key_hash(bytes);
         Key { bytes, hash, position: position(bytes, hash) }
     }
+
+    fn filter_bit(&self) -> u64 {
+        1 << (self.hash % 64)
+    }
 }
 
 #[derive(Debug)]
@@ -78,25 +82,27 @@ impl TouchedKey {
     }
 
     /// Returns the header that the key has in the batch.
-    pub(in crate::command::db) fn header(&self) -> Option<Header> {
+    #[inline]
+    pub(in crate::command::db) fn header(&self) -> Option<&Header> {
         match &self.now {
-            KeyState::Unchanged => self.before,
+            KeyState::Unchanged => self.before.as_ref(),
             KeyState::Absent => None,
-            KeyState::Present { header, .. } => Some(*header),
+            KeyState::Present { header, .. } => Some(header),
         }
     }
 
-    /// Returns how the batch changes the counters for this key.
-    fn delta(&self) -> Delta {
-        let before = self.before;
-        let now = self.header();
-        let expires = |header: Option<Header>| header.is_some_and(|header| header.expiry.is_some());
-        Delta {
-            epoch: self.epoch,
-            keys: i64::from(now.is_some()) - i64::from(before.is_some()),
-            expires: i64::from(expires(now)) - i64::from(expires(before)),
-        }
+    /// Returns how the counters have changed for this key since it had the [`counts`] `before`.
+    #[inline]
+    fn delta_from(&self, before: (i64, i64)) -> Delta {
+        let now = counts(self.header());
+        Delta { epoch: self.epoch, keys: now.0 - before.0, expires: now.1 - before.1 }
     }
+}
+
+/// Returns what a key with this header adds to the number of keys, and to the number of expiring keys.
+#[inline]
+fn counts(header: Option<&Header>) -> (i64, i64) {
+    header.map_or((0, 0), |header| (1, header.expiry.is_some().into()))
 }
 
 /// A change to the key counts of one epoch (database generation).
@@ -130,6 +136,8 @@ pub(in crate::command::db) struct ChangedRecords {
     pub(in crate::command::db) entries: Vec<TouchedKey>,
     pub(in crate::command::db) keys: Vec<u8>,
     index: Map<u64, u32>,
+    /// A one-word Bloom filter over the hashes, which answers most lookups of unchanged keys in a small batch.
+    filter: u64,
     /// Entry indexes, sorted by store key. Only commands that list keys extend it.
     ordered: BTreeMap<Vec<u8>, usize>,
     /// The entries whose keys were removed because they had expired.
@@ -160,6 +168,7 @@ impl ChangedRecords {
         }
 
         self.bytes = 0;
+        self.filter = 0;
         self.keys.clear();
         self.expired.clear();
         self.deltas.clear();
@@ -187,12 +196,17 @@ impl ChangedRecords {
         let entries = self.ordered.range(from..).map(|(raw, at)| (raw, &self.entries[*at]));
         entries
             .filter(|(_, entry)| !matches!(entry.now, KeyState::Unchanged))
-            .map(|(raw, entry)| (raw.clone(), entry.header()))
+            .map(|(raw, entry)| (raw.clone(), entry.header().copied()))
     }
 
     /// Finds the entry of a key.
     #[inline]
     pub(in crate::command::db) fn find(&self, epoch: u32, key: &Key<'_>) -> Option<usize> {
+        if self.filter & key.filter_bit() == 0 { None } else { self.search(epoch, key) }
+    }
+
+    #[inline(never)]
+    fn search(&self, epoch: u32, key: &Key<'_>) -> Option<usize> {
         let matches =
             |entry: &TouchedKey| entry.hash == key.hash && entry.epoch == epoch && entry.key(&self.keys) == key.bytes;
         if self.entries.len() <= LINEAR_MAX {
@@ -213,6 +227,7 @@ impl ChangedRecords {
     }
 
     /// Adds an entry for a key that has none.
+    #[inline(always)]
     pub(in crate::command::db) fn insert(&mut self, epoch: u32, key: &Key<'_>, before: Option<Header>) -> usize {
         debug_assert!(self.find(epoch, key).is_none());
         let at = self.entries.len();
@@ -229,6 +244,7 @@ impl ChangedRecords {
             now: KeyState::Unchanged,
         };
         self.entries.push(entry);
+        self.filter |= key.filter_bit();
         self.bytes += CHANGE_BYTES + key.bytes.len();
 
         // Build the index once there are too many entries for a linear search.
@@ -250,16 +266,15 @@ impl ChangedRecords {
     }
 
     /// Sets an entry's state and returns the previous one.
+    #[inline(always)]
     pub(in crate::command::db) fn replace(&mut self, at: usize, now: KeyState) -> KeyState {
         let entry = &mut self.entries[at];
-        let before = entry.delta();
+        let before = counts(entry.header());
         let old = std::mem::replace(&mut entry.now, now);
-        let after = entry.delta();
+        let change = entry.delta_from(before);
         self.bytes = (self.bytes + entry.now.bytes()).saturating_sub(old.bytes());
 
-        if before != after {
-            let change =
-                Delta { epoch: entry.epoch, keys: after.keys - before.keys, expires: after.expires - before.expires };
+        if !change.is_zero() {
             change.add_to(&mut self.deltas);
         }
         old
@@ -268,7 +283,8 @@ impl ChangedRecords {
     /// Returns whether `deltas` matches the totals recomputed from the entries.
     pub(super) fn deltas_match(&self) -> bool {
         let add = |(keys, expires): (i64, i64), delta: Delta| (keys + delta.keys, expires + delta.expires);
-        let recomputed = self.entries.iter().map(TouchedKey::delta).fold((0, 0), add);
+        let recomputed =
+            self.entries.iter().map(|entry| entry.delta_from(counts(entry.before.as_ref()))).fold((0, 0), add);
         recomputed == self.deltas.iter().copied().fold((0, 0), add)
     }
 

@@ -427,9 +427,12 @@ pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &m
         }
 
         // Move the expiry index entry if the expiry time changed.
-        let states = [entry.before.as_ref(), now.as_ref()];
+        let states = [entry.before.as_ref(), now];
         let expiry = states.map(|header| header?.expiry);
         let fields = states.map(|header| header?.fields);
+        if expiry[0] == expiry[1] && fields[0] == fields[1] {
+            continue;
+        }
         for (zone, [old, new]) in [(Zone::Expiry, expiry), (Zone::Fields, fields)] {
             if old == new {
                 continue;

@@ -10,7 +10,7 @@ use crate::resp::Encoder;
 ///
 /// # Errors
 /// Returns the command's error. Nothing is logged in that case, and the caller must roll the command back.
-#[inline]
+#[inline(always)]
 pub(in crate::command::db) fn run_command(
     ctx: &mut Ctx<'_>,
     run: CommandFn,

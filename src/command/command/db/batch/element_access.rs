@@ -95,6 +95,23 @@ impl Ctx<'_> {
         Ok(self.work.in_place.change(trees, raw, Edit::Remove))
     }
 
+    /// Sets an element, and returns the one that it replaces. With the in-memory store, this takes a single tree lookup.
+    #[inline]
+    pub(in crate::command) fn replace_element(&mut self, raw: &[u8], value: Vec<u8>) -> Result<Option<Value>, Failure> {
+        let Some(trees) = self.trees else {
+            let old = self.element(raw)?;
+            self.put_element(raw, value);
+            return Ok(old);
+        };
+
+        self.assert_unshared();
+        self.reserve_changes()?;
+        let old = self.work.in_place.change(trees, raw, Edit::Set(&value));
+        self.work.compact_call(self.trees);
+        self.work.changed = true;
+        Ok(old)
+    }
+
     /// Sets an element, or removes it.
     #[inline]
     pub(in crate::command) fn set_element(&mut self, raw: &[u8], value: Option<impl AsRef<[u8]> + Into<Vec<u8>>>) {

@@ -83,8 +83,11 @@ impl Elements {
         self.begin_command();
     }
 
+    #[inline(always)]
     pub(in crate::command::db) fn begin_command(&mut self) {
-        self.undo.clear();
+        if !self.undo.is_empty() {
+            self.undo.clear();
+        }
         self.undo_bytes = 0;
     }
 

@@ -173,6 +173,7 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Like [`execute`](Self::execute), but says why a command has to run again. Returns how to wait if a blocking
     /// command has found no data.
+    #[inline]
     pub(crate) fn try_execute(
         &mut self,
         db: usize,
@@ -267,6 +268,7 @@ impl<'d, E: Env> Batch<'d, E> {
     }
 
     /// Returns the context of one command in database `db`.
+    #[inline(always)]
     pub(super) fn ctx(&mut self, db: usize) -> Ctx<'_> {
         let databases = self.databases;
         let state = self.locks.access.state();

@@ -11,7 +11,7 @@
 //! **Limits:** with the in-memory store, the elements of a deleted range or collection are freed only at commit, even
 //! if the same batch wrote them.
 
-use super::changed_records::{ChangedRecords, KeyState};
+use super::changed_records::{ChangedRecords, Key, KeyState};
 use super::changes::RecordedChange;
 use super::elements::Elements;
 use super::in_place::InPlace;
@@ -45,8 +45,18 @@ pub(in crate::command::db) struct Memo {
     pub(in crate::command::db) hash: u64,
     pub(in crate::command::db) position: u64,
     pub(in crate::command::db) epoch: u32,
+    /// Whether the key is the most recent match among the planned keys.
+    pub(super) is_planned: bool,
     /// The header in the store, if it was read.
     pub(in crate::command::db) seen: Option<Option<Header>>,
+}
+
+impl Memo {
+    #[inline]
+    pub(super) fn of(key: &Key<'_>, epoch: u32, is_planned: bool) -> Memo {
+        let Key { bytes, hash, position } = *key;
+        Memo { address: bytes.as_ptr() as usize, len: bytes.len(), hash, position, epoch, is_planned, seen: None }
+    }
 }
 
 /// Why write commands are refused.
@@ -311,6 +321,7 @@ impl BatchOverlay {
     }
 
     /// Changes a key. The change can be undone.
+    #[inline(always)]
     pub(in crate::command::db) fn set(&mut self, at: usize, now: KeyState) {
         let old = self.records.replace(at, now);
         self.undo.bytes += old.bytes();

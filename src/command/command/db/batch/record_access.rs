@@ -16,6 +16,7 @@ use super::corrupt_record::remove_corrupt_record;
 use super::ctx::Ctx;
 use super::overlay::Memo;
 use super::payload::RecordPayload;
+use crate::base::Error;
 use crate::base::hash::scatter;
 use crate::command::Failure;
 use crate::command::db::damaged;
@@ -71,6 +72,11 @@ impl Object<'_> {
     }
 }
 
+#[inline(always)]
+fn header_of(record: &[u8]) -> Result<Header, Error> {
+    Header::decode(record).ok_or_else(|| damaged("unknown kind of record"))
+}
+
 impl Ctx<'_> {
     /// Reads a key.
     ///
@@ -81,41 +87,36 @@ impl Ctx<'_> {
     }
 
     /// Reads a key. If `counts` is set, the lookup counts as a keyspace hit or miss.
-    #[inline]
+    #[inline(never)]
     fn look_up(&mut self, key: &[u8], counts: bool) -> Result<Option<Object<'_>>, Failure> {
         let key = self.key(key)?;
-        let changed = self.find(&key);
-        let (value, header) = match changed {
-            Some(at) => (None, self.work.records.entries[at].header()),
-            None => self.load(&key)?.unzip(),
-        };
-        let header = match header {
-            Some(header) if self.has_expired(&header) => {
+        if let Some(at) = self.find(&key) {
+            if let Some(&header) = self.work.records.entries[at].header() {
+                if !self.has_expired(&header) {
+                    self.work.output.tally.hits += u64::from(counts);
+                    let KeyState::Present { record, .. } = &self.work.records.entries[at].now else {
+                        unreachable!("a changed key with a header has a record")
+                    };
+                    return Ok(Some(Object { bytes: Bytes::Batch(record), header }));
+                }
                 self.expire(&key)?;
-                None
             }
-            header => header,
-        };
-
-        let Some(header) = header else {
-            if counts {
-                self.count_miss(key.bytes);
+        } else if let Some(value) = self.load(&key)? {
+            let header = header_of(&value)?;
+            self.work.memo.seen = Some(Some(header));
+            if !self.has_expired(&header) {
+                self.work.output.tally.hits += u64::from(counts);
+                return Ok(Some(Object { bytes: Bytes::Store(value), header }));
             }
-            return Ok(None);
-        };
-        if counts {
-            self.work.output.tally.hits += 1;
+            self.expire(&key)?;
+        } else {
+            self.work.memo.seen = Some(None);
         }
 
-        let bytes = match (value, changed) {
-            (Some(value), _) => Bytes::Store(value),
-            (None, Some(at)) => match &self.work.records.entries[at].now {
-                KeyState::Present { record, .. } => Bytes::Batch(record),
-                _ => unreachable!("a changed key with a header has a record"),
-            },
-            (None, None) => unreachable!("a header comes with its record"),
-        };
-        Ok(Some(Object { bytes, header }))
+        if counts {
+            self.count_miss(key.bytes);
+        }
+        Ok(None)
     }
 
     #[inline]
@@ -176,7 +177,7 @@ impl Ctx<'_> {
     }
 
     /// Sets a key to a record of any length.
-    #[inline]
+    #[inline(never)]
     pub(in crate::command) fn put_record(
         &mut self,
         key: &[u8],
@@ -319,23 +320,19 @@ impl Ctx<'_> {
     // --- internals ---------------------------------------------------------------------------------------------------
 
     /// Returns a key with its hash, which is cached for the key used last.
-    #[inline]
+    #[inline(always)]
     pub(in crate::command::db) fn key<'a>(&mut self, bytes: &'a [u8]) -> Result<Key<'a>, Failure> {
-        let address = bytes.as_ptr() as usize;
-        let is_known = self.work.memo.address == address && self.work.memo.len == bytes.len();
+        let is_known = self.work.memo.address == bytes.as_ptr() as usize && self.work.memo.len == bytes.len();
 
         // A name that the command has built may reuse the address of an earlier one, so hash it again.
         if !is_known || self.reaches {
-            let planned = self.work.locks.planned.find(bytes);
-            let Key { hash, position, .. } = planned.unwrap_or_else(|| Key::of(bytes));
-            if !self.slots.contains(&format::slot_of_position(position)) {
-                return Err(Failure::CROSS_SLOT);
-            }
-            // Planned keys are already locked.
-            if planned.is_none() && !self.reach(hash) {
-                return Err(Failure::Unlocked);
-            }
-            self.work.memo = Memo { address, len: bytes.len(), hash, position, epoch: self.epoch, seen: None };
+            self.work.memo = match self.work.locks.planned.find(bytes) {
+                // Planned keys are already locked.
+                Some(key) if self.slots.contains(&format::slot_of_position(key.position)) => {
+                    Memo::of(&key, self.epoch, true)
+                }
+                _ => Memo::of(&self.unplanned_key(bytes)?, self.epoch, false),
+            };
         }
 
         let memo = &mut self.work.memo;
@@ -346,19 +343,29 @@ impl Ctx<'_> {
         Ok(Key { bytes, hash: memo.hash, position: memo.position })
     }
 
-    /// Tries to lock a key unless the batch already holds it, and returns whether it is now locked.
-    fn reach(&mut self, hash: u64) -> bool {
-        let Some(locks) = &mut self.locks else { return true };
-        if locks.holds(hash) {
-            return true;
+    /// Hashes a key, checks its slot, and locks it unless the batch already holds it.
+    #[inline(never)]
+    fn unplanned_key<'a>(&mut self, bytes: &'a [u8]) -> Result<Key<'a>, Failure> {
+        // The memo survives an error here, but its key may no longer be the most recent match.
+        self.work.memo.is_planned = false;
+        let key = Key::of(bytes);
+        if !self.slots.contains(&format::slot_of_position(key.position)) {
+            return Err(Failure::CROSS_SLOT);
         }
 
-        assert!(self.reaches, "{} accessed a key that is not in the plan", self.command);
-        locks.reach(hash, &mut self.work.locks.lacked)
+        if let Some(locks) = &mut self.locks
+            && !locks.holds(key.hash)
+        {
+            assert!(self.reaches, "{} accessed a key that is not in the plan", self.command);
+            if !locks.reach(key.hash, &mut self.work.locks.lacked) {
+                return Err(Failure::Unlocked);
+            }
+        }
+        Ok(key)
     }
 
     /// Finds the entry of a key, if the batch has changed it.
-    #[inline]
+    #[inline(always)]
     fn find(&self, key: &Key<'_>) -> Option<usize> {
         let at = self.work.records.find(self.epoch, key)?;
         let is_changed = !matches!(self.work.records.entries[at].now, KeyState::Unchanged);
@@ -372,6 +379,7 @@ impl Ctx<'_> {
     }
 
     /// Removes an expired key.
+    #[inline(never)]
     fn expire(&mut self, key: &Key<'_>) -> Result<(), Failure> {
         self.exclude_readers()?;
         let at = self.entry(key)?;
@@ -381,7 +389,7 @@ impl Ctx<'_> {
 
     /// Removes the expired key of an entry.
     pub(in crate::command::db) fn remove_expired(&mut self, at: usize, key: &[u8]) {
-        let header = self.work.records.entries[at].header();
+        let header = self.work.records.entries[at].header().copied();
         planted!(self, "cmd_expired_keeps_elements" => let header = None);
         if let Some(Header { kind, split: Some((id, size)), .. }) = header {
             (self.shared.upkeep(kind).delete_expired)(self, id, size);
@@ -394,23 +402,13 @@ impl Ctx<'_> {
         self.log().push(&[b"DEL", key]);
     }
 
-    /// Reads a record from the store.
-    #[inline]
-    fn load(&mut self, key: &Key<'_>) -> Result<Option<(Value, Header)>, Failure> {
-        let is_known_absent = self.work.memo.seen == Some(None);
+    /// Reads the record of the [key](Self::key) used last from the store.
+    #[inline(always)]
+    fn load(&mut self, key: &Key<'_>) -> Result<Option<Value>, Error> {
+        let is_known_absent = matches!(self.work.memo.seen, Some(None));
         if key.bytes.len() > USER_KEY_BYTES_MAX || is_known_absent {
             return Ok(None);
         }
-
-        self.work.raw.clear();
-        format::put_record_key(&mut self.work.raw, self.epoch, key.position, key.bytes);
-        let found = match self.uses {
-            Some(uses) if !self.no_touch => {
-                let chance = self.seed ^ key.hash;
-                self.store.get_touched(&self.work.raw, &|touch| uses.again(touch, scatter(chance)))?
-            }
-            _ => self.store.get(&self.work.raw)?,
-        };
 
         if !self.no_touch
             && let Some(uses) = self.shared.last_uses()
@@ -418,13 +416,21 @@ impl Ctx<'_> {
             uses.note(key.hash, self.now_ms, self.seed);
         }
 
-        let Some(value) = found else {
-            self.work.memo.seen = Some(None);
-            return Ok(None);
+        let raw = if self.work.memo.is_planned {
+            self.work.locks.planned.record_key(self.epoch)
+        } else {
+            self.work.raw.clear();
+            format::put_record_key(&mut self.work.raw, self.epoch, key.position, key.bytes);
+            &self.work.raw
         };
-        let header = Header::decode(&value).ok_or_else(|| damaged("unknown kind of record"))?;
-        self.work.memo.seen = Some(Some(header));
-        Ok(Some((value, header)))
+        debug_assert_eq!(format::parse_record_key(raw), Some((key.position, key.bytes)));
+        match &self.uses {
+            Some(uses) if !self.no_touch => {
+                let chance = self.seed ^ key.hash;
+                self.store.get_touched(raw, &move |touch| uses.again(touch, scatter(chance)))
+            }
+            _ => self.store.get(raw),
+        }
     }
 
     /// Returns an existing key's record, and whether it is expensive to rewrite and not yet modified by the batch.
@@ -454,7 +460,7 @@ impl Ctx<'_> {
     }
 
     /// Returns the entry of a key, and creates it if the batch has none.
-    #[inline]
+    #[inline(always)]
     fn entry(&mut self, key: &Key<'_>) -> Result<usize, Failure> {
         if let Some(at) = self.work.records.find(self.epoch, key) {
             return Ok(at);
@@ -462,34 +468,36 @@ impl Ctx<'_> {
 
         let before = match self.work.memo.seen {
             Some(seen) => seen,
-            None => self.load(key)?.map(|(_, header)| header),
+            None => match self.load(key) {
+                Ok(Some(ref record)) => Some(header_of(record)?),
+                Ok(None) => None,
+                Err(error) => return Err(error.into()),
+            },
         };
         Ok(self.work.records.insert(self.epoch, key, before))
     }
 
     /// Changes a key in the batch. Elements of the old record that the new one does not have are deleted.
-    #[inline]
+    #[inline(never)]
     pub(super) fn stage(&mut self, key: &Key<'_>, now: KeyState) -> Result<(), Failure> {
         let kept_id = match &now {
             KeyState::Present { header, .. } => header.split.map(|(id, _)| id),
             _ => None,
         };
-        let old = self.stage_record(key, now)?;
-
-        let Some(Header { kind, split: Some((id, size)), .. }) = old else { return Ok(()) };
+        let Some((kind, (id, size))) = self.stage_record(key, now)? else { return Ok(()) };
         if kept_id == Some(id) {
             return Ok(());
         }
         (self.shared.upkeep(kind).delete_elements)(self, id, size)
     }
 
-    /// Stages a record change without touching its elements, and returns the previous header.
-    #[inline]
-    fn stage_record(&mut self, key: &Key<'_>, now: KeyState) -> Result<Option<Header>, Failure> {
+    /// Stages a record change without touching its elements, and returns their type, id and size if there were any.
+    #[inline(always)]
+    fn stage_record(&mut self, key: &Key<'_>, now: KeyState) -> Result<Option<(Kind, (u64, u64))>, Failure> {
         self.assert_unshared();
         let at = self.entry(key)?;
         let mut old = self.work.records.entries[at].header();
-        if old.is_some_and(|old| self.has_expired(&old)) {
+        if old.is_some_and(|old| self.has_expired(old)) {
             self.expire(key)?;
             old = None;
         }
@@ -502,7 +510,8 @@ impl Ctx<'_> {
             }
         }
 
+        let elements = old.and_then(|old| Some((old.kind, old.split?)));
         self.work.set(at, now);
-        Ok(old)
+        Ok(elements)
     }
 }

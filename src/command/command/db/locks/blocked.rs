@@ -308,11 +308,15 @@ impl<E: Env> Batch<'_, E> {
     }
 
     /// Serves the clients blocked on changed keys, starting at change index `from`.
+    #[inline]
     pub fn serve(&mut self, from: usize) {
-        if self.databases.locks.watchers().is_empty() {
-            return;
+        if !self.databases.locks.watchers().is_empty() {
+            self.serve_changes(from);
         }
+    }
 
+    #[inline(never)]
+    fn serve_changes(&mut self, from: usize) {
         let mut at = from;
         let mut served_at = ServedAt::new();
         planted!(self.databases, "cmd_served_wake_nobody" => {

@@ -186,9 +186,15 @@ impl<E: Env> KeyLocks<'_, E> {
             plan.locks.raise(Scope::Keys);
         }
 
-        let mut hashes = Vec::new();
-        spec.key_positions(args, &mut |at| hashes.push(key_hash(args[at])));
+        // A pipeline that had to wait often repeats the contended key, which then needs no allocation.
         let is_shared = plan.locks.scope == Scope::SharedReads && only_reads(spec);
+        let mut hashes = Vec::new();
+        spec.key_positions(args, &mut |at| {
+            let hash = key_hash(args[at]);
+            if !self.keys.covers(Claim::new(lock_of(hash), is_shared)) {
+                hashes.push(hash);
+            }
+        });
         if !is_shared {
             return self.keys.try_add_keys(&mut hashes, 0);
         }

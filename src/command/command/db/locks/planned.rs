@@ -8,7 +8,9 @@
 //! hash the missing keys themselves. **No checker:** a command cannot distinguish a planned key from a locked one. A
 //! violation shows only through its effects, in `sessions_on_many_threads_lose_no_update`.
 
+use crate::base::coding::get_u64;
 use crate::command::db::batch::changed_records::Key;
+use crate::command::db::batch::ctx::epoch_of;
 use crate::command::db::batch::element_access::ELEMENT_KEY_CAPACITY;
 use crate::command::db::{Batch, records};
 use crate::env::Env;
@@ -24,11 +26,19 @@ const KEY_BYTES_MAX: usize = 128;
 
 #[derive(Debug)]
 struct PlannedKey {
-    /// Where the record's store key lies in `bytes`. Its epoch (database generation) is a placeholder until prefetching
-    /// sets it.
+    /// Where the record's store key lies in `bytes`. Its epoch (database generation) is a placeholder until the key is
+    /// used.
     raw: Range<usize>,
+    /// The [`tail_of`] the user key.
+    tail: u64,
     hash: u64,
     position: u64,
+}
+
+/// Returns the last eight bytes of a key, where similar keys usually differ, or 0 if it is shorter.
+#[inline]
+fn tail_of(key: &[u8]) -> u64 {
+    key.last_chunk::<8>().and_then(|tail| get_u64(tail, 0)).unwrap_or(0)
 }
 
 /// A plan's keys with their precomputed hashes and store keys.
@@ -57,10 +67,10 @@ impl PlannedKeys {
         self.cursor = 0;
     }
 
-    #[inline]
+    #[inline(always)]
     fn is_at(&self, at: usize, key: &[u8]) -> bool {
         let Some(planned) = self.keys.get(at) else { return false };
-        self.bytes[planned.raw.clone()][records::RECORD_PREFIX_BYTES..] == *key
+        planned.tail == tail_of(key) && self.bytes[planned.raw.clone()][records::RECORD_PREFIX_BYTES..] == *key
     }
 
     /// Adds a key and returns its hash.
@@ -77,13 +87,13 @@ impl PlannedKeys {
         if self.keys.len() < KEYS_MAX && key.len() <= KEY_BYTES_MAX {
             let position = records::position(key, hash);
             records::put_record_key(&mut self.bytes, 0, position, key);
-            self.keys.push(PlannedKey { raw: start..self.bytes.len(), hash, position });
+            self.keys.push(PlannedKey { raw: start..self.bytes.len(), tail: tail_of(key), hash, position });
         }
         hash
     }
 
     /// Looks up a key, checking only the most recent match and the two entries after it.
-    #[inline]
+    #[inline(always)]
     pub(in crate::command::db) fn find<'k>(&mut self, bytes: &'k [u8]) -> Option<Key<'k>> {
         // The next key is the most likely one.
         let candidates = [self.cursor + 1, self.cursor, self.cursor + 2];
@@ -91,6 +101,14 @@ impl PlannedKeys {
 
         let PlannedKey { hash, position, .. } = self.keys[self.cursor];
         Some(Key { bytes, hash, position })
+    }
+
+    /// Returns the store key in `epoch` of the most recent [match](Self::find).
+    #[inline]
+    pub(in crate::command::db) fn record_key(&mut self, epoch: u32) -> &[u8] {
+        let raw = &mut self.bytes[self.keys[self.cursor].raw.clone()];
+        records::set_epoch(raw, epoch);
+        raw
     }
 }
 
@@ -113,13 +131,17 @@ impl<E: Env> Batch<'_, E> {
         records::put_record_key(&mut raw, ctx.epoch, Key::of(key).position, key);
         let Some((prefix, _)) = databases.peek_element_prefix(&raw) else { return };
 
-        let keys = elements.take(PREFETCH_BATCH).map(|element| {
-            let mut raw = Vec::with_capacity(ELEMENT_KEY_CAPACITY);
-            raw.extend_from_slice(&prefix);
-            append_suffix(&mut raw, element);
-            raw
-        });
-        ctx.element_index().warm(&keys.collect::<Vec<_>>());
+        let mut bytes = Vec::with_capacity(PREFETCH_BATCH * ELEMENT_KEY_CAPACITY);
+        let mut bounds = [0; PREFETCH_BATCH + 1];
+        let mut count = 0;
+        for element in elements.take(PREFETCH_BATCH) {
+            bytes.extend_from_slice(&prefix);
+            append_suffix(&mut bytes, element);
+            count += 1;
+            bounds[count] = bytes.len();
+        }
+        let keys: Vec<_> = bounds[..=count].windows(2).map(|key| &bytes[key[0]..key[1]]).collect();
+        ctx.element_index().warm(&keys);
     }
 
     /// Prefetches the planned keys of database `db` into the CPU cache, without changing any data.
@@ -129,7 +151,7 @@ impl<E: Env> Batch<'_, E> {
             return;
         }
 
-        let epoch = self.ctx(db).epoch;
+        let epoch = epoch_of(self.locks.access.state(), &self.plan.work, db);
         let PlannedKeys { keys, bytes, .. } = &mut self.plan.work.locks.planned;
         for keys in keys.chunks(PREFETCH_BATCH) {
             for key in keys {

@@ -36,12 +36,14 @@ impl<'k> Hash<'k> {
     /// # Errors
     /// `WRONGTYPE`, or any storage error.
     pub(super) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Hash<'k>>, Failure> {
-        Ok(open_table(ctx, key, false)?.map(Hash))
+        let mut hash = Hash::new(key);
+        Ok(if load(ctx, key, &mut hash, false)? { Some(hash) } else { None })
     }
 
     /// Like [`open`](Self::open), but for commands that only look up or list fields.
     pub(super) fn read(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Hash<'k>>, Failure> {
-        Ok(read_table(ctx, key)?.map(Hash))
+        let mut hash = Hash::new(key);
+        Ok(if load(ctx, key, &mut hash, true)? { Some(hash) } else { None })
     }
 
     /// Opens the hash at a key, or an empty one if there is no such key.
@@ -49,7 +51,9 @@ impl<'k> Hash<'k> {
     /// # Errors
     /// Same as [`open`](Self::open).
     pub(super) fn open_or_new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Hash<'k>, Failure> {
-        Ok(Hash::open(ctx, key)?.unwrap_or_else(|| Hash::new(key)))
+        let mut hash = Hash::new(key);
+        load(ctx, key, &mut hash, false)?;
+        Ok(hash)
     }
 
     /// Creates an empty hash for a new key.
@@ -68,19 +72,23 @@ impl<'k> Hash<'k> {
         field: &[u8],
         decide: impl FnOnce(Option<Cell<'_>>) -> Result<MemberChange<'v>, Failure>,
     ) -> Outcome {
-        let mut is_oversized = false;
+        let mut longest = 0;
         let mut is_new = false;
-        let bytes_max = ctx.limit(Limit::HashBytes);
         self.0.update(ctx, field, |old| {
             let change = decide(old)?;
             if let MemberChange::Put(cell) = &change {
-                is_oversized = field.len().max(cell.value.len()) as u64 > bytes_max;
+                longest = field.len().max(cell.value.len());
                 is_new = old.is_none();
             }
             Ok(change)
         })?;
+        self.update_encoding(ctx, longest, is_new)
+    }
 
-        if is_oversized || is_new && self.len()? > ctx.limit(Limit::HashFields) {
+    /// Updates the encoding after a field was set. `longest` is the greater length of its name and its value.
+    #[inline]
+    fn update_encoding(&mut self, ctx: &Ctx<'_>, longest: usize, is_new: bool) -> Outcome {
+        if longest as u64 > ctx.limit(Limit::HashBytes) || is_new && self.len()? > ctx.limit(Limit::HashFields) {
             self.0.set_encoding(Encoding::Raw);
         }
         Ok(())
@@ -92,12 +100,9 @@ impl<'k> Hash<'k> {
     /// Any storage error.
     #[inline]
     pub(super) fn set(&mut self, ctx: &mut Ctx<'_>, field: &[u8], value: &[u8]) -> Result<bool, Failure> {
-        let mut new = false;
-        self.update(ctx, field, |old| {
-            new = old.is_none();
-            Ok(MemberChange::Put(Cell { value, expiry: None }))
-        })?;
-        Ok(new)
+        let is_new = self.0.put(ctx, field, Cell { value, expiry: None })?;
+        self.update_encoding(ctx, field.len().max(value.len()), is_new)?;
+        Ok(is_new)
     }
 
     /// Writes the record, or deletes the key if the hash is empty.
@@ -119,23 +124,23 @@ pub(in crate::command) fn value_of(ctx: &mut Ctx<'_>, key: &[u8], field: &[u8]) 
 
 /// Like [`Hash::read`], but returns the underlying table.
 pub(super) fn read_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Table<'k>>, Failure> {
-    open_table(ctx, key, true)
+    Ok(Hash::read(ctx, key)?.map(|hash| hash.0))
 }
 
-/// Opens a hash's table, removing or hiding any expired fields.
-fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8], may_hide: bool) -> Result<Option<Table<'k>>, Failure> {
-    let Some(mut table) = Table::open(ctx, key, Kind::Hash)? else { return Ok(None) };
-    planted!(ctx, "cmd_due_field_shown" => return Ok(Some(table)));
+/// [Loads](Table::load) a hash's table, removing or hiding any expired fields. Returns whether the key exists.
+fn load<'k>(ctx: &mut Ctx<'_>, key: &'k [u8], table: &mut Table<'k>, may_hide: bool) -> Result<bool, Failure> {
+    let exists = table.load(ctx)?;
+    planted!(ctx, "cmd_due_field_shown" => return Ok(exists));
     if table.header().fields.is_none_or(|next| next > ctx.now_ms) {
-        return Ok(Some(table));
+        return Ok(exists);
     }
     if may_hide && table.header().split.is_some() && ctx.keeps_expired() {
         table.hide_due(ctx.now_ms);
-        return Ok(Some(table));
+        return Ok(true);
     }
     ctx.exclude_readers()?;
-    remove_due(ctx, key, table, usize::MAX)?;
-    Table::open(ctx, key, Kind::Hash)
+    remove_due(ctx, key, std::mem::replace(table, Table::new(key, Kind::Hash)), usize::MAX)?;
+    table.load(ctx)
 }
 
 /// Removes up to `limit` expired fields. Returns the count.

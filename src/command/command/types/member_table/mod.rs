@@ -122,15 +122,26 @@ impl<'k> Table<'k> {
     /// # Errors
     /// `WRONGTYPE`, or any storage error.
     pub(in crate::command) fn open(ctx: &mut Ctx<'_>, key: &'k [u8], kind: Kind) -> Result<Option<Table<'k>>, Failure> {
-        Ok(match packed::open(ctx, key, kind)? {
-            None => None,
-            Some((header, Opened::Packed(packed))) => Some(Table::with(key, header, packed)),
-            Some((header, Opened::Split(payload))) => {
-                let removed =
+        let mut table = Table::new(key, kind);
+        Ok(if table.load(ctx)? { Some(table) } else { None })
+    }
+
+    /// Fills a [new](Self::new) table from the record of its key, and returns whether there is one. A table is large,
+    /// so this is cheaper than returning it through several calls.
+    ///
+    /// # Errors
+    /// `WRONGTYPE`, or any storage error.
+    pub(in crate::command) fn load(&mut self, ctx: &mut Ctx<'_>) -> Result<bool, Failure> {
+        let Some((header, opened)) = packed::open(ctx, self.key, self.header.kind)? else { return Ok(false) };
+        self.header = header;
+        match opened {
+            Opened::Packed(packed) => self.packed = packed,
+            Opened::Split(payload) => {
+                self.removed =
                     format::decode_removed(&payload).ok_or_else(|| damaged("malformed hash or set payload"))?;
-                Some(Table { removed, ..Table::with(key, header, PackedItems::default()) })
             }
-        })
+        }
+        Ok(true)
     }
 
     /// Prepares for `count` updates to mostly new members.
@@ -201,6 +212,42 @@ impl<'k> Table<'k> {
             Some((id, _)) => self.update_element(ctx, id, member, decide),
             None => self.update_packed(ctx, member, decide),
         }
+    }
+
+    /// Inserts or overwrites a member, and returns whether it is new. Unlike [`update`](Self::update), this does not
+    /// have to read an element before it writes it.
+    ///
+    /// # Errors
+    /// Any storage error.
+    #[inline]
+    pub(in crate::command) fn put(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        member: &[u8],
+        cell: Cell<'_>,
+    ) -> Result<bool, Failure> {
+        let Some((id, _)) = self.header.split else {
+            let mut is_new = false;
+            self.update_packed(ctx, member, |old| {
+                is_new = old.is_none();
+                Ok(MemberChange::Put(cell))
+            })?;
+            return Ok(is_new);
+        };
+
+        let kind = self.header.kind;
+        let mut raw = ctx.element_key(id);
+        format::put_member_key(&mut raw, member);
+        let replaced = ctx.replace_element(&raw, encode_element(kind, member, cell))?;
+        let old_expiry = match &replaced {
+            Some(stored) => element(kind, &raw[SORT_KEY_AT..], stored)?.1.expiry,
+            None => {
+                self.resize(1);
+                None
+            }
+        };
+        self.update_expiry_index(ctx, id, &raw[SORT_KEY_AT..], old_expiry, cell.expiry)?;
+        Ok(replaced.is_none())
     }
 
     /// Adds a member to a set. The caller must ensure that it is not already present.

@@ -77,7 +77,7 @@ pub(in crate::command::types) enum Opened {
 ///
 /// # Errors
 /// `WRONGTYPE`, or any storage error.
-#[inline]
+#[inline(always)]
 pub(in crate::command::types) fn open(
     ctx: &mut Ctx<'_>,
     key: &[u8],
