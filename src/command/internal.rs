@@ -30,6 +30,7 @@ aidb_engine::expose! {
         fn try_execute(
             self: &mut Self, db: usize, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder
         ) -> Result<Option<db::EmptyReply>, Stopped>;
+        fn withhold_messages(self: &mut Self) -> Vec<command::Message>;
     }
 
     trait CtxExt for Ctx<'_> {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::base::ErrorKind;
-use crate::command::Context;
+use crate::command::{Context, Plan};
 use crate::env::{Disk, Env, Mono};
 use crate::planted;
 use crate::server::Server;
@@ -165,14 +165,29 @@ fn expire(server: &Arc<Server>) {
     while server.expires_actively.load(Ordering::Relaxed) && !server.pause.blocks_writes(&server.env) {
         let began = server.env.now();
         let context = Context { now_ms: server.now_ms(), seed: server.env.rand_u64() };
-        let maintained = server
-            .backend
-            .remove_expired(context, keys_max, &|group, plan| server.publisher.announce(group, plan, SERVER));
+        // Pin the leadership until the events are sent, because the next leader will not find these keys.
+        let announcing = if server.settings.events().is_empty() { None } else { server.cluster.as_ref() };
+        let mut pins = Vec::new();
+        let mut may_write = |group| {
+            let Some(cluster) = announcing else { return true };
+            let Some((lead, pin)) = cluster.pin_lead(group) else { return cluster.is_led(group) };
+            pins.push(((group, lead), pin));
+            true
+        };
+        let announce = |group, plan: &Plan| server.publisher.announce(group, plan, SERVER);
+        let maintained = server.backend.remove_expired(context, keys_max, &mut may_write, &announce);
         let took = server.env.now().since(began);
         server.stats.expire_nanos.add(took.as_nanos() as u64);
         server.latency.note("expire-cycle", took);
 
+        let confirming = if pins.is_empty() || !server.publisher.has_unsent() { None } else { announcing };
+        if let Some(cluster) = confirming {
+            server.publisher.confirm_blocking(cluster, pins.iter().map(|(lead, _)| *lead).collect());
+        }
+        drop(pins);
+
         match maintained {
+            Ok(true) if !server.stopping.is_set() && confirming.is_some() => {}
             Ok(true) if !server.stopping.is_set() => await_majority(server),
             Ok(_) => return,
             // A graceful shutdown may have closed the storage in the meantime.

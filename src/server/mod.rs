@@ -161,6 +161,8 @@ pub struct Server {
     monitors: Monitors,
     attachments: Attachments,
     recent_kills: RecentKills,
+    #[cfg(target_os = "linux")]
+    forwarding: net::node::Forwarding,
     pause: Arc<Pause>,
     users: Arc<Users>,
     names: Arc<CommandNames>,
@@ -326,7 +328,9 @@ impl Server {
             large_replies: SlowLog::default(),
             monitors: Monitors::default(),
             attachments: Attachments::default(),
-recent_kills: RecentKills::default(),
+            recent_kills: RecentKills::default(),
+            #[cfg(target_os = "linux")]
+            forwarding: net::node::Forwarding::default(),
             idle: OnceLock::new(),
             endpoints: Endpoints::default(), http: Default::default(),
             health: Mutex::default(),
@@ -564,20 +568,8 @@ async fn shut_down_gracefully(server: Arc<Server>) {
         cluster.leave().await;
     }
 
-    for client in &server.clients.all_with_hidden() {
-        client.drain();
-    }
-    let drained = async {
-        while !server.clients.is_empty() {
-            // Include connections that were accepted meanwhile.
-            for client in &server.clients.all_with_hidden() {
-                client.drain();
-            }
-            let _ = timeout(Duration::from_millis(50), server.clients.left()).await;
-        }
-    };
-
-    if timeout(Duration::from_secs(DRAIN_SECONDS_MAX), drained).await.is_err() {
+    server.clients.drain_all().await;
+    if timeout(Duration::from_secs(DRAIN_SECONDS_MAX), server.clients.drained()).await.is_err() {
         tracing::warn!(clients = server.clients.len(), "timed out waiting for clients to read their replies");
         let ended = async {
             while !server.clients.is_empty() {

@@ -299,6 +299,11 @@ impl<P: Platform> Membership<P> {
 
     /// Transfers leadership of all groups to other nodes, which then serve this node's clients.
     pub async fn leave(&self) {
+        // One slow command must not hold up all clients, if its own can learn the outcome from the next leader.
+        let can_resume = |node| self.links.last_version(node).is_none_or(|at| at >= crate::Release::V0_3_0.protocol());
+        if self.groups == 1 && self.links.members().others().all(can_resume) {
+            self.node.raft().limit_pin_waits();
+        }
         let node = self.node.clone();
         let _ = unblock::<P, _, _>("leave", move || node.leave()).await;
     }

@@ -597,6 +597,14 @@ impl<E: Env> Node<E> {
         }
     }
 
+    /// Lets leadership transfers proceed despite pins that are held for most of a second.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn limit_pin_waits(&self) {
+        for group in &self.groups {
+            group.pins.limit_wait();
+        }
+    }
+
     /// Stops [`run`](Self::run) after the current round.
     pub fn close(&self) {
         for worker in &self.workers {

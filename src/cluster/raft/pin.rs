@@ -9,20 +9,36 @@
 //! switch threads between bare atomics. `a_transfer_waits_for_pinned_work` covers one order.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+/// How many ticks a transfer waits for pins, if that wait is limited.
+const WAIT_TICKS_MAX: u32 = 8;
 
 /// A group's pin count.
 #[derive(Debug, Default)]
-pub(super) struct Pins(Arc<AtomicUsize>);
+pub(super) struct Pins {
+    count: Arc<AtomicUsize>,
+    is_wait_limited: AtomicBool,
+}
 
 impl Pins {
     pub(super) fn pin(&self) -> LeadPin {
-        self.0.fetch_add(1, Ordering::SeqCst);
-        LeadPin(self.0.clone())
+        self.count.fetch_add(1, Ordering::SeqCst);
+        LeadPin(self.count.clone())
+    }
+
+    #[cfg(feature = "replicated")]
+    pub(super) fn limit_wait(&self) {
+        self.is_wait_limited.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether a transfer that has waited for `ticks` may proceed.
+    pub(super) fn allow_transfer(&self, ticks: u32) -> bool {
+        self.is_empty() || ticks >= WAIT_TICKS_MAX && self.is_wait_limited.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.load(Ordering::SeqCst) == 0
+        self.count.load(Ordering::SeqCst) == 0
     }
 }
 

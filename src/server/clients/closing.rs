@@ -11,14 +11,16 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::{Client, Clients, Registration, call};
+use super::{Client, Clients, Registration, WAKE_GROUP, call};
 use crate::env::Env;
-use crate::server::host::{HostEnv, timeout};
+use crate::server::host::{Host, HostEnv, Runtime, timeout};
 
 /// How long a closing connection waits for the client to close its side.
 const LINGER_TIME: Duration = Duration::from_secs(2);
 /// The wait ends early after this much silence, because a connection pool notices a FIN only on the next use.
 const QUIET_TIME: Duration = Duration::from_millis(500);
+/// How often a shutdown looks for clients that it has not drained yet.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A connection whose client is no longer registered, but which a shutdown still waits for.
 pub(crate) struct Closing(Arc<Clients>);
@@ -60,6 +62,31 @@ impl Drop for Closing {
 }
 
 impl Clients {
+    /// Drains all clients, a few at a time.
+    pub(crate) async fn drain_all(&self) {
+        let mut clients = self.all_with_hidden();
+        clients.retain(|client| client.called(call::DRAIN) == 0);
+        for group in clients.chunks(WAKE_GROUP) {
+            for client in group {
+                client.drain();
+            }
+            Host::yield_now().await;
+        }
+    }
+
+    /// Waits until all clients have left, and drains those that connect meanwhile.
+    pub(crate) async fn drained(&self) {
+        while !self.is_empty() {
+            self.drain_all().await;
+            let all_left = async {
+                while !self.is_empty() {
+                    self.left().await;
+                }
+            };
+            let _ = timeout(DRAIN_INTERVAL, all_left).await;
+        }
+    }
+
     /// Makes a shutdown wait for a connection without a registered client.
     pub(crate) fn begin_closing(self: &Arc<Self>) -> Closing {
         self.closing.fetch_add(1, Ordering::AcqRel);

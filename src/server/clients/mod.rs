@@ -161,6 +161,8 @@ pub struct Client {
 }
 
 const NOT_WAITING: u64 = u64::MAX;
+/// How many clients are woken at a time when all have to act, so that the tasks of the cluster bus run in between.
+pub(crate) const WAKE_GROUP: usize = 32;
 
 /// The limits and counters that all clients share.
 #[derive(Debug, Default)]

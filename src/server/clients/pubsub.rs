@@ -94,7 +94,7 @@ impl PubSub {
     pub(crate) fn unsubscribe(&self, kind: ChannelKind, name: &[u8], client: &Client) {
         let listeners = &mut self.by_kind.lock()[kind as usize];
         if let Some(clients) = listeners.get_mut(name) {
-            clients.retain(|other| other.id != client.id);
+            clients.retain(|other| !std::ptr::eq(&raw const **other, client));
             if clients.is_empty() {
                 listeners.remove(name);
             }
@@ -142,6 +142,26 @@ impl PubSub {
             }
         }
         receivers
+    }
+
+    /// Posts an earlier message to one subscriber, which gets it through `pattern` if there is one.
+    pub(crate) fn post(client: &Client, Message { kind, channel, text }: &Message, pattern: Option<&[u8]>) {
+        let parts: &[&[u8]] = match pattern {
+            Some(pattern) => &[b"pmessage", pattern, channel, text],
+            None if *kind == ChannelKind::Shard => &[b"smessage", channel, text],
+            None => &[b"message", channel, text],
+        };
+        Frames { parts, encoded: [None, None] }.post(client);
+    }
+
+    /// Disconnects the subscribers that would receive a message.
+    pub(crate) fn disconnect(&self, kind: ChannelKind, channel: &[u8]) {
+        let by_kind = self.by_kind.lock();
+        let patterns = by_kind[ChannelKind::Pattern as usize].iter();
+        let matching = patterns.filter(|(pattern, _)| kind == ChannelKind::Channel && glob::matches(pattern, channel));
+        for client in matching.map(|(_, clients)| clients).chain(by_kind[kind as usize].get(channel)).flatten() {
+            client.kill();
+        }
     }
 
     /// Returns how many subscribers would receive a message.

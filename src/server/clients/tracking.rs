@@ -26,6 +26,9 @@ use crate::command::Plan;
 use crate::resp::{Encoder, Protocol};
 use crate::server::host::Mutex;
 
+/// The channel on which RESP2 clients receive invalidations.
+pub(crate) const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";
+
 /// The memory that a tracked key takes besides its bytes and its readers.
 const KEY_OVERHEAD_BYTES: usize = 104;
 
@@ -350,7 +353,7 @@ fn post(target: &Client, keys: Option<&[&[u8]]>, is_redirected: bool) {
             Protocol::Resp2 if is_redirected && notes.listens() => {
                 out.array(3);
                 out.bulk(b"message");
-                out.bulk(b"__redis__:invalidate");
+                out.bulk(INVALIDATION_CHANNEL);
             }
             Protocol::Resp2 => return None,
         }

@@ -40,6 +40,7 @@ use crate::server::config::value::Groups;
 use crate::server::config::{AppendFsync, Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, run_blocking, sleep, timeout};
+use crate::server::resume::format::SHARED_LINK;
 use crate::server::storage::opening::engine_options;
 use crate::server::storage::{Replicated, TakeView};
 use crate::server::user::set::UserSet;
@@ -357,6 +358,23 @@ impl Cluster {
         self.links.members().others().filter(|node| self.links.takes_requests(*node))
     }
 
+    /// Returns whether `compatible-with` rules out shared links and the handover of subscribers.
+    pub(crate) fn fails_over_like_0_3(&self) -> bool {
+        self.parts.settings.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_3_0)
+    }
+
+    /// Returns whether clients are forwarded to `node` over shared links, or `None` until it has reported its status.
+    pub(crate) fn shares_links_with(&self, node: NodeId) -> Option<bool> {
+        // Unlike the status, the vitals do not outlive a connection.
+        self.links.vitals(node)?;
+        Some(self.links.status(node)?.settings.contains_key(SHARED_LINK) && !self.fails_over_like_0_3())
+    }
+
+    /// Waits until a change of leaders or connections makes `condition` true.
+    pub(crate) async fn wait_until(&self, condition: &(dyn Fn() -> bool + Sync)) {
+        self.changes.until(condition).await;
+    }
+
     /// Returns when this node began to serve the single group in term `lead`.
     pub(crate) fn leads_since(&self, lead: LeaderTerm) -> Instant {
         let mut last = self.last_lead.lock();
@@ -384,12 +402,6 @@ impl Cluster {
     /// Completes when this node stops leading the single group in term `lead`.
     pub(crate) async fn lead_ends(&self, lead: LeaderTerm) {
         self.changes.until(|| !self.holds(0, lead)).await;
-    }
-
-    /// Completes when the link to `node` is down. Never completes for `None`.
-    pub(crate) async fn is_cut_off(&self, node: Option<NodeId>) {
-        let Some(node) = node else { return std::future::pending().await };
-        self.changes.until(|| !self.links.is_up(node)).await;
     }
 
     /// Notifies the clients affected by a leadership or connectivity change.

@@ -20,7 +20,7 @@ use crate::membership::{NodeSettings, Reply, Service};
 use crate::server::clients::pubsub::ChannelKind;
 use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Instant};
-use crate::server::resume::format::NodeNotice;
+use crate::server::resume::format::{NodeNotice, SHARED_LINK};
 
 impl Service<HostEnv> for Cluster {
     fn settings(&self) -> Arc<dyn NodeSettings> {
@@ -63,7 +63,10 @@ impl Service<HostEnv> for Cluster {
     }
 
     fn status(&self) -> Status {
-        let settings = self.checksums.lock().clone();
+        let mut settings = self.checksums.lock().clone();
+        if self.has_one_group() && !self.fails_over_like_0_3() {
+            settings.insert(SHARED_LINK.to_owned(), 0);
+        }
         Status { settings, ..self.announced(&self.parts.settings.get()) }
     }
 

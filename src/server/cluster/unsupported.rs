@@ -80,6 +80,7 @@ impl Cluster {
         fn copies(&Copied) -> usize;
         async fn disconnect() -> ();
         fn elsewhere(u16, bool) -> Option<String>;
+        fn fails_over_like_0_3() -> bool;
         fn failure() -> Option<ServerError>;
         fn forget(&[u8]) -> Result<(), ReplyError>;
         fn groups() -> usize;
@@ -129,6 +130,7 @@ impl Cluster {
         fn view_for_backup() -> Result<(View, UserSet), ServerError>;
         async fn wait_for_leaders(&[usize]) -> bool;
         async fn wait_for_lease() -> ();
+        async fn wait_until(&(dyn Fn() -> bool + Sync)) -> ();
         fn written() -> Copied;
     }
 }

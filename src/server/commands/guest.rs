@@ -28,4 +28,8 @@ impl SessionCommands for Server {
     fn stale_refusal(&self) -> Option<&'static [u8]> {
         self.replication.stale_refusal()
     }
+
+    fn is_stepping_down(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.has_one_group() && cluster.lead(0).is_none())
+    }
 }

@@ -9,19 +9,24 @@
 //! **Limits:** a connection cannot be resumed while its subscriptions and queued requests exceed [`LIVE_BYTES_MAX`].
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "this build has no cluster support"))]
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use super::state::Replies;
 use super::{SessionState, subscribe, tracking, transaction};
 use crate::command::Batch;
+use crate::env::Env;
+use crate::planted;
 use crate::resp::Protocol;
 use crate::server::Server;
-use crate::server::clients::pubsub::ChannelKind;
+use crate::server::clients::pubsub::{ChannelKind, Message};
+use crate::server::clients::tracking::INVALIDATION_CHANNEL;
 use crate::server::host::HostEnv;
 use crate::server::replication::master::replicas::ReplicaOptions;
 use crate::server::resume::format::{self, Blocked, OutputHead, Properties, STATE_BYTES_MAX, SavedState, flag};
 use crate::server::resume::journal::Journal;
-use crate::server::storage::leadership::LeaderTerm;
+use crate::server::storage::leadership::{LeaderTerm, term_number};
+use aidb_command::internal::BatchExt;
 
 /// Maximum size of the state, not counting obsolete records.
 const LIVE_BYTES_MAX: usize = STATE_BYTES_MAX / 4;
@@ -58,6 +63,9 @@ pub(crate) struct Resumable {
     /// The input offsets after the last requests that may have changed the state, and the subscriptions.
     changed_at: u64,
     subscribed_at: u64,
+    /// Whether a subscriber is closed if it may have missed messages, and whether it has all those of this term.
+    checks_messages: bool,
+    has_all_messages: bool,
 
     /// The size of the entry node's state log, or `None` if it has to be rewritten.
     log_bytes: Option<usize>,
@@ -82,6 +90,21 @@ impl Resumable {
     /// Returns the memory that is kept for receipts and frames.
     pub(crate) fn held_bytes(&self) -> usize {
         self.journal.held_bytes() + self.unsent_requests.capacity() + self.unsent_records.capacity()
+    }
+
+    /// Records the outcome of a batch.
+    pub(crate) fn end_batch(&mut self, server: &Server, is_stored: bool) {
+        self.journal.end_batch(is_stored);
+        while let Some(Message { kind, channel, .. }) = self.journal.withheld.pop().map(Message::from) {
+            // If the term has ended, the batch is not confirmed and the next leader runs it again.
+            server.publisher.withhold(self.journal.attachment.opening, kind, &channel);
+        }
+    }
+
+    /// Records that the next frame has the last of this term's messages.
+    pub(crate) fn note_all_messages(&mut self) {
+        self.has_all_messages = true;
+        self.log_bytes = None;
     }
 
     /// Records that the current request has started or ended a subscription.
@@ -126,7 +149,7 @@ impl Resumable {
 
 impl SessionState {
     /// Makes a new session resumable, and gives it the `saved` state. Returns false if its user no longer exists or may
-    /// not have that state.
+    /// not have that state, or if it has missed messages.
     pub(crate) fn resume(&mut self, server: &Server, journal: Journal, lead: LeaderTerm, saved: SavedState) -> bool {
         let SavedState { properties, subscriptions, queued, blocked } = saved;
         self.resumable = Some(Box::new(Resumable {
@@ -136,6 +159,8 @@ impl SessionState {
             modes: RequestModes::PLAIN,
             changed_at: 0,
             subscribed_at: 0,
+            checks_messages: server.cluster.as_ref().is_some_and(|cluster| !cluster.fails_over_like_0_3()),
+            has_all_messages: false,
             log_bytes: None,
             sent_properties: Vec::new(),
             sent_requests: 0,
@@ -178,9 +203,36 @@ impl SessionState {
         if monitors && self.replies != Replies::Off {
             server.monitors.join(&self.client);
         }
-        subscribe::restore(server, self, &subscriptions);
+        if !self.restore_subscriptions(server, &properties, &subscriptions) {
+            tracing::debug!(client = %self.client.id, "subscriber closed: it may have missed messages in a failover");
+            return false;
+        }
         tracking::restore(server, self, &properties);
         subscribe::are_permitted(self) && transaction::restore(self, &properties, &queued)
+    }
+
+    /// Subscribes again, and posts the messages that were published meanwhile. Returns false if some may be missing.
+    fn restore_subscriptions(&mut self, server: &Server, saved: &Properties, names: &[BTreeSet<Vec<u8>>; 3]) -> bool {
+        let needs_all = saved.has(flag::NEEDS_ALL_MESSAGES);
+        planted!(HostEnv, "resume_subscriber_unaware" => let needs_all = false);
+        let (Some(resumable), true) = (&self.resumable, needs_all) else {
+            subscribe::restore(server, self, names);
+            return true;
+        };
+
+        let completed_term = saved.flags >> flag::COMPLETED_TERM_SHIFT;
+        let is_next_term = completed_term != 0 && completed_term + 1 == term_number(resumable.lead);
+        let opening = resumable.journal.attachment.opening;
+        let client = self.client.clone();
+        is_next_term
+            && server.publisher.catch_up(opening, &client, names, &mut || subscribe::restore(server, self, names))
+    }
+
+    /// Returns whether the connection may only move to another leader if it misses no message.
+    pub(crate) fn needs_all_messages(&self, resumable: &Resumable) -> bool {
+        // Missed invalidations do no harm, because a resumed client is told to flush its cache.
+        resumable.checks_messages
+            && self.subscriptions.by_kind().iter().flatten().any(|name| name != INVALIDATION_CHANNEL)
     }
 
     /// Records that the session is about to execute the journal's current request.
@@ -207,14 +259,14 @@ impl SessionState {
         if resumable.changed_at > safe_until {
             let has_skipped = journal.is_silent && self.replies == Replies::SkipNext;
             let replies = if has_skipped { Replies::On } else { self.replies };
-            let mut properties = self.properties(RequestModes { replies, is_caching: false });
+            let mut properties = self.properties(&resumable, RequestModes { replies, is_caching: false });
             if is_transaction {
                 properties.set(flag::WATCHES, false);
             }
-            properties.put(&mut journal.state);
+            properties.put(&mut resumable.journal.state);
         }
         if resumable.subscribed_at > safe_until {
-            format::put_subscriptions(&mut journal.state, self.subscriptions.by_kind());
+            format::put_subscriptions(&mut resumable.journal.state, self.subscriptions.by_kind());
         }
         self.resumable = Some(resumable);
     }
@@ -229,7 +281,7 @@ impl SessionState {
             let end = if journal.is_silent { self.reply_at } else { self.out.len() };
             journal.add_receipt(batch, 1, self.out.complete_replies(end));
         } else if journal.is_in_doubt() {
-            batch.drop_messages();
+            journal.withheld = batch.withhold_messages();
         }
     }
 
@@ -253,7 +305,7 @@ impl SessionState {
         let queued = self.queue.as_ref().map_or(0, transaction::Queue::len);
         let still_queued = std::mem::replace(&mut resumable.sent_requests, queued) as u64;
         let mut properties = Vec::new();
-        Properties { still_queued, ..self.properties(modes) }.put(&mut properties);
+        Properties { still_queued, ..self.properties(resumable, modes) }.put(&mut properties);
 
         let mut records = std::mem::take(&mut resumable.unsent_records);
         if properties != resumable.sent_properties || !resumable.unsent_requests.is_empty() {
@@ -290,7 +342,7 @@ impl SessionState {
         (records, OutputHead::REPLACES_STATE)
     }
 
-    fn properties(&self, modes: RequestModes) -> Properties {
+    fn properties(&self, resumable: &Resumable, modes: RequestModes) -> Properties {
         let mut properties = Properties {
             client_id: self.client.id,
             db: self.db as u64,
@@ -312,6 +364,10 @@ impl SessionState {
         properties.set(flag::REPLIES_OFF, modes.replies == Replies::Off);
         properties.set(flag::SKIPS_REPLY, modes.replies == Replies::SkipNext);
         properties.set(flag::CACHING, modes.is_caching);
+        properties.set(flag::NEEDS_ALL_MESSAGES, self.needs_all_messages(resumable));
+        if resumable.has_all_messages {
+            properties.flags |= term_number(resumable.lead) << flag::COMPLETED_TERM_SHIFT;
+        }
         tracking::save(self, &mut properties);
         transaction::save(self, &mut properties);
         properties

@@ -156,6 +156,7 @@ impl From<Stopped> for Wait {
     fn from(stopped: Stopped) -> Wait {
         match stopped {
             Stopped::Locks => Wait::Locks,
+            Stopped::Leadership => Wait::Election(0),
             Stopped::Memory { needed } => Wait::Memory(Demand::retry(needed)),
         }
     }

@@ -263,15 +263,21 @@ fn sunsubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Fl
 
 /// Publishes a message. Within a transaction, holds it until the transaction is stored.
 fn send(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[u8]]) -> Flow {
-    let receivers = match &mut state.messages {
-        // The previous leader may have published it, and messages are delivered at most once.
-        None if state.resumable.as_ref().is_some_and(|resumable| resumable.journal.is_in_doubt()) => 0,
-        None => server.publisher.publish(state.client.id, kind, args[1], args[2]),
-        Some(messages) => {
+    let journal = state.resumable.as_ref().map(|resumable| &resumable.journal);
+    let receivers = match (&mut state.messages, journal) {
+        (Some(messages), _) => {
             messages.push(Message { kind, channel: args[1].to_vec(), text: args[2].to_vec() });
-            server.pubsub.receivers(kind, args[1])
+            Some(server.pubsub.receivers(kind, args[1]))
+        }
+        (None, Some(journal)) if journal.is_in_doubt() => {
+            server.publisher.withhold(journal.attachment.opening, kind, args[1]).then_some(0)
+        }
+        (None, _) => {
+            let opening = journal.map(|journal| journal.attachment.opening);
+            server.publisher.publish(opening, state.client.id, kind, args[1], args[2])
         }
     };
+    let Some(receivers) = receivers else { return Flow::Detach };
     state.out.integer(receivers as i64);
     Flow::Continue
 }

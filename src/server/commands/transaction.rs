@@ -290,7 +290,7 @@ fn exec(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     }
     let flow = execute(server, state, &queue);
     match flow {
-        Flow::Wait(Wait::Locks | Wait::Memory(_)) => state.queue = Some(queue),
+        Flow::Wait(Wait::Locks | Wait::Memory(_) | Wait::Election(_)) => state.queue = Some(queue),
         _ => forget(server, state),
     }
     flow
@@ -498,7 +498,7 @@ fn conclude(
 ) {
     state.messages = None;
     if let Some(resumable) = &mut state.resumable {
-        resumable.journal.end_batch(committed.as_ref().is_ok_and(|commit| commit.position.is_some()));
+        resumable.end_batch(server, committed.as_ref().is_ok_and(|commit| commit.position.is_some()));
     }
     match committed {
         Ok(commit) => {

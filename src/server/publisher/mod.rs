@@ -5,6 +5,8 @@
 //! one batch are sent together in command order. A standalone server sends them while holding the batch's locks; a
 //! cluster node queues them in its [`Outbox`] under the same locks. **Tripped by** `cluster_messages_by_session`.
 
+mod handover;
+mod history;
 mod outbox;
 
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use crate::server::host::{HostEnv, Mutex};
 use crate::server::storage::backend::Backend;
 use crate::server::storage::leadership::LeaderTerm;
 use crate::server::storage::syncer::Syncer;
+use history::TermHistory;
 use outbox::{Outbox, Source};
 
 /// The reserved client ID for changes that the server makes itself, such as expirations.
@@ -56,6 +59,8 @@ pub(crate) struct Publisher {
     pub(crate) cluster: Option<Arc<Cluster>>,
     clients: Arc<Clients>,
     outbox: Mutex<Outbox>,
+    /// Exists in a single-group cluster, where it is locked during each delivery, after the outbox.
+    history: Option<Mutex<TermHistory>>,
 }
 
 impl Publisher {
@@ -66,21 +71,40 @@ impl Publisher {
         cluster: Option<Arc<Cluster>>,
         clients: Arc<Clients>,
     ) -> Publisher {
-        Publisher { notifier, backend, syncer, cluster, clients, outbox: Mutex::default() }
+        let has_history = cluster.as_ref().is_some_and(|cluster| cluster.has_one_group());
+        let history =
+            has_history.then(|| Mutex::new(TermHistory::new(backend.databases().memory_pool().reservation())));
+        Publisher { notifier, backend, syncer, cluster, clients, outbox: Mutex::default(), history }
     }
 
     /// Publishes a message from client `author` locally, to replicas and to other nodes. Returns the number of local
-    /// subscribers.
-    pub(crate) fn publish(&self, author: u64, kind: ChannelKind, channel: &[u8], text: &[u8]) -> usize {
+    /// subscribers, or `None` if the client belongs to the term with this `opening`, and that has ended.
+    pub(crate) fn publish(
+        &self,
+        opening: Option<u64>,
+        author: u64,
+        kind: ChannelKind,
+        channel: &[u8],
+        text: &[u8],
+    ) -> Option<usize> {
         if let Some(mut outbox) =
             self.cluster.as_ref().map(|_| self.outbox.lock()).filter(|outbox| outbox.has_client(author))
         {
             let message = Message { kind, channel: channel.to_vec(), text: text.to_vec() };
             outbox.push(author, None, vec![Post { is_event: false, message }]);
-            return self.notifier.pubsub.receivers(kind, channel);
+            return Some(self.notifier.pubsub.receivers(kind, channel));
+        }
+
+        let mut history = self.history.as_ref().map(|history| history.lock());
+        if let Some(history) = &mut history {
+            let current = self.opening();
+            if opening.is_some_and(|opening| opening != current) {
+                return None;
+            }
+            history.record(current, kind, channel, Some(text));
         }
         self.pass_on(kind, channel, text);
-        self.notifier.pubsub.publish(kind, channel, text)
+        Some(self.notifier.pubsub.publish(kind, channel, text))
     }
 
     /// Forwards a message to replicas and other nodes.
@@ -159,7 +183,11 @@ impl Publisher {
 
     /// Sends messages with no others between them. Events go to all nodes if `cluster-keyspace-events` says so.
     fn send(&self, posts: &[Post]) {
+        let mut history = self.history.as_ref().map(|history| history.lock());
         for Post { is_event, message: Message { kind, channel, text } } in posts {
+            if let Some(history) = &mut history {
+                history.record(self.opening(), *kind, channel, Some(text));
+            }
             if !is_event {
                 self.pass_on(*kind, channel, text);
             } else if let Some(cluster) = &self.cluster
@@ -206,6 +234,11 @@ impl Publisher {
                 groups.into_iter().filter_map(|group| Some((group, cluster.lead(group)?))).collect(),
             );
         }
+    }
+
+    /// Identifies the current term of a single-group cluster.
+    fn opening(&self) -> u64 {
+        self.source(0).opening
     }
 
     fn source(&self, group: usize) -> Source {

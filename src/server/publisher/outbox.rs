@@ -32,6 +32,8 @@ struct Entry {
 pub(super) struct Outbox {
     entries: VecDeque<Entry>,
     last_number: u64,
+    /// The latest opening from which an entry was dropped.
+    lossy_opening: Option<u64>,
 }
 
 impl Outbox {
@@ -55,6 +57,11 @@ impl Outbox {
         self.entries.back().map(|entry| entry.number)
     }
 
+    /// Returns whether every entry since this opening of the only group has been sent.
+    pub(super) fn has_sent_all(&self, opening: u64) -> bool {
+        self.entries.is_empty() && self.lossy_opening < Some(opening)
+    }
+
     pub(super) fn groups(&self) -> BTreeSet<usize> {
         self.entries.iter().filter_map(|entry| Some(entry.source?.group)).collect()
     }
@@ -76,6 +83,8 @@ impl Outbox {
                 waiting_clients.insert(entry.client);
             } else if entry.is_confirmed {
                 posts.append(&mut entry.posts);
+            } else {
+                self.lossy_opening = self.lossy_opening.max(entry.source.map(|source| source.opening));
             }
             waits
         });
@@ -123,5 +132,6 @@ mod tests {
         assert!(outbox.take(&[A], 4, |_| false).is_empty());
         assert_eq!(texts(&outbox.take(&[], 4, |source| source == B)), [2, 3, 4]);
         assert_eq!(outbox.last(), None);
+        assert!(!outbox.has_sent_all(B.opening) && outbox.has_sent_all(B.opening + 1));
     }
 }

@@ -38,6 +38,10 @@
 //! **Notices** are ASK frames on the cluster bus: 16 asks which of a list of connections are closed, and 17 lists
 //! those. 18 carries a script as flags (1), digest and code, and 19 empties the script cache.
 //!
+//! **Shared links** carry many attachments as streams. A node offers them by listing `shared-link` among the settings in
+//! its STATUS, where 0.3.0 ignores it. A CLIENT frame with that word as the address opens a link. Each frame on it is a
+//! `StreamKind` (1), a stream ID (8) and a byte count (4), which for OPEN and DATA is the length of the body that follows.
+//!
 //! Anything unrecognized ends the attachment. The formats evolve through new kinds and tags behind a protocol version.
 //!
 //! Example: the receipt for `INCR n` as the first inline command is `01 00  08 04 3a310d0a`.
@@ -217,7 +221,63 @@ impl OutputHead {
     }
 }
 
-/// The bits of [`Properties::flags`].
+/// The word with which nodes offer and request a shared link.
+pub(crate) const SHARED_LINK: &str = "shared-link";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StreamKind {
+    /// Starts a stream with a higher ID than all earlier ones. The body is that of a CLIENT frame.
+    Open = 1,
+    Data = 2,
+    /// The sender has read this many more bytes.
+    Credit = 3,
+    /// The sender writes no more.
+    End = 4,
+    /// The sender neither writes nor reads any more.
+    Close = 5,
+    /// The keep-alive, with the number of bytes that all streams together may send beyond their own windows.
+    Budget = 6,
+}
+
+/// The header of a frame on a shared link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StreamHead {
+    pub(crate) kind: StreamKind,
+    pub(crate) stream: u64,
+    pub(crate) bytes: u32,
+}
+
+impl StreamHead {
+    pub(crate) const BYTES: usize = 1 + 8 + 4;
+    pub(crate) const BODY_BYTES_MAX: usize = 32 << 10;
+
+    pub(crate) fn body_bytes(self) -> usize {
+        if matches!(self.kind, StreamKind::Open | StreamKind::Data) { self.bytes as usize } else { 0 }
+    }
+
+    pub(crate) fn put(self, out: &mut Vec<u8>) {
+        out.push(self.kind as u8);
+        put_u64(out, self.stream);
+        put_u32(out, self.bytes);
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<StreamHead> {
+        let mut from = Decoder::new(bytes);
+        let kind = match from.u8()? {
+            1 => StreamKind::Open,
+            2 => StreamKind::Data,
+            3 => StreamKind::Credit,
+            4 => StreamKind::End,
+            5 => StreamKind::Close,
+            6 => StreamKind::Budget,
+            _ => return None,
+        };
+        let head = StreamHead { kind, stream: from.u64()?, bytes: from.u32()? };
+        (head.body_bytes() <= StreamHead::BODY_BYTES_MAX).then_some(head)
+    }
+}
+
+/// The bits of [`Properties::flags`]. Unknown bits are ignored.
 pub(crate) mod flag {
     pub(crate) const AUTHENTICATED: u64 = 1;
     pub(crate) const RESP3: u64 = 1 << 1;
@@ -236,6 +296,10 @@ pub(crate) mod flag {
     pub(crate) const OPT_IN: u64 = 1 << 14;
     pub(crate) const OPT_OUT: u64 = 1 << 15;
     pub(crate) const CACHING: u64 = 1 << 16;
+    /// The connection must be closed if it may have missed messages. 0.3.0 neither sets nor honors this.
+    pub(crate) const NEEDS_ALL_MESSAGES: u64 = 1 << 17;
+    /// The bits from this one up hold the term whose messages the client has received to the end, or 0.
+    pub(crate) const COMPLETED_TERM_SHIFT: u32 = 32;
 }
 
 /// The part of a session's state that is always saved as a whole.
@@ -526,6 +590,11 @@ pub fn check_resume_formats(bytes: &[u8]) -> usize {
         }
     });
     let output = OutputHead::decode(bytes).inspect(|head| assert!(bytes.starts_with(&head.encode())));
+    let stream = StreamHead::decode(bytes).inspect(|head| {
+        let mut again = Vec::new();
+        head.put(&mut again);
+        assert!(bytes.starts_with(&again));
+    });
 
     let state = SavedState::decode(bytes).inspect(|state| {
         let mut again = Vec::new();
@@ -560,6 +629,6 @@ pub fn check_resume_formats(bytes: &[u8]) -> usize {
         assert_eq!(NodeNotice::decode(kind, &data).as_ref(), Some(notice));
     });
 
-    let frames = [input.is_some(), output.is_some(), peer.is_some(), notice.is_some()];
+    let frames = [input.is_some(), output.is_some(), stream.is_some(), peer.is_some(), notice.is_some()];
     frames.into_iter().chain([state.is_some(), receipt.is_some(), key.is_some()]).map(usize::from).sum()
 }

@@ -11,7 +11,8 @@
 //! `resume_waiter_unreceipted`.
 //!
 //! **Limits:** a write waits for an acknowledgement rather than store more than [`BACKLOG_BYTES_MAX`] of earlier
-//! replies. If its own reply is too large, the receipt only records that the connection cannot be resumed before it.
+//! replies, or more than [`READ_BYTES_MAX`] of replies to reads. If its own reply is too large, the receipt only
+//! records that the connection cannot be resumed before it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,9 +20,9 @@ use std::sync::Arc;
 use super::attachments::Attachment;
 use super::format::{KILLED_PART, Receipt, ResumePoint, put_segment, segment_bytes_until};
 use crate::base::Result;
-use crate::command::Batch;
 use crate::command::db::{BlockedClient, WaiterReceipt};
 use crate::command::store::Store;
+use crate::command::{Batch, Message};
 use crate::env::Env;
 use crate::planted;
 use crate::resp::Encoder;
@@ -29,7 +30,11 @@ use crate::server::host::HostEnv;
 use aidb_engine::internal::SharedSort;
 
 /// Maximum size of the unacknowledged replies that are kept for the next receipt.
-pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 10;
+const BACKLOG_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of the replies to consecutive reads that are stored with the following write.
+const READ_BYTES_MAX: usize = 4 << 10;
+/// The same limit between two writes of a pipeline, where waiting costs an additional sync.
+const READ_BYTES_BETWEEN_WRITES_MAX: usize = 32 << 10;
 /// Maximum size of a receipt, which leaves 1 MiB for the reply to the write.
 const RECEIPT_BYTES_MAX: usize = (1 << 20) + 2 * BACKLOG_BYTES_MAX;
 /// Maximum number of receipts per connection.
@@ -58,6 +63,11 @@ pub(crate) struct Journal {
     /// Whether `CLIENT REPLY` suppresses the current request's reply.
     pub(crate) is_silent: bool,
     in_doubt_until: u64,
+    /// The messages that were removed from the running batch, because an earlier session may have published them.
+    pub(crate) withheld: Vec<Message>,
+    /// The input offset after the last write command, and the size of the replies to reads since then.
+    wrote_until: u64,
+    read_bytes: usize,
 
     /// Segments that were sent but are not stored.
     backlog: Vec<u8>,
@@ -121,6 +131,9 @@ impl Journal {
             state: Vec::new(),
             is_silent: false,
             in_doubt_until: point.in_doubt_until,
+            withheld: Vec::new(),
+            wrote_until: 0,
+            read_bytes: 0,
             backlog: Vec::new(),
             covered: point.answered,
             settled_bytes: replay.len(),
@@ -155,6 +168,7 @@ impl Journal {
             // Only messages are unsent, and those may be lost.
             self.backlog.clear();
             self.settled_bytes = unsent_bytes;
+            self.read_bytes = 0;
             return false;
         }
         self.backlog.drain(..segment_bytes_until(&self.backlog, acknowledged));
@@ -171,9 +185,25 @@ impl Journal {
         self.attachment.acknowledged() < self.waived_until
     }
 
+    /// Records the reply to the last of the next `requests` data commands.
+    #[inline]
+    pub(crate) fn note_reply(&mut self, requests: usize, may_write: bool, reply_bytes: usize) {
+        if may_write {
+            self.wrote_until = self.offset_after(requests);
+            self.read_bytes = 0;
+        } else {
+            self.read_bytes = self.read_bytes.saturating_add(reply_bytes);
+        }
+    }
+
     /// Returns whether too many replies would precede a write in its receipt.
+    #[inline]
     pub(crate) fn is_full(&self, unsent_bytes: usize) -> bool {
-        self.backlog.len() + unsent_bytes.saturating_sub(self.settled_bytes) > BACKLOG_BYTES_MAX
+        let bytes = self.backlog.len() + unsent_bytes.saturating_sub(self.settled_bytes);
+        let read_bytes = self.read_bytes.min(bytes);
+        bytes > BACKLOG_BYTES_MAX
+            || read_bytes > READ_BYTES_BETWEEN_WRITES_MAX
+            || read_bytes > READ_BYTES_MAX && self.wrote_until <= self.attachment.acknowledged()
     }
 
     /// Records that the unsent replies, which end at the input offset `answered`, are being sent. They are `None` if
@@ -270,6 +300,7 @@ impl Journal {
         self.parts.push_back(part);
         self.backlog.clear();
         self.covered = part.answered;
+        self.wrote_until = self.wrote_until.max(part.answered);
         self.settled_bytes = unsent_bytes;
     }
 }

@@ -20,7 +20,8 @@
 //! | `journal` | decides what each receipt contains |
 //! | `kills` | applies `CLIENT KILL` to connections that were between leaders |
 //! | `commands::saved_state`, `session::resumable` | save and restore a session, and frame its output |
-//! | `net::node` | the two ends of an attachment, receipt deletion and script propagation |
+//! | `net::node` | the two ends of an attachment, the links between them, receipt deletion and script propagation |
+//! | `publisher::handover` | keeps subscribers from missing messages |
 //!
 //! **Invariant:** while a connection stays open, each of its data commands takes effect exactly once. A node that
 //! cannot be sure of this closes the connection. **Tripped by** `resume_reads_unreceipted`, `resume_waiter_unreceipted`,

@@ -79,6 +79,7 @@ fn samples() -> Vec<(&'static str, Vec<u8>)> {
         ("closed", notice(NodeNotice::Closed(vec![ID]))),
         ("script", notice(script)),
         ("flush_scripts", notice(NodeNotice::FlushScripts)),
+        ("stream", written(|out| StreamHead { kind: StreamKind::Credit, stream: 7, bytes: 300 }.put(out))),
     ]
 }
 
@@ -90,6 +91,7 @@ fn formats_match_their_golden_bytes() {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         lines.push(format!("{name} = {hex}"));
     }
+    assert_eq!(lines.pop().unwrap(), "stream = 0307000000000000002c010000");
     assert_eq!(Vec::from_iter(include_str!("../../../corpus/formats/v9/resumable_connections.txt").lines()), lines);
 }
 
@@ -129,6 +131,26 @@ async fn only_unacknowledged_replies_are_replayed_in_order() {
     assert_eq!(resume(&store, 10).await, Some((40, "abc".to_owned())));
     assert_eq!(resume(&store, 20).await, Some((40, "bc".to_owned())));
     assert_eq!(resume(&store, 50).await, Some((50, String::new())));
+}
+
+#[tokio::test]
+async fn a_write_waits_instead_of_storing_a_large_read() {
+    for (follows_write, read_bytes, waits) in
+        [(false, 50, false), (false, 5_000, true), (true, 5_000, false), (true, 50_000, true)]
+    {
+        let attachment = Attachments::default().announce(ID, 0).fence(0).await.unwrap();
+        let (mut journal, _) =
+            Journal::open(attachment, &store_with(&[]), &mut ResumePoint::default()).unwrap().unwrap();
+        journal.boundaries = vec![0, 10, 20, 30];
+        journal.note_reply(1, follows_write, 0);
+        journal.note_reply(2, false, read_bytes);
+        journal.current = 2;
+        assert_eq!(journal.blocks_writes(read_bytes), waits);
+        journal.note_sent(20, Some(&vec![0; read_bytes]));
+        assert_eq!(journal.blocks_writes(0), waits);
+        journal.attachment.acknowledge(20);
+        assert!(!journal.blocks_writes(0));
+    }
 }
 
 #[tokio::test]

@@ -74,9 +74,10 @@ struct CacheEntry {
     body: Arc<Body>,
     /// When an evaluated script was last used; `None` for a loaded one.
     used: Option<u64>,
-    /// The cache version at which the script was added.
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only used in cluster mode"))]
+    /// The cache version at which the script was added or renewed, and whether it has been used since.
     added_at: u64,
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only used in cluster mode"))]
+    is_reused: bool,
 }
 
 /// The changes that bring a copy of the cache to a later version.
@@ -98,10 +99,12 @@ pub(crate) struct Bodies {
     /// The total size of the sources.
     bytes: usize,
     clock: u64,
-    /// Counts additions and flushes.
+    /// Counts additions, renewals and flushes.
     version: u64,
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only used in cluster mode"))]
     flushed_at: u64,
+    /// The highest `added_at` among the scripts that were evicted since the last renewal.
+    last_evicted: Option<u64>,
 }
 
 impl Bodies {
@@ -111,7 +114,8 @@ impl Bodies {
 
     /// Returns the oldest changes after `version`, up to about `bytes_max` of script source.
     #[cfg(target_os = "linux")]
-    pub(crate) fn changes_since(&self, version: u64, bytes_max: usize) -> CacheChanges {
+    pub(crate) fn changes_since(&mut self, version: u64, bytes_max: usize) -> CacheChanges {
+        self.renew();
         let mut newer: Vec<&CacheEntry> = self.by_digest.values().filter(|cached| cached.added_at > version).collect();
         newer.order_by_key(|cached| cached.added_at);
 
@@ -127,6 +131,30 @@ impl Bodies {
             }
         }
         changes
+    }
+
+    /// Lists scripts as added again before a copy would evict them. A copy does not see them being used, so it evicts
+    /// in the order of arrival.
+    #[cfg(target_os = "linux")]
+    fn renew(&mut self) {
+        let Some(last_evicted) = self.last_evicted.take() else { return };
+        for digest in self.evaluated.values() {
+            let cached = self.by_digest.get_mut(digest).expect("an evaluated script is cached");
+            // The margin keeps a new leader from evicting a busy script before its next use.
+            let margin = if cached.is_reused { EVALUATED_MAX as u64 / 2 } else { 0 };
+            if cached.added_at < last_evicted + margin {
+                self.version += 1;
+                cached.added_at = self.version;
+                cached.is_reused = false;
+            }
+        }
+    }
+
+    /// Adds or renews a script that the leader has sent.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn keep_copy(&mut self, body: &Arc<Body>, stays: bool) {
+        self.get(body.digest.as_bytes());
+        self.keep(body, stays);
     }
 
     pub(super) fn flush(&mut self) {
@@ -154,6 +182,7 @@ impl Bodies {
             self.evaluated.remove(used);
             self.evaluated.insert(self.clock, digest);
             *used = self.clock;
+            cached.is_reused = true;
         }
         Some(cached.body.clone())
     }
@@ -175,12 +204,16 @@ impl Bodies {
             used = Some(self.clock);
         }
         self.version += 1;
-        self.by_digest.insert(body.digest.clone(), CacheEntry { body: body.clone(), used, added_at: self.version });
+        self.by_digest.insert(
+            body.digest.clone(),
+            CacheEntry { body: body.clone(), used, added_at: self.version, is_reused: false },
+        );
         if self.evaluated.len() > EVALUATED_MAX
             && let Some((_, oldest)) = self.evaluated.pop_first()
             && let Some(evicted) = self.by_digest.remove(&oldest)
         {
             self.bytes -= evicted.body.code.len();
+            self.last_evicted = self.last_evicted.max(Some(evicted.added_at));
         }
     }
 }
@@ -201,6 +234,29 @@ mod tests {
         assert!(bodies.has_room_for(&body(1), 100) && !bodies.has_room_for(&body(0), 100));
         bodies.flush();
         assert!(bodies.has_room_for(&body(0), 100));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_copy_keeps_the_scripts_that_are_in_use() {
+        let bodies: Vec<_> =
+            (0..1500).map(|at| Arc::new(Body::parse(format!("return {at}").as_bytes()).unwrap())).collect();
+        for busy in [1, 30, 450] {
+            let [mut leader, mut copy] = [(); 2].map(|()| Bodies::default());
+            let mut version = 0;
+            for generated in bodies[busy..].chunks(40) {
+                for body in bodies[..busy].iter().chain(generated) {
+                    leader.get(body.digest.as_bytes());
+                    leader.keep(body, false);
+                }
+                let changes = leader.changes_since(version, usize::MAX);
+                version = changes.version;
+                for (body, stays) in changes.added {
+                    copy.keep_copy(&body, stays);
+                }
+                assert!(leader.by_digest.keys().eq(copy.by_digest.keys()));
+            }
+        }
     }
 
     #[test]

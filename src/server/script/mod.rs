@@ -79,6 +79,9 @@ pub(crate) trait SessionCommands: Send + Sync {
 
     /// Returns the error reply for reads, while this server is a replica that must not serve its data.
     fn stale_refusal(&self) -> Option<&'static [u8]>;
+
+    /// Returns whether this node is transferring the leadership of a single-group cluster, or has lost it.
+    fn is_stepping_down(&self) -> bool;
 }
 
 /// State shared by all scripts on a server.

@@ -58,6 +58,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 const LONG_RUNNING_AFTER: Duration = Duration::from_millis(10);
 /// After this time a script's memory is charged to the pool. A shorter one cannot allocate much.
 const CHARGED_AFTER: Duration = Duration::from_millis(1);
+/// After this time a script gives way to a leader change, which holds up all clients, and runs again on the next leader.
+const GIVES_WAY_AFTER: Duration = Duration::from_millis(100);
 const NOT_ALLOWED: &str = refusals::NOT_IN_SCRIPT.0;
 const WRITES: &str = refusals::WRITE_IN_READ_ONLY_SCRIPT.0;
 const NO_MEMORY: Failure =
@@ -342,6 +344,9 @@ impl Host for Calls<'_, '_, '_, '_> {
         {
             self.abort(failure);
         }
+        if time >= GIVES_WAY_AFTER && self.must_give_way() {
+            self.abort(Stopped::Leadership.into_error().into());
+        }
         if time >= self.yields_after {
             self.list();
             // Repeat with backoff, because the runtime may not have had a spare thread.
@@ -370,6 +375,13 @@ impl Calls<'_, '_, '_, '_> {
     fn abort(&mut self, failure: Failure) {
         self.end = Some(failure);
         self.control.end(End::Killed);
+    }
+
+    fn must_give_way(&self) -> bool {
+        let is_repeatable = self.ctx.rights().is_some() && self.ctx.request_memory().is_some();
+        is_repeatable
+            && self.control.why() == End::No
+            && self.scripts.sessions().is_some_and(|sessions| sessions.is_stepping_down())
     }
 
     /// Lists the script as long-running, which copies its request.

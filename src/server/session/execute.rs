@@ -281,7 +281,7 @@ impl Executor {
         let errors = state.out.errors();
         let began = server.env.now();
         let flow = COMMANDS.run(call.handler, server, state, args);
-        let is_queued = matches!(flow, Flow::Wait(Wait::Locks | Wait::Memory(_)));
+        let is_queued = matches!(flow, Flow::Wait(Wait::Locks | Wait::Memory(_) | Wait::Election(_)) | Flow::Detach);
         let flow = if state.withdraw_unknown() { Flow::Close } else { flow };
         if is_queued {
             let group = call.awaits_commit.then_some(state.group);
@@ -372,7 +372,7 @@ impl Executor {
         }
         let mut report = server.backend.execute(plan, run, &mut state.out);
         if let Some(resumable) = &mut state.resumable {
-            resumable.journal.end_batch(report.stored);
+            resumable.end_batch(server, report.stored);
         }
         planted!(HostEnv, "server_idle_write_unsynced" => report.ran_write_command = false);
         self.needs_sync |= (report.stored || report.ran_write_command) && always;

@@ -39,6 +39,7 @@ mod blocked;
 mod cluster_routing;
 mod execute;
 mod input;
+mod last_pipeline;
 mod memory;
 mod resumable;
 mod transport;
@@ -67,6 +68,7 @@ use crate::server::replication::master::sender::{self, SyncRequest};
 use backlog::MessageBacklog;
 use blocked::Deadline;
 use execute::Executor;
+pub(crate) use last_pipeline::LastPipeline;
 use memory::SessionMemory;
 #[cfg(target_os = "linux")]
 pub(crate) use resumable::{Takeover, serve_resumable};
@@ -137,6 +139,7 @@ struct Session {
     ending: bool,
     /// Set when the client is a replica that has requested the replication stream.
     sync_request: Option<SyncRequest>,
+    last_pipeline: Option<Box<LastPipeline>>,
     upkeep: Upkeep,
     memory: SessionMemory,
     backlog: MessageBacklog,
@@ -165,6 +168,7 @@ impl Session {
             peer_closed: false,
             ending: false,
             sync_request: None,
+            last_pipeline: None,
             upkeep: Upkeep::default(),
             memory: SessionMemory::default(),
             backlog: MessageBacklog::default(),
@@ -358,6 +362,8 @@ impl Session {
                 Box::pin(self.detach()).await;
             }
             self.ending |= self.peer_closed && !self.more;
+        } else if drains {
+            Box::pin(self.read_last_pipeline(reader)).await;
         }
         if matches!(self.parked, Parked::Key(..)) && (self.peer_closed || drains) {
             self.leave_key().await;

@@ -8,7 +8,7 @@
 //!   write) decide what has happened.
 //!
 //! Input that reached a session which did not detach is *in doubt*. Without a receipt it has written nothing, but it
-//! may have had other effects, so its messages are dropped and an administrative command closes the connection.
+//! may have had other effects, so its messages are withheld and an administrative command closes the connection.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "this build has no cluster support"))]
 
 use std::sync::Arc;
@@ -32,6 +32,9 @@ use crate::server::storage::run::BlockedRequest;
 use crate::server::table::request::{Request, Requests};
 use crate::server::table::{Dispatch, Registered};
 use aidb_command::internal::{PUBLISHES, REPEATABLE, RUNS_QUEUE, SpecExt, TO_SHARD, UNREPEATABLE};
+
+/// How long a subscriber waits for a leadership transfer to end.
+const HANDOVER_TIME: Duration = Duration::from_secs(2);
 
 /// Everything that a session needs to take over a connection.
 pub(crate) struct Takeover {
@@ -235,11 +238,32 @@ impl Session {
         if is_withdrawn {
             self.transport.withdraw_request();
         }
-        if !self.ending {
+        if !self.ending && self.await_last_messages().await {
             self.transport.detach();
             self.state.begin_reply();
             self.ending = true;
         }
+    }
+
+    /// Keeps a subscriber here until the term has published its last message. Returns false if the session can continue,
+    /// because a leadership transfer was called off.
+    async fn await_last_messages(&mut self) -> bool {
+        let server = &self.server;
+        let subscriber = self.state.resumable.as_ref().filter(|resumable| self.state.needs_all_messages(resumable));
+        let Some((resumable, cluster)) = subscriber.zip(server.cluster.as_ref()) else { return true };
+        let lead = resumable.lead;
+        let opening = resumable.journal.attachment.opening;
+
+        let has_ended = || server.backend.databases().openings() != opening;
+        let still_leads = || cluster.lead(0) == Some(lead);
+        // Ignore the result: the next leader closes a subscriber that lacks the note.
+        let _ = timeout(HANDOVER_TIME, cluster.wait_until(&|| has_ended() || still_leads())).await;
+        if server.publisher.has_completed(opening)
+            && let Some(resumable) = &mut self.state.resumable
+        {
+            resumable.note_all_messages();
+        }
+        has_ended() || !still_leads() || self.state.client.called(call::DRAIN) != 0
     }
 
     /// Ends the session because the outcome of its last requests is unknown.

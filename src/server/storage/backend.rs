@@ -399,11 +399,12 @@ impl Backend {
         &self,
         context: Context,
         keys_max: usize,
+        may_write: &mut dyn FnMut(usize) -> bool,
         announce: &dyn Fn(usize, &Plan),
     ) -> Result<bool> {
         let mut plan = Plan::new();
         let mut more = false;
-        for (group, databases) in self.groups.iter().enumerate() {
+        for (group, databases) in self.groups.iter().enumerate().filter(|(group, _)| may_write(*group)) {
             match databases.remove_expired(&mut plan, context, keys_max, &mut |plan| announce(group, plan)) {
                 Ok(done) => more |= done.more,
                 // Another node leads the group and removes these keys.

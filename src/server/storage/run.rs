@@ -22,7 +22,7 @@ use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
 use crate::server::clients::tracking::Tracking;
 use crate::server::clients::{Client, call};
 use crate::server::host::{HostEnv, Mutex};
-use crate::server::resume::journal::{BACKLOG_BYTES_MAX, Journal, unsent_bytes};
+use crate::server::resume::journal::{Journal, unsent_bytes};
 use crate::server::table::Dispatch;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request};
 use aidb_command::internal::{BatchExt, Stopped};
@@ -235,18 +235,18 @@ impl CommandRun<'_> {
                 writes.push(start..out.len());
             }
 
-            if unsent_bytes(out) >= BACKLOG_BYTES_MAX && self.is_output_full(report.requests, out) {
+            if self.journal.is_some() && self.fills_receipt(report.requests, start, out) || out.len() >= BATCH_BYTES_MAX
+            {
                 break;
             }
         }
     }
 
-    /// Returns whether the replies have to be sent before the request at index `next` runs.
-    fn is_output_full(&self, next: usize, out: &Encoder) -> bool {
-        let overflows_receipt = |journal: &Journal| {
-            journal.is_full(unsent_bytes(out)) && self.requests.get(next).is_some_and(Request::may_write)
-        };
-        out.len() >= BATCH_BYTES_MAX || self.journal.as_deref().is_some_and(overflows_receipt)
+    /// Records the reply at `start`. Returns whether the replies have to be sent before the request at index `next` runs.
+    fn fills_receipt(&mut self, next: usize, start: usize, out: &Encoder) -> bool {
+        let Some(journal) = &mut self.journal else { return false };
+        journal.note_reply(next, self.requests[next - 1].may_write(), out.len() - start);
+        journal.is_full(unsent_bytes(out)) && self.requests.get(next).is_some_and(Request::may_write)
     }
 
     /// Adds the receipt (replies to replay after a failover) for the executed requests to their batch, and prepares the
@@ -263,7 +263,7 @@ impl CommandRun<'_> {
 
         if !batch.needs_receipt() {
             if journal.is_in_doubt() {
-                batch.drop_messages();
+                journal.withheld = batch.withhold_messages();
             }
         } else if let Some(last) = self.requests[..answered].iter().rposition(Request::may_write) {
             // Reads after the last write can simply be repeated.

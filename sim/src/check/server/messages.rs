@@ -3,7 +3,7 @@
 //!
 //! **Invariants.** A subscriber gets each message and keyspace event of its node once, before the reply to any request
 //! that it sends later. Messages arrive in the order of their client's requests, and of their batches. None is sent
-//! before its batch is committed.
+//! before its batch is committed. A subscriber that is resumed on another leader has missed nothing on the way.
 
 use super::session::SessionModel;
 use super::{CheckResult, Place, ServerModel, Words, ensure, now_ns, script_calls, script_fails};
@@ -63,6 +63,8 @@ struct Subscription {
     since: Time,
     /// Indexes of the messages that it received.
     received: BTreeSet<usize>,
+    /// When it last moved to another leader, and the node that it came from.
+    moved: Option<(Time, u8)>,
 }
 
 impl Subscriber {
@@ -70,8 +72,15 @@ impl Subscriber {
         !self.0.is_empty()
     }
 
+    /// Records that the subscriptions have left node `from` before the time `at`.
+    pub(super) fn note_moved(&mut self, at: Time, from: u8) {
+        for subscription in self.0.values_mut() {
+            subscription.moved = Some((at, from));
+        }
+    }
+
     /// Records that the subscriptions were restored, and may have missed messages until `now`.
-    pub(super) fn resume(&mut self, now: Time) {
+    pub(super) fn restart(&mut self, now: Time) {
         for subscription in self.0.values_mut() {
             subscription.since = now;
         }
@@ -107,6 +116,12 @@ impl Publication {
             Some(batch) => batch.place.node == node,
             None => self.dispatched.keys().next() == Some(&node),
         }
+    }
+
+    /// Returns whether it was acknowledged anywhere, or stored by the subscriber's previous leader, before it moved.
+    fn precedes_move(&self, (at, from): (Time, u8)) -> bool {
+        let is_stored = self.origin.is_some_and(|batch| batch.place.node == from && batch.ended < at);
+        is_stored && !self.is_refused || self.dispatched.values().any(|dispatched| *dispatched < at)
     }
 
     /// Returns whether this message must be delivered before `other`. Keyspace event order is not checked.
@@ -298,7 +313,8 @@ impl ServerModel {
             for (number, publication) in self.publications.iter().enumerate() {
                 let was_dispatched =
                     publication.dispatched.get(&session.place.node).is_some_and(|dispatched| *dispatched < sent);
-                let is_owed = publication.requested > subscription.since && was_dispatched && publication.reaches(key);
+                let is_due = was_dispatched || subscription.moved.is_some_and(|moved| publication.precedes_move(moved));
+                let is_owed = publication.requested > subscription.since && is_due && publication.reaches(key);
                 if is_owed && !subscription.received.contains(&number) {
                     return Err(("lost-message", format!("a subscriber missed a message; {}", publication.show())));
                 }

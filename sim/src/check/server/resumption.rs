@@ -50,11 +50,14 @@ impl ServerModel {
             AttachmentEvent::Resumed { replayed_bytes } if !self.is_detached(place.fiber) => {
                 let Some(attached) = self.attached.get_mut(&place.fiber) else { return Ok(()) };
                 attached.replayed_bytes = replayed_bytes;
-                let AttachedSession { port, number, .. } = *attached;
+                let AttachedSession { port, number, began, .. } = *attached;
+                if let Some(session) = self.sessions.get_mut(&port) {
+                    session.subscriber.note_moved(began, session.place.node);
+                }
                 self.release_open_batches(port);
                 self.resumable.entry(port).or_default().confirmed = number;
                 if replayed_bytes == 0 {
-                    self.end_replay(port);
+                    self.end_replay(place, port);
                 }
             }
             AttachmentEvent::Ended { ref peer, number, delivered_bytes, is_in_doubt } => {
@@ -102,7 +105,7 @@ impl ServerModel {
         if !replay.is_empty() {
             self.require_answer(place, began, || "a replay".to_owned())?;
             self.check_sent(place, replay, true)?;
-            self.end_replay(port);
+            self.end_replay(place, port);
         }
         self.check_sent(place, rest, false)
     }
@@ -122,24 +125,24 @@ impl ServerModel {
         self.acknowledgements.push((now, promised));
     }
 
-    fn end_replay(&mut self, port: u16) {
+    fn end_replay(&mut self, place: Place, port: u16) {
+        let may_miss_messages = self.setting(place.node, "compatible-with") == "0.3.0";
         let now = self.tick();
         if let Some(session) = self.sessions.get_mut(&port) {
-            session.resume(now);
+            session.resume();
+            if may_miss_messages {
+                session.subscriber.restart(now);
+            }
         }
     }
 
     fn roll_back(&mut self, port: u16, number: u64, delivered_bytes: u64, is_in_doubt: bool) -> CheckResult {
-        let now = self.tick();
         let connection = self.resumable.entry(port).or_default();
         connection.current = number + 1;
         let lost_bytes = std::mem::replace(&mut connection.sent_bytes, delivered_bytes) - delivered_bytes;
         let checkpoint = connection.checkpoints.drain(..).find(|(sent_bytes, _)| *sent_bytes == delivered_bytes);
         let Some(session) = self.sessions.get_mut(&port) else { return Ok(()) };
 
-        if is_in_doubt {
-            session.doubted = now;
-        }
         ensure(lost_bytes == 0 || is_in_doubt && checkpoint.is_some(), "lost-reply", || {
             format!("a connection is resumed with incomplete output; {lost_bytes} bytes are missing")
         })?;

@@ -138,8 +138,6 @@ pub(super) struct SessionModel {
     answering: Time,
     /// The send time of the last request whose reply was checked and then rolled back.
     rolled_back: Time,
-    /// When an attachment last broke. The messages of earlier requests may be dropped.
-    pub(super) doubted: Time,
 }
 
 /// Returns the port in a client's address.
@@ -444,7 +442,6 @@ impl ServerModel {
         session.is_watching |= spec.name == "watch";
         match spec.name {
             "watch" | "client|pause" if session.is_replaying => {}
-            "publish" | "spublish" if session.answering < session.doubted => {}
             "wait" => {
                 if let Some(last) = &session.last_write {
                     self.check_wait(last, None, count_in(reply))?;
@@ -539,13 +536,11 @@ impl SessionModel {
         self.unread.drain(..received_bytes);
         self.owed_bytes = self.owed_bytes.saturating_sub(received_bytes);
         self.rolled_back = later.rolled_back.max(later.answering);
-        self.doubted = later.doubted;
     }
 
     /// Continues on a new session. Executions that it has not replayed were never committed, or are repeated reads.
-    pub(super) fn resume(&mut self, now: Time) {
+    pub(super) fn resume(&mut self) {
         self.executions.clear();
-        self.subscriber.resume(now);
         self.is_resumed = true;
         self.has_lost_watch = self.is_watching;
         if let Some(cache) = &mut self.cache {

@@ -6,8 +6,11 @@
 //!
 //! **Invariant:** unless another fault interferes or a node uses an older protocol, the connections do stay open, so no
 //! outcome is unknown.
+//!
+//! **Invariant:** a subscriber gets every message or is disconnected, and a planned stop does not disconnect it.
+//! **Tripped by** `resume_subscriber_unaware`.
 
-use super::case::{ALL_NODES, Action, Interruption, MASTER, Op, Step, Stop, Trouble, Workload};
+use super::case::{ALL_NODES, Action, Flag, Interruption, MASTER, Op, Step, Stop, Trouble, Workload};
 use super::client::{Client, Connection, command, deadline};
 use super::production;
 use super::shared::{now_ns, ns_after, world};
@@ -38,7 +41,12 @@ const TIMEOUT_MS: u32 = 12_000;
 /// The duration of an outage, which exceeds an election timeout and the interval at which receipts (replies stored for
 /// replay after a failover) are deleted.
 const OUTAGE_MS: u32 = 2_500;
+/// Stands for the number of receivers, which depends on when the subscriber has resumed.
+const ANY_REPLY: &str = "*";
 const LATE_MS: u32 = 600;
+/// Every this many turns, the nodes forward each client over its own link, as 0.3.0 does.
+const COMPATIBLE_PERIOD: u64 = 5;
+const COMPATIBLE_RELEASE: &str = "0.3.0";
 
 /// Returns a seed's index among the failover seeds, if it is one.
 pub(super) fn turn_of(profile: Profile, seed: u64) -> Option<u64> {
@@ -49,6 +57,9 @@ pub(super) fn turn_of(profile: Profile, seed: u64) -> Option<u64> {
 /// Replaces the operator steps with a few interruptions.
 pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     workload.steps.retain(|step| matches!(step, Step::Client { op, .. } if !op.action.is_operator_action()));
+    if turn % COMPATIBLE_PERIOD == 2 && !workload.flags.iter().any(|flag| flag.text.starts_with("compatible-with")) {
+        workload.flags.push(Flag { node: None, text: format!("compatible-with {COMPATIBLE_RELEASE}") });
+    }
     let first = INTERRUPTIONS[(turn / 2) as usize % INTERRUPTIONS.len()];
     let action = Action::Trouble(Trouble::Failovers(first, random.pick(&INTERRUPTIONS)));
     production::insert(workload, 0, Op { pause_ms: 0, node: MASTER, action });
@@ -93,7 +104,7 @@ impl Application {
         for (request, expected) in self.expected.drain(..) {
             let reply = self.connection.read(deadline(TIMEOUT_MS));
             let reply = reply.map_err(|error| Mishap::Unanswered(format!("{request}: {error}")))?;
-            if last_value(&reply).ok_or(Mishap::Inconclusive)? != expected {
+            if last_value(&reply).ok_or(Mishap::Inconclusive)? != expected && expected != ANY_REPLY {
                 return Err(Mishap::Wrong(format!("{request} got {reply}, expected {expected}")));
             }
         }
@@ -112,7 +123,7 @@ fn last_value(reply: &Reply) -> Option<String> {
 }
 
 impl Client {
-    /// Runs a counter, a job queue and a transaction through each of the interruptions.
+    /// Runs a counter, a job queue, a transaction and a subscriber through each of the interruptions.
     pub(super) fn interrupt_clients(&mut self, step: StepId, interruptions: [Interruption; 2]) {
         for (round, interruption) in interruptions.into_iter().enumerate() {
             if !self.await_health() {
@@ -121,7 +132,8 @@ impl Client {
             let result = self.run_interrupted(&format!("once{step}.{round}"), interruption);
 
             let is_default = |node: &u8| {
-                ["compatible-with", "cluster-wait"].iter().all(|name| setting(&self.shared, *node, name).is_empty())
+                ["", COMPATIBLE_RELEASE].contains(&&*setting(&self.shared, *node, "compatible-with"))
+                    && setting(&self.shared, *node, "cluster-wait").is_empty()
             };
             let is_promised =
                 self.shared.workload().old_nodes.is_empty() && self.shared.members().iter().all(is_default);
@@ -153,6 +165,11 @@ impl Client {
         let mut counter = Application::open(entry)?;
         let mut producer = Application::open(entry)?;
         let mut worker = Application::open(entry)?;
+        let mut subscriber = Application::open(entry)?;
+        // Its requests are not delayed.
+        let mut publisher = Application::open(self.shared.topology().node_after(entry))?;
+        subscriber.send(&format!("subscribe {key}news"), "1");
+        subscriber.check().map_err(|_| Mishap::Inconclusive)?;
         producer.send("multi", "OK");
         producer.send(&format!("rpush {key}jobs first second"), "QUEUED");
         producer.check().map_err(|_| Mishap::Inconclusive)?;
@@ -176,16 +193,27 @@ impl Client {
         counter.send(&format!("get {key}"), "1");
         counter.send(&format!("incr {key}"), "2");
         self.pause_briefly();
+        publisher.send(&format!("publish {key}news {key}before"), ANY_REPLY);
         self.interrupt(interruption, &at_entry);
+        publisher.send(&format!("publish {key}news {key}after"), ANY_REPLY);
         counter.send(&format!("incr {key}"), "3");
 
-        for application in [&mut counter, &mut producer, &mut worker] {
+        for application in [&mut counter, &mut producer, &mut worker, &mut publisher] {
             application.check()?;
         }
         self.env.sleep(Duration::from_millis((2 * LATE_MS).into()));
         counter.send(&format!("get {key}"), "3");
         counter.send(&format!("llen {key}jobs"), "1");
-        counter.check()
+        counter.check()?;
+
+        // The model checks that the messages precede this reply.
+        subscriber.send("ping last", "last");
+        let mut replies = std::iter::from_fn(|| subscriber.connection.read(deadline(TIMEOUT_MS)).ok());
+        let is_open = replies.any(|reply| last_value(&reply).is_none_or(|value| value == "last"));
+        if !is_open && interruption == Interruption::Transfer {
+            return Err(Mishap::Unanswered("a subscriber was disconnected".to_owned()));
+        }
+        Ok(())
     }
 
     /// Sleeps for a random time on the scale of a commit.

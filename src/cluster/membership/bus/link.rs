@@ -568,6 +568,7 @@ impl<P: Platform> Links<P> {
         self.spawn("accept", async move {
             let on_accept = |(stream, peer)| {
                 network.prepare(&stream, Duration::ZERO);
+                network.limit_unsent(&stream, UNSENT_BYTES_MAX);
                 let ends = (peer, network.address_of(&stream).ok());
                 links.spawn("link", links.clone().run_incoming(Box::new(stream), ends, receive.clone()));
             };

@@ -153,7 +153,8 @@ impl<E: Env> GroupDriver<E> {
         }
 
         // Don't wait for pins while disk reads are hanging, because that work may never finish.
-        let is_unpinned = self.group.pins.is_empty() || self.group.repair.is_hanging.load(Ordering::Relaxed);
+        let is_unpinned =
+            self.group.pins.allow_transfer(transfer.ticks) || self.group.repair.is_hanging.load(Ordering::Relaxed);
         let has_applied_all = self.core.applied_to() == self.core.last();
         if is_unpinned && has_applied_all && !self.confirms.has_in_flight() {
             transfer.is_handed_over = true;

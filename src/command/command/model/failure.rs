@@ -137,6 +137,8 @@ pub enum Stopped {
         /// The size of the working set that the batch asked for, in bytes.
         needed: usize,
     },
+    /// A slow script has given way to a leader change.
+    Leadership,
 }
 
 impl Stopped {
@@ -151,6 +153,7 @@ impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Stopped::Locks => f.write_str("a key is in use"),
+            Stopped::Leadership => f.write_str("the leader is changing"),
             Stopped::Memory { needed } => write!(f, "the memory pool has no room for {needed} bytes"),
         }
     }

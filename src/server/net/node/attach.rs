@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, Take};
 
-use super::forward::{has_departed, must_drain, register};
+use super::forward::{has_departed, is_cut_off, must_drain, register};
 use crate::cluster::bus::format::PassedClient;
 use crate::command::db::AttachmentEvent;
 use crate::env::{Env, NodeId};
@@ -33,7 +33,7 @@ use crate::server::cluster::view::LeaseState;
 use crate::server::host::HostEnv;
 use crate::server::net::listener::TOO_MANY;
 use crate::server::resume::attachments::Attachment;
-use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState};
+use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
 use crate::server::resume::journal::Journal;
 use crate::server::session::{Takeover, serve_resumable};
 
@@ -64,7 +64,7 @@ pub(super) async fn serve(server: Arc<Server>, cluster: Arc<Cluster>, arrival: A
     let prepared = tokio::select! {
         biased;
         prepared = Box::pin(prepare(&server, &cluster, &arrival, &mut wire)) => prepared,
-        () = cluster.is_cut_off(from) => Err(Rejection::Retry),
+        () = is_cut_off(&server, from) => Err(Rejection::Retry),
         () = server.stopping.wait() => Err(Rejection::Retry),
     };
     let takeover = match prepared {
@@ -92,9 +92,9 @@ pub(super) async fn serve(server: Arc<Server>, cluster: Arc<Cluster>, arrival: A
         let link = EntryLink::new(&mut wire, &attachment, &client, &is_cut);
         let mut session = pin!(serve_resumable(server.clone(), client.clone(), link, takeover));
         let supervise = async {
-            must_drain(&cluster, lead, from).await;
+            must_drain(&server, lead, from).await;
             client.drain();
-            has_departed(&cluster, from).await;
+            has_departed(&server, from).await;
         };
         let has_ended = tokio::select! {
             biased;
@@ -139,8 +139,10 @@ async fn prepare(
     HostEnv.observe(&AttachmentEvent::Began { peer: arrival.passed.peer.clone(), number });
 
     let acknowledged = point.answered;
+    let known_bytes = point.state.len();
     let opened = Journal::open(attachment, databases.store(), &mut point).map_err(|_| Rejection::Retry)?;
     if is_resumed {
+        let _place = server.forwarding.pacing.confirming.acquire().await;
         let needs_confirmation = true;
         planted!(HostEnv, "resume_replay_unconfirmed" => let needs_confirmation = false);
         let is_confirmed = !needs_confirmation || cluster.confirm_writes(&[(0, lead)]).await.is_empty();
@@ -160,6 +162,13 @@ async fn prepare(
     }
 
     let (journal, replay) = opened.filter(|(journal, _)| !journal.attachment.is_killed()).ok_or(Rejection::Close)?;
+    // A replayed `UNSUBSCRIBE` must not hide that the messages before it are lost.
+    if point.state.len() > known_bytes
+        && let Some(known) = SavedState::decode(&point.state[..known_bytes]).and_then(|state| state.properties)
+        && known.has(flag::NEEDS_ALL_MESSAGES)
+    {
+        return Err(Rejection::Close);
+    }
     Ok(Takeover {
         journal,
         lead,

@@ -2,7 +2,7 @@
 //! is connected to, and an *attachment* is its link to one session on the leader.
 //!
 //! One task per client relays bytes to and from the current leader, and attaches the connection again whenever that
-//! link ends. It never parses the client's input or the replies.
+//! link ends. It relays the client's input and the replies without parsing them.
 //!
 //! **Limits:** unanswered input is kept up to [`KEPT_INPUT_BYTES_MAX`], and a frame is held back until it is complete
 //! up to [`WHOLE_FRAME_BYTES_MAX`], both only while the memory pool has room. Beyond that, bytes are still relayed, but
@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::attach::{self, Arrival};
 use super::forward::{Leader, NO_LEADER, PAUSE, find_leader, goes_silent, leader_deadline};
+use super::logins::requests_login;
 use super::pipe::{ByteQueue, Pipe, WINDOW_BYTES};
 use crate::base::memory_pool::Reservation;
 use crate::cluster::bus::format::PassedClient;
@@ -31,9 +32,10 @@ use crate::server::Server;
 use crate::server::auth::users::UsersSnapshot;
 use crate::server::clients::{Client, Registration, call};
 use crate::server::cluster::Cluster;
-use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout, timeout_at};
+use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, sleep_until, timeout, timeout_at};
 use crate::server::resume::KEPT_INPUT_BYTES_MAX;
 use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState};
+use crate::server::session::LastPipeline;
 
 /// Larger frames are passed to the client as they arrive.
 const WHOLE_FRAME_BYTES_MAX: u64 = 2 << 20;
@@ -104,6 +106,19 @@ struct LeaderLink {
     is_write_closed: bool,
 }
 
+/// The state of a connection while this node shuts down.
+struct Shutdown {
+    pipeline: LastPipeline,
+    /// Completes when the client has paused. `None` once no more input is read.
+    quiet: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+}
+
+impl Shutdown {
+    fn waiting_for(pipeline: LastPipeline) -> Shutdown {
+        Shutdown { pipeline, quiet: pipeline.quiet_at().map(|at| Box::pin(sleep_until(at)) as _) }
+    }
+}
+
 /// A client connection and everything that is needed to resume it.
 struct Relay<IO> {
     client: Arc<Client>,
@@ -114,6 +129,7 @@ struct Relay<IO> {
     /// The input offset up to which the current session may have received it.
     sent: u64,
     has_input_ended: bool,
+    shutdown: Option<Shutdown>,
     point: ResumePoint,
     /// False while the client's output is ahead of `point`, or the state is incomplete.
     is_resumable: bool,
@@ -149,6 +165,7 @@ pub(super) async fn serve<IO>(
         kept_from: 0,
         sent: 0,
         has_input_ended: false,
+        shutdown: None,
         point: ResumePoint::default(),
         is_resumable: true,
         delivered_bytes: 0,
@@ -194,7 +211,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                 }
             };
 
-            let (end, has_answered) = self.attach(cluster, node, wire).await;
+            let (end, has_answered) = self.attach(server, node, wire).await;
             if end == LinkEnd::Closed || !self.is_resumable {
                 break;
             }
@@ -216,11 +233,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             }
             let until = *deadline.get_or_insert_with(|| leader_deadline(server, cluster));
             let peer = id.with_peer(&passed.peer, number + 1);
-            let Some(next) = Box::pin(self.next_leader(cluster, &passed, &peer, until)).await else { break };
+            let Some(next) = Box::pin(self.next_leader(server, cluster, &passed, &peer, until)).await else { break };
             leader = next;
 
             // The leader restores a login by name, so it cannot tell that the user was deleted and recreated.
-            if self.may_be_logged_in_as(&UsersSnapshot::take(&server.users).reused_names(&earlier_users)) {
+            let users = UsersSnapshot::take(&server.users);
+            if users.reused_names(&earlier_users).iter().any(|name| self.may_be_logged_in_as(server, name)) {
                 break;
             }
         }
@@ -236,29 +254,23 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         .await;
     }
 
-    /// Returns whether the connection may be logged in under one of these user names.
-    fn may_be_logged_in_as(&self, names: &[&[u8]]) -> bool {
-        // A receipt can hold a later login than the saved state.
-        let is_in_doubt = self.point.in_doubt_until > self.point.answered;
-        let saved = || SavedState::decode(&self.point.state).and_then(|state| state.properties);
-        is_in_doubt && names.iter().any(|name| self.may_have_requested_login(name))
-            || !names.is_empty() && saved().is_some_and(|saved| names.contains(&&saved.user[..]))
-    }
+    fn may_be_logged_in_as(&self, server: &Server, name: &[u8]) -> bool {
+        let saved = SavedState::decode(&self.point.state).unwrap_or_default();
+        if saved.properties.is_some_and(|saved| saved.user == name) {
+            return true;
+        }
 
-    /// Returns false only if neither the unanswered input nor a queued transaction can log in as `name`.
-    fn may_have_requested_login(&self, name: &[u8]) -> bool {
-        let needs_no_name = name.is_empty() || name == b"default" || self.client.certified_user().is_some();
-        let contains = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
-        needs_no_name
-            || self.kept_from > self.point.answered
-            || contains(&self.point.state, name)
-            // An inline command can spell a name differently by using quotes.
-            || [name, b"\"", b"'"].iter().any(|part| contains(self.input.bytes(), part))
+        // A receipt can hold a later login than the saved state.
+        let is_implicit = name == b"default" || self.client.certified_user().map(str::as_bytes) == Some(name);
+        let lacks_input = self.kept_from > self.point.answered;
+        self.point.in_doubt_until > self.point.answered
+            && (is_implicit || lacks_input || requests_login(&server.names, &saved.queued, self.input.bytes(), name))
     }
 
     /// Waits for a leader that can resume the connection. Returns `None` if the connection has to be closed instead.
     async fn next_leader(
         &mut self,
+        server: &Arc<Server>,
         cluster: &Cluster,
         passed: &PassedClient,
         peer: &str,
@@ -267,14 +279,21 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         let gives_up = poll_fn(|cx| {
             self.read_client(cx);
             // A client that has closed its side has probably timed out, and may be retrying on another connection.
-            let is_gone = self.has_input_ended || matches!(self.socket.poll_send(cx), Poll::Ready(Err(_)));
-            let is_drained = self.is_draining() && self.point.in_doubt_until <= self.point.answered;
+            let is_gone = self.has_input_ended || matches!(self.poll_replies(cx), Poll::Ready(Err(_)));
+            // A stopping node takes the rest of a pipeline to the next leader, if there will be one.
+            let is_drained = self.shutdown.as_ref().is_some_and(|shutdown| {
+                let is_hopeless =
+                    !cluster.has_majority() || cluster.lead(0).is_some() || cluster.links.dismissal().is_some();
+                let is_over = is_hopeless || Instant::now() >= shutdown.pipeline.deadline;
+                self.point.in_doubt_until <= self.point.answered
+                    && (is_over || self.has_stopped_reading() && !self.has_unanswered())
+            });
             if is_gone || is_drained { Poll::Ready(()) } else { Poll::Pending }
         });
         let found = tokio::select! {
             biased;
             () = gives_up => return None,
-            found = timeout_at(until, find_leader(cluster, passed, peer)) => found,
+            found = timeout_at(until, find_leader(server, cluster, passed, peer)) => found,
         };
 
         match found {
@@ -286,7 +305,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
     }
 
     /// Relays the connection over `wire` until that ends. Also returns whether the session sent any output frame.
-    async fn attach(&mut self, cluster: &Cluster, node: Option<NodeId>, mut wire: Wire) -> (LinkEnd, bool) {
+    async fn attach(&mut self, server: &Server, node: Option<NodeId>, mut wire: Wire) -> (LinkEnd, bool) {
         // The leader must know of the attachment before it gets any input. Otherwise delayed input could arrive after
         // the connection has closed and its stored replies are gone.
         let mut greeting = [0; OutputHead::BYTES];
@@ -311,7 +330,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         self.point.put(link.wire.unsent.tail());
         self.sent = self.kept_from;
 
-        let mut silence = pin!(node.map(|node| goes_silent(cluster, node)));
+        let mut silence = pin!(node.map(|node| goes_silent(server, node)));
         let mut is_silent = false;
         let end = poll_fn(|cx| {
             if let Poll::Ready(end) = self.poll_relay(cx, &mut link) {
@@ -342,12 +361,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                 }
                 self.charge_memory(link);
             }
+            self.read_client(cx);
             let was_output_full = self.socket.unsent.len() >= WINDOW_BYTES;
-            if let Poll::Ready(Err(_)) = self.socket.poll_send(cx) {
+            if let Poll::Ready(Err(_)) = self.poll_replies(cx) {
                 return Poll::Ready(LinkEnd::Closed);
             }
 
-            self.read_client(cx);
             let was_input_full = self.unsent_input().len() >= WINDOW_BYTES;
             self.send_input(cx, link);
             self.charge_memory(link);
@@ -360,8 +379,20 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         }
     }
 
-    fn is_draining(&self) -> bool {
-        self.client.called(call::DRAIN) != 0
+    fn has_stopped_reading(&self) -> bool {
+        self.has_input_ended || self.shutdown.as_ref().is_some_and(|shutdown| shutdown.quiet.is_none())
+    }
+
+    fn has_unanswered(&self) -> bool {
+        self.point.answered < self.kept_from + self.input.len() as u64
+    }
+
+    /// Sends replies to the client, unless they may complete its [`LastPipeline`] while more input would still be read.
+    fn poll_replies(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.shutdown.is_some() && !self.has_stopped_reading() && !self.has_unanswered() {
+            return Poll::Pending;
+        }
+        self.socket.poll_send(cx)
     }
 
     fn unsent_input(&self) -> &[u8] {
@@ -369,9 +400,21 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
     }
 
     fn read_client(&mut self, cx: &mut Context<'_>) {
-        while !self.has_input_ended && !self.is_draining() && self.unsent_input().len() < WINDOW_BYTES {
-            let Poll::Ready(is_open) = self.socket.poll_receive(cx, &mut self.input) else { return };
+        if self.shutdown.is_none() && self.client.called(call::DRAIN) != 0 {
+            self.shutdown = Some(Shutdown::waiting_for(LastPipeline::begin(&self.client, self.has_unanswered())));
+        }
+
+        while !self.has_stopped_reading() && self.unsent_input().len() < WINDOW_BYTES {
+            let Poll::Ready(is_open) = self.socket.poll_receive(cx, &mut self.input) else {
+                if let Some(shutdown) = &mut self.shutdown {
+                    shutdown.quiet.take_if(|quiet| quiet.as_mut().poll(cx).is_ready());
+                }
+                return;
+            };
             self.has_input_ended = !is_open;
+            if let Some(shutdown) = &mut self.shutdown {
+                *shutdown = Shutdown::waiting_for(shutdown.pipeline);
+            }
         }
     }
 
@@ -389,7 +432,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             let body = &unsent[..unsent.len().min(WINDOW_BYTES)];
             let kind = if std::mem::take(&mut link.owes_ack) || !body.is_empty() {
                 InputKind::Data
-            } else if (self.has_input_ended || self.is_draining()) && !link.has_sent_end {
+            } else if self.has_stopped_reading() && !link.has_sent_end {
                 link.has_sent_end = true;
                 InputKind::End
             } else {

@@ -29,6 +29,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 
 use super::attach::{self, Arrival};
 use super::entry::{self, NewConnection};
+use super::pacing::ClusterChange;
+use super::{Forwarding, shared_link};
 use crate::Release;
 use crate::base::hash::hash64;
 use crate::cluster::bus::format::PassedClient;
@@ -39,10 +41,10 @@ use crate::planted;
 use crate::raft::LeaderTerm;
 use crate::runtime::Replayed;
 use crate::server::clients::{Client, Registration, Route, call};
-use crate::server::cluster::{Cluster, Sockets};
+use crate::server::cluster::Cluster;
 use crate::server::config::setting;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
-use crate::server::resume::format::ConnectionId;
+use crate::server::resume::format::{ConnectionId, SHARED_LINK};
 use crate::server::{Server, session};
 
 /// The buffer size for a client's first read.
@@ -96,7 +98,7 @@ async fn serve_at_leader(
     let passed = PassedClient { has_tls, peer, local, may_detour: false };
     let id = connection_id(&server, &cluster, client.id);
     let resumable_peer = id.with_peer(&passed.peer, 0);
-    let finding = Box::pin(find_leader(&cluster, &passed, &resumable_peer));
+    let finding = Box::pin(find_leader(&server, &cluster, &passed, &resumable_peer));
     let found = tokio::select! {
         biased;
         () = client.calls(call::KILL | call::DRAIN) => return,
@@ -109,9 +111,9 @@ async fn serve_at_leader(
             entry::serve(server, cluster, registration, io, connection).await;
         }
         Ok((Leader::Here(lead), false)) => {
-            Box::pin(serve_for_term(server, cluster, lead, registration, Replayed::new(first, io), None)).await;
+            Box::pin(serve_for_term(server, lead, registration, Replayed::new(first, io), None)).await;
         }
-        Ok((Leader::There(node, wire), false)) => forward(&cluster, registration, first, io, node, wire).await,
+        Ok((Leader::There(node, wire), false)) => forward(&server, registration, first, io, node, wire).await,
         Err(_) => {
             // Ignore the result: the client may be gone.
             let _ = io.write_all(NO_LEADER).await;
@@ -173,74 +175,98 @@ pub(super) enum Leader {
 
 /// Retries until the leader accepts the client. Also returns whether the connection is resumable, in which case the
 /// client was announced as `resumable_peer`.
-pub(super) async fn find_leader(cluster: &Cluster, client: &PassedClient, resumable_peer: &str) -> (Leader, bool) {
-    let network = Sockets::default();
+pub(super) async fn find_leader(
+    server: &Arc<Server>,
+    cluster: &Cluster,
+    client: &PassedClient,
+    resumable_peer: &str,
+) -> (Leader, bool) {
+    let Forwarding { links, pacing } = &server.forwarding;
     let mut next_detour = Instant::now() + DETOUR_INTERVAL;
-    loop {
+    let mut scout = None;
+    let found = 'search: loop {
         let is_resumable = are_connections_resumable(cluster);
         if let Some(lead) = cluster.lead(0) {
-            return (Leader::Here(lead), is_resumable);
+            break (Leader::Here(lead), is_resumable);
         }
 
         let leader = cluster.leader_elsewhere();
         let pass_on = |node, may_detour| {
             let peer = if is_resumable { resumable_peer } else { &client.peer };
             let client = PassedClient { peer: peer.to_owned(), may_detour, ..client.clone() };
-            let network = &network;
-            let has_new_leader = move || cluster.reached_leader(0).is_some_and(|now| Some(now) != leader);
             async move {
                 tokio::select! {
                     biased;
-                    wire = cluster.links.pass_on(network, node, &client) => wire.ok().flatten(),
+                    wire = links.pass_on(server, cluster, node, &client) => wire,
                     // Give up once the leader changes, because waiting for a partitioned node would use up much of
                     // `cluster-wait`.
-                    () = cluster.changes.until(has_new_leader) => None,
+                    () = wait_for(server, Some(ClusterChange::LeaderOtherThan(leader))) => None,
                 }
             }
         };
         if let Some(node) = leader
             && let Some(wire) = pass_on(node, false).await
         {
-            return (Leader::There(node, wire), is_resumable);
+            break (Leader::There(node, wire), is_resumable);
         }
 
         if Instant::now() >= next_detour || cluster.is_led(0) && cluster.reached_leader(0).is_none() {
             next_detour = Instant::now() + DETOUR_INTERVAL;
             for node in cluster.others_for_clients() {
                 if let Some(wire) = pass_on(node, true).await {
-                    return (Leader::There(node, wire), is_resumable);
+                    break 'search (Leader::There(node, wire), is_resumable);
                 }
             }
         }
-        sleep(PAUSE).await;
+        pacing.before_retry(&mut scout, PAUSE).await;
+    };
+
+    if scout.is_some() {
+        pacing.report_leader();
     }
+    found
+}
+
+/// Completes after `change`, and never if there is none.
+async fn wait_for(server: &Server, change: Option<ClusterChange>) {
+    let Some((cluster, change)) = server.cluster.as_ref().zip(change) else { return std::future::pending().await };
+    server.forwarding.pacing.wait_for(cluster, change).await;
+}
+
+/// Completes when the link to `node` is down, and never for `None`.
+pub(super) async fn is_cut_off(server: &Server, node: Option<NodeId>) {
+    wait_for(server, node.map(ClusterChange::CutOff)).await;
 }
 
 /// Completes when a session has to end, because its term has ended or the link to its forwarding node is down.
-pub(super) async fn must_drain(cluster: &Cluster, lead: LeaderTerm, from: Option<NodeId>) {
+pub(super) async fn must_drain(server: &Server, lead: LeaderTerm, from: Option<NodeId>) {
     let lead_ends = async {
-        cluster.lead_ends(lead).await;
+        wait_for(server, Some(ClusterChange::LeadEnds(lead))).await;
         planted!(HostEnv, "cluster_passed_on_late" => std::future::pending::<()>().await);
     };
     tokio::select! {
         biased;
         () = lead_ends => {}
-        () = cluster.is_cut_off(from) => {}
+        () = is_cut_off(server, from) => {}
     }
 }
 
 /// Completes when the forwarding node stops accepting replies. A removed node loses its cluster link first.
-pub(super) async fn has_departed(cluster: &Cluster, from: Option<NodeId>) {
-    cluster.is_cut_off(from).await;
+pub(super) async fn has_departed(server: &Server, from: Option<NodeId>) {
+    is_cut_off(server, from).await;
     planted!(HostEnv, "cluster_departure_drops_replies" => return);
     sleep(DRAIN_TIMEOUT).await;
 }
 
 /// Completes when no more replies are expected from `node`.
-pub(super) async fn goes_silent(cluster: &Cluster, node: NodeId) {
-    cluster.is_cut_off(Some(node)).await;
+pub(super) async fn goes_silent(server: &Server, node: NodeId) {
+    is_cut_off(server, Some(node)).await;
     sleep(LAST_REPLIES_TIMEOUT).await;
-    if cluster.links.dismissal().is_some() {
+    // A node that stops with many sessions may be gone before their last frames have been read.
+    while server.forwarding.links.has_backlog(node) {
+        sleep(LAST_REPLIES_TIMEOUT).await;
+    }
+    if server.cluster.as_ref().is_some_and(|cluster| cluster.links.dismissal().is_some()) {
         sleep(DRAIN_TIMEOUT).await;
     }
 }
@@ -248,7 +274,6 @@ pub(super) async fn goes_silent(cluster: &Cluster, node: NodeId) {
 /// Runs a session until it closes or the leader term ends. `from` is the forwarding node, if any.
 async fn serve_for_term<IO>(
     server: Arc<Server>,
-    cluster: Arc<Cluster>,
     lead: LeaderTerm,
     registration: Registration,
     io: IO,
@@ -257,12 +282,12 @@ async fn serve_for_term<IO>(
     IO: AsyncRead + AsyncWrite + Send + Unpin,
 {
     let client = registration.client.clone();
-    let session = session::serve(server, registration, io);
+    let session = session::serve(server.clone(), registration, io);
     tokio::pin!(session);
     let supervise = async {
-        must_drain(&cluster, lead, from).await;
+        must_drain(&server, lead, from).await;
         client.drain();
-        has_departed(&cluster, from).await;
+        has_departed(&server, from).await;
     };
     tokio::select! {
         biased;
@@ -302,17 +327,23 @@ pub(super) fn register(
 pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) -> Option<ServeClient> {
     // Without a connection in the other direction, the session would end at once.
     let cluster = server.cluster.clone().filter(|cluster| cluster.has_one_group() && cluster.links.is_up(from))?;
+    let server = server.clone();
+    if client.peer == SHARED_LINK {
+        if cluster.fails_over_like_0_3() || server.stopping.is_set() {
+            return None;
+        }
+        return Some(Box::new(move |wire| shared_link::accept(server, from, wire)));
+    }
+
     let lead = cluster.lead(0);
     let leader = cluster.leader_elsewhere().filter(|leader| client.may_detour && *leader != from);
     if lead.is_none() && leader.is_none() {
         return None;
     }
-
-    let server = server.clone();
     if let Some((lead, (peer, id, number))) = lead.zip(ConnectionId::from_peer(&client.peer)) {
         let passed = PassedClient { peer: peer.to_owned(), ..client };
         let arrival = Arrival { id, number, lead, passed, from: Some(from) };
-        if cluster.links.own_version() < RESUMING_VERSION {
+        if cluster.links.own_version() < RESUMING_VERSION || server.stopping.is_set() {
             return None;
         }
         return Some(Box::new(move |wire| Host::spawn("session", attach::serve(server, cluster, arrival, wire))));
@@ -324,12 +355,10 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
             return;
         };
         match (lead, leader) {
-            (Some(lead), _) => {
-                Host::spawn("session", serve_for_term(server, cluster, lead, registration, wire, Some(from)))
-            }
+            (Some(lead), _) => Host::spawn("session", serve_for_term(server, lead, registration, wire, Some(from))),
             (None, Some(leader)) => {
                 let client = PassedClient { may_detour: false, ..client };
-                Host::spawn("forward", relay_to_leader(cluster, registration, client, from, wire, leader));
+                Host::spawn("forward", relay_to_leader(server, cluster, registration, client, from, wire, leader));
             }
             (None, None) => {}
         }
@@ -339,6 +368,7 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
 /// Relays a client that node `from` forwarded here to the leader. On failure, closes the connection so that the client
 /// reconnects.
 async fn relay_to_leader(
+    server: Arc<Server>,
     cluster: Arc<Cluster>,
     registration: Registration,
     client: PassedClient,
@@ -346,17 +376,17 @@ async fn relay_to_leader(
     io: Wire,
     leader: NodeId,
 ) {
-    if let Ok(Some(wire)) = cluster.links.pass_on(&Sockets::default(), leader, &client).await {
+    if let Some(wire) = server.forwarding.links.pass_on(&server, &cluster, leader, &client).await {
         tokio::select! {
             biased;
-            () = forward(&cluster, registration, Vec::new(), io, leader, wire) => {}
-            () = cluster.is_cut_off(Some(from)) => {}
+            () = forward(&server, registration, Vec::new(), io, leader, wire) => {}
+            () = is_cut_off(&server, Some(from)) => {}
         }
     }
 }
 
 /// Forwards bytes in both directions between a client and the leader.
-async fn forward<IO>(cluster: &Cluster, registration: Registration, first: Vec<u8>, io: IO, node: NodeId, wire: Wire)
+async fn forward<IO>(server: &Server, registration: Registration, first: Vec<u8>, io: IO, node: NodeId, wire: Wire)
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
@@ -398,7 +428,7 @@ where
             let read = tokio::select! {
                 biased;
                 read = from_leader.read_buf(&mut buffer) => read,
-                () = goes_silent(cluster, node) => return,
+                () = goes_silent(server, node) => return,
             };
             if !matches!(read, Ok(1..)) || pass(&mut buffer, &mut to_client).await.is_err() {
                 return;

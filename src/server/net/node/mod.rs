@@ -3,8 +3,12 @@
 mod attach;
 mod entry;
 mod forward;
+mod logins;
 mod notices;
+mod pacing;
 mod pipe;
+mod shared_link;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +25,13 @@ use crate::server::resume::format::NodeNotice;
 use crate::server::storage::Replicated;
 
 pub(crate) use forward::serve_client;
+
+/// What the connections that this node forwards have in common.
+#[derive(Default)]
+pub(crate) struct Forwarding {
+    links: shared_link::SharedLinks,
+    pacing: pacing::Pacing,
+}
 
 /// Converts a node to the storage layer's interface.
 pub(crate) fn replicated(cluster: Arc<Cluster>) -> Arc<dyn Replicated> {

@@ -18,6 +18,7 @@ use crate::env::{Env, NodeId};
 use crate::raft::LeaderTerm;
 use crate::server::Server;
 use crate::server::cluster::Cluster;
+use crate::server::config::setting;
 use crate::server::host::{HostEnv, Instant, run_blocking, sleep};
 use crate::server::resume::format::{ConnectionId, NodeNotice};
 use crate::server::script::body::Body;
@@ -50,7 +51,8 @@ pub(super) fn receive(server: &Server, from: NodeId, notice: NodeNotice<'_>) {
         NodeNotice::Closed(ids) => server.attachments.note_gone(&ids),
         NodeNotice::Script { digest, code, writes, allows_oom, is_loaded } => {
             let body = Body { digest: digest.to_owned(), code: code.to_vec(), writes, allows_oom };
-            server.scripts.cache(&Arc::new(body), is_loaded);
+            server.scripts.bodies.lock().keep_copy(&Arc::new(body), is_loaded);
+            server.scripts.cache_changes.notify();
         }
         // A late flush from the previous leader must not remove newer scripts.
         NodeNotice::FlushScripts if cluster.lead(0).is_some() => {}
@@ -73,6 +75,7 @@ pub(super) async fn delete_receipts(server: Weak<Server>, cluster: Arc<Cluster>)
     loop {
         sleep(SWEEP_INTERVAL).await;
         let Some(server) = server.upgrade().filter(|server| !server.stopping.is_set()) else { return };
+        server.publisher.expire_history(server.config().value(setting::CLUSTER_WAIT).saturating_add(SWEEP_INTERVAL));
         if loaded.is_none_or(|lead| !cluster.holds(0, lead)) {
             loaded = None;
             if cluster.leader_elsewhere().is_some() {
@@ -126,6 +129,7 @@ pub(super) async fn propagate_scripts(cluster: Arc<Cluster>) {
         nodes.map(|node| (node, (lead, cluster.links.since_ms(node)))).collect()
     };
 
+    let mut pin = None;
     loop {
         let has_work = || {
             let version = scripts.bodies.lock().version();
@@ -133,10 +137,13 @@ pub(super) async fn propagate_scripts(cluster: Arc<Cluster>) {
                 |node, epoch| cursors.get(&node).is_some_and(|at| (at.epoch, at.version) == (epoch, version));
             version > 0 && targets().into_iter().any(|(node, epoch)| !is_current(node, epoch))
         };
-        tokio::select! {
-            biased;
-            () = scripts.cache_changes.until(has_work) => {}
-            () = cluster.changes.until(has_work) => {}
+        if !has_work() {
+            drop(pin);
+            tokio::select! {
+                biased;
+                () = scripts.cache_changes.until(has_work) => {}
+                () = cluster.changes.until(has_work) => {}
+            }
         }
 
         for (node, epoch) in targets() {
@@ -151,6 +158,8 @@ pub(super) async fn propagate_scripts(cluster: Arc<Cluster>) {
             }
             cursors.insert(node, ScriptCursor { epoch, version: changes.version });
         }
+        // Scripts that are added during the pause are sent before a leadership transfer completes.
+        pin = cluster.pin_lead(0);
         sleep(PAUSE).await;
     }
 }

@@ -4,6 +4,7 @@
 //! [`RECEIPT_KEYS`](crate::command::db::format::RECEIPT_KEYS).
 
 use super::Batch;
+use super::changes::Message;
 use super::overlay::CommandsRun;
 use crate::env::Env;
 
@@ -34,6 +35,11 @@ impl<E: Env> Batch<'_, E> {
     /// Drops the batch's messages, because an earlier leader may have published them.
     #[doc(hidden)]
     pub fn drop_messages(&mut self) {
-        self.plan.work.output.changes.take_messages();
+        self.withhold_messages();
+    }
+
+    /// Like [`drop_messages`](Self::drop_messages), but returns them.
+    pub(crate) fn withhold_messages(&mut self) -> Vec<Message> {
+        self.plan.work.output.changes.take_messages()
     }
 }

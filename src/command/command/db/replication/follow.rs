@@ -327,6 +327,7 @@ impl<'d, E: Env> Follower<'d, E> {
                     self.plan.widen();
                     continue;
                 }
+                BatchRun::Stopped(_, Stopped::Leadership) => unreachable!("only a client's script gives way"),
                 BatchRun::Stopped(command, Stopped::Memory { needed }) => {
                     drop(batch);
                     let logs = usize::from(databases.propagator.log().is_on()) + usize::from(!self.relayed.is_empty());

@@ -137,6 +137,31 @@ fn a_subscriber_follows_the_leader() {
 }
 
 #[test]
+fn a_slow_script_moves_to_the_next_leader_and_runs_once() {
+    let nodes = Nodes::start(23_800, "");
+    let leader = nodes.leader();
+    let mut client = Client::of(nodes.other_than(leader).next().unwrap());
+    // The script only ends on another node.
+    let script =
+        "local n = redis.call('INCR', KEYS[1]) while redis.call('INFO', 'server'):find(ARGV[1]) do end return n";
+    write!(client.0.get_mut(), "EVAL \"{script}\" 1 n {}\r\n", leader.run_id).unwrap();
+    until(|| leader.scripts.running.lock().first().map(drop));
+    leader.stop();
+    assert_eq!(client.ask("PING", "PONG"), ":1\r\n+PONG\r\n");
+}
+
+#[test]
+fn a_stopping_leader_finishes_a_pipeline_on_the_next_one() {
+    let nodes = Nodes::start(24_000, "");
+    let leader = nodes.leader();
+    let mut client = Client::of(leader);
+    // The pause holds the rest of the pipeline back on this leader only.
+    assert_eq!(client.ask("INCR n\r\nCLIENT PAUSE 60000 WRITE\r\nINCR n\r\nINCR n", "OK"), ":1\r\n+OK\r\n");
+    leader.stop();
+    assert_eq!(std::io::read_to_string(client.0).unwrap(), ":2\r\n:3\r\n");
+}
+
+#[test]
 fn client_kill_applies_to_a_connection_that_resumes_later() {
     let nodes = Nodes::start(23_600, "");
     let leader = nodes.leader();

@@ -1,0 +1,236 @@
+//! [`SharedLinks`]: connections between nodes that each carry many clients, so that resuming one needs no handshake.
+//!
+//! A link is opened on first use, and one task at each end moves the frames of its [streams](super::streams). Raft has
+//! its own connections, so client traffic never queues in front of a heartbeat. Both ends send a keep-alive every
+//! [`TICK`] and close a silent link, whose clients then resume on a new one.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWrite};
+
+use super::forward::admit;
+use super::streams::{LinkStream, Multiplexer};
+use crate::cluster::bus::format::PassedClient;
+use crate::env::NodeId;
+use crate::membership::bus::transport::Wire;
+use crate::server::Server;
+use crate::server::cluster::{Cluster, Sockets};
+use crate::server::host::{Host, Mutex, Runtime, sleep};
+use crate::server::resume::format::{ConnectionId, SHARED_LINK};
+use aidb_engine::internal::SortedMap;
+
+const TICK: Duration = Duration::from_millis(500);
+/// A link is broken after this many ticks without input. Unlike a timeout, this tolerates a pause of the own process.
+const SILENT_TICKS_MAX: u32 = 5;
+/// A link's encryption is limited to one core, so larger machines open several links to each node.
+const THREADS_PER_LINK: usize = 2;
+const LINKS_MAX: usize = 8;
+const INPUT_BYTES: usize = 64 << 10;
+/// After this many frames, the tasks that they have woken run before more are read.
+const FRAMES_PER_YIELD: usize = 64;
+
+/// The links that this node has opened.
+#[derive(Default)]
+pub(super) struct SharedLinks(Mutex<OpenLinks>);
+
+#[derive(Default)]
+struct OpenLinks {
+    by_node: SortedMap<(NodeId, usize), Arc<Multiplexer>>,
+    turn: usize,
+}
+
+impl SharedLinks {
+    /// Forwards a connection to `node`. Returns `None` if that node is unreachable or cannot serve it.
+    pub(super) async fn pass_on(
+        &self,
+        server: &Arc<Server>,
+        cluster: &Cluster,
+        node: NodeId,
+        client: &PassedClient,
+    ) -> Option<Wire> {
+        // Only a resumable connection can survive the failure of a link, so any other gets its own.
+        if ConnectionId::from_peer(&client.peer).is_none() || !cluster.shares_links_with(node)? {
+            return Box::pin(cluster.links.pass_on(&Sockets::default(), node, client)).await.ok()?;
+        }
+        let stream = self.open(server, node, &client.encode())?;
+        stream.is_answered().await.then(|| Box::new(stream) as Wire)
+    }
+
+    /// Returns whether frames from `node` are still waiting to be passed to their streams.
+    pub(super) fn has_backlog(&self, node: NodeId) -> bool {
+        let links = self.0.lock();
+        let mut to_node = (0..LINKS_MAX).filter_map(|turn| links.by_node.get(&(node, turn)));
+        to_node.any(|link| link.has_backlog.load(Ordering::Relaxed))
+    }
+
+    fn open(&self, server: &Arc<Server>, node: NodeId, body: &[u8]) -> Option<LinkStream> {
+        let mut links = self.0.lock();
+        links.turn = (links.turn + 1) % (Host::threads() / THREADS_PER_LINK).clamp(1, LINKS_MAX);
+        let key = (node, links.turn);
+        if let Some(stream) = links.by_node.get(&key).and_then(|link| link.open(body)) {
+            return Some(stream);
+        }
+
+        let link = Multiplexer::new(server.backend.databases().memory_pool());
+        let stream = link.open(body);
+        links.by_node.insert(key, link.clone());
+        Host::spawn("shared-link", connect(server.clone(), node, link));
+        stream
+    }
+}
+
+async fn connect(server: Arc<Server>, node: NodeId, link: Arc<Multiplexer>) {
+    let request = PassedClient { peer: SHARED_LINK.to_owned(), ..PassedClient::default() };
+    if let Some(cluster) = &server.cluster
+        && let Ok(Some(wire)) = cluster.links.pass_on(&Sockets::default(), node, &request).await
+    {
+        carry(&server, &link, wire, None).await;
+    }
+    link.close().await;
+}
+
+/// Serves the clients that node `from` forwards over `wire`.
+pub(super) fn accept(server: Arc<Server>, from: NodeId, wire: Wire) {
+    Host::spawn("shared-link", async move {
+        let link = Multiplexer::new(server.backend.databases().memory_pool());
+        carry(&server, &link, wire, Some(from)).await;
+        link.close().await;
+    });
+}
+
+/// Moves frames until the link breaks, or the server is stopping and the last stream has ended. `from` is the peer if it
+/// has opened the link.
+async fn carry(server: &Arc<Server>, link: &Arc<Multiplexer>, wire: Wire, from: Option<NodeId>) {
+    let mut carrier = Carrier::new(link, wire, from.is_some());
+    let mut accept = |body: &[u8], stream: LinkStream| {
+        if let Some(serve) = from.zip(PassedClient::decode(body)).and_then(|(from, client)| admit(server, from, client))
+        {
+            serve(Box::new(stream));
+        }
+    };
+    let mut tick = pin!(sleep(TICK));
+    let mut stopping = pin!(server.stopping.wait());
+    let mut closing = None;
+
+    loop {
+        let pause = poll_fn(|cx| {
+            while tick.as_mut().poll(cx).is_ready() {
+                tick.set(sleep(TICK));
+                carrier.silent_ticks += 1;
+                carrier.owes_keepalive = true;
+            }
+            if closing.is_none() && stopping.as_mut().poll(cx).is_ready() {
+                closing = Some(server.clients.begin_closing());
+            }
+            match carrier.poll(cx, &mut accept) {
+                Poll::Pending if closing.is_some() && carrier.output.is_empty() && link.close_if_unused() => {
+                    Poll::Ready(LinkPause::Unused)
+                }
+                pause => pause,
+            }
+        });
+        match pause.await {
+            LinkPause::Yield => {
+                link.forget_sender();
+                Host::yield_now().await;
+            }
+            LinkPause::Unused => break,
+            LinkPause::Broken => return,
+        }
+    }
+
+    if let Some(closing) = closing {
+        closing.linger(carrier.wire).await;
+    }
+}
+
+/// Why a link's task stops moving frames.
+enum LinkPause {
+    Yield,
+    Unused,
+    Broken,
+}
+
+/// The socket side of a link.
+struct Carrier<'l> {
+    link: &'l Arc<Multiplexer>,
+    wire: Wire,
+    input: Vec<u8>,
+    /// The batch that is being sent, and the number of its bytes sent so far.
+    output: Vec<u8>,
+    sent: usize,
+    /// The accepting node speaks first, because one that was downgraded meanwhile would take frames for commands.
+    may_send: bool,
+    owes_keepalive: bool,
+    silent_ticks: u32,
+    /// Whether several streams are active, so that waiting for their frames saves system calls.
+    is_busy: bool,
+}
+
+impl Carrier<'_> {
+    fn new(link: &Arc<Multiplexer>, wire: Wire, may_send: bool) -> Carrier<'_> {
+        let input = Vec::with_capacity(INPUT_BYTES);
+        let output = Vec::new();
+        Carrier { link, wire, input, output, sent: 0, may_send, owes_keepalive: true, silent_ticks: 0, is_busy: false }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>, accept: &mut dyn FnMut(&[u8], LinkStream)) -> Poll<LinkPause> {
+        let mut frames = 0;
+        loop {
+            let Some(count) = self.link.receive(&mut self.input, FRAMES_PER_YIELD - frames, accept) else {
+                return Poll::Ready(LinkPause::Broken);
+            };
+            frames += count;
+            self.may_send |= count > 0;
+            if frames == FRAMES_PER_YIELD {
+                self.silent_ticks = 0;
+                break;
+            }
+            match pin!(self.wire.read_buf(&mut self.input)).poll(cx) {
+                Poll::Ready(Ok(1..)) => self.silent_ticks = 0,
+                Poll::Ready(_) => return Poll::Ready(LinkPause::Broken),
+                Poll::Pending => break,
+            }
+        }
+        if self.silent_ticks >= SILENT_TICKS_MAX {
+            return Poll::Ready(LinkPause::Broken);
+        }
+
+        // Ignore a failed write: the peer's last frames may still be readable, and then the read fails too.
+        let is_gathering = self.may_send && matches!(self.poll_send(cx), Poll::Ready(Ok(())));
+        self.is_busy |= frames > 1 && !is_gathering;
+        if is_gathering || frames >= FRAMES_PER_YIELD { Poll::Ready(LinkPause::Yield) } else { Poll::Pending }
+    }
+
+    /// Sends frames. Completes if other tasks should run first, to add theirs to the next batch.
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        loop {
+            while self.sent < self.output.len() {
+                match ready!(Pin::new(&mut self.wire).poll_write(cx, &self.output[self.sent..]))? {
+                    0 => return Poll::Ready(Err(std::io::ErrorKind::WriteZero.into())),
+                    written => self.sent += written,
+                }
+            }
+            if self.sent > 0 {
+                ready!(Pin::new(&mut self.wire).poll_flush(cx))?;
+                self.output.clear();
+                self.sent = 0;
+            }
+
+            if std::mem::take(&mut self.owes_keepalive) {
+                self.link.put_budget(&mut self.output);
+            } else {
+                ready!(self.link.poll_frames(cx));
+                if std::mem::take(&mut self.is_busy) {
+                    return Poll::Ready(Ok(()));
+                }
+            }
+            self.is_busy = self.link.take_frames(&mut self.output) > 1;
+        }
+    }
+}
