@@ -7,6 +7,7 @@ use crate::env::Env;
 #[cfg(feature = "replicated")]
 use crate::{
     base::Result,
+    env::Mono,
     lsm::WriteBatch,
     raft::{GroupId, LeaderTerm, RepairOrder},
 };
@@ -50,6 +51,20 @@ pub fn request_lead<E: Env>(node: &Node<E>, group: usize) {
 #[cfg(feature = "replicated")]
 pub fn snapshot_bytes_received<E: Env>(node: &Node<E>) -> u64 {
     node.raft().received_bytes()
+}
+
+/// Returns when the oldest snapshot that `node` is sending to a follower was taken.
+#[cfg(feature = "replicated")]
+pub fn oldest_snapshot<E: Env>(node: &Node<E>) -> Option<Mono> {
+    (0..node.groups()).filter_map(|group| node.raft().oldest_snapshot(GroupId::at(group))).min()
+}
+
+/// Makes the followers whose snapshots were taken by `time` start over with a new one.
+#[cfg(feature = "replicated")]
+pub fn expire_snapshots<E: Env>(node: &Node<E>, time: Mono) {
+    for group in 0..node.groups() {
+        node.raft().expire_snapshots(GroupId::at(group), time);
+    }
 }
 
 /// Reports a group's current data as corrupt, so that the replica requests a snapshot. With `discards`, it drops the

@@ -10,6 +10,7 @@ use crate::command::store::Store;
 use crate::command::{self, Batch, CommandFn, Context, Ctx, Databases, Failure, Outcome, Plan, db};
 use crate::env::Env;
 use crate::replication::ReplicationId;
+use crate::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
 use crate::resp::Encoder;
 
 pub use crate::command::model::failure::Stopped;
@@ -42,12 +43,19 @@ aidb_engine::expose! {
         fn stopped(self: &Self) -> Option<Stopped>;
     }
 
+    trait RepositoryExt<E> for Repository<E> {
+        fn create_unless_abandoned(
+            self: &Self, source: BackupSource<'_, E>, context: BackupContext, is_cancelled: Box<dyn Fn() -> bool>,
+            is_abandoned: Box<dyn Fn() -> bool + Send + Sync>
+        ) -> Result<CreatedBackup>;
+    }
+
     trait SpecExt for Spec {
         fn has_tag(self: &Self, tag: Tags) -> bool;
     }
 
     trait DatabasesExt<E> for Databases<E> {
-        fn set_await_memory(self: &Self, wait: db::AwaitMemory);
+        fn set_await_memory(self: &Self, wait: db::AwaitMemory, copies: usize);
         fn stream_in_cluster(self: &Self, current_term: db::CurrentTermFn, new_id: fn() -> ReplicationId);
         fn release_unused_stream(self: &Self);
         fn corrupt_keys(self: &Self) -> Result<Vec<(usize, Vec<u8>)>>;

@@ -25,6 +25,8 @@ use crate::log::KeyRing;
 use crate::repository::format::BackupManifest;
 use crate::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
 use crate::server::auth::Users;
+use crate::server::clients::Clients;
+use crate::server::clients::snapshot_hold::ExportHold;
 use crate::server::cluster::Cluster;
 use crate::server::config::schedule::{Schedule, retention};
 use crate::server::config::settings::Settings;
@@ -37,6 +39,7 @@ use crate::server::storage::backend::Backend;
 use crate::server::storage::opening::keys;
 use crate::server::storage::save::View;
 use crate::server::user::set::{UserSet, format_lines, remove_plain_default};
+use aidb_command::internal::RepositoryExt;
 use last::LastBackup;
 use origin::Origin;
 
@@ -88,6 +91,7 @@ pub(crate) struct Backups {
     keys: Option<KeyRing>,
     settings: Arc<Settings>,
     backend: Arc<Backend>,
+    clients: Arc<Clients>,
     cluster: Option<Arc<Cluster>>,
     replication: Arc<Replication>,
     users: Arc<Users>,
@@ -102,6 +106,7 @@ impl Backups {
         publisher: &Publisher,
         replication: Arc<Replication>,
         users: Arc<Users>,
+        clients: Arc<Clients>,
         stopping: Arc<Latch>,
     ) -> Result<Arc<Backups>, ServerError> {
         let config = publisher.notifier.settings.get();
@@ -113,6 +118,7 @@ impl Backups {
             settings: publisher.notifier.settings.clone(),
             backend: publisher.backend.clone(),
             cluster: publisher.cluster.clone(),
+            clients,
             replication,
             users,
             stopping,
@@ -376,8 +382,15 @@ impl Backups {
         }
 
         let context = BackupContext { settings: config.recorded(), last_number: last.map_or(0, |last| last.number) };
+        let source = self.source(&repository)?;
+        let hold = self.clients.hold_export();
+        let is_abandoned = move || hold.cancelled.is_set();
+        let created =
+            repository.create_unless_abandoned(source, context, Box::new(is_stopping), Box::new(is_abandoned.clone()));
         let CreatedBackup { manifest, damaged_pieces } =
-            repository.create_with(self.source(&repository)?, context, is_stopping)?;
+            created.map_err(
+                move |error| if is_abandoned() { ExportHold::CANCELLED.into() } else { ServerError::from(error) },
+            )?;
         HostEnv.reached("server.backed_up");
         tracing::info!(backup_target = %self.target, %manifest, "backup complete");
         let manifest = Arc::new(manifest);
@@ -413,7 +426,7 @@ impl Backups {
                 self.replication.check_link()?;
                 let snapshots = vec![self.backend.databases().freeze(now_ms)?];
                 self.replication.check_link()?;
-                (View { snapshots, remote: Vec::new() }, UserSet::clone(&self.users.all()))
+                (View { snapshots, remote: Vec::new() }, UserSet::clone(&*self.users.for_export()?))
             }
         };
 

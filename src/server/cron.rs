@@ -47,7 +47,7 @@ pub(super) async fn run(server: Arc<Server>) {
         }
         let is_second = tick % TICKS_PER_SECOND == 0;
         let databases = server.backend.databases();
-        if is_second || databases.stream().is_on() || databases.follows() || server.clients.has_snapshot_holders() {
+        if is_second || databases.stream().is_on() || databases.follows() || has_snapshots(&server) {
             start_unless_running("maintain", &server, &checking, move |server| run_blocking_checks(server, tick));
         }
 
@@ -130,14 +130,21 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
         record_stalls(server);
         server.tls.renew(&server.settings);
     }
-    if server.clients.has_snapshot_holders()
+    if has_snapshots(server)
         && server.backend.engine().is_some()
         && let Ok(free_bytes) = server.env.disk().free_space(&server.config().data_dir)
     {
-        snapshots::protect_disk(&server.backend, &server.clients, free_bytes);
+        let cluster = server.cluster.clone().map(net::node::replicated);
+        snapshots::protect_disk(&server.backend, &server.clients, cluster.as_deref(), free_bytes, tick);
     }
     server.replication.advance_failover();
     server.publisher.sync_for_replicas();
+}
+
+/// Returns whether a client, a backup target or a follower keeps a snapshot open.
+fn has_snapshots(server: &Server) -> bool {
+    server.clients.has_snapshot_holders()
+        || server.cluster.clone().is_some_and(|cluster| net::node::replicated(cluster).oldest_snapshot().is_some())
 }
 
 /// Records how long writes have waited for the storage in the last second.

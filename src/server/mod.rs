@@ -108,6 +108,7 @@ use storage::maxdisk::DiskQuota;
 use storage::maxmemory::MemoryLimit;
 use storage::password_history;
 use storage::pressure::MemoryPressure;
+use storage::resident::ResidentWatch;
 use storage::save::{self, Saves};
 use storage::syncer::Syncer;
 use table::names::CommandNames;
@@ -269,6 +270,9 @@ impl Server {
         let scripts = Arc::new(Scripts::new(names.clone()));
         let (stats, latency): (Arc<Stats>, Arc<LatencyLog>) = Default::default();
         let (clients, pubsub, pause, tls): (Arc<Clients>, Arc<PubSub>, Arc<Pause>, Arc<Tls>) = Default::default();
+        for charge in [&users.charge, &scripts.cache_charge, &scripts.library_charge] {
+            charge.attach(&clients);
+        }
         let tracking = Arc::new(Tracking::new(clients.clone()));
         let notifier = Notifier { settings: settings.clone(), pubsub: pubsub.clone(), tracking: tracking.clone() };
         let cluster = Cluster::open(Parts {
@@ -306,7 +310,7 @@ impl Server {
             stats.clone(),
             stopping.clone(),
         ));
-        let backups = Backups::new(&publisher, replication.clone(), users.clone(), stopping.clone())?;
+        let backups = Backups::new(&publisher, replication.clone(), users.clone(), clients.clone(), stopping.clone())?;
         let pressure = MemoryPressure::new(backend.clone(), clients.clone(), stats.clone());
         let disk = DiskQuota::new(backend.clone(), pause.clone(), notifier.clone());
         let memory = MemoryLimit {
@@ -403,13 +407,13 @@ impl Server {
             if self.pressure.pool.process().is_some() {
                 let replication = self.replication.clone();
                 let drop_replicas = move |bytes| replication.close_replicas_holding(bytes);
-                Host::spawn("resident", self.pressure.clone().watch_process(self.stopping.clone(), drop_replicas));
+                let watch = ResidentWatch::new(self.pressure.clone(), self.saves.clone(), self.pause.clone());
+                Host::spawn("resident", watch.run(self.stopping.clone(), drop_replicas));
             }
             if let Some(cluster) = self.cluster.clone().map(net::node::replicated) {
                 self.pressure.charge_followers(&*cluster);
-            } else {
-                self.pressure.admit_replication(self.stopping.clone());
             }
+            self.pressure.admit_replication(Footprint::store_copies(self.cluster.is_some()), self.stopping.clone());
         }
         Host::spawn("replica", replication::replica::link::run(self.replication.clone()));
         Host::spawn("shutdown", shut_down_gracefully(self.clone()));

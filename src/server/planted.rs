@@ -76,6 +76,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_message_after_withdrawal", "a closing session sends messages for an unconfirmed SSUBSCRIBE"),
     ("server_garbage_kept", "deleted collections are no longer counted, but are never freed"),
     ("server_state_uncharged", "subscriptions and watched keys take memory that no budget counts"),
+    ("server_definitions_uncharged", "users, function libraries and scripts take memory that no budget counts"),
     ("recovery_forgets_metadata", "cluster-recover keeps the keys, but loses the users and shared settings"),
     ("server_denials_uncounted", "INFO does not count the requests that channel permissions deny"),
     ("server_expiring_keys_unreported", "INFO reports that no key has an expiry time"),

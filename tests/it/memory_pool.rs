@@ -173,6 +173,12 @@ fn output_that_outgrows_the_container_is_rejected() {
         assert!(client.line().starts_with("-OOM"));
     }
 
+    for encode in ["cjson.encode(all)", "cmsgpack.pack(all)", "struct.pack(('s'):rep(#all), unpack(all))"] {
+        let script = format!("local all = {{}} for at = 1, 3000 do all[at] = ARGV[1] end return #{encode}");
+        client.send(request(&["EVAL", &script, "0", &value]));
+        assert!(client.line().starts_with("-OOM"), "{encode}");
+    }
+
     let mut monitor = server.process.connect();
     monitor.ask("MONITOR", "+OK\r\n");
     client.send(request(&["SET", "binary", &"\0".repeat(45 << 20)]));
@@ -294,5 +300,52 @@ fn slow_replicas_do_not_kill_a_cache_in_memory() {
         }
         client.send("INFO stats\r\n");
         assert!(String::from_utf8(client.bulk().unwrap()).unwrap().contains("evicted_clients:1\r"));
+    }
+}
+
+#[test]
+#[ignore = "long: overwrites a cache that takes most of its container"]
+fn a_slow_save_does_not_kill_a_cache_in_memory() {
+    let server = Container::start(&["--engine", "memory", "--save", ""]);
+    let mut client = server.process.connect();
+    let value = noise(100_000);
+    for number in 0..3000 {
+        if number == 1500 {
+            assert!(client.line_after("BGSAVE").starts_with('+'));
+        }
+        client.send(request(&["SET", &(number % 1500).to_string(), &value]));
+        client.expect("+OK\r\n");
+    }
+    eventually("the save completes", || server.dir.path().join("dump.rdb").exists());
+}
+
+#[test]
+#[ignore = "long: fills a container with subscriptions"]
+fn subscriptions_leave_room_for_writes() {
+    const NAME_BYTES: usize = 130_000;
+    for (engine, evictions) in [("aidb", 0), ("memory", 1)] {
+        let server = Container::start(&["--engine", engine, "--save", ""]);
+        let mut gateway = server.process.connect();
+        let is_refused = |number: &usize| {
+            gateway.send(request(&["SUBSCRIBE", &format!("{number}{}", "c".repeat(NAME_BYTES))]));
+            if gateway.line().starts_with("-OOM") {
+                return true;
+            }
+            gateway.expect("$9\r\nsubscribe\r\n");
+            gateway.bulk();
+            gateway.expect(format!(":{}\r\n", number + 1));
+            false
+        };
+        let count = (0..LIMIT_BYTES / NAME_BYTES).find(is_refused).unwrap();
+        assert!(count * NAME_BYTES > LIMIT_BYTES / 4 * 3, "{count}");
+
+        let mut client = server.process.connect();
+        let value = noise(100_000);
+        for number in 0..700 {
+            client.send(request(&["SET", &number.to_string(), &value]));
+            client.expect("+OK\r\n");
+        }
+        client.send("INFO stats\r\n");
+        assert!(String::from_utf8(client.bulk().unwrap()).unwrap().contains(&format!("evicted_clients:{evictions}\r")));
     }
 }

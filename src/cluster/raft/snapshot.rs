@@ -57,6 +57,10 @@ pub(super) struct Snapshots<E: Env> {
     anchored: Mutex<E, Option<AnchorSnapshot>>,
     /// The index of the last snapshot that was installed.
     installed_index: AtomicU64,
+    /// When the oldest outgoing snapshot was taken, in monotonic nanoseconds, or `u64::MAX` if there is none.
+    pub(super) oldest_taken_at: AtomicU64,
+    /// Outgoing snapshots that were taken before this time pin too much data, and are treated as timed out.
+    pub(super) expired_before: AtomicU64,
     /// Total size of the chunks received.
     pub(super) received_bytes: AtomicU64,
     /// Whether reading a snapshot has run into corruption.
@@ -69,6 +73,7 @@ pub(super) struct Snapshots<E: Env> {
 struct OutgoingSnapshot {
     offer: Message,
     data: Arc<dyn SnapshotReader>,
+    taken_at: Mono,
     offered_at: Mono,
     /// When the follower last requested a chunk.
     last_contact: Mono,
@@ -117,6 +122,8 @@ impl<E: Env> Snapshots<E> {
             incoming: Mutex::<E, _>::new(None),
             anchored: Mutex::<E, _>::new(None),
             installed_index: AtomicU64::new(0),
+            oldest_taken_at: AtomicU64::new(u64::MAX),
+            expired_before: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             is_unreadable: AtomicBool::new(false),
             lacks_space: AtomicBool::new(false),
@@ -147,7 +154,8 @@ impl<E: Env> Snapshots<E> {
     pub(super) fn offer(&self, offer: &Message) {
         let now = self.env.now();
         let data = self.data_at_anchor(offer.index).unwrap_or_else(|| self.machine.hold());
-        let outgoing = OutgoingSnapshot { offer: offer.clone(), data, offered_at: now, last_contact: now };
+        let outgoing =
+            OutgoingSnapshot { offer: offer.clone(), data, taken_at: now, offered_at: now, last_contact: now };
         self.outgoing.lock().insert(offer.receiver(), outgoing);
 
         self.env.reached("raft.snapshot_offered");
@@ -159,8 +167,16 @@ impl<E: Env> Snapshots<E> {
     pub(super) fn repeat_offers(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
         let now = self.env.now();
         let mut timed_out = Vec::new();
-        self.outgoing.lock().retain(|replica, outgoing| {
-            if now.since(outgoing.last_contact) >= IDLE_TIMEOUT {
+        let mut offers = self.outgoing.lock();
+        offers.retain(|replica, outgoing| {
+            let is_expired = outgoing.taken_at.0 < self.expired_before.load(Ordering::Relaxed);
+            if is_expired {
+                logging::warn!(
+                    node = replica.node().0,
+                    "restarting a snapshot transfer: the follower is so slow that old data is filling this node's disk"
+                );
+            }
+            if is_expired || now.since(outgoing.last_contact) >= IDLE_TIMEOUT {
                 timed_out.push(*replica);
                 return false;
             }
@@ -172,6 +188,9 @@ impl<E: Env> Snapshots<E> {
             }
             is_awaited(*replica)
         });
+
+        let oldest = offers.values().map(|outgoing| outgoing.taken_at.0).min();
+        self.oldest_taken_at.store(oldest.unwrap_or(u64::MAX), Ordering::Relaxed);
         timed_out
     }
 
@@ -182,6 +201,7 @@ impl<E: Env> Snapshots<E> {
     /// Drops all offers when the node loses its leadership or stops.
     pub(super) fn withdraw(&self) {
         self.outgoing.lock().clear();
+        self.oldest_taken_at.store(u64::MAX, Ordering::Relaxed);
     }
 
     /// Returns the completed, durable snapshot and its generation, if any. Never blocks on a chunk write.

@@ -40,6 +40,7 @@ impl Dice {
 }
 
 mod changes;
+mod expiry;
 
 /// A group's history, as observed across all nodes.
 #[derive(Default)]
@@ -76,6 +77,7 @@ struct GenerationData {
 }
 
 /// A state machine that stores a set of numbers and flushes at arbitrary times.
+#[derive(Default)]
 struct Numbers {
     history: Arc<Mutex<History>>,
     disk: Arc<Mutex<BTreeMap<Generation, GenerationData>>>,

@@ -11,6 +11,7 @@
 //! fails, the leftovers are deleted to free disk space.
 
 use super::Repository;
+use super::abandonable::Abandonable;
 use super::catalog::Inventory;
 use super::format::{BackupManifest, Claim, PieceId, StoredPiece, manifest_key};
 use crate::aof::archive::PutOutcome;
@@ -25,6 +26,7 @@ use aidb_engine::internal::{EngineExt, ErrorExt, ExportGuard, PinnedFile, Pinned
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Piece size in KiB. Each piece is one object store request.
 const PIECE_KIB: u64 = 8 << 10;
@@ -109,14 +111,38 @@ impl<E: Env> Repository<E> {
         context: BackupContext,
         is_cancelled: impl Fn() -> bool + 'static,
     ) -> Result<CreatedBackup> {
+        self.create_through(self.clone(), source, context, Box::new(is_cancelled))
+    }
+
+    /// Like [`create_with`](Self::create_with), but releases `source` and fails once `is_abandoned` returns true, even
+    /// if a request to the target hangs.
+    pub(crate) fn create_unless_abandoned(
+        &self,
+        source: BackupSource<'_, E>,
+        context: BackupContext,
+        is_cancelled: Box<dyn Fn() -> bool>,
+        is_abandoned: Box<dyn Fn() -> bool + Send + Sync>,
+    ) -> Result<CreatedBackup> {
+        let storage = Arc::new(Abandonable { env: self.env.clone(), storage: self.storage.clone(), is_abandoned });
+        self.create_through(Repository { storage, ..self.clone() }, source, context, is_cancelled)
+    }
+
+    /// Creates a backup, and accesses the repository through `target` for as long as it holds `source`.
+    fn create_through(
+        &self,
+        target: Repository<E>,
+        source: BackupSource<'_, E>,
+        context: BackupContext,
+        is_cancelled: Box<dyn Fn() -> bool>,
+    ) -> Result<CreatedBackup> {
         if context.last_number == 0 {
             self.create_dir()?;
         }
-        let inventory = self.inventory()?;
-        let (newest, number) = self.take_over(&inventory.pieces, context.last_number)?;
-        let upload = Rc::new(Upload {
-            repository: self.clone(),
-            is_cancelled: Box::new(is_cancelled),
+        let inventory = target.inventory()?;
+        let (newest, number) = target.take_over(&inventory.pieces, context.last_number)?;
+        let mut upload = Rc::new(Upload {
+            repository: target,
+            is_cancelled,
             guard: match source.engine {
                 Some(engine) if !self.is_remote() => engine.export_guard(),
                 _ => ExportGuard::default(),
@@ -129,6 +155,7 @@ impl<E: Env> Repository<E> {
             written: RefCell::default(),
         });
         let written = upload.begin(source.engine).and_then(|()| upload.write(source, context.settings));
+        Rc::get_mut(&mut upload).expect("the dump has dropped its sink").repository = self.clone();
         let checked = written.and_then(|created| upload.check_uploaded(&created.manifest).map(|()| created));
         if checked.is_err() && !self.is_remote() && upload.check_cancelled().is_ok() {
             upload.discard();

@@ -25,12 +25,14 @@
 //! |---|---|
 //! | `format` | object names and the manifest format |
 //! | `create` | adds a backup |
+//! | `abandonable` | lets a backup stop waiting for a target that hangs |
 //! | `leftovers` | the pieces of unfinished backups |
 //! | `scrub` | detects corrupt pieces |
 //! | `catalog` | lists backups and their health, and selects one |
 //! | `retention`, `purge` | the retention policy; deleting expired backups |
 //! | `read`, `restore` | reading a backup; restoring it to a data directory |
 
+mod abandonable;
 mod catalog;
 mod create;
 pub mod format;

@@ -12,6 +12,8 @@ use crate::server::host::Mutex;
 const MERGE_WINDOW_MS: u64 = 60_000;
 /// How many of the newest entries are searched for a match.
 const MERGE_SEARCH_DEPTH: usize = 10;
+/// Each text in an entry is truncated to this many bytes.
+const TEXT_BYTES_MAX: usize = 4 << 10;
 
 /// Why access was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +93,14 @@ impl AclLog {
         }
     }
 
-    pub(super) fn note(&self, event: Event, now_ms: u64) {
+    pub(super) fn note(&self, mut event: Event, now_ms: u64) {
+        for text in [&mut event.object, &mut event.user] {
+            text.truncate(TEXT_BYTES_MAX);
+            text.shrink_to(TEXT_BYTES_MAX);
+        }
+        event.client.truncate(event.client.floor_char_boundary(TEXT_BYTES_MAX));
+        event.client.shrink_to(TEXT_BYTES_MAX);
+
         self.counts[event.reason as usize].fetch_add(1, Ordering::Relaxed);
         let (next_id, entries) = &mut *self.entries.lock();
         let can_merge = |entry: &Entry| {

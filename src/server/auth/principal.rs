@@ -40,7 +40,7 @@ pub(crate) struct Principal {
 }
 
 impl Principal {
-    pub(crate) fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Arc<Client> {
         &self.client
     }
 

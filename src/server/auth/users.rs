@@ -1,6 +1,6 @@
 //! [`Users`]: the server's user registry.
 //!
-//! The user set is copy-on-write. Commands such as `ACL SETUSER` modify a copy and swap it in, so a rejected change has
+//! The user set is copy-on-write. `ACL SETUSER` modifies a copy of the user and swaps it in, so a rejected change has
 //! no effect. Each change increments a generation counter, which sessions check with one atomic load before each batch.
 
 use std::convert::Infallible;
@@ -8,8 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::log::AclLog;
+use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::env::Env;
 use crate::planted;
+use crate::server::clients::state_charge::ServerCharge;
+use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::table::CommandTable;
 use crate::server::user::rules::{Refusal, RuleContext};
@@ -28,6 +31,7 @@ pub(crate) struct Users {
     all_channels: AtomicBool,
     last_id: AtomicU64,
     pub(crate) log: AclLog,
+    pub(crate) charge: ServerCharge,
 }
 
 /// The users at one point in time.
@@ -67,6 +71,7 @@ impl Users {
             all_channels: AtomicBool::new(false),
             last_id: AtomicU64::new(0),
             log: AclLog::default(),
+            charge: ServerCharge::default(),
         };
         users.replace(initial);
         users
@@ -99,6 +104,18 @@ impl Users {
         self.current.lock().clone()
     }
 
+    /// Like [`all`](Self::all), for a caller that formats them into one growing buffer.
+    ///
+    /// # Errors
+    /// The process does not have the memory for that.
+    pub(crate) fn for_export(&self) -> Result<Arc<UserSet>, ServerError> {
+        let needed = 2 * self.charge.bytes();
+        if needed > SMALL_BYTES_MAX && self.charge.process_room().is_some_and(|room| room < needed) {
+            return Err("not enough memory to write all users: delete some, or give the server more memory".into());
+        }
+        Ok(self.all())
+    }
+
     /// Finds a user by name.
     pub(crate) fn get(&self, name: &[u8]) -> Option<Arc<User>> {
         self.current.lock().get(name).cloned()
@@ -109,15 +126,20 @@ impl Users {
         self.get(DEFAULT).expect("the default user is never deleted")
     }
 
-    /// Applies `change` atomically. If it fails, the user set is left unchanged.
+    /// Applies `change` atomically. It must not modify the set before it fails.
     fn change<R, F>(&self, change: impl FnOnce(&mut UserSet) -> Result<R, F>) -> Result<R, F> {
         let mut current = self.current.lock();
-        let mut next = UserSet::clone(&current);
-        let result = change(&mut next)?;
+        let next = Arc::make_mut(&mut current);
+        let result = change(next)?;
         self.is_open.store(next.get(DEFAULT).is_some_and(|user| user.is_open()), Ordering::Release);
-        *current = Arc::new(next);
         self.generation.fetch_add(1, Ordering::AcqRel);
         Ok(result)
+    }
+
+    fn insert(&self, users: &mut UserSet, user: User) {
+        let bytes = self.charge.bytes() + user.held_bytes();
+        let replaced = users.insert(user.name.clone(), Arc::new(user));
+        self.charge.set(bytes - replaced.map_or(0, |user| user.held_bytes()));
     }
 
     fn new_id(&self) -> u64 {
@@ -143,7 +165,7 @@ impl Users {
                 None => User { id: self.new_id(), ..User::new(name, all_channels) },
             };
             user.apply_all(rules, RuleContext { commands: self.commands, all_channels })?;
-            users.insert(name.to_vec(), Arc::new(user));
+            self.insert(users, user);
             Ok(())
         })
     }
@@ -153,15 +175,20 @@ impl Users {
         let Ok(()) = self.change::<_, Infallible>(|users| {
             let mut user = User::clone(&users[DEFAULT]);
             user.set_password(password);
-            users.insert(DEFAULT.to_vec(), Arc::new(user));
+            self.insert(users, user);
             Ok(())
         });
     }
 
     /// Deletes the named users and returns how many existed.
     pub(crate) fn delete(&self, names: &[&[u8]]) -> usize {
-        let Ok(deleted) = self
-            .change::<_, Infallible>(|users| Ok(names.iter().filter(|name| users.remove(**name).is_some()).count()));
+        let Ok(deleted) = self.change::<_, Infallible>(|users| {
+            let before = users.len();
+            for user in names.iter().filter_map(|name| users.remove(*name)) {
+                self.charge.set(self.charge.bytes() - user.held_bytes());
+            }
+            Ok(before - users.len())
+        });
         deleted
     }
 
@@ -189,6 +216,7 @@ impl Users {
                 (name, Arc::new(User { id, ..User::clone(&user) }))
             });
             *current = next.collect();
+            self.charge.set(current.values().map(|user| user.held_bytes()).sum());
             Ok(())
         });
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::{Client, Clients, Outbox};
-use crate::base::memory_pool::{MemoryPool, Reservation};
+use crate::base::memory_pool::{MemoryPool, ProcessMemory, Reservation};
 use crate::command::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 use crate::server::metrics::stats::Counter;
 use aidb_command::internal::is_exhausted;
@@ -36,6 +36,11 @@ impl ClientPool {
         self.pool.get_or_init(Arc::default)
     }
 
+    /// Returns how to measure the process, which is not known before the pool is set.
+    pub(super) fn process(&self) -> Option<ProcessMemory> {
+        self.pool.get()?.process()
+    }
+
     fn report_overdraft(&self) {
         if self.pool().used() > self.pool().hard_limit() / 4 * 3 {
             self.overdrawn.notify_one();
@@ -51,6 +56,7 @@ pub(super) struct ClientMemory {
     pub(super) outbox_bytes: AtomicUsize,
     /// Messages that the session has collected but not yet copied to its send buffer.
     backlog_bytes: AtomicUsize,
+    pub(super) state_bytes: AtomicUsize,
     stalled_seconds: AtomicU32,
 }
 
@@ -60,6 +66,7 @@ impl ClientMemory {
             requests: Arc::new(RequestMemory::new(shared.pool())),
             outbox_bytes: 0.into(),
             backlog_bytes: 0.into(),
+            state_bytes: 0.into(),
             stalled_seconds: 0.into(),
         }
     }
@@ -184,7 +191,7 @@ impl Client {
         tracing::warn!(
             client = %self.id,
             address = %self.peer,
-            bytes = %self.pooled_bytes(),
+            bytes = %(self.pooled_bytes() + self.state_bytes()),
             "client closed: {reason}"
         );
         self.kill();
@@ -205,6 +212,15 @@ impl Clients {
     /// Completes after a client has [reported an overdraft](Client::report_overdraft).
     pub(crate) async fn overdrawn(&self) {
         self.shared.memory.overdrawn.notified().await;
+    }
+
+    /// Disconnects the candidate that holds the most of the pool. Returns false if there is none.
+    pub(crate) fn evict_largest(&self, is_candidate: &dyn Fn(&Client) -> bool) -> bool {
+        let clients = self.all().into_iter().filter(|client| is_candidate(client));
+        let evictable = clients.filter(|client| !client.notes(|notes| notes.no_evict));
+        let Some(largest) = evictable.max_by_key(|client| client.pooled_bytes()) else { return false };
+        largest.evict();
+        true
     }
 
     /// Returns how many clients were disconnected to free memory.

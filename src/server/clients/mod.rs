@@ -173,8 +173,9 @@ struct SharedLimits {
     overflows: AtomicU64,
     memory: ClientPool,
     state: state_charge::StateBudget,
-    /// The number of clients that hold a snapshot.
+    /// The number of clients and exports that hold a snapshot.
     snapshot_holders: AtomicUsize,
+    exports: Mutex<Vec<std::sync::Weak<snapshot_hold::ExportHold>>>,
     /// The IDs of the [`active`] clients. No other lock is taken under this one.
     active: Mutex<BTreeSet<u64>>,
 }
@@ -453,7 +454,11 @@ impl Client {
     pub(super) fn give_up(&self) {
         let id = self.id;
         self.shared.overflows.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(client = %id, "client closed: it reads its replies too slowly; see client-output-buffer-limit");
+        tracing::warn!(
+            client = %id,
+            address = %self.peer,
+            "client closed: it reads its replies too slowly; see client-output-buffer-limit"
+        );
         self.kill();
     }
 

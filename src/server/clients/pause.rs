@@ -37,6 +37,8 @@ pub(crate) enum PauseCause {
     Client,
     Failover,
     Shutdown,
+    /// A save has filled the memory with old values.
+    Memory,
 }
 
 const NO_PAUSE: (PauseScope, Mono) = (PauseScope::Nobody, Mono(0));
@@ -49,13 +51,13 @@ pub(crate) struct Pause {
     /// Incremented whenever a pause starts.
     epoch: AtomicU64,
     /// The scope and deadline of each pause, indexed by cause.
-    pauses: Mutex<[(PauseScope, Mono); 3]>,
+    pauses: Mutex<[(PauseScope, Mono); 4]>,
     over: Notify,
 }
 
 impl Default for Pause {
     fn default() -> Pause {
-        Pause { is_on: false.into(), epoch: 1.into(), pauses: Mutex::new([NO_PAUSE; 3]), over: Notify::new() }
+        Pause { is_on: false.into(), epoch: 1.into(), pauses: Mutex::new([NO_PAUSE; 4]), over: Notify::new() }
     }
 }
 

@@ -50,7 +50,20 @@ impl From<Message> for command::Message {
     }
 }
 
-type Listeners = BTreeMap<Vec<u8>, Vec<Arc<Client>>>;
+/// Most channels have one subscriber, so their lists have no spare capacity.
+type Listeners = BTreeMap<Arc<[u8]>, Box<[Arc<Client>]>>;
+
+/// Returns the memory of a subscription, which both its session and [`PubSub`] list.
+pub(crate) fn subscription_bytes(name: &[u8]) -> usize {
+    const SUBSCRIBER_BYTES: usize = 40;
+    name_bytes(name) + SUBSCRIBER_BYTES
+}
+
+/// Returns the part of [`subscription_bytes`] that all subscribers share.
+fn name_bytes(name: &[u8]) -> usize {
+    const ENTRY_BYTES: usize = 104;
+    name.len() + ENTRY_BYTES
+}
 
 /// The subscriptions of all clients.
 #[derive(Debug, Default)]
@@ -82,21 +95,34 @@ impl Frames<'_> {
 }
 
 impl PubSub {
-    /// Subscribes a client.
-    pub(crate) fn subscribe(&self, kind: ChannelKind, name: &[u8], client: &Arc<Client>) {
-        self.by_kind.lock()[kind as usize]
-            .entry(name.to_vec())
-            .or_insert_with(|| Vec::with_capacity(1))
-            .push(client.clone());
+    /// Subscribes a client, and returns the copy of `name` that all its subscribers share.
+    pub(crate) fn subscribe(&self, kind: ChannelKind, name: &[u8], client: &Arc<Client>) -> Arc<[u8]> {
+        let listeners = &mut self.by_kind.lock()[kind as usize];
+        let entry = listeners.entry(name.into());
+        let name = entry.key().clone();
+        let clients = entry.or_default();
+        if !clients.is_empty() {
+            client.shared.state.share(name_bytes(&name));
+        }
+
+        let mut list = std::mem::take(clients).into_vec();
+        list.reserve_exact(1);
+        list.push(client.clone());
+        *clients = list.into();
+        name
     }
 
     /// Unsubscribes a client.
     pub(crate) fn unsubscribe(&self, kind: ChannelKind, name: &[u8], client: &Client) {
         let listeners = &mut self.by_kind.lock()[kind as usize];
         if let Some(clients) = listeners.get_mut(name) {
-            clients.retain(|other| !std::ptr::eq(&raw const **other, client));
+            let mut list = std::mem::take(clients).into_vec();
+            list.retain(|other| !std::ptr::eq(&raw const **other, client));
+            *clients = list.into();
             if clients.is_empty() {
                 listeners.remove(name);
+            } else {
+                client.shared.state.unshare(name_bytes(name));
             }
         }
     }
@@ -167,7 +193,7 @@ impl PubSub {
     /// Returns how many subscribers would receive a message.
     pub(crate) fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> usize {
         let by_kind = self.by_kind.lock();
-        let direct = by_kind[kind as usize].get(channel).map_or(0, Vec::len);
+        let direct = by_kind[kind as usize].get(channel).map_or(0, |clients| clients.len());
         let matching =
             by_kind[ChannelKind::Pattern as usize].iter().filter(|(pattern, _)| glob::matches(pattern, channel));
         direct + if kind == ChannelKind::Channel { matching.map(|(_, clients)| clients.len()).sum() } else { 0 }
@@ -180,7 +206,7 @@ impl PubSub {
 
     /// Visits the names that have subscribers, limited to those that match `pattern`.
     pub(crate) fn visit_names(&self, kind: ChannelKind, pattern: Option<&[u8]>, visit: &mut dyn FnMut(&[u8])) {
-        let matches = |name: &&Vec<u8>| pattern.is_none_or(|pattern| glob::matches(pattern, name));
+        let matches = |name: &&Arc<[u8]>| pattern.is_none_or(|pattern| glob::matches(pattern, name));
         for name in self.by_kind.lock()[kind as usize].keys().filter(matches) {
             visit(name);
         }
@@ -188,6 +214,6 @@ impl PubSub {
 
     /// Returns the number of subscribers of `name`.
     pub(crate) fn listeners(&self, kind: ChannelKind, name: &[u8]) -> usize {
-        self.by_kind.lock()[kind as usize].get(name).map_or(0, Vec::len)
+        self.by_kind.lock()[kind as usize].get(name).map_or(0, |clients| clients.len())
     }
 }

@@ -1,14 +1,15 @@
-//! [`SnapshotHold`]: records that a client decides, by the pace at which it reads, how long a snapshot stays open.
+//! [`SnapshotHold`] and [`ExportHold`]: record that a client or a backup target decides, by its pace, how long a
+//! snapshot stays open.
 //!
-//! `storage::snapshots` uses this to find the clients to disconnect when old data piles up.
+//! `storage::snapshots` uses this to find what to end when old data piles up.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::{Client, Clients, NOT_WAITING};
+use super::{Client, Clients, NOT_WAITING, SharedLimits};
 use crate::env::{Env, Mono};
-use crate::server::host::HostEnv;
+use crate::server::host::{HostEnv, Latch};
 
 /// Lists a client as holding a snapshot until it is dropped. A client has at most one.
 pub(crate) struct SnapshotHold(Arc<Client>);
@@ -28,7 +29,42 @@ impl Drop for SnapshotHold {
     }
 }
 
+/// Lists a backup, or this node's part of another node's backup or save, as holding a snapshot until it is dropped.
+pub(crate) struct ExportHold {
+    shared: Arc<SharedLimits>,
+    pub(crate) since: Mono,
+    /// Set when the export has to release its snapshot.
+    pub(crate) cancelled: Latch,
+}
+
+impl ExportHold {
+    /// The error of a cancelled export.
+    pub(crate) const CANCELLED: &str = "its target is so slow that its snapshot was filling the disk or the memory with \
+        old data: use a faster target, or give the server more room";
+}
+
+impl Drop for ExportHold {
+    fn drop(&mut self) {
+        self.shared.snapshot_holders.fetch_sub(1, Relaxed);
+    }
+}
+
 impl Clients {
+    pub(crate) fn hold_export(&self) -> Arc<ExportHold> {
+        self.shared.snapshot_holders.fetch_add(1, Relaxed);
+        let hold =
+            Arc::new(ExportHold { shared: self.shared.clone(), since: HostEnv.now(), cancelled: Latch::default() });
+        let mut exports = self.shared.exports.lock();
+        exports.retain(|export| export.strong_count() > 0);
+        exports.push(Arc::downgrade(&hold));
+        hold
+    }
+
+    /// Lists the exports that have not been cancelled.
+    pub(crate) fn exports(&self) -> Vec<Arc<ExportHold>> {
+        self.shared.exports.lock().iter().filter_map(Weak::upgrade).filter(|hold| !hold.cancelled.is_set()).collect()
+    }
+
     pub(crate) fn has_snapshot_holders(&self) -> bool {
         self.shared.snapshot_holders.load(Relaxed) > 0
     }

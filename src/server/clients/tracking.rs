@@ -8,8 +8,8 @@
 //! One table serves all databases, as in Redis: a change in one database also notifies readers of the same key in
 //! another.
 //!
-//! **Limits:** the table holds `tracking-table-max-keys` keys, within a quarter of the process's memory limit. Beyond
-//! that, keys are evicted and their readers notified as if the keys had changed.
+//! **Limits:** the table holds `tracking-table-max-keys` keys, within a quarter of the process's memory limit, and as
+//! many readers as there is room for. Beyond that, keys are evicted and their readers notified as if they had changed.
 
 use crate::env::Env;
 use crate::planted;
@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
+use super::state_charge::ServerCharge;
 use super::{Client, Clients};
 use crate::command::Plan;
 use crate::resp::{Encoder, Protocol};
@@ -29,11 +30,14 @@ use crate::server::host::Mutex;
 /// The channel on which RESP2 clients receive invalidations.
 pub(crate) const INVALIDATION_CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// The memory that a tracked key takes besides its bytes and its readers.
-const KEY_OVERHEAD_BYTES: usize = 104;
+/// The memory that a tracked key takes besides its bytes, including a list for its first readers.
+const KEY_OVERHEAD_BYTES: usize = 136;
+const FIRST_READERS: usize = 4;
+/// How far the table shrinks when there is no room for it to grow, so that not every read has to find that out.
+const EVICTED_BYTES: usize = 64 << 10;
 
 fn list_bytes(readers: usize) -> usize {
-    readers * size_of::<u64>()
+    readers.saturating_sub(FIRST_READERS) * size_of::<u64>()
 }
 
 /// A client's tracking options.
@@ -62,8 +66,9 @@ struct Table {
     trackers: BTreeMap<u64, Tracker>,
     /// The clients that have read each key since its last change. Disconnected clients may remain in it.
     readers: BTreeMap<Vec<u8>, Vec<u64>>,
-    /// The approximate memory of `readers`.
-    bytes: usize,
+    /// The approximate memory of the keys in `readers`, and of its longer lists.
+    key_bytes: usize,
+    list_bytes: usize,
     /// The clients that track each prefix.
     prefixes: BTreeMap<Vec<u8>, Vec<u64>>,
     /// The most recently evicted key.
@@ -78,6 +83,7 @@ pub(crate) struct Tracking {
     keys_max: AtomicUsize,
     bytes_max: AtomicUsize,
     table: Mutex<Table>,
+    charge: ServerCharge,
     clients: Arc<Clients>,
 }
 
@@ -94,11 +100,14 @@ pub(crate) struct Sizes {
 impl Tracking {
     pub(crate) fn new(clients: Arc<Clients>) -> Tracking {
         let table = Mutex::new(Table::default());
+        let charge = ServerCharge::default();
+        charge.attach(&clients);
         Tracking {
             count: AtomicUsize::new(0),
             keys_max: AtomicUsize::new(0),
             bytes_max: AtomicUsize::new(usize::MAX),
             table,
+            charge,
             clients,
         }
     }
@@ -150,6 +159,7 @@ impl Tracking {
         table.trackers.remove(&id);
         if table.trackers.is_empty() {
             *table = Table::default();
+            self.charge.set(0);
         }
         self.count.store(table.trackers.len(), Ordering::Release);
     }
@@ -167,13 +177,13 @@ impl Tracking {
         let table = &mut *self.table.lock();
         for key in keys {
             let readers = table.readers.entry(key).or_insert_with_key(|key| {
-                table.bytes += key.len() + KEY_OVERHEAD_BYTES;
+                table.key_bytes += key.len() + KEY_OVERHEAD_BYTES;
                 Vec::new()
             });
             if !readers.contains(&id) {
                 let before = list_bytes(readers.capacity());
                 readers.push(id);
-                table.bytes += list_bytes(readers.capacity()) - before;
+                table.list_bytes += list_bytes(readers.capacity()) - before;
             }
         }
         self.evict_excess(table);
@@ -191,7 +201,13 @@ impl Tracking {
     /// Evicts keys beyond the limit, and notifies their readers.
     fn evict_excess(&self, table: &mut Table) {
         let keys_max = self.keys_max.load(Ordering::Relaxed);
-        while keys_max != 0 && table.readers.len() > keys_max || table.bytes > self.bytes_max.load(Ordering::Relaxed) {
+        let key_bytes_max = self.bytes_max.load(Ordering::Relaxed);
+        let has_room = self.charge.may_become(table.bytes());
+        let bytes_max = if has_room { usize::MAX } else { self.charge.bytes().saturating_sub(EVICTED_BYTES) };
+        while keys_max != 0 && table.readers.len() > keys_max
+            || table.key_bytes > key_bytes_max
+            || table.bytes() > bytes_max
+        {
             // Evict round-robin in key order.
             let after_evicted = (Bound::Excluded(&table.evicted), Bound::Unbounded);
             let next = table.readers.range::<Vec<u8>, _>(after_evicted).next().or(table.readers.first_key_value());
@@ -199,6 +215,7 @@ impl Tracking {
             table.notify_readers(&self.clients, &key, None);
             table.evicted = key;
         }
+        self.charge.set(table.bytes());
     }
 
     /// Sends invalidations for a batch written by client `author`. Must be called under the batch's locks: clients that
@@ -227,23 +244,24 @@ impl Tracking {
         for key in &keys {
             table.notify_readers(&self.clients, key, author);
         }
+        self.charge.set(table.bytes());
 
         if table.prefixes.is_empty() {
             return;
         }
-        let listeners: Vec<(Vec<u8>, Vec<u64>)> =
-            table.prefixes.iter().map(|(prefix, ids)| (prefix.clone(), ids.clone())).collect();
-        for (prefix, ids) in listeners {
+        let prefixes = std::mem::take(&mut table.prefixes);
+        for (prefix, ids) in &prefixes {
             let first = keys.partition_point(|key| *key < &prefix[..]);
-            let matching = keys[first..].iter().take_while(|key| key.starts_with(&prefix)).count();
+            let matching = keys[first..].iter().take_while(|key| key.starts_with(prefix)).count();
             let matching = &keys[first..first + matching];
             if matching.is_empty() {
                 continue;
             }
-            for id in &ids {
+            for id in ids {
                 table.notify(&self.clients, *id, Some(matching), author);
             }
         }
+        table.prefixes = prefixes;
     }
 
     /// Notifies all tracking clients that every key may have changed.
@@ -253,7 +271,9 @@ impl Tracking {
         }
         let mut table = self.table.lock();
         table.readers.clear();
-        table.bytes = 0;
+        table.key_bytes = 0;
+        table.list_bytes = 0;
+        self.charge.set(0);
         let ids: Vec<u64> = table.trackers.keys().copied().collect();
         for id in &ids {
             table.notify(&self.clients, *id, None, None);
@@ -292,6 +312,10 @@ impl Tracking {
 }
 
 impl Table {
+    fn bytes(&self) -> usize {
+        self.key_bytes + self.list_bytes
+    }
+
     fn leave_prefixes(&mut self, id: u64) {
         self.prefixes.retain(|_, ids| {
             ids.retain(|other| *other != id);
@@ -302,7 +326,8 @@ impl Table {
     /// Notifies the readers of `key` of its change, and removes them from the table.
     fn notify_readers(&mut self, clients: &Clients, key: &[u8], author: Option<u64>) {
         let Some(readers) = self.readers.remove(key) else { return };
-        self.bytes -= key.len() + KEY_OVERHEAD_BYTES + list_bytes(readers.capacity());
+        self.key_bytes -= key.len() + KEY_OVERHEAD_BYTES;
+        self.list_bytes -= list_bytes(readers.capacity());
         for id in readers {
             // A client that has switched to broadcast mode since its read is notified only by prefix.
             if self.trackers.get(&id).is_some_and(|tracker| !tracker.options.broadcast) {
@@ -385,6 +410,7 @@ mod tests {
     fn the_table_fits_into_the_memory_limit() {
         let tracking = Tracking::new(Arc::default());
         tracking.fit_into(Some(20_000));
+        tracking.clients.fit_state_into(Some(20_000));
         for _ in 0..2 {
             tracking.read(1, (0..10).map(|byte| vec![byte; 1000]).collect());
             assert_eq!(tracking.sizes().keys, 4);
@@ -392,7 +418,11 @@ mod tests {
         for reader in 0..1000 {
             tracking.read(reader, vec![b"popular".to_vec()]);
         }
-        assert!(tracking.sizes().items * size_of::<u64>() <= 5000);
+        assert_eq!(tracking.sizes().items, 1004, "readers may exceed the share of the keys");
+        for reader in 1000..3000 {
+            tracking.read(reader, vec![b"popular".to_vec()]);
+            assert!((tracking.sizes().items * size_of::<u64>()..=17_000).contains(&tracking.clients.state_bytes()));
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ use crate::command::Databases;
 use crate::command::db::Common;
 use crate::command::slot::part_of;
 use crate::command::store::Store;
-use crate::env::NodeId;
+use crate::env::{Mono, NodeId};
 use crate::log::KeyRing;
 use crate::lsm::Engine;
 use crate::membership::node_dir::NodeFile;
@@ -557,6 +557,14 @@ impl Replicated for Cluster {
         for group in 0..self.groups() {
             self.node.store(group).charge_entries_to(pool.reservation(), on_charge.clone());
         }
+    }
+
+    fn oldest_snapshot(&self) -> Option<Mono> {
+        aidb_cluster::internal::oldest_snapshot(&self.node)
+    }
+
+    fn expire_snapshots(&self, time: Mono) {
+        aidb_cluster::internal::expire_snapshots(&self.node, time);
     }
 
     fn peers_have_free(&self, free_bytes: u64) -> bool {

@@ -1,7 +1,5 @@
 //! The subcommands of `ACL`.
 
-use std::sync::Arc;
-
 use super::change_users::change_users;
 use super::task::{self, Task};
 use super::{COMMANDS as ALL, Command, Flow, SessionState, integer};
@@ -10,10 +8,11 @@ use crate::env::Env;
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::auth::log::Entry;
+use crate::server::clients::state_charge::TOO_MANY_DEFINITIONS;
 use crate::server::user::commands::category_of;
 use crate::server::user::selector::Selector;
 use crate::server::user::set::is_name;
-use crate::server::user::{DEFAULT, User, hex};
+use crate::server::user::{DEFAULT, RULE_BYTES, User, hex};
 use aidb_command::internal::{REPEATABLE, tagged};
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
@@ -89,9 +88,32 @@ fn set_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if !is_name(args[2]) {
         return state.refuse("ERR Usernames can't contain spaces or null characters");
     }
+    if !has_room_for(server, state, args[2], &args[3..]) {
+        return state.refuse(TOO_MANY_DEFINITIONS);
+    }
     state.reply(change_users(server, &[], &args[2..], |users| {
         users.set(args[2], &args[3..]).map_err(|refusal| refusal.reply().into())
     }))
+}
+
+/// Returns whether there is memory to apply `rules` to a user. Rules that only revoke or switch something always fit.
+fn has_room_for(server: &Server, state: &SessionState, name: &[u8], rules: &[&[u8]]) -> bool {
+    /// A cluster parses and formats all users several times for each change.
+    const CLUSTER_COPIES: usize = 5;
+
+    let existing_bytes = server.users.get(name).map(|user| user.held_bytes());
+    let grants = rules.iter().filter(|rule| rule.first().is_some_and(|first| b"~%&(+>#".contains(first)));
+    let mut added_bytes: usize = grants.map(|rule| rule.len() + RULE_BYTES).sum();
+    if existing_bytes.is_none() {
+        added_bytes += User::new(name, false).held_bytes();
+    }
+
+    let held_bytes = server.users.charge.bytes();
+    let copied_bytes = match server.cluster {
+        Some(_) => CLUSTER_COPIES * (held_bytes + added_bytes),
+        None => existing_bytes.unwrap_or(0) + added_bytes,
+    };
+    added_bytes == 0 || state.client.may_add_state(held_bytes, added_bytes) && state.client.may_borrow(copied_bytes)
 }
 
 fn delete_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
@@ -161,11 +183,16 @@ fn generate_password(server: &Server, state: &mut SessionState, args: &[&[u8]]) 
 }
 
 fn get_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let out = &mut state.out;
     let Some(user) = server.users.get(args[2]) else {
-        out.null();
+        state.out.null();
         return Flow::Continue;
     };
+    let needed = 2 * user.held_bytes();
+    if !state.reserve_reply(needed) {
+        return state.retry_reply(state.out.len(), needed);
+    }
+
+    let out = &mut state.out;
     let flags = user.flags();
     out.map(6);
     out.bulk(b"flags");
@@ -203,20 +230,23 @@ fn put_selector(out: &mut Encoder, selector: &Selector) {
 }
 
 fn list(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let users = server.users.all();
-    state.out.array(users.len());
-    let line = |user: &Arc<User>| [b"user ", &user.name[..], b" ", &user.describe()].concat();
-    for user in users.values() {
-        state.out.bulk(&line(user));
-    }
-    Flow::Continue
+    list_users(server, state, |user| [b"user ", &user.name[..], b" ", &user.describe()].concat())
 }
 
 fn users(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    list_users(server, state, |user| user.name.clone())
+}
+
+fn list_users(server: &Server, state: &mut SessionState, describe: fn(&User) -> Vec<u8>) -> Flow {
     let users = server.users.all();
+    let start = state.out.len();
     state.out.array(users.len());
-    for name in users.keys() {
-        state.out.bulk(name);
+    for line in users.values().map(|user| describe(user)) {
+        let needed = state.out.len() - start + 2 * line.len();
+        if !state.reserve_reply(needed) {
+            return state.retry_reply(start, needed);
+        }
+        state.out.bulk(&line);
     }
     Flow::Continue
 }

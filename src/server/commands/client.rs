@@ -292,7 +292,14 @@ fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     };
 
     let now = server.env.now();
-    let text: String = clients.iter().map(|client| client.describe(now) + "\n").collect();
+    let mut text = String::new();
+    for client in &clients {
+        text += &client.describe(now);
+        text.push('\n');
+        if !state.reserve_reply(2 * text.len()) {
+            return state.retry_reply(state.out.len(), 2 * text.len());
+        }
+    }
     state.out.verbatim("txt", text.as_bytes());
     Flow::Continue
 }

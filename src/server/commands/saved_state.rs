@@ -232,7 +232,7 @@ impl SessionState {
     pub(crate) fn needs_all_messages(&self, resumable: &Resumable) -> bool {
         // Missed invalidations do no harm, because a resumed client is told to flush its cache.
         resumable.checks_messages
-            && self.subscriptions.by_kind().iter().flatten().any(|name| name != INVALIDATION_CHANNEL)
+            && self.subscriptions.by_kind().iter().flatten().any(|name| **name != *INVALIDATION_CHANNEL)
     }
 
     /// Records that the session is about to execute the journal's current request.

@@ -10,6 +10,7 @@ use crate::command::registry::{ALLOW_BUSY, DENYOOM, Keys, LOADING, NOSCRIPT, SCR
 use crate::env::Env;
 use crate::persistence::rdb;
 use crate::server::Server;
+use crate::server::clients::state_charge::TOO_MANY_DEFINITIONS;
 use crate::server::host::HostEnv;
 use crate::server::script::body::Body;
 use crate::server::script::library::{Edit, Library};
@@ -125,7 +126,7 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
     }
 
     let compiled = server.scripts.vm().map_err(|error| error.to_string()).and_then(|mut vm| {
-        let compiled = vm.script(&body.digest, &body.code).map(drop);
+        let compiled = server.scripts.compile(&mut vm, &body).map(drop);
         server.scripts.keep(vm);
         compiled
     });
@@ -133,13 +134,23 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
         return state.refuse(format!("ERR Error compiling script (new function): {why}"));
     }
 
-    server.scripts.cache(&body, true);
+    if !server.scripts.cache(&body, true) {
+        return state.refuse(TOO_MANY_DEFINITIONS);
+    }
     state.out.bulk(body.digest.as_bytes());
     Flow::Continue
 }
 
 /// Applies `change` to the function libraries. On failure, writes the error reply.
 fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Result<(), Flow> {
+    let client = state.client.clone();
+    let change: &Edit<'_> = &|libraries| {
+        let before = libraries.held_bytes();
+        change(libraries)?;
+        let fits = client.may_add_state(before, libraries.held_bytes().saturating_sub(before));
+        if fits { Ok(()) } else { Err(TOO_MANY_DEFINITIONS.into()) }
+    };
+
     if let Some(cluster) = &server.cluster
         && server.is_sharded()
     {
@@ -153,13 +164,17 @@ fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Resul
     Ok(())
 }
 
+fn read_library(server: &Server, text: &[u8]) -> Result<Arc<Library>, Vec<u8>> {
+    server.scripts.read_library(text, server.scripts.library_charge.process_room())
+}
+
 fn load_library(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let (code, options) = args[2..].split_last().expect("the command's arity was checked");
     if let Some(unknown) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
         return state.refuse([b"ERR Unknown option given: ", *unknown].concat());
     }
 
-    let library = match server.scripts.read_library(code) {
+    let library = match read_library(server, code) {
         Ok(library) => library,
         Err(text) => return state.refuse(text),
     };
@@ -198,6 +213,10 @@ fn kill_function(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow
 fn dump(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let mut payload = Vec::new();
     for library in server.scripts.libraries().by_name.values() {
+        let needed = 2 * (payload.len() + library.text.len());
+        if !state.reserve_reply(needed) {
+            return state.retry_reply(state.out.len(), needed);
+        }
         rdb::put_library(&mut payload, &library.text);
     }
     rdb::end_payload(&mut payload);
@@ -216,7 +235,7 @@ fn restore(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return state.refuse("ERR DUMP payload version or checksum are wrong");
     }
     let Ok(texts) = rdb::read_libraries(args[2]) else { return state.refuse("ERR given type is not a function") };
-    let read: Result<Vec<Arc<Library>>, Vec<u8>> = texts.iter().map(|text| server.scripts.read_library(text)).collect();
+    let read: Result<Vec<Arc<Library>>, Vec<u8>> = texts.iter().map(|text| read_library(server, text)).collect();
     let added = match read {
         Err(text) => return state.refuse(text),
         Ok(added) => added,
@@ -259,6 +278,12 @@ fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &name))
     };
     let shown: Vec<&Arc<Library>> = libraries.by_name.values().filter(wanted).collect();
+    let needed =
+        shown.iter().map(|library| library.listing_bytes + if with_code { library.text.len() } else { 0 }).sum();
+    if !state.reserve_reply(needed) {
+        return state.retry_reply(state.out.len(), needed);
+    }
+    state.out.buffer().reserve(needed);
     state.out.array(shown.len());
     for library in &shown {
         describe(state, library, with_code);

@@ -9,6 +9,7 @@ use super::task::Task;
 use super::tracking::ClientTracking;
 use super::transaction::{Queue, Watching};
 use super::wait::Wanted;
+use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::command::{Context, Plan};
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
@@ -29,6 +30,8 @@ use aidb_command::internal::Stopped;
 
 /// The error reply to invalid options.
 pub(crate) const SYNTAX: &str = "ERR syntax error";
+/// How much a transaction's reply may grow beyond the pool before the process is measured again.
+const BORROWED_STEP_BYTES: usize = 1 << 20;
 
 /// Whether replies are sent (`CLIENT REPLY`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -302,6 +305,42 @@ impl SessionState {
     pub(crate) fn refuse(&mut self, text: impl AsRef<[u8]>) -> Flow {
         self.out.error(text);
         Flow::Continue
+    }
+
+    /// Reserves `bytes` in total for a session command whose reply lists state. If that fails, the command must return
+    /// [`retry_reply`](Self::retry_reply).
+    pub(super) fn reserve_reply(&self, bytes: usize) -> bool {
+        let memory = self.client.memory();
+        if bytes <= SMALL_BYTES_MAX {
+            return true;
+        }
+        let bytes = self.with_outgrown_buffer(bytes);
+        if memory.try_reserve(bytes) {
+            return true;
+        }
+
+        // A transaction cannot wait, so it takes what the process has free, a step at a time.
+        let step_bytes = bytes.saturating_sub(memory.work()) + BORROWED_STEP_BYTES;
+        let is_borrowed = self.messages.is_some() && self.client.may_borrow(step_bytes);
+        if is_borrowed {
+            memory.set(memory.buffers(), bytes + BORROWED_STEP_BYTES);
+        }
+        is_borrowed
+    }
+
+    /// Adds the output so far if it has to move to make room for a reply of `bytes`.
+    fn with_outgrown_buffer(&self, bytes: usize) -> usize {
+        bytes + if bytes > self.out.capacity() { self.out.len() } else { 0 }
+    }
+
+    /// Discards the reply from `start` on, and waits for `needed` bytes if that is possible.
+    pub(super) fn retry_reply(&mut self, start: usize, needed: usize) -> Flow {
+        let needed = self.with_outgrown_buffer(needed);
+        self.out.truncate(start);
+        match self.messages {
+            Some(_) => self.refuse(super::transaction::LACKS_MEMORY),
+            None => Flow::Wait(Wait::Memory(Demand::retry(needed))),
+        }
     }
 
     /// Queues or rejects a request that could not acquire its locks.

@@ -3,17 +3,16 @@
 //! Source: `pubsub.c` of Redis 7.0, for the replies.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::state::Replies;
-use super::{Command, Flow, SessionState, Wait};
+use super::{Command, Flow, SessionState};
 use crate::command::registry::{FAST, Keys, LOADING, MESSAGES, NOSCRIPT, PUBSUB, STALE, Spec, acl, help};
-use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::clients::call;
-use crate::server::clients::pubsub::{ChannelKind, Message};
+use crate::server::clients::pubsub::{ChannelKind, Message, subscription_bytes};
 use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
-use crate::server::storage::pressure::Demand;
 use aidb_command::internal::{
     NO_LEASE, PUBLISHES, RESTARTABLE, SUBSCRIPTION, SpecExt, TO_SHARD, WHILE_SUBSCRIBED, tagged,
 };
@@ -64,14 +63,8 @@ const SUBCOMMANDS: &[Command] = &[
 /// A session's subscriptions, by kind.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
-    names: [BTreeSet<Vec<u8>>; 3],
+    names: [BTreeSet<Arc<[u8]>>; 3],
     charge: StateCharge,
-}
-
-/// Returns the memory of a subscription, which both the session and `PubSub` list.
-fn subscription_bytes(name: &[u8]) -> usize {
-    const OVERHEAD_BYTES: usize = 168;
-    2 * name.len() + OVERHEAD_BYTES
 }
 
 impl Subscriptions {
@@ -84,7 +77,7 @@ impl Subscriptions {
         self.names[ChannelKind::Shard as usize].contains(name)
     }
 
-    pub(super) fn by_kind(&self) -> &[BTreeSet<Vec<u8>>; 3] {
+    pub(super) fn by_kind(&self) -> &[BTreeSet<Arc<[u8]>>; 3] {
         &self.names
     }
 
@@ -114,9 +107,9 @@ fn confirm(state: &mut SessionState, word: &str, name: Option<&[u8]>, count: i64
 }
 
 fn add(server: &Server, state: &mut SessionState, kind: ChannelKind, name: &[u8]) {
-    if state.subscriptions.names[kind as usize].insert(name.to_vec()) {
+    if !state.subscriptions.names[kind as usize].contains(name) {
         state.subscriptions.charge.grow(&state.client, subscription_bytes(name));
-        server.pubsub.subscribe(kind, name, &state.client);
+        state.subscriptions.names[kind as usize].insert(server.pubsub.subscribe(kind, name, &state.client));
         if let Some(resumable) = &mut state.resumable {
             resumable.note_subscription(kind, name, true);
         }
@@ -157,7 +150,8 @@ fn join(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str
 }
 
 fn leave(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str, names: &[&[u8]]) -> Flow {
-    let mut left = Vec::new();
+    let all = state.subscriptions.names[kind as usize].len();
+    let mut left = Vec::with_capacity(if names.is_empty() { all } else { names.len() });
     while names.is_empty()
         && let Some(name) = state.subscriptions.names[kind as usize].pop_first()
     {
@@ -168,7 +162,7 @@ fn leave(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &st
         if state.subscriptions.names[kind as usize].remove(*name) {
             unregister(server, state, kind, name);
         }
-        left.push((name.to_vec(), count(state, kind)));
+        left.push((Arc::from(*name), count(state, kind)));
     }
 
     note(state);
@@ -215,9 +209,9 @@ pub(crate) fn leave_all(server: &Server, state: &mut SessionState) {
 pub(crate) fn leave_moved(server: &Server, state: &mut SessionState) {
     let Some(cluster) = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group()) else { return };
     let shard = state.subscriptions.names[ChannelKind::Shard as usize].iter();
-    let moved: Vec<Vec<u8>> = shard.filter(|name| cluster.misses_shard_messages(name)).cloned().collect();
+    let moved: Vec<Arc<[u8]>> = shard.filter(|name| cluster.misses_shard_messages(name)).cloned().collect();
     if !moved.is_empty() {
-        let names: Vec<&[u8]> = moved.iter().map(Vec::as_slice).collect();
+        let names: Vec<&[u8]> = moved.iter().map(Arc::as_ref).collect();
         leave(server, state, ChannelKind::Shard, "sunsubscribe", &names);
     }
 }
@@ -309,17 +303,14 @@ fn list(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[
     server.pubsub.visit_names(kind, args.get(2).copied(), &mut |name| {
         count += 1;
         needed += name.len() + FRAMING_BYTES;
-        // A transaction or a script cannot wait here.
-        fits = fits
-            && (needed <= SMALL_BYTES_MAX || state.messages.is_some() || state.client.memory().try_reserve(needed));
+        fits = fits && state.reserve_reply(needed);
         if fits {
             state.out.bulk(name);
         }
     });
 
     if !fits {
-        state.out.truncate(start);
-        return Flow::Wait(Wait::Memory(Demand::retry(needed)));
+        return state.retry_reply(start, needed);
     }
     state.out.before(start, |out| out.array(count));
     Flow::Continue

@@ -63,7 +63,7 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
         Task::Rewrite => config::file::rewrite(
             &server.env,
             &COMMANDS,
-            &auth::file::with_users(&server.config(), &server.users.all()),
+            &auth::file::with_users(&server.config(), &*server.users.for_export().map_err(ReplyError::because)?),
         ),
         Task::LoadUsers => {
             let loaded = auth::file::load(&COMMANDS, &server.config())?;
@@ -72,7 +72,9 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
                 Ok(())
             })
         }
-        Task::SaveUsers => auth::file::save(&server.config(), &server.users.all()),
+        Task::SaveUsers => {
+            auth::file::save(&server.config(), &*server.users.for_export().map_err(ReplyError::because)?)
+        }
         Task::Drain => {
             server.env.reached("server.pause_draining");
             while server.pause.blocks_writes(&server.env) && !server.pause.is_drained(&server.clients) {

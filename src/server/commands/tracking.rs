@@ -271,7 +271,13 @@ pub(super) fn redirect(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flo
 }
 
 pub(super) fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let needed = state.tracks.on.as_ref().map_or(0, |(targets, _)| prefix_bytes(targets) / 3);
+    if !state.reserve_reply(needed) {
+        return state.retry_reply(state.out.len(), needed);
+    }
+
     let SessionState { tracks, out, client, .. } = state;
+    out.buffer().reserve(needed);
     let mut flags = vec![if tracks.on.is_some() { "on" } else { "off" }];
     if let Some((targets, choice)) = &tracks.on {
         flags.extend(targets.broadcast.then_some("bcast"));

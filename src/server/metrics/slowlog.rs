@@ -14,6 +14,8 @@ use crate::server::host::Mutex;
 const ARGS_MAX: usize = 32;
 /// Arguments are truncated to this many bytes.
 const ARG_BYTES_MAX: usize = 128;
+/// The client's name is truncated to this many bytes.
+const NAME_BYTES_MAX: usize = 4 << 10;
 
 /// One slow command.
 #[derive(Clone, Debug)]
@@ -75,7 +77,9 @@ impl SlowLog {
     }
 
     /// Records a command with its arguments, assigning it the next ID.
-    pub(crate) fn note(&self, args: &[&[u8]], entry: SlowCommand) {
+    pub(crate) fn note(&self, args: &[&[u8]], mut entry: SlowCommand) {
+        entry.name.truncate(entry.name.floor_char_boundary(NAME_BYTES_MAX));
+        entry.name.shrink_to(NAME_BYTES_MAX);
         let entries_max = self.entries_max.load(Ordering::Relaxed);
         let mut kept = self.kept.lock();
         let id = kept.next_id;

@@ -399,11 +399,11 @@ pub(crate) fn put_subscription(out: &mut Vec<u8>, kind: u8, name: &[u8], is_subs
 }
 
 /// Appends records that replace all subscriptions.
-pub(crate) fn put_subscriptions(out: &mut Vec<u8>, by_kind: &[BTreeSet<Vec<u8>>; 3]) {
+pub(crate) fn put_subscriptions(out: &mut Vec<u8>, by_kind: &[BTreeSet<impl AsRef<[u8]>>; 3]) {
     out.push(NO_SUBSCRIPTIONS);
     for (kind, names) in (0..).zip(by_kind) {
         for name in names {
-            put_subscription(out, kind, name, true);
+            put_subscription(out, kind, name.as_ref(), true);
         }
     }
 }

@@ -3,8 +3,8 @@
 //! A script may begin with a line such as `#!lua flags=no-writes,allow-stale`, quoted as on a command line. Without it,
 //! a script may do anything.
 //!
-//! **Limits:** the cache holds 500 evaluated scripts and evicts the least recently used one, since programs may
-//! generate any number. Scripts of `SCRIPT LOAD` stay until `SCRIPT FLUSH`.
+//! **Limits:** the cache holds 500 evaluated scripts, or fewer if memory is short, and evicts the least recently used
+//! one, since programs may generate any number. Scripts of `SCRIPT LOAD` stay until `SCRIPT FLUSH`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +14,8 @@ use crate::server::words::split;
 use aidb_engine::internal::SharedSort;
 
 const EVALUATED_MAX: usize = 500;
+/// The memory of a cached script besides its source.
+const ENTRY_BYTES: usize = 300;
 /// The flags that scripts and functions may have.
 pub(super) const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -150,13 +152,6 @@ impl Bodies {
         }
     }
 
-    /// Adds or renews a script that the leader has sent.
-    #[cfg(target_os = "linux")]
-    pub(crate) fn keep_copy(&mut self, body: &Arc<Body>, stays: bool) {
-        self.get(body.digest.as_bytes());
-        self.keep(body, stays);
-    }
-
     pub(super) fn flush(&mut self) {
         *self = Bodies { version: self.version + 1, flushed_at: self.version + 1, ..Bodies::default() };
     }
@@ -168,9 +163,17 @@ impl Bodies {
 
     /// Returns whether `body` is cached, or can be added without the cache exceeding `bytes_max`.
     pub(crate) fn has_room_for(&self, body: &Body, bytes_max: u64) -> bool {
-        const ENTRY_BYTES: usize = 300;
-        let bytes = self.bytes + body.code.len() + self.by_digest.len() * ENTRY_BYTES;
-        bytes as u64 <= bytes_max || self.by_digest.contains_key(&body.digest)
+        (self.held_bytes() + body.code.len()) as u64 <= bytes_max || self.added_bytes(body) == 0
+    }
+
+    /// Returns the approximate memory of the cache.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes + self.by_digest.len() * ENTRY_BYTES
+    }
+
+    /// Returns how much the cache would grow with `body`.
+    pub(super) fn added_bytes(&self, body: &Body) -> usize {
+        if self.by_digest.contains_key(&body.digest) { 0 } else { body.code.len() + ENTRY_BYTES }
     }
 
     /// Finds a script by its digest, in upper or lower case.
@@ -208,13 +211,19 @@ impl Bodies {
             body.digest.clone(),
             CacheEntry { body: body.clone(), used, added_at: self.version, is_reused: false },
         );
-        if self.evaluated.len() > EVALUATED_MAX
-            && let Some((_, oldest)) = self.evaluated.pop_first()
-            && let Some(evicted) = self.by_digest.remove(&oldest)
-        {
+        if self.evaluated.len() > EVALUATED_MAX {
+            self.evict();
+        }
+    }
+
+    /// Evicts the least recently used evaluated script. Returns false if there is none.
+    pub(super) fn evict(&mut self) -> bool {
+        let Some((_, oldest)) = self.evaluated.pop_first() else { return false };
+        if let Some(evicted) = self.by_digest.remove(&oldest) {
             self.bytes -= evicted.body.code.len();
             self.last_evicted = self.last_evicted.max(Some(evicted.added_at));
         }
+        true
     }
 }
 
@@ -252,7 +261,8 @@ mod tests {
                 let changes = leader.changes_since(version, usize::MAX);
                 version = changes.version;
                 for (body, stays) in changes.added {
-                    copy.keep_copy(&body, stays);
+                    copy.get(body.digest.as_bytes());
+                    copy.keep(&body, stays);
                 }
                 assert!(leader.by_digest.keys().eq(copy.by_digest.keys()));
             }

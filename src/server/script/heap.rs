@@ -6,16 +6,56 @@
 
 use std::sync::atomic::Ordering;
 
-use super::vm::{MEMORY_BYTES_MAX, Vm, hook_instructions};
+use super::vm::{Control, MEMORY_BYTES_MAX, Vm, hook_instructions};
+use crate::base::memory_pool::ProcessMemory;
 use crate::command::Outcome;
 use crate::command::db::Ctx;
 use crate::command::request_memory::RequestMemory;
 use aidb_command::internal::{CtxExt, Stopped};
+use aidb_engine::internal::ProcessMemoryExt;
 
 /// A state may always grow by this much, which covers small scripts and their garbage.
 const FREE_BYTES: usize = 1 << 20;
 /// The number of instructions between charges while the process is short of memory.
 const PRESSED_HOOK_INSTRUCTIONS: u32 = 500;
+
+/// Keeps an encoder's output, which is built outside the Lua state and then copied into it, within the free memory.
+pub(super) struct OutputLimit<'c> {
+    control: &'c Control,
+    /// The length up to which no check is needed, or 0 once one has failed.
+    checked_bytes: usize,
+}
+
+impl OutputLimit<'_> {
+    pub(super) fn new(control: &Control) -> OutputLimit<'_> {
+        OutputLimit { control, checked_bytes: FREE_BYTES }
+    }
+
+    /// Fails like an allocation in Lua if there is no room for a copy of `output`.
+    #[inline]
+    pub(super) fn check(&mut self, output: &[u8]) -> Result<(), &'static str> {
+        if output.len() <= self.checked_bytes { Ok(()) } else { self.measure(output.len()) }
+    }
+
+    #[cold]
+    fn measure(&mut self, bytes: usize) -> Result<(), &'static str> {
+        let fits = |process: &ProcessMemory| {
+            // A process that is too large without the output relies on swap or a soft limit.
+            let is_far = || process.resident_bytes().abs_diff(process.critical_bytes()) > bytes;
+            if !is_far() {
+                process.purge_once();
+            }
+            is_far()
+        };
+        if self.checked_bytes > 0 && bytes <= MEMORY_BYTES_MAX && self.control.process.get().is_none_or(fits) {
+            self.checked_bytes = bytes + FREE_BYTES / 2;
+            return Ok(());
+        }
+        self.checked_bytes = 0;
+        self.control.is_starved.store(true, Ordering::Relaxed);
+        Err("not enough memory")
+    }
+}
 
 /// The memory of one run of a script.
 pub(super) struct ScriptHeap {

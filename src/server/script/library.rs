@@ -37,6 +37,9 @@ const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a cluster node treats a repeated library deletion as a success.
 const REPEAT_WINDOW: Duration = Duration::from_secs(10);
 
+/// The memory of a library or a function besides its texts.
+const ENTRY_BYTES: usize = 128;
+
 /// A function registered by a library.
 #[derive(Debug)]
 pub(crate) struct Function {
@@ -54,6 +57,8 @@ pub(crate) struct Library {
     /// The full source, including the `#!lua` header.
     pub(crate) text: Vec<u8>,
     pub(crate) functions: Vec<Function>,
+    /// The approximate size of everything but the source, in memory or in a reply.
+    pub(crate) listing_bytes: usize,
 }
 
 /// An immutable snapshot of the server's libraries.
@@ -75,6 +80,11 @@ pub(crate) type Edit<'e> = dyn Fn(&mut Libraries) -> Result<(), Vec<u8>> + 'e;
 type Registrations = Vec<(Function, Callback)>;
 
 impl Libraries {
+    /// Returns the approximate memory of all libraries.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.by_name.values().map(|library| library.text.len() + library.listing_bytes).sum()
+    }
+
     /// Looks up a function and its library by function name, ignoring case.
     pub(super) fn function(&self, name: &[u8]) -> Option<(&Arc<Library>, &Function)> {
         let mut all = self.by_name.values().flat_map(|library| library.functions.iter().map(move |one| (library, one)));
@@ -154,13 +164,15 @@ impl Scripts {
     pub(crate) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
         let _guard = self.updating.lock();
         let (low, high) = function_keys();
+        let before = self.libraries();
         let mut libraries = Libraries::default();
         let mut walk = store.walk(&low, &high, false)?;
         while let Some(key) = walk.key() {
             let name = String::from_utf8_lossy(&key[low.len()..]).into_owned();
-            let text = decode_library(walk.value()?).map(<[u8]>::to_vec);
-            let added = match text {
-                Some(text) => self.read_library(&text).and_then(|library| libraries.add(&library, false)),
+            let known = before.by_name.get(&key[low.len()..]);
+            let added = match decode_library(walk.value()?) {
+                Some(text) if let Some(known) = known.filter(|known| known.text == text) => libraries.add(known, false),
+                Some(text) => self.read_library(text, None).and_then(|library| libraries.add(&library, false)),
                 None => Err(b"written by a newer version".to_vec()),
             };
             if let Err(why) = added {
@@ -171,10 +183,10 @@ impl Scripts {
             walk.next()?;
         }
 
-        let before = self.libraries();
         let deleted = before.by_name.keys().filter(|name| !libraries.by_name.contains_key(*name));
         let deleted = before.deleted.clone().into_iter().chain(deleted.map(|name| (name.clone(), HostEnv.now())));
         libraries.deleted = deleted.filter(|(_, at)| is_recent(*at)).collect();
+        self.library_charge.set(libraries.held_bytes());
         *self.libraries.lock() = Arc::new(libraries);
         self.idle.lock().clear();
         Ok(())
@@ -200,23 +212,27 @@ impl Scripts {
             written.map_err(|error| format!("MISCONF Errors writing to storage: {error}").into_bytes())?;
         }
 
+        self.library_charge.set(next.held_bytes());
         *current = Arc::new(next);
         // Discard idle Lua states, which may still hold functions from removed libraries.
         self.idle.lock().clear();
         Ok(())
     }
 
-    /// Parses a library, and runs it to collect its functions.
-    pub(crate) fn read_library(&self, text: &[u8]) -> Result<Arc<Library>, Vec<u8>> {
+    /// Parses a library, and runs it within `room` bytes to collect its functions.
+    pub(crate) fn read_library(&self, text: &[u8], room: Option<usize>) -> Result<Arc<Library>, Vec<u8>> {
         let (name, code) = parse(text)?;
         let vm = self.vm().map_err(|error| format!("ERR no Lua state for the library: {error}").into_bytes())?;
         vm.begin(0, Some(LOAD_TIMEOUT));
+        vm.limit_growth(room.unwrap_or(usize::MAX));
         let registered = register(&vm, &code)?;
         if registered.is_empty() {
             return Err(b"ERR No functions registered".to_vec());
         }
-        let functions = registered.into_iter().map(|(function, _)| function).collect();
-        Ok(Arc::new(Library { name, text: text.to_vec(), functions }))
+        let functions: Vec<Function> = registered.into_iter().map(|(function, _)| function).collect();
+        let bytes_of = |one: &Function| ENTRY_BYTES + one.name.len() + one.description.as_ref().map_or(0, Vec::len);
+        let listing_bytes = ENTRY_BYTES + 2 * name.len() + functions.iter().map(bytes_of).sum::<usize>();
+        Ok(Arc::new(Library { name, text: text.to_vec(), functions, listing_bytes }))
     }
 }
 
@@ -302,6 +318,7 @@ fn register(vm: &Vm, code: &[u8]) -> Result<Registrations, Vec<u8>> {
 
     let text = match &value {
         Value::Table(table) => table.raw_get::<mlua::LuaString>("err").map_err(to_reply)?.as_bytes().to_vec(),
+        Value::String(text) if *text == "not enough memory" => b"ERR not enough memory".to_vec(),
         _ => b"ERR error in error handling".to_vec(),
     };
     Err([b"ERR Error registering functions: ", &text[..]].concat())

@@ -41,10 +41,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use crate::command::registry::WRITE;
+use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::env::{Env, Mono};
 use crate::resp::Encoder;
 use crate::server::clients::Client;
 use crate::server::clients::pubsub::Message;
+use crate::server::clients::state_charge::ServerCharge;
 use crate::server::host::{Changes, HostEnv, Mutex};
 use crate::server::table::names::CommandNames;
 use crate::server::table::{HandlerId, Registered};
@@ -94,7 +96,9 @@ pub(crate) struct Scripts {
     pub(crate) bodies: Mutex<Bodies>,
     /// Signals a new version of the script cache.
     pub(crate) cache_changes: Changes,
+    pub(crate) cache_charge: ServerCharge,
     libraries: Mutex<Arc<Libraries>>,
+    pub(crate) library_charge: ServerCharge,
     /// Held while the libraries are changed or read from the store, so that neither undoes the other.
     updating: Mutex<()>,
     pub(crate) idle: Mutex<Vec<Vm>>,
@@ -139,7 +143,9 @@ impl Scripts {
             client: Client::guest(),
             bodies: Mutex::new(Bodies::default()),
             cache_changes: Changes::default(),
+            cache_charge: ServerCharge::default(),
             libraries: Mutex::new(Arc::default()),
+            library_charge: ServerCharge::default(),
             updating: Mutex::new(()),
             idle: Mutex::new(Vec::new()),
             running: Mutex::new(Vec::new()),
@@ -157,20 +163,55 @@ impl Scripts {
         self.sessions.get()?.upgrade()
     }
 
-    /// Caches a script. `is_loaded` marks scripts from `SCRIPT LOAD`, which are never evicted.
-    pub(crate) fn cache(&self, body: &Arc<Body>, is_loaded: bool) {
+    /// Caches a script. `is_loaded` marks scripts from `SCRIPT LOAD`, which are never evicted. Returns false if there
+    /// is no memory for it.
+    pub(crate) fn cache(&self, body: &Arc<Body>, is_loaded: bool) -> bool {
         let mut bodies = self.bodies.lock();
+        let added_bytes = bodies.added_bytes(body);
+        let mut fits = added_bytes == 0 || self.cache_charge.may_become(bodies.held_bytes() + added_bytes);
+        while !fits && bodies.evict() {
+            fits = bodies.held_bytes() + added_bytes <= self.cache_charge.bytes();
+        }
+
         let version = bodies.version();
-        bodies.keep(body, is_loaded);
+        if fits {
+            bodies.keep(body, is_loaded);
+        }
+        if added_bytes > 0 {
+            self.cache_charge.set(bodies.held_bytes());
+        }
         if bodies.version() != version {
             drop(bodies);
             self.cache_changes.notify();
         }
+        fits
+    }
+
+    /// Evicts about `bytes` of evaluated scripts. Returns false if there were not that many.
+    pub(crate) fn evict(&self, bytes: usize) -> bool {
+        let mut bodies = self.bodies.lock();
+        let Some(bytes_max) = bodies.held_bytes().checked_sub(bytes) else { return false };
+        while bodies.held_bytes() > bytes_max && bodies.evict() {}
+        self.cache_charge.set(bodies.held_bytes());
+        bodies.held_bytes() <= bytes_max
+    }
+
+    /// Compiles a script in `vm`, unless it is compiled already. A long one may take only what the process has free.
+    pub(crate) fn compile(&self, vm: &mut Vm, body: &Body) -> Result<mlua::Function, String> {
+        let room = if body.code.len() > SMALL_BYTES_MAX { self.cache_charge.process_room() } else { None };
+        let Some(room) = room else { return vm.script(&body.digest, &body.code) };
+        vm.limit_growth(room);
+        let compiled = vm.script(&body.digest, &body.code);
+        vm.limit_growth(usize::MAX);
+        compiled
     }
 
     /// Empties the script cache.
     pub(crate) fn flush(&self) {
-        self.bodies.lock().flush();
+        let mut bodies = self.bodies.lock();
+        bodies.flush();
+        self.cache_charge.set(0);
+        drop(bodies);
         self.idle.lock().clear();
         self.cache_changes.notify();
     }
@@ -243,7 +284,14 @@ impl Scripts {
     /// Returns an idle state, or a new one.
     pub(crate) fn vm(&self) -> mlua::Result<Vm> {
         let idle = self.idle.lock().pop();
-        idle.map_or_else(Vm::new, Ok)
+        if let Some(vm) = idle {
+            return Ok(vm);
+        }
+        let vm = Vm::new()?;
+        if let Some(process) = self.cache_charge.process() {
+            vm.control.process.get_or_init(|| process);
+        }
+        Ok(vm)
     }
 
     /// Returns statistics for `INFO`.

@@ -10,6 +10,7 @@ use std::ffi::c_int;
 
 use mlua::Table;
 
+use super::heap::OutputLimit;
 use super::native::{Call, Native, Natives, Outcome, bad_argument};
 use super::stack::{Item, Stack, TOP};
 
@@ -44,8 +45,9 @@ fn pack(call: &mut Call<'_>) -> Outcome {
         return Err(bad_argument(0, "pack", "MessagePack pack needs input."));
     }
     for at in 1..=call.arguments {
-        write(&mut call.stack, at, call.buffer, 0);
+        write(&mut call.stack, at, call.buffer, &mut call.limit, 0);
     }
+    call.limit.check(call.buffer)?;
     call.push_buffer();
     Ok(())
 }
@@ -56,7 +58,10 @@ fn put(out: &mut Vec<u8>, kind: u8, bits: u64, size: usize) {
     out.extend((0..size).rev().map(|at| (bits >> (8 * at)) as u8));
 }
 
-fn write(stack: &mut Stack, index: c_int, out: &mut Vec<u8>, depth: usize) {
+fn write(stack: &mut Stack, index: c_int, out: &mut Vec<u8>, limit: &mut OutputLimit<'_>, depth: usize) {
+    if limit.check(out).is_err() {
+        return;
+    }
     match stack.get(index) {
         Item::Boolean(value) => out.push(if value { 0xc3 } else { 0xc2 }),
         item if let Some(number) = item.integer() => write_integer(number, out),
@@ -76,7 +81,7 @@ fn write(stack: &mut Stack, index: c_int, out: &mut Vec<u8>, depth: usize) {
         Item::Table if depth < WRITE_DEPTH_MAX => {
             stack.reserve();
             stack.push_copy(index);
-            write_table(stack, out, depth + 1);
+            write_table(stack, out, limit, depth + 1);
             stack.pop();
         }
         _ => out.push(0xc0),
@@ -99,7 +104,7 @@ fn write_integer(number: i64, out: &mut Vec<u8>) {
 }
 
 /// Writes the topmost table.
-fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
+fn write_table(stack: &mut Stack, out: &mut Vec<u8>, limit: &mut OutputLimit<'_>, depth: usize) {
     let mut len = 0;
     let mut highest = Some(0);
     stack.visit_keys(|stack, key| {
@@ -117,14 +122,14 @@ fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
     if !is_array {
         return stack.visit_keys(|stack, key| {
             for index in key..key + 2 {
-                write(stack, index, out, depth);
+                write(stack, index, out, limit, depth);
             }
         });
     }
 
     for number in 1..=len {
         stack.element(TOP, number);
-        write(stack, TOP, out, depth);
+        write(stack, TOP, out, limit, depth);
         stack.pop();
     }
 }

@@ -13,9 +13,11 @@ use std::sync::Arc;
 use mlua::ffi::{self, lua_State};
 use mlua::{LightUserData, Lua, Table};
 
+use super::heap::OutputLimit;
 use super::host::closure;
 use super::json;
 use super::stack::{Item, Stack};
+use super::vm::Control;
 use crate::server::host::Mutex;
 
 /// Maximum buffer capacity retained between calls.
@@ -28,8 +30,8 @@ pub(super) type Outcome<T = ()> = Result<T, String>;
 pub(super) type Native = (&'static str, fn(&mut Call<'_>) -> Outcome);
 
 /// Scratch memory shared by all native functions in one Lua state.
-#[derive(Default)]
 struct Scratch {
+    control: Arc<Control>,
     buffer: Vec<u8>,
     json: json::State,
 }
@@ -42,8 +44,8 @@ pub(super) struct Natives<'l> {
 
 impl Natives<'_> {
     /// Attaches the scratch memory to `lua`. Also returns a handle to the `cjson` settings.
-    pub(super) fn new(lua: &Lua) -> (Natives<'_>, json::Shared) {
-        let owner = Arc::new(Mutex::new(Scratch::default()));
+    pub(super) fn new(lua: &Lua, control: Arc<Control>) -> (Natives<'_>, json::Shared) {
+        let owner = Arc::new(Mutex::new(Scratch { control, buffer: Vec::new(), json: json::State::default() }));
         let scratch = owner.data_ptr();
         let settings = owner.lock().json.settings.clone();
         assert!(lua.set_app_data(owner).is_none(), "earlier functions would lose their memory");
@@ -67,9 +69,10 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
     // message is dropped before Lua raises it.
     unsafe {
         let (name, run) = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Native>();
-        let Scratch { buffer, json } = &mut *ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
+        let Scratch { control, buffer, json } = &mut *ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
         buffer.clear();
-        let mut call = Call { stack: Stack::new(state), arguments: ffi::lua_gettop(state), name, buffer, json };
+        let limit = OutputLimit::new(control);
+        let mut call = Call { stack: Stack::new(state), arguments: ffi::lua_gettop(state), name, buffer, limit, json };
         if run(&mut call).map_err(|text| *call.buffer = text.into_bytes()).is_err() {
             call.truncate(0);
             ffi::luaL_where(state, 1);
@@ -92,6 +95,7 @@ pub(super) struct Call<'c> {
     pub(super) name: &'static str,
     /// A scratch buffer, empty at the start of each call.
     pub(super) buffer: &'c mut Vec<u8>,
+    pub(super) limit: OutputLimit<'c>,
     pub(super) json: &'c mut json::State,
 }
 

@@ -146,6 +146,7 @@ fn pack(call: &mut Call<'_>) -> Outcome {
                 write_integer(call.buffer, &item, bits);
             }
         }
+        call.limit.check(call.buffer)?;
         at += 1;
     }
     call.push_buffer();

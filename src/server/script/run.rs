@@ -26,7 +26,7 @@ use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use crate::server::host::{self, HostEnv, Runtime};
 use crate::server::table::{Dispatch, HandlerId, Registered};
-use aidb_command::internal::{CtxExt, FailureExt, READS_CLOCK, SpecExt, Stopped};
+use aidb_command::internal::{CtxExt, FailureExt, PUBLISHES, READS_CLOCK, SpecExt, Stopped};
 
 type Command = registry::Command<command::CommandFn>;
 
@@ -101,7 +101,7 @@ fn run_body(
     }
 
     let mut vm = scripts.vm().map_err(broken)?;
-    let compiled = vm.script(&body.digest, &body.code);
+    let compiled = scripts.compile(&mut vm, body);
     let function = match compiled {
         Ok(function) => function,
         Err(why) => {
@@ -425,6 +425,10 @@ impl Calls<'_, '_, '_, '_> {
         if copied_bytes > SMALL_BYTES_MAX && !self.reserve_reply(copied_bytes) {
             return Err(Vec::new());
         }
+        // The batch keeps a message, and the publisher copies it.
+        if command.has_tag(PUBLISHES) && !self.hold_copies(args, copies) {
+            return Err(Vec::new());
+        }
 
         let db = self.ctx.db();
         let result = self.carry_out(command, args, out);
@@ -432,9 +436,20 @@ impl Calls<'_, '_, '_, '_> {
         result
     }
 
+    /// Reserves `copies` of a call that are kept until the batch commits. Returns false if the script has to end.
+    fn hold_copies(&mut self, args: &[&[u8]], copies: usize) -> bool {
+        const ARG_BYTES: usize = 32;
+        if self.end.is_none() {
+            self.end = self.heap.hold(self.ctx, copies * (bytes_of(args) as usize + args.len() * ARG_BYTES)).err();
+        }
+        self.end.is_none()
+    }
+
     /// Records a call if `MONITOR` or `SLOWLOG` needs it.
     fn observe(&mut self, command: &Registered, args: &[&[u8]], db: usize, took: Duration) {
-        if self.scripts.sessions().is_some_and(|sessions| sessions.is_observed(command, took)) {
+        if self.scripts.sessions().is_some_and(|sessions| sessions.is_observed(command, took))
+            && self.hold_copies(args, 1)
+        {
             let args = args.iter().map(|arg| arg.to_vec()).collect();
             self.ctx.note_call(Called { db, command: command.name, args, took });
         }

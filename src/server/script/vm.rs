@@ -9,8 +9,8 @@
 //! **Limits:** 256 MiB of memory for each state.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mlua::chunk::ChunkMode;
@@ -22,6 +22,7 @@ use super::library::Library;
 use super::native::{Natives, bad_argument};
 use super::{api, bits, json, msgpack, pack};
 use crate::base::hash::{Map, scatter};
+use crate::base::memory_pool::ProcessMemory;
 use crate::env::{Env, Mono};
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::os::allocator;
@@ -62,6 +63,8 @@ pub(crate) struct Control {
     pub(super) is_tainted: AtomicBool,
     /// Whether an allocation has failed during the script.
     pub(super) is_starved: AtomicBool,
+    /// Set if the process can be measured.
+    pub(super) process: OnceLock<ProcessMemory>,
     random: AtomicU64,
     /// The state's memory usage in bytes, as of the last check.
     held: AtomicUsize,
@@ -80,6 +83,7 @@ impl Control {
             resp3: AtomicBool::new(false),
             is_tainted: AtomicBool::new(false),
             is_starved: AtomicBool::new(false),
+            process: OnceLock::new(),
             random: AtomicU64::new(0),
             held: AtomicUsize::new(0),
         }
@@ -303,7 +307,7 @@ impl Vm {
         let host = lua.create_table()?;
         let slot = Arc::<HostSlot>::default();
         api::define_host(&lua, &host, &control, &slot)?;
-        let (natives, settings) = Natives::new(&lua);
+        let (natives, settings) = Natives::new(&lua, control.clone());
         host.raw_set("bit", natives.library(bits::FUNCTIONS)?)?;
         host.raw_set("cjson", json::library(&natives, &settings)?)?;
         host.raw_set("cmsgpack", msgpack::library(&natives)?)?;
@@ -419,6 +423,12 @@ impl Vm {
     /// Returns true if the state is unchanged, and small enough to keep.
     pub(super) fn is_reusable(&self) -> bool {
         !self.control.is_tainted.load(Ordering::Relaxed) && self.held_bytes() <= KEPT_BYTES_MAX
+    }
+
+    /// Lets the state grow by at most `bytes`, outside of a script's run.
+    pub(super) fn limit_growth(&self, bytes: usize) {
+        let limit = self.lua.used_memory().saturating_add(bytes).min(MEMORY_BYTES_MAX);
+        self.lua.set_memory_limit(limit).expect("the state has accepted a limit before");
     }
 }
 

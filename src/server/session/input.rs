@@ -75,7 +75,7 @@ impl Session {
         let wanted = if is_upload { needed.max(lifetime_bytes) } else { needed };
 
         let memory = self.state.client.memory();
-        if memory.work() >= if self.memory.priority.is_some() { needed } else { wanted } {
+        if memory.work() >= if self.memory.grant.is_some() { needed } else { wanted } {
             return true;
         }
 

@@ -15,7 +15,7 @@ use crate::planted;
 use crate::server::commands::{Flow, Wait, transaction};
 use crate::server::host::HostEnv;
 use crate::server::storage::footprint::Footprint;
-use crate::server::storage::pressure::{Demand, Priority};
+use crate::server::storage::pressure::{Demand, Grant};
 use crate::server::table::request::BATCH_BYTES_MAX;
 use aidb_command::internal::{SpecExt, UNQUEUED};
 
@@ -27,6 +27,8 @@ const PRESSED_BATCH_BYTES: usize = 16 << 10;
 const PRESSED_IDLE_BYTES: usize = 512;
 /// The most memory of a finished batch that is kept for reuse.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
+/// A long request that grows by less than this in a second counts as stalled.
+const TRICKLE_BYTES: usize = 1 << 10;
 /// How long a client keeps priority while it sends a request or a transaction.
 const PRIORITY_SECONDS_MAX: u32 = 10;
 
@@ -34,7 +36,7 @@ const PRIORITY_SECONDS_MAX: u32 = 10;
 #[derive(Default)]
 pub(super) struct SessionMemory {
     /// Held from a successful wait until the request or transaction is complete.
-    pub(super) priority: Option<Priority>,
+    pub(super) grant: Option<Grant>,
     priority_seconds: u32,
     /// Whether the pool was under pressure when the session last used it.
     pub(super) is_pressed: bool,
@@ -42,6 +44,8 @@ pub(super) struct SessionMemory {
     pub(super) retained_bytes: usize,
     /// Whether any bytes were transferred since the last upkeep.
     pub(super) has_progress: bool,
+    /// The length of the input at the last upkeep.
+    checked_input_bytes: usize,
     /// Whether the peer has stopped reading until it has sent its whole pipeline.
     pub(super) is_write_only: bool,
 }
@@ -160,7 +164,7 @@ impl Session {
     /// Releases the working set of a finished batch.
     #[inline]
     pub(super) fn release_requests(&mut self, flow: Flow) {
-        if self.state.client.memory().work() > 0 || self.memory.priority.is_some() {
+        if self.state.client.memory().work() > 0 || self.memory.grant.is_some() {
             // A request keeps its reservation in the lock queue.
             if flow != Flow::Wait(Wait::Locks) || self.executor.executed > 0 {
                 self.release_working_set(self.server.pressure.is_high());
@@ -188,35 +192,38 @@ impl Session {
         // Priority lasts for one request, or for one transaction.
         let continues_transaction = self.state.queue.as_ref().is_some_and(|queue| queue.len() >= executed);
         if executed > 0 && !continues_transaction {
-            self.release_priority();
+            self.release_grant();
         }
     }
 
-    fn release_priority(&mut self) {
-        self.memory.priority = None;
+    fn release_grant(&mut self) {
+        self.memory.grant = None;
         self.memory.priority_seconds = 0;
     }
 
     /// Detects a stalled peer, and takes back what was reserved for requests that it has not sent. Called once a second
     /// while the session holds memory.
     pub(super) fn check_progress(&mut self) {
-        let has_progress = std::mem::take(&mut self.memory.has_progress);
         let has_output = !self.transport.is_empty();
+        let before = std::mem::replace(&mut self.memory.checked_input_bytes, self.input.len());
+        let received = self.input.len().saturating_sub(before);
+        let trickles = !has_output && before > SMALL_BYTES_MAX && (1..TRICKLE_BYTES).contains(&received);
+        let has_progress = std::mem::take(&mut self.memory.has_progress) && !trickles;
         let waits_for_server = self.memory_ticket.is_some() || !matches!(self.parked, Parked::No);
         self.state.client.note_second(!has_progress && (has_output || !waits_for_server));
         self.memory.is_write_only |= !has_progress && has_output;
 
-        self.memory.priority_seconds += u32::from(self.memory.priority.is_some());
+        self.memory.priority_seconds += u32::from(self.memory.grant.is_some());
 
         // A slow upload can continue on its reservation. It may have to queue again to run, so there must be room for
         // it among the waiting clients.
         let is_upload_covered = self.state.client.memory().work() > self.input.capacity()
             && self.server.pressure.can_park(self.input.len() + self.parser.missing(self.input.len()));
         if !has_progress || is_upload_covered || self.memory.priority_seconds > PRIORITY_SECONDS_MAX {
-            self.release_priority();
+            self.release_grant();
         }
         self.set_charge(if has_progress { self.state.client.memory().work() } else { 0 });
-        if self.state.client.memory().bytes() > 0 || self.memory.priority.is_some() {
+        if self.state.client.memory().bytes() > 0 || self.memory.grant.is_some() {
             self.upkeep.schedule();
         }
     }

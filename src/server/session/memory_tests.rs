@@ -3,9 +3,11 @@
 use super::tests::{Talk, server};
 use super::waiting_tests::Peer;
 use super::*;
+use crate::env::{Disk, DiskFile, OpenMode};
 use crate::server::config::Config;
 use crate::server::host::sleep;
 use crate::server::storage::snapshots;
+use aidb_engine::internal::EngineExt;
 
 const MIB: usize = 1 << 20;
 
@@ -15,6 +17,13 @@ fn server_with_pool(hard: usize) -> Arc<Server> {
     Talk::begin(&server).say(&format!("SETRANGE large {} x", MIB - 1));
     server.pressure.fix_limits(hard / 4, hard);
     server
+}
+
+fn server_in(dir: &tempfile::TempDir) -> Arc<Server> {
+    let mut config = Config::default();
+    config.set("port", "0").unwrap();
+    config.data_dir = dir.path().into();
+    Server::start(config).unwrap()
 }
 
 async fn until(holds: impl Fn() -> bool) {
@@ -105,6 +114,7 @@ async fn a_request_that_can_never_fit_is_rejected_without_effect() {
     for request in [
         &with_value("SET", "k", MIB),
         "MGET large large large",
+        "EVAL \"redis.call('set', 'k', 1) local m = ('x'):rep(9000) for _ = 1, 300 do redis.pcall('publish', 'c', m) end\" 0",
         "EVAL \"redis.call('set', 'k', 1) redis.pcall('mget', 'large', 'large', 'large')\" 0",
         "EVAL \"redis.call('set', 'k', 1) pcall(string.rep, ('x'):rep(1000), 9000)\" 0",
         "EVAL \"redis.call('set', 'k', 1) local t = ('x'):rep(9000) for _ = 1, 15 do t = {t, t} end return t\" 0",
@@ -278,6 +288,7 @@ async fn state_between_requests_is_bounded_and_released() {
     const LIMIT: usize = 200_000;
     let server = server();
     server.clients.fit_state_into(Some(LIMIT as u64));
+    let idle_bytes = server.clients.state_bytes();
     let requests = [
         "SUBSCRIBE #",
         "PSUBSCRIBE #",
@@ -298,15 +309,15 @@ async fn state_between_requests_is_bounded_and_released() {
                 break;
             }
             holders.push(peer);
-            assert!(holders.len() <= 10, "{request}");
+            assert!(holders.len() <= 16, "{request}");
         }
-        assert!((LIMIT / 3..=LIMIT / 2).contains(&server.clients.state_bytes()), "{request}");
+        assert!((LIMIT / 3 * 2..=LIMIT / 16 * 13).contains(&server.clients.state_bytes()), "{request}");
 
         assert_eq!(other.say("WATCH k\nMULTI\nEXEC"), "+OK +OK *0 ");
         assert!(other.say(&format!("WATCH {:030000}\nMULTI\nEXEC", 0)).ends_with("memory +OK *-1 "));
         drop((holders, other));
         until(|| server.clients.is_empty()).await;
-        assert_eq!(server.clients.state_bytes(), 0, "{request}");
+        assert_eq!(server.clients.state_bytes(), idle_bytes, "{request}");
     }
 }
 
@@ -325,11 +336,8 @@ async fn a_long_channel_list_waits_for_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_stalled_reader_is_closed_before_its_snapshot_fills_the_disk() {
     let dir = tempfile::tempdir().unwrap();
-    let mut config = Config::default();
-    config.set("port", "0").unwrap();
-    config.data_dir = dir.path().into();
-    let server = Server::start(config).unwrap();
-    let protect = |free_bytes| snapshots::protect_disk(&server.backend, &server.clients, free_bytes);
+    let server = server_in(&dir);
+    let protect = |free_bytes| snapshots::protect_disk(&server.backend, &server.clients, None, free_bytes, 0);
     let engine = server.backend.engine().unwrap();
     let mut writer = Peer::send(&server, &with_value("SET", "large", MIB)).await;
     assert_eq!(writer.line().await, "+OK");
@@ -359,4 +367,157 @@ async fn error_codes_that_scripts_invent_are_not_all_kept() {
         client.say(&format!("EVAL \"return {{err = ARGV[1] .. ' failed'}}\" 0 order:{order}"));
     }
     assert_eq!(server.stats.error_codes().len(), 256);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_backup_is_cancelled_before_it_fills_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = server_in(&dir);
+    let protect = |free_bytes| snapshots::protect_disk(&server.backend, &server.clients, None, free_bytes, 0);
+    let engine = server.backend.engine().unwrap();
+    let mut client = Talk::begin(&server);
+    client.say(&format!("SETRANGE large 0 {}", "v".repeat(50_000)));
+
+    let backup = server.clients.hold_export();
+    let pinned = engine.with_pinned_files(|_| {
+        protect(0);
+        assert!(!backup.cancelled.is_set(), "it pins nothing yet");
+
+        // The test's own disk determines the reserve, so a sparse file stands in for enough replaced tables.
+        let replaced = server.env.disk().open(&engine.path().join("999999.sst"), OpenMode::CreateNew).unwrap();
+        replaced.write_at(b"x", 2 * engine.measure_disk() + (2 << 20)).unwrap();
+        protect(1 << 40);
+        assert!(!backup.cancelled.is_set(), "there is room for what it pins");
+        protect(0);
+        Ok(())
+    });
+    assert!(pinned.is_ok() && backup.cancelled.is_set());
+    drop(backup);
+    assert!(!server.clients.has_snapshot_holders());
+}
+
+#[tokio::test]
+async fn subscribers_share_the_name_of_a_channel() {
+    let server = server();
+    let idle_bytes = server.clients.state_bytes();
+    let mut subscribers = Vec::new();
+    for _ in 0..20 {
+        let mut peer = Peer::send(&server, &format!("SUBSCRIBE {:010000}", 0)).await;
+        while peer.line().await != ":1" {}
+        subscribers.push(peer);
+    }
+    assert!((10_000..12_000).contains(&(server.clients.state_bytes() - idle_bytes)));
+    drop(subscribers);
+    until(|| server.clients.is_empty()).await;
+    assert_eq!(server.clients.state_bytes(), idle_bytes);
+}
+
+/// Requests that define something, where `@` stands for a number and `%` for padding, and that delete it again.
+const DEFINITIONS: [(&str, &str); 3] = [
+    ("ACL SETUSER u@ on ~%", "ACL DELUSER u@"),
+    ("ACL SETUSER u &@:%", "ACL DELUSER u"),
+    ("FUNCTION LOAD \"#!lua name=l@\\nredis.register_function('f@', function() end) --%\"", "FUNCTION DELETE l@"),
+];
+
+fn numbered(request: &str, number: usize, bytes: usize) -> String {
+    request.replace('@', &number.to_string()).replace('%', &"x".repeat(bytes))
+}
+
+#[tokio::test]
+async fn users_and_libraries_are_bounded_and_released() {
+    let server = server();
+    let mut client = Talk::begin(&server);
+    let idle_bytes = server.clients.state_bytes();
+    for (bytes, limit) in [(50, 8000), (5000, 60_000), (50_000, 400_000)] {
+        server.clients.fit_state_into(Some(limit as u64));
+        for (define, delete) in DEFINITIONS {
+            let is_refused = |number: &usize| client.say(&numbered(define, *number, bytes)).starts_with("-OOM");
+            let count = (0..limit / bytes).find(is_refused).expect(define);
+            assert!((limit / 3 * 2..limit).contains(&server.clients.state_bytes()), "{define}");
+            assert_eq!(client.say("SET k v\nACL SETUSER default on"), "+OK +OK ");
+
+            for number in 0..count {
+                client.say(&numbered(delete, number, 0));
+            }
+            assert_eq!(server.clients.state_bytes(), idle_bytes, "{define}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn evaluated_scripts_are_evicted_when_memory_is_short() {
+    let server = server();
+    server.clients.fit_state_into(Some(100_000));
+    let mut client = Talk::begin(&server);
+    for number in 0..20 {
+        assert_eq!(client.say(&numbered("EVAL \"return @ --%\" 0", number, 10_000)), format!(":{number} "));
+    }
+    assert_eq!(server.scripts.known().scripts, 7);
+}
+
+#[tokio::test]
+async fn long_listings_of_state_are_reserved() {
+    let server = server();
+    let mut clients: Vec<_> = (0..3).map(|_| Talk::begin(&server)).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
+        for request in [DEFINITIONS[1].0, DEFINITIONS[2].0, "CLIENT SETNAME %"] {
+            client.say(&numbered(request, number, 65_000));
+        }
+    }
+    for request in ["ACL LIST", "ACL GETUSER u", "FUNCTION LIST WITHCODE", "FUNCTION DUMP", "CLIENT LIST"] {
+        for (hard, is_refused) in [(MIB, false), (100_000, true)] {
+            server.pressure.fix_limits(0, hard);
+            assert_eq!(Peer::send(&server, request).await.line().await.starts_with("-OOM"), is_refused, "{request}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn logs_do_not_keep_long_names() {
+    let server = server();
+    let mut client = Talk::begin(&server);
+    for request in ["CLIENT SETNAME %", "CONFIG SET slowlog-log-slower-than 0", "AUTH % wrong"] {
+        client.say(&numbered(request, 0, 50_000));
+    }
+    for request in ["ACL LOG 1", "SLOWLOG GET 1"] {
+        assert!((4000..10_000).contains(&client.say(request).len()), "{request}");
+    }
+}
+
+#[tokio::test]
+async fn a_small_write_overtakes_requests_that_wait_for_memory() {
+    let server = server_with_pool(8 * MIB);
+    let mut others = server.pressure.pool.reservation();
+    others.resize(8 * MIB);
+    let large = Peer::send(&server, "GET large").await;
+    until(|| server.pressure.waiting_clients() == 1).await;
+
+    assert_eq!(Peer::send(&server, &with_value("SET", "k", 200_000)).await.line().await, "+OK");
+    assert_eq!(server.pressure.waiting_clients(), 1);
+    drop(others);
+    read_large(large).await;
+}
+
+#[tokio::test]
+async fn an_upload_that_trickles_is_stalled() {
+    let server = server();
+    let registration = server.clients.register("peer".into(), "here".into(), server.env.now(), 10).unwrap();
+    let mut session = Session::new(server, registration.client.clone());
+    for (bytes, is_stalled) in [(MIB, false), (10_000, false), (10, true)] {
+        session.input.resize(session.input.len() + bytes, 0);
+        session.received(bytes, 0);
+        session.check_progress();
+        assert_eq!(registration.client.is_stalled(), is_stalled);
+    }
+}
+
+#[tokio::test]
+async fn unread_replies_do_not_use_up_maxmemory() {
+    let server = server_with_pool(64 * MIB);
+    let mut writer = Talk::begin(&server);
+    writer.say("CONFIG SET maxmemory 4mb");
+    let mut reader = Peer::send(&server, "MGET large large large large").await;
+    reader.line().await;
+    server.memory.enforce_limit(server.now_ms());
+    assert_eq!(writer.say("SET k v"), "+OK ");
 }

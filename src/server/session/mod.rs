@@ -420,7 +420,7 @@ impl Session {
         let mut held = None;
         tokio::select! {
             biased;
-            priority = MemoryTicket::reserved(&mut self.memory_ticket), if lacks_memory => self.end_memory_wait(priority),
+            grant = MemoryTicket::reserved(&mut self.memory_ticket), if lacks_memory => self.end_memory_wait(grant),
             written = self.transport.send(writer), if !idle => match written {
                 Ok(written) => self.note_sent(written),
                 Err(_) => return false,

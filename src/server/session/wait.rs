@@ -1,6 +1,6 @@
 //! Carries out a [`Wait`], after the batch that returned it has released its locks.
 //!
-//! Waits for the server itself, such as an election, are awaited on the spot. Others can take any time, so the session
+//! Waits that have a timeout, such as for an election, are awaited on the spot. Others can take any time, so the session
 //! is [`Parked`], which is the only state that keeps it from executing its next request.
 //!
 //! | Parked for | Meanwhile | Ends in |
@@ -32,7 +32,7 @@ use crate::server::error::ReplyError;
 use crate::server::host::{HostEnv, Instant, sleep, sleep_until, unblock};
 use crate::server::resume::attachments::Attachment;
 use crate::server::storage::lock_wait::Turn;
-use crate::server::storage::pressure::{Demand, Priority};
+use crate::server::storage::pressure::{Demand, Grant};
 use crate::server::storage::run::BlockedRequest;
 
 /// Minimum wait for locks before replying BUSY, so that briefly held locks do not cause that error.
@@ -95,12 +95,12 @@ impl Parked {
 /// larger input buffer, which only holds up reading.
 pub(super) struct MemoryTicket {
     needed_bytes: usize,
-    reserved: Pin<Box<dyn Future<Output = Option<Priority>> + Send>>,
+    reserved: Pin<Box<dyn Future<Output = Option<Grant>> + Send>>,
 }
 
 impl MemoryTicket {
     /// Completes once the memory is reserved, or with `None` if it is refused. Never completes without a ticket.
-    pub(super) async fn reserved(ticket: &mut Option<MemoryTicket>) -> Option<Priority> {
+    pub(super) async fn reserved(ticket: &mut Option<MemoryTicket>) -> Option<Grant> {
         match ticket {
             Some(ticket) => ticket.reserved.as_mut().await,
             None => std::future::pending().await,
@@ -150,24 +150,24 @@ impl Session {
         self.set_charge(0);
 
         let memory = self.state.client.memory().clone();
-        let priority = self.memory.priority.take();
-        let reserved = Box::pin(self.server.pressure.clone().reserve(memory, priority, demand, self.request_bytes()));
+        let grant = self.memory.grant.take();
+        let reserved = Box::pin(self.server.pressure.clone().reserve(memory, grant, demand, self.request_bytes()));
         self.memory_ticket = Some(MemoryTicket { needed_bytes: demand.needed, reserved });
     }
 
     /// Continues with the result of [`MemoryTicket::reserved`].
     #[cold]
-    pub(super) fn end_memory_wait(&mut self, priority: Option<Priority>) {
+    pub(super) fn end_memory_wait(&mut self, grant: Option<Grant>) {
         let Some(MemoryTicket { needed_bytes, .. }) = self.memory_ticket.take() else { return };
         let is_for_request = matches!(self.parked, Parked::Memory);
         if is_for_request {
             self.parked = Parked::No;
         }
-        self.memory.priority = priority;
+        self.memory.grant = grant;
         self.memory.has_progress = true;
         self.upkeep.schedule();
         // If the session is ending, the next leader may still execute the request, so it must not get an error here.
-        if self.memory.priority.is_some() || self.ending {
+        if self.memory.grant.is_some() || self.ending {
             return;
         }
 

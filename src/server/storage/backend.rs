@@ -4,7 +4,7 @@
 //! reuses it for all its runs. In a cluster each group of slots has its own databases and its own store.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::Replicated;
@@ -56,6 +56,9 @@ pub(crate) struct Backend {
     pub(crate) compaction: ManualCompaction,
     /// The process's memory limit at startup. Only set for the disk engine.
     allowed_bytes: Option<u64>,
+    /// The engine's budget according to the settings, and the most that there is room for.
+    budget: Mutex<Option<usize>>,
+    budget_cap: AtomicUsize,
     /// The Raft log's memory usage, updated once a second.
     raft_log_bytes: AtomicU64,
     /// Whether the caches have given up their memory for large requests.
@@ -141,6 +144,8 @@ impl Backend {
             groups,
             compaction: ManualCompaction::default(),
             allowed_bytes,
+            budget: Mutex::new(budget.map(|bytes| bytes as usize)),
+            budget_cap: AtomicUsize::new(usize::MAX),
             raft_log_bytes: AtomicU64::new(0),
             process_limit: AtomicU64::new(0),
             are_caches_shrunk: AtomicBool::new(false),
@@ -459,11 +464,24 @@ impl Backend {
     pub(crate) fn resize(&self, config: &Config) -> Result<()> {
         let Some(store) = &self.engine else { return Ok(()) };
         let budget = budget::budget_bytes(config, self.allowed_bytes);
-        store.engine().set_memory_budget(budget)?;
+        self.apply_budget(&|configured| *configured = budget)?;
         store.engine().set_cache_bytes(cache_bytes(config, budget));
         budget::announce(config, budget);
         self.fit_caches(store);
         Ok(())
+    }
+
+    /// Sets an upper bound on the engine's budget. Returns true if it has to be [applied](Self::apply_budget).
+    pub(super) fn cap_budget(&self, bytes: usize) -> bool {
+        self.engine.is_some() && self.budget_cap.swap(bytes, Ordering::Relaxed) != bytes
+    }
+
+    /// Passes the budget on to the engine after a `change`, which may wait for a write.
+    pub(super) fn apply_budget(&self, change: &dyn Fn(&mut Option<usize>)) -> Result<()> {
+        let mut configured = self.budget.lock();
+        change(&mut configured);
+        let budget = configured.map(|bytes| bytes.min(self.budget_cap.load(Ordering::Relaxed)));
+        self.engine().map_or(Ok(()), |engine| engine.set_memory_budget(budget))
     }
 
     /// Gives the server's caches their shares of the engine's budget.

@@ -42,6 +42,17 @@ pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usiz
     Some(usize::try_from(bytes).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN))
 }
 
+/// Returns the largest budget that fits beside `state_bytes` of subscriptions and the like. It exceeds the usual budget
+/// until they take about half of the memory.
+pub(super) fn budget_beside(state_bytes: u64, allowed: u64) -> usize {
+    if state_bytes <= allowed / 4 {
+        return usize::MAX;
+    }
+    // The caches have shrunk already, and the rest is half of a budget. Rounding keeps changes rare.
+    let free_bytes = (allowed / 8 * 7).saturating_sub(PROGRAM_BYTES + state_bytes.next_multiple_of(allowed / 32));
+    usize::try_from(2 * free_bytes).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN)
+}
+
 /// Fails if the memory limit `allowed` is too low for the disk engine.
 pub(super) fn check_allowed(allowed: Option<u64>) -> Result<(), ServerError> {
     match allowed {

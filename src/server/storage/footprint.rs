@@ -38,8 +38,13 @@ impl Footprint {
     pub(crate) const MAX: Footprint =
         Footprint { copies: CLUSTER_COPIES + 2, is_in_memory: false, has_backlog: false, logs_to_files: true };
 
+    /// Returns the copies that storing a change takes, without any log of commands.
+    pub(crate) fn store_copies(is_cluster: bool) -> usize {
+        if is_cluster { CLUSTER_COPIES } else { LOCAL_COPIES }
+    }
+
     pub(crate) fn on(backend: &Backend, is_cluster: bool) -> Footprint {
-        let copies = if is_cluster { CLUSTER_COPIES } else { LOCAL_COPIES };
+        let copies = Footprint::store_copies(is_cluster);
         // The batch records its commands, and the replication backlog copies them.
         let databases = backend.databases();
         let has_backlog = databases.stream().is_on();

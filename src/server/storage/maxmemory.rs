@@ -17,14 +17,18 @@ use crate::command::db::{Eviction, bytes_of};
 use crate::command::registry::{DENYOOM, REACHES, Spec};
 use crate::env::Env;
 use crate::planted;
-use crate::server::clients::Clients;
 use crate::server::clients::notify::Notifier;
 use crate::server::clients::pause::Pause;
+use crate::server::clients::{Client, Clients};
 use crate::server::host::HostEnv;
 use crate::server::metrics::stats::Stats;
 
 /// Maximum number of input bytes to make room for at once. Longer pipelines are processed in several rounds.
 const INCOMING_BYTES_MAX: u64 = 64 << 10;
+/// Client buffers up to this size always count toward the limit.
+const COUNTED_BYTES_MIN: u64 = 1 << 20;
+/// The most buffers and messages that a client holds outside the memory pool.
+const UNPOOLED_BYTES_MAX: u64 = 32 << 10;
 
 /// The result of evicting keys before a batch.
 #[derive(Clone, Copy, Debug)]
@@ -164,7 +168,26 @@ impl MemoryLimit {
         let limit = self.notifier.settings.get().max_memory().bytes;
         let counted =
             self.clients.active().into_iter().filter(|client| client.notes(|notes| notes.input_bytes as u64 <= limit));
-        counted.map(|client| client.held_bytes()).sum::<u64>() + self.backend.scripts.lasting_bytes() as u64
+        let buffers: Vec<u64> = counted.map(|client| client.held_bytes()).collect();
+        self.counted_part(&buffers, limit) + self.backend.scripts.lasting_bytes() as u64
+    }
+
+    /// Returns how much of the clients' `buffers` counts toward `limit`. They displace keys, as in Redis, but should
+    /// not make other clients' writes fail while the process has room for them.
+    fn counted_part(&self, buffers: &[u64], limit: u64) -> u64 {
+        let databases = self.backend.databases();
+        let bytes: u64 = buffers.iter().sum();
+        let share = if databases.evicts() { limit / 8 * 7 } else { limit / 16 }.max(COUNTED_BYTES_MIN);
+        let Some(allowed) = self.backend.process_limit() else { return bytes };
+        if bytes <= share {
+            return bytes;
+        }
+
+        // The pool counts a message only once, however many clients share it.
+        let unpooled_bytes: u64 = buffers.iter().map(|bytes| UNPOOLED_BYTES_MAX.min(*bytes)).sum();
+        let bytes = bytes.min(databases.memory_pool().used() as u64 + unpooled_bytes);
+        let room = (allowed / 4 * 3).saturating_sub(limit);
+        bytes.saturating_sub(room).max(share)
     }
 
     /// Recomputes non-data memory usage and evicts keys until usage is within the limit. Called periodically from a
@@ -174,6 +197,13 @@ impl MemoryLimit {
         self.note_memory_peak();
         self.backend.scripts.collect_garbage();
         databases.set_bytes_beside(self.overhead_bytes());
+        if databases.bytes_beside() > COUNTED_BYTES_MIN && self.is_used_up() {
+            let limit = self.notifier.settings.get().max_memory().bytes;
+            if self.backend.held_bytes() < limit / 8 * 7 {
+                // Writes are failing because of buffers rather than data.
+                self.clients.evict_largest(&Client::is_stalled);
+            }
+        }
         if !self.pause.blocks_writes(&HostEnv) {
             let context = Context { now_ms, seed: HostEnv.rand_u64() };
             // Ignore a failed log write: the next commands will hit the same error and report it.

@@ -7,6 +7,8 @@
 //! | `blocking`, `quick_scripts` | lets other sessions run during long work |
 //! | `syncer`, `save`, `append_only` | syncs; snapshots; the append-only file |
 //! | `budget`, `maxmemory`, `compact` | memory for data on disk; eviction from memory; `COMPACT` |
+//! | `footprint`, `pressure` | estimates a request's memory; makes room for it |
+//! | `resident`, `snapshots` | acts before the process is killed; ends snapshots that pin too much |
 //! | `maxdisk` | the size limit for data on disk, and its eviction |
 //! | `other_engine` | refuses to start empty next to the other engine's data |
 //! | `password_history` | the passwords that outlast a restart |
@@ -17,6 +19,7 @@ use crate::base::Result;
 use crate::base::memory_pool::MemoryPool;
 use crate::command::db::Common;
 use crate::command::store::Store;
+use crate::env::Mono;
 use crate::lsm::Engine;
 use crate::persistence::rdb::SaveOptions;
 use crate::server::error::ReplyError;
@@ -39,6 +42,7 @@ pub(crate) mod other_engine;
 pub(crate) mod password_history;
 pub(crate) mod pressure;
 pub(crate) mod quick_scripts;
+pub(crate) mod resident;
 pub(crate) mod run;
 pub(crate) mod save;
 pub(crate) mod snapshots;
@@ -63,6 +67,12 @@ pub(crate) trait Replicated: Send + Sync {
 
     /// Charges large entries from other leaders to the memory pool, and calls `on_charge` after each one.
     fn charge_entries_to(&self, pool: &Arc<MemoryPool>, on_charge: Arc<dyn Fn() + Send + Sync>);
+
+    /// Returns when the oldest snapshot that this node is sending to a follower was taken.
+    fn oldest_snapshot(&self) -> Option<Mono>;
+
+    /// Makes the followers whose snapshots were taken by `time` start over with a new one.
+    fn expire_snapshots(&self, time: Mono);
 
     /// Returns whether the peers that report more than `free_bytes` of free disk space form a majority without this
     /// node.

@@ -5,37 +5,39 @@
 //!
 //! 1. It shrinks its caches, which raises the hard limit, and returns free pages to the OS if they are in the way.
 //! 2. The request waits for other clients to release memory, and for the memtables to be flushed.
-//! 3. Stalled clients are disconnected, largest first.
+//! 3. Stalled clients, which hold memory but have hardly sent or read anything for seconds, are disconnected.
 //! 4. If the server is otherwise quiet, the request borrows part of the safety margin.
 //! 5. The request is rejected, at once if it could only fit by taking memory from clients that queue behind it.
+//!
+//! The queue itself has no deadline, so small requests may overtake it, within a part of the safety margin.
 //!
 //! **Invariant:** every wait ends. A waiting session holds no key locks and keeps sending its replies. There are also
 //! time limits on how long a client may hold priority, and on how long it may wait while holding it. **Checked by**
 //! `transactions_that_cannot_all_fit_do_not_deadlock` and `a_stalled_reader_is_evicted_for_a_waiting_request`.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::Replicated;
 use super::backend::Backend;
 use super::budget::{self, PoolLimits};
-use super::{Replicated, snapshots};
 use crate::base::memory_pool::MemoryPool;
-use crate::command::request_memory::RequestMemory;
+use crate::command::request_memory::{RequestMemory, SMALL_BYTES_MAX};
 use crate::lsm::Engine;
-use crate::server::clients::{Client, Clients};
+use crate::server::clients::Clients;
 use crate::server::host::{Host, Instant, Latch, Mutex, Runtime, sleep, unblock};
 use crate::server::metrics::stats::Stats;
 use crate::server::os::allocator;
-use aidb_command::internal::DatabasesExt;
+use aidb_command::internal::{DatabasesExt, is_exhausted};
 
-/// How often the request with priority checks for room. No other request polls.
+/// How often the request with priority checks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The time between checks of the resident size, for every [`WATCHED_BYTES`] of the memory limit.
-const WATCH_INTERVAL: Duration = Duration::from_millis(50);
-const WATCHED_BYTES: u64 = 256 << 20;
+/// How long a small request queues before each attempt to overtake.
+const OVERTAKE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request waits for the memory that it wants before it settles for what it needs.
 const WANTED_WAIT_MAX: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2000 });
 /// How long the request with priority waits before it is rejected.
@@ -68,15 +70,19 @@ impl Demand {
     }
 }
 
-/// The exclusive right to reserve beyond the pool's shared limit.
-pub(crate) struct Priority {
+/// The result of a successful wait, which is held until the request is complete.
+pub(crate) struct Grant {
     memory: Arc<RequestMemory>,
     pressure: Arc<MemoryPressure>,
-    _permit: OwnedSemaphorePermit,
+    /// The exclusive right to reserve beyond the pool's shared limit, unless the request has overtaken the queue.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
-impl Drop for Priority {
+impl Drop for Grant {
     fn drop(&mut self) {
+        if self.permit.is_none() {
+            return;
+        }
         self.memory.set_priority(false);
         self.memory.end_watch();
         self.pressure.borrowed_bytes.store(0, Relaxed);
@@ -86,8 +92,8 @@ impl Drop for Priority {
 /// Decides which requests get memory when the pool is short.
 pub(crate) struct MemoryPressure {
     pub(crate) pool: Arc<MemoryPool>,
-    backend: Arc<Backend>,
-    clients: Arc<Clients>,
+    pub(super) backend: Arc<Backend>,
+    pub(super) clients: Arc<Clients>,
     stats: Arc<Stats>,
     priority: Arc<Semaphore>,
     sizing: Mutex<Sizing>,
@@ -98,6 +104,8 @@ pub(crate) struct MemoryPressure {
     waiting_clients: AtomicUsize,
     /// The memory that waiting clients cannot release until their requests have run.
     parked_bytes: AtomicUsize,
+    /// The clients that have overtaken the queue, and what each was granted.
+    overtakers: Mutex<Vec<(Arc<RequestMemory>, usize)>>,
 }
 
 #[derive(Default)]
@@ -109,12 +117,12 @@ struct Sizing {
 }
 
 /// Counts a client as waiting until it is dropped.
-struct Parked<'p> {
+struct Queued<'p> {
     pressure: &'p MemoryPressure,
     bytes: usize,
 }
 
-impl Drop for Parked<'_> {
+impl Drop for Queued<'_> {
     fn drop(&mut self) {
         self.pressure.waiting_clients.fetch_sub(1, Relaxed);
         self.pressure.parked_bytes.fetch_sub(self.bytes, Relaxed);
@@ -125,7 +133,7 @@ impl MemoryPressure {
     pub(crate) fn new(backend: Arc<Backend>, clients: Arc<Clients>, stats: Arc<Stats>) -> Arc<MemoryPressure> {
         let pool = backend.databases().memory_pool().clone();
         clients.set_pool(pool.clone());
-        Arc::new(MemoryPressure {
+        let pressure = Arc::new(MemoryPressure {
             pool,
             backend,
             clients,
@@ -136,7 +144,17 @@ impl MemoryPressure {
             borrowed_bytes: 0.into(),
             waiting_clients: 0.into(),
             parked_bytes: 0.into(),
-        })
+            overtakers: Mutex::default(),
+        });
+
+        let weak = Arc::downgrade(&pressure);
+        pressure.clients.make_room_with(Box::new(move || {
+            if let Some(pressure) = weak.upgrade() {
+                pressure.resize(|_| CALM_SECONDS);
+                allocator::purge_once();
+            }
+        }));
+        pressure
     }
 
     /// Makes room for the large entries that this node receives as a follower.
@@ -150,11 +168,11 @@ impl MemoryPressure {
         cluster.charge_entries_to(&self.pool, Arc::new(on_charge));
     }
 
-    /// Lets the thread that applies a master's stream queue for memory like a session.
-    pub(crate) fn admit_replication(self: &Arc<Self>, stopping: Arc<Latch>) {
+    /// Lets the thread that applies a master's stream queue for memory like a session, for `copies` of its changes.
+    pub(crate) fn admit_replication(self: &Arc<Self>, copies: usize, stopping: Arc<Latch>) {
         let pressure = Arc::downgrade(self);
         let runtime = Host::current();
-        self.backend.databases().set_await_memory(Box::new(move |memory, needed| {
+        let wait = move |memory: &Arc<RequestMemory>, needed| -> Option<Box<dyn Any>> {
             let reserved = pressure.upgrade()?.reserve(memory.clone(), None, Demand::retry(needed), memory.buffers());
             let priority = runtime.block_on(async {
                 tokio::select! {
@@ -164,7 +182,8 @@ impl MemoryPressure {
                 }
             });
             Some(Box::new(priority?))
-        }));
+        };
+        self.backend.databases().set_await_memory(Box::new(wait), copies);
     }
 
     /// Returns whether the pool has limits, which requires the process's own limit to be known.
@@ -196,24 +215,26 @@ impl MemoryPressure {
     pub(crate) async fn reserve(
         self: Arc<Self>,
         memory: Arc<RequestMemory>,
-        priority: Option<Priority>,
+        earlier: Option<Grant>,
         demand: Demand,
         parked_bytes: usize,
-    ) -> Option<Priority> {
+    ) -> Option<Grant> {
+        // `watch` measures the process while a request runs. If the last attempt has filled it, waiting cannot help.
         if memory.end_watch() {
             return None;
         }
         self.stats.memory_waits.add(1);
         self.waiting_clients.fetch_add(1, Relaxed);
         self.parked_bytes.fetch_add(parked_bytes, Relaxed);
-        let _parked = Parked { pressure: &self, bytes: parked_bytes };
+        let _queued = Queued { pressure: &self, bytes: parked_bytes };
 
-        let priority = match priority {
+        let grant = |permit| Grant { permit, memory: memory.clone(), pressure: self.clone() };
+        let priority = match earlier.filter(|earlier| earlier.permit.is_some()) {
             Some(priority) => priority,
-            None => Priority {
-                _permit: self.priority.clone().acquire_owned().await.ok()?,
-                memory: memory.clone(),
-                pressure: self.clone(),
+            None => tokio::select! {
+                biased;
+                permit = self.priority.clone().acquire_owned() => grant(Some(permit.ok()?)),
+                () = self.overtake(&memory, demand.wanted) => return Some(grant(None)),
             },
         };
         memory.set_priority(true);
@@ -264,15 +285,34 @@ impl MemoryPressure {
                 drop(unblock("flush", move || backend.engine().map(Engine::start_flush)));
             }
             if is_urgent {
-                self.evict_largest(|client| client.is_stalled() && !Arc::ptr_eq(client.memory(), &memory));
+                self.clients.evict_largest(&|client| client.is_stalled() && !Arc::ptr_eq(client.memory(), &memory));
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
+    /// Completes once `bytes` are reserved out of turn, which never happens for a large request. All such reservations
+    /// together are small, so that they cannot starve the request with priority.
+    async fn overtake(&self, memory: &Arc<RequestMemory>, bytes: usize) {
+        let bytes_max = (self.pool.hard_limit() / 8).min((self.backend.process_limit().unwrap_or(0) / 32) as usize);
+        if bytes > bytes_max {
+            return std::future::pending().await;
+        }
+        loop {
+            sleep(OVERTAKE_INTERVAL).await;
+            let mut overtakers = self.overtakers.lock();
+            overtakers.retain(|(other, _)| other.bytes() >= SMALL_BYTES_MAX && !Arc::ptr_eq(other, memory));
+            let taken: usize = overtakers.iter().map(|(other, granted)| other.bytes().min(*granted)).sum();
+            if taken + bytes <= bytes_max && !is_exhausted(&self.pool) {
+                memory.set(memory.buffers(), bytes);
+                return overtakers.push((memory.clone(), bytes));
+            }
+        }
+    }
+
     /// Returns the allocator's free pages if memory would be short after allocating `bytes`. Otherwise they are kept,
     /// because faulting them in again can triple the cost of a request.
-    async fn purge_for(&self, bytes: usize) {
+    pub(super) async fn purge_for(&self, bytes: usize) {
         if self.is_short_after(bytes) {
             // Ignore the result: the work is abandoned only when the server stops.
             let _ = unblock("purge", allocator::purge_once).await;
@@ -304,7 +344,7 @@ impl MemoryPressure {
                 allocator::set_purging(true);
             }
             while self.pool.used() > self.pool.hard_limit()
-                && self.evict_largest(|client| client.is_stalled() || client.lags())
+                && self.clients.evict_largest(&|client| client.is_stalled() || client.lags())
             {
                 sleep(POLL_INTERVAL).await;
             }
@@ -312,46 +352,8 @@ impl MemoryPressure {
         }
     }
 
-    /// Frees memory whenever the process approaches its limit, until the server stops. The pool cannot do this, because
-    /// compactions and replication leave free pages behind without reserving anything. `drop_replicas` disconnects
-    /// those for which the backlog keeps more than the given bytes in memory.
-    pub(crate) async fn watch_process(self: Arc<Self>, stopping: Arc<Latch>, drop_replicas: impl Fn(u64)) {
-        while let Some((process, allowed)) = self.pool.process().zip(self.backend.process_limit()) {
-            tokio::select! {
-                biased;
-                () = stopping.wait() => return,
-                () = sleep(WATCH_INTERVAL * (allowed / WATCHED_BYTES).clamp(1, 100) as u32) => {}
-            }
-
-            if process.resident_bytes() > process.high_bytes() {
-                self.purge_for(0).await;
-                if process.resident_bytes() <= process.full_bytes() {
-                    continue;
-                }
-                if self.backend.engine().is_some() {
-                    self.free_all().await;
-                } else {
-                    snapshots::protect_memory(&self.backend, &self.clients, allowed);
-                }
-                // While a large write is in progress, even a healthy replica is far behind.
-                if (self.pool.used() as u64) < allowed / 16 {
-                    drop_replicas(allowed / 16);
-                }
-            }
-        }
-    }
-
-    /// Disconnects the candidate that holds the most memory. Returns false if there is none.
-    fn evict_largest(&self, is_candidate: impl Fn(&Client) -> bool) -> bool {
-        let clients = self.clients.all().into_iter().filter(|client| is_candidate(client));
-        let evictable = clients.filter(|client| !client.notes(|notes| notes.no_evict));
-        let Some(largest) = evictable.max_by_key(|client| client.pooled_bytes()) else { return false };
-        largest.evict();
-        true
-    }
-
     /// Shrinks the caches, and keeps the allocator from retaining free pages until they grow again.
-    async fn free_all(self: &Arc<Self>) {
+    pub(super) async fn free_all(self: &Arc<Self>) {
         self.shrink_caches().await;
         allocator::set_purging(true);
     }

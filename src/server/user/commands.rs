@@ -25,6 +25,12 @@ pub(crate) struct CommandSet {
 }
 
 impl CommandSet {
+    /// Returns the approximate memory of the rules.
+    pub(super) fn held_bytes(&self) -> usize {
+        let lengths = self.rules.iter().map(String::len).chain(self.first_args.iter().map(|(_, arg)| arg.len()));
+        size_of_val(&self.exceptions[..]) + lengths.map(|len| len + super::RULE_BYTES).sum::<usize>()
+    }
+
     /// Returns whether every command is permitted.
     pub(super) fn is_all(&self) -> bool {
         self.all

@@ -25,6 +25,8 @@ pub(super) type Hash = [u8; 32];
 
 /// The user that clients run as until they authenticate as someone else.
 pub(crate) const DEFAULT: &[u8] = b"default";
+/// The memory of a rule besides its text.
+pub(crate) const RULE_BYTES: usize = 48;
 
 /// Returns whether a name or pattern contains whitespace or NUL, which an ACL file cannot represent.
 fn has_separator(word: &[u8]) -> bool {
@@ -90,6 +92,13 @@ impl User {
         self.is_on = other.is_on;
         self.needs_no_password = other.needs_no_password;
         self.passwords.clone_from(&other.passwords);
+    }
+
+    /// Returns the approximate memory of the user, including its entry in a user set.
+    pub(crate) fn held_bytes(&self) -> usize {
+        const ENTRY_BYTES: usize = 192;
+        let selector_bytes: usize = self.selectors.iter().map(Selector::held_bytes).sum();
+        ENTRY_BYTES + 2 * self.name.len() + size_of_val(&self.passwords[..]) + selector_bytes
     }
 
     /// Returns true if the user is enabled and needs no password.

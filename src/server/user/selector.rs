@@ -50,6 +50,13 @@ impl Selector {
         selector
     }
 
+    /// Returns the approximate memory of the selector.
+    pub(super) fn held_bytes(&self) -> usize {
+        let patterns = self.keys.iter().flatten().map(|(_, pattern)| pattern).chain(self.channels.iter().flatten());
+        let pattern_bytes: usize = patterns.map(|pattern| pattern.text().len() + super::RULE_BYTES).sum();
+        size_of::<Selector>() + self.commands.held_bytes() + pattern_bytes
+    }
+
     /// Returns whether the selector permits everything.
     pub(super) fn is_all(&self) -> bool {
         self.commands.is_all() && self.keys.is_none() && self.channels.is_none()

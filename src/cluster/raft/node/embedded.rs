@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::base::Result;
-use crate::env::{Env, NodeId};
+use crate::env::{Env, Mono, NodeId};
 use crate::raft::core::RaftCore;
 use crate::raft::members::without_change;
 use crate::raft::outbox::Outbox;
@@ -71,6 +71,17 @@ impl<E: Env> Node<E> {
     /// Turns [`keep_leads`](Self::keep_leads) on or off.
     pub(crate) fn set_keeps_leads(&self, keeps_leads: bool) {
         self.keeps_leads.store(keeps_leads, Ordering::Relaxed);
+    }
+
+    /// Returns when the oldest snapshot that a group is sending was taken.
+    pub(crate) fn oldest_snapshot(&self, group: GroupId) -> Option<Mono> {
+        let taken_at = self.group(group).snapshots.oldest_taken_at.load(Ordering::Relaxed);
+        (taken_at != u64::MAX).then_some(Mono(taken_at))
+    }
+
+    /// Makes a group give up the outgoing snapshots that it took by `time`.
+    pub(crate) fn expire_snapshots(&self, group: GroupId, time: Mono) {
+        self.group(group).snapshots.expired_before.store(time.0 + 1, Ordering::Relaxed);
     }
 
     /// Returns the size of the log in bytes.

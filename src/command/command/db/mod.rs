@@ -238,7 +238,7 @@ pub struct Common {
     /// Maximum bytes for one command's pending changes and undo values; 0 means unlimited.
     changed_bytes_max: AtomicU64,
     memory_pool: Arc<MemoryPool>,
-    await_memory: OnceLock<AwaitMemory>,
+    await_memory: OnceLock<(AwaitMemory, usize)>,
     /// The protocol version that all nodes support, or 0 if it is unknown or there is no cluster.
     cluster_version: AtomicU32,
     /// The release that must remain able to read all data.

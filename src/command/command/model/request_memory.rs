@@ -22,7 +22,14 @@ const CHECK_INTERVAL_BYTES: usize = 512 << 10;
 pub(crate) fn is_exhausted(pool: &MemoryPool, upcoming_bytes: usize) -> bool {
     pool.used() > pool.hard_limit()
         && match pool.process() {
-            Some(process) => process.resident_bytes() + upcoming_bytes > process.full_bytes(),
+            Some(process) => {
+                let is_full = || process.resident_bytes() + upcoming_bytes > process.full_bytes();
+                if !is_full() {
+                    return false;
+                }
+                process.purge_once();
+                is_full()
+            }
             None => pool.used() + upcoming_bytes > pool.hard_limit().saturating_mul(2),
         }
 }

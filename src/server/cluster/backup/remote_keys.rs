@@ -6,7 +6,8 @@
 //! a leader              takes its snapshots of the cut -> a thread encodes their keys, as fast as the other node reads them
 //! ```
 //!
-//! The snapshots live as long as the connection. If it drops, the backup fails and the previous file is kept.
+//! The snapshots are released if the connection drops, or if they are about to fill the disk. The backup then fails,
+//! and the previous file is kept.
 
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ use crate::command::store::Store;
 use crate::env::{Env, NodeId};
 use crate::membership::bus::request::Requester;
 use crate::persistence::rdb::SaveOptions;
+use crate::server::clients::snapshot_hold::ExportHold;
 use crate::server::cluster::node::Cluster;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
@@ -95,7 +97,18 @@ impl Cluster {
         let now_ms = self.now_ms();
         let replies = to.clone();
         let runtime = Host::current();
-        let reply = move |outcome| runtime.block_on(replies.send(outcome)).map_err(|_| Error::closed());
+        let hold = self.parts.clients.hold_export();
+        let reply = move |outcome| {
+            // A refusal is sent after the snapshots have been released.
+            let holds_snapshots = matches!(outcome, Outcome::Done(_));
+            runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    () = hold.cancelled.wait(), if holds_snapshots => Err(Error::timed_out(ExportHold::CANCELLED)),
+                    sent = replies.send(outcome) => sent.map_err(|_| Error::closed()),
+                }
+            })
+        };
         let started = taken.ok_or("it no longer has the cut".to_owned()).and_then(|(stores, compresses)| {
             let send = move || {
                 let options = SaveOptions { compresses, ..SaveOptions::default() };

@@ -82,7 +82,7 @@ fn pool(server: &Server, list: &mut FigureList) {
     list.gauge("aidb_pool_shared_bytes", limit(pool.shared_limit()), "Pool usage above which large requests take turns; 0 for none.");
     list.gauge("aidb_pool_limit_bytes", limit(pool.hard_limit()), "The current size of the memory pool; 0 if it is unlimited.");
     list.gauge("aidb_pool_waiting_clients", server.pressure.waiting_clients(), "Clients waiting for memory.");
-    list.gauge("aidb_client_state_bytes", server.clients.state_bytes(), "Bytes of subscriptions, watched keys and similar client state.");
+    list.gauge("aidb_client_state_bytes", server.clients.state_bytes(), "Bytes of subscriptions, users, scripts and similar state.");
     list.counter("aidb_pool_waits", server.stats.memory_waits.get(), "Waits for memory.");
     list.counter("aidb_pool_rejections", server.stats.memory_rejections.get(), "Requests rejected for lack of memory.");
     list.counter("aidb_pool_cache_shrinks", server.stats.cache_shrinks.get(), "Times that the caches were shrunk for requests.");

@@ -51,8 +51,9 @@ pub(super) fn receive(server: &Server, from: NodeId, notice: NodeNotice<'_>) {
         NodeNotice::Closed(ids) => server.attachments.note_gone(&ids),
         NodeNotice::Script { digest, code, writes, allows_oom, is_loaded } => {
             let body = Body { digest: digest.to_owned(), code: code.to_vec(), writes, allows_oom };
-            server.scripts.bodies.lock().keep_copy(&Arc::new(body), is_loaded);
-            server.scripts.cache_changes.notify();
+            // Looking a known script up renews it.
+            server.scripts.bodies.lock().get(body.digest.as_bytes());
+            server.scripts.cache(&Arc::new(body), is_loaded);
         }
         // A late flush from the previous leader must not remove newer scripts.
         NodeNotice::FlushScripts if cluster.lead(0).is_some() => {}

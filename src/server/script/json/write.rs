@@ -17,6 +17,7 @@ pub(super) fn encode(call: &mut Call<'_>) -> Outcome {
     write_value(settings, stack, open, out)?;
 
     while let Some(last) = open.last_mut() {
+        call.limit.check(out)?;
         let has_next = match last {
             Open::Array { done, len } => done < len,
             Open::Object => stack.next_entry(),

@@ -65,9 +65,10 @@ pub type FindCommand = fn(&[&[u8]]) -> Option<(CommandFn, &'static Spec)>;
 pub(crate) type AwaitMemory = Box<dyn Fn(&Arc<RequestMemory>, usize) -> Option<Box<dyn Any>> + Send + Sync>;
 
 impl<E: Env> Databases<E> {
-    /// Sets how a replicated batch waits for memory. Only the first call has an effect.
-    pub(crate) fn set_await_memory(&self, wait: AwaitMemory) {
-        let _ = self.common.await_memory.set(wait);
+    /// Sets how a replicated batch waits for memory, and how many `copies` of its changes the store needs. Only the
+    /// first call has an effect.
+    pub(crate) fn set_await_memory(&self, wait: AwaitMemory, copies: usize) {
+        let _ = self.common.await_memory.set((wait, copies));
     }
 }
 
@@ -331,7 +332,8 @@ impl<'d, E: Env> Follower<'d, E> {
                 BatchRun::Stopped(command, Stopped::Memory { needed }) => {
                     drop(batch);
                     let logs = usize::from(databases.propagator.log().is_on()) + usize::from(!self.relayed.is_empty());
-                    self.plan = Plan::charged_to(self.memory.clone(), CHANGE_COPIES + logs);
+                    let copies = databases.common.await_memory.get().map_or(CHANGE_COPIES, |(_, copies)| *copies);
+                    self.plan = Plan::charged_to(self.memory.clone(), copies + logs);
                     add_locks(&mut self.plan);
                     priority = self.await_memory(priority, needed);
                     if priority.is_some() {
@@ -375,7 +377,8 @@ impl<'d, E: Env> Follower<'d, E> {
         let needed = if earlier.is_some() { needed } else { needed / 2 };
         drop(earlier);
         self.charge_memory(0);
-        if has_exhausted_process { None } else { self.databases.common.await_memory.get()?(&self.memory, needed) }
+        let (wait, _) = self.databases.common.await_memory.get()?;
+        if has_exhausted_process { None } else { wait(&self.memory, needed) }
     }
 
     /// Resets the buffers after a batch has been written.

@@ -163,15 +163,24 @@ impl DatabaseSnapshot {
     /// # Errors
     /// Fails on a storage error.
     pub fn libraries(&self) -> Result<Vec<Vec<u8>>> {
+        let mut sources = Vec::new();
+        self.visit_libraries(&mut |text| {
+            sources.push(text.to_vec());
+            Ok(())
+        })?;
+        Ok(sources)
+    }
+
+    /// Like [`libraries`](Self::libraries), without holding them all in memory.
+    pub(in crate::command) fn visit_libraries(&self, visit: &mut dyn FnMut(&[u8]) -> Result<()>) -> Result<()> {
         let (low, high) = function_keys();
         let mut walk = self.store.walk(&low, &high, false)?;
-        let mut sources = Vec::new();
         while walk.key().is_some() {
             let text = decode_library(walk.value()?).ok_or_else(|| damaged("unknown function library encoding"))?;
-            sources.push(text.to_vec());
+            visit(text)?;
             walk.next()?;
         }
-        Ok(sources)
+        Ok(())
     }
 
     /// Visits one key of database `db`, which need not exist.

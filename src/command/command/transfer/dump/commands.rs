@@ -36,9 +36,7 @@ impl<E: Env> Receiver for Writer<'_, E> {
 /// Fails if reading the store or writing the file fails.
 pub fn save_commands<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> Result<u64> {
     let mut file = CommandFile::create_guarded(env, path, snapshot.export_guard.clone())?;
-    for library in snapshot.libraries()? {
-        file.command(&[b"FUNCTION", b"LOAD", b"REPLACE", &library])?;
-    }
+    snapshot.visit_libraries(&mut |library| file.command(&[b"FUNCTION", b"LOAD", b"REPLACE", library]))?;
 
     for db in 0..snapshot.sizes().count() {
         let mut is_first = true;

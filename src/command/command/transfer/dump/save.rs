@@ -279,9 +279,7 @@ pub fn save_for_replica_as<E: Env>(
     put_about(&mut saver.out, "repl-offset", &position.offset.to_string());
     let snapshots = if parts.keys { std::slice::from_ref(snapshot) } else { &[] };
     if parts.functions {
-        for library in &snapshot.libraries()? {
-            put_library(&mut saver.out, library);
-        }
+        write_libraries(&mut saver, std::slice::from_ref(snapshot))?;
     }
     write_databases(&mut saver, snapshots, &mut |_| Ok(()))?;
     saver.finish()
@@ -310,9 +308,10 @@ fn write<E: Env>(mut saver: Saver<E>, snapshots: &[DatabaseSnapshot], progress: 
 
 fn write_libraries<E: Env>(saver: &mut Saver<E>, snapshots: &[DatabaseSnapshot]) -> Result<()> {
     for snapshot in snapshots {
-        for library in &snapshot.libraries()? {
+        snapshot.visit_libraries(&mut |library| {
             put_library(&mut saver.out, library);
-        }
+            saver.spill()
+        })?;
     }
     Ok(())
 }
