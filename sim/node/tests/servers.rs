@@ -272,6 +272,7 @@ fn the_allocator_reveals_uncharged_client_state() {
     let case =
         |seed, planted: &[&str]| case_without_faults(seed, Topology::Single, &["engine memory"], Vec::new(), planted);
     assert_detects("server_state_uncharged", "unbounded", case);
+    assert_detects("server_definitions_uncharged", "unbounded", case);
     for seed in 0..16 {
         assert_eq!(Profile::Node.run(&case(seed, &[])).outcome.violation, None, "seed {seed}");
     }

@@ -31,7 +31,12 @@ const NAMES: usize = 48;
 const NAME_BYTES: usize = 8 << 10;
 /// Covers a session's task, its uncharged small buffers and the simulated socket.
 const ALLOWANCE_BYTES: u64 = 256 << 10;
-const NODE: u8 = 1;
+pub(super) const NODE: u8 = 1;
+
+/// Returns all charges in a reply to `INFO memory`.
+pub(super) fn charged_bytes(info: &str) -> u64 {
+    count_field(info, "aidb_pool_used_bytes") + count_field(info, "aidb_client_state_bytes")
+}
 
 impl Client {
     /// Runs the comparison if the only node keeps its data in memory, so that no background work disturbs the heap.
@@ -51,15 +56,19 @@ impl Client {
         drop(connection);
         self.env.sleep(SECOND);
 
-        let held_bytes = (with_client - before.max(heap_balance())).max(0) as u64;
-        let info = info.unwrap_or_default();
-        let charged_bytes = count_field(&info, "aidb_pool_used_bytes") + count_field(&info, "aidb_client_state_bytes");
-        if count("a server charges the memory that a client holds", is_measured)
-            && held_bytes > charged_bytes / 2 * 3 + ALLOWANCE_BYTES
-        {
+        if count("a server charges the memory that a client holds", is_measured) {
+            let held_bytes = with_client - before.max(heap_balance());
+            self.compare_charge(held_bytes, charged_bytes(&info.unwrap_or_default()), repeated);
+        }
+        count("a server answers the probes for uncharged memory", self.probe_commands().is_ok());
+    }
+
+    /// Reports a violation if `request` has taken far more memory than it was charged.
+    pub(super) fn compare_charge(&self, held_bytes: isize, charged_bytes: u64, request: &str) {
+        if held_bytes.max(0) as u64 > charged_bytes / 2 * 3 + ALLOWANCE_BYTES {
             // Omit the heap size, which is not deterministic.
             let reason =
-                format!("a client holds far more memory than it is charged; {charged_bytes} bytes for {repeated}");
+                format!("a client holds far more memory than it is charged; {charged_bytes} bytes for {request}");
             self.env.violation("unbounded", reason);
         }
     }

@@ -43,7 +43,7 @@
 //! | backup consistency | `check/cut.rs` | `backup-gap` |
 //! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
 //! | automatic repairs | `fault_scenarios.rs`, `restores.rs` | `data-given-up` |
-//! | space and memory | `bounds.rs`, `client_memory.rs` | `unbounded` |
+//! | space and memory | `bounds.rs`, `client_memory.rs`, `command_memory.rs` | `unbounded` |
 //! | links | `impostors.rs` | `stranger-admitted` |
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
@@ -63,6 +63,7 @@ mod bounds;
 pub mod case;
 mod client;
 mod client_memory;
+mod command_memory;
 mod commands;
 mod conversation;
 mod corruption;
