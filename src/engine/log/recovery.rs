@@ -544,7 +544,8 @@ impl<E: Env> Recovery<'_, E> {
             segments.make(&header, true, &mut copy)
         });
         let (prepared, header) = match prepared {
-            Err(error) if *error.kind() == ErrorKind::NoSpace => {
+            // If only the directory sync failed, the copy has its name and may have replaced `last`.
+            Err(error) if *error.kind() == ErrorKind::NoSpace && segments.active.is_none() => {
                 // A tail that an earlier recovery copied is already durable, so it needs no rewrite.
                 if !state.copied {
                     rewrite(segments, &last.segment, copy_from, end, error)?;

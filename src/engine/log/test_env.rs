@@ -61,6 +61,8 @@ struct State {
     sync_takes: u64,
     /// Writes with these numbers fail for lack of space, even if they overwrite old bytes.
     full_at: Range<u64>,
+    /// The directory sync that is this mutating operation fails for lack of space.
+    dir_sync_full_at: Option<u64>,
     /// Number of writes.
     writes: u64,
     /// Opening a file fails for lack of a file descriptor.
@@ -193,6 +195,11 @@ impl TestEnv {
     /// space.
     pub fn fill_at(&self, writes: Range<u64>) {
         self.disk.state.lock().full_at = writes;
+    }
+
+    /// Makes this one of the [`operations`](Self::operations) fail for lack of space, if it syncs a directory.
+    pub fn fill_dir_sync_at(&self, operation: u64) {
+        self.disk.state.lock().dir_sync_full_at = Some(operation);
     }
 
     pub fn writes(&self) -> u64 {

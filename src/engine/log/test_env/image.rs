@@ -132,6 +132,9 @@ impl Disk for ImageDisk {
         self.take_descriptor()?;
         self.count_operation()?;
         let state = &mut *self.0.lock();
+        if state.dir_sync_full_at == Some(state.operations) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         state.durable_names.retain(|path, _| path.parent() != Some(dir));
         let entries = state.names.iter().filter(|(path, _)| path.parent() == Some(dir));
         state.durable_names.extend(entries.map(|(path, node)| (path.clone(), node.clone())));

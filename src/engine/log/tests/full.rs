@@ -80,6 +80,34 @@ fn enospc_on_overwrite_neither_poisons_nor_loses_writes() {
 }
 
 #[test]
+fn recovery_never_continues_a_segment_that_its_copy_has_replaced() {
+    let mut failures = 0;
+    for operation in 1..20 {
+        let env = TestEnv::default();
+        append_synced(&open(&env).unwrap().0, &payloads(1, 100));
+
+        // The first copy of the tail does not fit, and the second one may fail after its rename.
+        env.fill_at(env.writes()..env.writes() + 1);
+        env.fill_dir_sync_at(env.operations() + operation);
+        match open(&env) {
+            Ok((log, ..)) => {
+                for segment in log.segments() {
+                    let stored = format::SegmentHeader::decode(&env.read(&segment.path)).unwrap();
+                    assert_eq!(segment.salt, stored.salt, "operation {operation}");
+                }
+            }
+            Err(error) => {
+                assert_eq!(*error.kind(), ErrorKind::NoSpace, "{error}");
+                failures += u32::from(env.was_reached("aof.full_disk_open"));
+            }
+        }
+        env.fill_dir_sync_at(0);
+        assert!(survives(&env, &payloads(1, 100)), "operation {operation}");
+    }
+    assert!(failures > 0);
+}
+
+#[test]
 fn without_file_descriptors_a_segment_becomes_longer_and_nothing_fails() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
