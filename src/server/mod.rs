@@ -151,6 +151,8 @@ pub struct Server {
     settings: Arc<Settings>,
     /// Serializes address and TLS changes. May be held during requests to other cluster nodes.
     network_writer: Mutex<()>,
+    /// Serializes `ACL SAVE` and `CONFIG REWRITE`.
+    file_writer: Mutex<()>,
     stats: Arc<Stats>,
     slowlog: SlowLog,
     large_requests: SlowLog,
@@ -327,6 +329,7 @@ impl Server {
             memory, pressure, disk, tls, cluster, publisher, replication, backups, addresses, stopping,
             env: HostEnv,
             network_writer: Mutex::new(()),
+            file_writer: Mutex::new(()),
             slowlog: SlowLog::default(),
             large_requests: SlowLog::default(),
             large_replies: SlowLog::default(),

@@ -63,6 +63,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("repair_drops_table_early", "a corrupt table is deleted before a resync has replaced it"),
     ("repair_unfit_leader_stays", "a leader with a corrupt or slow disk does not step down"),
     ("server_everysec_unbounded", "under everysec, writes are acknowledged however long the disk hangs"),
+    ("server_files_unlocked", "concurrent saves of the ACL file fail, or leave it truncated"),
     ("server_forgets_backup_target", "a backup goes to the mount point of a share that is not mounted"),
     ("server_pause_undrained", "a write commits after the reply to CLIENT PAUSE, or after a failover has begun"),
     ("server_replica_reloads", "a replica resumes its master's stream on a different dataset"),

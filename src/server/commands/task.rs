@@ -5,10 +5,12 @@ use std::time::Duration;
 use super::change_users::change_users;
 use super::{COMMANDS, Flow, SessionState, Wait};
 use crate::env::Env;
+use crate::planted;
 use crate::server::clients::pause::{PauseCause, PauseScope};
 use crate::server::config::value::Setting;
-use crate::server::config::{self, EngineKind};
+use crate::server::config::{self, Config, EngineKind};
 use crate::server::error::ReplyError;
+use crate::server::user::set::UserSet;
 use crate::server::{Server, auth};
 
 /// Maximum time that writers are paused for the shutdown snapshot.
@@ -51,6 +53,20 @@ pub(super) fn begin(server: &Server, state: &mut SessionState, task: Task) -> Fl
     state.reply(carry_out(server, task))
 }
 
+/// Calls `write` with the current settings and users.
+///
+/// **Invariant:** files are written one at a time. Otherwise a writer could rename another one's unfinished temporary
+/// file, or replace newer users with older ones. **Tripped by** `server_files_unlocked`.
+fn write_file(
+    server: &Server,
+    write: impl FnOnce(&Config, &UserSet) -> Result<(), ReplyError>,
+) -> Result<(), ReplyError> {
+    let _writer = server.file_writer.lock();
+    planted!(server.env, "server_files_unlocked" => drop(_writer));
+    let users = server.users.for_export().map_err(ReplyError::because)?;
+    write(&server.config(), &users)
+}
+
 /// Runs `task`, blocking the calling thread.
 ///
 /// # Errors
@@ -60,11 +76,9 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
         Task::Save => server.saves.save(),
         Task::Backup { is_anew } => server.backups.request_and_wait(is_anew),
         Task::Reload { saves } => server.saves.reload(saves),
-        Task::Rewrite => config::file::rewrite(
-            &server.env,
-            &COMMANDS,
-            &auth::file::with_users(&server.config(), &*server.users.for_export().map_err(ReplyError::because)?),
-        ),
+        Task::Rewrite => write_file(server, |config, users| {
+            config::file::rewrite(&server.env, &COMMANDS, &auth::file::with_users(config, users))
+        }),
         Task::LoadUsers => {
             let loaded = auth::file::load(&COMMANDS, &server.config())?;
             change_users(server, &[], &[], |users| {
@@ -72,9 +86,7 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
                 Ok(())
             })
         }
-        Task::SaveUsers => {
-            auth::file::save(&server.config(), &*server.users.for_export().map_err(ReplyError::because)?)
-        }
+        Task::SaveUsers => write_file(server, auth::file::save),
         Task::Drain => {
             server.env.reached("server.pause_draining");
             while server.pause.blocks_writes(&server.env) && !server.pause.is_drained(&server.clients) {

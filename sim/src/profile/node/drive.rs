@@ -100,6 +100,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> (Run
 fn run_driver(env: &SimEnv, shared: &Shared) {
     let workload = shared.workload();
     world().machines.borrow_mut().are_apart = workload.has_names;
+    world().machines.borrow_mut().checks_logged_errors = true;
     world().tcp.borrow_mut().segment_bytes_max = workload.segment_bytes_max;
     super::observe::install(shared.clone(), env.clone());
     world().machines.borrow_mut().get(OUTSIDE).is_on = true;

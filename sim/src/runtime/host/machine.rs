@@ -55,6 +55,8 @@ pub(crate) struct Machines {
     /// Whether nodes use non-loopback addresses. Their traffic is then encrypted, so only message lengths are
     /// deterministic.
     pub(crate) are_apart: bool,
+    /// Whether a logged error that no fault explains is a violation.
+    pub(crate) checks_logged_errors: bool,
 }
 
 /// Returns a node's hostname.

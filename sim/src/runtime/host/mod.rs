@@ -34,6 +34,7 @@ pub(crate) use tcp::SocketFilter;
 pub(crate) use tcp::Tcp;
 pub use tcp::{Listener, Stream};
 
+use crate::runtime::exemptions::{Cause, Nodes, is_exempt, since};
 use crate::runtime::scheduler::Process;
 use crate::runtime::world::{self, World};
 use crate::{SimDisk, SimEnv};
@@ -73,8 +74,23 @@ pub fn disk() -> &'static SimDisk {
 
 /// Adds a log line from the current process to the trace, if a trace is being recorded.
 pub fn log(line: impl FnOnce() -> String) {
-    if let Some(world) = world::current().filter(|world| world.core.borrow().trace.recording) {
-        let line = format!("node {}: {}", process(&world).node, line());
-        crate::runtime::env::tell(|| line);
+    let Some(world) = world::current() else { return };
+    let checks_errors = world.machines.borrow().checks_logged_errors;
+    if !checks_errors && !world.core.borrow().trace.recording {
+        return;
+    }
+
+    let (node, line) = (process(&world).node, line());
+    crate::runtime::env::tell(|| format!("node {node}: {line}"));
+    if checks_errors && let Some(error) = line.strip_prefix("ERROR ") {
+        check_logged_error(&world, node, error);
+    }
+}
+
+/// Checks that a server logs an error only after a fault on some disk. Backups have their own target and checker.
+fn check_logged_error(world: &World, node: u8, error: &str) {
+    let causes = [Cause::DiskError, Cause::Damage, Cause::Stall, Cause::OtherData];
+    if !error.contains("/backups") && !is_exempt(&causes, Nodes::All, since(0)) {
+        world.violate("error-without-cause", format!("node {node} logged an error, and no fault explains it; {error}"));
     }
 }
