@@ -13,6 +13,8 @@ pub(super) struct KeyWatch {
     pub(super) key: DbKey,
     /// The value at the time of `WATCH`, or `None` if the key was absent or expired.
     pub(super) value: Option<Rc<KeyValue>>,
+    /// The value that was still stored at the time of `WATCH` although it had expired.
+    expired: Option<Rc<KeyValue>>,
     /// Whether the transaction must abort.
     pub(super) is_changed: bool,
     /// Whether the transaction may abort.
@@ -25,13 +27,14 @@ impl KeyWatch {
         if self.is_changed {
             return true;
         }
-        if self.value.is_none() && !self.is_touched {
+        let stored = content.get(&self.key);
+        if self.value.is_none() && !(self.is_touched && is_modified(self.expired.as_ref(), stored)) {
             // A key that expired before `WATCH` reappears if the clock moves backward, which does not count as a
             // change.
             return false;
         }
 
-        let current = content.get(&self.key).filter(|value| !value.is_due(now_ms));
+        let current = stored.filter(|value| !value.is_due(now_ms));
         is_modified(self.value.as_ref(), current)
     }
 }
@@ -43,10 +46,18 @@ impl ServerModel {
         let watch = match &self.copy(place).content {
             Some(content) => {
                 let value = content.get(&key).filter(|value| !value.is_due(now_ms)).cloned();
-                KeyWatch { place, key, value, is_changed: false, is_touched: false }
+                let expired = content.get(&key).filter(|value| value.is_due(now_ms)).cloned();
+                KeyWatch { place, key, value, expired, is_changed: false, is_touched: false }
             }
             // The value is unknown during a load, so use a keyless watch, which allows either outcome.
-            None => KeyWatch { place, key: DbKey::default(), value: None, is_changed: false, is_touched: true },
+            None => KeyWatch {
+                place,
+                key: DbKey::default(),
+                value: None,
+                expired: None,
+                is_changed: false,
+                is_touched: true,
+            },
         };
         self.watches.push(watch);
     }

@@ -17,6 +17,8 @@ use crate::runtime::disk::DATA_DIR;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption, count};
 use crate::{Harm, Spell, roll};
 use aidb::env::Env;
+use aidb::log::format::SegmentHeader;
+use std::ops::Range;
 
 /// Minimum interval between the two reads that confirm corruption.
 const RECHECK_DELAY_NS: u64 = 100_000_000;
@@ -210,11 +212,21 @@ impl Client {
     /// Makes the `lagging` node miss writes and corrupts the other two, leaving those writes intact only in their logs.
     fn corrupt_two(&mut self, (step, lagging): (StepId, u8), loses_manifests: bool) {
         let writer = self.shared.topology().node_after(lagging);
+        let others = self.shared.members().into_iter().filter(|node| *node != lagging);
+        let mut victims: Vec<(u8, u64)> = others.map(|node| (node, self.raft_log_positions(node).start)).collect();
         self.stop(lagging, Stop::Kill, u64::MAX);
         self.write_for(writer, 3000);
         self.ballast((step, writer), BALLAST_BYTES);
 
-        for node in self.shared.members().into_iter().filter(|node| *node != lagging) {
+        // Beyond its size limit a log drops the missed writes, so one node's tables must stay intact.
+        let log_bytes_max = setting(&self.shared, writer, "cluster-log-bytes").parse().unwrap_or(u64::MAX);
+        let overflows =
+            |(node, start): &(u8, u64)| self.raft_log_positions(*node).end.saturating_sub(*start) > log_bytes_max;
+        if !count("two corrupt nodes repair a third from their logs", !victims.iter().any(overflows)) {
+            victims.pop();
+        }
+
+        for (node, _) in victims {
             if loses_manifests {
                 self.env.harm(node, "/data/cluster/MANIFEST", Harm::Flip, 0);
                 self.kill(Some(node), false);
@@ -224,6 +236,15 @@ impl Client {
         }
         self.env.sleep(4 * SECOND);
         self.shared.node(lagging, |node_state| node_state.down_until_ns = 0);
+    }
+
+    /// Returns the positions that the segments of a node's Raft log have room for.
+    fn raft_log_positions(&self, node: u8) -> Range<u64> {
+        self.env.durable_log_of(node, "/data/cluster/raft".as_ref(), |files| {
+            let start = |file: &&[u8]| SegmentHeader::decode(file).ok().map(|header| header.base_lsn);
+            let end = |file: &&[u8]| Some(start(file)? + file.len() as u64);
+            files.iter().filter_map(start).min().unwrap_or(0)..files.iter().filter_map(end).max().unwrap_or(0)
+        })
     }
 
     /// Corrupts all nodes, except that one may get an `empty` directory instead.

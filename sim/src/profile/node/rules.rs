@@ -62,6 +62,7 @@ const RULES: &[&str] = &[
     "the format marker on disk covers every record",
     "the scrub reads every table",
     "the successor of a master has all its writes",
+    "two corrupt nodes repair a third from their logs",
     "two of three copies serve",
     "untouched keys and fields expire",
     "writes resume after a full disk",
