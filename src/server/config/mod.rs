@@ -335,8 +335,12 @@ impl Config {
     /// Returns whether a parameter's effect differs in `other`. Some parameters adapt while they are unset, so setting
     /// one explicitly counts as a difference, even with its default value.
     pub(crate) fn differs(&self, other: &Config, parameter: &Parameter) -> bool {
-        let adaptive =
-            [setting::DATA_UMASK.name(), setting::BLOCK_CACHE_BYTES.name(), setting::REPL_BACKLOG_DISK_SIZE.name()];
+        let adaptive = [
+            setting::DATA_UMASK.name(),
+            setting::BLOCK_CACHE_BYTES.name(),
+            setting::REPL_BACKLOG_DISK_SIZE.name(),
+            setting::ENABLE_PROTECTED_CONFIGS.name(),
+        ];
         let follows_engine = parameter.name == setting::APPENDONLY.name() && self.engine != other.engine;
         let is_adaptive = adaptive.contains(&parameter.name) || follows_engine;
 

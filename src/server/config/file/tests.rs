@@ -336,12 +336,14 @@ fn toml_permissions_are_equal_in_each_notation() {
 }
 
 #[test]
-fn a_rewrite_keeps_a_umask_that_equals_the_default() {
+fn a_rewrite_keeps_protections_that_equal_their_defaults() {
     for text in ["[server]\ntimeout = 1\n", "timeout 1\n"] {
         let file = ConfigFile::new(text);
         let mut config = file.read().unwrap();
         config.set("data-umask", "77").unwrap();
+        config.set("enable-protected-configs", "no").unwrap();
         rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+        assert!(file.read().unwrap().protects("dbfilename", true), "{text}");
         assert!(file.read().unwrap().given(setting::DATA_UMASK).is_some(), "{text}");
     }
 }
