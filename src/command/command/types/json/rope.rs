@@ -375,10 +375,12 @@ impl<'r, 'c> Rope<'r, 'c> {
         let range = from.offset as usize..end.unwrap_or(text.len());
         text.splice(range, new.iter().copied());
 
+        // A leaf from a writer with larger sizes can be oversized although nothing follows `from`.
+        let has_tail = text.len() > from.offset as usize;
         if text.is_empty() {
             self.remove_leaves(from.page, from.leaf as usize..from.leaf as usize + 1)?;
             self.remove_empty_pages(from.page..from.page + 1);
-        } else if text.len() > self.sizes.leaf_bytes_max() && self.bytes > self.sizes.record_bytes_max() {
+        } else if has_tail && text.len() > self.sizes.leaf_bytes_max() && self.bytes > self.sizes.record_bytes_max() {
             self.split_leaf(from)?;
         }
         Ok(())
