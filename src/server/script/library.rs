@@ -19,9 +19,10 @@ use mlua::{Function as Callback, Table, Value, Variadic};
 use super::Scripts;
 use super::body::FLAGS;
 use super::vm::{Raised, Vm, define_with, text_of};
-use crate::command::Databases;
+use crate::base::ErrorKind;
 use crate::command::db::format::{decode_library, encode_library, function_key, function_keys};
 use crate::command::store::Store;
+use crate::command::{Databases, Failure};
 use crate::env::{Env, Mono};
 use crate::lsm::WriteBatch;
 use crate::server::host::{HostEnv, Mutex};
@@ -209,7 +210,11 @@ impl Scripts {
         let (mut writes, logged) = current.changes_to(&next);
         if !writes.is_empty() {
             let written = databases.write_aside(&mut writes, &logged);
-            written.map_err(|error| format!("MISCONF Errors writing to storage: {error}").into_bytes())?;
+            written.map_err(|error| match error.kind() {
+                // The server has become a replica since it admitted the command.
+                ErrorKind::ReadOnly => Failure::READ_ONLY.text().as_bytes().to_vec(),
+                _ => format!("MISCONF Errors writing to storage: {error}").into_bytes(),
+            })?;
         }
 
         self.library_charge.set(next.held_bytes());

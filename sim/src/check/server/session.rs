@@ -413,7 +413,11 @@ impl ServerModel {
                 && args.iter().zip(&ran.args).all(|(sent, used)| sent == used || sent == b"$" || sent == b"+");
             (ran.args == *args || is_resolved) && ran.reply == *reply && is_in_selected_db
         };
-        session.executions.iter().position(|execution| is_match(&execution.command))
+        let at = session.executions.iter().position(|execution| is_match(&execution.command))?;
+
+        // A request that was rejected before it ran must not be mistaken for an identical later one.
+        let is_rejected = reply.error().is_some_and(|text| code(text) == "READONLY");
+        (at == 0 || !is_rejected || session.executions[at].write.is_some()).then_some(at)
     }
 
     /// Checks a command's permissions and applies its effect to the session.
