@@ -529,7 +529,12 @@ impl Work for Workload {
             self.with(|workload| workload.last_blow = None),
         ];
 
-        for at in 0..self.flags.len() {
+        let evicts = self.flags.iter().any(|flag| flag.name() == "maxmemory-policy");
+        for (at, flag) in self.flags.iter().enumerate() {
+            // Without these, the server would reject the policy, which is a different failure.
+            if evicts && ["engine", "maxdisk"].contains(&flag.name()) {
+                continue;
+            }
             let mut plainer = self.clone();
             plainer.flags.remove(at);
             all.push(plainer);
