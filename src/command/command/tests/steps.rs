@@ -429,10 +429,13 @@ fn a_replica_waits_for_memory_and_then_applies_a_large_transaction_once() {
     let databases = &client.databases;
     databases.memory_pool().set_limits(0, 3 << 20);
     databases.set_changed_bytes_max(400_000);
-    databases.set_await_memory(Box::new(|memory, needed| {
-        memory.set_priority(true);
-        memory.try_reserve(needed).then(|| Box::new(()) as _)
-    }));
+    databases.set_await_memory(
+        Box::new(|memory, needed| {
+            memory.set_priority(true);
+            memory.try_reserve(needed).then(|| Box::new(()) as _)
+        }),
+        1,
+    );
     let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20])).unwrap();
     for (keys, fits) in [(40, true), (400, false)] {
         let mut follower = Follower::new(StdEnv, databases, term, 0, find_command);

@@ -25,6 +25,9 @@ use crate::lsm::Value;
 use crate::planted;
 use aidb_engine::internal::is_corrupt_blob;
 
+/// The type of a replaced record, and the id and size of its elements.
+type OldElements = (Kind, (u64, u64));
+
 /// Maximum payload that stays inline when a key first gets an expiry. Most such keys never change again, and an inline
 /// payload takes only one read.
 const FIRST_EXPIRY_BYTES_MAX: usize = 8 << 10;
@@ -493,7 +496,7 @@ impl Ctx<'_> {
 
     /// Stages a record change without touching its elements, and returns their type, id and size if there were any.
     #[inline(always)]
-    fn stage_record(&mut self, key: &Key<'_>, now: KeyState) -> Result<Option<(Kind, (u64, u64))>, Failure> {
+    fn stage_record(&mut self, key: &Key<'_>, now: KeyState) -> Result<Option<OldElements>, Failure> {
         self.assert_unshared();
         let at = self.entry(key)?;
         let mut old = self.work.records.entries[at].header();
