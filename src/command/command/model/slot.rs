@@ -52,6 +52,7 @@ pub fn part_of(slot: u16, parts: usize) -> usize {
 }
 
 /// Returns a key's hash tag.
+#[inline(always)]
 pub(in crate::command) fn tag(key: &[u8]) -> Option<&[u8]> {
     let (words, _) = key.as_chunks::<8>();
     let skipped = 8 * words.iter().take_while(|word| !has_opening_brace(word)).count();

@@ -264,7 +264,7 @@ fn next_slot(at: usize, slots: usize) -> usize {
 }
 
 /// Puts a new entry in the first free slot at or after its home slot.
-#[inline]
+#[inline(always)]
 fn place(slots: &mut [Entry], entry: Entry) {
     let mut at = home_slot(entry.tag(), slots.len());
     while slots[at].tag() != FREE {
@@ -339,12 +339,12 @@ impl Bucket {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn find(&self, Probe { key, tag }: Probe<'_>) -> Option<usize> {
         self.search(tag, |entry| entry.order() == (name_of(key), key.len()))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn get(&self, probe: Probe<'_>) -> Option<&Entry> {
         self.find(probe).map(|at| &self.slots[at])
     }

@@ -216,10 +216,12 @@ pub(super) struct Hand(Path);
 /// Prefetches the entries for up to `count` keys. The lookups advance in lockstep so that their cache misses overlap.
 pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTable, &'t [u8])>) {
     let mut searches = Vec::with_capacity(count);
-    searches.extend(lookups.filter_map(|(table, key)| {
+    for (table, key) in lookups {
         let path = Path::of(key);
-        Some((&table.roots[table.root_of(path).ok()?].1, path.below, Probe::new(key, table.seed)))
-    }));
+        if let Ok(at) = table.root_of(path) {
+            searches.push((&table.roots[at].1, path.below, Probe::new(key, table.seed)));
+        }
+    }
     let mut bits = BITS;
     let mut has_moved = true;
 

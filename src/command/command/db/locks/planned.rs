@@ -96,8 +96,11 @@ impl PlannedKeys {
     #[inline(always)]
     pub(in crate::command::db) fn find<'k>(&mut self, bytes: &'k [u8]) -> Option<Key<'k>> {
         // The next key is the most likely one.
-        let candidates = [self.cursor + 1, self.cursor, self.cursor + 2];
-        self.cursor = candidates.into_iter().find(|at| self.is_at(*at, bytes))?;
+        if self.is_at(self.cursor + 1, bytes) {
+            self.cursor += 1;
+        } else if !self.is_at(self.cursor, bytes) {
+            self.cursor = self.is_at(self.cursor + 2, bytes).then_some(self.cursor + 2)?;
+        }
 
         let PlannedKey { hash, position, .. } = self.keys[self.cursor];
         Some(Key { bytes, hash, position })
