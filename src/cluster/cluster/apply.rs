@@ -78,7 +78,7 @@ impl<E: Env> ReplicaStore<E> {
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         let mut batch = WriteBatch::with_capacity(bytes + BATCH_SLACK_BYTES);
         for entry in entries {
-            self.engine.env().observe(entry);
+            self.engine.env().observe(&entry.data);
             self.add(&mut batch, entry)?;
         }
 

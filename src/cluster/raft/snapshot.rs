@@ -45,6 +45,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a transfer logs its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// The request number before a transfer's first request. It cannot be 0, because probes carry it.
+const UNREQUESTED: u64 = 1;
 
 /// A group's incoming and outgoing snapshot transfers.
 pub(super) struct Snapshots<E: Env> {
@@ -311,7 +313,7 @@ impl<E: Env> Snapshots<E> {
             offer,
             generation,
             next: Bytes::new(),
-            request_number: 1,
+            request_number: UNREQUESTED,
             requested_at: now,
             last_contact: now,
             bytes: 0,
@@ -381,6 +383,11 @@ impl<E: Env> Snapshots<E> {
             if chunk.refusal_hint == current.request_number {
                 self.request_chunk(current);
             }
+            return Ok(());
+        }
+        if current.request_number == UNREQUESTED {
+            // This is a late duplicate, or an older leader's answer to a probe.
+            self.request_chunk(current);
             return Ok(());
         }
 

@@ -100,8 +100,8 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
     if let Some(GroupId(group)) = event.downcast_ref() {
         // Raft numbers the groups from 1, and the model from 0.
         shared.with(|state| state.model.note_answer(node, *group as usize - 1));
-    } else if let Some(entry) = event.downcast_ref::<aidb::raft::Entry>() {
-        shared.with(|state| state.standby.note_committed(&entry.data));
+    } else if let Some(entry_data) = event.downcast_ref::<bytes::Bytes>() {
+        shared.with(|state| state.standby.note_committed(entry_data));
     } else if let Some(stores) = event.downcast_ref::<Vec<Arc<ReplicaStore<SimEnv>>>>() {
         let groups = shared.with(|state| state.model.groups);
         for store in stores.iter().take(groups).map(Arc::downgrade) {
