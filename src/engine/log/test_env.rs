@@ -198,7 +198,8 @@ impl TestEnv {
     }
 
     /// Makes this one of the [`operations`](Self::operations) fail for lack of space, if it syncs a directory.
-    pub fn fill_dir_sync_at(&self, operation: u64) {
+    #[cfg(test)]
+    pub(super) fn fill_dir_sync_at(&self, operation: u64) {
         self.disk.state.lock().dir_sync_full_at = Some(operation);
     }
 
