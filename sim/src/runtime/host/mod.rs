@@ -90,8 +90,9 @@ pub fn log(line: impl FnOnce() -> String) {
 /// Checks that a server logs an error only after a fault on some disk.
 fn check_logged_error(world: &World, node: u8, error: &str) {
     let causes = [Cause::DiskError, Cause::Damage, Cause::Stall, Cause::OtherData];
-    // A backup depends on its target, and a join on a node that may be down. Both have their own checkers.
-    let has_outside_cause = error.contains("/backups") || error.starts_with("CLUSTER MEET failed");
+    // A backup depends on its target, while a join and a cluster's save depend on nodes that may be down.
+    let may_need_peers = error.starts_with("cannot save the data") && world.machines.borrow().nodes > 1;
+    let has_outside_cause = may_need_peers || error.contains("/backups") || error.starts_with("CLUSTER MEET failed");
     if !has_outside_cause && !is_exempt(&causes, Nodes::All, since(0)) {
         world.violate("error-without-cause", format!("node {node} logged an error, and no fault explains it; {error}"));
     }
