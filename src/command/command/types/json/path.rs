@@ -5,7 +5,8 @@
 //! - A legacy path such as `.`, `.a` or `a[0]` has an implicit leading `$`.
 //! - A bare name may have `-`, `:`, `/`, `~` and more. A dot may precede a bracket. In a filter, `@a` is `@.a`.
 //! - A comparison is true if it holds for any pair of operand values. `=~` matches a regular expression.
-//! - Functions are not supported, nor are the arithmetic and `in` operators of recent Redis releases.
+//! - Functions are not supported, nor are the arithmetic and `in` operators that Redis 8.10 adds. Arithmetic needs
+//!   spaces there, so `@.a+1` names the member `a+1` in every release of Redis, as it does here.
 
 use super::format::MemberName;
 use super::pattern::{PATTERNS_MAX, Pattern};
@@ -147,6 +148,7 @@ impl<'a> Path<'a> {
             absolute: Vec::new(),
             newer_syntax: None,
             has_json_escape: false,
+            has_arithmetic: false,
         };
         let segments = parser.segments(Vec::new());
         if let Some(syntax) = parser.newer_syntax {
@@ -158,6 +160,9 @@ impl<'a> Path<'a> {
 
         match segments {
             Some(segments) if parser.rest.is_empty() => Ok(ParsedPath { segments, absolute: parser.absolute }),
+            _ if parser.has_arithmetic => Err(Failure::Text(
+                "ERR invalid JSON path: filters do not support arithmetic; if you mean a member name, write it as ['name']",
+            )),
             _ if parser.nesting > nesting_max => {
                 Err(Failure::Text("ERR the filters of this JSON path are nested too deeply"))
             }
@@ -171,6 +176,11 @@ impl<'a> Path<'a> {
 
 fn is_bare_name_char(ch: char) -> bool {
     ch.is_alphanumeric() || !ch.is_ascii() || "-_`~+#%$^/:@".contains(ch)
+}
+
+/// Returns whether a bare name ends with an arithmetic operator and `@`.
+fn ends_with_operand(name: &str) -> bool {
+    name.strip_suffix('@').is_some_and(|rest| rest.ends_with(['+', '-', '/', '%']))
 }
 
 fn name_selector(name: &str) -> Selector {
@@ -221,6 +231,8 @@ struct Parser<'a> {
     newer_syntax: Option<&'static str>,
     /// Whether a string has an escape that release 0.2.0 cannot parse.
     has_json_escape: bool,
+    /// Whether parsing stopped at arithmetic such as `@.a+@.b`.
+    has_arithmetic: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -293,6 +305,11 @@ impl<'a> Parser<'a> {
     fn bare_selector(&mut self) -> Option<Selector> {
         match self.word(is_bare_name_char) {
             "" => self.expect("*").map(|()| Selector::Wildcard),
+            // Redis allows no `@` in a bare name, and so rejects `@.a+@.b` instead of looking for the member `a+@`.
+            name if self.nesting > 0 && !self.is_replayed && ends_with_operand(name) => {
+                self.has_arithmetic = true;
+                None
+            }
             name => {
                 if name.contains('~') {
                     self.newer_syntax = Some("a bare name with ~");

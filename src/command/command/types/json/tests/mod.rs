@@ -328,6 +328,25 @@ fn repeated_searches_stay_within_work_limit() {
     }
 }
 
+/// Follows the `literal` rule of the grammar of Redis 8.8 and 8.10, which allows these operators but not `@`.
+#[test]
+fn unspaced_operator_is_part_of_a_name_and_arithmetic_is_rejected() {
+    let server = Server::new(8);
+    for operator in ['+', '-', '/', '%'] {
+        let member = format!(r#"{{"a{operator}1":5}}"#);
+        assert_eq!(server.run(&["JSON.SET", "k", "$", &format!(r#"[{{"a":5}},{member}]"#)]), "+OK\r\n");
+        let select = |operand: String| server.last_reply_line(&["JSON.GET", "k", &format!("$[?({operand}>=0)]")]);
+
+        assert_eq!(select(format!("@.a{operator}1")), format!("[{member}]"));
+        for (left, right) in [("@.a ", " 1"), ("@.a ", "1"), ("@.a", " 1"), ("@['a']", "1"), ("@.a", "@.a")] {
+            let reply = select(format!("{left}{operator}{right}"));
+            assert!(reply.starts_with("-ERR invalid JSON path"), "{left}{operator}{right}: {reply}");
+        }
+        assert_eq!(select(format!("@['a{operator}@'].a")), "[]");
+        assert_eq!(server.last_reply_line(&["JSON.GET", "k", &format!("$.a{operator}@.a")]), "[]");
+    }
+}
+
 #[test]
 fn recursive_descent_works_with_end_index() {
     let server = Server::new(8);
