@@ -30,7 +30,7 @@ def update_charts(directory: Path, check_only: bool) -> list[str]:
     for page in sorted(directory.glob("*.md")):
         text = page.read_text("utf-8")
         try:
-            problems += [f"{page.name}: a figure is missing in {row!r}; measure it" for row in unfilled_rows(text)]
+            problems += [f"{page.name}: {row!r} lacks a figure; measure three rounds" for row in unfilled_rows(text)]
             for name, svg in charts(text):
                 if expected.setdefault(directory / "charts" / name, svg) != svg:
                     raise ValueError(f"two charts are named {name}")
@@ -53,7 +53,7 @@ def update_charts(directory: Path, check_only: bool) -> list[str]:
 def main() -> None:
     parser = argparse.ArgumentParser("python3 benches/report", description=__doc__)
     parser.add_argument("page", nargs="?", help="the page to fill in, such as server or engine")
-    parser.add_argument("outputs", nargs="*", type=Path, help="benchmark output from this machine; later files win")
+    parser.add_argument("outputs", nargs="*", type=Path, help="benchmark output from this machine")
     parser.add_argument("--commit", default="HEAD", help="the commit that was measured (default: HEAD)")
     parser.add_argument("--check", action="store_true", help="only report stale charts and missing figures")
     parser.add_argument("--directory", type=Path, default=PAGES, help="use the pages here, for example for a preview")

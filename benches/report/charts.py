@@ -4,29 +4,25 @@ import re
 import tomllib
 from typing import Any
 
+from cells import SEPARATOR, Measurement, parse_figure
 from pages import MISSING, Table, tables
 from svg import Series, dot_chart, ratio_chart
 
 DEFINITION = re.compile(r"(?P<options>.*?)-->\s*!\[(?P<title>[^]]+)]\(charts/(?P<file>[\w-]+\.svg)\)", re.DOTALL)
 OPTIONS = {"values": list, "ratios": list, "higher": list, "rows": list, "numerator": str, "part": int}
-MULTIPLIERS = {"": 1, "k": 1e3, "M": 1e6}
 
 
-def number(table: Table, row: str, column: str, part: int | None) -> float | None:
-    """Parses a cell such as `1,300`, `**3.2**` or `47.2k`, or one part of `1.0 / 2.5 / 40`."""
+def number(table: Table, row: str, column: str, part: int | None) -> Measurement | None:
+    """Parses a cell, or one part of a cell such as `1.0 / 2.5 / 40`."""
     if row not in table.rows or column not in table.columns:
         raise ValueError(f"table {table.title!r} has no row {row!r} with column {column!r}; columns: {table.columns}")
     cell = table.rows[row][column].strip("*")
-    parts = cell.split(" / ")
+    parts = cell.split(SEPARATOR)
     if part is not None and 1 <= part <= len(parts):
         cell = parts[part - 1]
     if cell in ("", "-", "failed", MISSING):
         return None
-
-    match = re.fullmatch(r"(\d[\d,]*(?:\.\d+)?)([kM]?)", cell)
-    if not match:
-        raise ValueError(f"{cell!r} in row {row!r} is not a number; use `part` if the cell holds several")
-    return float(match[1].replace(",", "")) * MULTIPLIERS[match[2]]
+    return parse_figure(cell)
 
 
 def chart(title: str, options: dict[str, Any], table: Table) -> str:
@@ -41,7 +37,7 @@ def chart(title: str, options: dict[str, Any], table: Table) -> str:
         raise ValueError(f"`higher` names a column that chart {title!r} does not show")
     rows = options.get("rows", list(table.rows))
 
-    def read(column: str) -> list[float | None]:
+    def read(column: str) -> list[Measurement | None]:
         return [number(table, row, column, options.get("part")) for row in rows]
 
     series = [Series(column, read(column), column in higher) for column in columns]
@@ -49,7 +45,7 @@ def chart(title: str, options: dict[str, Any], table: Table) -> str:
         for one in series:
             one.name = f"{numerator} vs. {one.name}"
             pairs = zip(read(numerator), one.values, strict=True)
-            one.values = [own / peer if own and peer else None for own, peer in pairs]
+            one.values = [own.relative_to(peer) if own and peer else None for own, peer in pairs]
 
     labels = [row.replace("`", "") for row in rows]
     return (dot_chart if "values" in options else ratio_chart)(title, labels, series)

@@ -6,7 +6,10 @@ its top left cell. Every table marked `<!-- measured -->` is refilled, so that t
 
 import re
 import textwrap
+from collections import Counter
 from dataclasses import dataclass
+
+from cells import combine
 
 TABLE = r"^\|.*\|\n\|[-:| ]+\|\n(?:\|.*\|(?:\n|\Z))*"
 # Stands for a figure that the page shows but no run has supplied.
@@ -55,33 +58,40 @@ def unfilled_rows(page: str) -> list[str]:
     ]
 
 
-def fill(page: str, outputs: list[str], environment: str) -> str:
-    """Returns `page` with the figures from `outputs`. A row in a later output replaces that in an earlier one."""
-    measured: dict[str, dict[str, dict[str, str]]] = {}
-    for output in outputs:
-        for table in tables(output):
-            measured.setdefault(table.title, {}).update(table.rows)
+def run_description(output: str) -> str:
+    """Returns the first line of an output, without the duration that differs between equal runs."""
+    return output.strip().partition("\n")[0].partition("; the run took")[0]
 
-    marked = re.compile(rf"(?<=<!-- measured -->\n\n){TABLE}", re.MULTILINE)
-    if not any(parse_table(table).title in measured for table in marked.findall(page)):
+
+def fill(page: str, outputs: list[str], environment: str) -> str:
+    """Returns `page` with the figures from `outputs`. A figure from fewer than three rounds counts as missing."""
+    measured = [(run_description(output), table) for output in outputs for table in tables(output)]
+    titles = {table.title for _, table in measured}
+
+    marked = re.compile(rf"<!-- measured(?:: (?P<run>.+))? -->\n\n(?P<table>{TABLE})", re.MULTILINE)
+    if not any(parse_table(match["table"]).title in titles for match in marked.finditer(page)):
         raise ValueError("the output has none of the page's <!-- measured --> tables; is it from another benchmark?")
 
     def refill(match: re.Match[str]) -> str:
-        table = parse_table(match[0])
-        lines = match[0].splitlines()[:2]
+        table = parse_table(match["table"])
+        sources = [(run, one) for run, one in measured if one.title == table.title and (match["run"] or "") in run]
+        # Keep the marker, the blank line and the two header lines.
+        lines = match[0].splitlines()[:4]
         for name, previous in table.rows.items():
-            row = measured.get(table.title, {}).get(name, {})
+            rows = [one.rows[name] for _, one in sources if name in one.rows]
+            # A description starts with the sizes or versions that were measured.
+            if len({run.partition(";")[0] for run, one in sources if name in one.rows}) > 1:
+                raise ValueError(f"different runs have the row {name!r}; select one with <!-- measured: TEXT -->")
             cells = [name]
             for column in table.columns:
-                if column in row and "failed" not in row[column]:
-                    cells.append(row[column])
-                else:
-                    # A dash means that the column does not apply to this row.
-                    cells.append("-" if previous[column] == "-" else MISSING)
+                cell = combine([row[column] for row in rows if column in row and "failed" not in row[column]])
+                # A dash means that the column does not apply to this row.
+                cells.append(cell or ("-" if previous[column] == "-" else MISSING))
             lines.append(f"| {' | '.join(cells)} |")
         return "\n".join(lines) + "\n"
 
-    runs = ". Separate run: ".join(output.strip().partition("\n")[0] for output in outputs)
+    counts = Counter(map(run_description, outputs))
+    runs = ". Separate run: ".join(run if count == 1 else f"{run}, run {count} times" for run, count in counts.items())
     description = textwrap.fill(f"Measured {environment}: {runs}.", 120, break_on_hyphens=False)
     page, count = re.subn(r"(?<=<!-- run -->\n\n).+(?:\n.+)*", lambda _: description, marked.sub(refill, page))
     if count != 1:

@@ -9,6 +9,8 @@ import textwrap
 from dataclasses import dataclass
 from html import escape
 
+from cells import Measurement
+
 WIDTH = 860
 MARGIN = 16
 LINE_HEIGHT = 20
@@ -17,12 +19,12 @@ CHARACTER_WIDTH = 8
 VALUE_LABEL_WIDTH = 62
 
 STYLE = """
-text { font: 13px system-ui, sans-serif; fill: #1f2328 }
+text { font: 13px system-ui, sans-serif; fill: #1f2328 } .range { fill: #1f2328 }
 .title { font-size: 15px; font-weight: 600 } .heading { font-weight: 600 }
 .background { fill: #ffffff } .band { fill: #f3f5f7 } .grid { fill: #d1d9e0 } .muted { fill: #59636e }
 .accent { fill: #0969da } .loss { fill: none; stroke: #bc4c00; stroke-width: 2 }
 @media (prefers-color-scheme: dark) {
-  text { fill: #f0f6fc }
+  text, .range { fill: #f0f6fc }
   .background { fill: #0d1117 } .band { fill: #171d26 } .grid { fill: #3d444d } .muted { fill: #9ea7b3 }
   .accent { fill: #58a6ff } .loss { stroke: #f0883e }
 }
@@ -33,17 +35,20 @@ text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 class Series:
     name: str
     # One per row, or `None` where there is no figure.
-    values: list[float | None]
+    values: list[Measurement | None]
     higher_is_better: bool
 
     @property
     def direction(self) -> str:
         return f"{'higher' if self.higher_is_better else 'lower'} is better"
 
+    @property
+    def exponents(self) -> list[float]:
+        """The logarithms of all numbers that the axis has to cover."""
+        return [math.log10(number) for value in self.values if value for number in value if number]
 
-def label(value: float | None, digits: int = 3) -> str:
-    if value is None:
-        return "n/a"
+
+def label(value: float, digits: int = 3) -> str:
     value = float(f"{value:.{digits}g}")
     if value >= 1e6:
         return f"{value / 1e6:g}M"
@@ -52,12 +57,20 @@ def label(value: float | None, digits: int = 3) -> str:
     return f"{value:,.9f}".rstrip("0").rstrip(".")
 
 
+def describe(value: Measurement | None) -> str:
+    if value and value.low < value.high:
+        return f"{label(value.median)} ({label(value.low)} to {label(value.high)})"
+    return label(value.median) if value else "n/a"
+
+
 def column_width(labels: list[str]) -> int:
     return max(map(len, labels), default=0) * CHARACTER_WIDTH + MARGIN
 
 
 class Canvas:
-    def __init__(self, title: str, subtitle: str) -> None:
+    def __init__(self, title: str, subtitle: str, series: list[Series]) -> None:
+        if any(value and value.low < value.high for one in series for value in one.values):
+            subtitle += " Medians, with ranges as whiskers."
         self.title = title
         self.elements: list[str] = []
         # The first free position below the headings.
@@ -81,6 +94,14 @@ class Canvas:
     def dot(self, x: float, y: float, style: str) -> None:
         self.elements.append(f'<circle cx="{x:.1f}" cy="{y:.1f}" r="5" class="{style}"/>')
 
+    def whisker(self, value: Measurement, origin: float, decade: float, y: float) -> None:
+        """Draws the range of `value` on an axis that has the number 1 at `origin`."""
+        if 0 < value.low < value.high:
+            low, high = (origin + math.log10(end) * decade for end in (value.low, value.high))
+            self.rect(low, y - 1, high - low, 2, "range")
+            for x in (low, high):
+                self.rect(x - 0.75, y - 4, 1.5, 8, "range")
+
     def bands(self, rows: list[str], top: float, height: float) -> float:
         """Draws the row labels on alternating backgrounds, and returns the bottom edge."""
         for at, row in enumerate(rows):
@@ -91,7 +112,7 @@ class Canvas:
 
     def finish(self, height: float, rows: list[str], series: list[Series]) -> str:
         description = " ".join(
-            f"{row}: " + ", ".join(f"{one.name} {label(one.values[at])}" for one in series) + "."
+            f"{row}: " + ", ".join(f"{one.name} {describe(one.values[at])}" for one in series) + "."
             for at, row in enumerate(rows)
         )
         lines = [
@@ -110,12 +131,12 @@ class Canvas:
 
 def dot_chart(title: str, rows: list[str], series: list[Series]) -> str:
     """Plots absolute values as dots, because a logarithmic axis has no zero for a bar to start from."""
-    canvas = Canvas(title, f"Logarithmic scale; {series[0].direction}.")
+    canvas = Canvas(title, f"Logarithmic scale; {series[0].direction}.", series)
     row_height = len(series) * LINE_HEIGHT + 10
     bottom = canvas.bands(rows, canvas.top, row_height)
     left = MARGIN + column_width(rows) + column_width([one.name for one in series])
 
-    exponents = [math.log10(value) for one in series for value in one.values if value] or [0]
+    exponents = [exponent for one in series for exponent in one.exponents] or [0]
     low = math.floor(min(exponents))
     high = max(max(exponents), low + 1)
     decade = (WIDTH - MARGIN - VALUE_LABEL_WIDTH - left) / (high - low)
@@ -128,25 +149,27 @@ def dot_chart(title: str, rows: list[str], series: list[Series]) -> str:
         style = "accent" if one.name.lower().startswith(("aikv", "aidb")) else "muted"
         for at, value in enumerate(one.values):
             y = canvas.top + at * row_height + 5 + (line + 0.5) * LINE_HEIGHT
-            x = left + (math.log10(value) - low) * decade if value else left
             canvas.text(left - 12, y, one.name, style, "end")
-            if value:
+            end: float = left
+            if value and value.median:
+                x, end = (left + (math.log10(number) - low) * decade for number in (value.median, value.high))
                 canvas.rect(left, y - 0.5, x - left, 1, style)
+                canvas.whisker(value, left - low * decade, decade, y)
                 canvas.dot(x, y, style)
-            canvas.text(x + 10, y, label(value))
+            canvas.text(end + 10, y, label(value.median) if value else "n/a")
     return canvas.finish(bottom + 32, rows, series)
 
 
 def ratio_chart(title: str, rows: list[str], series: list[Series]) -> str:
     """Draws a panel for each series, with bars that start at a ratio of 1. All panels have the same scale."""
-    canvas = Canvas(title, "Ratios on a logarithmic scale. Solid bars are wins, and outlined bars are losses.")
+    canvas = Canvas(title, "Ratios on a logarithmic scale. Solid bars are wins, and outlined bars are losses.", series)
     top = canvas.top + 2 * LINE_HEIGHT + 4
     row_height = LINE_HEIGHT + 4
     bottom = canvas.bands(rows, top, row_height)
     first = MARGIN + column_width(rows)
     panel_width = (WIDTH - first) / len(series)
 
-    exponents = [[0, *(math.log10(value) for value in one.values if value)] for one in series]
+    exponents = [[0, *one.exponents] for one in series]
     span = max(0.3, *(max(panel) - min(panel) for panel in exponents))
     decade = (panel_width - VALUE_LABEL_WIDTH - MARGIN - 8) / span
     for panel, one in enumerate(series):
@@ -159,9 +182,10 @@ def ratio_chart(title: str, rows: list[str], series: list[Series]) -> str:
 
         for at, value in enumerate(one.values):
             y = top + (at + 0.5) * row_height
-            canvas.text(left + VALUE_LABEL_WIDTH, y, label(value, 2) + ("×" if value else ""), anchor="end")
-            if value:
-                length = math.log10(value) * decade
-                style = "accent" if (value > 1) == one.higher_is_better else "loss"
+            canvas.text(left + VALUE_LABEL_WIDTH, y, f"{label(value.median, 2)}×" if value else "n/a", anchor="end")
+            if value and value.median:
+                length = math.log10(value.median) * decade
+                style = "accent" if (value.median > 1) == one.higher_is_better else "loss"
                 canvas.rect(axis + min(0, length), y - 6, abs(length), 12, style)
+                canvas.whisker(value, axis, decade, y)
     return canvas.finish(bottom + 32, rows, series)

@@ -15,6 +15,7 @@ from large import large
 from latency import latency
 from locks import serial
 from nodes import cluster
+from prefix import prefix
 from runner import Results, Workload, run_all
 from systems import System
 from tables import render
@@ -22,9 +23,11 @@ from tables import render
 # The workloads behind docs/benchmarks/server.md. Earlier ones get any spare time first.
 DEFAULT = [
     Workload(workloads.pipelined, "Commands", 30),
-    Workload(latency, "Latency", 165, is_exclusive=True),
+    Workload(latency, "Latency", 430, is_exclusive=True),
     Workload(large, "Large dataset", 90, is_exclusive=True),
     Workload(cluster, "Cluster", 30),
+    Workload(prefix, "Prefix search", 35),
+    Workload(workloads.cache, "Cache", 30),
     Workload(workloads.values, "Commands", 8),
     Workload(workloads.cold, "Cold data", 15),
     Workload(workloads.members, "Cold data", 8),
@@ -45,7 +48,6 @@ OPTIONAL = [
     Workload(serial, "Commands", 60),
 ]
 WORKLOADS = {workload.name: workload for workload in DEFAULT + OPTIONAL}
-DEFAULT_MINUTES = 15.0
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -61,13 +63,11 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--before", metavar="BINARY", help="compare with another aikv build")
     parser.add_argument("--only", nargs="+", choices=WORKLOADS, metavar="WORKLOAD", help="run these workloads")
     parser.add_argument("--scale", type=float, default=1, help="multiply key counts, request counts and durations")
-    parser.add_argument("--rounds", type=int, default=3, help="report the median of up to this many (default: 3)")
-    parser.add_argument("--minutes", type=float, help=f"time limit (default: {DEFAULT_MINUTES}, or none with --only)")
+    parser.add_argument("--rounds", type=int, default=3, help="report the median and range of this many (default: 3)")
+    parser.add_argument("--minutes", type=float, default=math.inf, help="time limit, which may reduce the rounds")
     parser.add_argument("--cores", type=int, help="pin servers to this many cores, and clients to the rest")
     arguments = parser.parse_args()
 
-    if arguments.minutes is None:
-        arguments.minutes = math.inf if arguments.only else DEFAULT_MINUTES
     if not (0.01 <= arguments.scale < math.inf and arguments.rounds >= 1 and arguments.minutes > 0):
         parser.error("--scale must be at least 0.01, --rounds at least 1, and --minutes positive")
     servers = (arguments.aikv, arguments.kvrocks, arguments.redis, arguments.valkey, arguments.before)
@@ -87,6 +87,8 @@ def describe(arguments: argparse.Namespace, systems: list[System], results: Resu
         parts.append(f"`--cores {arguments.cores}`")
     for count in sorted(set(results.rounds.values())):
         names = ", ".join(f"`{workload.name}`" for workload, rounds in results.rounds.items() if rounds == count)
+        if results.rounds == dict.fromkeys(DEFAULT, count):
+            names = "each workload"
         parts.append(f"one round of {names}" if count == 1 else f"medians of {count} rounds of {names}")
     return "; ".join(parts)
 

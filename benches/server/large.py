@@ -3,13 +3,13 @@
 import json
 import os
 import random
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from clients import pipelines, send
 from figures import Figure, Rows
+from prefix import count_by_scan, search
 from systems import Server, System, Tuning, Word, free_port, request, started
 
 MEMORY_MIB = 160
@@ -96,23 +96,6 @@ def run(server: Server, requests: list[bytes], rng: random.Random) -> Figure:
     return send(server, pipelines(requests, DEPTH), len(requests), CLIENTS)
 
 
-def scan(server: Server, pattern: bytes, expected: int) -> Figure:
-    """Counts a complete iteration as one request, because servers differ in how much work they do per call."""
-    before = server.settle()
-    began = time.monotonic()
-    cursor = b""
-    found = 0
-    while cursor != b"0":
-        reply = server.call("SCAN", cursor or 0, "MATCH", pattern, "COUNT", 5000)
-        _, _, cursor, length, _ = reply.split(b"\r\n", 4)
-        found += int(length[1:])
-    seconds = time.monotonic() - began
-
-    if found < expected:
-        raise OSError(f"SCAN MATCH {pattern.decode()} returned {found} of {expected} keys")
-    return Figure(1 / seconds, seconds * 1e3, (server.cpu_seconds() - before) * 1e6)
-
-
 def measure(server: Server, scale: float) -> Rows:
     rng = random.Random(2)
     total_bytes = (MEMORY_MIB << 20) * DATA_PER_MEMORY * scale
@@ -136,8 +119,8 @@ def measure(server: Server, scale: float) -> Rows:
         yield name, run(server, [request(name, data.key(at), *arguments) for at in data.sample(count, rng)], rng)
     yield "SET", run(server, [sessions.write(at, rng) for at in sessions.sample(count, rng)], rng)
 
-    yield "Full SCAN", scan(server, b"*", sum(data.count for data in datasets))
-    yield "Full SCAN MATCH prefix", scan(server, profiles.key(0)[:-2] + b"*", 100)
+    yield "Full SCAN", search(server, count_by_scan, [b"*"], sum(data.count for data in datasets))
+    yield "Full SCAN MATCH prefix", search(server, count_by_scan, [profiles.key(0)[:-2] + b"*"], 100)
 
     churn = [data.write(at, rng) for data in (sessions, documents) for at in data.sample(data.count // 6, rng)]
     churn += [request("DEL", profiles.key(at)) for at in profiles.sample(profiles.count // 6, rng)]

@@ -23,13 +23,15 @@ from workloads import key, text
 # On every tick, the next connection sends five SET and GET pairs, which makes 10,000 requests per second.
 TICK_SECONDS = 0.001
 PAIRS_PER_TICK = 5
-CONNECTIONS = 8
+# A heavy command blocks one of Kvrocks' eight workers. With few connections, that worker often serves none of them.
+CONNECTIONS = 40
 
-# Long enough to fill and flush a 64 MiB memtable.
-STEADY_SECONDS = 15
-HEAVY_SECONDS = 4
+# Long enough to fill a 64 MiB memtable, so that every row includes a flush.
+ROW_SECONDS = 15
 # The fraction of a run that passes before the heavy work starts.
 LEAD_IN = 0.1
+
+COMPACTION_DONE = {"aikv": b"aidb_compact_in_progress:0", "kvrocks": b"is_compacting:no"}
 
 VALUE_BYTES = 1000
 VALUES = [text(number, VALUE_BYTES) for number in range(4096)]
@@ -90,11 +92,13 @@ class HeavyCommand:
 
 
 def fixed_rate(
-    connect: Callable[[], socket.socket], keys: int, seconds: float, heavy: HeavyCommand | None = None
+    connect: Callable[[], socket.socket],
+    keys: int,
+    seconds: float,
+    rng: random.Random,
+    heavy: HeavyCommand | None = None,
 ) -> Latency:
     """Applies the load for `seconds`, or until `heavy` has finished if that takes longer."""
-    # Each row needs its own key sequence, or it would read only what the previous row has cached.
-    rng = random.Random(heavy.command if heavy else seconds)
     ticks = round(seconds / TICK_SECONDS)
     tick = 0
 
@@ -158,6 +162,15 @@ def schedule_expiry(server: Server, count: int, lead_seconds: float) -> None:
     raise OSError("the server was too slow to store the keys before they expired")
 
 
+def compact(server: Server) -> None:
+    """Gives every row the same tree to start from, so that none inherits a compaction from the writes before it."""
+    if server.system.has_tables:
+        server.call("COMPACT")
+        server.await_info(COMPACTION_DONE[server.system.family])
+    server.settle()
+    os.sync()
+
+
 def latency(system: System, scale: float) -> Rows:
     """tail latency at 10,000 requests per second, alone and during heavy commands"""
     if system.is_durable and not system.has_tables:
@@ -165,21 +178,28 @@ def latency(system: System, scale: float) -> Rows:
     keys = int(400_000 * scale)
     members = int(500_000 * scale)
     expiring = int(200_000 * scale)
-    seconds = HEAVY_SECONDS * scale
+    seconds = ROW_SECONDS * scale
+    # The rows share a generator, so that none repeats the keys that an earlier one has cached.
+    rng = random.Random(1)
 
     with running(system, tuning=None) as server:
+
+        def measure(heavy: HeavyCommand | None) -> Latency:
+            compact(server)
+            return fixed_rate(server.connect, keys, seconds, rng, heavy)
+
         send(server, pipelines((SET % (key(at), VALUES[at % len(VALUES)]) for at in range(keys)), 200), keys)
-        # Keep the writeback of the initial load out of the first row.
-        os.sync()
-        yield "No other work", fixed_rate(server.connect, keys, STEADY_SECONDS * scale)
-        yield "KEYS", fixed_rate(server.connect, keys, seconds, HeavyCommand("KEYS *none*", "*0"))
+        yield "No other work", measure(None)
+        yield "KEYS", measure(HeavyCommand("KEYS *none*", "*0"))
 
         fill_sorted_set(server, members)
-        read = HeavyCommand("ZRANGE large 0 -1", f"*{members}")
-        yield "ZRANGE", fixed_rate(server.connect, keys, seconds, read)
+        yield "ZRANGE", measure(HeavyCommand("ZRANGE large 0 -1", f"*{members}"))
         # One member stays, so that the server cannot simply drop the key.
-        remove = HeavyCommand("ZREMRANGEBYSCORE large 1 +inf", f":{members - 1}")
-        yield "ZREMRANGEBYSCORE", fixed_rate(server.connect, keys, seconds, remove)
+        yield "ZREMRANGEBYSCORE", measure(HeavyCommand("ZREMRANGEBYSCORE large 1 +inf", f":{members - 1}"))
 
+        compact(server)
         schedule_expiry(server, expiring, seconds * LEAD_IN)
-        yield "Mass expiry", fixed_rate(server.connect, keys, seconds)
+        yield "Mass expiry", fixed_rate(server.connect, keys, seconds, rng)
+
+        if system.has_tables:
+            yield "COMPACT", measure(HeavyCommand("COMPACT", "+OK"))

@@ -26,6 +26,7 @@ LAST_REQUEST = request("ECHO", "<end>")
 LAST_REPLY = b"$5\r\n<end>\r\n"
 
 REPLY_TIMEOUT_SECONDS = 60
+BACKGROUND_TIMEOUT_SECONDS = 600
 
 
 @dataclass(frozen=True)
@@ -96,6 +97,17 @@ def free_port() -> int:
     raise OSError("the ports from 25,100 to 25,499 are in use")
 
 
+def call(link: socket.socket, *words: Word) -> bytes:
+    link.sendall(request(*words) + LAST_REQUEST)
+    reply = b""
+    while not reply.endswith(LAST_REPLY):
+        part = link.recv(1 << 16)
+        reply += part
+        if not part or reply.startswith(b"-"):
+            raise OSError(f"the server rejected {words[0]!r}: {reply!r}")
+    return reply.removesuffix(LAST_REPLY)
+
+
 class Server:
     """A running server process."""
 
@@ -130,14 +142,16 @@ class Server:
 
     def call(self, *words: Word) -> bytes:
         with self.connect() as link:
-            link.sendall(request(*words) + LAST_REQUEST)
-            reply = b""
-            while not reply.endswith(LAST_REPLY):
-                part = link.recv(1 << 16)
-                reply += part
-                if not part or reply.startswith(b"-"):
-                    raise OSError(f"{self.system.name} rejected {words[0]!r}: {reply!r}")
-            return reply.removesuffix(LAST_REPLY)
+            return call(link, *words)
+
+    def await_info(self, line: bytes) -> None:
+        """Waits until `INFO` has this `field:value` line."""
+        name = line.partition(b":")[0]
+        deadline = time.monotonic() + BACKGROUND_TIMEOUT_SECONDS
+        while line not in (info := self.call("INFO", "all")):
+            if name not in info or time.monotonic() > deadline:
+                raise OSError(f"INFO does not report {line.decode()}")
+            time.sleep(0.1)
 
     def load_script(self, source: str) -> str:
         return self.call("SCRIPT", "LOAD", source).split()[1].decode()
@@ -227,7 +241,12 @@ def started(system: System, port: int, settings: dict[str, Word], wrapper: Seque
 
 
 @contextmanager
-def running(system: System, tuning: Tuning | None = DEFAULT_TUNING, wrapper: Sequence[str] = ()) -> Iterator[Server]:
-    with started(system, free_port(), system.settings(tuning), wrapper) as server:
+def running(
+    system: System,
+    tuning: Tuning | None = DEFAULT_TUNING,
+    wrapper: Sequence[str] = (),
+    settings: dict[str, Word] | None = None,
+) -> Iterator[Server]:
+    with started(system, free_port(), system.settings(tuning) | (settings or {}), wrapper) as server:
         server.await_ready()
         yield server

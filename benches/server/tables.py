@@ -1,6 +1,7 @@
 """Formats results as Markdown. benches/report finds tables, rows and columns by the names that are printed here."""
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import median
 
@@ -9,31 +10,50 @@ from runner import Results
 from systems import System
 
 THROUGHPUT = "Requests/s"
+# A figure from fewer rounds gets no range, and benches/report does not publish it.
+ROUNDS_MIN = 3
 
 
 @dataclass
 class Summary:
-    """A row's medians over all rounds: for each system, one value per metric."""
+    """A row's measurements, by system, metric and round."""
 
     name: str
-    values: dict[System, list[float]]
+    values: dict[System, list[tuple[float, ...]]]
     # The systems that have no value because they failed.
     failed: set[System]
 
     def value(self, system: System, metric: int) -> str:
         if system in self.failed:
             return "failed"
-        return rounded(self.values[system][metric], 3) if system in self.values else "-"
+        if system not in self.values:
+            return "-"
+        rounds = self.values[system][metric]
+        return rounded(median(rounds), 3) + spread(rounds, 3)
 
     def ratio(self, own: System, peer: System, metric: int, higher_is_better: bool = False) -> str:
-        """Returns aikv's value divided by the peer's, in bold if aikv loses."""
+        """Returns aikv's median divided by the peer's, in bold if aikv loses, and the range of the rounds' ratios."""
         if self.failed & {own, peer}:
             return "failed"
-        if not all(system in self.values and 0 < self.values[system][metric] < math.inf for system in (own, peer)):
+        if own not in self.values or peer not in self.values:
             return "-"
-        ratio = self.values[own][metric] / self.values[peer][metric]
+        # A system that has failed in some round has fewer measurements.
+        pairs = zip(self.values[own][metric], self.values[peer][metric], strict=False)
+        usable = [pair for pair in pairs if all(0 < value < math.inf for value in pair)]
+        if not usable:
+            return "-"
+
+        ratio = median(ours for ours, _ in usable) / median(theirs for _, theirs in usable)
         text = rounded(ratio, 2)
-        return f"**{text}**" if text != "1.0" and (ratio < 1) == higher_is_better else text
+        if text != "1.0" and (ratio < 1) == higher_is_better:
+            text = f"**{text}**"
+        return text + spread([ours / theirs for ours, theirs in usable], 2)
+
+
+def spread(rounds: Sequence[float], digits: int) -> str:
+    if len(rounds) < ROUNDS_MIN or math.inf in rounds:
+        return ""
+    return f" ({rounded(min(rounds), digits)}–{rounded(max(rounds), digits)})"
 
 
 def rounded(number: float, digits: int) -> str:
@@ -82,7 +102,7 @@ def render(results: Results, peers: dict[System, list[System]]) -> str:
         row = Summary(name, {}, {system for at, system in results.failures if at == workload} - by_system.keys())
         for system, rounds in by_system.items():
             samples = [sample if isinstance(sample, tuple) else (sample,) for sample in rounds]
-            row.values[system] = [median(metric) for metric in zip(*samples, strict=True)]
+            row.values[system] = list(zip(*samples, strict=True))
 
         match next(iter(by_system.values()))[0]:
             case Latency():

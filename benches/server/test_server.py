@@ -2,6 +2,7 @@
 
 import io
 import math
+import random
 import signal
 import socket
 import threading
@@ -38,7 +39,7 @@ class FixedRate(unittest.TestCase):
             self.addCleanup(thread.join, 10)
             return client.dup()
 
-        return latency.fixed_rate(connect, 10, 80 * latency.TICK_SECONDS)
+        return latency.fixed_rate(connect, 10, 80 * latency.TICK_SECONDS, random.Random(1))
 
     def test_stall_counts_against_every_scheduled_request(self):
         result = self.against_stalled_server(latency.PAIR_REPLY_PREFIX + latency.VALUES[0] + b"\r\n")
@@ -64,10 +65,10 @@ def healthy(system, _scale):
     yield "GET", Figure(2000, 3, 5) if system == OWN else Figure(1000, 2, 10)
 
 
-def report(*functions):
+def report(*functions, rounds=1):
     results = Results()
     with redirect_stderr(io.StringIO()):
-        run_all([Workload(run, "Commands", 1) for run in functions], [OWN, PEER], 1, 1, math.inf, results)
+        run_all([Workload(run, "Commands", 1) for run in functions], [OWN, PEER], 1, rounds, math.inf, results)
     return render(results, {OWN: [PEER]})
 
 
@@ -94,6 +95,18 @@ class Runs(unittest.TestCase):
         self.assertIn("| bytes | 100 | 1.0 |", output)
         self.assertIn("OutOfTime", output)
         self.assertIn(self.HEALTHY_ROW, output)
+
+    def test_three_rounds_give_a_median_and_a_range(self):
+        def row(rounds):
+            samples = {OWN: iter([300, 100, 800]), PEER: iter([100, 200, 200])}
+
+            def varying(system, _scale):
+                yield "bytes", next(samples[system])
+
+            return report(varying, rounds=rounds).splitlines()[-1]
+
+        self.assertEqual(row(3), "| bytes | 300 (100–800) | **1.5** (0.50–4.0) |")
+        self.assertEqual(row(2), "| bytes | 200 | **1.3** |")
 
     def test_rounding_keeps_significant_digits(self):
         self.assertEqual([rounded(x, 2) for x in (0.00123, 0.999, 1349, math.inf)], ["0.0012", "1.0", "1,300", "-"])

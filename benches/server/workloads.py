@@ -357,6 +357,31 @@ def members(system: System, scale: float) -> Rows:
                     yield from uncached(server, read, reads, depth)
 
 
+def cache(system: System, scale: float) -> Rows:
+    """a 128 MiB maxdisk cache of 1 KB values, while it fills and when it is full"""
+    # Kvrocks cannot evict.
+    if system.family != "aikv" or not system.is_durable:
+        return
+    limit = max(8, int(128 * scale)) << 20
+    value_bytes = 1000
+    rng = random.Random(1)
+    with running(system, tuning=None, settings={"maxdisk": limit, "maxmemory-policy": "allkeys-lru"}) as server:
+        # The unmeasured phase takes the cache past its first evictions and into a steady state.
+        for row, share in [("Filling cache", 0.6), (None, 1.4), ("Full cache", 2)]:
+            count = int(share * limit / value_bytes)
+            writes = (request("SET", rng.randbytes(8).hex(), rng.randbytes(value_bytes)) for _ in range(count))
+            before = server.written_bytes()
+            figure = send(server, pipelines(writes), count)
+            written = server.written_bytes() - before
+
+            has_evicted = b"\nevicted_keys:0\r" not in server.call("INFO", "stats")
+            if has_evicted == (row == "Filling cache"):
+                raise OSError("the cache evicted keys before it was full" if has_evicted else "the cache never evicted")
+            if row:
+                yield f"{row}: SET", figure
+                yield f"{row}: write amplification", written / count / value_bytes
+
+
 def idle(system: System, scale: float) -> Rows:
     """5,000 idle connections"""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
