@@ -38,9 +38,9 @@ fn tag(seq: u64) -> Tag {
 }
 
 /// A cheap generator of random numbers below a bound.
-struct Draw(u64);
+struct Rng(u64);
 
-impl Draw {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         (self.0 >> 33) % bound
@@ -58,12 +58,12 @@ fn memtable<M: Memtable + Default>(c: &mut Criterion, name: &str) {
     }
 
     println!("{name}: {} bytes per entry", table.bytes() / 1_000_000);
-    let mut draw = Draw(1);
+    let mut rng = Rng(1);
     group.bench_function("get random of 1M", |b| {
-        b.iter(|| table.get(&scattered(1 + draw.below(1_000_000)), SeqNum::MAX).map(|found| found.1.len()))
+        b.iter(|| table.get(&scattered(1 + rng.below(1_000_000)), SeqNum::MAX).map(|found| found.1.len()))
     });
     group.bench_function("get absent of 1M", |b| {
-        b.iter(|| table.get(&scattered((1 << 40) + draw.below(1 << 30)), SeqNum::MAX).is_none())
+        b.iter(|| table.get(&scattered((1 << 40) + rng.below(1 << 30)), SeqNum::MAX).is_none())
     });
     let mut iter = table.iter();
 
@@ -110,10 +110,9 @@ fn memtables(c: &mut Criterion) {
         map.insert(scattered(number), VALUE);
     }
 
-    let mut draw = Draw(1);
-    group.bench_function("get random of 1M", |b| {
-        b.iter(|| map.get(&scattered(1 + draw.below(1_000_000))).map(|v| v[0]))
-    });
+    let mut rng = Rng(1);
+    group
+        .bench_function("get random of 1M", |b| b.iter(|| map.get(&scattered(1 + rng.below(1_000_000))).map(|v| v[0])));
     group.bench_function("insert random above 1M", |b| {
         b.iter(|| {
             number += 1;
@@ -135,10 +134,10 @@ fn block(c: &mut Criterion) {
 
     let mut bytes = Vec::new();
     builder.finish(&mut bytes);
-    let mut draw = Draw(1);
+    let mut rng = Rng(1);
     group.bench_function("get", |b| {
         b.iter(|| {
-            let key = key(numbers[draw.below(numbers.len() as u64) as usize]);
+            let key = key(numbers[rng.below(numbers.len() as u64) as usize]);
             let block = Block::decode(black_box(&bytes)).unwrap();
             block.get(&key, hash64(&key, 0), Tag::seek(SeqNum::MAX)).unwrap().unwrap().1.len()
         })
@@ -146,7 +145,7 @@ fn block(c: &mut Criterion) {
 
     group.bench_function("seek", |b| {
         b.iter(|| {
-            let key = key(1_000_000 + draw.below(13 * numbers.len() as u64));
+            let key = key(1_000_000 + rng.below(13 * numbers.len() as u64));
             Block::decode(black_box(&bytes)).unwrap().lower_bound(&key, Tag::seek(SeqNum::MAX)).unwrap()
         })
     });
@@ -162,9 +161,9 @@ fn index_and_filter(c: &mut Criterion) {
     let mut bytes = Vec::new();
     index.finish(&mut bytes);
     let index = Index::decode(bytes.into(), 16_384 * 4096).unwrap();
-    let mut draw = Draw(1);
+    let mut rng = Rng(1);
     c.bench_function("index find of 16,384 blocks", |b| {
-        b.iter(|| index.find(&key(draw.below(16_384_000)), Tag::seek(SeqNum::MAX)))
+        b.iter(|| index.find(&key(rng.below(16_384_000)), Tag::seek(SeqNum::MAX)))
     });
 
     let mut filter = FilterBuilder::default();
@@ -179,9 +178,9 @@ fn index_and_filter(c: &mut Criterion) {
     let passed = (0..asked).filter(|number| filter.may_contain(hash64(&key(1_000_000 + number), 0))).count();
     println!("filter of 600,000 keys, 15 bits each: {:.4}% false positives", passed as f64 * 100.0 / asked as f64);
     c.bench_function("filter absent key", |b| {
-        b.iter(|| filter.may_contain(hash64(&key(1_000_000 + draw.below(100_000_000)), 0)))
+        b.iter(|| filter.may_contain(hash64(&key(1_000_000 + rng.below(100_000_000)), 0)))
     });
-    c.bench_function("filter present key", |b| b.iter(|| filter.may_contain(hash64(&key(draw.below(600_000)), 0))));
+    c.bench_function("filter present key", |b| b.iter(|| filter.may_contain(hash64(&key(rng.below(600_000)), 0))));
 }
 
 fn table(c: &mut Criterion) {
@@ -197,7 +196,7 @@ fn table(c: &mut Criterion) {
 
         builder.finish().unwrap();
         let mut group = c.benchmark_group(format!("table {compression:?}"));
-        let mut draw = Draw(1);
+        let mut rng = Rng(1);
         let open = |cache_bytes| Arc::new(Table::open(&StdEnv, &path, 1, None, BlockCache::new(cache_bytes)).unwrap());
         for (name, cache_bytes) in [("get cached", 256 << 20), ("get from the page cache", 0)] {
             let table = open(cache_bytes);
@@ -205,14 +204,14 @@ fn table(c: &mut Criterion) {
                 table.get(&key(number * 7), SeqNum::MAX).unwrap();
             }
             group.bench_function(name, |b| {
-                b.iter(|| table.get(&key(draw.below(ENTRIES) * 7), SeqNum::MAX).unwrap().unwrap().1.len())
+                b.iter(|| table.get(&key(rng.below(ENTRIES) * 7), SeqNum::MAX).unwrap().unwrap().1.len())
             });
         }
 
         let table = open(256 << 20);
         let mut cursor = table.iter(true);
         group.bench_function("seek cached", |b| {
-            b.iter(|| cursor.seek(&key(draw.below(ENTRIES * 7)), Tag::seek(SeqNum::MAX)).unwrap())
+            b.iter(|| cursor.seek(&key(rng.below(ENTRIES * 7)), Tag::seek(SeqNum::MAX)).unwrap())
         });
         for children in [1, 4] {
             let cursors = (0..children).map(|_| Box::new(table.iter(false)) as Box<dyn InternalIterator>).collect();

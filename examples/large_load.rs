@@ -153,9 +153,9 @@ fn key(number: u64) -> [u8; 16] {
 fn value(number: u64, generation: u8) -> [u8; VALUE_BYTES] {
     let mut value = [0; VALUE_BYTES];
     let (half, other) = value.split_at_mut(VALUE_BYTES / 2);
-    for (at, piece) in half.chunks_mut(8).enumerate() {
+    for (at, chunk) in half.chunks_mut(8).enumerate() {
         let word = mix(number ^ u64::from(generation) << 56 ^ (at as u64) << 48).to_le_bytes();
-        piece.copy_from_slice(&word[..piece.len()]);
+        chunk.copy_from_slice(&word[..chunk.len()]);
     }
     other.copy_from_slice(half);
     value

@@ -20,7 +20,7 @@ use aidb::replicated::{Cluster, Lock, Replicated, Txn};
 
 const TTL: Duration = Duration::from_secs(2);
 const WORK_PAUSE: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs one node, until its parent ends.
 fn candidate(dir: &str, own: &str, nodes: &[String]) -> Result<(), Box<dyn Error>> {
@@ -82,7 +82,7 @@ impl Candidates {
     /// Waits until one of the `wanted` nodes reports something that begins with `words`. Returns that node.
     fn until(&mut self, words: &str, wanted: impl Fn(usize) -> bool) -> Result<usize, Box<dyn Error>> {
         loop {
-            let (node, report) = self.reports.recv_timeout(PATIENCE)?;
+            let (node, report) = self.reports.recv_timeout(TIMEOUT)?;
             match report.strip_prefix("works ").and_then(|step| step.split_once(' ')) {
                 Some((revision, token)) => self.steps.push((revision.parse()?, token.parse()?)),
                 None => println!("node {node} {report}"),

@@ -54,7 +54,7 @@ fn sections(input: &[u8]) {
 fn through(payload: &[u8], kind: Kind) -> Option<(Vec<String>, Vec<u8>)> {
     let mut len = 0;
     let mut first_expiry = None;
-    let mut told = Vec::new();
+    let mut decoded = Vec::new();
     let mut has_nameless = false;
     let mut has_it_twice = false;
     read_payload(payload, &mut |piece| {
@@ -69,7 +69,7 @@ fn through(payload: &[u8], kind: Kind) -> Option<(Vec<String>, Vec<u8>)> {
             Piece::Item(_) | Piece::Scored(..) | Piece::Entry(..) => len += 1,
             _ => {}
         }
-        told.push(match piece {
+        decoded.push(match piece {
             // Only newer servers store the last activity of a consumer.
             Piece::Consumer { name, seen_ms, .. } => format!("{name:?} {seen_ms}"),
             piece => format!("{piece:?}"),
@@ -88,14 +88,14 @@ fn through(payload: &[u8], kind: Kind) -> Option<(Vec<String>, Vec<u8>)> {
     assert!(read.is_ok() && body.end(&mut again));
     end_payload(&mut again);
     assert!(is_whole(&again));
-    Some((told, again))
+    Some((decoded, again))
 }
 
 fn value(input: &[u8]) {
     let payload = [input, &[0; 10]].concat();
     let Some(kind) = payload_kind(input) else { return };
-    if let Some((told, again)) = through(&payload, kind) {
-        let (told_again, _) = through(&again, kind).expect("the re-encoded payload should parse");
-        assert_eq!(told_again, told);
+    if let Some((decoded, again)) = through(&payload, kind) {
+        let (decoded_again, _) = through(&again, kind).expect("the re-encoded payload should parse");
+        assert_eq!(decoded_again, decoded);
     }
 }

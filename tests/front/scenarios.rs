@@ -33,16 +33,16 @@ pub(crate) async fn play<N: Network>(network: N, play: Play<N>) -> String {
     let mut last = stage.connect().await;
     last.send("SHUTDOWN NOSAVE").await;
     assert_eq!(last.reply().await, None);
-    stage.story()
+    stage.transcript()
 }
 
 /// Runs every scenario with `seeds` seeds, and repeats the first seed to check determinism.
 pub(crate) fn hold<N: Network>(run: impl Fn(&Scenario<N>, u64) -> Result<String, String>, seeds: u64) {
     for scenario in all::<N>() {
         for seed in 0..seeds {
-            let story = run(&scenario, seed).unwrap_or_else(|failure| panic!("{failure}"));
+            let transcript = run(&scenario, seed).unwrap_or_else(|failure| panic!("{failure}"));
             if seed == 0 {
-                assert_eq!(run(&scenario, seed).as_ref(), Ok(&story), "{} again", scenario.name);
+                assert_eq!(run(&scenario, seed).as_ref(), Ok(&transcript), "{} again", scenario.name);
             }
         }
     }

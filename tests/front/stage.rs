@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The timeout in simulated time, after which a wait counts as a hang.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A simulated network with one server on it.
 pub(crate) trait Network: Copy + 'static {
@@ -48,17 +48,17 @@ pub(crate) struct Stage<N> {
     pub(crate) network: N,
     since: Instant,
     clients: Rc<Cell<usize>>,
-    story: Rc<RefCell<String>>,
+    transcript: Rc<RefCell<String>>,
 }
 
 impl<N: Network> Stage<N> {
     pub(crate) fn new(network: N) -> Stage<N> {
-        Stage { network, since: Instant::now(), clients: Rc::default(), story: Rc::default() }
+        Stage { network, since: Instant::now(), clients: Rc::default(), transcript: Rc::default() }
     }
 
     /// Returns the recorded events.
-    pub(crate) fn story(&self) -> String {
-        self.story.borrow().clone()
+    pub(crate) fn transcript(&self) -> String {
+        self.transcript.borrow().clone()
     }
 
     pub(crate) async fn connect(&self) -> Client<N> {
@@ -71,7 +71,7 @@ impl<N: Network> Stage<N> {
                 }
             }
         };
-        let stream = timeout(PATIENCE, connecting).await.expect("the server accepts");
+        let stream = timeout(TIMEOUT, connecting).await.expect("the server accepts");
         self.clients.set(self.clients.get() + 1);
         Client { stage: self.clone(), number: self.clients.get(), stream, input: Vec::new() }
     }
@@ -99,14 +99,14 @@ impl<N: Network> Stage<N> {
                 sleep(pause).await;
             }
         };
-        if timeout(PATIENCE, asking).await.is_err() {
+        if timeout(TIMEOUT, asking).await.is_err() {
             panic!("timed out polling {line}; last reply: {last}");
         }
     }
 
     fn tell(&self, number: usize, what: &str) {
         let at = self.since.elapsed().as_micros();
-        *self.story.borrow_mut() += &format!("{at} us, client {number}: {what:.80}\n");
+        *self.transcript.borrow_mut() += &format!("{at} us, client {number}: {what:.80}\n");
     }
 }
 
@@ -122,13 +122,13 @@ impl<N: Network> Client<N> {
     /// Sends requests, one for each line.
     pub(crate) async fn send(&mut self, lines: &str) {
         let bytes = lines.replace('\n', "\r\n") + "\r\n";
-        let sent = timeout(PATIENCE, self.stream.write_all(bytes.as_bytes())).await;
+        let sent = timeout(TIMEOUT, self.stream.write_all(bytes.as_bytes())).await;
         sent.expect("the server reads").expect("the connection is open");
     }
 
     /// Reads a reply, or a message; `None` if the connection has ended.
     pub(crate) async fn reply(&mut self) -> Option<String> {
-        let reply = timeout(PATIENCE, self.read()).await;
+        let reply = timeout(TIMEOUT, self.read()).await;
         let reply = reply.unwrap_or_else(|_| panic!("client {} timed out", self.number));
         self.stage.tell(self.number, reply.as_deref().unwrap_or("the end"));
         reply

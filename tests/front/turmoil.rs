@@ -76,15 +76,15 @@ fn play(scenario: &Scenario<Turmoil>, seed: u64) -> Result<String, String> {
         server.stopped().await;
         Ok(())
     });
-    let story = Rc::new(RefCell::new(String::new()));
-    let told = story.clone();
+    let transcript = Rc::new(RefCell::new(String::new()));
+    let shared_transcript = transcript.clone();
     let play = scenario.play;
     simulation.client("clients", async move {
-        *told.borrow_mut() = scenarios::play(Turmoil, play).await;
+        *shared_transcript.borrow_mut() = scenarios::play(Turmoil, play).await;
         Ok(())
     });
     simulation.run().map_err(|error| format!("{} failed with seed {seed}: {error}", scenario.name))?;
-    Ok(story.take())
+    Ok(transcript.take())
 }
 
 #[test]

@@ -11,7 +11,7 @@ use aidb::command::registry::{Registry, Spec};
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};
-use crate::random_requests::Draw;
+use crate::random_requests::RequestGenerator;
 use crate::support::{InProcess, Process, Raw, command, until_blocked};
 use crate::test_scale::scaled;
 
@@ -102,16 +102,16 @@ fn random_acl_rules_match_redis() {
     let known: BTreeSet<String> = items(&known).iter().map(shown).collect();
     let registry = Registry::new(COMMANDS);
     let every = registry.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
-    let drawn: Vec<&Spec> = every.map(|command| &**command).filter(|spec| known.contains(spec.name)).collect();
+    let candidates: Vec<&Spec> = every.map(|command| &**command).filter(|spec| known.contains(spec.name)).collect();
     let users = scaled(150, 3_000) as usize;
-    let mut draw = Draw::new(7);
+    let mut generator = RequestGenerator::new(7);
     let mut wrong = Vec::new();
     let mut permitted = 0;
 
     for _ in 0..users {
-        let rules: Vec<&str> = (0..1 + draw.below(7)).map(|_| RULES[draw.below(RULES.len())]).collect();
+        let rules: Vec<&str> = (0..1 + generator.below(7)).map(|_| RULES[generator.below(RULES.len())]).collect();
         // Half of the users begin with all commands, and half with all keys.
-        let begin = [["", ""], ["+@all", ""], ["", "%RW~*"], ["+@all", "%RW~*"]][draw.below(4)];
+        let begin = [["", ""], ["+@all", ""], ["", "%RW~*"], ["+@all", "%RW~*"]][generator.below(4)];
         let set = [&["ACL", "SETUSER", "u", "reset"][..], &begin, &rules].concat();
         let [expected, got] = [&mut theirs, &mut ours].map(|connection| ask(connection, &set));
         if expected != got {
@@ -119,8 +119,8 @@ fn random_acl_rules_match_redis() {
         }
 
         for _ in 0..REQUESTS_PER_USER {
-            let spec = drawn[draw.below(drawn.len())];
-            let request = draw.request(spec);
+            let spec = candidates[generator.below(candidates.len())];
+            let request = generator.request(spec);
             let words: Vec<&str> = request.iter().map(String::as_str).collect();
             let words = [&["ACL", "DRYRUN", "u"][..], &words].concat();
             let [expected, got] = [&mut theirs, &mut ours].map(|connection| ask(connection, &words));

@@ -13,7 +13,7 @@ const NODES: usize = 3;
 /// The offset from a node's client port to its administration port.
 const NODE_PORT: u16 = 20_000;
 /// A timeout that only a failing test reaches.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The port at which the next test starts its search.
 static NEXT_PORT: AtomicU16 = AtomicU16::new(7500);
 
@@ -71,7 +71,7 @@ impl Nodes {
                     return self.ports.iter().position(|known| *known == port).expect("a known port");
                 }
             }
-            assert!(began.elapsed() < PATIENCE, "timed out waiting for a leader");
+            assert!(began.elapsed() < TIMEOUT, "timed out waiting for a leader");
             sleep(Duration::from_millis(20));
         }
     }
@@ -164,8 +164,8 @@ fn clients_find_the_next_leader_at_the_same_address() {
         nodes.running[at].take().expect("it runs").kill();
     }
     let mut alone = nodes.connect(leader);
-    let told = alone.line_after("GET kept");
-    assert!(told.starts_with("-LOADING "), "{told}");
+    let response = alone.line_after("GET kept");
+    assert!(response.starts_with("-LOADING "), "{response}");
 }
 
 #[test]

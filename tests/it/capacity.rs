@@ -156,8 +156,8 @@ fn four_nodes_share_data_with_replication_factor_three() {
     for node in servers.nodes.drain(..) {
         node.kill();
     }
-    let (is_done, told) = export(&servers, &[]);
-    assert!(!is_done && told.contains("other nodes have the slots") && told.contains("--with DIR"), "{told}");
+    let (is_done, printed) = export(&servers, &[]);
+    assert!(!is_done && printed.contains("other nodes have the slots") && printed.contains("--with DIR"), "{printed}");
     assert!(export(&servers, &["--partial"]).1.contains("the file lacks the slots"));
     assert!(export(&servers, &["--with", "1", "--with", "3"]).0);
     std::fs::rename(servers.path("dump.rdb"), restored.join("dump.rdb")).expect("it was exported");

@@ -23,7 +23,7 @@ pub(crate) const KEYS_PER_WRITER: u64 = 25;
 /// The minimum number of acknowledged writes between two kills.
 const ROUND_WRITES_MIN: u64 = 300;
 /// A timeout that only a failing test reaches.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes with one address each, some of which may be dead.
 pub(crate) struct Cluster {
@@ -130,7 +130,7 @@ pub(crate) fn until<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(done) = attempt() {
             return done;
         }
-        assert!(began.elapsed() < PATIENCE, "timed out");
+        assert!(began.elapsed() < TIMEOUT, "timed out");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -156,7 +156,7 @@ impl<'c> Client<'c> {
         self.connection = None;
         let stream = TcpStream::connect(address).ok()?;
         stream.set_nodelay(true).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).ok()?;
+        stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         self.connection = Some((address, BufReader::new(stream)));
         Some(())
     }
@@ -598,8 +598,8 @@ fn a_stale_data_directory_rolls_back_no_writes() {
     copy_dir(&copy, &own);
     cluster.revive(1);
     let list = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    let told = refusal(&own, &["--port", &addresses[2].port().to_string(), "--cluster-nodes", &list]);
-    assert!(told.contains("older copy") && told.contains("empty --dir"), "{told}");
+    let printed = refusal(&own, &["--port", &addresses[2].port().to_string(), "--cluster-nodes", &list]);
+    assert!(printed.contains("older copy") && printed.contains("empty --dir"), "{printed}");
 
     // With an empty directory, the node resyncs all data.
     std::fs::remove_dir_all(&own).expect("it is there");
@@ -632,13 +632,13 @@ fn all_data_can_be_exported_from_one_node() {
             let output = tool.args(args).output().expect("aidb starts");
             (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
         };
-        let (done, told) = run(&["export".as_ref(), &file, "--data-dir".as_ref(), &dir]);
-        assert!(done && told.contains(&format!("exported {KEYS} keys")), "{told}");
-        let (done, told) = run(&["import".as_ref(), &file, "--data-dir".as_ref(), &dir]);
-        assert!(!done && told.contains("a cluster node"), "{told}");
+        let (done, printed) = run(&["export".as_ref(), &file, "--data-dir".as_ref(), &dir]);
+        assert!(done && printed.contains(&format!("exported {KEYS} keys")), "{printed}");
+        let (done, printed) = run(&["import".as_ref(), &file, "--data-dir".as_ref(), &dir]);
+        assert!(!done && printed.contains("a cluster node"), "{printed}");
         let whole = cluster.dir.path().join(format!("single{at}"));
-        let (done, told) = run(&["import".as_ref(), &file, "--data-dir".as_ref(), &whole]);
-        assert!(done && told.contains(&format!("{KEYS} keys imported")), "{told}");
+        let (done, printed) = run(&["import".as_ref(), &file, "--data-dir".as_ref(), &whole]);
+        assert!(done && printed.contains(&format!("{KEYS} keys imported")), "{printed}");
     }
 
     // They continue as before.

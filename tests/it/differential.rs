@@ -15,7 +15,7 @@ use aidb::command::registry::{Registry, Spec};
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};
-use crate::random_requests::Draw;
+use crate::random_requests::RequestGenerator;
 use crate::support::{InProcess, require_redis};
 use crate::test_scale::scaled;
 
@@ -113,7 +113,7 @@ pub(crate) fn ask(connection: &mut Connection, words: &[impl AsRef<str>]) -> Res
 }
 
 /// Formats a reply; sorted, if the command defines no order.
-pub(crate) fn told(reply: Result<Value, String>, any_order: bool) -> String {
+pub(crate) fn normalized(reply: Result<Value, String>, any_order: bool) -> String {
     match reply {
         Err(text) => format!("error {text}"),
         Ok(list @ (Value::Array(_) | Value::Set(_))) if any_order => {
@@ -143,9 +143,10 @@ fn state(connection: &mut Connection) -> BTreeSet<String> {
             _ => ask(connection, &["GET", &key]),
         };
         found.insert(format!("{key} lasts: {}", ask(connection, &["TTL", &key]) == Ok(Value::Int(-1))));
-        found.insert(format!("{kind} {key} {}", told(read, kind == "set" || kind == "hash")));
+        found.insert(format!("{kind} {key} {}", normalized(read, kind == "set" || kind == "hash")));
         for group in ["g", "h"].iter().filter(|_| kind == "stream") {
-            found.insert(format!("{group} of {key} {}", told(ask(connection, &["XPENDING", &key, group]), false)));
+            found
+                .insert(format!("{group} of {key} {}", normalized(ask(connection, &["XPENDING", &key, group]), false)));
         }
     }
     found
@@ -234,7 +235,7 @@ struct Pair {
 }
 
 impl Pair {
-    fn begin_anew(&mut self) {
+    fn reset(&mut self) {
         let began = Instant::now();
         for connection in [&mut self.theirs, &mut self.ours] {
             ask(connection, &["FLUSHALL"]).expect("flushed");
@@ -260,7 +261,7 @@ impl Pair {
 
         let began = Instant::now();
         let [theirs, ours] =
-            [&mut self.theirs, &mut self.ours].map(|connection| told(ask(connection, request), any_order));
+            [&mut self.theirs, &mut self.ours].map(|connection| normalized(ask(connection, request), any_order));
         self.lag = self.lag.max(began.elapsed());
         if agree(spec, &theirs, &ours, self.lag) {
             return true;
@@ -287,7 +288,7 @@ impl Pair {
             let differences: Vec<&String> = theirs.symmetric_difference(&ours).collect();
             let differences: String = format!("{differences:?}").chars().take(3000).collect();
             self.wrong.push(format!("values after\n  {}\n  {differences}", requests.join("\n  ")));
-            self.begin_anew();
+            self.reset();
         }
     }
 }
@@ -310,7 +311,11 @@ fn random_commands_match_redis_8() {
     let dir = tempfile::tempdir().expect("a directory");
     let on_disk = [("engine", "aidb"), ("dir", dir.path().to_str().expect("text"))];
     let redis = crate::peers::start("REDIS8");
-    let rules = Rules { draw: Draw::free, differences: DIFFERENCES_FROM_8, filling: crate::peers::FILLING };
+    let rules = Rules {
+        new_generator: RequestGenerator::free,
+        differences: DIFFERENCES_FROM_8,
+        filling: crate::peers::FILLING,
+    };
     for settings in [&[][..], &on_disk] {
         compare(&redis, &InProcess::start(settings), rules, scaled(20_000, 200_000) as usize);
     }
@@ -319,7 +324,7 @@ fn random_commands_match_redis_8() {
 /// The parts of a comparison that depend on the version of Redis.
 #[derive(Clone, Copy)]
 struct Rules {
-    draw: fn(u64) -> Draw,
+    new_generator: fn(u64) -> RequestGenerator,
     /// As in [`Pair`].
     differences: &'static [Difference],
     filling: &'static str,
@@ -328,11 +333,11 @@ struct Rules {
 fn compare_with_redis(requests: usize) {
     let redis = Redis::start();
     let differences = if require_redis("redis-server") < (8, 0) { DIFFERENCES } else { DIFFERENCES_FROM_8 };
-    let rules = Rules { draw: Draw::new, differences, filling: "" };
+    let rules = Rules { new_generator: RequestGenerator::new, differences, filling: "" };
     compare(&redis, &InProcess::start(&[]), rules, requests);
 }
 
-fn compare(redis: &Redis, server: &InProcess, Rules { draw, differences, filling }: Rules, requests: usize) {
+fn compare(redis: &Redis, server: &InProcess, Rules { new_generator, differences, filling }: Rules, requests: usize) {
     const REQUESTS_PER_LOOK: usize = 50;
     const REQUESTS_PER_LARGE: usize = 40;
     const WRONG_MAX: usize = 40;
@@ -344,29 +349,29 @@ fn compare(redis: &Redis, server: &InProcess, Rules { draw, differences, filling
         [] => std::slice::from_ref(command),
         subcommands => subcommands,
     });
-    let drawn: Vec<&Spec> = every
+    let candidates: Vec<&Spec> = every
         .map(|command| &**command)
         .filter(|spec| {
             GROUPS.contains(&spec.group.name) && !UNFORESEEN.contains(&spec.name) && known.contains(spec.name)
         })
         .collect();
 
-    let mut draw = draw(seed);
+    let mut generator = new_generator(seed);
     let mut meant = 0;
     let mut wrong = Vec::new();
     let mut called = BTreeSet::new();
     for protocol in ["resp2", "resp3"] {
         let [theirs, ours] = [redis.address, server.address()].map(|address| connect(address, protocol));
         let mut pair = Pair { theirs, ours, differences, filling, lag: Duration::ZERO, meant: 0, wrong: Vec::new() };
-        pair.begin_anew();
+        pair.reset();
         let mut since = Vec::new();
         for number in 0..requests / 2 {
-            let (spec, request) = if draw.below(REQUESTS_PER_LARGE) == 0 {
-                let request = draw.large();
+            let (spec, request) = if generator.below(REQUESTS_PER_LARGE) == 0 {
+                let request = generator.large();
                 (&**registry.get(request[0].as_bytes()).expect("a data command"), request)
             } else {
-                let spec = drawn[draw.below(drawn.len())];
-                (spec, draw.request(spec))
+                let spec = candidates[generator.below(candidates.len())];
+                (spec, generator.request(spec))
             };
             if is_open(&mut pair.theirs, &request) {
                 continue;
@@ -375,7 +380,7 @@ fn compare(redis: &Redis, server: &InProcess, Rules { draw, differences, filling
             called.insert(spec.name);
             since.push(format!("{request:?}").chars().take(200).collect());
             if !pair.compare(spec, &request) {
-                pair.begin_anew();
+                pair.reset();
                 since.clear();
             } else if number % REQUESTS_PER_LOOK == 0 {
                 pair.compare_states(&since);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// A timeout that only a failing test reaches.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRAMS: &[&str] = &["ip", "unshare", "nsenter", "setpriv", "useradd", "redis-cli"];
 
 /// Sets up a machine, given its directory, the `aikv` binary and the contents of `/etc/hosts`.
@@ -132,7 +132,7 @@ impl Machine {
         let socket = dir.join("etc/supervisor");
         let supervisor = UnixDatagram::bind(&socket).expect("a socket");
         std::fs::set_permissions(socket, Permissions::from_mode(0o777)).expect("its owner may");
-        supervisor.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        supervisor.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         let machine = Machine { name, address, dir, holder, supervisor, service: None };
         machine.run(&format!("ip addr add {}/24 dev eth0; ip link set eth0 up", machine.address));
         machine
@@ -165,9 +165,9 @@ impl Machine {
         command.args(["sh", "-c", &format!("exec {line}")]).env("NOTIFY_SOCKET", "/etc/supervisor");
         let streams = (log.try_clone().expect("a log"), log);
         self.service = Some(command.stdout(streams.0).stderr(streams.1).spawn().expect("it starts"));
-        let mut told = [0; 100];
-        let count = self.supervisor.recv(&mut told).expect("it becomes ready");
-        assert!(told[..count].starts_with(b"READY=1\n"), "{}", String::from_utf8_lossy(&told[..count]));
+        let mut notification = [0; 100];
+        let count = self.supervisor.recv(&mut notification).expect("it becomes ready");
+        assert!(notification[..count].starts_with(b"READY=1\n"), "{}", String::from_utf8_lossy(&notification[..count]));
     }
 
     /// Kills the service with SIGKILL.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use redis::Connection;
 
-use crate::machines::{Machine, Network, PATIENCE};
+use crate::machines::{Machine, Network, TIMEOUT};
 
 const DEPLOYING: &str = include_str!("../../docs/cluster/deploying.md");
 /// The page that the deployment guide refers to for two of its steps.
@@ -65,7 +65,7 @@ fn until_whole(machines: &[Machine]) {
             if ["cluster_state:ok", "aidb_cluster_nodes_connected:3"].iter().all(|line| info.contains(line)) {
                 break;
             }
-            assert!(began.elapsed() < PATIENCE, "{} says {info}", machine.name);
+            assert!(began.elapsed() < TIMEOUT, "{} says {info}", machine.name);
             sleep(Duration::from_millis(50));
         }
     }
@@ -74,9 +74,9 @@ fn until_whole(machines: &[Machine]) {
 /// Returns the index of the leader.
 fn leader(machines: &[Machine]) -> usize {
     let ask = format!("redis-cli -p 26379 -a {PASSWORD} SENTINEL get-master-addr-by-name mymaster");
-    let told = machines[0].run(&ask);
-    let leads = |machine: &Machine| told.lines().any(|line| line == machine.name || line == machine.address);
-    machines.iter().position(leads).unwrap_or_else(|| panic!("no leader: {told}"))
+    let response = machines[0].run(&ask);
+    let leads = |machine: &Machine| response.lines().any(|line| line == machine.name || line == machine.address);
+    machines.iter().position(leads).unwrap_or_else(|| panic!("no leader: {response}"))
 }
 
 /// An application that treats the addresses as a single Redis server, and tracks acknowledged writes.
@@ -117,7 +117,7 @@ impl Application {
             match self.connection().and_then(set) {
                 Ok(()) => self.acknowledged.push(number),
                 Err(error) => {
-                    assert!(began.elapsed() < PATIENCE, "no write is acknowledged: {error}");
+                    assert!(began.elapsed() < TIMEOUT, "no write is acknowledged: {error}");
                     self.connection = None;
                 }
             }

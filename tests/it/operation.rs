@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use crate::replica::{PATIENCE, follow};
+use crate::replica::{TIMEOUT, follow};
 use crate::support::{InProcess, Raw, image, request, until_blocked};
 
 fn text(client: &mut Raw, line: &str) -> String {
@@ -15,14 +15,14 @@ fn text(client: &mut Raw, line: &str) -> String {
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "timed out waiting for: {what}");
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting for: {what}");
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
 }
 
 /// Repeats a request until its reply contains `part`.
 #[track_caller]
-fn until_told(client: &mut Raw, line: &str, part: &str) {
+fn until_reply_contains(client: &mut Raw, line: &str, part: &str) {
     until(part, || text(client, line).contains(part));
 }
 
@@ -31,7 +31,7 @@ fn replica_of(master: &InProcess, settings: &[(&str, &str)]) -> (InProcess, Raw)
     let replica = InProcess::start(settings);
     let mut client = replica.connect();
     follow(replica.address(), master.address());
-    until_told(&mut client, "INFO replication", "master_link_status:up");
+    until_reply_contains(&mut client, "INFO replication", "master_link_status:up");
     (replica, client)
 }
 
@@ -135,7 +135,7 @@ fn an_idle_connection_frees_its_buffers() {
     for _ in 0..2 {
         client.send("SET key value\r\n".repeat(1000));
         client.expect("+OK\r\n".repeat(1000));
-        until_told(admin, &list, " tot-mem=0 ");
+        until_reply_contains(admin, &list, " tot-mem=0 ");
     }
 }
 
@@ -148,7 +148,7 @@ fn exceeding_the_normal_output_buffer_limit_closes_the_connection() {
     admin.ask("CONFIG SET client-output-buffer-limit \"normal 0 100kb 0\"", "+OK\r\n");
     let mut deaf = server.connect();
     deaf.send("GET large\r\n".repeat(100));
-    until_told(admin, "INFO stats", "client_output_buffer_limit_disconnections:2\r\n");
+    until_reply_contains(admin, "INFO stats", "client_output_buffer_limit_disconnections:2\r\n");
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn a_replica_may_delete_its_data_before_a_full_resync() {
     let master = InProcess::start(&[]);
     master.connect().ask("SET new 1", "+OK\r\n");
     follow(replica.address(), master.address());
-    until_told(&mut replica.connect(), "GET new", "1");
+    until_reply_contains(&mut replica.connect(), "GET new", "1");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-fn rights(path: impl AsRef<Path>) -> u32 {
+fn file_mode(path: impl AsRef<Path>) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
 
@@ -30,15 +30,15 @@ fn data_is_owner_only_and_a_plain_copy_gets_a_warning() {
     server.connect().line_after("BGREWRITEAOF");
     server.terminate();
     for file in image(data.as_ref()).keys() {
-        assert_eq!(rights(Path::new(data).join(file)), 0o600, "{file:?}");
+        assert_eq!(file_mode(Path::new(data).join(file)), 0o600, "{file:?}");
     }
 
     assert_eq!(fs::read_to_string(log).unwrap().matches("is not encrypted").count(), 2);
-    assert_eq!(rights(log), rights(keys), "other programs still read the log");
+    assert_eq!(file_mode(log), file_mode(keys), "other programs still read the log");
     tool(&["export", export, "--data-dir", data, "--key-file", keys]).unwrap();
-    assert_eq!(rights(export), 0o600);
+    assert_eq!(file_mode(export), 0o600);
     Process::start(data.as_ref(), &["--key-file", keys, "--data-umask", "027"]).connect().ask("SAVE", "+OK\r\n");
-    assert_eq!(rights(format!("{data}/dump.rdb")), 0o640);
+    assert_eq!(file_mode(format!("{data}/dump.rdb")), 0o640);
 }
 
 /// Returns a command that runs `program` under a umask.
@@ -58,7 +58,7 @@ fn the_umask_applies_to_the_library_and_to_a_server_if_it_excludes_others() {
     aidb::DB::open(path("library"), aidb::Options::default()).unwrap().put("a", "1").unwrap();
     let flags = ["--port", "0", "--dir", &path("server")];
     Process::run(&mut under("027", env!("CARGO_BIN_EXE_aikv"), &flags)).0.kill();
-    assert_eq!(rights(path("server/CURRENT")), 0o640);
+    assert_eq!(file_mode(path("server/CURRENT")), 0o640);
 
     for (source, mask, expected) in [("library", "022", 0o644), ("server", "022", 0o600), ("server", "027", 0o640)] {
         let [backups, restored] = ["backups", "restored"].map(|kind| path(&format!("{kind}-{source}-{mask}")));
@@ -66,7 +66,7 @@ fn the_umask_applies_to_the_library_and_to_a_server_if_it_excludes_others() {
         tool(mask, &["restore", &backups, &restored]);
         for dir in [backups, restored] {
             for file in image(dir.as_ref()).keys() {
-                assert_eq!(rights(Path::new(&dir).join(file)), expected, "{file:?} in {dir}");
+                assert_eq!(file_mode(Path::new(&dir).join(file)), expected, "{file:?} in {dir}");
             }
         }
     }

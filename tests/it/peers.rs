@@ -16,8 +16,8 @@ use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};
 use crate::differential::{ask, connect};
-use crate::random_requests::Draw;
-use crate::replica::{DATABASES, PATIENCE, content, follow, info};
+use crate::random_requests::RequestGenerator;
+use crate::replica::{DATABASES, TIMEOUT, content, follow, info};
 use crate::support::InProcess;
 
 const PEERS: [&str; 3] = ["REDIS", "REDIS8", "VALKEY9"];
@@ -72,7 +72,7 @@ fn send_all(connection: &mut Connection, requests: &str) {
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
-        assert!(began.elapsed() < PATIENCE, "{what}");
+        assert!(began.elapsed() < TIMEOUT, "{what}");
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
 }
@@ -134,7 +134,7 @@ fn expect_same(theirs: SocketAddr, ours: SocketAddr, requests: &[String]) {
 /// Sends rounds of random writes to a master.
 struct Rounds {
     master: Connection,
-    draw: Draw,
+    generator: RequestGenerator,
     specs: Vec<Spec>,
     round: usize,
     /// The commands that the master has executed without an error.
@@ -148,7 +148,13 @@ impl Rounds {
         let all = registry.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
         let specs = all.map(|command| **command).filter(|spec| spec.has(WRITE) && wanted(spec.name)).collect();
         let seed = std::env::var("AIDB_TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
-        Rounds { master: connect(master, "resp3"), draw: Draw::free(seed), specs, round: 0, succeeded: BTreeSet::new() }
+        Rounds {
+            master: connect(master, "resp3"),
+            generator: RequestGenerator::free(seed),
+            specs,
+            round: 0,
+            succeeded: BTreeSet::new(),
+        }
     }
 
     fn count() -> usize {
@@ -168,8 +174,9 @@ impl Rounds {
         let mut sent = Vec::new();
 
         for _ in 0..REQUESTS_PER_ROUND {
-            let spec = &specs[self.draw.below(specs.len())];
-            let request = if self.draw.below(60) == 0 { self.draw.large() } else { self.draw.request(spec) };
+            let spec = &specs[self.generator.below(specs.len())];
+            let request =
+                if self.generator.below(60) == 0 { self.generator.large() } else { self.generator.request(spec) };
             if self.send(&request) {
                 self.succeeded.extend((request[0] == spec.name || spec.name.contains('|')).then_some(spec.name));
                 sent.push(format!("{request:?}").chars().take(200).collect());
@@ -186,7 +193,7 @@ impl Rounds {
     /// Sends a request: alone, in a transaction or from a script. Returns whether it has succeeded.
     fn send(&mut self, request: &[String]) -> bool {
         let call = ["EVAL", "return redis.call(unpack(ARGV))", "0"].map(str::to_owned);
-        match self.draw.below(10) {
+        match self.generator.below(10) {
             0 => ask(&mut self.master, &[&call[..], request].concat()).is_ok(),
             1 => redis::pipe().atomic().cmd(&request[0]).arg(&request[1..]).exec(&mut self.master).is_ok(),
             _ => ask(&mut self.master, request).is_ok(),

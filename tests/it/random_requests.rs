@@ -54,20 +54,20 @@ fn remove_later_options(arguments: &mut Vec<Argument>) {
 }
 
 /// A request generator, which is deterministic for a given seed.
-pub(crate) struct Draw {
+pub(crate) struct RequestGenerator {
     state: u64,
     /// Whether to generate options from newer servers, and in any order.
     is_free: bool,
 }
 
-impl Draw {
-    pub(crate) fn new(seed: u64) -> Draw {
-        Draw { state: seed, is_free: false }
+impl RequestGenerator {
+    pub(crate) fn new(seed: u64) -> RequestGenerator {
+        RequestGenerator { state: seed, is_free: false }
     }
 
     /// As [`new`](Self::new), with the options of Redis 8 and Valkey 9, and with options in any order.
-    pub(crate) fn free(seed: u64) -> Draw {
-        Draw { state: seed, is_free: true }
+    pub(crate) fn free(seed: u64) -> RequestGenerator {
+        RequestGenerator { state: seed, is_free: true }
     }
 
     /// Returns a number below `end`.

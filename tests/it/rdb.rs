@@ -60,7 +60,7 @@ fn a_snapshot_is_plain_when_so_configured() {
 }
 
 /// Returns the value of `field` in `INFO persistence`.
-fn told(client: &mut Raw, field: &str) -> String {
+fn info_field(client: &mut Raw, field: &str) -> String {
     client.send("INFO persistence\r\n");
     let text = String::from_utf8(client.bulk().expect("text")).expect("text");
     let line = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
@@ -78,7 +78,7 @@ fn a_failed_save_keeps_the_data_and_refuses_writes() {
     let scratch = dir.path().join("dump.rdb");
     std::fs::create_dir_all(scratch.join("taken")).expect("made");
     server.signal("TERM");
-    eventually("a save fails", || told(&mut client, "rdb_last_bgsave_status") != "ok");
+    eventually("a save fails", || info_field(&mut client, "rdb_last_bgsave_status") != "ok");
     client.ask("GET key", "$5\r\nvalue\r\n");
     assert!(client.line_after("SET key 2").starts_with("-MISCONF"));
     client.send(request(&["EVAL", "return redis.call('GET', 'key')", "0"]));
@@ -121,9 +121,9 @@ fn each_changed_element_counts_for_save_points() {
     let mut client = server.connect();
     let members: Vec<String> = (0..100).map(|number| number.to_string()).collect();
     client.ask(&format!("SADD set {}", members[..50].join(" ")), ":50\r\n");
-    assert_eq!(told(&mut client, "rdb_changes_since_last_save"), "50");
+    assert_eq!(info_field(&mut client, "rdb_changes_since_last_save"), "50");
     client.ask(&format!("RPUSH list {}", members[50..].join(" ")), ":50\r\n");
-    eventually("all is saved", || told(&mut client, "rdb_changes_since_last_save") == "0");
+    eventually("all is saved", || info_field(&mut client, "rdb_changes_since_last_save") == "0");
     server.kill();
     Process::start(dir.path(), MEMORY).connect().ask("LLEN list", ":50\r\n");
 }
@@ -239,5 +239,5 @@ fn a_change_of_functions_counts_as_unsaved() {
         r##"FUNCTION LOAD "#!lua name=a\nredis.register_function('one', function() return 1 end)""##,
         "$1\r\na\r\n",
     );
-    assert_eq!(told(&mut client, "rdb_changes_since_last_save"), "1");
+    assert_eq!(info_field(&mut client, "rdb_changes_since_last_save"), "1");
 }

@@ -13,13 +13,13 @@ use aidb::command::registry::{Registry, Spec, WRITE};
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, is_newer, items, shown};
-use crate::differential::{ask, connect, is_by_name, told};
-use crate::random_requests::Draw;
+use crate::differential::{ask, connect, is_by_name, normalized};
+use crate::random_requests::RequestGenerator;
 use crate::support::{InProcess, Process, eventually};
 use crate::test_scale::scaled;
 
 /// A timeout that only a failing test reaches.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const DATABASES: usize = 2;
 /// Flags for the memory engine with an append-only file.
 pub(crate) const LOGGED: &[&str] = &["--engine", "memory", "--appendonly", "yes"];
@@ -55,10 +55,13 @@ pub(crate) fn content(connection: &mut Connection, databases: usize) -> BTreeSet
 
             let expiry = shown(&ask(connection, &["PEXPIRETIME", &key]).expect("a time"));
             // A score of -0 is 0 here.
-            let value = told(read, kind == "set" || kind == "hash").replace("(-0", "(0");
+            let value = normalized(read, kind == "set" || kind == "hash").replace("(-0", "(0");
             found.insert(format!("{db} {kind} {key} {expiry} {value}"));
             for group in ["g", "h"].iter().filter(|_| kind == "stream") {
-                found.insert(format!("{group} of {key} {}", told(ask(connection, &["XPENDING", &key, group]), false)));
+                found.insert(format!(
+                    "{group} of {key} {}",
+                    normalized(ask(connection, &["XPENDING", &key, group]), false)
+                ));
             }
         }
     }
@@ -90,7 +93,7 @@ pub(crate) fn follow(replica: SocketAddr, master: SocketAddr) {
 /// Sends random commands to a master. Some of them are in transactions, and some in scripts.
 pub(crate) struct Writer {
     pub(crate) connection: Connection,
-    draw: Draw,
+    generator: RequestGenerator,
     registry: Registry<aidb::command::CommandFn>,
     /// Commands that the replica does not know are not sent.
     has_newer: bool,
@@ -102,7 +105,7 @@ impl Writer {
     pub(crate) fn new(master: SocketAddr, seed: u64) -> Writer {
         Writer {
             connection: connect(master, "resp3"),
-            draw: Draw::new(seed),
+            generator: RequestGenerator::new(seed),
             registry: Registry::new(COMMANDS),
             has_newer: true,
             is_beside_redis: false,
@@ -135,22 +138,22 @@ impl Writer {
 
         for number in 0..requests {
             if number % 50 == 0 {
-                let _ = ask(&mut self.connection, &["SELECT", &self.draw.below(DATABASES).to_string()]);
+                let _ = ask(&mut self.connection, &["SELECT", &self.generator.below(DATABASES).to_string()]);
             }
-            if queued == 0 && self.draw.below(20) == 0 {
-                queued = 1 + self.draw.below(5);
+            if queued == 0 && self.generator.below(20) == 0 {
+                queued = 1 + self.generator.below(5);
                 let _ = ask(&mut self.connection, &["MULTI"]);
             }
 
-            let request = match self.draw.below(30) {
-                0 => self.draw.large(),
+            let request = match self.generator.below(30) {
+                0 => self.generator.large(),
                 _ => {
-                    let spec = specs[self.draw.below(specs.len())];
-                    self.draw.request(spec)
+                    let spec = specs[self.generator.below(specs.len())];
+                    self.generator.request(spec)
                 }
             };
 
-            let _ = match self.draw.below(10) {
+            let _ = match self.generator.below(10) {
                 _ if self.is_beside_redis && is_by_name(&request) => Ok(Value::Nil),
                 0 => {
                     let call = ["EVAL", "return redis.pcall(unpack(ARGV))", "0"].map(str::to_owned);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use aidb::replicated::{AsyncReplicated, ChangeKind, Cluster, Data, Replicated, Txn, View, rescue};
 use aidb::{DB, Error, ErrorKind, Options, Result, WriteBatch};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &str = "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n";
 
 /// Node directories and addresses. The first three nodes are the initial members.
@@ -40,11 +40,11 @@ impl Site {
     }
 
     fn cluster(&self, node: usize) -> Cluster {
-        Cluster::new(&self.addresses[node], &self.addresses[..3]).command("count", count).timeout(PATIENCE)
+        Cluster::new(&self.addresses[node], &self.addresses[..3]).command("count", count).timeout(TIMEOUT)
     }
 
     fn alone(&self) -> Cluster {
-        Cluster::new(&self.addresses[0], &self.addresses[..1]).command("count", count).timeout(PATIENCE)
+        Cluster::new(&self.addresses[0], &self.addresses[..1]).command("count", count).timeout(TIMEOUT)
     }
 
     fn open(&self, dir: impl ToString, cluster: Cluster) -> Result<Replicated> {
@@ -61,7 +61,7 @@ fn until<T>(mut holds: impl FnMut() -> Option<T>) -> T {
     loop {
         match holds() {
             Some(value) => return value,
-            None => assert!(began.elapsed() < PATIENCE, "timed out"),
+            None => assert!(began.elapsed() < TIMEOUT, "timed out"),
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -209,7 +209,7 @@ fn nodes_join_are_replaced_and_leave() {
     };
 
     refused(nodes[0].forget(&site.addresses[2]), ErrorKind::InvalidArgument, "add one first");
-    nodes.push(site.open(3, Cluster::join(&site.addresses[3], &site.addresses[1]).timeout(PATIENCE)).unwrap());
+    nodes.push(site.open(3, Cluster::join(&site.addresses[3], &site.addresses[1]).timeout(TIMEOUT)).unwrap());
     all_vote(&nodes[3], 4);
     assert_eq!(keys(&nodes[3].local()), ["apple"]);
 
@@ -312,7 +312,7 @@ fn options_are_honoured_or_refused() {
 fn a_bootstrap_node_that_lost_its_disk_serves_no_second_map() {
     let site = Site::new(12);
     let join =
-        |node: usize| Cluster::join(&site.addresses[node], &site.addresses[usize::from(node == 0)]).timeout(PATIENCE);
+        |node: usize| Cluster::join(&site.addresses[node], &site.addresses[usize::from(node == 0)]).timeout(TIMEOUT);
     let bootstrap = || Replicated::bootstrap(site.path(0), join(0), Options::default());
     bootstrap().unwrap();
     refused(bootstrap(), ErrorKind::InvalidArgument, "a cluster already");
@@ -382,7 +382,7 @@ fn rolling_upgrade_from_an_earlier_release() {
         command.arg(site.path(node)).arg(&site.addresses[node]).args(&site.addresses[..3]);
         ExampleNode(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
     };
-    let upgrade = |node| site.open(node, site.cluster(node).command("book", |_, _| Ok(b"anew".into()))).unwrap();
+    let upgrade = |node| site.open(node, site.cluster(node).command("book", |_, _| Ok(b"next".into()))).unwrap();
     let [mut first, mut second, mut third] = [0, 1, 2].map(start);
     first.ask("fill");
     assert_eq!(first.ask("ada"), "ada: 1A");
@@ -393,8 +393,8 @@ fn rolling_upgrade_from_an_earlier_release() {
     let mut watch = db.watch("taken/", db.snapshot().unwrap().revision());
     db.transfer_leadership().unwrap();
     assert_eq!((second.ask("grace"), db.call("book", "alan").unwrap()), ("grace: 1B".to_owned(), b"2A".to_vec()));
-    refused(db.put_with_ttl("taken/lease", "", PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");
-    refused(db.grant(PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");
+    refused(db.put_with_ttl("taken/lease", "", TIMEOUT), ErrorKind::InvalidArgument, "upgrade all nodes first");
+    refused(db.grant(TIMEOUT), ErrorKind::InvalidArgument, "upgrade all nodes first");
 
     // A new node leads an old one.
     drop(second);
@@ -405,18 +405,18 @@ fn rolling_upgrade_from_an_earlier_release() {
     third = start(2);
     assert_eq!(
         ["ada", "barbara", "count"].map(|request| third.ask(request)),
-        ["ada: 1A", "barbara: anew", "4 seats are taken"]
+        ["ada: 1A", "barbara: next", "4 seats are taken"]
     );
-    refused(db.put_with_ttl("taken/lease", "", PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");
+    refused(db.put_with_ttl("taken/lease", "", TIMEOUT), ErrorKind::InvalidArgument, "upgrade all nodes first");
     refused(db.get_versioned("taken/ada"), ErrorKind::InvalidArgument, "upgrade all nodes first");
 
     drop(third);
     let last = upgrade(2);
     last.put_with_ttl("taken/lease", "", Duration::from_millis(10)).unwrap();
     for key in ["grace", "alan", "edsger", "lease"] {
-        assert_eq!(watch.next_timeout(PATIENCE).unwrap().unwrap().key, format!("taken/{key}").as_bytes());
+        assert_eq!(watch.next_timeout(TIMEOUT).unwrap().unwrap().key, format!("taken/{key}").as_bytes());
     }
-    assert_eq!(watch.next_timeout(PATIENCE).unwrap().unwrap().kind, ChangeKind::Expire);
+    assert_eq!(watch.next_timeout(TIMEOUT).unwrap().unwrap().kind, ChangeKind::Expire);
 }
 
 #[test]
@@ -438,9 +438,9 @@ fn the_example_continues_after_its_leader_is_killed() {
     let example = Path::new(env!("CARGO_BIN_EXE_aikv")).with_file_name("examples/replicated");
     assert!(example.exists(), "build the examples first, with `cargo test --no-run`");
     let output = Command::new(example).output().unwrap();
-    let told = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout);
     let rest = "killed\ngrace: 1B\nedsger: 2A\nbarbara: 2B\nalan: sold out\n4 seats are taken\n";
-    assert!(output.status.success() && told.ends_with(rest), "{told}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success() && printed.ends_with(rest), "{printed}{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
@@ -449,10 +449,10 @@ fn the_example_elects_a_leader_through_a_freeze_and_a_kill() {
     let example = Path::new(env!("CARGO_BIN_EXE_aikv")).with_file_name("examples/leader_election");
     assert!(example.exists(), "build the examples first, with `cargo test --no-run`");
     let output = Command::new(example).output().unwrap();
-    let told = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout);
     assert!(
-        output.status.success() && told.matches(" leads").count() >= 3,
-        "{told}{}",
+        output.status.success() && printed.matches(" leads").count() >= 3,
+        "{printed}{}",
         String::from_utf8_lossy(&output.stderr)
     );
 }
@@ -465,7 +465,7 @@ fn tasks_of_any_runtime_take_turns_at_a_lock() {
     let mut cache = db.cache("count").unwrap();
 
     let increment = |db: AsyncReplicated| async move {
-        let lock = db.lock("count", PATIENCE).await?;
+        let lock = db.lock("count", TIMEOUT).await?;
         let next = [db.get("count").await?.unwrap()[0] + 1];
         db.transact(Txn::new().when(lock.held()).put("count", next)).await?;
         lock.unlock_async().await
@@ -473,13 +473,13 @@ fn tasks_of_any_runtime_take_turns_at_a_lock() {
 
     // This runtime has no timers.
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let tasks: Vec<_> = (0..20).map(|_| runtime.spawn(increment(db.to_async().with_timeout(PATIENCE)))).collect();
+    let tasks: Vec<_> = (0..20).map(|_| runtime.spawn(increment(db.to_async().with_timeout(TIMEOUT)))).collect();
     for task in tasks {
         runtime.block_on(task).unwrap().unwrap();
     }
 
     while cache.get("count").unwrap() != [20] {
-        cache.changed().wait_timeout(PATIENCE).unwrap().unwrap();
+        cache.changed().wait_timeout(TIMEOUT).unwrap().unwrap();
     }
     assert_eq!(db.statistics().leases, 0);
 }

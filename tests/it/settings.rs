@@ -59,8 +59,8 @@ impl Fixture {
 fn a_daemonized_server_is_ready_when_its_parent_exits() {
     let fixture = Fixture::new("daemonize yes\nsave 900 1\nhz 50\nrename-command FLUSHALL \"\"\n");
     let Output { status, stdout, .. } = fixture.command().output().expect("aikv runs");
-    let told = String::from_utf8(stdout).expect("text");
-    assert!(status.success() && told.contains("sock") && told.contains("redis-cli -s "), "{told}");
+    let printed = String::from_utf8(stdout).expect("text");
+    assert!(status.success() && printed.contains("sock") && printed.contains("redis-cli -s "), "{printed}");
     assert!(fixture.text("pid").trim().parse::<u32>().is_ok());
     assert_eq!(fixture.ask("SET a 1\r\nCONFIG SET timeout 5\r\nCONFIG REWRITE"), "+OK\r\n+OK\r\n+OK\r\n+OK\r\n");
     assert!(

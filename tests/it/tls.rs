@@ -176,9 +176,9 @@ fn a_replica_over_tls_announces_its_tls_port() {
     let began = std::time::Instant::now();
     loop {
         client.send("INFO replication\r\n");
-        let told = String::from_utf8(client.bulk().expect("text")).expect("text");
-        if told.contains("slave0") || began.elapsed() > crate::replica::PATIENCE {
-            return assert!(told.contains(&format!(",port={},", own.port())), "{told}");
+        let response = String::from_utf8(client.bulk().expect("text")).expect("text");
+        if response.contains("slave0") || began.elapsed() > crate::replica::TIMEOUT {
+            return assert!(response.contains(&format!(",port={},", own.port())), "{response}");
         }
     }
 }

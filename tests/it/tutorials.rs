@@ -35,7 +35,7 @@ set -eu
 trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait' EXIT
 declare -a servers
 redis-cli() { timeout 600 redis-cli -e -p "$DEFAULT_PORT" "$@"; }
-patiently() {
+eventually() {
     local end=$((SECONDS + 600))
     until "$@"; do
         [ $SECONDS -lt $end ] || { echo "gave up: $*; the last output: ${output-}"; exit 1; }
@@ -45,7 +45,7 @@ patiently() {
 run() { output=$(eval "$1" 2>&1) || true; }
 printed() { grep -qwF -- "$1" <<<"$output"; }
 has_leader() { run "$1"; ! grep -qE '^(CLUSTERDOWN|LOADING|TRYAGAIN)' <<<"$output"; }
-prints() { patiently has_leader "$1"; printed "$2" || { echo "it printed: $output"; exit 1; }; }
+prints() { eventually has_leader "$1"; printed "$2" || { echo "it printed: $output"; exit 1; }; }
 now_prints() { run "$1"; printed "$2"; }
 accepts() { kill -0 "${servers[$1]}" || exit 1; (: <>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 has_ended() { ! kill -0 "$1" 2>/dev/null; }
@@ -64,10 +64,10 @@ impl Ports {
     }
 
     fn replace_in(&mut self, line: &str) -> String {
-        let replace = |piece: &str| {
-            let (digits, rest) = piece.split_at(piece.find(|c: char| !c.is_ascii_digit()).unwrap_or(piece.len()));
+        let replace = |part: &str| {
+            let (digits, rest) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len()));
             let port = digits.parse().ok().and_then(|number| self.free_for(number));
-            port.map_or_else(|| piece.to_owned(), |port| format!("{port}{rest}"))
+            port.map_or_else(|| part.to_owned(), |port| format!("{port}{rest}"))
         };
         line.split_inclusive(|c: char| !c.is_ascii_digit()).map(replace).collect()
     }
@@ -103,18 +103,18 @@ fn script(lines: &[&str]) -> String {
         script += &if let Some((command, words)) = line.split_once("# prints:") {
             format!("{announce}; prints {} {}", quoted(command), quoted(words))
         } else if let Some((command, words)) = line.split_once("# until it prints:") {
-            format!("{announce}; patiently now_prints {} {}", quoted(command), quoted(words))
+            format!("{announce}; eventually now_prints {} {}", quoted(command), quoted(words))
         } else if let Some(command) = line.strip_suffix('&') {
             let named = port_after("--port", command).or(in_file.filter(|_| command.contains("--config")));
             let flag = if named.is_none() { format!("--port {default}") } else { String::new() };
             let port = named.unwrap_or(default);
-            format!("{announce}; {command} {flag} & servers[{port}]=$!; patiently accepts {port}")
+            format!("{announce}; {command} {flag} & servers[{port}]=$!; eventually accepts {port}")
         } else if line.contains(" SHUTDOWN") {
             let port = port_after("-p", &line).unwrap_or(default);
             let port = port - OFFSETS.into_iter().rfind(|offset| port > *offset).expect("it is above 0");
-            format!("{announce}; {line}; patiently has_ended ${{servers[{port}]}}; wait ${{servers[{port}]}}")
+            format!("{announce}; {line}; eventually has_ended ${{servers[{port}]}}; wait ${{servers[{port}]}}")
         } else if line == "kill -9 $!" {
-            format!("{line}; patiently has_ended $!")
+            format!("{line}; eventually has_ended $!")
         } else {
             line
         };

@@ -234,7 +234,7 @@ fn a_watch_is_raised_under_the_locks() {
 }
 
 #[test]
-fn a_client_is_told_when_a_cached_key_expires() {
+fn expiry_invalidates_a_cached_key() {
     assert_rounds_detect(
         "server_expiry_untracked",
         "stale-cache",

@@ -102,9 +102,9 @@ fn play(scenario: &Scenario<Madsim>, seed: u64) -> Result<String, String> {
             });
             // A scenario's clients share one trace, so they must stay on one thread.
             let playing = clients.spawn(async move { madsim::task::spawn_local(scenarios::play(Madsim, play)).await });
-            let story = playing.await.expect("the client task failed").expect("the scenario failed");
+            let transcript = playing.await.expect("the client task failed").expect("the scenario failed");
             serving.await.expect("the server ends");
-            story
+            transcript
         })
     }));
     played.map_err(|_| format!("{} failed with seed {seed}: see above", scenario.name))

@@ -127,8 +127,8 @@ fn live(db: &DB) -> [Content; 2] {
             assert!(db.drop_keyspace("dropped").unwrap());
         }
     }
-    let told = |from| (key(from), b"event;more".to_vec());
-    [writer.content, Content::from([told(0), told(200)])]
+    let merged_entry = |from| (key(from), b"event;more".to_vec());
+    [writer.content, Content::from([merged_entry(0), merged_entry(200)])]
 }
 
 /// Writes the directory of the newest version.

@@ -75,10 +75,10 @@ fn lines() -> (Vec<String>, Vec<String>) {
     today.extend(table_lines());
     today.extend(zset_lines());
     today.extend(stream_lines());
-    let mut piece = element_range(2, 0x1562_0000_0000_0009).0;
-    string::put_number(&mut piece, 4);
-    assert_eq!(string::parse_number(&piece), Some(4));
-    today.push(format!("string_piece_key {}", hex(&piece)));
+    let mut chunk = element_range(2, 0x1562_0000_0000_0009).0;
+    string::put_number(&mut chunk, 4);
+    assert_eq!(string::parse_number(&chunk), Some(4));
+    today.push(format!("string_piece_key {}", hex(&chunk)));
     today.push(format!("count_key {}", hex(&count_key(2, 4095))));
     today.push(format!("counts {}", hex(&encode_counts((1000, -10)))));
     today.push(format!("layout {}", hex(&Layout { next_epoch: 5, epochs: vec![0, 4, 2] }.encode())));

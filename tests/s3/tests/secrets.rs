@@ -89,10 +89,10 @@ fn no_key_is_shown_anywhere() {
 
     let target = Target::start();
     let wrong = S3Keys::new("AKIDNOBODY", SECRET, Some(TOKEN.into()));
-    let patience = Duration::from_millis(300);
+    let timeout = Duration::from_millis(300);
     let small = 5 << 20;
     let config = |keys| {
-        let config = target.config().request_timeout(patience).attempts_max(2).part_bytes(small).multipart_bytes(small);
+        let config = target.config().request_timeout(timeout).attempts_max(2).part_bytes(small).multipart_bytes(small);
         config.keys(keys).build().unwrap()
     };
     let mut shown = format!("{:?}", config(wrong.clone()));

@@ -222,8 +222,8 @@ fn an_archive_outage_is_reported_and_appends_continue() {
     }
     aof.seal().unwrap();
     wait_until("reported", || !aof.background_errors().is_empty());
-    let told = aof.background_errors();
-    assert!(told.len() == 1 && told[0].kind() == &ErrorKind::Remote, "once: {told:?}");
+    let errors = aof.background_errors();
+    assert!(errors.len() == 1 && errors[0].kind() == &ErrorKind::Remote, "once: {errors:?}");
     for id in 300..1_000 {
         let _ = aof.append(&record(id)).unwrap();
     }

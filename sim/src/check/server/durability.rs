@@ -50,7 +50,7 @@ pub(super) struct DataCopy {
     missing: WriteSet,
     pub(super) matched_ns: u64,
     /// Writes that were dropped under an exemption and have not been received again from their origin.
-    excused: WriteSet,
+    exempt: WriteSet,
     /// The writes that must survive a process crash.
     crash_safe: WriteSet,
     /// The writes that must survive a power loss.
@@ -316,7 +316,7 @@ impl ServerModel {
         for (_, writes) in self.acknowledgements.iter().filter(|(at, _)| *at < moment) {
             all.add(writes);
         }
-        all.without(&self.excused)
+        all.without(&self.exempt)
     }
 
     /// Records the reply to a `SAVE` sent at time `requested`. Half of all saves are verified by cutting the power.
@@ -379,15 +379,15 @@ impl ServerModel {
         copy.matched_ns = now_ns();
 
         // A replica crash must not exempt writes that its master loses later.
-        copy.excused = copy.excused.without(&copy.has.within(&held_at_origin));
+        copy.exempt = copy.exempt.without(&copy.has.within(&held_at_origin));
         if discarded.is_empty() {
             return;
         }
 
         let has_cause = has_lost_memory || is_exempt(DISCARD_CAUSES, Nodes::One(place.node), since_last);
         if !count("a dropped write stays at the last master", !has_cause) {
-            copy.excused.add(&discarded);
-            self.excused.add(&discarded);
+            copy.exempt.add(&discarded);
+            self.exempt.add(&discarded);
         }
     }
 
@@ -534,7 +534,7 @@ impl ServerModel {
         let mut required = self.acknowledged.get(&0).cloned().unwrap_or_default();
         for copy in self.copies.values() {
             has.add(&copy.has);
-            required = required.without(&copy.excused);
+            required = required.without(&copy.exempt);
         }
         self.history
             .require(&has, &required)

@@ -129,7 +129,7 @@ pub(crate) struct ServerModel {
     /// The acknowledged writes, with their reply times.
     acknowledgements: Vec<(Time, WriteSet)>,
     /// Writes that some node was allowed to discard.
-    excused: WriteSet,
+    exempt: WriteSet,
 
     /// The open batch of each fiber.
     batches: BTreeMap<u32, batch::OpenBatch>,
@@ -177,7 +177,7 @@ impl ServerModel {
     pub(crate) fn counts(&self) -> Counts {
         let mut counts = self.counts;
         for writes in self.acknowledged.values() {
-            counts.unjudged += writes.within(&self.excused).numbers().count() as u64;
+            counts.unjudged += writes.within(&self.exempt).numbers().count() as u64;
         }
         counts
     }

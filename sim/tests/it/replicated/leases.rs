@@ -482,7 +482,7 @@ fn a_lease_takes_all_its_keys_and_no_other() {
         db.put_with_ttl([2; 400], "expiring", 100 * SECOND)?;
         let mut batch = WriteBatch::new();
         batch.delete_range([3; 400]..[4; 400]);
-        batch.put([3; 400], "anew");
+        batch.put([3; 400], "next");
         db.write(batch)?;
         assert_eq!(db.get_versioned([0; 400])?.unwrap().lease, Some(id));
 
@@ -530,7 +530,7 @@ fn calls_neither_wait_for_a_mass_expiry_nor_see_its_keys() {
         assert!(db.local().get(last)?.is_some(), "the removal is not over");
 
         let mut watch = db.watch(last, revision);
-        assert!(db.compare_and_set(last, None, Some(b"anew"))?);
+        assert!(db.compare_and_set(last, None, Some(b"next"))?);
         assert_eq!([watch.next().unwrap()?.kind, watch.next().unwrap()?.kind], [ChangeKind::Expire, ChangeKind::Put]);
         db.close()
     });

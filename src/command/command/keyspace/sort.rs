@@ -167,8 +167,8 @@ impl<'a> Pattern<'a> {
             (Pattern::Key { field: Some(field), .. }, Kind::Hash) => hash::value_of(ctx, &key, field),
             (Pattern::Key { field: None, .. }, Kind::String) => match Text::of(&object)? {
                 Text::Whole(bytes) => Ok(Some(bytes.to_vec())),
-                Text::Pieces(pieces) => {
-                    let value = pieces.to_vec(ctx)?;
+                Text::Chunks(chunks) => {
+                    let value = chunks.to_vec(ctx)?;
                     ctx.memory().release(value.len());
                     Ok(Some(value))
                 }

@@ -140,16 +140,16 @@ fn a_failed_script_expires_only_keys_that_had_expired_before_it() {
 fn an_undo_keeps_each_changed_value_once() {
     for store in [MemoryStore::<StdEnv>::new(), MemoryStore::new().in_place()] {
         let mut client = Client::new(Arc::new(store));
-        client.batch(&[words("SETRANGE whole 9000 x"), words("SETRANGE pieces 50000 x")]);
+        client.batch(&[words("SETRANGE whole 9000 x"), words("SETRANGE chunks 50000 x")]);
         client.databases.set_has_events(false);
-        let calls = " SETBIT_whole_7_1 SETBIT_pieces_7_1 SETBIT_whole_7_0 SETBIT_pieces_7_0 SETBIT_pieces_9_1";
+        let calls = " SETBIT_whole_7_1 SETBIT_chunks_7_1 SETBIT_whole_7_0 SETBIT_chunks_7_0 SETBIT_chunks_9_1";
         let mut script = session(format!("CALL{} FAIL", calls.repeat(400)).leak());
         let run = || {
             script.begin(&client).unwrap().commit().unwrap();
         };
         let peak = allocation_counter::measure(run).bytes_max;
         assert!(peak < 1 << 20, "{peak} bytes");
-        assert_eq!(["whole", "pieces"].map(|key| client.run(&["BITCOUNT", key])), [":4\n", ":4\n"]);
+        assert_eq!(["whole", "chunks"].map(|key| client.run(&["BITCOUNT", key])), [":4\n", ":4\n"]);
         assert!(client.databases.check().unwrap().is_empty());
     }
 }

@@ -26,7 +26,7 @@ const WRITES: &[&str] = &[
     "XTRIM x MAXLEN 10",
     "XREADGROUP GROUP g c STREAMS x >",
     "XGROUP DESTROY x g",
-    "SETRANGE t 4090 across-two-pieces",
+    "SETRANGE t 4090 across-two-chunks",
     "APPEND t more",
     "COPY z h REPLACE",
     "RENAME h z",

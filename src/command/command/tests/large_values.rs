@@ -193,9 +193,9 @@ fn undo_data_counts_toward_the_memory_limit() {
     let options = Options { compatible_with: Some(Release::V0_2_0), ..Options::default() };
     let client = &mut Client::new(Arc::new(EngineStore::new(crate::DB::open_in_memory(options).unwrap())));
     client.databases.set_changed_bytes_max(100_000);
-    // The second command overwrites 50 uncommitted pieces, so their old values must be kept for undo.
+    // The second command overwrites 50 uncommitted chunks, so their old values must be kept for undo.
     let fill = format!("SETRANGE k 0 {}", "x".repeat(50 << 12));
-    let change = (0..50).fold("BITFIELD k".to_owned(), |line, piece| line + &format!(" SET u8 #{} 1", piece << 12));
+    let change = (0..50).fold("BITFIELD k".to_owned(), |line, chunk| line + &format!(" SET u8 #{} 1", chunk << 12));
     let replies = client.batch(&[split(&fill), split(&change)]);
     assert!(replies[1].starts_with(b"-OOM"), "{}", replies[1].escape_ascii());
     assert_eq!(ask(client, "GETRANGE k 0 0"), "$1\r\nx\r\n");

@@ -189,7 +189,7 @@ fn bloom_add_cost_is_independent_of_filter_size() {
 }
 
 #[test]
-fn a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory() {
+fn batched_adds_buffer_each_chunk_once_within_the_memory_limit() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = engine(&dir);
     client.databases.set_changed_bytes_max(100_000);

@@ -103,7 +103,7 @@ fn small_edits_write_patches_unless_an_older_node_exists() {
 fn only_chunks_written_in_bulk_go_to_blob_files() {
     let options = Options { separated_value_bytes_min: Some(20_000), ..Options::default() };
     let engine = crate::DB::open_in_memory(options).unwrap();
-    engine.separate_chunks(crate::command::types::string::format::PIECE_BYTES);
+    engine.separate_chunks(crate::command::types::string::format::CHUNK_BYTES);
     let mut client = Client::new(Arc::new(EngineStore::new(engine.clone())));
     let mut blob_bytes_added = |request: &[&[u8]]| {
         let before = engine.statistics().value_bytes;

@@ -145,10 +145,10 @@ async fn async_transactions_take_options() {
 
     // The read takes no lock, so these transactions conflict while others hold the lock in the write queue.
     let increment = |tx: &mut Transaction| tx.put("key", [tx.get("key")?.map_or(0, |count| count[0]) + 1]);
-    let patient = TransactionOptions { lock_timeout: std::time::Duration::from_secs(60), ..options(true) };
+    let long_timeout = TransactionOptions { lock_timeout: std::time::Duration::from_secs(60), ..options(true) };
     let mut tasks = tokio::task::JoinSet::new();
     for db in vec![db.clone(); 50] {
-        tasks.spawn(async move { db.try_transact_with(patient, increment).await.unwrap() });
+        tasks.spawn(async move { db.try_transact_with(long_timeout, increment).await.unwrap() });
     }
     tasks.join_all().await;
     assert_eq!(db.default_keyspace().get("key").await.unwrap().unwrap(), [50]);

@@ -2,7 +2,7 @@
 
 use crate::command::db::{Class, Ctx};
 use crate::command::model::format::{Encoding, Header};
-use crate::command::types::string::format::{PIECE_BYTES, WHOLE_BYTES_MAX, WIDE_BYTES};
+use crate::command::types::string::format::{CHUNK_BYTES, WHOLE_BYTES_MAX, WIDE_BYTES};
 use crate::command::types::string::{Body, ChunkWriter};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
@@ -178,7 +178,7 @@ fn store_in_steps(ctx: &mut Ctx<'_>, key: &[u8], operation: BitOperation, source
     // If the destination has expired, its deletion must be logged before the result.
     ctx.header(key)?;
 
-    let step_bytes = ctx.steps().budget().bytes().next_multiple_of(PIECE_BYTES);
+    let step_bytes = ctx.steps().budget().bytes().next_multiple_of(CHUNK_BYTES);
     let mut result = Body::new(key);
     let mut part = Vec::new();
     for from in (0..len).step_by(step_bytes) {

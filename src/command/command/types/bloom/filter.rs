@@ -1,9 +1,9 @@
 //! [`BloomFilter`]: tests and adds items, and reads and writes ranges of bits.
 //!
 //! **Invariant:** a multi-item command writes each chunk once, because modified chunks are buffered until the filter is
-//! stored. **Checked by** `a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory`.
+//! stored. **Checked by** `batched_adds_buffer_each_chunk_once_within_the_memory_limit`.
 
-use super::format::{Chain, FIXED, LAYERS_MAX, Layer, PIECE_BYTES, piece_key, piece_start};
+use super::format::{CHUNK_BYTES, Chain, FIXED, LAYERS_MAX, Layer, chunk_key, chunk_start};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue, Use, damaged};
 use crate::command::model::data_errors;
@@ -51,13 +51,13 @@ impl Hashes {
         (0..u64::from(layer.probes)).map(move |probe| {
             let bit = self.0.wrapping_add(probe.wrapping_mul(self.1)) % layer.bits;
             let byte = start + bit / 8;
-            (byte / PIECE_BYTES, (byte % PIECE_BYTES) as usize, 1 << (bit % 8))
+            (byte / CHUNK_BYTES, (byte % CHUNK_BYTES) as usize, 1 << (bit % 8))
         })
     }
 }
 
-fn has_bit(piece: &[u8], at: usize, mask: u8) -> bool {
-    piece.get(at).is_some_and(|byte| byte & mask != 0)
+fn has_bit(chunk: &[u8], at: usize, mask: u8) -> bool {
+    chunk.get(at).is_some_and(|byte| byte & mask != 0)
 }
 
 /// Fails if there is not enough free space to grow a filter by `bytes`.
@@ -89,8 +89,8 @@ impl BloomFilter {
     /// Writes the modified chunks and the key's record.
     pub(super) fn store(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         let prefix = ctx.element_prefix(self.id);
-        for (number, piece) in std::mem::take(&mut self.dirty) {
-            ctx.put_element(&piece_key(prefix, number), piece);
+        for (number, chunk) in std::mem::take(&mut self.dirty) {
+            ctx.put_element(&chunk_key(prefix, number), chunk);
         }
 
         let header =
@@ -105,8 +105,8 @@ impl BloomFilter {
         'layers: for (start, layer) in self.chain.placed() {
             for (number, at, mask) in hashes.probes(start, *layer) {
                 let is_set = match self.dirty.get(&number) {
-                    Some(piece) => has_bit(piece, at, mask),
-                    None => ctx.element(&piece_key(prefix, number))?.is_some_and(|piece| has_bit(&piece, at, mask)),
+                    Some(chunk) => has_bit(chunk, at, mask),
+                    None => ctx.element(&chunk_key(prefix, number))?.is_some_and(|chunk| has_bit(&chunk, at, mask)),
                 };
                 if !is_set {
                     continue 'layers;
@@ -144,22 +144,22 @@ impl BloomFilter {
         let prefix = ctx.element_prefix(self.id);
         let probes = Hashes::of(item).probes(end - last.bits / 8, *last);
         if ctx.is_in_place() && last.bits / 8 >= PREFETCH_BYTES_MIN {
-            ctx.element_index().warm(&probes.clone().map(|(number, ..)| piece_key(prefix, number)).collect::<Vec<_>>());
+            ctx.element_index().warm(&probes.clone().map(|(number, ..)| chunk_key(prefix, number)).collect::<Vec<_>>());
         }
 
         // In a large layer, one item's probes rarely share a chunk, so in-memory updates need no working copies.
-        if is_only_item && ctx.is_in_place() && last.bits / 8 >= u64::from(last.probes) * PIECE_BYTES {
+        if is_only_item && ctx.is_in_place() && last.bits / 8 >= u64::from(last.probes) * CHUNK_BYTES {
             for (number, at, mask) in probes {
-                ctx.set_bits_in_place(&piece_key(prefix, number), at, mask);
+                ctx.set_bits_in_place(&chunk_key(prefix, number), at, mask);
             }
             return Ok(());
         }
 
         for (number, at, mask) in probes {
-            let piece = match self.dirty.entry(number) {
+            let chunk = match self.dirty.entry(number) {
                 Entry::Occupied(dirty) => dirty.into_mut(),
                 Entry::Vacant(unchanged) => {
-                    let stored = ctx.element(&piece_key(prefix, number))?.unwrap_or_default();
+                    let stored = ctx.element(&chunk_key(prefix, number))?.unwrap_or_default();
                     if has_bit(&stored, at, mask) {
                         continue;
                     }
@@ -169,24 +169,24 @@ impl BloomFilter {
                 }
             };
 
-            if piece.len() <= at {
-                ctx.reserve(Use::Change, at + 1 - piece.len())?.keep();
-                piece.reserve_exact(at + 1 - piece.len());
-                piece.resize(at + 1, 0);
+            if chunk.len() <= at {
+                ctx.reserve(Use::Change, at + 1 - chunk.len())?.keep();
+                chunk.reserve_exact(at + 1 - chunk.len());
+                chunk.resize(at + 1, 0);
             }
-            piece[at] |= mask;
+            chunk[at] |= mask;
         }
         Ok(())
     }
 
     /// Applies `change` to a stored chunk, and writes it back only if it was modified.
     fn modify_chunk(&self, ctx: &mut Ctx<'_>, number: u64, change: impl FnOnce(&mut [u8])) -> Outcome {
-        let raw = piece_key(ctx.element_prefix(self.id), number);
-        let mut piece = [0; PIECE_BYTES as usize];
+        let raw = chunk_key(ctx.element_prefix(self.id), number);
+        let mut chunk = [0; CHUNK_BYTES as usize];
         let old: Value = ctx.element(&raw)?.unwrap_or_default();
-        piece.get_mut(..old.len()).ok_or_else(|| damaged("Bloom filter chunk is too long"))?.copy_from_slice(&old);
-        change(&mut piece);
-        let new = piece.iter().rposition(|byte| *byte != 0).map(|last| &piece[..=last]);
+        chunk.get_mut(..old.len()).ok_or_else(|| damaged("Bloom filter chunk is too long"))?.copy_from_slice(&old);
+        change(&mut chunk);
+        let new = chunk.iter().rposition(|byte| *byte != 0).map(|last| &chunk[..=last]);
         if new.unwrap_or_default() != &old[..] {
             ctx.set_element(&raw, new);
         }
@@ -206,27 +206,27 @@ impl BloomFilter {
             return Ok(Vec::new());
         };
         let prefix = ctx.element_prefix(self.id);
-        let mut chunk = vec![0; (end - at) as usize];
+        let mut bits = vec![0; (end - at) as usize];
         let mut iter =
-            ctx.elements(&piece_key(prefix, at / PIECE_BYTES), &piece_key(prefix, end.div_ceil(PIECE_BYTES)), false)?;
-        while let Some((raw, piece)) = iter.next()? {
-            let start = piece_start(raw).ok_or_else(|| damaged("malformed Bloom filter chunk"))?;
-            let wanted = piece.iter().skip(at.saturating_sub(start) as usize);
-            for (to, from) in chunk[start.saturating_sub(at) as usize..].iter_mut().zip(wanted) {
+            ctx.elements(&chunk_key(prefix, at / CHUNK_BYTES), &chunk_key(prefix, end.div_ceil(CHUNK_BYTES)), false)?;
+        while let Some((raw, chunk)) = iter.next()? {
+            let start = chunk_start(raw).ok_or_else(|| damaged("malformed Bloom filter chunk"))?;
+            let wanted = chunk.iter().skip(at.saturating_sub(start) as usize);
+            for (to, from) in bits[start.saturating_sub(at) as usize..].iter_mut().zip(wanted) {
                 *to = *from;
             }
         }
-        Ok(chunk)
+        Ok(bits)
     }
 
     /// Overwrites the bit array with `chunk`, starting at byte `at`.
-    pub(super) fn write_chunk(&self, ctx: &mut Ctx<'_>, mut at: u64, mut chunk: &[u8]) -> Outcome {
-        while !chunk.is_empty() {
-            let offset = (at % PIECE_BYTES) as usize;
-            let (part, rest) = chunk.split_at(chunk.len().min(PIECE_BYTES as usize - offset));
-            self.modify_chunk(ctx, at / PIECE_BYTES, |piece| piece[offset..][..part.len()].copy_from_slice(part))?;
+    pub(super) fn write_chunk(&self, ctx: &mut Ctx<'_>, mut at: u64, mut bits: &[u8]) -> Outcome {
+        while !bits.is_empty() {
+            let offset = (at % CHUNK_BYTES) as usize;
+            let (part, rest) = bits.split_at(bits.len().min(CHUNK_BYTES as usize - offset));
+            self.modify_chunk(ctx, at / CHUNK_BYTES, |chunk| chunk[offset..][..part.len()].copy_from_slice(part))?;
             at += part.len() as u64;
-            chunk = rest;
+            bits = rest;
         }
         Ok(())
     }
@@ -238,9 +238,9 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     if bytes.is_none() || bytes != value.header.split.map(|(_, size)| size) {
         report(format!("layers of {bytes:?} bytes in {:?}", value.header));
     }
-    value.visit_elements(|raw, piece| {
-        let len = piece.len() as u64;
-        if !(1..=PIECE_BYTES).contains(&len) || piece_start(raw).is_none_or(|start| Some(start + len) > bytes) {
+    value.visit_elements(|raw, chunk| {
+        let len = chunk.len() as u64;
+        if !(1..=CHUNK_BYTES).contains(&len) || chunk_start(raw).is_none_or(|start| Some(start + len) > bytes) {
             report(format!("chunk outside all layers: {raw:?}"));
         }
     })

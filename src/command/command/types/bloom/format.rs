@@ -12,7 +12,7 @@
 //! | 53 each | layer: bytes u64, bits u64, items u64, error rate f64, bits/item f64, probes u32, capacity u64, 0 u8 |
 //!
 //! **The bit arrays** of all layers are concatenated, with bit 0 as the least significant bit of a byte, and split into
-//! 512-byte chunks (*pieces*). Each chunk is an element in part 1, keyed by its index (u64, big-endian). Missing chunks
+//! 512-byte chunks. Each chunk is an element in part 1, keyed by its index (u64, big-endian). Missing chunks
 //! and missing trailing bytes read as zeros.
 //!
 //! Example: `BF.RESERVE k 0.01 100` creates one layer with an error rate of 0.005, 8 probes and 1,152 bits, all in
@@ -21,8 +21,8 @@
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 
-pub(super) const PIECE_BYTES: u64 = 512;
-const PIECES: u8 = 1;
+pub(super) const CHUNK_BYTES: u64 = 512;
+const CHUNKS: u8 = 1;
 /// Option flags for scaling and non-scaling filters.
 pub(super) const SCALING: u32 = 1 | 4;
 pub(super) const FIXED: u32 = SCALING | 8;
@@ -135,15 +135,15 @@ impl Chain {
 }
 
 /// Returns the store key for chunk `number`.
-pub(super) fn piece_key(prefix: [u8; ELEMENT_PREFIX_BYTES], number: u64) -> [u8; ELEMENT_PREFIX_BYTES + 9] {
-    let mut raw = [PIECES; _];
+pub(super) fn chunk_key(prefix: [u8; ELEMENT_PREFIX_BYTES], number: u64) -> [u8; ELEMENT_PREFIX_BYTES + 9] {
+    let mut raw = [CHUNKS; _];
     raw[..ELEMENT_PREFIX_BYTES].copy_from_slice(&prefix);
     raw[ELEMENT_PREFIX_BYTES + 1..].copy_from_slice(&number.to_be_bytes());
     raw
 }
 
 /// Returns a chunk's starting byte offset, given its store key.
-pub(super) fn piece_start(raw: &[u8]) -> Option<u64> {
-    let number = raw.get(ELEMENT_PREFIX_BYTES..)?.strip_prefix(&[PIECES])?;
-    u64::from_be_bytes(number.try_into().ok()?).checked_mul(PIECE_BYTES)
+pub(super) fn chunk_start(raw: &[u8]) -> Option<u64> {
+    let number = raw.get(ELEMENT_PREFIX_BYTES..)?.strip_prefix(&[CHUNKS])?;
+    u64::from_be_bytes(number.try_into().ok()?).checked_mul(CHUNK_BYTES)
 }

@@ -8,7 +8,7 @@ use crate::command::db::features::Feature;
 use crate::command::db::{Report, StoredValue, Upkeep, Use, damaged};
 use crate::command::model::format::{Header, Kind};
 use crate::command::types::SizeQuery;
-use crate::command::types::string::format::{PIECE_BYTES, parse_number, put_number};
+use crate::command::types::string::format::{CHUNK_BYTES, parse_number, put_number};
 use crate::command::types::string::{self, Text};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::lsm::Value;
@@ -55,7 +55,7 @@ impl Parts {
     /// Returns `None` for a document that is stored as a string.
     fn of(header: &Header, payload: &[u8]) -> Option<Parts> {
         let (id, size) = header.split?;
-        payload.starts_with(&[IN_LEAVES]).then_some(Parts { id, numbers: (size / PIECE_BYTES as u64) as u32 })
+        payload.starts_with(&[IN_LEAVES]).then_some(Parts { id, numbers: (size / CHUNK_BYTES as u64) as u32 })
     }
 
     fn key(self, ctx: &Ctx<'_>, number: u32) -> Vec<u8> {
@@ -144,7 +144,7 @@ impl Parts {
 
     /// Writes the record that lists these `pages`.
     pub(super) fn put_record(self, ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>, pages: &[Link]) -> Outcome {
-        let split = Some((self.id, u64::from(self.numbers) * PIECE_BYTES as u64));
+        let split = Some((self.id, u64::from(self.numbers) * CHUNK_BYTES as u64));
         let header = Header { expiry, split, ..Header::new(Kind::Json) };
         ctx.put_record(key, header, &[&[IN_LEAVES], &Link::encode_all(pages)])
     }
@@ -169,7 +169,7 @@ impl StoredText {
         }
         let text = match Text::of_kind(&object, Kind::Json)? {
             Text::Whole(bytes) => bytes.to_vec(),
-            Text::Pieces(pieces) => pieces.to_vec(ctx)?,
+            Text::Chunks(chunks) => chunks.to_vec(ctx)?,
         };
         Ok(Some(StoredText::Whole(text)))
     }

@@ -7,9 +7,9 @@
 //! **Invariant:** a string is split into chunks before it outgrows its record. **Checked by**
 //! `long_string_commands_cost_what_they_return_or_change` and `strings_agree_with_a_vector`.
 
-use super::format::{PATCH_HEADER_BYTES, PIECE_BYTES, WHOLE_BYTES_MAX};
+use super::chunks::{Chunks, OnPart, Text};
+use super::format::{CHUNK_BYTES, PATCH_HEADER_BYTES, WHOLE_BYTES_MAX};
 use super::patches::PATCH_BYTES_MAX;
-use super::pieces::{OnPart, Pieces, Text};
 use super::stored::put_detached;
 use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, RecordPayload};
@@ -34,7 +34,7 @@ pub(in crate::command) struct Body<'k> {
 
 enum Repr {
     Whole(RecordPayload),
-    Pieces(Pieces),
+    Chunks(Chunks),
 }
 
 impl<'k> Body<'k> {
@@ -48,9 +48,9 @@ impl<'k> Body<'k> {
         let is_committed = object.is_stored();
         let repr = match Text::of(&object)? {
             Text::Whole(_) => Repr::Whole(object.into_payload()),
-            Text::Pieces(mut pieces) => {
-                pieces.load(ctx)?;
-                Repr::Pieces(pieces)
+            Text::Chunks(mut chunks) => {
+                chunks.load(ctx)?;
+                Repr::Chunks(chunks)
             }
         };
         Ok(Some(Body { key, stored, repr, is_committed, written_bytes: 0 }))
@@ -73,7 +73,7 @@ impl<'k> Body<'k> {
     pub(in crate::command) fn push_step(&mut self, ctx: &mut Ctx<'_>, part: &[u8]) -> Outcome {
         assert!(self.stored.is_none(), "readers must not see the steps");
         self.write(ctx, self.len(), part)?;
-        if let Repr::Pieces(pieces) = &self.repr { pieces.step(ctx, self.key) } else { Ok(()) }
+        if let Repr::Chunks(chunks) = &self.repr { chunks.step(ctx, self.key) } else { Ok(()) }
     }
 
     /// Returns whether the key exists.
@@ -90,7 +90,7 @@ impl<'k> Body<'k> {
     pub(in crate::command) fn len(&self) -> u64 {
         match &self.repr {
             Repr::Whole(bytes) => bytes.len() as u64,
-            Repr::Pieces(pieces) => pieces.len(),
+            Repr::Chunks(chunks) => chunks.len(),
         }
     }
 
@@ -107,7 +107,7 @@ impl<'k> Body<'k> {
                 }
                 Ok(())
             }
-            Repr::Pieces(pieces) => pieces.visit(ctx, from, to, each),
+            Repr::Chunks(chunks) => chunks.visit(ctx, from, to, each),
         }
     }
 
@@ -119,7 +119,7 @@ impl<'k> Body<'k> {
         let len = self.len().min(len as u64);
         Ok(match &self.repr {
             Repr::Whole(bytes) => Cow::Borrowed(&bytes[..len as usize]),
-            Repr::Pieces(pieces) => Cow::Owned(pieces.copy(ctx, 0, len)?),
+            Repr::Chunks(chunks) => Cow::Owned(chunks.copy(ctx, 0, len)?),
         })
     }
 
@@ -158,8 +158,8 @@ impl<'k> Body<'k> {
             self.move_to_chunks(ctx)?;
         }
 
-        if let Repr::Pieces(pieces) = &mut self.repr {
-            pieces.reach(ctx, len)?;
+        if let Repr::Chunks(chunks) = &mut self.repr {
+            chunks.reach(ctx, len)?;
         }
         Ok(())
     }
@@ -180,13 +180,13 @@ impl<'k> Body<'k> {
 
         match &mut self.repr {
             Repr::Whole(bytes) => bytes.splice(at as usize..bytes.len().min(end as usize), part),
-            Repr::Pieces(pieces) => {
+            Repr::Chunks(chunks) => {
                 // If a detached string's first edit is too long for a patch, later ones probably are too.
                 let is_first_edit = self.stored.is_some_and(|stored| stored.encoding != Encoding::Raw);
-                if is_first_edit && part.len() > PATCH_BYTES_MAX && pieces.is_detached() {
-                    pieces.split_wide_chunks(ctx)?;
+                if is_first_edit && part.len() > PATCH_BYTES_MAX && chunks.is_detached() {
+                    chunks.split_wide_chunks(ctx)?;
                 }
-                pieces.write(ctx, at, part)?;
+                chunks.write(ctx, at, part)?;
             }
         }
         Ok(())
@@ -194,9 +194,9 @@ impl<'k> Body<'k> {
 
     fn move_to_chunks(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         if let Repr::Whole(bytes) = &self.repr {
-            let mut pieces = Pieces::new(ctx, self.key)?;
-            pieces.push(ctx, bytes)?;
-            self.repr = Repr::Pieces(pieces);
+            let mut chunks = Chunks::new(ctx, self.key)?;
+            chunks.push(ctx, bytes)?;
+            self.repr = Repr::Chunks(chunks);
         }
         Ok(())
     }
@@ -214,7 +214,7 @@ impl<'k> Body<'k> {
                 put_detached(ctx, self.key, header, &bytes)
             }
             Repr::Whole(bytes) => ctx.put_changed_record(self.key, header, &[], bytes),
-            Repr::Pieces(pieces) => pieces.store(ctx, self.key, header),
+            Repr::Chunks(chunks) => chunks.store(ctx, self.key, header),
         }
     }
 
@@ -225,7 +225,7 @@ impl<'k> Body<'k> {
     pub(in crate::command) fn save_as(mut self, ctx: &mut Ctx<'_>, new: &[u8]) -> Outcome {
         let header = Header::string(Encoding::Raw, self.expiry());
         // Shorter values, such as sparse HyperLogLogs, change their length too often to leave their record.
-        let may_patch = new.len() > PIECE_BYTES
+        let may_patch = new.len() > CHUNK_BYTES
             && self.len() == new.len() as u64
             && ctx.is_worth_detaching(new.len())
             && Feature::PATCHED_STRINGS.is_usable(ctx);
@@ -236,7 +236,7 @@ impl<'k> Body<'k> {
         let Some(changes) = few_differences(&self.prefix(ctx, new.len())?, new) else {
             return match self.repr {
                 Repr::Whole(_) => ctx.put(self.key, header, &[new]),
-                Repr::Pieces(_) => put_detached(ctx, self.key, header, new),
+                Repr::Chunks(_) => put_detached(ctx, self.key, header, new),
             };
         };
         for range in changes {

@@ -1,4 +1,4 @@
-//! Storage format of long strings: 4 KiB chunks, called *pieces* in the code, under the id in the record.
+//! Storage format of long strings: 4 KiB chunks, under the id in the record.
 //!
 //! Strings of up to 16 KiB are stored inline. A longer string's record holds only its [id and length](Header::split),
 //! so it does not slow down key scans. The bytes are in zone 2 of [`command::format`](crate::command::model::format):
@@ -46,16 +46,18 @@ use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 #[cfg(doc)]
 use crate::command::model::format::Header;
 
-const PIECES: u8 = 1;
+const CHUNKS: u8 = 1;
 
 /// Maximum length of a string stored inline in its record.
 pub const WHOLE_BYTES_MAX: usize = 16 << 10;
 /// Maximum size of a regular (not wide) chunk.
-pub const PIECE_BYTES: usize = 4 << 10;
+pub(in crate::command) const CHUNK_BYTES: usize = 4 << 10;
+/// The chunk size, under its released name.
+pub const PIECE_BYTES: usize = CHUNK_BYTES;
 /// How many chunk numbers a wide chunk spans.
 const WIDE: u32 = 8;
 /// Maximum size of a wide chunk, which is large enough to go to a blob file.
-pub(in crate::command) const WIDE_BYTES: usize = WIDE as usize * PIECE_BYTES;
+pub(in crate::command) const WIDE_BYTES: usize = WIDE as usize * CHUNK_BYTES;
 /// The longest string that may use wide chunks.
 pub(super) const WIDE_STRING_BYTES_MAX: u64 = 512 << 10;
 /// Size of a patch's offset and length.
@@ -83,7 +85,7 @@ impl ChunkLayout {
 
     /// Returns the distance in bytes between the offsets at which chunks can start.
     pub(super) fn stride(self) -> usize {
-        if self == ChunkLayout::Wide { WIDE_BYTES } else { PIECE_BYTES }
+        if self == ChunkLayout::Wide { WIDE_BYTES } else { CHUNK_BYTES }
     }
 }
 
@@ -123,12 +125,12 @@ impl<'p> StringPatch<'p> {
 
 /// Appends a chunk number to a store key prefix.
 pub fn put_number(raw: &mut Vec<u8>, number: u32) {
-    raw.push(PIECES);
+    raw.push(CHUNKS);
     raw.extend_from_slice(&number.to_be_bytes());
 }
 
 /// Parses the chunk number from a store key.
 pub fn parse_number(raw: &[u8]) -> Option<u32> {
-    let (&PIECES, number) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
+    let (&CHUNKS, number) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
     Some(u32::from_be_bytes(number.try_into().ok()?))
 }

@@ -125,7 +125,7 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         let Some(object) = ctx.get(key)? else { return Ok(Vec::new()) };
         match Text::of(&object) {
             Ok(Text::Whole(value)) => Ok(value.to_vec()),
-            Ok(Text::Pieces(pieces)) => pieces.to_vec(ctx),
+            Ok(Text::Chunks(chunks)) => chunks.to_vec(ctx),
             Err(_) => Err(data_errors::LCS_NEEDS_STRINGS),
         }
     };

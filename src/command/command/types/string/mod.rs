@@ -8,7 +8,7 @@
 //! | `number` | strings that are numbers |
 //! | `increx` | `INCREX`: a number with bounds and an expiry |
 //! | `body` | access to parts of a string |
-//! | `pieces` | long strings, stored in chunks |
+//! | `chunks` | long strings, stored in chunks |
 //! | `patches` | small writes to chunked strings, kept in the record |
 //! | `stored` | writes, moves, deletes and checks whole strings |
 //! | `transfer` | strings in dumps and files |
@@ -20,13 +20,13 @@
 //! Source: `t_string.c` of Redis 7.0, for the order of checks and the error texts.
 
 mod body;
+mod chunks;
 mod compare;
 pub mod format;
 mod increx;
 mod lcs;
 mod number;
 mod patches;
-mod pieces;
 mod stored;
 mod substring;
 #[cfg(test)]
@@ -35,7 +35,7 @@ mod transfer;
 mod whole;
 
 pub(in crate::command) use body::Body;
-pub(in crate::command) use pieces::Text;
+pub(in crate::command) use chunks::Text;
 #[cfg(feature = "json")]
 pub(in crate::command) use stored::put_detached;
 pub(in crate::command) use stored::{ChunkWriter, UPKEEP};

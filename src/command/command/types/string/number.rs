@@ -1,7 +1,7 @@
 //! Commands on numeric strings.
 
 use super::body::Body;
-use super::pieces::Text;
+use super::chunks::Text;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::data_errors;
 use crate::command::model::format::Encoding;

@@ -7,7 +7,7 @@
 //!
 //! **Invariant:** patches are sorted and never overlap. **Checked by** `edited_strings_agree_with_a_vector`.
 
-use super::format::{PATCH_HEADER_BYTES, PIECE_BYTES, StringPatch};
+use super::format::{CHUNK_BYTES, PATCH_HEADER_BYTES, StringPatch};
 use smallvec::SmallVec;
 use std::ops::{ControlFlow, Range};
 
@@ -25,8 +25,8 @@ pub(super) fn budget_bytes(len: u64, write_bytes: usize) -> u64 {
     let patch_bytes = (PATCH_HEADER_BYTES + write_bytes) as u64;
     let budget = (len.min(SPREAD_BYTES_MAX) * patch_bytes).isqrt();
     // With far more chunks than patches, random writes rarely share a chunk, so only neighboring ones gain from waiting.
-    let is_scattered = len / PIECE_BYTES as u64 > 2 * budget / patch_bytes;
-    if is_scattered { (PIECE_BYTES as u64 * patch_bytes).isqrt() } else { budget }
+    let is_scattered = len / CHUNK_BYTES as u64 > 2 * budget / patch_bytes;
+    if is_scattered { (CHUNK_BYTES as u64 * patch_bytes).isqrt() } else { budget }
 }
 
 /// A string's encoded patches.

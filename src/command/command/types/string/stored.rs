@@ -2,9 +2,9 @@
 //!
 //! [`put`] chooses between the record and chunks. [`Ctx::put`] calls it for all commands.
 
-use super::format::{ChunkLayout, PIECE_BYTES, WHOLE_BYTES_MAX, WIDE_STRING_BYTES_MAX, parse_number};
+use super::chunks::Chunks;
+use super::format::{CHUNK_BYTES, ChunkLayout, WHOLE_BYTES_MAX, WIDE_STRING_BYTES_MAX, parse_number};
 use super::patches::StringPatches;
-use super::pieces::Pieces;
 use crate::base::Result;
 use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, RecordPayload, Report, StoredValue, Upkeep};
@@ -22,12 +22,12 @@ pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
     gather,
     may_be_sparse: |_| true,
     delete_elements: |ctx, id, len| {
-        delete_pieces(ctx, id, len);
+        delete_chunks(ctx, id, len);
         Ok(())
     },
     // Short strings expire in bulk, and every range tombstone slows later reads a little.
     delete_expired: |ctx, id, len| {
-        if len <= WHOLE_BYTES_MAX as u64 { delete_pieces(ctx, id, len) } else { ctx.delete_collection(id) }
+        if len <= WHOLE_BYTES_MAX as u64 { delete_chunks(ctx, id, len) } else { ctx.delete_collection(id) }
     },
     check,
     ..Upkeep::PLAIN
@@ -38,7 +38,7 @@ pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
 pub(in crate::command) struct ChunkWriter<'k> {
     key: &'k [u8],
     header: Header,
-    pieces: Pieces,
+    chunks: Chunks,
     old_len: u64,
 }
 
@@ -65,22 +65,22 @@ impl<'k> ChunkWriter<'k> {
         });
         let (id, old_len) =
             old.and_then(|old| old.header().split).map_or_else(|| ctx.new_id(key).map(|id| (id, 0)), Ok)?;
-        Ok(ChunkWriter { key, header, pieces: Pieces::with(id, 0, layout), old_len })
+        Ok(ChunkWriter { key, header, chunks: Chunks::with(id, 0, layout), old_len })
     }
 
     pub(in crate::command) fn push(&mut self, ctx: &mut Ctx<'_>, part: &[u8]) -> Outcome {
-        self.pieces.push(ctx, part)
+        self.chunks.push(ctx, part)
     }
 
     /// Writes the record.
     pub(in crate::command) fn finish(self, ctx: &mut Ctx<'_>) -> Outcome {
-        self.pieces.delete_rest(ctx, self.old_len);
-        self.pieces.store(ctx, self.key, self.header)
+        self.chunks.delete_rest(ctx, self.old_len);
+        self.chunks.store(ctx, self.key, self.header)
     }
 }
 
 /// Sets a key to the concatenation of `parts`, stored in chunks that replace the old value's.
-fn put_pieces(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]], len: usize) -> Outcome {
+fn put_chunks(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]], len: usize) -> Outcome {
     let mut writer = ChunkWriter::new(ctx, key, header, len)?;
     for part in parts {
         writer.push(ctx, part)?;
@@ -92,7 +92,7 @@ fn put_pieces(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]], le
 #[inline]
 fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcome {
     let len = parts.iter().map(|part| part.len()).sum();
-    if len > WHOLE_BYTES_MAX { put_pieces(ctx, key, header, parts, len) } else { ctx.put_record(key, header, parts) }
+    if len > WHOLE_BYTES_MAX { put_chunks(ctx, key, header, parts, len) } else { ctx.put_record(key, header, parts) }
 }
 
 /// Stores a value outside its record if that pays off, so that patches and header changes do not rewrite it.
@@ -102,7 +102,7 @@ pub(in crate::command) fn put_detached(ctx: &mut Ctx<'_>, key: &[u8], header: He
         return put(ctx, key, header, &[bytes]);
     }
     Feature::PATCHED_STRINGS.mark(ctx)?;
-    put_pieces(ctx, key, header, &[bytes], bytes.len())
+    put_chunks(ctx, key, header, &[bytes], bytes.len())
 }
 
 /// Moves a value into one wide chunk when its expiry or name changes.
@@ -117,19 +117,19 @@ fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: Vec<u8>) -> O
     }
 
     Feature::EDITED_COLLECTIONS.mark(ctx)?;
-    put_pieces(ctx, key, header, &[&bytes], bytes.len())
+    put_chunks(ctx, key, header, &[&bytes], bytes.len())
 }
 
 /// Returns the bytes of a detached string.
 fn gather(ctx: &Ctx<'_>, id: u64, len: u64, payload: &[u8]) -> Result<Option<RecordPayload>, Failure> {
-    let Some(pieces) = Pieces::open(id, len, payload).filter(Pieces::is_detached) else { return Ok(None) };
-    Ok(Some(pieces.to_vec(ctx)?.into()))
+    let Some(chunks) = Chunks::open(id, len, payload).filter(Chunks::is_detached) else { return Ok(None) };
+    Ok(Some(chunks.to_vec(ctx)?.into()))
 }
 
 /// Deletes all chunks of a `len`-byte string.
-fn delete_pieces(ctx: &mut Ctx<'_>, id: u64, len: u64) {
+fn delete_chunks(ctx: &mut Ctx<'_>, id: u64, len: u64) {
     // The regular layout covers every chunk number, so this also deletes wide chunks.
-    Pieces::with(id, 0, ChunkLayout::Regular).delete_rest(ctx, len);
+    Chunks::with(id, 0, ChunkLayout::Regular).delete_rest(ctx, len);
 }
 
 fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
@@ -144,7 +144,7 @@ fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     value.visit_elements(|raw, chunk| {
         stored_bytes += chunk.len() as u64;
         let capacity = layout.stride() as u64;
-        let start = parse_number(raw).map_or(len, |number| u64::from(number) * PIECE_BYTES as u64);
+        let start = parse_number(raw).map_or(len, |number| u64::from(number) * CHUNK_BYTES as u64);
         let fits = (1..=capacity.min(len.saturating_sub(start))).contains(&(chunk.len() as u64));
         if !fits || !start.is_multiple_of(capacity) {
             report(format!("invalid chunk for a string of {len} bytes: {raw:?}"));

@@ -2,7 +2,7 @@
 
 use super::STRING_BYTES_MAX;
 use super::body::Body;
-use super::pieces::Text;
+use super::chunks::Text;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::data_errors;
 use crate::command::model::format::Encoding;
@@ -94,7 +94,7 @@ fn getrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     match text {
         _ if is_reversed || from > to => out.bulk(b""),
         Text::Whole(value) => out.bulk(&value[from as usize..=to as usize]),
-        Text::Pieces(pieces) => return pieces.reply(ctx, from as u64, to as u64 + 1, out),
+        Text::Chunks(chunks) => return chunks.reply(ctx, from as u64, to as u64 + 1, out),
     }
     Ok(())
 }

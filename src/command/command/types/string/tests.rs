@@ -1,6 +1,6 @@
 //! Tests strings of all lengths against a byte vector, and the cost of commands on long strings and neighboring keys.
 
-use super::format::{PIECE_BYTES, WHOLE_BYTES_MAX};
+use super::format::{CHUNK_BYTES, WHOLE_BYTES_MAX};
 use crate::command::db::{Common, Ctx, Databases};
 use crate::command::model::format::{Encoding, Header};
 use crate::command::model::slot::SLOTS;
@@ -24,7 +24,7 @@ enum Step {
 
 /// Generates lengths, biased towards the chunk size and the inline size limit.
 fn length() -> impl Strategy<Value = usize> {
-    let boundaries = prop::sample::select(vec![0, 1, PIECE_BYTES, WHOLE_BYTES_MAX, 2 * WHOLE_BYTES_MAX]);
+    let boundaries = prop::sample::select(vec![0, 1, CHUNK_BYTES, WHOLE_BYTES_MAX, 2 * WHOLE_BYTES_MAX]);
     prop_oneof![
         (boundaries, 0usize..3).prop_map(|(boundary, delta)| (boundary + delta).saturating_sub(1)),
         0usize..70_000

@@ -1,8 +1,8 @@
 //! Exports and imports strings, in pieces if they are long.
 
 use super::body::Body;
+use super::chunks::Text;
 use super::format::WIDE_BYTES;
-use super::pieces::Text;
 use crate::command::db::Use;
 use crate::command::model::format::Encoding;
 use crate::command::types::transfer::{Importer, Receiver};
@@ -20,13 +20,13 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], receiver: &mut dyn Receiver)
     receiver.begin(Shape { kind: Kind::String, len: text.len(), first_expiry: None });
     match text {
         Text::Whole(bytes) => Ok(receiver.piece(Piece::Text(bytes))?),
-        Text::Pieces(pieces) => {
+        Text::Chunks(chunks) => {
             // `DUMP` holds the string twice. Snapshots are not charged.
-            ctx.reserve(Use::Scratch, 2 * pieces.len() as usize)?;
-            let mut piece = Vec::with_capacity(PIECE_BYTES.min(pieces.len() as usize));
-            for from in (0..pieces.len().max(1)).step_by(PIECE_BYTES) {
+            ctx.reserve(Use::Scratch, 2 * chunks.len() as usize)?;
+            let mut piece = Vec::with_capacity(PIECE_BYTES.min(chunks.len() as usize));
+            for from in (0..chunks.len().max(1)).step_by(PIECE_BYTES) {
                 piece.clear();
-                pieces.visit(ctx, from, pieces.len().min(from + PIECE_BYTES as u64), &mut |part| {
+                chunks.visit(ctx, from, chunks.len().min(from + PIECE_BYTES as u64), &mut |part| {
                     piece.extend_from_slice(part);
                     ControlFlow::Continue(())
                 })?;
@@ -73,7 +73,7 @@ impl Importer for TextImporter {
         let piece_bytes = WIDE_BYTES.max(ctx.internal_limit("cmd.import_bytes", PIECE_BYTES as u64) as usize);
         match self.bytes.len() / piece_bytes {
             0 => Ok(()),
-            pieces => self.write(ctx, key, pieces * piece_bytes),
+            count => self.write(ctx, key, count * piece_bytes),
         }
     }
 

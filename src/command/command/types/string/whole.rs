@@ -1,7 +1,7 @@
 //! Commands on whole strings: set, get, and several keys at once.
 
+use super::chunks::Text;
 use super::compare::Comparison;
-use super::pieces::Text;
 use crate::command::db::{Class, Ctx, Use};
 use crate::command::model::expiry::{self, When};
 use crate::command::model::format::Encoding;
@@ -204,7 +204,7 @@ fn reply_value(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder) -> Result<bool,
     };
     match Text::of(&object)? {
         Text::Whole(bytes) => out.bulk(bytes),
-        Text::Pieces(pieces) => pieces.reply(ctx, 0, pieces.len(), out)?,
+        Text::Chunks(chunks) => chunks.reply(ctx, 0, chunks.len(), out)?,
     }
     Ok(true)
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 /// The sums of the children's reports.
 #[derive(Default)]
-struct Told {
+struct ChildReports {
     book: Book,
     open_ms: Vec<u64>,
     read_durable: u64,
@@ -39,7 +39,7 @@ struct Told {
     closed: bool,
 }
 
-impl Told {
+impl ChildReports {
     fn line(&mut self, line: &str) {
         let (kind, rest) = line.split_once(' ').unwrap_or((line, ""));
         let numbers = || rest.split(' ').map_while(|word| word.parse().ok()).collect::<Vec<u64>>();
@@ -108,7 +108,7 @@ pub(crate) fn run(mut options: Options) -> Result<(), String> {
 }
 
 fn rounds(options: &Options, proxy: &Proxy, bucket: &Path) -> Result<(), String> {
-    let told = Arc::new(Mutex::new(Told::default()));
+    let reports = Arc::new(Mutex::new(ChildReports::default()));
     let mut dice = Dice::new(options.seed);
     let begun = Instant::now();
     let whole = Duration::from_secs_f64(options.minutes * 60.0);
@@ -120,29 +120,29 @@ fn rounds(options: &Options, proxy: &Proxy, bucket: &Path) -> Result<(), String>
         let life =
             if early { Duration::from_millis(dice.below(200)) } else { vary(left, &mut dice, round == options.kills) };
         let started = Instant::now();
-        live(options, round, life, round < options.kills, &told)?;
+        live(options, round, life, round < options.kills, &reports)?;
         up += started.elapsed();
         let started = Instant::now();
-        last = read_all(options, &told)?;
+        last = read_all(options, &reports)?;
         reading += started.elapsed();
-        let told = told.lock().map_err(|_| "the child's output reader panicked")?;
+        let reports = reports.lock().map_err(|_| "the child's output reader panicked")?;
         println!(
             "{:>4} s  round {round}{}: {} records acknowledged; a full read of {} records ({} owed), {:.1} MB in {} ms; {} expired",
             begun.elapsed().as_secs(),
             if early { " (early)" } else { "" },
-            told.book.records,
+            reports.book.records,
             last.records,
             last.acknowledged,
             last.bytes as f64 / 1e6,
             started.elapsed().as_millis(),
-            told.book.expired,
+            reports.book.expired,
         );
     }
-    let told = told.lock().map_err(|_| "the child's output reader panicked")?;
-    if !told.closed {
+    let reports = reports.lock().map_err(|_| "the child's output reader panicked")?;
+    if !reports.closed {
         return Err("the last child did not close the log".into());
     }
-    report(options, &told, proxy, bucket, (up, reading, begun.elapsed()), &last);
+    report(options, &reports, proxy, bucket, (up, reading, begun.elapsed()), &last);
     Ok(())
 }
 
@@ -152,7 +152,13 @@ fn vary(mean: Duration, dice: &mut Dice, last: bool) -> Duration {
 }
 
 /// Runs one child, then kills it or asks it to stop.
-fn live(options: &Options, round: u32, life: Duration, kill: bool, told: &Arc<Mutex<Told>>) -> Result<(), String> {
+fn live(
+    options: &Options,
+    round: u32,
+    life: Duration,
+    kill: bool,
+    reports: &Arc<Mutex<ChildReports>>,
+) -> Result<(), String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut child = Command::new(program)
         .args(options.child_arguments(round))
@@ -162,27 +168,27 @@ fn live(options: &Options, round: u32, life: Duration, kill: bool, told: &Arc<Mu
         .map_err(|error| error.to_string())?;
     let output = child.stdout.take().ok_or("no output")?;
     let listener = {
-        let told = told.clone();
+        let reports = reports.clone();
         std::thread::spawn(move || {
             let mut lines = std::io::BufReader::new(output);
             let mut line = String::new();
             // An unterminated last line was interrupted by the kill.
             while lines.read_line(&mut line).is_ok_and(|bytes| bytes > 0) && line.ends_with('\n') {
-                told.lock().expect("lock poisoned").line(line.trim_end());
+                reports.lock().expect("lock poisoned").line(line.trim_end());
                 line.clear();
             }
         })
     };
-    let ended = outlive(&mut child, life, told)?;
+    let ended = outlive(&mut child, life, reports)?;
     if !ended && kill {
         child.kill().map_err(|error| error.to_string())?;
     }
     drop(child.stdin.take());
     let status = child.wait().map_err(|error| error.to_string())?;
     listener.join().map_err(|_| "the listener panicked")?;
-    let mut told = told.lock().map_err(|_| "the listener panicked")?;
-    told.child_ended();
-    if let Some(what) = told.wrong.first() {
+    let mut reports = reports.lock().map_err(|_| "the listener panicked")?;
+    reports.child_ended();
+    if let Some(what) = reports.wrong.first() {
         return Err(format!("round {round}: {what}"));
     }
     if ended || (!kill && !status.success()) {
@@ -192,13 +198,13 @@ fn live(options: &Options, round: u32, life: Duration, kill: bool, told: &Arc<Mu
 }
 
 /// Waits until `life` is over; returns true if the child ended earlier, or reported a violation.
-fn outlive(child: &mut Child, life: Duration, told: &Mutex<Told>) -> Result<bool, String> {
+fn outlive(child: &mut Child, life: Duration, reports: &Mutex<ChildReports>) -> Result<bool, String> {
     let begun = Instant::now();
     while begun.elapsed() < life {
         if child.try_wait().map_err(|error| error.to_string())?.is_some() {
             return Ok(true);
         }
-        if !told.lock().map_err(|_| "the listener panicked")?.wrong.is_empty() {
+        if !reports.lock().map_err(|_| "the listener panicked")?.wrong.is_empty() {
             return Ok(false);
         }
         std::thread::sleep(Duration::from_millis(5).min(life.saturating_sub(begun.elapsed())));
@@ -207,12 +213,12 @@ fn outlive(child: &mut Child, life: Duration, told: &Mutex<Told>) -> Result<bool
 }
 
 /// Opens the log without retention and compares all of it with the book.
-fn read_all(options: &Options, told: &Mutex<Told>) -> Result<Found, String> {
+fn read_all(options: &Options, reports: &Mutex<ChildReports>) -> Result<Found, String> {
     let config = options.config(false)?;
     let (aof, _report) = Aof::open(StdEnv, &options.dir, config).map_err(|error| format!("open: {error:?}"))?;
-    let mut told = told.lock().map_err(|_| "the listener panicked")?;
-    let found = told.book.compare(&aof, wall, options.ttl_seconds * 1_000_000)?;
-    drop(told);
+    let mut reports = reports.lock().map_err(|_| "the listener panicked")?;
+    let found = reports.book.compare(&aof, wall, options.ttl_seconds * 1_000_000)?;
+    drop(reports);
     aof.close().map_err(|error| format!("close: {error:?}"))?;
     Ok(found)
 }
@@ -258,13 +264,13 @@ fn count_objects(dir: &Path) -> (u64, u64) {
 
 fn report(
     options: &Options,
-    told: &Told,
+    reports: &ChildReports,
     proxy: &Proxy,
     bucket: &Path,
     (up, reading, all): (Duration, Duration, Duration),
     last: &Found,
 ) {
-    let mut opens = told.open_ms.clone();
+    let mut opens = reports.open_ms.clone();
     opens.sort_unstable();
     let at =
         |part: usize| opens.get((opens.len() * part / 100).min(opens.len().saturating_sub(1))).copied().unwrap_or(0);
@@ -279,20 +285,20 @@ fn report(
         up.as_secs_f64(),
         reading.as_secs_f64()
     );
-    let rate = told.book.records as f64 / up.as_secs_f64();
-    println!("acknowledged: {} records in {} batches, {rate:.0} records/s", told.book.records, told.book.batches);
+    let rate = reports.book.records as f64 / up.as_secs_f64();
+    println!("acknowledged: {} records in {} batches, {rate:.0} records/s", reports.book.records, reports.book.batches);
     println!(
         "expired by age ({} s): {} acknowledged records; lost: 0, twice: 0, wrong: 0",
-        options.ttl_seconds, told.book.expired
+        options.ttl_seconds, reports.book.expired
     );
     let oldest = wall().saturating_sub(last.oldest_ts) / 1_000_000;
     println!("kept at the end: {} records, {:.1} MB, the oldest {oldest} s old", last.records, last.bytes as f64 / 1e6);
     println!(
         "tailed: {} durable records, {} written; overtaken by retention {} times; maximum lag at the tail {} ms",
-        told.read_durable,
-        told.read_written,
-        told.truncated,
-        told.lag_us_max / 1000
+        reports.read_durable,
+        reports.read_written,
+        reports.truncated,
+        reports.lag_us_max / 1000
     );
     println!("opening after a kill: median {} ms, longest {} ms", at(50), at(100));
     println!(
@@ -302,8 +308,8 @@ fn report(
         proxy.count("DELETE", ""),
         bytes as f64 / 1e6
     );
-    println!("background errors returned to appenders: {} {}", told.notices, told.last_notice);
-    println!("{}", sum_line(&told.sums, told.looks));
-    println!("{}", told.times);
-    println!("the last child before it stopped: {}", told.metrics);
+    println!("background errors returned to appenders: {} {}", reports.notices, reports.last_notice);
+    println!("{}", sum_line(&reports.sums, reports.looks));
+    println!("{}", reports.times);
+    println!("the last child before it stopped: {}", reports.metrics);
 }

@@ -1,4 +1,4 @@
-//! [`Pieces`]: a long string stored in chunks (*pieces*), so that commands access only the parts they need.
+//! [`Chunks`]: a long string stored in chunks, so that commands access only the parts they need.
 //!
 //! | write | goes to |
 //! |---|---|
@@ -7,7 +7,7 @@
 //!
 //! **Invariant:** a write to the chunks removes the patches in its range. **Tripped by** `cmd_string_patch_stale`.
 
-use super::format::{ChunkLayout, PIECE_BYTES, WHOLE_BYTES_MAX, WIDE_BYTES, parse_number, put_number};
+use super::format::{CHUNK_BYTES, ChunkLayout, WHOLE_BYTES_MAX, WIDE_BYTES, parse_number, put_number};
 use super::patches::{PATCH_BYTES_MAX, StringPatches, budget_bytes};
 use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, Object, StepBudget, Use, damaged};
@@ -32,7 +32,7 @@ pub(in crate::command) enum Text<'o> {
     /// Stored inline in the record.
     Whole(&'o [u8]),
     /// Stored in chunks.
-    Pieces(Pieces),
+    Chunks(Chunks),
 }
 
 impl<'o> Text<'o> {
@@ -51,7 +51,7 @@ impl<'o> Text<'o> {
         match object.header().split {
             _ if object.header().kind != kind => Err(Failure::WRONG_TYPE),
             None => Ok(Text::Whole(object.payload())),
-            Some((id, len)) => Ok(Text::Pieces(Pieces::open(id, len, object.payload()).ok_or_else(malformed)?)),
+            Some((id, len)) => Ok(Text::Chunks(Chunks::open(id, len, object.payload()).ok_or_else(malformed)?)),
         }
     }
 
@@ -59,7 +59,7 @@ impl<'o> Text<'o> {
     pub(super) fn len(&self) -> u64 {
         match self {
             Text::Whole(bytes) => bytes.len() as u64,
-            Text::Pieces(pieces) => pieces.len,
+            Text::Chunks(chunks) => chunks.len,
         }
     }
 
@@ -68,14 +68,14 @@ impl<'o> Text<'o> {
     pub(super) fn digits(self) -> &'o [u8] {
         match self {
             Text::Whole(bytes) => bytes,
-            Text::Pieces(_) => b"",
+            Text::Chunks(_) => b"",
         }
     }
 }
 
 /// A long string stored in sparse chunks.
 #[derive(Clone, Debug)]
-pub(in crate::command) struct Pieces {
+pub(in crate::command) struct Chunks {
     id: u64,
     len: u64,
     layout: ChunkLayout,
@@ -91,24 +91,24 @@ fn malformed() -> Failure {
 /// Maps a byte offset to a chunk number and an offset within that chunk.
 fn locate(at: u64, chunk_bytes: usize) -> (u32, usize) {
     let offset = at % chunk_bytes as u64;
-    (u32::try_from((at - offset) / PIECE_BYTES as u64).expect("bounded by the maximum string length"), offset as usize)
+    (u32::try_from((at - offset) / CHUNK_BYTES as u64).expect("bounded by the maximum string length"), offset as usize)
 }
 
-impl Pieces {
+impl Chunks {
     /// Creates an empty chunked string at `key`.
-    pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Pieces, Failure> {
-        Ok(Pieces::with(ctx.new_id(key)?, 0, ChunkLayout::Regular))
+    pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Chunks, Failure> {
+        Ok(Chunks::with(ctx.new_id(key)?, 0, ChunkLayout::Regular))
     }
 
     /// Returns a handle to chunks that have no patches.
-    pub(super) fn with(id: u64, len: u64, layout: ChunkLayout) -> Pieces {
-        Pieces { id, len, layout, patches: StringPatches::default(), loaded: None }
+    pub(super) fn with(id: u64, len: u64, layout: ChunkLayout) -> Chunks {
+        Chunks { id, len, layout, patches: StringPatches::default(), loaded: None }
     }
 
     /// Decodes a record. Returns `None` if its payload has no known layout.
-    pub(super) fn open(id: u64, len: u64, payload: &[u8]) -> Option<Pieces> {
+    pub(super) fn open(id: u64, len: u64, payload: &[u8]) -> Option<Chunks> {
         let (layout, patches) = ChunkLayout::parse(payload)?;
-        Some(Pieces { patches: StringPatches::new(patches), ..Pieces::with(id, len, layout) })
+        Some(Chunks { patches: StringPatches::new(patches), ..Chunks::with(id, len, layout) })
     }
 
     /// Returns whether the string would fit in its record, and has been moved to a single chunk.
@@ -138,7 +138,7 @@ impl Pieces {
 
     /// Returns the exclusive upper bound on the chunk numbers for the first `len` bytes.
     fn end(&self, len: u64) -> u32 {
-        locate(len.next_multiple_of(self.layout.stride() as u64), PIECE_BYTES).0
+        locate(len.next_multiple_of(self.layout.stride() as u64), CHUNK_BYTES).0
     }
 
     fn chunk(&self, ctx: &Ctx<'_>, number: u32) -> Result<Option<Value>, Failure> {
@@ -162,12 +162,12 @@ impl Pieces {
             return out.bulk_in_parts(len, |out| self.read(ctx, from, to, &mut |bytes| out.raw(bytes)));
         }
 
-        let pieces = self.clone();
+        let chunks = self.clone();
         let mut at = from;
         let mut write_chunk = move |ctx: &Ctx<'_>, budget: StepBudget, out: &mut Encoder| {
             let end = to.min(at + budget.bytes() as u64);
             out.reserve((end - at) as usize);
-            pieces.read(ctx, at, end, &mut |bytes| out.raw(bytes))?;
+            chunks.read(ctx, at, end, &mut |bytes| out.raw(bytes))?;
             at = end;
             if at == to {
                 out.raw(b"\r\n");
@@ -241,27 +241,27 @@ impl Pieces {
         let first = locate(from, self.layout.stride()).0;
         let last = locate(to - 1, self.layout.stride()).0;
         let mut at = from;
-        let mut visit_piece = |number: u32, piece: &[u8]| {
-            let start = u64::from(number) * PIECE_BYTES as u64;
+        let mut visit_chunk = |number: u32, chunk: &[u8]| {
+            let start = u64::from(number) * CHUNK_BYTES as u64;
             visit_zeros(at, start, each)?;
             at = at.max(start);
-            let end = to.min(start + piece.len() as u64);
+            let end = to.min(start + chunk.len() as u64);
             if at < end {
-                each(&piece[(at - start) as usize..(end - start) as usize])?;
+                each(&chunk[(at - start) as usize..(end - start) as usize])?;
                 at = end;
             }
             ControlFlow::Continue(())
         };
 
         if first == last {
-            if visit_piece(first, &self.chunk(ctx, first)?.unwrap_or_default()).is_break() {
+            if visit_chunk(first, &self.chunk(ctx, first)?.unwrap_or_default()).is_break() {
                 return Ok(());
             }
         } else {
             let mut walk = ctx.elements(&self.key(ctx, first), &self.key(ctx, last + 1), false)?;
-            while let Some((raw, piece)) = walk.next()? {
+            while let Some((raw, chunk)) = walk.next()? {
                 let number = parse_number(raw).ok_or_else(|| damaged("malformed string chunk"))?;
-                if visit_piece(number, piece).is_break() {
+                if visit_chunk(number, chunk).is_break() {
                     return Ok(());
                 }
             }
@@ -283,7 +283,7 @@ impl Pieces {
         let is_append = at == self.len;
         self.prepare_edit(ctx, end)?;
         self.len = self.len.max(end);
-        let spread = if is_append && !self.is_detached() { PIECE_BYTES as u64 } else { self.len };
+        let spread = if is_append && !self.is_detached() { CHUNK_BYTES as u64 } else { self.len };
         if !self.is_detached() {
             self.mark(ctx)?;
         }
@@ -307,7 +307,7 @@ impl Pieces {
         if !self.patches.are_valid(self.len) {
             return Err(malformed());
         }
-        let range = self.patches.densest_range(if self.is_detached() { WIDE_BYTES } else { PIECE_BYTES });
+        let range = self.patches.densest_range(if self.is_detached() { WIDE_BYTES } else { CHUNK_BYTES });
         let patched = self.copy(ctx, range.start, range.end)?;
         self.write_through(ctx, range.start, &patched)?;
         self.load(ctx)
@@ -337,7 +337,7 @@ impl Pieces {
             return Ok(());
         }
         let whole = self.to_vec(ctx)?;
-        *self = Pieces::with(self.id, 0, ChunkLayout::Regular);
+        *self = Chunks::with(self.id, 0, ChunkLayout::Regular);
         self.push(ctx, &whole)
     }
 
@@ -357,12 +357,12 @@ impl Pieces {
             if offset == 0 && is_covered {
                 ctx.set_element(&raw, Some(part));
             } else {
-                let mut piece =
+                let mut chunk =
                     if is_new { Vec::new() } else { self.chunk(ctx, number)?.map_or_else(Vec::new, Value::into_vec) };
                 let end = offset + part.len();
-                piece.resize(piece.len().max(end), 0);
-                piece[offset..end].copy_from_slice(part);
-                ctx.put_element(&raw, piece);
+                chunk.resize(chunk.len().max(end), 0);
+                chunk[offset..end].copy_from_slice(part);
+                ctx.put_element(&raw, chunk);
             }
 
             self.loaded = None;
@@ -395,7 +395,7 @@ impl Pieces {
             let (low, high) = (self.key(ctx, from), self.key(ctx, to));
             ctx.delete_elements(&low, &high);
         } else {
-            for number in (from..to).step_by(self.layout.stride() / PIECE_BYTES) {
+            for number in (from..to).step_by(self.layout.stride() / CHUNK_BYTES) {
                 let raw = self.key(ctx, number);
                 ctx.delete_element(&raw);
             }
@@ -407,8 +407,8 @@ impl Pieces {
 fn visit_zeros(at: u64, to: u64, each: OnPart<'_>) -> ControlFlow<()> {
     let mut remaining = to.saturating_sub(at) as usize;
     while remaining > 0 {
-        let chunk_len = remaining.min(PIECE_BYTES);
-        each(&[0; PIECE_BYTES][..chunk_len])?;
+        let chunk_len = remaining.min(CHUNK_BYTES);
+        each(&[0; CHUNK_BYTES][..chunk_len])?;
         remaining -= chunk_len;
     }
     ControlFlow::Continue(())
