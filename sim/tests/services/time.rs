@@ -1,6 +1,6 @@
 //! Long workloads: idle time, long faults, and where the faults land.
 
-use crate::{ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free, with_counter};
+use crate::{ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free, run_child, with_counter};
 use aidb::env::Env;
 use aidb_sim::{FaultConfig, Rate, Sim, SimEnv};
 use std::cell::Cell;
@@ -29,6 +29,38 @@ fn an_idle_hour_takes_few_steps() {
         assert!(parks < 200, "{parks} parks");
         Ok(())
     });
+}
+
+#[test]
+fn a_direct_turmoil_dependency_sees_all_time() {
+    const LOCKFILE: &str = r#"
+        [[package]]
+        name = "service"
+        dependencies = [
+         "aidb-sim",
+         "transport",
+        ]
+
+        [[package]]
+        name = "transport"
+        dependencies = [
+         "turmoil 0.7.2",
+        ]"#;
+
+    if std::env::var_os("HAS_TURMOIL").is_some() {
+        return with_counter(one_fault_free_seed().hermetic(), async |_| {
+            let start = turmoil::elapsed();
+            sleep(3 * SECOND).await;
+            assert_eq!(turmoil::elapsed(), start + 3 * SECOND);
+            Ok(())
+        });
+    }
+
+    let package = tempfile::tempdir().unwrap();
+    std::fs::write(package.path().join("Cargo.lock"), LOCKFILE).unwrap();
+    let variables = [("HAS_TURMOIL", "1"), ("CARGO_MANIFEST_DIR", package.path().to_str().unwrap())];
+    let text = run_child("time::a_direct_turmoil_dependency_sees_all_time", &variables);
+    assert!(text.contains("use aidb_sim::turmoil instead"), "{text}");
 }
 
 /// Sleeps for random times below `2^bits` ms. Many of them end together with a step, or follow a yield.

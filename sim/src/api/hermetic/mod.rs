@@ -10,10 +10,13 @@
 //! | `child.rs` | executes one run on a new thread, and notices if it hangs |
 //! | `death.rs` | saves the faults and trace of a run that hangs or aborts |
 //! | `interpose.rs` | defines the libc functions, which consult `sandbox.rs` on a run's thread |
+//! | `lockfile.rs` | decides whether idle time may be skipped |
 //!
 //! **Invariant:** the outcome of a run depends neither on earlier runs nor on the number of cores. **Checked by**
 //! `ordinary_code_repeats_in_any_process`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "manages real processes, outside the world")]
+
+mod lockfile;
 
 use super::test::coverage::warn;
 use super::test::runner::Search;
@@ -59,6 +62,7 @@ impl Test {
     pub fn hermetic(mut self) -> Test {
         let is_disabled = std::env::var_os(ENABLED).is_some_and(|value| value == "0");
         self.isolation.is_requested = true;
+        self.isolation.no_skipping = *lockfile::NO_SKIPPING;
         self.isolation.search = if is_disabled { None } else { SEARCH };
         if !self.is_hermetic() {
             let cause = if is_disabled { "SIM_HERMETIC is 0" } else { "it needs Linux with glibc" };

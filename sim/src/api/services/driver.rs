@@ -79,7 +79,8 @@ struct Driver {
     network: Network,
     hosts: Vec<(u8, IpAddr)>,
     planner: Planner,
-    skips_idle_time: bool,
+    detects_idle_time: bool,
+    no_skipping: Option<&'static str>,
     has_random_faults: bool,
     is_hermetic: bool,
     /// The total length of the steps outside long faults, except for quiet ones.
@@ -94,11 +95,11 @@ impl Driver {
         let world = host::world();
         let is_hermetic = isolation.search.is_some();
         // A real thread could wake a task unnoticed.
-        let skips_idle_time =
+        let detects_idle_time =
             is_hermetic && !isolation.allows_escapes && with_state(|state| !state.is_legacy) && watch_runtimes(&world);
 
         let mut builder = turmoil::Builder::new();
-        if skips_idle_time {
+        if detects_idle_time {
             builder.enable_tokio_io();
         }
         let turmoil = builder
@@ -117,7 +118,8 @@ impl Driver {
         world.tasks.polled_node.set(Some(state::polled_node));
         Driver {
             planner: Planner::new(&world, is_hermetic),
-            skips_idle_time,
+            detects_idle_time,
+            no_skipping: isolation.no_skipping,
             has_random_faults,
             is_hermetic,
             busy_time: Duration::ZERO,
@@ -149,7 +151,10 @@ impl Driver {
             let is_active = with_state(|state| std::mem::take(&mut state.is_active));
             self.run_threads();
             if is_quiet && !is_active {
-                self.skip_idle_steps();
+                match self.no_skipping {
+                    Some(warning) => _ = self.world.core.borrow_mut().marks.insert(warning),
+                    None => self.skip_idle_steps(),
+                }
             }
         }
     }
@@ -241,13 +246,13 @@ impl Driver {
             self.network.release(&self.turmoil, state, now_ns());
             state.wake_waiters();
         });
-        let expected = if self.skips_idle_time { with_state(|state| Quiet::expect(state)) } else { None };
+        let expected = if self.detects_idle_time { with_state(|state| Quiet::expect(state)) } else { None };
         let is_hermetic = self.is_hermetic;
         self.enter(TaskMode::Polling, |turmoil| {
             let mut step = || _ = turmoil.step().expect("only a panic fails a step");
             if is_hermetic { freeze::around_step(step) } else { step() }
         });
-        let is_quiet = self.skips_idle_time && expected == Some(with_state(|state| Quiet::observe(state)));
+        let is_quiet = self.detects_idle_time && expected == Some(with_state(|state| Quiet::observe(state)));
 
         let planned_crash = with_state(|state| {
             state.clock += state.tick;

@@ -106,6 +106,7 @@ pub fn test(seeds: Range<u64>) -> Test {
             search: None,
             is_requested: false,
             allows_escapes: false,
+            no_skipping: None,
             hang_timeout: Duration::from_secs(10),
         },
         required: BTreeSet::new(),

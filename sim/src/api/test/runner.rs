@@ -23,6 +23,8 @@ pub(crate) struct Isolation {
     /// Also set on a system that cannot run hermetic tests.
     pub(crate) is_requested: bool,
     pub(crate) allows_escapes: bool,
+    /// The warning to print if every idle step must run.
+    pub(crate) no_skipping: Option<&'static str>,
     pub(crate) hang_timeout: Duration,
 }
 
