@@ -1,10 +1,10 @@
-//! RocksDB 10.4 through the `rocksdb` crate 0.24, built for the host CPU, or the library in `ROCKSDB_LIB_DIR`.
+//! RocksDB through the `rocksdb` crate 0.25, built for the host CPU, or the library in `ROCKSDB_LIB_DIR`.
 //!
 //! The comparison sets an LRU block cache, full 10-bit Bloom filters, LZ4 on every level, 64 MiB memtables and 4 KiB
 //! blocks. The WAL is enabled, with `sync` only in the synced fills. Following the tuning guide, it uses the newest
 //! table format and dynamic level sizes, and syncs files every 1 MiB while writing them. It keeps the defaults of two
-//! background jobs and two memtables, which match AiDb's, and of holding indexes and filters outside the cache, which
-//! is faster. Reads are pinned, and scans use raw iterators.
+//! background jobs and two memtables, where AiDb has three of each, and of holding indexes and filters outside the cache,
+//! which is faster. Reads are pinned, and scans use raw iterators.
 
 use super::data::Batch;
 use super::store::{Reader, Scan, Store};
