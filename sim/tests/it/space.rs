@@ -347,6 +347,24 @@ fn an_idle_day_takes_few_steps() {
 }
 
 #[test]
+fn a_bulk_load_is_merged_sooner_than_a_small_addition() {
+    with_engine(Options { l0_compaction_files: 8, table_bytes: 1 << 20, ..options() }, |env, db| {
+        let level_0_after = |keys: u32| -> Result<u64> {
+            for table in 0..4 {
+                for number in 0..keys {
+                    db.put(format!("{} {keys} {table}", key(number)), "value")?;
+                }
+                db.flush()?;
+            }
+            env.sleep(Duration::from_secs(10));
+            Ok(db.statistics().levels[0].files)
+        };
+        assert_eq!([level_0_after(200)?, level_0_after(50)?], [0, 4]);
+        Ok(())
+    });
+}
+
+#[test]
 fn idle_compaction_runs_sooner_for_deletes_than_updates() {
     run_fault_free(|env| {
         let db =

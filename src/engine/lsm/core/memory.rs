@@ -33,6 +33,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const PARTITIONS: Need<'static> = Need { release: Release::V0_2_0, feature: "partitioned-indexes" };
 /// How far the cache is warmed before the first read.
 const UNREAD_CACHE_BYTES_MAX: u64 = 2 << 20;
+/// How much a compaction adds to the cache. Its inputs stay cached until it ends, so these bytes are there twice.
+const DUPLICATE_BYTES_MAX: u64 = 16 << 20;
 /// Cache space for partitions is added in steps of this size.
 const PARTITION_STEP_BYTES: u64 = 1 << 20;
 
@@ -253,8 +255,16 @@ impl<E: Env> Core<E> {
 
     /// Lets `builder` add its blocks to the cache, but only a few if nothing has been read yet, as in a bulk load.
     pub(in crate::lsm) fn warm_cache_from(&self, builder: &mut TableBuilder<E>) {
-        let has_readers = self.timings.gets() + self.cache.hits() + self.cache.misses() > 0;
-        builder.warm(&self.cache, if has_readers { u64::MAX } else { UNREAD_CACHE_BYTES_MAX });
+        builder.warm(&self.cache, if self.has_readers() { u64::MAX } else { UNREAD_CACHE_BYTES_MAX });
+    }
+
+    /// Returns the size up to which a compaction that starts now may fill the cache.
+    pub(in crate::lsm) fn cache_bytes_for_compaction(&self) -> u64 {
+        if self.has_readers() { self.cache.bytes() + DUPLICATE_BYTES_MAX } else { UNREAD_CACHE_BYTES_MAX }
+    }
+
+    fn has_readers(&self) -> bool {
+        self.timings.gets() + self.cache.hits() + self.cache.misses() > 0
     }
 
     /// Finishes a table. If it is partitioned, the format marker is written first.

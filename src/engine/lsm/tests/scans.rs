@@ -95,6 +95,27 @@ fn flushes_and_compactions_warm_unused_cache() {
 }
 
 #[test]
+fn a_large_compaction_does_not_cache_the_data_twice() {
+    let dir = TempDir::new().unwrap();
+    let options = Options { block_cache_bytes: 256 << 20, compression: crate::Compression::None, ..Options::default() };
+    let db = DB::open(dir.path(), Options { wal: false, durability: Durability::Buffered, ..options }).unwrap();
+    assert!(db.get(key(0)).unwrap().is_none());
+    for number in 0..1024 {
+        db.put(key(number), vec![0; 32 << 10]).unwrap();
+    }
+    db.flush().unwrap();
+    let once = db.statistics().cache_bytes;
+    assert!(once >= 32 << 20, "{once} bytes");
+
+    // The iterator keeps the inputs cached, as they are while the compaction runs.
+    let _iterator = db.iter();
+    db.put(key(7), "makes it more than a move").unwrap();
+    db.force_compaction().unwrap();
+    let peak = db.statistics().cache_bytes;
+    assert!((once..once + (17 << 20)).contains(&peak), "{peak} bytes");
+}
+
+#[test]
 fn a_scan_larger_than_the_cache_keeps_hot_blocks() {
     let dir = populated_dir();
     let db = DB::open(dir.path(), Options { block_cache_bytes: 1 << 20, ..options() }).unwrap();

@@ -248,6 +248,8 @@ struct Outputs<'a, E: Env> {
     table_bytes: u64,
     /// Builder memory usage at which the current table is finished early.
     builder_bytes_max: u64,
+    /// The block cache size at which the outputs stop warming it.
+    cache_bytes_max: u64,
     /// Upcoming tables that force an output boundary: the skipped tables or, for a splitting compaction, the level
     /// below.
     split_points: &'a [Arc<Table<E>>],
@@ -328,6 +330,7 @@ impl<'a, E: Env> Outputs<'a, E> {
                 .precise(core.gauge.limit().is_some()),
             table_bytes,
             builder_bytes_max: core.budget().map_or(u64::MAX, Budget::builder_bytes),
+            cache_bytes_max: core.cache_bytes_for_compaction(),
             split_points: if compaction.splits { compaction.tables_below() } else { &compaction.skipped },
         }
     }
@@ -490,7 +493,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
             builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
             builder.set_prefix_filter(core.prefix_filter(&self.compaction.tree));
-            core.warm_cache_from(&mut builder);
+            builder.warm(&core.cache, self.cache_bytes_max);
             let replaced = self.compaction.inputs().filter(|(level, _)| *level > 0).map(|(_, table)| table);
             core.memory.plan_index_below(
                 core,

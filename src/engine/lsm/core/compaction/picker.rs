@@ -15,7 +15,8 @@
 //!
 //! An idle engine also compacts L0, tables with fewer tombstones, and tables with range tombstones. This frees space
 //! without further writes, and lets later scans read one run instead of several. If compacting L0 would free little, it
-//! waits for a long idle period, or else every burst of updates would rewrite ten times its size.
+//! waits for a long idle period, or else every burst of updates would rewrite ten times its size. A bulk load is
+//! merged at once, since that costs at most twice its size.
 //!
 //! - **Invariant:** where two tables share a key, the one that stays in level 0 is newer than the one that leaves it.
 //!   The tables of level 0 form *parts* that share no keys. A part is compacted whole, with every overlapping table of
@@ -59,6 +60,8 @@ const IDLE_PERCENT: u64 = 10;
 const DELETED_COST_MAX: u64 = 3;
 /// An idle engine only compacts L0 if the data it overlaps in the output level is at most this many times larger.
 const IDLE_COST_MAX: u64 = 10;
+/// This many overlapping L0 tables count as a bulk load if they outweigh the data below them.
+const LOADED_TABLES_MIN: usize = 4;
 
 /// Returns the total number of bytes by which levels exceed their targets.
 pub(in crate::lsm) fn debt_bytes<E: Env>(version: &Version<E>, options: &Options) -> u64 {
@@ -166,7 +169,7 @@ fn is_delete_heavy<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>
 }
 
 /// Picks an optional compaction, for an engine that has been idle for a while. Unless `is_long_idle` is set, only
-/// compactions that free space qualify.
+/// compactions that free space or merge a bulk load qualify.
 pub(in crate::lsm) fn pick_idle<E: Env>(
     trees: &[PickerInput<'_, E>],
     busy: &RunningCompactions<E>,
@@ -177,7 +180,9 @@ pub(in crate::lsm) fn pick_idle<E: Env>(
         let inputs_in = |level| compaction.inputs().filter(move |(at, _)| *at == level).map(|(_, table)| table);
         let below: u64 = inputs_in(compaction.output_level).map(|table| table.info().file_bytes).sum();
         let gain: u64 = inputs_in(0).map(|table| table.info().file_bytes + table.hidden_bytes()).sum();
-        below <= gain.saturating_mul(IDLE_COST_MAX) && (is_long_idle || inputs_in(0).any(|table| frees_space(table)))
+        let ends_load = below <= gain && inputs_in(0).count() >= LOADED_TABLES_MIN;
+        let is_due = is_long_idle || ends_load || inputs_in(0).any(|table| frees_space(table));
+        is_due && below <= gain.saturating_mul(IDLE_COST_MAX)
     };
     let l0 = |keyspace| Some(pick_l0_part(keyspace, busy, is_worthwhile)?.because(CompactionReason::Idle));
     let below = |keyspace| {
