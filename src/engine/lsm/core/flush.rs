@@ -78,6 +78,16 @@ impl<E: Env> Core<E> {
         }
         Ok(())
     }
+
+    /// Frees the part of the WAL that a flush has made redundant.
+    fn release_log(&self) -> Result<()> {
+        self.truncate_log()?;
+        self.space.flushed(&self.log);
+        if !self.room().keeps_spare_segments() {
+            self.log.release_space();
+        }
+        Ok(())
+    }
 }
 
 /// A running flush.
@@ -92,14 +102,17 @@ pub(super) struct FlushJob<'a, E: Env> {
 
 impl<E: Env> FlushJob<'_, E> {
     /// Flushes `full`, which must be the oldest memtables in `tree`, into one table.
-    pub(super) fn run(core: &Core<E>, tree: &Arc<Tree<E>>, full: &[Arc<ImmutableMemtable>]) -> Result<()> {
+    pub(super) fn run(core: &Core<E>, tree: &Arc<Tree<E>>, full: Vec<Arc<ImmutableMemtable>>) -> Result<()> {
         assert!(full.iter().all(|full| !full.memtable.is_empty()), "an empty memtable was queued for its flush");
         let started = core.env.now();
         let job = core.events.next_job();
         let entries: u64 = full.iter().map(|full| full.memtable.len() as u64).sum();
 
         core.events.notify(|| Event::FlushBegun { job, keyspace: tree.name.clone(), entries });
-        let flushed = FlushJob { core, tree, full, entries, started }.flush_to_table();
+        let flushed = FlushJob { core, tree, full: &full, entries, started }.flush_to_table();
+        // Writers are already filling another memtable, so free these before the slow truncation.
+        drop(full);
+        let flushed = flushed.and_then(|bytes| if bytes == 0 { Ok(0) } else { core.release_log().map(|()| bytes) });
         core.events.notify(|| {
             let bytes_written = flushed.as_ref().copied().unwrap_or(0);
             let duration = core.env.now().since(started);
@@ -172,11 +185,6 @@ impl<E: Env> FlushJob<'_, E> {
         }
 
         core.env.reached("lsm.flush");
-        core.truncate_log()?;
-        core.space.flushed(&core.log);
-        if !core.room().keeps_spare_segments() {
-            core.log.release_space();
-        }
         Ok(bytes)
     }
 

@@ -4,8 +4,9 @@
 
 use super::background::{IDLE, RetryBackoff};
 use super::disk_full::SpaceSearch;
+use super::disk_space::DiskSpace;
 use super::flush::FlushJob;
-use super::state::Core;
+use super::state::{Core, Purge};
 use super::wal_trim::laggards;
 use crate::base::Error;
 use crate::env::{Env, EnvCondvar};
@@ -19,6 +20,8 @@ use std::time::Duration;
 /// sleeps for [`DORMANT_TIMEOUT`] or until the next write.
 const IDLE_ROUNDS: u32 = 8;
 const DORMANT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Deleting more than this takes long enough to stall the writers that wait for the next flush.
+const SLOW_DELETE_BYTES: u64 = 64 << 20;
 
 /// A keyspace and the immutable memtables to flush into its next table.
 type NextFlush<E> = (Arc<Tree<E>>, Vec<Arc<ImmutableMemtable>>);
@@ -39,18 +42,12 @@ impl<'a, E: Env> Flusher<'a, E> {
     pub(super) fn run(mut self) {
         let core = self.core;
         while let Some((tree, full)) = self.next_flush() {
-            match core.run_job("a flush", || FlushJob::run(core, &tree, &full)) {
+            match core.run_job("a flush", || FlushJob::run(core, &tree, full)) {
                 Ok(()) => {
                     self.backoff = RetryBackoff::FIRST;
-                    core.state.lock().flush_error = None;
-
-                    // Drop the memtables first, or they would be counted as pinned by a reader.
-                    drop(full);
-                    core.purge_obsolete();
-                    core.write_deferred_marker();
+                    self.clean_up();
                 }
                 Err(error) => {
-                    drop(full);
                     planted!(core.env, "server_disk_stays_full" => while !core.stopping() {
                         self.handle_error(error.clone());
                     });
@@ -58,6 +55,21 @@ impl<'a, E: Env> Flusher<'a, E> {
                 }
             }
         }
+    }
+
+    /// Frees what was in use during a successful flush.
+    fn clean_up(&self) {
+        let core = self.core;
+        let slow_bytes = core.env.limit("lsm.slow_delete", SLOW_DELETE_BYTES);
+        let mut state = core.state.lock();
+        state.flush_error = None;
+        let has_backlog = state.index.flushes() > 0 && state.obsolete_bytes() > slow_bytes;
+        drop(state);
+
+        // Kept tables are deleted after the next compaction, or once this thread has caught up.
+        let can_wait = |room: DiskSpace| !room.is_tight && room.limit.is_none();
+        core.purge(if has_backlog && can_wait(core.room()) { Purge::KeepTables } else { Purge::All });
+        core.write_deferred_marker();
     }
 
     /// Reports a flush error to any waiters, then sleeps until the backoff ends or one of them requests a retry.

@@ -533,8 +533,9 @@ fn replay_log<E: Env>(
     let wal_dir = dir.join(WAL_DIR);
     let segment_bytes = options.wal_segment_bytes;
     let keys = options.encryption.clone();
-    // A flush frees a memtable's worth of segments at once, so keep that many for the next memtable to reuse.
-    let spare_segments = (options.memtable_bytes as u64 / segment_bytes).clamp(1, SPARE_SEGMENTS_MAX) as usize;
+    // A flush frees a memtable's worth of segments at once, so keep them for the next memtable to reuse. Allow half
+    // as many again, because some spares may be left over.
+    let spare_segments = (options.memtable_bytes as u64 / segment_bytes * 3 / 2).clamp(1, SPARE_SEGMENTS_MAX) as usize;
     let buffer_bytes = env.limit("aof.buffer", LogOptions::default().buffer_bytes as u64) as usize;
     let log_options = LogOptions {
         segment_bytes,

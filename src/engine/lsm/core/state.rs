@@ -724,8 +724,12 @@ impl<E: Env> Core<E> {
     }
 
     /// Deletes obsolete files that are no longer in use, then resizes the block cache and measures free disk space.
-    #[inline(never)]
     pub(in crate::lsm) fn purge_obsolete(&self) {
+        self.purge(Purge::All);
+    }
+
+    #[inline(never)]
+    pub(super) fn purge(&self, scope: Purge) {
         self.snapshots.forget();
         let (tables, unused, unused_bytes) = {
             let mut state = self.state.lock();
@@ -736,7 +740,7 @@ impl<E: Env> Core<E> {
             self.memory.set_held_memtable_bytes(held_bytes);
 
             let obsolete_bytes = state.obsolete_bytes();
-            let tables = take_unused(&mut state.obsolete);
+            let tables = if scope == Purge::All { take_unused(&mut state.obsolete) } else { Vec::new() };
             let values = take_unused(&mut state.obsolete_values);
             let mut numbers: Vec<u64> = tables.iter().map(|table| table.info().file_no).collect();
             numbers.extend(values.iter().map(|file| file.info().file_no));
@@ -771,6 +775,13 @@ impl<E: Env> Core<E> {
         self.fit_cache();
         self.measure_disk_space();
     }
+}
+
+/// Which obsolete files to delete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purge {
+    All,
+    KeepTables,
 }
 
 /// Removes and returns the items in `obsolete` that have no other references.

@@ -432,6 +432,7 @@ impl<E: Env> TableBuilder<E> {
         seal.seal(&mut self.buffer, offset, self.backoff.choose(self.options.compression), &self.payload);
         self.backoff.note(self.payload.len(), self.offset() - offset);
         self.unindexed_end = Some(self.offset());
+        self.env.share_cpu();
         // Release the extra capacity that a jumbo value may have left behind.
         self.payload.shrink_to(WRITE_BUFFER_BYTES);
         if self.buffer.len() >= WRITE_BUFFER_BYTES { self.write_out() } else { Ok(()) }
