@@ -1,5 +1,15 @@
 //! A CPU prefetch hint, used to overlap cache misses.
 
+const LINE_BYTES: usize = 64;
+
+/// Starts to load the first `lines` cache lines of `items`.
+#[inline]
+pub(crate) fn prefetch_lines<T>(items: &[T], lines: usize) {
+    for line in 0..lines {
+        prefetch(items.as_ptr().wrapping_byte_add(line * LINE_BYTES));
+    }
+}
+
 /// Starts to load the cache line at `address`, without waiting for it.
 #[inline]
 pub fn prefetch<T>(address: *const T) {

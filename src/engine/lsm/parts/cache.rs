@@ -2,9 +2,9 @@
 //! database.
 //!
 //! Readers on any thread check the cache before reading a block and insert it after a miss. Flushes and compactions
-//! insert their blocks as long as a quarter of the cache is free, but only a few before the first read. Entries are
-//! keyed by (file number, offset) and never go stale, because file numbers are not reused. A deleted file's blocks are
-//! evicted eagerly to free their space.
+//! insert their blocks as long as a quarter of the cache is free, but only a few before the first read, and a limited
+//! amount per compaction. Entries are keyed by (file number, offset) and never go stale, because file numbers are not
+//! reused. A deleted file's blocks are evicted eagerly to free their space.
 //!
 //! - Its locks are internal and never held during an `Env` operation: readers call `get`, read the file, then call
 //!   `insert`. Two readers may read the same block at once; both get the same bytes.
@@ -16,6 +16,7 @@
 use super::corruption::CorruptionState;
 use super::striped::StripedCounter;
 use crate::base::hash::FixedHasher;
+use crate::base::prefetch::prefetch_lines;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
@@ -33,14 +34,29 @@ const SHARDS_MAX: usize = 16;
 const ENTRY_OVERHEAD_BYTES: u64 = 96;
 /// Typical block size, used to estimate how many entries the cache will hold.
 const BLOCK_BYTES_TYPICAL: u64 = 4096;
+/// The cache lines at the start of a typical block that a search reads.
+const COLUMN_LINES: usize = 5;
 
 type Key = (u64, u64);
 
-#[derive(Clone)]
 enum CacheEntry {
     Block(Bytes),
     /// A decoded partition and its size in bytes. The type is erased because it is defined in a higher layer.
     Partition(Arc<dyn Any + Send + Sync>, usize),
+}
+
+impl Clone for CacheEntry {
+    #[inline]
+    fn clone(&self) -> CacheEntry {
+        match self {
+            CacheEntry::Block(block) => {
+                // Every hit is a clone. Load the block's columns while the CPU waits for its reference count.
+                prefetch_lines(block, COLUMN_LINES);
+                CacheEntry::Block(block.clone())
+            }
+            CacheEntry::Partition(partition, bytes) => CacheEntry::Partition(Arc::clone(partition), *bytes),
+        }
+    }
 }
 
 impl CacheEntry {

@@ -223,6 +223,11 @@ impl<E: Env> Version<E> {
         counters: &Counters,
     ) -> Result<Option<(Tag, Value)>> {
         let hash = hash64(key, 0);
+        // Each filter probe misses the CPU cache, so start those of level 0 together.
+        for table in self.levels[0].iter().take(self.runs).skip(1) {
+            table.warm_filter(hash);
+        }
+
         for (at, table) in self.covering(key).filter(|(_, table)| table.info().seq_min <= seq) {
             if CACHE_ONLY {
                 table.check_index_cached(key, seq)?;

@@ -365,6 +365,14 @@ impl InternalIterator for MergingIterator {
         }
     }
 
+    #[inline]
+    fn peek(&self) -> Option<(&[u8], Tag)> {
+        match &self.children[..] {
+            [only] => only.peek(),
+            children => children[self.heap.first()?.child].peek(),
+        }
+    }
+
     fn value(&self) -> &[u8] {
         self.current().value()
     }

@@ -16,6 +16,7 @@ use crate::base::coding::{Decoder, get_u16, get_u64, put_u64, put_varint, varint
 use crate::base::hash::hash64;
 use crate::base::key::{Tag, compare};
 use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::prefetch::prefetch;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -369,6 +370,7 @@ impl<'a> Block<'a> {
             let middle = (low + high) / 2;
             let mut order = self.head(middle).cmp(&target.head);
             if order.is_eq() {
+                self.prefetch(middle + 1);
                 let entry = self.entry(middle)?;
                 order = self.compare_key(middle, &entry, &target).then_with(|| target.tag.cmp(&entry.tag));
             }
@@ -397,10 +399,23 @@ impl<'a> Block<'a> {
     pub(super) fn read_next(&self, at: usize, key: &mut Vec<u8>) -> Result<(Tag, Range<usize>), Damage> {
         let entry = self.entry(at)?;
         key.truncate(self.layout.prefix_len);
-        let head = head_bytes(self.head(at));
-        key.extend_from_slice(&head[..entry.suffix_len.min(self.layout.width)]);
-        key.extend_from_slice(entry.rest);
+        // Copying all eight bytes is a single store, whereas a variable length calls `memcpy`.
+        key.extend_from_slice(&head_bytes(self.head(at)));
+        key.truncate(self.layout.prefix_len + entry.suffix_len.min(self.layout.width));
+        if !entry.rest.is_empty() {
+            key.extend_from_slice(entry.rest);
+        }
         Ok((entry.tag, entry.value))
+    }
+
+    /// Starts to load entry `at` into the CPU cache, if it exists.
+    #[inline]
+    pub(super) fn prefetch(&self, at: usize) {
+        if at < self.len()
+            && let Ok(start) = self.entry_start(at)
+        {
+            prefetch(self.bytes.as_ptr().wrapping_add(start));
+        }
     }
 
     /// Checks the whole block: the offset and order of each entry, unused bytes, and each fingerprint.

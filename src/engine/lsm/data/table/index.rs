@@ -15,12 +15,16 @@ use super::format::{BlockHandle, Damage, SEAL_BYTES, head_of, put_u16};
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::prefetch::{prefetch, prefetch_lines};
 use bytes::Bytes;
 use std::cmp::Ordering;
+use std::hint::select_unpredictable;
 
 const HEADER_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 8 + 8 + 4;
 const HEAD_BYTES: usize = 8;
+/// This many heads, or block ends, span at most three cache lines.
+const NEAR_HEADS: usize = 16;
 
 /// The separator tag for a single-entry block. Such a separator holds the entry's exact key, which lets a scan check
 /// the key without reading a large value.
@@ -253,6 +257,24 @@ impl Index {
         (&self.suffixes[start..self.suffix_ends[at] as usize], self.tags[at])
     }
 
+    /// Returns the position of the first head that is at least `head`.
+    #[inline]
+    fn first_head_from(&self, head: u64) -> usize {
+        let mut low = 0;
+        let mut len = self.heads.len();
+        // A large index is rarely in the CPU cache, so load both candidates for the next step during this one.
+        while len > NEAR_HEADS {
+            let half = len / 2;
+            prefetch(self.heads.as_ptr().wrapping_add(low + half / 2));
+            prefetch(self.heads.as_ptr().wrapping_add(low + half + half / 2));
+            low = select_unpredictable(self.heads[low + half] < head, low + half, low);
+            len -= half;
+        }
+
+        prefetch_lines(&self.ends[low..], 3);
+        low + self.heads[low..low + len].partition_point(|at| *at < head)
+    }
+
     /// Returns the first block whose separator is at or after `(key, tag)`. No other block can hold the entry.
     #[inline]
     pub fn find(&self, key: &[u8], tag: Tag) -> Option<usize> {
@@ -260,7 +282,7 @@ impl Index {
             return (key < &*self.prefix).then_some(0);
         };
         let head = head_of(suffix, HEAD_BYTES);
-        let mut low = self.heads.partition_point(|at| *at < head);
+        let mut low = self.first_head_from(head);
         if self.heads.get(low) == Some(&head) {
             let equal = self.heads[low..].partition_point(|at| *at == head);
             let (mut from, mut to) = (low, low + equal);
@@ -287,7 +309,7 @@ mod tests {
 
     fn keys() -> impl Strategy<Value = BTreeSet<(Vec<u8>, Reverse<u64>)>> {
         let key = prop::collection::vec(prop::sample::select(vec![0u8, 1, 255]), 0..12);
-        prop::collection::btree_set((key, (0u64..4).prop_map(|seq| Reverse(seq << 8 | 1))), 1..50)
+        prop::collection::btree_set((key, (0u64..4).prop_map(|seq| Reverse(seq << 8 | 1))), 1..100)
     }
 
     proptest! {

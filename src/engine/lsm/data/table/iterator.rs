@@ -30,6 +30,8 @@ const READAHEAD_BYTES_MIN: u64 = 16 * 1024;
 const READAHEAD_BYTES_MAX: u64 = 256 * 1024;
 /// Consecutive moves to the neighbouring block before read-ahead begins.
 const READAHEAD_AFTER_MOVES: u32 = 2;
+/// How far ahead of the cursor entries are loaded into the CPU cache.
+const PREFETCH_ENTRIES: usize = 4;
 
 /// A cursor over a table, which it keeps open.
 pub struct TableIterator<E: Env> {
@@ -271,18 +273,20 @@ impl<E: Env> TableIterator<E> {
 
     /// Moves to entry `at` in the current block, rebuilding `key` from scratch.
     fn position_on(&mut self, at: usize) -> Result<bool> {
-        let mut key = std::mem::take(&mut self.key);
-        let read = self.view().read(at, &mut key);
-        self.key = key;
+        let block = Block::with(&self.block, self.layout);
+        for ahead in at..=at + PREFETCH_ENTRIES {
+            block.prefetch(ahead);
+        }
+        let read = block.read(at, &mut self.key);
         self.set_entry(at, read)
     }
 
     /// Moves to entry `at` in the current block, reusing the block prefix that `key` must already hold.
     #[inline]
     fn step_to(&mut self, at: usize) -> Result<bool> {
-        let mut key = std::mem::take(&mut self.key);
-        let read = self.view().read_next(at, &mut key);
-        self.key = key;
+        let block = Block::with(&self.block, self.layout);
+        block.prefetch(at + PREFETCH_ENTRIES);
+        let read = block.read_next(at, &mut self.key);
         self.set_entry(at, read)
     }
 

@@ -456,9 +456,7 @@ impl Cursor {
         self.valid = false;
         let mut skips = 0;
         let mut newer = NewerVersions::default();
-        while self.iter.valid() {
-            let key = self.iter.key();
-            let tag = self.iter.tag();
+        while let Some((key, tag)) = self.iter.peek() {
             if skip && same(key, &self.key) {
                 skips += 1;
                 if skips > SKIPS_MAX {

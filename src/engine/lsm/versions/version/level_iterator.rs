@@ -111,11 +111,9 @@ impl<E: Env> InternalIterator for LevelIterator<E> {
     }
 
     fn next(&mut self) -> Result<()> {
-        match &mut self.current {
-            Some(current) => current.next()?,
-            None => return Ok(()),
-        }
-        self.skip_forward()
+        let Some(current) = &mut self.current else { return Ok(()) };
+        current.next()?;
+        if current.valid() { Ok(()) } else { self.skip_forward() }
     }
 
     fn prev(&mut self) -> Result<()> {
