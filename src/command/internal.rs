@@ -13,6 +13,7 @@ use crate::replication::ReplicationId;
 use crate::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
 use crate::resp::Encoder;
 
+pub use crate::command::db::names::{BuildPoint, NameIndexState};
 pub use crate::command::model::failure::Stopped;
 pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
@@ -58,6 +59,13 @@ aidb_engine::expose! {
         fn set_await_memory(self: &Self, wait: db::AwaitMemory, copies: usize);
         fn stream_in_cluster(self: &Self, current_term: db::CurrentTermFn, new_id: fn() -> ReplicationId);
         fn release_unused_stream(self: &Self);
+        fn name_index_state(self: &Self) -> NameIndexState;
+        fn name_index_percent(self: &Self) -> u64;
+        fn create_name_index(self: &Self) -> Result<()>;
+        fn build_name_index(self: &Self) -> Result<()>;
+        fn invalidate_name_index(self: &Self);
+        fn remove_name_index(self: &Self) -> Result<()>;
+        fn forget_idle_scans(self: &Self, now_ms: u64);
         fn corrupt_keys(self: &Self) -> Result<Vec<(usize, Vec<u8>)>>;
         fn discard_if_corrupt(
             self: &Self, db: usize, key: &[u8], context: Context, notify: &mut dyn FnMut(&Plan)

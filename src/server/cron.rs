@@ -1,5 +1,5 @@
 //! Periodic work: expires keys, frees deleted data, enforces size limits, runs `everysec` syncs and save points,
-//! closes idle clients, and measures rates.
+//! builds the name index, closes idle clients, and measures rates.
 //!
 //! A single task drives this work and moves anything that may block on I/O to a blocking thread. Expiry has its own
 //! thread, which runs until no expired keys remain, because busy clients could outpace a fixed rate. An idle server
@@ -19,7 +19,8 @@ use crate::server::host::{Host, Interval, Runtime};
 use crate::server::net;
 use crate::server::os::allocator;
 use crate::server::publisher::SERVER;
-use crate::server::storage::snapshots;
+use crate::server::storage::{name_index, snapshots};
+use aidb_command::internal::DatabasesExt;
 use aidb_engine::internal::SharedSort;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -33,9 +34,12 @@ const EXPIRY_PAUSE_MAX: Duration = Duration::from_millis(10);
 /// A backlog of expired keys that lasts longer than this is removed at full speed.
 const PACED_EXPIRY_MAX: Duration = Duration::from_secs(10);
 
+/// The pause after a failed step of the name index.
+const NAME_INDEX_RETRY: Duration = Duration::from_secs(10);
+
 /// Runs until the server stops.
 pub(super) async fn run(server: Arc<Server>) {
-    let [checking, expiring, evicting] = [(); 3].map(|()| Arc::new(AtomicBool::new(false)));
+    let [checking, expiring, evicting, indexing] = [(); 4].map(|()| Arc::new(AtomicBool::new(false)));
     let mut timer = Interval::new(TICK);
     let mut before = [0; 3];
     let mut idle_since = Mono(0);
@@ -72,7 +76,15 @@ pub(super) async fn run(server: Arc<Server>) {
             start_unless_running("evict", &server, &evicting, |server| server.memory.enforce_limit(server.now_ms()));
         }
 
+        if !name_index::is_settled(databases, server.settings.has_name_index()) {
+            start_unless_running("name-index", &server, &indexing, settle_name_index);
+        }
+
         if is_second {
+            if server.settings.has_name_index() {
+                databases.forget_idle_scans(server.now_ms());
+            }
+
             let stats = &server.stats;
             let now = [&stats.commands, &stats.input_bytes, &stats.output_bytes].map(|counter| counter.get());
             let rates = [&stats.commands_per_second, &stats.input_bytes_per_second, &stats.output_bytes_per_second];
@@ -207,6 +219,36 @@ fn expire(server: &Arc<Server>) {
         let has_clients = std::mem::replace(&mut commands, server.stats.commands.get()) != commands;
         if is_on_disk && has_clients && began.since(backlog_began) < PACED_EXPIRY_MAX {
             server.env.sleep((took * EXPIRY_PAUSE_FACTOR).min(EXPIRY_PAUSE_MAX));
+        }
+    }
+}
+
+/// Builds or removes the name index. While clients are active, this is paced like expiry.
+fn settle_name_index(server: &Arc<Server>) {
+    let databases = server.backend.databases();
+    let dir = server.config().data_dir.clone();
+    let is_wanted = server.settings.has_name_index();
+    let is_cancelled = || server.stopping.is_set() || server.settings.has_name_index() != is_wanted;
+    let mut commands = server.stats.commands.get();
+    while !is_cancelled() && !name_index::is_settled(databases, is_wanted) {
+        if is_wanted && (server.backend.lacks_space() || server.disk.holds_writes_back()) {
+            return;
+        }
+
+        let began = server.env.now();
+        match name_index::advance(databases, &dir, is_wanted) {
+            Ok(()) => {}
+            Err(error) if error.kind() == &ErrorKind::Closed => return,
+            Err(error) => {
+                tracing::warn!(%error, "cannot build or remove the name index; will retry");
+                while !is_cancelled() && server.env.now().since(began) < NAME_INDEX_RETRY {
+                    server.env.sleep(TICK);
+                }
+            }
+        }
+
+        if std::mem::replace(&mut commands, server.stats.commands.get()) != commands {
+            server.env.sleep((server.env.now().since(began) * EXPIRY_PAUSE_FACTOR).min(EXPIRY_PAUSE_MAX));
         }
     }
 }

@@ -39,6 +39,7 @@ mod maxdisk;
 mod membership;
 #[cfg(target_os = "linux")]
 mod memory_pool;
+mod name_index;
 mod offline_memory;
 mod operation;
 mod outputs;

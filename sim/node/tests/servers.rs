@@ -466,6 +466,21 @@ fn a_full_cache_refuses_no_write_while_it_can_evict() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
+fn the_name_index_is_checked_against_the_keys() {
+    for (bug, action) in [
+        ("cmd_name_outlives_key", Action::Send(vec!["DEL a".to_owned()])),
+        ("cmd_load_keeps_name_index", Action::Reload(false)),
+    ] {
+        assert_detects(bug, "databases-apart", |seed, planted| {
+            let fill = Action::Send(vec!["MSET a 1 b 2".to_owned()]);
+            let steps = steps_of([Action::AwaitHealth, Action::Listen(1000), fill, action.clone()]);
+            case_without_faults(seed, Topology::Single, &["name-index yes"], steps, planted)
+        });
+    }
+}
+
+#[test]
 fn nothing_is_evicted_from_disk_without_maxdisk() {
     let flags = ["memtable-bytes 65536", "maxmemory-policy allkeys-random"];
     assert_detects("server_evicts_without_maxdisk", "lost-key", |seed, planted| {

@@ -32,6 +32,7 @@ mod long_members;
 mod maxmemory;
 #[cfg(feature = "json")]
 mod modules;
+mod name_index;
 mod nearly_full;
 mod newer_commands;
 mod patterns;

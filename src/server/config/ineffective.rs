@@ -82,13 +82,17 @@ pub(crate) fn ineffective_settings(config: &Config, users: &UserSet) -> Vec<Inef
 }
 
 /// Lists the settings that only the disk engine honors.
-fn disk_engine_rules(config: &Config) -> [(&'static str, bool, &'static str); 3] {
-    [setting::MAXDISK.parameter, setting::COMPRESSION.parameter, setting::COMPACTION_RATE_LIMIT.parameter].map(
-        |parameter| {
-            let is_ignored = config.engine == EngineKind::Memory && config.get(parameter) != parameter.default;
-            (parameter.name, is_ignored, "it applies only to --engine aidb")
-        },
-    )
+fn disk_engine_rules(config: &Config) -> [(&'static str, bool, &'static str); 4] {
+    [
+        setting::MAXDISK.parameter,
+        setting::NAME_INDEX.parameter,
+        setting::COMPRESSION.parameter,
+        setting::COMPACTION_RATE_LIMIT.parameter,
+    ]
+    .map(|parameter| {
+        let is_ignored = config.engine == EngineKind::Memory && config.get(parameter) != parameter.default;
+        (parameter.name, is_ignored, "it applies only to --engine aidb")
+    })
 }
 
 /// Lists the configurations in which `backup-restore-if-empty` has no effect.

@@ -421,6 +421,11 @@ impl Config {
         }
     }
 
+    /// Returns whether `name-index` is set and the data is on disk.
+    pub(crate) fn has_name_index(&self) -> bool {
+        self.engine == EngineKind::Aidb && self.value(setting::NAME_INDEX)
+    }
+
     /// Returns `maxdisk`, if it is set and the data is on disk.
     pub(crate) fn disk_limit(&self) -> Option<DiskLimit> {
         if self.engine == EngineKind::Aidb { DiskLimit::new(self.value(setting::MAXDISK)) } else { None }
@@ -572,6 +577,19 @@ impl Config {
         }
         if maxdisk > 0 && self.is_in_cluster() {
             return Err("maxdisk: not supported in cluster mode; remove it, or use a standalone server".to_owned());
+        }
+
+        if self.value(setting::NAME_INDEX) && self.is_in_cluster() {
+            return Err("name-index: not supported in cluster mode; remove it, or use a standalone server".to_owned());
+        }
+        if let Some(release) = self.value(setting::COMPATIBLE_WITH)
+            && release <= crate::Release::V0_3_0
+            && self.has_name_index()
+        {
+            return Err(format!(
+                "name-index: release {release} cannot open data with this index; remove compatible-with once you do \
+                 not need to downgrade"
+            ));
         }
 
         let MaxMemory { bytes, policy, .. } = self.max_memory();

@@ -193,6 +193,8 @@ settings! {
         "compression for new data files: lz4, zstd (smaller but slower) or none";
     COMPACTION_RATE_LIMIT: u64 = storage "compaction-rate-limit", bytes(0, 1 << 40), Live, "0",
         "bytes per second that flushes and compactions may write, such as 50mb; 0 = no limit";
+    NAME_INDEX: bool = storage "name-index", Flag, Live, "no",
+        "index key names on disk, so that KEYS and SCAN find a prefix without reading every key";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
         "key file for encryption at rest; new files use the last key";
     DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",

@@ -23,7 +23,7 @@ pub(crate) struct Settings {
     /// Serializes updates. Never held during a request to other cluster nodes.
     writer: Mutex<()>,
     apply: OnceLock<Box<ApplyFn>>,
-    // Lock-free copies of the settings that are read for every batch.
+    // Lock-free copies of the settings that are read for every batch or timer tick.
     syncs_always: AtomicBool,
     syncs_every_second: AtomicBool,
     bulk_bytes_max: AtomicI64,
@@ -31,6 +31,7 @@ pub(crate) struct Settings {
     reply_bytes_max: AtomicU64,
     events: AtomicU32,
     spreads_events: AtomicBool,
+    has_name_index: AtomicBool,
 }
 
 impl Settings {
@@ -92,6 +93,7 @@ impl Settings {
         self.bulk_bytes_max.store(config.proto_max_bulk_len, Ordering::Relaxed);
         self.query_buffer_bytes_max.store(config.query_buffer_bytes_max, Ordering::Relaxed);
         self.reply_bytes_max.store(reply_limit.hard, Ordering::Relaxed);
+        self.has_name_index.store(config.has_name_index(), Ordering::Relaxed);
         self.events.store(config.events.0, Ordering::Relaxed);
         self.spreads_events.store(config.value(setting::CLUSTER_KEYSPACE_EVENTS) == EventScope::All, Ordering::Relaxed);
     }
@@ -116,6 +118,10 @@ impl Settings {
     /// Returns the hard limit on a batch's reply size, or 0 if unlimited.
     pub(crate) fn reply_bytes_max(&self) -> u64 {
         self.reply_bytes_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_name_index(&self) -> bool {
+        self.has_name_index.load(Ordering::Relaxed)
     }
 
     pub(crate) fn events(&self) -> EventClasses {

@@ -120,6 +120,7 @@ impl Backend {
         }
 
         let databases = &groups[0];
+        super::name_index::check_seal(databases, &config.data_dir);
         let dir = engine.as_ref().map(|_| config.data_dir.clone());
         databases.measure_free_bytes(move || match &dir {
             Some(dir) => HostEnv.disk().free_space(dir).unwrap_or(u64::MAX),

@@ -10,6 +10,7 @@
 //! | `footprint`, `pressure` | estimates a request's memory; makes room for it |
 //! | `resident`, `snapshots` | acts before the process is killed; ends snapshots that pin too much |
 //! | `maxdisk` | the size limit for data on disk, and its eviction |
+//! | `name_index` | builds and removes the index of key names |
 //! | `other_engine` | refuses to start empty next to the other engine's data |
 //! | `password_history` | the passwords that outlast a restart |
 
@@ -37,6 +38,7 @@ pub(crate) mod loading;
 pub(crate) mod lock_wait;
 pub(crate) mod maxdisk;
 pub(crate) mod maxmemory;
+pub(crate) mod name_index;
 pub(crate) mod opening;
 pub(crate) mod other_engine;
 pub(crate) mod password_history;

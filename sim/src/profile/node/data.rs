@@ -112,13 +112,23 @@ impl Client {
     /// the scan.
     pub(super) fn check_scans(&mut self, node: u8) {
         let before = self.shared.with(|state| state.model.lasting_keys(node));
-        let mut missed = self.scan(node, "SCAN", 1 + before.len() / 16, before.keys().cloned().collect());
+        let mut missed = self.scan(node, ("SCAN", ""), 1 + before.len() / 16, before.keys().cloned().collect());
+
+        for prefix in self.indexed_prefixes(before.keys()) {
+            let expected = before.keys().filter(|key| key.starts_with(prefix.as_bytes())).cloned().collect();
+            missed.append(&mut self.scan(
+                node,
+                ("SCAN", &format!(" MATCH {prefix}*")),
+                1 + before.len() / 16,
+                expected,
+            ));
+        }
 
         let collections = before.iter().filter_map(|(key, value)| Some((key, value.scanned()?)));
         let largest = collections.max_by_key(|(_, (_, members))| members.len());
         if let Some((key, (name, members))) = largest {
             let command_prefix = format!("{name} {}", key.escape_ascii());
-            let missed_members = self.scan(node, &command_prefix, 1 + members.len() / 8, members);
+            let missed_members = self.scan(node, (&command_prefix, ""), 1 + members.len() / 8, members);
             if !missed_members.is_empty() {
                 missed.insert(key.clone());
             }
@@ -139,13 +149,13 @@ impl Client {
     fn scan(
         &mut self,
         node: u8,
-        command_prefix: &str,
+        (command_prefix, options): (&str, &str),
         count: usize,
         mut expected: BTreeSet<Vec<u8>>,
     ) -> BTreeSet<Vec<u8>> {
         let mut cursor = "0".to_owned();
         loop {
-            let request = command(format!("{command_prefix} {cursor} COUNT {count}"));
+            let request = command(format!("{command_prefix} {cursor} COUNT {count}{options}"));
             let Some(reply) = self.route_one(node, request).reply() else { return BTreeSet::new() };
             let [Reply::Bulk(next), page] = reply.elements() else { return expected };
             for name in page.elements().iter().filter_map(Reply::bytes) {

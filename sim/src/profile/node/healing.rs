@@ -178,7 +178,10 @@ impl Client {
     }
 
     /// Like [`retry_until_ok`](Self::retry_until_ok), but `attempt` supplies the violation kind.
-    fn retry_until_ok_as<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, (&'static str, String)>) -> T {
+    pub(super) fn retry_until_ok_as<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Client) -> Result<T, (&'static str, String)>,
+    ) -> T {
         let give_up_ns = ns_after(RECOVERY_TIMEOUT_MS);
         loop {
             match attempt(self) {
@@ -216,6 +219,7 @@ impl Client {
         self.settle();
         self.check_unanswered();
         self.check_data();
+        self.check_name_index();
         self.check_scans(self.shared.pick(MASTER));
         self.check_metadata();
         self.check_subscribers(subscribers);

@@ -25,6 +25,7 @@
 //! | `procedures.rs` | sequences of restores, recoveries and other operator procedures |
 //! | `failover.rs` | exactly-once execution across leader changes and broken links |
 //! | `standby.rs` | a replica of a cluster whose leader changes |
+//! | `name_index.rs` | switching the name index on and off, and scans by prefix |
 //! | `fencing.rs` | clients that are killed while they write |
 //! | `backups.rs`, `restores.rs` | backups and health checks; restoring a master from backup |
 //! | `disks.rs` | corrupted, slow and hung disks; stopping each node as soon as the previous one is ready |
@@ -82,6 +83,7 @@ mod healing;
 mod impostors;
 mod kinds;
 mod metadata;
+mod name_index;
 mod observe;
 mod operator;
 mod procedures;
@@ -114,7 +116,8 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 }
 
 pub(super) fn case_of(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> Case {
-    let (world, workload) = generate::case(profile, seed, planted);
+    let (world, mut workload) = generate::case(profile, seed, planted);
+    name_index::stage(&mut workload, seed);
     Case { profile: profile.name().to_owned(), ..Case::new(world, Workload::Node(workload)) }
 }
 

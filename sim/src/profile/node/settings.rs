@@ -78,6 +78,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("maxmemory-policy", SET_BY_GENERATOR),
     ("min-replicas-max-lag", SET_BY_GENERATOR),
     ("min-replicas-to-write", SET_BY_GENERATOR),
+    ("name-index", SET_BY_GENERATOR),
     ("notify-keyspace-events", SET_BY_GENERATOR),
     ("pidfile", PROCESS_WIDE),
     ("port", SET_BY_SUPERVISOR),

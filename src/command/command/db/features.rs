@@ -10,8 +10,8 @@
 //! - A cluster starts using a feature only once every node is known to support it. **Tripped by**
 //!   `gate_ignores_old_nodes`.
 //!
-//! A feature stays recorded after its data is deleted. A copy made through an RDB file records only the features that
-//! its keys need.
+//! Except for the name index, a feature stays recorded after its data is deleted. A copy made through an RDB file
+//! records only the features that its keys need.
 
 use super::format::{feature_key, feature_keys, feature_name};
 use super::upkeep::UpkeepOf;
@@ -53,6 +53,9 @@ impl Feature {
     pub(in crate::command) const JSON_LEAVES: Feature = Feature::new("json-leaves", 8);
     /// Strings with patches, and a wide chunk for short edited strings and JSON documents.
     pub(in crate::command) const PATCHED_STRINGS: Feature = Feature::new("patched-strings", 9);
+    /// The [name index](super::names). A format marker is permanent, so this one only locks out the releases before
+    /// 0.3.0, some of which ignore feature keys. Release 0.3.0 refuses the key, which is deleted along with the index.
+    pub(super) const NAME_INDEX: Feature = Feature::new("name-index", 9);
     /// All features except those that introduce a [data type](super::Upkeep::feature).
     const KNOWN: &[Feature] = &[
         Feature::XNACK,
@@ -60,6 +63,7 @@ impl Feature {
         Feature::EDITED_COLLECTIONS,
         Feature::JSON_LEAVES,
         Feature::PATCHED_STRINGS,
+        Feature::NAME_INDEX,
     ];
 
     /// Defines a format that nodes can read from version `protocol` onward.
@@ -135,7 +139,12 @@ impl Feature {
         Ok(())
     }
 
-    fn need(self) -> Need<'static> {
+    /// Returns the store key that records the use of this feature.
+    pub(super) fn key(self) -> Vec<u8> {
+        feature_key(self.name)
+    }
+
+    pub(super) fn need(self) -> Need<'static> {
         Need { release: self.release, feature: self.name }
     }
 }

@@ -11,15 +11,20 @@
 //! | `ids` | u64: exclusive upper bound on collection numbers, raised before a number beyond it is allocated |
 //! | `copy`, epoch u32, id u64 | the key for which these elements are being written; no record refers to them yet |
 //! | `feature`, its name | empty: the store contains data that only binaries with this feature can read |
+//! | `featurename-index` | epoch u32, position u64: the name index covers all earlier records; all ones once complete |
 //! | `receipt`, connection, part | replies stored with a write in a cluster; see `server/resume/format.rs` |
 //! | `redis8` | the id of a replication stream, 20 bytes: its snapshot was written by Redis 8 or later |
 //! | `function`, name of a library | version u8 = 1, text of the library |
 //!
+//! **The name index** has an empty value for each key, at the byte 5 followed by the epoch u32 and the user key. Its
+//! entries are meaningless without `featurename-index`.
+//!
 //! **Version 1** of the layout ended with a list of dead epochs, whose keys were still to be removed. Opening the
 //! databases deletes the data of all epochs that no database has, and writes version 2.
 
+use super::names::BuildPoint;
 use crate::base::coding::{Decoder, put_u32, put_u64};
-use crate::command::model::format::Zone;
+use crate::command::model::format::{POSITION_END, Zone};
 use aidb_store::key_layout::{FEATURE_PREFIX, FUNCTION_PREFIX};
 
 pub(crate) use aidb_store::key_layout::feature_keys;
@@ -168,6 +173,50 @@ pub(super) fn feature_name(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(FEATURE_PREFIX)
 }
 
+/// The first byte of the name index's keys. It follows the last [`Zone`], which cannot gain a variant.
+const NAME_ZONE: u8 = 5;
+/// The half-open store key range of the name index.
+pub(super) const NAME_KEYS: (&[u8], &[u8]) = (&[NAME_ZONE], &[NAME_ZONE + 1]);
+
+/// Appends the store key of a name index entry.
+#[inline]
+pub(super) fn put_name_key(out: &mut Vec<u8>, epoch: u32, name: &[u8]) {
+    out.push(NAME_ZONE);
+    out.extend_from_slice(&epoch.to_be_bytes());
+    out.extend_from_slice(name);
+}
+
+/// Parses a name index entry into its epoch and user key.
+#[inline]
+pub(super) fn parse_name_key(raw: &[u8]) -> Option<(u32, &[u8])> {
+    let (epoch, name) = raw.strip_prefix(&[NAME_ZONE])?.split_first_chunk()?;
+    Some((u32::from_be_bytes(*epoch), name))
+}
+
+/// Returns the half-open store key range of the names that start with `prefix`.
+pub(super) fn name_range(epoch: u32, prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let mut low = Vec::new();
+    put_name_key(&mut low, epoch, prefix);
+    let last = low.iter().rposition(|byte| *byte < u8::MAX).expect("the zone can be incremented");
+    let high = [&low[..last], &[low[last] + 1]].concat();
+    (low, high)
+}
+
+/// Encodes the progress of the name index's build.
+pub(super) fn encode_build_point(point: BuildPoint) -> Vec<u8> {
+    let mut out = Vec::with_capacity(12);
+    put_u32(&mut out, point.epoch);
+    put_u64(&mut out, point.position);
+    out
+}
+
+/// Decodes the progress of the name index's build.
+pub(super) fn decode_build_point(bytes: &[u8]) -> Option<BuildPoint> {
+    let mut decoder = Decoder::new(bytes);
+    let point = BuildPoint { epoch: decoder.u32()?, position: decoder.u64()? };
+    (decoder.is_empty() && (point.position < POSITION_END || point == BuildPoint::END)).then_some(point)
+}
+
 const LIBRARY_VERSION: u8 = 1;
 
 /// Returns a function library's store key.
@@ -198,6 +247,9 @@ mod tests {
         assert_eq!(Layout::decode(with_dead), Some(layout));
         assert_eq!(count_key(1, 0x0203), b"\0count\0\0\0\x01\x02\x03");
         assert_eq!(count_range(u32::MAX).1, b"\0counu");
+        let point = BuildPoint { epoch: 1, position: 0x0203 };
+        assert_eq!(encode_build_point(point), b"\x01\0\0\0\x03\x02\0\0\0\0\0\0");
+        assert_eq!(name_range(1, b"\xff"), (b"\x05\0\0\0\x01\xff".to_vec(), b"\x05\0\0\0\x02".to_vec()));
         assert_eq!(function_key(b"lib"), b"\0functionlib");
         assert!((function_keys().0..function_keys().1).contains(&function_key(b"\xff\xff")));
         assert_eq!(encode_library(b"#!lua"), b"\x01#!lua");
@@ -209,6 +261,8 @@ mod tests {
         #[test]
         fn decoders_survive_anything(bytes: Vec<u8>) {
             decode_counts(&bytes);
+            decode_build_point(&bytes);
+            parse_name_key(&bytes);
             if let Some(layout) = Layout::decode(&bytes)
                 && bytes[0] == LAYOUT_VERSION
             {

@@ -38,7 +38,7 @@
 //! | `locks` | key locks, watches and blocked clients |
 //! | `batch` | running commands, and committing their changes |
 //! | `replication` | logs, streams and snapshots, at both ends |
-//! | `upkeep` | expiry, eviction, counts, caches and checks |
+//! | `upkeep`, `names` | expiry, eviction, counts, caches and checks; the index of key names |
 //!
 //! **Components** own their state, and `facade` delegates to them. This file has the operations that span several.
 //!
@@ -65,6 +65,7 @@ mod facade;
 pub(super) mod features;
 pub mod format;
 mod locks;
+pub(crate) mod names;
 mod replication;
 mod upkeep;
 
@@ -103,6 +104,7 @@ pub use locks::blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
 pub use locks::locking::{KeyLocks, Ticket};
 pub(in crate::command) use locks::waiters::WaitingLine;
 pub use locks::watchers::{WatchFlag, WatchedKey};
+pub(in crate::command) use names::lookup::NameQuery;
 pub(in crate::command) use upkeep::collection_cache::Companion;
 #[doc(hidden)]
 pub use upkeep::counts::stored_sizes;
@@ -124,6 +126,7 @@ use self::locks::lock_table::LockTable;
 use self::locks::locking::{LockManager, LockSet, Scope};
 use self::locks::releases::Releases;
 use self::locks::watchers::KeyWatchers;
+use self::names::{NameIndex, NameIndexState};
 pub(crate) use self::replication::cluster_stream::{CurrentTermFn, stored_offset};
 use self::replication::following::Following;
 use self::replication::propagator::Propagator;
@@ -199,6 +202,7 @@ pub struct Databases<E: Env> {
     counts: Counts<E>,
     ids: Ids<E>,
     due: NextExpiry,
+    names: NameIndex,
     companions: CollectionCache<E>,
     evictor: Evictor<E>,
     common: Arc<Common>,
@@ -446,7 +450,7 @@ impl<E: Env> Databases<E> {
         common: Arc<Common>,
         slots: Range<u16>,
     ) -> Result<Databases<E>> {
-        let StoredState { state, counts } = StoredState::read(&*store, count, upkeep_of)?;
+        let StoredState { state, counts, names } = StoredState::read(&*store, count, upkeep_of)?;
         let has_copy_markers = has_copy_markers(&*store)?;
         let ids = Ids::open(store.clone())?;
         let evictor = Evictor::new(store.clone());
@@ -468,6 +472,7 @@ impl<E: Env> Databases<E> {
             counts,
             ids,
             due: NextExpiry::default(),
+            names: NameIndex::new(names),
             companions,
             evictor,
             common,
@@ -497,9 +502,10 @@ impl<E: Env> Databases<E> {
         exchange();
 
         let count = state.dbs.len();
-        let StoredState { state: new_state, counts } = StoredState::read(&*self.store, count, self.upkeep_of)?;
+        let StoredState { state: new_state, counts, names } = StoredState::read(&*self.store, count, self.upkeep_of)?;
         self.ids.reload()?;
         self.counts.replace(counts);
+        self.names.set_state(names);
         for db in 0..count {
             self.locks.watchers().raise_all(db, &mut |_, _| true);
         }
@@ -732,6 +738,7 @@ impl<E: Env> Databases<E> {
 struct StoredState {
     state: State,
     counts: StoredCounts,
+    names: NameIndexState,
 }
 
 impl StoredState {
@@ -739,10 +746,10 @@ impl StoredState {
     /// epochs.
     fn read(store: &dyn Store, count: usize, upkeep_of: UpkeepOf) -> Result<StoredState> {
         let stored = store.get(LAYOUT_KEY)?;
-        if stored.is_some() {
-            // Refuse data with unknown features, before any key is read or changed.
-            features::stored_needs(store, upkeep_of)?;
-        }
+        // Refuse data with unknown features, before any key is read or changed.
+        let needs = if stored.is_some() { features::stored_needs(store, upkeep_of)? } else { Vec::new() };
+        let has_name_index = needs.contains(&features::Feature::NAME_INDEX.need());
+        let names = if has_name_index { NameIndexState::read(store)? } else { NameIndexState::Off };
 
         let mut layout = match &stored {
             Some(bytes) => Layout::decode(bytes).ok_or_else(|| damaged("malformed database layout"))?,
@@ -781,7 +788,7 @@ impl StoredState {
             let sum = read_counts(store, epoch, &mut counts)?;
             dbs.push(Arc::new(Db::new(epoch, sum)));
         }
-        Ok(StoredState { state: State { dbs, next_epoch: layout.next_epoch }, counts })
+        Ok(StoredState { state: State { dbs, next_epoch: layout.next_epoch }, counts, names })
     }
 }
 

@@ -5,7 +5,7 @@
 //! that exists throughout. There are 2^46 positions, and keys that share one are returned together.
 //!
 //! A pattern without wildcards reads one position, and a pattern with a hash tag before its first wildcard reads one
-//! slot.
+//! slot. If there is a name index, a pattern with a literal prefix skips most keys that cannot match.
 //!
 //! **Limits:** a `SCAN` call reads `COUNT` keys, expired or not, plus any that share the last key's position. On disk
 //! it stops early after skipping 32 tombstones per requested key, or when its reply reaches a quarter of the
@@ -13,7 +13,7 @@
 //!
 //! Source: `scanGenericCommand` of Redis 7.0, for options and error texts.
 
-use crate::command::db::{Ctx, Use};
+use crate::command::db::{Ctx, NameQuery, Use};
 use crate::command::model::arguments::Arguments;
 use crate::command::model::format::{POSITION_END, first_position, key_hash, position};
 use crate::command::model::number::parse_cursor;
@@ -59,7 +59,10 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let working_set = ctx.memory().fork();
     let mut reservation = Ok(());
     let now_ms = ctx.now_ms;
-    ctx.scan().records(positions_of(pattern), &mut |_, key, header| {
+    let positions = positions_of(pattern);
+    let query = NameQuery { pattern, cursor: positions.start, positions, count: None, needs_types: false };
+    let narrowed = query.narrow(ctx)?;
+    ctx.scan().records(query.positions, narrowed, &mut |_, key, header| {
         if !header.expired(now_ms) && glob::matches(pattern, key) {
             found.push(key);
             reservation = working_set.count_element(key.len());
@@ -76,7 +79,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let cursor = parse_cursor(args[1]).ok_or(Failure::Text("ERR invalid cursor"))?;
-    let mut count = 10;
+    let mut count: i64 = 10;
     let mut pattern = None;
     let mut kind = None;
     let mut rest = Arguments(&args[2..]);
@@ -91,14 +94,26 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     let positions = pattern.map_or(0..POSITION_END, positions_of);
     let cursor = cursor.max(positions.start);
-    let end = ctx.scan().end(cursor..positions.end, count)?;
+    let query = NameQuery {
+        pattern: pattern.unwrap_or(b"*"),
+        positions: positions.clone(),
+        cursor,
+        count: Some(count.unsigned_abs()),
+        needs_types: kind.is_some(),
+    };
+    let narrowed = query.narrow(ctx)?;
+    let end = match &narrowed {
+        Some(narrowed) => narrowed.end,
+        None => ctx.scan().end(cursor..positions.end, count)?,
+    };
+
     let mut found = Found::default();
     let mut examined = 0;
     let mut last = cursor;
     let mut next = end.unwrap_or(0);
     let bytes_max = ctx.memory().scan_bytes_max();
     let now_ms = ctx.now_ms;
-    ctx.scan().records(cursor..end.unwrap_or(positions.end), &mut |position, key, header| {
+    ctx.scan().records(cursor..end.unwrap_or(positions.end), narrowed, &mut |position, key, header| {
         if (examined >= count || found.text_bytes() >= bytes_max) && position != last {
             next = position;
             return ControlFlow::Break(());
@@ -111,6 +126,9 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         ControlFlow::Continue(())
     })?;
+    if next == 0 {
+        query.finish(ctx);
+    }
 
     out.array(2);
     out.bulk(next.to_string().as_bytes());

@@ -9,6 +9,7 @@
 //! | 2 element | epoch u32, id u64, part u8, type-specific suffix | type-specific |
 //! | 3 expiry | epoch u32, milliseconds u64, slot u16, hash u32, user key | empty |
 //! | 4 fields | epoch u32, milliseconds u64, slot u16, hash u32, user key | empty; keyed by earliest field expiry |
+//! | 5 names | epoch u32, user key | empty; only with `name-index` |
 //!
 //! An epoch is one generation of a database: `FLUSHDB` assigns a new epoch and deletes the old one's data. Within an
 //! epoch, each Redis Cluster slot is a contiguous key range and can be moved as one. `hash` is the upper half of

@@ -8,6 +8,8 @@ use crate::env::{Disk, Env};
 use crate::server::Server;
 use crate::server::metrics::figures::FigureList;
 use crate::server::metrics::figures::FigureValue::{Decimal, Status};
+use crate::server::storage::name_index;
+use aidb_command::internal::DatabasesExt;
 
 #[rustfmt::skip]
 fn add_health(server: &Server, list: &mut FigureList) {
@@ -72,6 +74,14 @@ pub(super) fn section(server: &InfoSources<'_>, list: &mut FigureList) {
     list.counter("aidb_cache_index_misses", engine.partition_misses, "Index partitions read from tables.");
     add_maxdisk(server, list);
     add_compaction(server, list);
+    add_name_index(server, list);
+}
+
+#[rustfmt::skip]
+fn add_name_index(server: &Server, list: &mut FigureList) {
+    let databases = server.backend.databases();
+    list.field("aidb_name_index", name_index::status(databases, server.settings.has_name_index()));
+    list.gauge("aidb_name_index_percent", databases.name_index_percent(), "Progress of building the name index, 0 to 100.");
 }
 
 #[rustfmt::skip]

@@ -7,6 +7,7 @@
 
 use super::working_set::CHANGE_BYTES;
 use crate::base::hash::Map;
+use crate::command::db::names::RecordKeys;
 use crate::command::model::format::{Header, key_hash, position, put_record_key};
 use std::collections::BTreeMap;
 
@@ -145,6 +146,8 @@ pub(in crate::command::db) struct ChangedRecords {
     pub(in crate::command::db) deltas: Vec<Delta>,
     /// Store keys of records, with the LRU clock that each gets after the write.
     pub(in crate::command::db) touches: Vec<(Vec<u8>, u32)>,
+    /// The keys that the commit adds to the name index.
+    pub(super) created: RecordKeys,
     pool: Vec<Vec<u8>>,
     /// The approximate memory of the entries.
     pub(super) bytes: usize,

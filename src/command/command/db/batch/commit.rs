@@ -1,7 +1,7 @@
 //! Commits a [`Batch`]: turns its changes into one atomic store write, then makes them visible to other clients.
 //!
 //! Every step runs under the batch's locks:
-//! 1. [`collect`] converts the changed records and elements into store operations, including expiry index updates.
+//! 1. [`collect`] converts the changed records and elements into store operations, including index updates.
 //! 2. The key counts, layout (which generation, or *epoch*, each database is in) and replication position are added to
 //!    the same write.
 //! 3. After the write, in-memory state is updated and watches are triggered. Blocked clients get their replies last.
@@ -10,7 +10,7 @@
 //! the write. **Checked by** `a_failed_commit_changes_nothing_and_retracts_its_replies`.
 
 use super::Batch;
-use super::changed_records::{Delta, KeyState};
+use super::changed_records::{ChangedRecords, Delta, KeyState};
 use super::changes::Class;
 use super::observed::{Observed, ObservedCommit, Occasion, show_locked};
 use super::output::Tally;
@@ -18,7 +18,7 @@ use super::overlay::{BatchOverlay, CommandsRun, Refusal};
 use super::services::BatchServices;
 use crate::base::{Error, ErrorKind};
 use crate::command::db::format::{self, LAYOUT_KEY, Layout};
-use crate::command::db::{Databases, Db, Plan, State};
+use crate::command::db::{Databases, Db, Plan, State, names};
 use crate::command::model::format::{self as records, Header, Zone};
 use crate::command::store::{Position, Store};
 use crate::env::Env;
@@ -158,7 +158,7 @@ impl<E: Env> Batch<'_, E> {
             "key count deltas must match the changed records"
         );
         databases.begin_uses(self.context.now_ms);
-        let totals = collect(databases, &mut self.plan.work);
+        let totals = collect(databases, &mut self.plan.work, databases.names.is_maintained());
 
         let work = &self.plan.work;
         if work.writes.is_empty() && work.in_place.len() == 0 && work.layout.is_none() {
@@ -207,6 +207,10 @@ impl<E: Env> Batch<'_, E> {
         count(&stats.expired_fields, tally.expired_fields);
         count(&stats.expired_keys, work.records.expired.len() as u64);
 
+        if databases.names.is_maintained() {
+            databases.names.filters.insert_created(&work.records.created);
+            work.records.created.clear();
+        }
         databases.due.lower_to(totals.due);
         databases.evictor.uses().apply_touches(work);
         self.raise_watches();
@@ -230,6 +234,7 @@ impl<E: Env> Batch<'_, E> {
         self.observe_end(Observed::Refused);
         self.databases.reached("cmd.batch_refused");
         self.plan.work.output.changes.clear();
+        self.plan.work.records.created.clear();
 
         let replies = std::mem::take(&mut self.plan.work.output.replies);
         planted!(self.databases, "cmd_refusal_untold" => let replies = Default::default());
@@ -336,6 +341,9 @@ impl<E: Env> Batch<'_, E> {
             planted!(self.databases, "cmd_flush_keeps_range" => continue);
             if !is_live(epoch) {
                 delete_epoch(&mut work.writes, epoch);
+                if self.databases.names.is_maintained() {
+                    names::delete_epoch(&mut work.writes, epoch);
+                }
             }
         }
 
@@ -386,7 +394,11 @@ pub(in crate::command::db) struct Totals {
 }
 
 /// Converts changed keys and elements into store operations.
-pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay) -> Totals {
+pub(in crate::command::db) fn collect<E: Env>(
+    databases: &Databases<E>,
+    work: &mut BatchOverlay,
+    indexes_names: bool,
+) -> Totals {
     let BatchOverlay { records, elements, writes, raw, layout, working_set, .. } = work;
     // Nothing is undone from here on, so the write can take the place of the replaced values.
     if elements.saved_bytes() >= LARGE_WRITE_BYTES {
@@ -451,11 +463,38 @@ pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &m
         }
     }
 
+    if indexes_names {
+        collect_names(databases, records, writes, raw);
+    }
+
     // A flush or swap still needs to know which databases were written.
     if records.bytes >= LARGE_WRITE_BYTES && layout.is_none() {
         records.free_entries();
     }
     totals
+}
+
+/// Updates the name index for the keys that a batch has created or removed.
+#[inline(never)]
+fn collect_names<E: Env>(
+    databases: &Databases<E>,
+    records: &mut ChangedRecords,
+    writes: &mut WriteBatch,
+    raw: &mut Vec<u8>,
+) {
+    for entry in records.entries.iter().filter(|entry| entry.before.is_some() != entry.header().is_some()) {
+        let key = entry.key(&records.keys);
+        raw.clear();
+        format::put_name_key(raw, entry.epoch, key);
+        if entry.before.is_some() {
+            planted!(databases, "cmd_name_outlives_key" => continue);
+            writes.delete(&*raw);
+        } else {
+            writes.put(&*raw, b"");
+            planted!(databases, "cmd_filter_misses_new_key" => continue);
+            records.created.push(entry.epoch, entry.position, key);
+        }
+    }
 }
 
 /// Writes a batch with its changes to the [counts](crate::command::db::upkeep::counts).
@@ -479,7 +518,7 @@ fn write_counts<E: Env>(
     stripe.write(&records.deltas, is_live, writes, write)
 }
 
-/// Adds range deletions that cover all data in `epoch`.
+/// Adds range deletions that cover all data in `epoch`, except for the name index.
 pub(in crate::command::db) fn delete_epoch(writes: &mut WriteBatch, epoch: u32) {
     for zone in [Zone::Record, Zone::Element, Zone::Expiry, Zone::Fields] {
         let (low, high) = records::epoch_range(zone, epoch);

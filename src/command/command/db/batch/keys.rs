@@ -2,6 +2,7 @@
 
 use super::changed_records::ChangedRecords;
 use crate::command::Failure;
+use crate::command::db::names::lookup::NarrowedRecords;
 use crate::command::db::{Ctx, damaged};
 use crate::command::model::format::{self, Header, POSITION_END, Zone};
 use crate::command::store::Store;
@@ -47,28 +48,22 @@ impl KeyScan<'_> {
     /// Returns an error if a store read fails. Some keys may already have been visited.
     pub(in crate::command) fn keys(&mut self, from: u64, visit: &mut VisitKey<'_>) -> Result<(), Failure> {
         let now_ms = self.now_ms;
-        self.records(from..POSITION_END, &mut |position, key, header| {
+        self.records(from..POSITION_END, None, &mut |position, key, header| {
             if header.expired(now_ms) { ControlFlow::Continue(()) } else { visit(position, key, header) }
         })
     }
 
     /// Returns the position at which a scan for `count` keys must stop, if it would pass many tombstones.
     pub(in crate::command) fn end(&self, positions: Range<u64>, count: i64) -> Result<Option<u64>, Failure> {
-        if positions.is_empty() {
-            return Ok(None);
-        }
-
-        let (low, high) = record_range(self.epoch, &positions);
-        let Some(horizon) = horizon(self.store, &low, &high, count)? else { return Ok(None) };
-        let Some((last, _)) = format::parse_record_key(&horizon) else { return Ok(None) };
-        let end = last + 1;
-        Ok((end < positions.end).then_some(end))
+        scan_end(self.store, self.epoch, positions, count)
     }
 
-    /// Like [`keys`](Self::keys), but includes expired keys and covers only `positions`.
+    /// Like [`keys`](Self::keys), but includes expired keys and covers only `positions`. If `narrowed` is given, it
+    /// replaces the stored records.
     pub(in crate::command) fn records(
         &mut self,
         positions: Range<u64>,
+        narrowed: Option<NarrowedRecords<'_>>,
         visit: &mut VisitKey<'_>,
     ) -> Result<(), Failure> {
         if positions.is_empty() {
@@ -82,7 +77,10 @@ impl KeyScan<'_> {
 
         let (low, high) = record_range(self.epoch, &positions);
         let mut changed = self.changed.listed_from(low.clone()).take_while(|(raw, _)| *raw < high).peekable();
-        let mut stored = self.store.walk(&low, &high, false)?;
+        let (mut stored, _memory) = match narrowed {
+            Some(narrowed) => (narrowed.walk, narrowed.memory),
+            None => (self.store.walk(&low, &high, false)?, None),
+        };
 
         loop {
             let changed_first = match (stored.key(), changed.peek()) {
@@ -114,8 +112,26 @@ impl KeyScan<'_> {
     }
 }
 
+/// Implements [`KeyScan::end`].
+pub(in crate::command::db) fn scan_end(
+    store: &dyn Store,
+    epoch: u32,
+    positions: Range<u64>,
+    count: i64,
+) -> Result<Option<u64>, Failure> {
+    if positions.is_empty() {
+        return Ok(None);
+    }
+
+    let (low, high) = record_range(epoch, &positions);
+    let Some(horizon) = horizon(store, &low, &high, count)? else { return Ok(None) };
+    let Some((last, _)) = format::parse_record_key(&horizon) else { return Ok(None) };
+    let end = last + 1;
+    Ok((end < positions.end).then_some(end))
+}
+
 /// Returns the half-open key range for the records at `positions` in `epoch`.
-fn record_range(epoch: u32, positions: &Range<u64>) -> (Vec<u8>, Vec<u8>) {
+pub(in crate::command::db) fn record_range(epoch: u32, positions: &Range<u64>) -> (Vec<u8>, Vec<u8>) {
     let bound = |position| {
         if position >= POSITION_END {
             return format::epoch_range(Zone::Record, epoch).1;

@@ -5,6 +5,7 @@
 use crate::base::Result;
 use crate::base::memory_pool::MemoryPool;
 use crate::command::Failure;
+use crate::command::db::names::NameIndex;
 use crate::command::db::upkeep::last_use::LastUses;
 use crate::command::db::{Companion, Databases, Upkeep};
 use crate::command::model::format::Kind;
@@ -71,6 +72,10 @@ pub(in crate::command::db) trait BatchServices: Sync {
 
     /// Returns the pool for transient memory. Snapshot readers have none.
     fn pool(&self) -> Option<&Arc<MemoryPool>> {
+        None
+    }
+    /// Returns the name index, if there is one. Snapshot readers do not use it.
+    fn name_index(&self) -> Option<&NameIndex> {
         None
     }
     /// Returns whether expired keys stay in the store at this time.
@@ -157,6 +162,10 @@ impl<E: Env> BatchServices for Databases<E> {
 
     fn pool(&self) -> Option<&Arc<MemoryPool>> {
         Some(self.memory_pool())
+    }
+
+    fn name_index(&self) -> Option<&NameIndex> {
+        self.names.is_maintained().then_some(&self.names)
     }
 
     fn is_expiry_paused(&self, now_ms: u64) -> bool {

@@ -18,6 +18,7 @@ use crate::command::db::batch::observed::Observed;
 use crate::command::db::batch::overlay::{BatchOverlay, Refusal};
 use crate::command::db::format::REDIS_8_KEY;
 use crate::command::db::locks::locking::Scope;
+use crate::command::db::names::{self, BuildPoint, NameIndexState};
 use crate::command::db::upkeep::leftovers::write_in_opening;
 use crate::command::db::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State};
 use crate::command::model::eviction::Uses;
@@ -152,7 +153,7 @@ impl<'d, E: Env> Loading<'d, E> {
     /// # Errors
     /// Fails if the store write fails, in which case the load must be abandoned.
     pub fn write(&mut self) -> Result<()> {
-        let collected = collect(self.databases, &mut self.work);
+        let collected = collect(self.databases, &mut self.work, false);
         if self.work.in_place.len() > 0 {
             self.work.in_place.commit(&*self.databases.store, &mut self.work.writes)?;
         } else if !self.work.writes.is_empty() {
@@ -215,6 +216,13 @@ impl<'d, E: Env> Loading<'d, E> {
         let epochs = self.state.dbs.iter().map(|db| db.epoch).collect();
         batch.exchange(epochs, std::mem::take(&mut self.counts), &self.libraries);
 
+        // The loaded keys have no entries in the name index yet.
+        let rebuilds_names = databases.names.is_maintained();
+        planted!(databases, "cmd_load_keeps_name_index" => let rebuilds_names = false);
+        if rebuilds_names {
+            names::put_progress(&mut batch.plan.work.writes, BuildPoint::START);
+        }
+
         let suspended = databases.propagator.suspend();
         let loaded = self.stream.take().map(|(_, position, history)| (position, history));
         if self.is_from_redis_8
@@ -243,6 +251,9 @@ impl<'d, E: Env> Loading<'d, E> {
 
         databases.observe(|| Observed::Replacing { may_differ: self.may_change_data || is_replica });
         let committed = batch.commit_and_notify(|_| {
+            if rebuilds_names {
+                databases.names.set_state(NameIndexState::Building(BuildPoint::START));
+            }
             databases.reached("cmd.data_replaced");
             if is_annotated {
                 log.annotate([Annotation::Replaced]);

@@ -3,7 +3,7 @@
 use super::leftovers::copy_markers;
 use crate::base::Result;
 use crate::command::db::format::{LAYOUT_KEY, Layout, parse_copy_key};
-use crate::command::db::{Databases, Db, Report, StoredValue, orphaned_epochs, read_counts, records};
+use crate::command::db::{Databases, Db, Report, StoredValue, names, orphaned_epochs, read_counts, records};
 use crate::command::model::format::{Header, Zone};
 use crate::env::Env;
 use std::collections::BTreeSet;
@@ -40,6 +40,7 @@ pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<
     for (number, db) in state.dbs.iter().enumerate() {
         check_db(databases, db, &mut |message| violations.push(format!("database {number}: {message}")))?;
     }
+    names::check::check(&databases.names, store, &layout, &mut |message| violations.push(message))?;
     Ok(violations)
 }
 

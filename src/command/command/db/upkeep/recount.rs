@@ -3,7 +3,7 @@
 use crate::base::Result;
 use crate::command::db::format::{LAYOUT_KEY, Layout, count_key, count_range, encode_counts};
 use crate::command::db::replication::stream_records::stream_history;
-use crate::command::db::{read_counts, records};
+use crate::command::db::{names, read_counts, records};
 use crate::command::model::format::{Header, Zone};
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
@@ -14,7 +14,7 @@ use crate::replication::{History, ReplicationId};
 /// number of keys.
 ///
 /// If `lost_entries` is set or a count was wrong, the data no longer matches its replication stream. It gets the new
-/// `id`, which forces a full resync on the next replication connection.
+/// `id`, which forces a full resync on the next replication connection. Lost entries also remove the name index.
 ///
 /// # Errors
 /// Returns any error from the store.
@@ -40,6 +40,10 @@ pub fn recount(store: &dyn Store, lost_entries: bool, id: ReplicationId) -> Resu
         && let Some(history) = stream_history(store)?
     {
         writes.put(HISTORY_KEY, History { master: history.master, ..History::new(id) }.encode());
+    }
+
+    if lost_entries && names::is_stored(store)? {
+        names::delete_all(&mut writes);
     }
 
     if !writes.is_empty() {
