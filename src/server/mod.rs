@@ -566,6 +566,21 @@ fn first_users(config: &mut Config) -> Result<UserSet, ServerError> {
     Ok(users)
 }
 
+/// Lets the clients finish their requests. Returns false if some are still connected at the time limit.
+async fn drain_clients(server: &Server) -> bool {
+    server.clients.drain_all().await;
+    let deadline = server.env.now().after(server.config().value(setting::SHUTDOWN_TIMEOUT));
+    let mut wait = Duration::from_secs(DRAIN_SECONDS_MAX);
+    while timeout(wait, server.clients.drained()).await.is_err() {
+        // A command on another node cannot be rolled back from here, so its client would not know the outcome.
+        wait = wait.min(deadline.since(server.env.now()));
+        if wait.is_zero() || !net::node::awaits_replies(server) {
+            return false;
+        }
+    }
+    true
+}
+
 /// Waits for [`Server::stop`] and shuts the server down.
 async fn shut_down_gracefully(server: Arc<Server>) {
     server.stopping.wait().await;
@@ -575,8 +590,7 @@ async fn shut_down_gracefully(server: Arc<Server>) {
         cluster.leave().await;
     }
 
-    server.clients.drain_all().await;
-    if timeout(Duration::from_secs(DRAIN_SECONDS_MAX), server.clients.drained()).await.is_err() {
+    if !drain_clients(&server).await {
         tracing::warn!(clients = server.clients.len(), "timed out waiting for clients to read their replies");
         let ended = async {
             while !server.clients.is_empty() {

@@ -133,6 +133,7 @@ pub const MARKS: &[&str] = &[
     "server.failed_over",
     "server.full_copy",
     "server.joined",
+    "server.link_dedicated",
     "server.loaded",
     "server.node_forgotten",
     "server.pause_draining",

@@ -106,7 +106,7 @@ fn move_to(destination: &[SocketAddr]) {
 
         let began = Instant::now();
         let mut operator = Raw::connect(entry);
-        for request in ["ACL SETUSER default -@write", "CLIENT PAUSE 30000 WRITE", "CLIENT UNPAUSE"] {
+        for request in ["ACL SETUSER default -@write", "CLIENT PAUSE 86400000 WRITE", "CLIENT UNPAUSE"] {
             operator.ask(request, "+OK\r\n");
         }
         catch_up(entry, destination);

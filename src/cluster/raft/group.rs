@@ -202,6 +202,8 @@ pub(super) struct GroupDriver<E: Env> {
     transfer_delay: TransferDelay,
     /// The follower that has asked for leadership since the last tick.
     requested_by: Option<ReplicaId>,
+    /// The applied index at each of the last ticks, oldest first.
+    recently_applied: [u64; transfer::LAG_TICKS_MAX],
     splice: Splice,
 }
 
@@ -227,6 +229,7 @@ impl<E: Env> GroupDriver<E> {
             transfer: None,
             transfer_delay: TransferDelay::default(),
             requested_by: None,
+            recently_applied: Default::default(),
             splice: Splice::default(),
         }
     }
@@ -402,6 +405,8 @@ impl<E: Env> GroupDriver<E> {
             self.consider_transfer(is_stopping, keeps_lead);
         }
         self.requested_by = None;
+        self.recently_applied.copy_within(1.., 0);
+        self.recently_applied[transfer::LAG_TICKS_MAX - 1] = self.core.applied_to();
 
         self.offer_repairs();
         self.tick_splice();

@@ -709,6 +709,32 @@ fn a_transfer_waits_for_pinned_work() {
 }
 
 #[test]
+fn a_lagging_follower_cannot_stop_writes_by_asking_to_lead() {
+    for is_lagging in [false, true] {
+        let mut cluster = Cluster::at_rest();
+        let group = GroupId(2);
+        let lead = cluster.nodes[1].0.lead(group).unwrap();
+        cluster.isolated = is_lagging.then_some(NodeId(3));
+        cluster.nodes[1].1[1].state.lock().staged.push(1000);
+        cluster.nodes[1].0.confirm(group, lead, Box::new(|_| ()));
+        cluster.run_without_ticks();
+
+        // As on a slow link, heartbeats get through although the entry does not.
+        for step in 0..24 {
+            let refuses = step >= 20;
+            let kind = if refuses { MessageKind::TimeoutNow } else { MessageKind::HeartbeatReply };
+            let mut bytes = Vec::new();
+            put_message(&mut bytes, group, &Message { refuses, ..Message::new(kind, NodeId(3), NodeId(2), lead.0) });
+            assert!(cluster.nodes[1].0.receive(&bytes));
+            cluster.advance();
+            cluster.run_without_ticks();
+        }
+        let leader = &cluster.nodes[1].0;
+        assert_eq!(leader.lead(group).is_some() && !leader.is_transferring(group), is_lagging);
+    }
+}
+
+#[test]
 fn dropped_entries_are_answered_in_an_idle_group() {
     let mut cluster = Cluster::at_rest();
     let group = GroupId(2);

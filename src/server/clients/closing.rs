@@ -19,6 +19,8 @@ use crate::server::host::{Host, HostEnv, Runtime, timeout};
 const LINGER_TIME: Duration = Duration::from_secs(2);
 /// The wait ends early after this much silence, because a connection pool notices a FIN only on the next use.
 const QUIET_TIME: Duration = Duration::from_millis(500);
+/// Replaces both limits for a replica, which keeps sending acknowledgements while it reads the end of its stream.
+const REPLICA_TIME: Duration = Duration::from_secs(60);
 /// How often a shutdown looks for clients that it has not drained yet.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -29,6 +31,11 @@ impl Client {
     /// Returns whether the client may still have replies to read. A killed client is not waited for.
     pub(crate) fn needs_linger(&self) -> bool {
         self.called(call::KILL) == 0 && HostEnv.now().since(self.notes(|notes| notes.active)) < LINGER_TIME
+    }
+
+    /// Returns whether the client is a replica that may still have part of its stream to read.
+    pub(crate) fn needs_replica_linger(&self) -> bool {
+        self.called(call::KILL) == 0 && self.notes(|notes| notes.is_replica)
     }
 }
 
@@ -41,16 +48,24 @@ impl Registration {
 
 impl Closing {
     /// Sends a FIN, and discards input until the peer closes its side or goes quiet.
-    pub(crate) async fn linger(self, mut io: impl AsyncRead + AsyncWrite + Unpin) {
+    #[cfg(target_os = "linux")]
+    pub(crate) async fn linger(self, io: impl AsyncRead + AsyncWrite + Unpin) {
+        self.linger_as(false, io).await;
+    }
+
+    /// Like [`linger`](Self::linger), but waits longer if the peer `is_replica`.
+    pub(crate) async fn linger_as(self, is_replica: bool, mut io: impl AsyncRead + AsyncWrite + Unpin) {
+        let (quiet_time, total_time) =
+            if is_replica { (REPLICA_TIME, REPLICA_TIME) } else { (QUIET_TIME, LINGER_TIME) };
         let discard = async {
             // Ignore the result: on a broken connection the read fails too.
             let _ = io.shutdown().await;
             let mut buffer = Vec::with_capacity(4 << 10);
-            while let Ok(Ok(1..)) = timeout(QUIET_TIME, io.read_buf(&mut buffer)).await {
+            while let Ok(Ok(1..)) = timeout(quiet_time, io.read_buf(&mut buffer)).await {
                 buffer.clear();
             }
         };
-        let _ = timeout(LINGER_TIME, discard).await;
+        let _ = timeout(total_time, discard).await;
     }
 }
 

@@ -45,7 +45,10 @@ impl Cluster {
 
     fn failover_obstacle(&self) -> Option<&'static str> {
         if !self.has_one_group() {
-            return Some("failover is automatic with 32 groups: see cluster-leader-zone to choose which nodes lead");
+            return Some(
+                "failover is automatic with 32 groups, where every node is a master: a node hands its groups over when \
+                 it is stopped, and cluster-leader-zone chooses which nodes lead",
+            );
         }
         if self.lead(0).is_some() {
             return Some("You should send CLUSTER FAILOVER to a replica: this node already leads");

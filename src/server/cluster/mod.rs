@@ -50,4 +50,7 @@ pub(crate) trait ClusterEvents: Send + Sync {
 
     /// Reports new shared settings before the change is acknowledged to clients.
     fn settings_changed(&self, settings: &BTreeMap<String, String>);
+
+    /// Reports that another node has succeeded this one as the single group's leader.
+    fn leadership_moved(&self);
 }

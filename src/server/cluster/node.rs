@@ -424,6 +424,12 @@ impl Cluster {
             }
             if let Some(leader) = self.leader(0) {
                 let before = self.last_leader.lock().replace(leader);
+                if before == Some(self.number)
+                    && leader != self.number
+                    && let Some(events) = self.events()
+                {
+                    events.leadership_moved();
+                }
                 let members = self.links.members();
                 if let Some(leader) = members.index(leader) {
                     let before = before.and_then(|before| members.index(before));

@@ -213,6 +213,16 @@ impl Cluster {
         members.all().filter_map(words).flatten().collect()
     }
 
+    /// Points out a leader zone that has no effect, after a semicolon.
+    fn describe_leader_zone(&self, members: &NodeList) -> &'static str {
+        let config = self.parts.settings.get();
+        let zone = config.value(setting::CLUSTER_LEADER_ZONE);
+        let is_outside = |node| self.links.status(node).is_some_and(|status| status.zone != zone);
+        let is_unknown =
+            !zone.is_empty() && config.value(setting::AVAILABILITY_ZONE) != zone && members.others().all(is_outside);
+        if is_unknown { "; no node's availability-zone matches cluster-leader-zone" } else { "" }
+    }
+
     /// Describes the state of the cluster in words; `name` formats the address of a node. Scripts match the two healthy
     /// states, so their wording must not change.
     pub(super) fn describe_state(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
@@ -222,7 +232,7 @@ impl Cluster {
         let absent_names = absent.join(" and ");
         let leaderless = led_by(None);
         let missing = if absent.is_empty() { String::new() } else { format!("; missing: {absent_names}") };
-        let missing = missing + &self.describe_unhealthy(members, name);
+        let missing = missing + &self.describe_unhealthy(members, name) + self.describe_leader_zone(members);
         let named = |node| format!("{}{}", name(node), if node == self.number { " (this node)" } else { "" });
 
         match self.metadata().filter(|metadata| self.is_changing(metadata)) {

@@ -147,6 +147,12 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     server.pause.begin(PauseCause::Client, pause_scope, until);
     let remaining_ms = server.pause.rest(&server.env).as_millis() as u64;
     server.backend.databases().pause_expiry(server.now_ms().saturating_add(remaining_ms));
+    let is_deposed =
+        server.cluster.as_ref().is_some_and(|cluster| cluster.has_one_group() && cluster.held_lead().is_none());
+    if is_deposed && !state.client.route().is_at_node {
+        // The leader change that ends this pause has already happened.
+        server.unpause_clients();
+    }
 
     // Do not drain inside a transaction, because other requests may be waiting for its locks.
     if state.messages.is_some() {
@@ -156,9 +162,16 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if server.pause.is_drained(&server.clients) { state.ok() } else { Flow::Wait(Wait::Task(Task::Drain)) }
 }
 
+impl Server {
+    /// Ends a `CLIENT PAUSE`.
+    pub(crate) fn unpause_clients(&self) {
+        self.pause.end(PauseCause::Client);
+        self.backend.databases().pause_expiry(0);
+    }
+}
+
 fn unpause(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    server.pause.end(PauseCause::Client);
-    server.backend.databases().pause_expiry(0);
+    server.unpause_clients();
     state.ok()
 }
 

@@ -118,6 +118,12 @@ fn no_effect(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn failover(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if server.cluster.is_some() && !server.is_sharded() && !state.client.is_at_node() {
+        return state.refuse(
+            "ERR This instance has cluster support disabled on this port: send CLUSTER FAILOVER to the \
+             cluster-sentinel-port of the node that should lead",
+        );
+    }
     change(server, state, || match args[2..] {
         [] => cluster_of(server).ok_or("ERR this server is in no cluster yet")?.take_lead(),
         [option] if option.eq_ignore_ascii_case(b"force") || option.eq_ignore_ascii_case(b"takeover") => {

@@ -338,7 +338,7 @@ settings! {
     MIN_REPLICAS_MAX_LAG: u64 = compat "min-replicas-max-lag", number(0, MAX), Live, "10",
         "maximum seconds since a replica's last acknowledgement, for min-replicas-to-write";
     SHUTDOWN_TIMEOUT: Duration = compat "shutdown-timeout", number(0, MAX), Live, "10",
-        "seconds that a shutdown waits for replicas to catch up";
+        "seconds that a shutdown waits for replicas to catch up, or for commands that it has forwarded to a leader";
     REPLICA_SERVE_STALE_DATA: bool = compat "replica-serve-stale-data", Flag, Live, "yes",
         "serve reads on a replica while the link to its master is down";
     REPLICA_PRIORITY: u64 = compat "replica-priority", number(0, MAX), Live, "100",

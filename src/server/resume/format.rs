@@ -39,8 +39,10 @@
 //! those. 18 carries a script as flags (1), digest and code, and 19 empties the script cache.
 //!
 //! **Shared links** carry many attachments as streams. A node offers them by listing `shared-link` among the settings in
-//! its STATUS, where 0.3.0 ignores it. A CLIENT frame with that word as the address opens a link. Each frame on it is a
-//! `StreamKind` (1), a stream ID (8) and a byte count (4), which for OPEN and DATA is the length of the body that follows.
+//! its STATUS, where 0.3.0 ignores it. A CLIENT frame with that word as the client's address opens a link, and has the
+//! link's ID in decimal as the local address. Each frame on it is a `StreamKind` (1), a stream ID (8) and a byte count
+//! (4), which for OPEN and DATA is the length of the body that follows. A stream may have 64 KiB in flight. With
+//! `LINK.STREAM` as the local address, the connection is instead a *dedicated link* for that stream's unframed bytes.
 //!
 //! Anything unrecognized ends the attachment. The formats evolve through new kinds and tags behind a protocol version.
 //!
@@ -188,6 +190,8 @@ pub(crate) struct OutputHead {
 
 impl OutputHead {
     pub(crate) const BYTES: usize = 1 + 8 + 4 + 8;
+    /// The reply length of the frame that carries everything for a replica.
+    pub(crate) const ENDLESS: u64 = u64::MAX;
 
     /// The state records replace all earlier ones.
     pub(crate) const REPLACES_STATE: u8 = 1;
@@ -224,6 +228,24 @@ impl OutputHead {
 /// The word with which nodes offer and request a shared link.
 pub(crate) const SHARED_LINK: &str = "shared-link";
 
+/// A request for a shared link, or for the dedicated link of one `stream` on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LinkRequest {
+    pub(crate) link: u64,
+    pub(crate) stream: Option<u64>,
+}
+
+impl LinkRequest {
+    pub(crate) fn encode(self) -> String {
+        self.stream.map_or_else(|| self.link.to_string(), |stream| format!("{}.{stream}", self.link))
+    }
+
+    pub(crate) fn decode(text: &str) -> Option<LinkRequest> {
+        let mut numbers = text.splitn(2, '.').map(str::parse);
+        Some(LinkRequest { link: numbers.next()?.ok()?, stream: numbers.next().transpose().ok()? })
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamKind {
     /// Starts a stream with a higher ID than all earlier ones. The body is that of a CLIENT frame.
@@ -235,8 +257,11 @@ pub(crate) enum StreamKind {
     End = 4,
     /// The sender neither writes nor reads any more.
     Close = 5,
-    /// The keep-alive, with the number of bytes that all streams together may send beyond their own windows.
-    Budget = 6,
+    KeepAlive = 6,
+    /// The sender has the stream's dedicated link.
+    Connected = 7,
+    /// The sender's bytes continue on the dedicated link.
+    Moved = 8,
 }
 
 /// The header of a frame on a shared link.
@@ -269,7 +294,9 @@ impl StreamHead {
             3 => StreamKind::Credit,
             4 => StreamKind::End,
             5 => StreamKind::Close,
-            6 => StreamKind::Budget,
+            6 => StreamKind::KeepAlive,
+            7 => StreamKind::Connected,
+            8 => StreamKind::Moved,
             _ => return None,
         };
         let head = StreamHead { kind, stream: from.u64()?, bytes: from.u32()? };
@@ -624,11 +651,15 @@ pub fn check_resume_formats(bytes: &[u8]) -> usize {
     let peer = str::from_utf8(bytes).ok().and_then(ConnectionId::from_peer).inspect(|(peer, id, attachment)| {
         assert_eq!(ConnectionId::from_peer(&id.with_peer(peer, *attachment)), Some((*peer, *id, *attachment)));
     });
+    let link = str::from_utf8(bytes).ok().and_then(LinkRequest::decode).inspect(|request| {
+        assert_eq!(LinkRequest::decode(&request.encode()), Some(*request));
+    });
     let notice = bytes.split_first().and_then(|(kind, data)| NodeNotice::decode(*kind, data)).inspect(|notice| {
         let (kind, data) = notice.encode();
         assert_eq!(NodeNotice::decode(kind, &data).as_ref(), Some(notice));
     });
 
-    let frames = [input.is_some(), output.is_some(), stream.is_some(), peer.is_some(), notice.is_some()];
+    let frames =
+        [input.is_some(), output.is_some(), stream.is_some(), peer.is_some(), link.is_some(), notice.is_some()];
     frames.into_iter().chain([state.is_some(), receipt.is_some(), key.is_some()]).map(usize::from).sum()
 }

@@ -65,6 +65,8 @@ fn samples() -> Vec<(&'static str, Vec<u8>)> {
         allows_oom: false,
         is_loaded: true,
     };
+    let stream = |kind, stream, bytes| written(|out| StreamHead { kind, stream, bytes }.put(out));
+    let handover = flag::NEEDS_ALL_MESSAGES | 5 << flag::COMPLETED_TERM_SHIFT;
     vec![
         ("peer", ID.with_peer("10.0.0.9:4711", 2).into()),
         ("resume", written(|out| ResumePoint { answered: 8, in_doubt_until: 16, state: vec![4] }.put(out))),
@@ -79,7 +81,21 @@ fn samples() -> Vec<(&'static str, Vec<u8>)> {
         ("closed", notice(NodeNotice::Closed(vec![ID]))),
         ("script", notice(script)),
         ("flush_scripts", notice(NodeNotice::FlushScripts)),
-        ("stream", written(|out| StreamHead { kind: StreamKind::Credit, stream: 7, bytes: 300 }.put(out))),
+        ("shared_link", LinkRequest { link: 41, stream: None }.encode().into()),
+        ("dedicated_link", LinkRequest { link: 41, stream: Some(7) }.encode().into()),
+        ("stream_open", stream(StreamKind::Open, 7, 60)),
+        ("stream_data", stream(StreamKind::Data, 7, 32 << 10)),
+        ("stream_credit", stream(StreamKind::Credit, 7, 300)),
+        ("stream_end", stream(StreamKind::End, 7, 0)),
+        ("stream_close", stream(StreamKind::Close, 7, 0)),
+        ("keep_alive", stream(StreamKind::KeepAlive, 0, 0)),
+        ("stream_connected", stream(StreamKind::Connected, 7, 0)),
+        ("stream_moved", stream(StreamKind::Moved, 7, 0)),
+        (
+            "replica_output",
+            OutputHead { answered: 8, reply_bytes: OutputHead::ENDLESS, ..OutputHead::default() }.encode(),
+        ),
+        ("subscriber_state", written(|out| Properties { flags: handover, ..Properties::default() }.put(out))),
     ]
 }
 
@@ -91,8 +107,11 @@ fn formats_match_their_golden_bytes() {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         lines.push(format!("{name} = {hex}"));
     }
-    assert_eq!(lines.pop().unwrap(), "stream = 0307000000000000002c010000");
-    assert_eq!(Vec::from_iter(include_str!("../../../corpus/formats/v9/resumable_connections.txt").lines()), lines);
+    lines.push(format!("offer = {SHARED_LINK}"));
+
+    let connections = include_str!("../../../corpus/formats/v9/resumable_connections.txt");
+    let links = include_str!("../../../corpus/formats/v10/shared_links.txt");
+    assert_eq!(Vec::from_iter(connections.lines().chain(links.lines())), lines);
 }
 
 proptest! {

@@ -107,8 +107,9 @@ where
     session.release_memory();
     // After a shutdown or a leader change, the peer does not expect the close and may still be sending.
     let is_unexpected = registration.client.called(call::DRAIN) != 0 || session.server.cluster.is_some();
-    if is_unexpected && !session.peer_closed && registration.client.needs_linger() {
-        return Box::pin(registration.into_closing().linger(tokio::io::join(reader, writer))).await;
+    let is_replica = session.server.cluster.is_some() && registration.client.needs_replica_linger();
+    if is_replica || is_unexpected && !session.peer_closed && registration.client.needs_linger() {
+        return Box::pin(registration.into_closing().linger_as(is_replica, tokio::io::join(reader, writer))).await;
     }
     // Ignore the result: the peer may have disconnected, or may not read the end of a TLS connection.
     let _ = timeout(CLOSE_TIME, writer.shutdown()).await;

@@ -9,14 +9,14 @@ use aidb::cluster::format::{Applied, Write, begin_entry, encode_applied, put_wri
 use aidb::cluster::metadata::{self, Candidate, Change, ClusterMetadata, Member, NodeState};
 use aidb::env::NodeId;
 use aidb::raft::format::{State, put_entries, put_state};
-use aidb::raft::wire::format::{Message, MessageKind, put_message};
+use aidb::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
 use aidb::raft::{Entry, EntryId, Generation, GroupId, HardState, Members, ReplicaId};
 use std::fs;
 
 /// A line of a golden file: the fuzz target for the bytes, their description, and the bytes.
 type Line = (&'static str, &'static str, Vec<u8>);
 
-/// Returns the lines of both files.
+/// Returns the lines that seed the fuzz targets.
 pub(crate) fn lines() -> Vec<Line> {
     [records(), metadata_records()].concat()
 }
@@ -159,6 +159,27 @@ fn metadata_records() -> Vec<Line> {
     ]
 }
 
+/// The message variants that 0.3.0 treats like the plain ones.
+fn message_variants() -> Vec<Line> {
+    let plain = |kind| Message::new(kind, NodeId(2), NodeId(1), 5);
+    let probe = Message { commit: 3, ..plain(MessageKind::FetchSnapshot) };
+    let keepalive = Message { refuses: true, ..plain(MessageKind::SnapshotChunk) };
+    let messages = [
+        ("snapshot_probe", probe.clone()),
+        ("relayed_snapshot_probe", Message { commit_term: 3, ..probe }),
+        ("snapshot_keepalive", keepalive.clone()),
+        ("snapshot_probe_reply", Message { refusal_hint: 3, ..keepalive }),
+        ("leadership_request", Message { refuses: true, ..plain(MessageKind::TimeoutNow) }),
+    ];
+    let line = |(name, message)| {
+        let mut bytes = Vec::new();
+        put_message(&mut bytes, GroupId(1), &message);
+        assert_eq!(decode_messages(&bytes), Some(vec![(GroupId(1), message)]));
+        ("node_message", name, bytes)
+    };
+    messages.map(line).into()
+}
+
 fn compare(file: &str, title: &str, lines: Vec<Line>) {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let line = |(target, name, bytes): Line| format!("{target}.{name} {}\n", hex(&bytes));
@@ -173,4 +194,5 @@ fn compare(file: &str, title: &str, lines: Vec<Line>) {
 fn stored_and_wire_formats_of_nodes() {
     compare("formats/v5/cluster_records.txt", "What nodes of a cluster store and send", records());
     compare("formats/v6/cluster_roster.txt", "The roster of a cluster, and the messages about it", metadata_records());
+    compare("formats/v10/raft_messages.txt", "Snapshot probes and leadership requests", message_variants());
 }

@@ -24,8 +24,8 @@
 //! | `operator.rs`, `admin_requests.rs` | operator steps; generated admin requests |
 //! | `procedures.rs` | sequences of restores, recoveries and other operator procedures |
 //! | `failover.rs` | exactly-once execution across leader changes and broken links |
-//! | `standby.rs` | a replica of a cluster whose leader changes |
 //! | `name_index.rs` | switching the name index on and off, and scans by prefix |
+//! | `standby.rs`, `leader_zone.rs` | a replica of a cluster whose leader changes; a preferred zone for that leader |
 //! | `fencing.rs` | clients that are killed while they write |
 //! | `backups.rs`, `restores.rs` | backups and health checks; restoring a master from backup |
 //! | `disks.rs` | corrupted, slow and hung disks; stopping each node as soon as the previous one is ready |
@@ -82,6 +82,7 @@ mod healing;
 #[cfg(target_os = "linux")]
 mod impostors;
 mod kinds;
+mod leader_zone;
 mod metadata;
 mod name_index;
 mod observe;

@@ -56,6 +56,7 @@ const RULES: &[&str] = &[
     "each request has one whole reply",
     "every command succeeds after the last fault",
     "keys expire by the true time",
+    "leadership stays in its zone",
     "messages of other nodes keep their order",
     "no blocked client is passed over",
     "space comes back",

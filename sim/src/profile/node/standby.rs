@@ -163,6 +163,10 @@ impl Client {
         }
         self.env.sleep(3 * SECOND);
         self.await_standby();
+        if random.below(2) == 0 {
+            self.prefer_zone();
+            self.await_standby();
+        }
 
         self.shared.with(|state| state.standby.is_running = false);
         writing.join();

@@ -103,7 +103,7 @@ struct Backlog {
 pub(crate) struct Tcp {
     sockets: Vec<Socket>,
     /// The connecting ends of the links on which nodes forward their clients.
-    shared_links: Vec<usize>,
+    forwarding_links: Vec<usize>,
     listeners: BTreeMap<usize, Backlog>,
     /// A counter from which listener IDs and ephemeral ports are allocated.
     last_id: usize,
@@ -116,7 +116,7 @@ pub(crate) struct Tcp {
 }
 
 /// The open sockets of `node` that lead to `peer`, among those that have the given numbers or belong to a link that
-/// forwarded clients share.
+/// carries forwarded clients.
 #[derive(Clone)]
 pub(crate) struct SocketFilter {
     pub(crate) numbers: std::ops::Range<usize>,
@@ -132,7 +132,8 @@ impl Tcp {
 
     fn select(&self, filter: &SocketFilter) -> Vec<usize> {
         let mut sockets = self.sockets_on(filter.node, SocketState::Open);
-        let is_chosen = |socket: &usize| filter.numbers.contains(socket) || self.shared_links.contains(&(socket & !1));
+        let is_chosen =
+            |socket: &usize| filter.numbers.contains(socket) || self.forwarding_links.contains(&(socket & !1));
         sockets.retain(|socket| is_chosen(socket) && self.sockets[socket ^ 1].node == filter.peer);
         sockets
     }
@@ -377,9 +378,10 @@ impl Stream {
     fn open(address: SocketAddr) -> Option<io::Result<Stream>> {
         let world = world();
         let from = process(&world).node;
-        let is_shared_link = {
+        let is_forwarding_link = {
             let core = world.core.borrow();
-            core.current.is_some_and(|fiber| core.threads[fiber as usize].name.ends_with("shared-link"))
+            let forwards = |task: &str| task.ends_with("shared-link") || task.ends_with("dedicated-link");
+            core.current.is_some_and(|fiber| forwards(&core.threads[fiber as usize].name))
         };
         let tcp = &mut *world.tcp.borrow_mut();
         let machines = &mut *world.machines.borrow_mut();
@@ -390,8 +392,8 @@ impl Stream {
             return Some(Err(io::ErrorKind::ConnectionRefused.into()));
         };
         tcp.sockets.extend([Socket::new(from, local), Socket::new(to, address)]);
-        if is_shared_link {
-            tcp.shared_links.push(socket);
+        if is_forwarding_link {
+            tcp.forwarding_links.push(socket);
         }
         backlog.waiting.push_back(socket + 1);
         if let Some(acceptor) = backlog.acceptor.take() {

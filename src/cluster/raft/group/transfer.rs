@@ -23,6 +23,8 @@ const DELAY_TICKS_MIN: u32 = 20;
 const DELAY_TICKS_MAX: u32 = 1200;
 /// How many ticks a transfer waits for in-flight work to commit.
 const DRAIN_TICKS_MAX: u32 = 10;
+/// How many ticks the target of an optional transfer may lag, since writes stop while it catches up.
+pub(super) const LAG_TICKS_MAX: usize = 4;
 
 /// A leadership transfer in progress.
 pub(in crate::raft) struct LeaderTransfer {
@@ -123,7 +125,11 @@ impl<E: Env> GroupDriver<E> {
             }
             return if is_due { best } else { None };
         }
+
+        // A few entries can still take long to arrive, if they are large or the link is slow.
+        let keeps_up = |replica| core.match_index(replica) >= self.recently_applied[0];
         if let Some(requester) = self.requested_by
+            && keeps_up(requester)
             && core.successors().any(|successor| successor == requester)
             && core.condition_of(requester).fitness <= core.fitness()
         {
@@ -142,7 +148,7 @@ impl<E: Env> GroupDriver<E> {
             return None;
         };
         let is_due = self.transfer_delay.tick();
-        is_due.then_some(preferred)
+        (is_due && keeps_up(preferred)).then_some(preferred)
     }
 
     /// Sends TimeoutNow to the target once all entries are committed and applied and all callers have been answered.

@@ -120,7 +120,7 @@ pub(super) async fn serve(server: Arc<Server>, cluster: Arc<Cluster>, arrival: A
     // The next attachment needs the client ID, so release that first.
     let closing = registration.into_closing();
     drop(attachment);
-    closing.linger(wire).await;
+    closing.linger_as(client.needs_replica_linger(), wire).await;
 }
 
 /// Determines where the connection's session has to start.

@@ -133,6 +133,7 @@ struct Relay<IO> {
     point: ResumePoint,
     /// False while the client's output is ahead of `point`, or the state is incomplete.
     is_resumable: bool,
+    is_replica: bool,
     /// The number of reply bytes accepted for the client.
     delivered_bytes: u64,
     memory: Reservation,
@@ -168,6 +169,7 @@ pub(super) async fn serve<IO>(
         shutdown: None,
         point: ResumePoint::default(),
         is_resumable: true,
+        is_replica: false,
         delivered_bytes: 0,
         memory: server.backend.databases().memory_pool().reservation(),
         lacks_memory: false,
@@ -181,11 +183,11 @@ pub(super) async fn serve<IO>(
         () = relay.run(&server, &cluster, &registration, connection) => {}
     }
 
-    if relay.has_input_ended || !client.needs_linger() {
+    if relay.has_input_ended || !client.needs_linger() && !relay.is_replica {
         // Ignore the result: the client may be gone.
         let _ = timeout(HELLO_TIME, relay.socket.io.shutdown()).await;
     } else {
-        registration.into_closing().linger(relay.socket.io).await;
+        registration.into_closing().linger_as(relay.is_replica, relay.socket.io).await;
     }
 }
 
@@ -299,7 +301,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         match found {
             Ok((leader, true)) if Instant::now() <= until => return Some(leader),
             _ if self.point.is_start() => self.socket.unsent.tail().extend_from_slice(NO_LEADER),
-            _ => tracing::debug!(client = %self.client.id, "client closed: no leader can resume its connection"),
+            // Each text is logged only once, however many clients are affected.
+            _ => cluster.links.warn(format_args!(
+                "closing clients that no leader has resumed in time (term {}); if the nodes are only slow, raise \
+                 cluster-wait",
+                cluster.cluster_term().term
+            )),
         }
         None
     }
@@ -332,10 +339,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
 
         let mut silence = pin!(node.map(|node| goes_silent(server, node)));
         let mut is_silent = false;
+        let mut awaited_reply = None;
         let end = poll_fn(|cx| {
             if let Poll::Ready(end) = self.poll_relay(cx, &mut link) {
                 return Poll::Ready(end);
             }
+            if self.shutdown.is_some() && node.is_some() && self.has_unanswered() && self.socket.unsent.is_empty() {
+                awaited_reply.get_or_insert_with(|| server.forwarding.awaited_replies.clone());
+            } else {
+                awaited_reply = None;
+            }
+
             // Poll even while the client is not reading, because the leader may be back by the time it does.
             is_silent = is_silent || silence.as_mut().as_pin_mut().is_some_and(|silence| silence.poll(cx).is_ready());
             match self.socket.unsent.len() {
@@ -467,6 +481,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                 }
                 self.point.state.extend_from_slice(state);
                 self.is_resumable = false;
+                self.is_replica = head.reply_bytes == OutputHead::ENDLESS;
                 link.received.advance(OutputHead::BYTES + head.state_bytes as usize);
                 link.frame = Some(head);
             }

@@ -44,7 +44,7 @@ use crate::server::clients::{Client, Registration, Route, call};
 use crate::server::cluster::Cluster;
 use crate::server::config::setting;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
-use crate::server::resume::format::{ConnectionId, SHARED_LINK};
+use crate::server::resume::format::{ConnectionId, LinkRequest, SHARED_LINK};
 use crate::server::{Server, session};
 
 /// The buffer size for a client's first read.
@@ -181,7 +181,7 @@ pub(super) async fn find_leader(
     client: &PassedClient,
     resumable_peer: &str,
 ) -> (Leader, bool) {
-    let Forwarding { links, pacing } = &server.forwarding;
+    let Forwarding { links, pacing, .. } = &server.forwarding;
     let mut next_detour = Instant::now() + DETOUR_INTERVAL;
     let mut scout = None;
     let found = 'search: loop {
@@ -329,10 +329,10 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
     let cluster = server.cluster.clone().filter(|cluster| cluster.has_one_group() && cluster.links.is_up(from))?;
     let server = server.clone();
     if client.peer == SHARED_LINK {
-        if cluster.fails_over_like_0_3() || server.stopping.is_set() {
+        if cluster.fails_over_like_0_3() {
             return None;
         }
-        return Some(Box::new(move |wire| shared_link::accept(server, from, wire)));
+        return shared_link::accept(server, from, LinkRequest::decode(&client.local)?);
     }
 
     let lead = cluster.lead(0);

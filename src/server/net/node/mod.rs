@@ -31,6 +31,13 @@ pub(crate) use forward::serve_client;
 pub(crate) struct Forwarding {
     links: shared_link::SharedLinks,
     pacing: pacing::Pacing,
+    /// Each connection holds a reference while this node is stopping and the leader still owes it a reply.
+    awaited_replies: Arc<()>,
+}
+
+/// Returns whether a client of this stopping node is waiting for a command that is running on another one.
+pub(crate) fn awaits_replies(server: &Server) -> bool {
+    Arc::strong_count(&server.forwarding.awaited_replies) > 1
 }
 
 /// Converts a node to the storage layer's interface.
@@ -63,5 +70,10 @@ impl ClusterEvents for Server {
 
     fn settings_changed(&self, settings: &BTreeMap<String, String>) {
         self.replication.apply_order(settings);
+    }
+
+    fn leadership_moved(&self) {
+        // `CLIENT UNPAUSE` no longer reaches this node, so the pause would return with its next term.
+        self.unpause_clients();
     }
 }

@@ -3,6 +3,9 @@
 //! A link is opened on first use, and one task at each end moves the frames of its [streams](super::streams). Raft has
 //! its own connections, so client traffic never queues in front of a heartbeat. Both ends send a keep-alive every
 //! [`TICK`] and close a silent link, whose clients then resume on a new one.
+//!
+//! The node that has opened a link also opens the dedicated links for its bulk streams. It does so a few at a time, while
+//! those streams keep running on the shared link, so that a failover never waits for these handshakes.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -12,16 +15,19 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::sync::Semaphore;
 
 use super::forward::admit;
-use super::streams::{LinkStream, Multiplexer};
+use super::streams::{BULK_BYTES, LinkStream, Multiplexer};
+use crate::base::hash::hash64;
 use crate::cluster::bus::format::PassedClient;
-use crate::env::NodeId;
+use crate::env::{Env, NodeId};
+use crate::membership::bus::ServeClient;
 use crate::membership::bus::transport::Wire;
 use crate::server::Server;
 use crate::server::cluster::{Cluster, Sockets};
-use crate::server::host::{Host, Mutex, Runtime, sleep};
-use crate::server::resume::format::{ConnectionId, SHARED_LINK};
+use crate::server::host::{Host, HostEnv, Mutex, Runtime, sleep};
+use crate::server::resume::format::{ConnectionId, LinkRequest, SHARED_LINK, StreamHead, StreamKind};
 use aidb_engine::internal::SortedMap;
 
 const TICK: Duration = Duration::from_millis(500);
@@ -33,15 +39,37 @@ const LINKS_MAX: usize = 8;
 const INPUT_BYTES: usize = 64 << 10;
 /// After this many frames, the tasks that they have woken run before more are read.
 const FRAMES_PER_YIELD: usize = 64;
+/// Maximum number of dedicated links that are being opened at once.
+const HANDSHAKES_MAX: usize = 16;
 
-/// The links that this node has opened.
-#[derive(Default)]
-pub(super) struct SharedLinks(Mutex<OpenLinks>);
+/// This node's shared links.
+pub(super) struct SharedLinks {
+    opened: Mutex<OpenLinks>,
+    accepted: Mutex<Vec<LinkEndpoint>>,
+    handshakes: Semaphore,
+}
+
+impl Default for SharedLinks {
+    fn default() -> SharedLinks {
+        SharedLinks { opened: Mutex::default(), accepted: Mutex::default(), handshakes: Semaphore::new(HANDSHAKES_MAX) }
+    }
+}
 
 #[derive(Default)]
 struct OpenLinks {
     by_node: SortedMap<(NodeId, usize), Arc<Multiplexer>>,
     turn: usize,
+    /// The number of links that were ever opened.
+    count: u64,
+}
+
+/// This node's end of a shared link.
+#[derive(Clone)]
+struct LinkEndpoint {
+    peer: NodeId,
+    id: u64,
+    is_accepted: bool,
+    streams: Arc<Multiplexer>,
 }
 
 impl SharedLinks {
@@ -57,58 +85,97 @@ impl SharedLinks {
         if ConnectionId::from_peer(&client.peer).is_none() || !cluster.shares_links_with(node)? {
             return Box::pin(cluster.links.pass_on(&Sockets::default(), node, client)).await.ok()?;
         }
-        let stream = self.open(server, node, &client.encode())?;
+        let mut stream = self.open(server, node, &client.encode())?;
         stream.is_answered().await.then(|| Box::new(stream) as Wire)
     }
 
     /// Returns whether frames from `node` are still waiting to be passed to their streams.
     pub(super) fn has_backlog(&self, node: NodeId) -> bool {
-        let links = self.0.lock();
+        let links = self.opened.lock();
         let mut to_node = (0..LINKS_MAX).filter_map(|turn| links.by_node.get(&(node, turn)));
         to_node.any(|link| link.has_backlog.load(Ordering::Relaxed))
     }
 
     fn open(&self, server: &Arc<Server>, node: NodeId, body: &[u8]) -> Option<LinkStream> {
-        let mut links = self.0.lock();
+        let mut links = self.opened.lock();
         links.turn = (links.turn + 1) % (Host::threads() / THREADS_PER_LINK).clamp(1, LINKS_MAX);
         let key = (node, links.turn);
         if let Some(stream) = links.by_node.get(&key).and_then(|link| link.open(body)) {
             return Some(stream);
         }
 
-        let link = Multiplexer::new(server.backend.databases().memory_pool());
-        let stream = link.open(body);
-        links.by_node.insert(key, link.clone());
-        Host::spawn("shared-link", connect(server.clone(), node, link));
+        let bulk_bytes = HostEnv.limit("cluster_bulk_bytes", BULK_BYTES as u64) as usize;
+        let streams = Multiplexer::new(server.backend.databases().memory_pool(), bulk_bytes);
+        let stream = streams.open(body);
+        links.by_node.insert(key, streams.clone());
+        links.count += 1;
+        let id = hash64(server.run_id.as_bytes(), links.count);
+        Host::spawn(
+            "shared-link",
+            connect(server.clone(), LinkEndpoint { peer: node, id, is_accepted: false, streams }),
+        );
         stream
     }
 }
 
-async fn connect(server: Arc<Server>, node: NodeId, link: Arc<Multiplexer>) {
-    let request = PassedClient { peer: SHARED_LINK.to_owned(), ..PassedClient::default() };
-    if let Some(cluster) = &server.cluster
-        && let Ok(Some(wire)) = cluster.links.pass_on(&Sockets::default(), node, &request).await
-    {
-        carry(&server, &link, wire, None).await;
+/// Opens the connection for a shared link, or the dedicated link for one `stream` of it.
+async fn request(server: &Server, end: &LinkEndpoint, stream: Option<u64>) -> Option<Wire> {
+    let local = LinkRequest { link: end.id, stream }.encode();
+    let request = PassedClient { peer: SHARED_LINK.to_owned(), local, ..PassedClient::default() };
+    Box::pin(server.cluster.as_ref()?.links.pass_on(&Sockets::default(), end.peer, &request)).await.ok()?
+}
+
+async fn connect(server: Arc<Server>, end: LinkEndpoint) {
+    if let Some(wire) = request(&server, &end, None).await {
+        carry(&server, &end, wire).await;
     }
-    link.close().await;
+    end.streams.close().await;
 }
 
-/// Serves the clients that node `from` forwards over `wire`.
-pub(super) fn accept(server: Arc<Server>, from: NodeId, wire: Wire) {
-    Host::spawn("shared-link", async move {
-        let link = Multiplexer::new(server.backend.databases().memory_pool());
-        carry(&server, &link, wire, Some(from)).await;
-        link.close().await;
-    });
+/// Tries to open a dedicated link for as long as `stream` is in use.
+async fn connect_dedicated(server: Arc<Server>, end: LinkEndpoint, stream: u64) {
+    let _place = server.forwarding.links.handshakes.acquire().await;
+    while end.streams.is_open(stream) {
+        if let Some(wire) = request(&server, &end, Some(stream)).await {
+            HostEnv.reached("server.link_dedicated");
+            return end.streams.dedicate(stream, wire);
+        }
+        sleep(TICK).await;
+    }
 }
 
-/// Moves frames until the link breaks, or the server is stopping and the last stream has ended. `from` is the peer if it
-/// has opened the link.
-async fn carry(server: &Arc<Server>, link: &Arc<Multiplexer>, wire: Wire, from: Option<NodeId>) {
-    let mut carrier = Carrier::new(link, wire, from.is_some());
+/// Returns a handler for the link that `peer` requests, unless it refers to an unknown one.
+pub(super) fn accept(server: Arc<Server>, peer: NodeId, request: LinkRequest) -> Option<ServeClient> {
+    if let Some(stream) = request.stream {
+        let accepted = server.forwarding.links.accepted.lock();
+        let streams = accepted.iter().find(|end| end.peer == peer && end.id == request.link)?.streams.clone();
+        return Some(Box::new(move |wire| streams.dedicate(stream, wire)));
+    }
+    if server.stopping.is_set() {
+        return None;
+    }
+
+    let streams = Multiplexer::new(server.backend.databases().memory_pool(), usize::MAX);
+    let end = LinkEndpoint { peer, id: request.link, is_accepted: true, streams };
+    Some(Box::new(move |wire| Host::spawn("shared-link", serve(server, end, wire))))
+}
+
+/// Serves the clients that the peer forwards over `wire`.
+async fn serve(server: Arc<Server>, end: LinkEndpoint, wire: Wire) {
+    let accepted = &server.forwarding.links.accepted;
+    accepted.lock().push(end.clone());
+    carry(&server, &end, wire).await;
+    accepted.lock().retain(|other| !Arc::ptr_eq(&other.streams, &end.streams));
+    end.streams.close().await;
+}
+
+/// Moves frames until the link breaks, or the server is stopping and the last stream has ended.
+async fn carry(server: &Arc<Server>, end: &LinkEndpoint, wire: Wire) {
+    let link = &end.streams;
+    let mut carrier = Carrier::new(link, wire, end.is_accepted);
     let mut accept = |body: &[u8], stream: LinkStream| {
-        if let Some(serve) = from.zip(PassedClient::decode(body)).and_then(|(from, client)| admit(server, from, client))
+        if end.is_accepted
+            && let Some(serve) = PassedClient::decode(body).and_then(|client| admit(server, end.peer, client))
         {
             serve(Box::new(stream));
         }
@@ -127,7 +194,12 @@ async fn carry(server: &Arc<Server>, link: &Arc<Multiplexer>, wire: Wire, from: 
             if closing.is_none() && stopping.as_mut().poll(cx).is_ready() {
                 closing = Some(server.clients.begin_closing());
             }
-            match carrier.poll(cx, &mut accept) {
+
+            let pause = carrier.poll(cx, &mut accept);
+            for stream in link.take_bulk_streams() {
+                Host::spawn("dedicated-link", connect_dedicated(server.clone(), end.clone(), stream));
+            }
+            match pause {
                 Poll::Pending if closing.is_some() && carrier.output.is_empty() && link.close_if_unused() => {
                     Poll::Ready(LinkPause::Unused)
                 }
@@ -223,7 +295,7 @@ impl Carrier<'_> {
             }
 
             if std::mem::take(&mut self.owes_keepalive) {
-                self.link.put_budget(&mut self.output);
+                StreamHead { kind: StreamKind::KeepAlive, stream: 0, bytes: 0 }.put(&mut self.output);
             } else {
                 ready!(self.link.poll_frames(cx));
                 if std::mem::take(&mut self.is_busy) {

@@ -15,3 +15,7 @@ pub(crate) fn replicated(cluster: Arc<Cluster>) -> Arc<dyn Replicated> {
 pub(crate) fn start(_: &Server) -> Result<(), ServerError> {
     Ok(())
 }
+
+pub(crate) fn awaits_replies(_: &Server) -> bool {
+    false
+}

@@ -116,7 +116,7 @@ impl Transport {
     /// If that frame has been sent, returns the head of an endless one, which carries everything for the replica.
     pub(in crate::server::session) fn replication_head(&self) -> Option<OutputHead> {
         let framing = self.framing.as_ref().filter(|framing| framing.exit == Exit::Replicating && self.is_empty())?;
-        Some(OutputHead { answered: framing.answered, reply_bytes: u64::MAX, ..OutputHead::default() })
+        Some(OutputHead { answered: framing.answered, reply_bytes: OutputHead::ENDLESS, ..OutputHead::default() })
     }
 
     /// Drops all further replies, so that the receipts decide what has happened.

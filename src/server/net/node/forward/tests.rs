@@ -16,6 +16,7 @@ use crate::server::clients::pubsub::ChannelKind;
 use crate::server::cluster::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::config::Config;
+use crate::server::net::node::awaits_replies;
 
 /// Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,6 +41,13 @@ fn until<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
 
 fn cluster(server: &Server) -> &Cluster {
     server.cluster.as_ref().unwrap()
+}
+
+fn make_leader(server: &Server) {
+    until(|| {
+        aidb_cluster::internal::request_lead(&cluster(server).node, 0);
+        cluster(server).lead(0)
+    });
 }
 
 impl Nodes {
@@ -100,7 +108,11 @@ struct Client(BufReader<TcpStream>);
 
 impl Client {
     fn of(server: &Server) -> Client {
-        let stream = TcpStream::connect(server.addresses()[0]).unwrap();
+        Client::at(server.port())
+    }
+
+    fn at(port: u16) -> Client {
+        let stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Client(BufReader::new(stream))
     }
@@ -159,6 +171,74 @@ fn a_stopping_leader_finishes_a_pipeline_on_the_next_one() {
     assert_eq!(client.ask("INCR n\r\nCLIENT PAUSE 60000 WRITE\r\nINCR n\r\nINCR n", "OK"), ":1\r\n+OK\r\n");
     leader.stop();
     assert_eq!(std::io::read_to_string(client.0).unwrap(), ":2\r\n:3\r\n");
+}
+
+#[test]
+fn a_stopping_node_awaits_a_command_that_runs_on_the_leader() {
+    let nodes = Nodes::start(24_200, "");
+    let leader = nodes.leader();
+    let follower = nodes.other_than(leader).next().unwrap();
+    let mut client = Client::of(follower);
+    // The script ends when a subscriber appears.
+    let script = "while redis.call('INFO', 'stats'):find('pubsub_channels:0') do end return 7";
+    write!(client.0.get_mut(), "EVAL \"{script}\" 1 n\r\n").unwrap();
+    until(|| leader.scripts.running.lock().first().map(drop));
+    assert!(!awaits_replies(follower));
+    follower.stop();
+    until(|| awaits_replies(follower).then_some(()));
+
+    let mut subscriber = Client::of(leader);
+    subscriber.ask("SUBSCRIBE news", ":1");
+    assert_eq!(std::io::read_to_string(client.0).unwrap(), ":7\r\n");
+    assert!(!awaits_replies(follower));
+}
+
+#[test]
+fn a_pause_does_not_return_with_the_leadership() {
+    let nodes = Nodes::start(24_300, "");
+    let leader = nodes.leader();
+    let mut client = Client::of(leader);
+    assert_eq!(client.ask("CLIENT PAUSE 600000 WRITE", "OK"), "+OK\r\n");
+    for (next, reply) in [(nodes.other_than(leader).next().unwrap(), ":1\r\n"), (leader, ":2\r\n")] {
+        make_leader(next);
+        assert_eq!(client.ask("INCR n", ""), reply);
+    }
+}
+
+#[test]
+fn mistakes_in_choosing_the_leader_are_explained() {
+    let nodes = Nodes::start(24_400, "");
+    let leader = nodes.leader();
+    let mut client = Client::of(leader);
+    assert!(client.ask("CLUSTER FAILOVER", "").contains("cluster-sentinel-port"));
+
+    let mut admin = Client::at(leader.port() + 2);
+    for (setting, has_hint) in [("cluster-leader-zone", true), ("availability-zone", false)] {
+        assert_eq!(client.ask(&format!("CONFIG SET {setting} east"), ""), "+OK\r\n");
+        let mut info = || admin.ask("CLUSTER INFO\r\nPING", "PONG");
+        until(|| (info().contains("matches cluster-leader-zone") == has_hint).then_some(()));
+    }
+}
+
+#[test]
+fn a_replica_is_not_reset_while_it_reads_the_end_of_its_stream() {
+    let nodes = Nodes::start(24_100, "");
+    let leader = nodes.leader();
+    let follower = nodes.other_than(leader).next().unwrap();
+    let mut replicas = [Client::of(leader), Client::of(follower)];
+    for replica in &mut replicas {
+        assert!(replica.ask("PSYNC ? -1", "").starts_with("+FULLRESYNC"));
+    }
+    make_leader(follower);
+    for replica in &mut replicas {
+        std::io::copy(&mut replica.0, &mut std::io::sink()).unwrap();
+    }
+
+    // A replica is silent for longer than an ordinary client may be. A reset would fail the second write.
+    std::thread::sleep(Duration::from_millis(600));
+    for at in [0, 1, 0, 1] {
+        replicas[at].0.get_mut().write_all(b"REPLCONF ACK 0\r\n").unwrap();
+    }
 }
 
 #[test]
