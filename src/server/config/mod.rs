@@ -309,6 +309,7 @@ impl Config {
             _ if parameter.name == setting::CLUSTER_ENABLED.name() => self.is_in_cluster().show(),
             (_, Some(text)) => text.clone(),
             _ if parameter.name == setting::APPENDONLY.name() => self.logs_writes().show(),
+            _ if parameter.name == setting::REPL_BACKLOG_DISK_SIZE.name() => self.disk_backlog_bytes().to_string(),
             _ => match parameter.check(parameter.default) {
                 Ok(bytes) if matches!(parameter.kind, SettingKind::Bytes { .. }) => bytes.to_string(),
                 _ => parameter.default.to_owned(),
@@ -335,12 +336,13 @@ impl Config {
     /// Returns whether a parameter's effect differs in `other`. Some parameters adapt while they are unset, so setting
     /// one explicitly counts as a difference, even with its default value.
     pub(crate) fn differs(&self, other: &Config, parameter: &Parameter) -> bool {
-        let adaptive = [
-            setting::DATA_UMASK.name(),
-            setting::BLOCK_CACHE_BYTES.name(),
-            setting::REPL_BACKLOG_DISK_SIZE.name(),
-            setting::ENABLE_PROTECTED_CONFIGS.name(),
-        ];
+        if parameter.name == setting::REPL_BACKLOG_DISK_SIZE.name() {
+            // Its default follows `maxdisk`, and must keep doing so after a rewrite.
+            return self.given(setting::REPL_BACKLOG_DISK_SIZE) != other.given(setting::REPL_BACKLOG_DISK_SIZE);
+        }
+
+        let adaptive =
+            [setting::DATA_UMASK.name(), setting::BLOCK_CACHE_BYTES.name(), setting::ENABLE_PROTECTED_CONFIGS.name()];
         let follows_engine = parameter.name == setting::APPENDONLY.name() && self.engine != other.engine;
         let is_adaptive = adaptive.contains(&parameter.name) || follows_engine;
 
@@ -404,6 +406,12 @@ impl Config {
     /// Returns whether a replica flushes its data before a full resync.
     pub(crate) fn flushes_before_load(&self) -> bool {
         matches!(self.value(setting::REPL_DISKLESS_LOAD), DisklessLoad::FlushBeforeLoad | DisklessLoad::Flush)
+    }
+
+    /// Returns whether a replica flushes its data before a full resync that would not fit beside it. A volume that is
+    /// sized for `maxdisk` has room for only one dataset.
+    pub(crate) fn flushes_to_make_room(&self) -> bool {
+        self.disk_limit().is_some() && !matches!(self.value(setting::REPL_DISKLESS_LOAD), DisklessLoad::Swap)
     }
 
     /// Returns the context for parsing ACL rules.
@@ -743,7 +751,10 @@ mod tests {
     fn maxdisk_needs_a_usable_size_and_a_standalone_server() {
         let mut config = Config::default();
         let cache = [("maxmemory-policy", "allkeys-lru"), ("maxmemory", "100mb"), ("maxdisk", "1gb")];
-        assert_eq!(config.changed(&cache).unwrap().disk_backlog_bytes(), 32 << 20);
+        let limited = config.changed(&cache).unwrap();
+        assert_eq!(limited.disk_backlog_bytes(), 32 << 20);
+        assert_eq!(limited.get(&setting::REPL_BACKLOG_DISK_SIZE.parameter), "33554432");
+        assert!(!limited.differs(&config, &setting::REPL_BACKLOG_DISK_SIZE.parameter));
         assert!(config.changed(&[("maxdisk", "100")]).unwrap_err().1.unwrap().contains("at least 8mb"));
 
         config.set("cluster-enabled", "yes").unwrap();

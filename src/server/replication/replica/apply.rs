@@ -10,7 +10,7 @@ use crate::base::{Error, ErrorKind};
 use crate::command::Context;
 use crate::command::db::Diverged;
 use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
-use crate::env::Env;
+use crate::env::{Disk, Env};
 use crate::replication::psync::MasterCondition;
 use crate::replication::{History, StreamPosition};
 use crate::resp::{Encoder, Protocol};
@@ -120,12 +120,26 @@ impl Applier {
 
         self.status.lacks_space.store(true, Ordering::Relaxed);
         self.replication.note_lack_of_space();
-        match self.replication.cluster.is_some() || self.replication.flushes_before_copy() {
+        let has_no_remedy = self.replication.cluster.is_some() || self.replication.flushes_before_copy();
+        self.replication.replica.needs_room.store(true, Ordering::Relaxed);
+        match has_no_remedy {
             true => "the disk has no space for the master's data".to_owned(),
+            false if self.replication.flushes_before_copy() => {
+                "the disk has no space for both datasets, so the next attempt deletes the old one first".to_owned()
+            }
             false => "the disk has no space for both the old and the new dataset; `CONFIG SET repl-diskless-load \
                  flush-before-load` deletes the old data first"
                 .to_owned(),
         }
+    }
+
+    /// Returns whether this is a cache whose volume has no room for a second dataset as large as the current one.
+    fn must_make_room(&self) -> bool {
+        let replication = &self.replication;
+        let config = replication.config();
+        let Some(engine) = replication.backend.engine().filter(|_| config.flushes_to_make_room()) else { return false };
+        let free_bytes = replication.env.disk().free_space(&config.data_dir);
+        free_bytes.is_ok_and(|bytes| bytes < engine.disk_usage().live_bytes)
     }
 
     /// Deletes a target's data and reclaims the space. The target remembers its master but gets a new replication ID,
@@ -154,6 +168,9 @@ impl Applier {
         let spool = self.spool.clone();
         let began = self.replication.env.now();
         let offset = copy.offset;
+        if self.must_make_room() {
+            replication.replica.needs_room.store(true, Ordering::Relaxed);
+        }
         if replication.flushes_before_copy() {
             for target in targets.iter() {
                 self.flush(target, &copy)?;
@@ -197,6 +214,7 @@ impl Applier {
     /// Updates everything that depends on the replaced data.
     fn replaced(&self) -> Result<(), Error> {
         let replication = &self.replication;
+        replication.replica.needs_room.store(false, Ordering::Relaxed);
         self.status.wants_copy.store(false, Ordering::Relaxed);
         self.status.unbatched_until.store(0, Ordering::Relaxed);
         replication.publisher.notifier.tracking.flushed();

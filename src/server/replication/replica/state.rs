@@ -78,6 +78,8 @@ pub(crate) struct ReplicaState {
     hides_stale: AtomicBool,
     /// Whether the data was flushed for a full resync that has not finished.
     pub(super) is_emptied: AtomicBool,
+    /// Whether the next full resync is known not to fit beside the current data.
+    pub(super) needs_room: AtomicBool,
 }
 
 impl ReplicaState {
@@ -272,8 +274,10 @@ impl Replication {
 
     /// Returns whether data is flushed before a full resync (`repl-diskless-load`).
     pub(super) fn flushes_before_copy(&self) -> bool {
+        let config = self.config();
+        let makes_room = config.flushes_to_make_room() && self.replica.needs_room.load(Ordering::Relaxed);
         self.cluster.is_none()
-            && (self.config().flushes_before_load() || self.repair.lacks_space.load(Ordering::Relaxed))
+            && (config.flushes_before_load() || makes_room || self.repair.lacks_space.load(Ordering::Relaxed))
     }
 
     /// Returns whether a pause blocks replicated writes. A failover pause does not, because it waits for the link.
