@@ -505,8 +505,32 @@ fn evictions_from_disk_reach_a_replica_and_survive_a_crash() {
         let case = case_without_faults(seed, Topology::Replicas(2), &flags, (0..48).map(step).collect(), &[]);
         let outcome = Profile::Node.run(&case).outcome;
         assert_eq!(outcome.violation, None);
-        assert!(outcome.marks.contains("cmd.evicted"));
+        assert!(outcome.marks.contains("cmd.evicted") && outcome.marks.contains("lsm.flush_sliced"));
     }
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_cache_replica_resyncs_on_a_volume_with_room_for_one_dataset() {
+    let flags = ["maxdisk 8mb", "maxmemory-policy allkeys-lru", "compression none", "repl-backlog-size 16kb"];
+    let step = |id: u32| {
+        let (node, action) = match id {
+            28 => (2, Action::Stop(Stop::Terminate, None)),
+            _ => (1, Action::Send((0..16).map(|key| format!("SETRANGE cached{id}.{key} 16000 x")).collect())),
+        };
+        Step::Client { id, client: 0, op: Op { pause_ms: 200, node, action } }
+    };
+    // The commands above are short, so it takes a large value to overflow the backlog.
+    let overflow =
+        |id| Step::Client { id, client: 0, op: Op { pause_ms: 200, node: 1, action: Action::Ballast(70_000) } };
+    let steps = (0..29).map(step).chain((29..39).map(overflow)).collect();
+
+    let mut case = case_without_faults(0, Topology::Replicas(2), &flags, steps, &[]);
+    case.world.faults.capacity_bytes = Some(12 << 20);
+    case.world.record_trace = true;
+    let outcome = Profile::Node.run(&case).outcome;
+    assert_eq!(outcome.violation, None);
+    assert!(outcome.trace.iter().any(|event| event.note.contains("deleting the old data")));
 }
 
 #[test]

@@ -38,6 +38,7 @@ mod repair_scenarios;
 #[cfg(target_os = "linux")]
 mod replicated;
 mod scenarios;
+mod slices;
 mod space;
 mod step_scenarios;
 mod support;

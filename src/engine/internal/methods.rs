@@ -101,6 +101,10 @@ expose! {
         fn write_in_order(self: &Self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo>;
         fn written_at(self: &Self, key: &[u8]) -> Result<SeqNum>;
 
+        // Used by the server.
+        fn flush_count(self: &Self) -> u64;
+        fn unflushed_garbage_bytes(self: &Self) -> u64;
+
         // Used by the cluster.
         fn allow_overdraft(self: &Self);
         fn is_overdrawn(self: &Self) -> bool;

@@ -43,6 +43,7 @@ pub(super) fn admit<'r>(
     {
         return Err(Flow::Wait(Wait::Disk));
     }
+    server.disk.enforce_after_flush();
     if !std::mem::take(&mut state.waited.has_awaited_disks)
         && server.disk.holds_writes_back()
         && parsed.list[..free].iter().any(|request| adds_data(server, state, request, parsed.args))

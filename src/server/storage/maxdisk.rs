@@ -3,8 +3,8 @@
 //! Deleting a key frees no space until a compaction has run, so two figures are controlled separately:
 //!
 //! - While the *live data* exceeds its [share](DiskLimit) of the limit, a background thread evicts keys. If no key is
-//!   evictable, commands that may add data are rejected. The engine only accounts for deletes that it has flushed, so
-//!   the thread flushes before either decision.
+//!   evictable, commands that may add data are rejected. The engine only accounts for what it has flushed, so the
+//!   thread runs after each flush and estimates what has been deleted since. It flushes before it rejects anything.
 //! - While the *files* exceed theirs, such commands wait for eviction, flushes and compaction to catch up.
 //!
 //! Writers do not wait for an excess that they did not cause: garbage pinned by a snapshot, or data from before the
@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use aidb_engine::internal::EngineExt;
+
 use super::backend::Backend;
 use crate::base::{ErrorKind, Result};
 use crate::command::Context;
@@ -32,9 +34,13 @@ use crate::server::clients::pause::Pause;
 use crate::server::config::Config;
 use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, sleep};
 
-/// Each eviction round frees an extra `limit / HEADROOM_PART` bytes, so that rounds and their flushes are infrequent.
-const HEADROOM_PART: u64 = 64;
+/// Each eviction round frees an extra `limit / HEADROOM_PART` bytes, so that estimation errors do not start another.
+const HEADROOM_PART: u64 = 128;
 const HEADROOM_BYTES_MAX: u64 = 256 << 20;
+/// Deletes wait for the next regular flush unless they free more than `limit / UNFLUSHED_PART` bytes.
+const UNFLUSHED_PART: u64 = 16;
+/// How often a long round flushes its deletes while writers are waiting.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(250);
 /// The access sketch size is `limit / SKETCH_PART`, clamped to the bounds below and then capped at
 /// `memory_budget / SKETCH_PART`.
 const SKETCH_PART: u64 = 16;
@@ -57,6 +63,8 @@ pub(crate) struct DiskQuota {
     /// The disk usage above which writers wait, or 0 without a limit.
     stall_bytes: AtomicU64,
     is_enforcing: AtomicBool,
+    /// The engine's flush count when the last round began.
+    seen_flushes: AtomicU64,
     /// Never held during I/O.
     state: Mutex<QuotaState>,
     /// Used only by the enforcing thread.
@@ -74,6 +82,8 @@ struct QuotaState {
     /// The disk usage when `tolerated_bytes` was last updated.
     used_bytes: u64,
     retry_at: Option<Instant>,
+    /// A flush count, and the garbage that the memtables were estimated to hold at that count.
+    unflushed_garbage: (u64, u64),
 }
 
 impl DiskQuota {
@@ -84,6 +94,7 @@ impl DiskQuota {
             notifier,
             stall_bytes: AtomicU64::new(0),
             is_enforcing: AtomicBool::new(false),
+            seen_flushes: AtomicU64::new(0),
             state: Mutex::default(),
             hand: Mutex::default(),
             waits: AtomicU64::new(0),
@@ -111,7 +122,7 @@ impl DiskQuota {
         let used_bytes = engine.used_disk_bytes();
         let tolerated_bytes = limit.map_or(0, |limit| used_bytes.saturating_sub(limit.settled_bytes()));
         let mut state = self.state.lock();
-        *state = QuotaState { settings, tolerated_bytes, used_bytes, retry_at: None };
+        *state = QuotaState { settings, tolerated_bytes, used_bytes, ..QuotaState::default() };
         self.stall_bytes.store(limit.map_or(0, |limit| limit.stall_bytes() + tolerated_bytes), Ordering::Relaxed);
         databases.set_exceeds_maxdisk(false);
     }
@@ -121,6 +132,19 @@ impl DiskQuota {
     pub(crate) fn holds_writes_back(&self) -> bool {
         let stall_bytes = self.stall_bytes.load(Ordering::Relaxed);
         stall_bytes > 0 && self.is_catching_up(stall_bytes)
+    }
+
+    /// Starts a round if there was a flush since the last one. A small cache can fill its slack between two cron ticks.
+    #[inline]
+    pub(crate) fn enforce_after_flush(self: &Arc<Self>) {
+        if self.stall_bytes.load(Ordering::Relaxed) > 0
+            && self
+                .backend
+                .engine()
+                .is_some_and(|engine| engine.flush_count() != self.seen_flushes.load(Ordering::Relaxed))
+        {
+            self.enforce();
+        }
     }
 
     /// Returns how many request bytes a session may execute between two checks for space.
@@ -149,11 +173,20 @@ impl DiskQuota {
         self.waits.fetch_add(1, Ordering::Relaxed);
         let mut lowest_bytes = self.used_bytes();
         let mut deadline = Instant::now() + WAIT_MAX;
+        let mut used_bytes = lowest_bytes;
+        let mut unchanged_polls = 0u32;
         while self.holds_writes_back() && Instant::now() < deadline {
-            self.enforce();
+            // Back off while nothing changes, because each round looks at every table.
+            unchanged_polls += 1;
+            if unchanged_polls.is_power_of_two() {
+                self.enforce();
+            }
             sleep(POLL).await;
 
-            let used_bytes = self.used_bytes();
+            let previous_bytes = std::mem::replace(&mut used_bytes, self.used_bytes());
+            if used_bytes != previous_bytes {
+                unchanged_polls = 0;
+            }
             if used_bytes < lowest_bytes {
                 lowest_bytes = used_bytes;
                 deadline = Instant::now() + WAIT_MAX;
@@ -188,37 +221,81 @@ impl DiskQuota {
         let databases = self.backend.databases();
         self.update_tolerance(engine);
 
-        // A replica neither evicts nor rejects anything. It applies its master's evictions.
-        let fits = || -> Result<bool> {
-            let live_bytes = engine.disk_usage().live_bytes;
-            Ok(databases.follows()
-                || live_bytes <= limit.live_bytes() + DiskEviction::temporary_bytes(databases, engine)?)
-        };
-        if !fits()? {
-            if retry_at.is_some_and(|at| Instant::now() < at) || self.pause.blocks_writes(&HostEnv) {
+        self.seen_flushes.store(engine.flush_count(), Ordering::Relaxed);
+
+        let may_retry = retry_at.is_none_or(|at| Instant::now() >= at);
+        let mut excess_bytes = self.excess_bytes(engine, limit)?;
+        if excess_bytes > 0 {
+            if !may_retry || self.pause.blocks_writes(&HostEnv) {
                 return Ok(());
             }
-            engine.flush()?;
+            if databases.exceeds_maxdisk() {
+                engine.flush()?;
+                excess_bytes = self.excess_bytes(engine, limit)?;
+            }
         }
-        if fits()? {
+
+        let deleted_bytes = self.unflushed_garbage_bytes(engine, excess_bytes);
+        if excess_bytes <= deleted_bytes {
+            if excess_bytes > limit.bytes() / UNFLUSHED_PART {
+                engine.flush()?;
+            }
             self.set_full(settings, false);
-            let may_retry = retry_at.is_none_or(|at| Instant::now() >= at);
             return if may_retry && self.holds_writes_back() { engine.reclaim_wal() } else { Ok(()) };
         }
 
         let context = || Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
-        let bytes = limit.live_bytes().saturating_sub((limit.bytes() / HEADROOM_PART).min(HEADROOM_BYTES_MAX));
+        let headroom_bytes = (limit.bytes() / HEADROOM_PART).min(HEADROOM_BYTES_MAX);
+        let bytes = limit.live_bytes().saturating_sub(headroom_bytes) + deleted_bytes;
         let round = DiskEviction::begin(databases, engine, MaxMemory { bytes, ..settings }, context())?;
-        self.set_full(settings, round.is_none());
-        let Some(mut round) = round else { return Ok(()) };
+        let Some(mut round) = round else {
+            engine.flush()?;
+            self.set_full(settings, self.excess_bytes(engine, limit)? > 0);
+            return Ok(());
+        };
+        self.set_full(settings, false);
 
+        let mut flush_at = Instant::now() + FLUSH_INTERVAL;
         let mut hand = self.hand.lock();
         while self.may_continue(settings)
             && round.step(&mut hand, context(), &mut |plan| self.notifier.evicted(plan))?
         {
-            self.update_tolerance(engine);
+            if Instant::now() >= flush_at && self.holds_writes_back() {
+                self.update_tolerance(engine);
+                engine.start_flush();
+                flush_at = Instant::now() + FLUSH_INTERVAL;
+            }
         }
         Ok(())
+    }
+
+    /// Returns how far the flushed live data exceeds its share of `limit`.
+    fn excess_bytes(&self, engine: &Engine<HostEnv>, limit: DiskLimit) -> Result<u64> {
+        let databases = self.backend.databases();
+        // A replica neither evicts nor rejects anything. It applies its master's evictions.
+        if databases.follows() {
+            return Ok(0);
+        }
+        let live_bytes = engine.disk_usage().live_bytes;
+        if live_bytes <= limit.live_bytes() {
+            return Ok(0);
+        }
+        Ok(live_bytes.saturating_sub(limit.live_bytes() + DiskEviction::temporary_bytes(databases, engine)?))
+    }
+
+    /// Estimates how much flushed data has been deleted since. This takes I/O and the result only grows between two
+    /// flushes, so an earlier estimate is reused if it reaches `needed_bytes`.
+    fn unflushed_garbage_bytes(&self, engine: &Engine<HostEnv>, needed_bytes: u64) -> u64 {
+        let flushes = engine.flush_count();
+        let (estimated_at, bytes) = self.state.lock().unflushed_garbage;
+        let known_bytes = if estimated_at == flushes { bytes } else { 0 };
+        if known_bytes >= needed_bytes {
+            return known_bytes;
+        }
+
+        let bytes = engine.unflushed_garbage_bytes();
+        self.state.lock().unflushed_garbage = (flushes, bytes);
+        bytes
     }
 
     /// Returns whether a round that began with `settings` may evict more keys.

@@ -143,6 +143,9 @@ fn shut_down(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
     shared.fail("events", "the listener was not notified that the engine closed".into());
 }
 
+/// A case with this memtable size runs under a disk limit. It is the smallest size that allows sliced compaction.
+const LIMITED_MEMTABLE_BYTES: usize = 32 << 10;
+
 /// Opens the database. Errors are recorded, and transient ones retried.
 fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
     let opening = shared.with(|state| state.counts.recoveries);
@@ -150,6 +153,10 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
     // Separated chunks must also survive an open without the setting, as by the `aidb` CLI.
     if opening % 4 != 3 {
         opened.engine.separate_chunks(CHUNK_BYTES as usize);
+    }
+    // Leveled and sliced compaction must each continue from the other's tables.
+    if shared.plan().workload.options.memtable_bytes == LIMITED_MEMTABLE_BYTES && opening % 4 != 2 {
+        opened.engine.set_disk_limit(aidb::lsm::DiskLimit::new(aidb::lsm::DiskLimit::BYTES_MIN));
     }
     Some(opened)
 }

@@ -10,11 +10,13 @@
 //!    new table.
 //! 4. The log before that position is truncated.
 //!
-//! On a full disk, several memtables may be flushed into one table; see [`disk_full`](super::disk_full).
+//! On a full disk, several memtables may be flushed into one table; see [`disk_full`](super::disk_full). Under a
+//! disk limit, a memtable is flushed into one table per [slice](super::compaction::slices), and the edit adds them all.
 //!
 //! A failure up to step 2 changes nothing. The flush is retried with backoff, or immediately on request.
 
-use super::compaction::{BaseExpiryLookup, LimitedWrites, Read, Rewrite, ShadowedBytes, Writer, picker::table_options};
+use super::compaction::{BaseExpiryLookup, LimitedWrites, Rewrite, ShadowedBytes, Writer, slices};
+use super::flush_output::{FlushOutput, FlushPlan};
 use super::state::{Change, Core, State};
 use crate::base::Result;
 use crate::base::logging;
@@ -23,7 +25,7 @@ use crate::env::{Env, Mono};
 use crate::lsm::core::value_separation::Separator;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Fragments, RangeTombstones};
-use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
+use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::parts::events::Event;
 use crate::lsm::parts::file_names::table_path;
 use crate::lsm::parts::timings::Timed;
@@ -101,7 +103,7 @@ pub(super) struct FlushJob<'a, E: Env> {
 }
 
 impl<E: Env> FlushJob<'_, E> {
-    /// Flushes `full`, which must be the oldest memtables in `tree`, into one table.
+    /// Flushes `full`, which must be the oldest memtables in `tree`.
     pub(super) fn run(core: &Core<E>, tree: &Arc<Tree<E>>, full: Vec<Arc<ImmutableMemtable>>) -> Result<()> {
         assert!(full.iter().all(|full| !full.memtable.is_empty()), "an empty memtable was queued for its flush");
         let started = core.env.now();
@@ -148,25 +150,27 @@ impl<E: Env> FlushJob<'_, E> {
         let number = core.new_file_number();
         tracing::Span::current().record("table", number);
         let mut values = Separator::new(core, tree.options(), Arc::default(), BTreeSet::new());
-        let table = match self.write_files(number, &mut values) {
-            Ok(table) => table,
+        let mut numbers = vec![number];
+        let added = match self.write_files(&mut numbers, &mut values) {
+            Ok(added) => added,
             Err(error) => {
                 if !core.options.wal && core.space.is_full() {
                     // The table may have overwritten the reserve (the ballast file for a full disk). Reclaim it rather
                     // than deleting it, or the caller's own log would consume the space.
                     core.space.reserve.take_back(&table_path(&core.dir, number));
                 }
-                core.remove_unused_files(&[values.abandon(), vec![number]].concat());
+                core.remove_unused_files(&[values.abandon(), numbers].concat());
                 return Err(error);
             }
         };
 
         let values = values.into_files();
-        let bytes = table.info().file_bytes + values.iter().map(|file| file.info().file_bytes).sum::<u64>();
+        let bytes = added.iter().map(|(_, table)| table.info().file_bytes).sum::<u64>()
+            + values.iter().map(|file| file.info().file_bytes).sum::<u64>();
         let change = Change {
             tree: Arc::clone(tree),
             removed: Vec::new(),
-            added: vec![(0, Arc::new(table))],
+            added,
             values,
             flushed: full.to_vec(),
             filtered_after: None,
@@ -188,29 +192,37 @@ impl<E: Env> FlushJob<'_, E> {
         Ok(bytes)
     }
 
-    /// Writes and syncs table `number` and its blob files.
-    fn write_files(&self, number: u64, values: &mut Separator<'_, E>) -> Result<Table<E>> {
+    /// Writes and syncs the tables and their blob files. Returns each table with its level.
+    fn write_files(
+        &self,
+        numbers: &mut Vec<u64>,
+        values: &mut Separator<'_, E>,
+    ) -> Result<Vec<(usize, Arc<Table<E>>)>> {
         let FlushJob { core, full, .. } = *self;
-        let written = self.write_table(number, values)?;
-        let table = core.open_table(&written)?;
-        assert_eq!(*table.info(), written, "the reopened table differs from the one written");
-        assert!(full.iter().any(|full| written.seq_max <= full.end.seq), "a memtable holds entries past its end");
+        let mut tables = Vec::new();
+        for written in self.write_tables(numbers, values)? {
+            let table = core.open_table(&written)?;
+            assert_eq!(*table.info(), written, "the reopened table differs from the one written");
+            assert!(full.iter().any(|full| written.seq_max <= full.end.seq), "a memtable holds entries past its end");
+            tables.push((0, Arc::new(table)));
+        }
+        if tables.len() > 1 {
+            core.env.reached("lsm.flush_sliced");
+        }
 
         values.finish()?;
         core.sync_dir(false)?;
-        Ok(table)
+        Ok(tables)
     }
 
-    fn write_table(&self, number: u64, values: &mut Separator<'_, E>) -> Result<TableInfo> {
+    fn write_tables(&self, numbers: &mut Vec<u64>, values: &mut Separator<'_, E>) -> Result<Vec<TableInfo>> {
         let FlushJob { core, tree, full, entries, .. } = *self;
-        let path = table_path(&core.dir, number);
-        let options = table_options(&tree.options(), 0);
         let readers = core.readers();
         let seqs: Vec<_> = readers.iter().map(|at| at.seq).collect();
 
         let sets: Vec<_> = full.iter().flat_map(|full| full.memtable.ranges()).collect();
         let ranges = RangeTombstones::joined(sets.iter().map(|set| &**set));
-        let mut kept_ranges =
+        let fragments =
             ranges.as_ref().map_or_else(Fragments::default, |set| Fragments::kept(set, &seqs, |_, _| false));
 
         let current = tree.current();
@@ -225,11 +237,11 @@ impl<E: Env> FlushJob<'_, E> {
         // Without a WAL, even a small memtable can keep the caller from truncating its own log.
         let fits_reserve = || core.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
         let frees_space = !sets.is_empty() || (!core.options.wal && core.space.is_full() && fits_reserve());
-        let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
-        builder.set_keyspace(tree.id, &tree.name);
-        builder.set_prefix_filter(core.prefix_filter(tree));
-        core.warm_cache_from(&mut builder);
-        core.memory.plan_l0_index(core, &mut builder);
+        // The ballast file only has room for one table.
+        let is_sliced = slices::table_bytes(&core.env, &tree.options(), core.room()).is_some() && !core.space.is_full();
+        let boundaries = if is_sliced { slices::boundaries(&current.version) } else { &[] };
+        let plan = FlushPlan { boundaries, fragments, shadowed, frees_space };
+        let mut output = FlushOutput::create(core, tree, plan, numbers)?;
 
         let mut iter = match full {
             [only] => only.memtable.iter(),
@@ -248,35 +260,15 @@ impl<E: Env> FlushJob<'_, E> {
                 core.env.share_cpu();
             }
             let entry = (iter.key(), iter.tag(), iter.value());
-            rewrite.add(entry, || false, |entry| add(&mut builder, values, &mut shadowed, entry))?;
-            throttle.charge(core, iter.key().len() + iter.value().len(), || builder.estimated_bytes() + values.bytes());
+            rewrite.add(entry, || false, |entry| output.add(values.place(entry)?))?;
+            throttle.charge(core, iter.key().len() + iter.value().len(), || output.bytes() + values.bytes());
             iter.next()?;
         }
 
-        rewrite.finish(|entry| add(&mut builder, values, &mut shadowed, entry))?;
+        rewrite.finish(|entry| output.add(values.place(entry)?))?;
         assert_eq!(entries_read, entries, "the flush saw every entry");
-
-        let (fragments, _) = kept_ranges.take_before(None);
-        shadowed.note_ranges(&fragments);
-        shadowed.store_in(&mut builder);
-        builder.add_ranges(fragments);
-        if builder.entries() == 0 {
-            core.env.reached("lsm.range_tombstone_alone");
-        }
-        core.finish_table(builder)
+        output.finish()
     }
-}
-
-/// Adds an entry to the table, moving a large value to a blob file and updating the shadowed bytes estimate.
-fn add<E: Env>(
-    builder: &mut TableBuilder<E>,
-    values: &mut Separator<'_, E>,
-    shadowed: &mut ShadowedBytes<'_, E>,
-    entry: Read<'_>,
-) -> Result<()> {
-    let (key, tag, value) = values.place(entry)?;
-    shadowed.note_entry(builder, (key, tag, value));
-    builder.add(key, tag, value)
 }
 
 /// Returns the range containing only `keyspace`, or all keyspace IDs if it is `None`.

@@ -6,6 +6,7 @@
 //! exceed [`Core::used_disk_bytes`] by no more than a newly allocated WAL segment, even after every memtable has been
 //! written to a table. **Checked by** `disk_usage_covers_every_file`.
 
+use super::compaction::garbage;
 use super::state::{Core, State};
 use crate::env::{Disk, Env};
 use crate::lsm::parts::disk_limit::DiskLimit;
@@ -74,6 +75,20 @@ impl<E: Env> Core<E> {
     pub(in crate::lsm) fn has_reclaimable_wal(&self) -> bool {
         let Some(limit) = self.gauge.limit() else { return false };
         self.memory.active_memtable_bytes() >= limit.check_bytes() || self.wal_file_bytes() > limit.overdue_bytes()
+    }
+
+    /// Returns true if a flush or compaction is running, or too much garbage is about to trigger one.
+    pub(in crate::lsm) fn is_reclaiming_space(&self) -> bool {
+        let current = self.tree.current();
+        let garbage_bytes_max = garbage::bytes_max(current.version.stored_bytes(), &self.tree.options(), self.room());
+        let has_excess = garbage::bytes(&current.version, self.oldest_reader()) > garbage_bytes_max;
+
+        let state = self.state.lock();
+        let can_compact = state.compaction_failure(self.tree.id).is_none() && !state.compactions.is_paused();
+        state.compactions.is_running()
+            || (state.index.flushes() > 0 && state.flush_error.is_none())
+            || self.footprint.deleting_bytes() > 0
+            || (has_excess && can_compact)
     }
 
     /// Returns the size of the ballast file and of two MANIFESTs, which coexist during a rewrite.

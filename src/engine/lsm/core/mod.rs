@@ -11,6 +11,7 @@
 //! | `stall`, `overdraft` | write stalls, and delegating them to the caller |
 //! | `memory` | enforcing the memory budget |
 //! | `disk_space`, `disk_full` | the free space that compactions need; freeing space on a full device |
+//! | `flush_output` | the tables that a flush writes |
 //! | `footprint` | the space in use under a disk limit |
 //! | `format_marker` | the format marker that locks out older releases |
 //! | `scrub`, `integrity` | file verification, in the background and on demand |
@@ -22,6 +23,7 @@ pub(super) mod compaction;
 pub(super) mod disk_full;
 pub(super) mod disk_space;
 pub(super) mod flush;
+mod flush_output;
 mod flusher;
 pub(super) mod footprint;
 mod format_marker;

@@ -4,7 +4,7 @@ use super::db::Engine;
 use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::env::{Env, EnvCondvar};
-use crate::lsm::core::compaction::garbage;
+use crate::lsm::core::compaction::{ShadowedBytes, garbage};
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::parts::disk_limit::DiskLimit;
 
@@ -56,7 +56,7 @@ impl<E: Env> Engine<E> {
         self.default_keyspace().start_flush();
     }
 
-    /// Flushes the memtables and drops their WAL, unless a running compaction is about to free space anyway. Call this
+    /// Flushes the memtables and drops their WAL, unless background work is about to free space anyway. Call this
     /// while writers wait for space, because otherwise only a write triggers a flush.
     ///
     /// # Errors
@@ -68,7 +68,12 @@ impl<E: Env> Engine<E> {
             core.run_as_leader(|leader| leader.check_sizes(core));
             return Ok(());
         }
-        if !core.has_reclaimable_wal() || core.state.lock().compactions.is_running() {
+        // Even a tiny memtable may hold the deletes that bring the live data back within its share.
+        let awaits_deletes = || {
+            self.disk_limit().is_some_and(|limit| self.disk_usage().live_bytes > limit.live_bytes())
+                && !core.tree.current().memtable.is_empty()
+        };
+        if !(core.has_reclaimable_wal() || awaits_deletes()) || core.is_reclaiming_space() {
             return Ok(());
         }
 
@@ -92,10 +97,26 @@ impl<E: Env> Engine<E> {
         }
     }
 
+    /// Returns the number of completed flushes.
+    pub(crate) fn flush_count(&self) -> u64 {
+        self.core().counters.flushes.get()
+    }
+
+    /// Estimates how much of [`DiskUsage::live_bytes`] the memtables delete or replace. Reads a sample of their keys.
+    pub(crate) fn unflushed_garbage_bytes(&self) -> u64 {
+        let current = self.core().tree.current();
+        let mut shadowed = ShadowedBytes::under(&current.version, 0).precise(true);
+        for memtable in current.immutables.iter().map(|full| &full.memtable).chain([&current.memtable]) {
+            shadowed.note_ranges_of(memtable, true);
+            shadowed.note_entries_of(memtable);
+        }
+        shadowed.take()
+    }
+
     /// Estimates how far deleting `keys` and a half-open `range` would lower [`DiskUsage::live_bytes`].
     pub(crate) fn bytes_freed_by(&self, keys: &[Vec<u8>], range: Option<(Vec<u8>, Vec<u8>)>) -> u64 {
         let current = self.core().tree.current();
-        let mut shadowed = crate::lsm::core::compaction::ShadowedBytes::under(&current.version, 0).precise(true);
+        let mut shadowed = ShadowedBytes::under(&current.version, 0).precise(true);
         for key in keys {
             shadowed.sample_key(key, crate::base::key::ValueKind::Delete);
         }

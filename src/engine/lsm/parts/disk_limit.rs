@@ -82,6 +82,12 @@ impl DiskLimit {
         self.0 / 32
     }
 
+    /// Returns how much of their share the inputs of earlier compactions may still use when another one starts. The rest
+    /// covers the largest indivisible compaction, which merges an overdue memtable (4%) into a full slice (5%).
+    pub(in crate::lsm) fn obsolete_bytes(self) -> u64 {
+        self.0 / 50
+    }
+
     pub(in crate::lsm) fn manifest_bytes(self) -> u64 {
         self.0.max(DiskLimit::BYTES_MIN) / 512
     }

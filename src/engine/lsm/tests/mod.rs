@@ -33,6 +33,7 @@ mod ranges;
 mod repair;
 mod scans;
 mod sizes;
+mod slices;
 mod space_reclamation;
 mod ttl;
 mod txn;

@@ -7,6 +7,8 @@
 //! and evicts those that reach this cutoff. Because the cutoff is global, the sweep passes over a hot database or hash
 //! tag. The `volatile-*` policies sweep the expiry index, and `volatile-ttl` simply takes its first entries.
 //!
+//! Sweeping in key order also concentrates the garbage in a few tables, which makes it cheap to reclaim.
+//!
 //! **Invariant:** a round evicts only keys eligible under the policy, and stops once it has met its byte target.
 //! **Checked by** `each_policy_evicts_its_coldest_keys_from_disk`.
 
@@ -29,6 +31,12 @@ const PROBES: u64 = 32;
 const KEYS_PER_PROBE: usize = 8;
 /// Maximum number of keys that one step examines.
 const SWEPT_KEYS_MAX: usize = 1024;
+/// A sweep evicts this many out of every `maxmemory-samples` keys. Compaction has to rewrite the others, so this
+/// trades accuracy for write amplification.
+const VICTIMS_PER_SAMPLE: f64 = 1.5;
+/// Measuring a key costs a read, so one record stands for this many while the round has over `SAMPLED_BYTES_MIN` left.
+const RECORDS_PER_MEASUREMENT: u64 = 8;
+const SAMPLED_BYTES_MIN: u64 = 128 << 10;
 
 /// Where the sweep continues. It outlives a round, so that all keys are examined equally often.
 #[derive(Debug, Default)]
@@ -52,6 +60,9 @@ pub struct DiskEviction<'r, E: Env> {
     left_bytes: u64,
     /// How many times the hand has reached the end of a database.
     swept_dbs: usize,
+    /// The number of records that were evicted while sampling, and the size of the last one that was measured.
+    records: u64,
+    record_bytes: u64,
 }
 
 impl<'r, E: Env> DiskEviction<'r, E> {
@@ -85,15 +96,25 @@ impl<'r, E: Env> DiskEviction<'r, E> {
 
         let live_bytes = engine.disk_usage().live_bytes.saturating_sub(Self::temporary_bytes(databases, engine)?);
         let left_bytes = live_bytes.saturating_sub(settings.bytes);
-        let mut round =
-            DiskEviction { databases, engine, policy, begun: context, dbs, cutoff: 0, left_bytes, swept_dbs: 0 };
+        let mut round = DiskEviction {
+            databases,
+            engine,
+            policy,
+            begun: context,
+            dbs,
+            cutoff: 0,
+            left_bytes,
+            swept_dbs: 0,
+            records: 0,
+            record_bytes: 0,
+        };
 
         if policy.by != By::Expiry {
-            // Just ahead of the hand, cold keys are twice as common as on average. This share therefore examines about
-            // `samples` keys per eviction. A large excess raises it, to avoid many sweeps.
-            let share = (0.5 / settings.samples.max(1) as f64).max(0.5 * left_bytes as f64 / live_bytes.max(1) as f64);
-            let scores = round.sample_scores()?;
-            round.cutoff = scores.iter().nth_back((scores.len() as f64 * share) as usize).copied().unwrap_or(0);
+            // A large excess raises the share, to avoid many sweeps.
+            let share = (VICTIMS_PER_SAMPLE / settings.samples.max(1) as f64)
+                .min(0.5)
+                .max(left_bytes as f64 / live_bytes.max(1) as f64);
+            round.cutoff = cutoff(&round.sample_scores()?, share);
         }
         Ok(Some(round))
     }
@@ -128,7 +149,7 @@ impl<'r, E: Env> DiskEviction<'r, E> {
         let evicted = evict_if(batch, self.policy, &chosen, notify, |ctx, Candidate { key, .. }, header| {
             let is_victim = self.left_bytes > 0 && self.score(key) >= self.cutoff;
             if is_victim {
-                self.left_bytes = self.left_bytes.saturating_sub(self.stored_bytes(ctx.epoch, key, header));
+                self.charge(ctx.epoch, key, header);
             }
             Ok(is_victim)
         })?;
@@ -225,6 +246,20 @@ impl<'r, E: Env> DiskEviction<'r, E> {
         self.swept_dbs += 1;
     }
 
+    /// Counts an evicted key towards the round's target.
+    fn charge(&mut self, epoch: u32, key: &[u8], header: &Header) {
+        let bytes = if header.split.is_some() || self.left_bytes <= SAMPLED_BYTES_MIN {
+            self.stored_bytes(epoch, key, header)
+        } else {
+            if self.records.is_multiple_of(RECORDS_PER_MEASUREMENT) {
+                self.record_bytes = self.stored_bytes(epoch, key, header);
+            }
+            self.records += 1;
+            self.record_bytes
+        };
+        self.left_bytes = self.left_bytes.saturating_sub(bytes);
+    }
+
     /// Estimates the compressed size of a key's record, expiry index entry and elements.
     fn stored_bytes(&self, epoch: u32, key: &[u8], header: &Header) -> u64 {
         let position = records::position(key, records::key_hash(key));
@@ -239,6 +274,18 @@ impl<'r, E: Env> DiskEviction<'r, E> {
         }
         self.engine.bytes_freed_by(&keys, header.split.map(|(id, _)| records::element_range(epoch, id)))
     }
+}
+
+/// Returns the score that about `share` of the keys just ahead of the hand reach, given the `scores` of random keys.
+///
+/// Cold keys accumulate between sweeps, so they are twice as common there as on average. Keys that merely lose a tie
+/// do not, because each round breaks ties differently.
+fn cutoff(scores: &BTreeSet<u64>, share: f64) -> u64 {
+    let wanted = (scores.len() as f64 * share) as usize;
+    let Some(rank) = scores.iter().nth_back(wanted / 2).map(|score| score >> 32) else { return 0 };
+    let colder = scores.iter().filter(|score| *score >> 32 > rank).count();
+    let tied = scores.iter().rev().filter(|score| *score >> 32 == rank);
+    tied.take(wanted - 2 * colder + 1).min().copied().unwrap_or(0)
 }
 
 /// Returns the user key within the store key of a record or an expiry index entry.

@@ -12,10 +12,12 @@
 use super::job::CompactionJob;
 use super::picker::{self, PickerInput};
 use super::plan::Compaction;
+use super::slices::SlicePicker;
 use super::{RunningCompactions, steps};
 use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::core::background::{IDLE, RetryBackoff};
 use crate::lsm::core::state::{Core, State};
+use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::versions::read_debt::Balance;
 use crate::lsm::versions::tree::{Tree, TreeState};
 use crate::lsm::versions::version::Version;
@@ -128,7 +130,7 @@ impl<'a, E: Env> Compactor<'a, E> {
     fn has_pinned_inputs(&self, state: &State<E>) -> bool {
         let Some(limit) = self.core.gauge.limit() else { return false };
         let held_bytes = if self.core.snapshots.len() == 0 { state.obsolete_bytes() } else { 0 };
-        held_bytes + self.core.footprint.deleting_bytes() > limit.file_bytes()
+        held_bytes + self.core.footprint.deleting_bytes() > limit.obsolete_bytes()
     }
 
     /// Returns whether the engine itself may be holding or deleting obsolete files. Unlike an iterator, such a job is
@@ -177,7 +179,23 @@ impl<'a, E: Env> Compactor<'a, E> {
         let fit =
             |picked: Option<Compaction<E>>, busy: &RunningCompactions<E>| steps::fit(&core.env, picked?, busy, room);
 
-        if let Some(due) = fit(picker::pick(&trees, busy, oldest, room), busy) {
+        let mut sliced = Vec::new();
+        let mut unsliced = Vec::new();
+        for keyspace in &trees {
+            match SlicePicker::new(keyspace, busy, oldest, room) {
+                Some(slices) => sliced.push(slices),
+                None => unsliced.push(keyspace.clone()),
+            }
+        }
+        let pick_idle = |is_long_idle| {
+            let slice = sliced.iter().find_map(|slices| slices.pick_idle(is_long_idle));
+            slice.or_else(|| picker::pick_idle(&unsliced, busy, oldest, is_long_idle))
+        };
+
+        let urgent = picker::pick_deleted(&trees, busy, oldest)
+            .or_else(|| sliced.iter().find_map(SlicePicker::pick))
+            .or_else(|| picker::pick(&unsliced, busy, oldest, room));
+        if let Some(due) = fit(urgent, busy) {
             return Some(due);
         }
         if let Some(due) = fit(self.pick_for_memory(state), busy) {
@@ -186,7 +204,7 @@ impl<'a, E: Env> Compactor<'a, E> {
 
         if self.is_idle {
             let is_long_idle = self.idle_time >= LONG_IDLE;
-            let due = fit(picker::pick_idle(&trees, busy, oldest, is_long_idle), busy);
+            let due = fit(pick_idle(is_long_idle), busy);
             if due.is_some() {
                 core.env.reached("lsm.compaction_idle");
             }
@@ -195,7 +213,7 @@ impl<'a, E: Env> Compactor<'a, E> {
             if due.is_some() {
                 return due;
             }
-            if !is_long_idle && picker::pick_idle(&trees, busy, oldest, true).is_some() {
+            if !is_long_idle && pick_idle(true).is_some() {
                 self.timeout = Some(self.capped_timeout(LONG_IDLE));
             }
             if has_snapshots {
@@ -204,7 +222,7 @@ impl<'a, E: Env> Compactor<'a, E> {
             }
         }
 
-        let picked = self.pick_for_readers(state);
+        let picked = self.pick_for_readers(state, oldest);
         fit(picked, state.compactions.running())
     }
 
@@ -236,7 +254,7 @@ impl<'a, E: Env> Compactor<'a, E> {
 
     /// Picks a read-triggered compaction. If none is due yet, shortens the timeout to when the debt threshold next
     /// drops.
-    fn pick_for_readers(&mut self, state: &mut State<E>) -> Option<Compaction<E>> {
+    fn pick_for_readers(&mut self, state: &mut State<E>, oldest: ReadPoint) -> Option<Compaction<E>> {
         let core = self.core;
         let State { trees, index, compactions, .. } = state;
 
@@ -249,7 +267,10 @@ impl<'a, E: Env> Compactor<'a, E> {
                 Balance::Due if due.is_some() => {}
                 Balance::Due => {
                     let tree = PickerInput::new(&core.env, &keyspace.tree, &keyspace.version);
-                    due = picker::pick_for_readers(&tree, compactions.running());
+                    due = match SlicePicker::new(&tree, compactions.running(), oldest, core.room()) {
+                        Some(slices) => slices.pick_for_readers(),
+                        None => picker::pick_for_readers(&tree, compactions.running()),
+                    };
                 }
             }
             true

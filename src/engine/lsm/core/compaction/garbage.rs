@@ -25,7 +25,7 @@ use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::disk_limit::GARBAGE_BYTES_MIN;
 use crate::lsm::parts::events::CompactionReason;
-use crate::lsm::parts::options::CompactionStyle;
+use crate::lsm::parts::options::{CompactionStyle, Options};
 use crate::lsm::versions::version::Version;
 use crate::planted;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub(super) fn is_negligible<E: Env>(version: &Version<E>) -> bool {
 }
 
 /// Returns the bytes freed by compacting `table` down to the last level.
-fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
+pub(super) fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
     let info = table.info();
     if info.seq_max > oldest.seq {
         return 0;
@@ -57,6 +57,12 @@ fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
     let expired = table.expiries().map_or(0, |expiries| expiries.expired(oldest.time));
     let expired_bytes = if expired == 0 { 0 } else { info.bytes_with_values() / info.entries * expired };
     table.hidden_bytes().saturating_add(expired_bytes)
+}
+
+/// Returns the garbage limit for a keyspace of `stored_bytes`.
+pub(in crate::lsm) fn bytes_max(stored_bytes: u64, options: &Options, room: DiskSpace) -> u64 {
+    let default_limit = (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * options.memtable_bytes as u64);
+    default_limit.min(room.garbage_bytes_max(stored_bytes)).max(GARBAGE_BYTES_MIN)
 }
 
 /// Picks the most profitable compaction if the keyspace is over its garbage limit.
@@ -70,9 +76,7 @@ pub(super) fn pick<E: Env>(
     let is_leveled = keyspace.options.compaction_style == CompactionStyle::Leveled;
     let garbage_bytes = if is_leveled { bytes(keyspace.version, oldest) } else { keyspace.version.values().sizes().2 };
     let stored_bytes = keyspace.version.stored_bytes();
-    let default_limit =
-        (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * keyspace.options.memtable_bytes as u64);
-    if garbage_bytes <= default_limit.min(room.garbage_bytes_max(stored_bytes)).max(GARBAGE_BYTES_MIN) {
+    if garbage_bytes <= bytes_max(stored_bytes, &keyspace.options, room) {
         return None;
     }
 
@@ -126,13 +130,18 @@ fn level_candidate<E: Env>(
     ranked.into_iter().find_map(|(gain, level, table)| Some((gain, picker::push_down(keyspace, level, table, busy)?)))
 }
 
+/// Selects the blob files that are at least as wasteful as a keyspace with `percent` garbage.
+pub(super) fn blob_threshold(percent: u64) -> GcThreshold {
+    GcThreshold::Above { percent: percent.saturating_sub(1).min(PERCENT_MAX), before: u64::MAX }
+}
+
 /// Picks a table that refers to the blob file with the most garbage. `percent` is the keyspace's garbage percentage.
-fn blob_candidate<E: Env>(
+pub(super) fn blob_candidate<E: Env>(
     keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     percent: u64,
 ) -> Option<Candidate<E>> {
-    let urgency = GcThreshold::Above { percent: percent.saturating_sub(1).min(PERCENT_MAX), before: u64::MAX };
+    let urgency = blob_threshold(percent);
     let worst = *keyspace.version.collectable_blobs(urgency).first()?;
     let compaction = picker::pick_for_blob_garbage(keyspace, busy, urgency)?;
 

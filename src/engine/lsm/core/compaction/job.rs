@@ -18,7 +18,7 @@
 use super::corruption::{CorruptRange, SkipDeleted};
 use super::picker::table_options;
 use super::plan::{Compaction, Work};
-use super::{BaseExpiryLookup, LimitedWrites, Read, Rewrite, ShadowedBytes, Writer, untouched};
+use super::{BaseExpiryLookup, LimitedWrites, Read, Rewrite, ShadowedBytes, Writer, slices, untouched};
 use crate::base::key::SeqNum;
 use crate::base::logging;
 use crate::base::{Result, report_panic};
@@ -289,15 +289,24 @@ fn can_relocate<E: Env>(compaction: &Compaction<E>, file_no: u64) -> bool {
 /// Returns the target size of the output tables.
 fn output_table_bytes<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> u64 {
     let room = core.room();
-    let bytes_max = options.table_bytes.min(room.file_bytes_max);
-    let input_bytes = compaction.input_bytes();
-    if room.limit.is_none() || input_bytes <= bytes_max {
+    let mut bytes_max = options.table_bytes.min(room.file_bytes_max);
+    let mut output_bytes = compaction.input_bytes();
+    if compaction.is_sliced
+        && let Some(slice_bytes) = slices::table_bytes(&core.env, options, room)
+    {
+        // The garbage is an estimate, so err towards a larger output.
+        let hidden_bytes = compaction.inputs().map(|(_, table)| table.hidden_bytes()).fold(0, u64::saturating_add);
+        output_bytes = output_bytes.saturating_sub(hidden_bytes / 8 * 7);
+        let replaces_table = compaction.inputs().any(|(level, _)| level == compaction.output_level);
+        bytes_max = if replaces_table { slice_bytes } else { slice_bytes.min(bytes_max) };
+    }
+    if room.limit.is_none() || output_bytes <= bytes_max {
         return bytes_max;
     }
 
     // Under a disk limit most compactions add a little to a single table. Split it evenly, because cutting it at the
     // maximum would leave another tiny table behind every time.
-    input_bytes.div_ceil(input_bytes.div_ceil(bytes_max))
+    output_bytes.div_ceil(output_bytes.div_ceil(bytes_max))
 }
 
 impl<'a, E: Env> Outputs<'a, E> {
@@ -326,12 +335,15 @@ impl<'a, E: Env> Outputs<'a, E> {
             numbers,
             throttle: LimitedWrites::new(Writer::Compaction),
             grandparents_passed: 0,
-            shadowed: ShadowedBytes::under(&compaction.version, compaction.output_level + 1)
-                .precise(core.gauge.limit().is_some()),
+            shadowed: ShadowedBytes::under_outputs(compaction).precise(core.gauge.limit().is_some()),
             table_bytes,
             builder_bytes_max: core.budget().map_or(u64::MAX, Budget::builder_bytes),
             cache_bytes_max: core.cache_bytes_for_compaction(),
-            split_points: if compaction.splits { compaction.tables_below() } else { &compaction.skipped },
+            split_points: match compaction.splits {
+                true if compaction.is_sliced => slices::boundaries(&compaction.version),
+                true => compaction.tables_below(),
+                false => &compaction.skipped,
+            },
         }
     }
 

@@ -29,6 +29,7 @@ pub(super) fn bytes<E: Env>(tables: &[Arc<Table<E>>]) -> u64 {
 }
 
 /// The current and target sizes of the levels.
+#[derive(Clone)]
 pub(in crate::lsm) struct LevelSizes {
     /// The compaction score for L0.
     l0_score: f64,

@@ -4,7 +4,8 @@
 //! and `delete_only` the tables to drop unread. `garbage` bounds the wasted space, and `steps` fits a compaction into
 //! the free space. `tiered` replaces the picker if the user chose that style. `job` runs the compaction (I/O, on a
 //! background thread or on the caller's thread for a manual one), at the rate that `rate_limiter` allows. `compactor`
-//! is the background thread, `manual` implements manual compactions, and `schedule` coordinates the two.
+//! is the background thread, `manual` implements manual compactions, and `schedule` coordinates the two. Under a
+//! disk limit, `slices` replaces the leveled rules.
 //!
 //! [`Retention`] decides which entries survive, and [`Rewrite`] what is written for them. Flushes use both too.
 
@@ -24,6 +25,7 @@ mod rewrite;
 mod running;
 mod schedule;
 mod shadowed_bytes;
+pub(super) mod slices;
 mod small_tables;
 pub(super) mod steps;
 mod tiered;

@@ -89,6 +89,16 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
         && small_tables::find(version, options, |_, _| Some(())).is_none()
 }
 
+/// Picks tables that are entirely or mostly deleted. This takes priority over [`pick`].
+pub(super) fn pick_deleted<E: Env>(
+    trees: &[PickerInput<'_, E>],
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+) -> Option<Compaction<E>> {
+    let deletion = trees.iter().find_map(|keyspace| delete_only::pick(keyspace, busy, oldest));
+    deletion.or_else(|| trees.iter().find_map(|keyspace| delete_only::pick_mostly_covered(keyspace, busy, oldest)))
+}
+
 /// Picks the most urgent compaction whose inputs are not busy, across all trees. `oldest` is the oldest reader's read
 /// point.
 pub(in crate::lsm) fn pick<E: Env>(
@@ -97,13 +107,6 @@ pub(in crate::lsm) fn pick<E: Env>(
     oldest: ReadPoint,
     room: DiskSpace,
 ) -> Option<Compaction<E>> {
-    let deletion = trees.iter().find_map(|keyspace| delete_only::pick(keyspace, busy, oldest));
-    if let Some(deletion) =
-        deletion.or_else(|| trees.iter().find_map(|keyspace| delete_only::pick_mostly_covered(keyspace, busy, oldest)))
-    {
-        return Some(deletion);
-    }
-
     // Check garbage before level sizes, or steady writes would starve garbage collection.
     if let Some(picked_for_garbage) = trees.iter().find_map(|keyspace| garbage::pick(keyspace, busy, oldest, room)) {
         return Some(picked_for_garbage);
@@ -320,6 +323,7 @@ pub(in crate::lsm) fn in_place<E: Env>(
 }
 
 /// The picker's view of a tree.
+#[derive(Clone)]
 pub(in crate::lsm) struct PickerInput<'a, E: Env> {
     pub(super) env: &'a E,
     pub(super) tree: &'a Arc<Tree<E>>,
@@ -345,6 +349,7 @@ impl<'a, E: Env> PickerInput<'a, E> {
             reason: CompactionReason::Full,
             urgency: None,
             splits: false,
+            is_sliced: false,
             skipped: Vec::new(),
         }
     }

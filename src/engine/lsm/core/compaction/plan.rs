@@ -46,6 +46,8 @@ pub(in crate::lsm) struct Compaction<E: Env> {
     pub(in crate::lsm) urgency: Option<GcThreshold>,
     /// Whether to cut the outputs so that each overlaps at most one table in the [level below](Self::tables_below).
     pub(in crate::lsm) splits: bool,
+    /// Whether the [slice picker](super::slices) planned it, in which case it cannot be divided any further.
+    pub(super) is_sliced: bool,
     /// Output-level tables between the inputs that [stay in place](super::untouched), in key order.
     pub(super) skipped: Vec<Arc<Table<E>>>,
 }

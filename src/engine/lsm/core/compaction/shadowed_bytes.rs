@@ -22,6 +22,7 @@
 
 use super::Read;
 use super::delete_only::runs_by_age;
+use super::plan::Compaction;
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
@@ -32,6 +33,7 @@ use crate::lsm::data::ranges::format::Fragment;
 use crate::lsm::data::ranges::{Cover, Edge, Fragments, RangeTombstones};
 use crate::lsm::data::table::{Table, TableBuilder};
 use crate::lsm::data::values::reference_of;
+use crate::lsm::parts::options::CompactionStyle;
 use crate::lsm::versions::version::{Version, overlapping};
 use std::mem::take;
 use std::sync::Arc;
@@ -127,6 +129,20 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         }
     }
 
+    /// Starts an estimate against the tables that are older than the outputs of `compaction`.
+    pub(super) fn under_outputs(compaction: &'v Compaction<E>) -> ShadowedBytes<'v, E> {
+        let mut shadowed = ShadowedBytes::under(&compaction.version, compaction.output_level + 1);
+        if compaction.output_level == 0 && compaction.tree.options().compaction_style == CompactionStyle::Leveled {
+            let is_older = |table: &&Arc<Table<E>>| {
+                compaction.inputs().all(|(_, input)| table.info().seq_max < input.info().seq_max)
+                    && compaction.inputs().any(|(_, input)| table.info().meets(input.info()))
+            };
+            let in_l0 = compaction.version.levels()[0].iter().filter(is_older).map(std::slice::from_ref);
+            shadowed.older = in_l0.chain(shadowed.older).collect();
+        }
+        shadowed
+    }
+
     /// Trades more reads for an estimate without bias, which eviction under a disk limit depends on.
     pub(in crate::lsm) fn precise(self, is_precise: bool) -> ShadowedBytes<'v, E> {
         ShadowedBytes { is_precise, ..self }
@@ -161,10 +177,17 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
 
     /// Stores the estimate in `builder`, after its last entry, and resets it for the next table.
     pub(in crate::lsm) fn store_in(&mut self, builder: &mut TableBuilder<E>) {
+        self.store_part_in(builder);
+        self.take();
+    }
+
+    /// Like [`store_in`](Self::store_in), but keeps the sampling rate, so that many small tables cost no more reads than
+    /// one large one.
+    pub(in crate::lsm) fn store_part_in(&mut self, builder: &mut TableBuilder<E>) {
         let RetainedVersions { raw_bytes, table_raw_bytes, separated_bytes, .. } = take(&mut self.retained);
         let fraction = raw_bytes as f64 / table_raw_bytes.max(1) as f64;
         let compressed_bytes = (fraction * builder.estimated_bytes() as f64).ceil() as u64;
-        builder.set_hidden_bytes(self.take() + compressed_bytes + separated_bytes);
+        builder.set_hidden_bytes(take(&mut self.bytes) + compressed_bytes + separated_bytes);
     }
 
     /// Adds the bytes that a new entry for `key` shadows in older tables.

@@ -45,7 +45,10 @@ pub(in crate::lsm) fn fit<E: Env>(
 
     let room_bytes = room.compaction_bytes;
     let needed = compaction.input_bytes();
-    if compaction.reason == CompactionReason::Small && would_undo_split(&compaction, room_bytes) {
+    if compaction.reason == CompactionReason::Small
+        && !compaction.is_sliced
+        && would_undo_split(&compaction, room_bytes)
+    {
         return None;
     }
     if room.limit.is_some() && !has_room_for_blobs(&compaction, busy, room_bytes) {
@@ -62,6 +65,9 @@ pub(in crate::lsm) fn fit<E: Env>(
     }
     if busy.input_bytes().is_some() {
         return None;
+    }
+    if compaction.is_sliced {
+        return Some(compaction);
     }
 
     if room.limit.is_some()
