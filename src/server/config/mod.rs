@@ -753,8 +753,8 @@ mod tests {
         let cache = [("maxmemory-policy", "allkeys-lru"), ("maxmemory", "100mb"), ("maxdisk", "1gb")];
         let limited = config.changed(&cache).unwrap();
         assert_eq!(limited.disk_backlog_bytes(), 32 << 20);
-        assert_eq!(limited.get(&setting::REPL_BACKLOG_DISK_SIZE.parameter), "33554432");
-        assert!(!limited.differs(&config, &setting::REPL_BACKLOG_DISK_SIZE.parameter));
+        assert_eq!(limited.get(setting::REPL_BACKLOG_DISK_SIZE.parameter), "33554432");
+        assert!(!limited.differs(&config, setting::REPL_BACKLOG_DISK_SIZE.parameter));
         assert!(config.changed(&[("maxdisk", "100")]).unwrap_err().1.unwrap().contains("at least 8mb"));
 
         config.set("cluster-enabled", "yes").unwrap();

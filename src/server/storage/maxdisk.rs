@@ -162,8 +162,8 @@ impl DiskQuota {
 
     fn is_catching_up(&self, stall_bytes: u64) -> bool {
         let databases = self.backend.databases();
-        let is_over =
-            self.used_bytes() > stall_bytes || self.backend.engine().is_some_and(|engine| engine.is_flush_overdue());
+        let is_over = self.used_bytes() > stall_bytes
+            || self.backend.engine().is_some_and(|engine| engine.is_flush_overdue() || engine.has_compaction_backlog());
         // There is no point in delaying a command that will be rejected.
         is_over && !databases.exceeds_maxdisk() && !databases.follows()
     }

@@ -6,13 +6,13 @@
 //! exceed [`Core::used_disk_bytes`] by no more than a newly allocated WAL segment, even after every memtable has been
 //! written to a table. **Checked by** `disk_usage_covers_every_file`.
 
-use super::compaction::garbage;
+use super::compaction::{garbage, slices};
 use super::state::{Core, State};
 use crate::env::{Disk, Env};
 use crate::lsm::parts::disk_limit::DiskLimit;
 use crate::lsm::parts::file_names::WAL_DIR;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// The sizes of the WAL, the metadata and the files that are being deleted.
 #[derive(Default)]
@@ -23,6 +23,7 @@ pub(in crate::lsm) struct Footprint {
     manifest_bytes: AtomicU64,
     /// Files that have left the obsolete lists but still exist.
     deleting_bytes: AtomicU64,
+    has_backlog: AtomicBool,
 }
 
 impl Footprint {
@@ -77,18 +78,36 @@ impl<E: Env> Core<E> {
         self.memory.active_memtable_bytes() >= limit.check_bytes() || self.wal_file_bytes() > limit.overdue_bytes()
     }
 
-    /// Returns true if a flush or compaction is running, or too much garbage is about to trigger one.
+    /// Returns true if a flush or compaction is freeing space, or too much garbage is about to trigger one.
     pub(in crate::lsm) fn is_reclaiming_space(&self) -> bool {
         let current = self.tree.current();
         let garbage_bytes_max = garbage::bytes_max(current.version.stored_bytes(), &self.tree.options(), self.room());
         let has_excess = garbage::bytes(&current.version, self.oldest_reader()) > garbage_bytes_max;
 
         let state = self.state.lock();
-        let can_compact = state.compaction_failure(self.tree.id).is_none() && !state.compactions.is_paused();
-        state.compactions.is_running()
+        state.compactions.running().frees_space()
             || (state.index.flushes() > 0 && state.flush_error.is_none())
             || self.footprint.deleting_bytes() > 0
-            || (has_excess && can_compact)
+            || ((has_excess || self.footprint.has_backlog.load(Relaxed)) && self.can_compact(&state))
+    }
+
+    fn can_compact(&self, state: &State<E>) -> bool {
+        state.compaction_failure(self.tree.id).is_none() && !state.compactions.is_paused()
+    }
+
+    /// Returns true if writers should wait for sliced compaction. A backlog that built up while a cache fills would
+    /// otherwise have to be worked off in one long wait, before the first delete could free any space.
+    pub(in crate::lsm) fn has_compaction_backlog(&self) -> bool {
+        self.footprint.has_backlog.load(Relaxed) && self.can_compact(&self.state.lock())
+    }
+
+    pub(super) fn measure_backlog(&self, limit: DiskLimit) {
+        let table_bytes = slices::table_bytes(&self.env, &self.tree.options(), self.room());
+        let bytes =
+            table_bytes.map_or(0, |table_bytes| slices::backlog_bytes(&self.tree.current().version, table_bytes));
+        // A larger backlog predates the limit, and writers do not wait for what they did not cause.
+        let awaited = limit.compaction_bytes() / 2..limit.compaction_bytes().saturating_mul(3);
+        self.footprint.has_backlog.store(awaited.contains(&bytes), Relaxed);
     }
 
     /// Returns the size of the ballast file and of two MANIFESTs, which coexist during a rewrite.

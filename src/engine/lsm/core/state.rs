@@ -268,8 +268,9 @@ impl<E: Env> Core<E> {
 
     /// Measures free disk space. The caller must not hold the state lock.
     pub(in crate::lsm) fn measure_disk_space(&self) -> DiskSpace {
-        if self.gauge.limit().is_some() {
+        if let Some(limit) = self.gauge.limit() {
             self.measure_wal();
+            self.measure_backlog(limit);
         }
         self.gauge.measure(&self.env, &self.dir, &self.memory)
     }

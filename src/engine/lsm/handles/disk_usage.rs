@@ -97,6 +97,11 @@ impl<E: Env> Engine<E> {
         }
     }
 
+    /// Returns true if writers should wait because compactions are behind. Only meaningful while there is a limit.
+    pub(crate) fn has_compaction_backlog(&self) -> bool {
+        self.core().has_compaction_backlog()
+    }
+
     /// Returns the number of completed flushes.
     pub(crate) fn flush_count(&self) -> u64 {
         self.core().counters.flushes.get()

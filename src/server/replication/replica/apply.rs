@@ -122,22 +122,26 @@ impl Applier {
         self.replication.note_lack_of_space();
         let has_no_remedy = self.replication.cluster.is_some() || self.replication.flushes_before_copy();
         self.replication.replica.needs_room.store(true, Ordering::Relaxed);
-        match has_no_remedy {
-            true => "the disk has no space for the master's data".to_owned(),
-            false if self.replication.flushes_before_copy() => {
-                "the disk has no space for both datasets, so the next attempt deletes the old one first".to_owned()
-            }
-            false => "the disk has no space for both the old and the new dataset; `CONFIG SET repl-diskless-load \
-                 flush-before-load` deletes the old data first"
-                .to_owned(),
-        }
+        let text = if has_no_remedy {
+            "the disk has no space for the master's data"
+        } else if self.replication.flushes_before_copy() {
+            "the disk has no space for both datasets, so the next attempt deletes the old one first"
+        } else {
+            "the disk has no space for both the old and the new dataset; `CONFIG SET repl-diskless-load \
+             flush-before-load` deletes the old data first"
+        };
+        text.to_owned()
     }
 
     /// Returns whether this is a cache whose volume has no room for a second dataset as large as the current one.
     fn must_make_room(&self) -> bool {
         let replication = &self.replication;
         let config = replication.config();
-        let Some(engine) = replication.backend.engine().filter(|_| config.flushes_to_make_room()) else { return false };
+        if !config.flushes_to_make_room() {
+            return false;
+        }
+
+        let Some(engine) = replication.backend.engine() else { return false };
         let free_bytes = replication.env.disk().free_space(&config.data_dir);
         free_bytes.is_ok_and(|bytes| bytes < engine.disk_usage().live_bytes)
     }

@@ -10,6 +10,7 @@ use super::plan::{Compaction, Work};
 use crate::env::Env;
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::Table;
+use crate::lsm::parts::events::CompactionReason;
 use std::sync::Arc;
 
 /// The running compactions.
@@ -20,6 +21,7 @@ struct Reservation<E: Env> {
     /// The output level. `None` if there are no outputs or they go to L0, where tables may overlap.
     output_level: Option<usize>,
     inputs: Vec<Arc<Table<E>>>,
+    reason: CompactionReason,
 }
 
 impl<E: Env> Default for RunningCompactions<E> {
@@ -36,6 +38,11 @@ impl<E: Env> RunningCompactions<E> {
     /// Returns true if a running compaction has table `file_no` as input.
     pub(in crate::lsm) fn has(&self, file_no: u64) -> bool {
         self.0.iter().flat_map(|running| &running.inputs).any(|table| table.info().file_no == file_no)
+    }
+
+    /// Returns true if a running compaction was picked in order to free space.
+    pub(in crate::lsm) fn frees_space(&self) -> bool {
+        self.0.iter().any(|running| running.reason == CompactionReason::Dirty)
     }
 
     /// Returns the total input size, or `None` if no compaction is running.
@@ -69,7 +76,7 @@ impl<E: Env> RunningCompactions<E> {
         let output_level = (compaction.work != Work::Drop && level > 0).then_some(level);
         let has_conflict = output_level.is_some_and(|level| self.writes(keyspace, level, inputs.iter()));
         assert!(!has_conflict, "two compactions write the same keys to level {level}");
-        self.0.push(Reservation { keyspace, output_level, inputs });
+        self.0.push(Reservation { keyspace, output_level, inputs, reason: compaction.reason });
     }
 
     /// Unregisters a finished compaction.

@@ -61,6 +61,16 @@ pub(in crate::lsm) fn boundaries<E: Env>(version: &Version<E>) -> &[Arc<Table<E>
     version.levels().last().and_then(|tables| tables.get(1..)).unwrap_or_default()
 }
 
+/// Returns by how much level 0 exceeds the size at which its slices are due to be rewritten.
+pub(in crate::lsm) fn backlog_bytes<E: Env>(version: &Version<E>, table_bytes: u64) -> u64 {
+    let boundaries = boundaries(version);
+    let mut slice_bytes = vec![0; boundaries.len() + 1];
+    for info in version.levels()[0].iter().map(|table| table.info()) {
+        slice_bytes[boundaries.partition_point(|next| next.info().low() <= info.low())] += info.file_bytes;
+    }
+    slice_bytes.into_iter().map(|bytes: u64| bytes.saturating_sub(table_bytes / 2)).sum()
+}
+
 /// A table and its level.
 type Placed<'a, E> = (usize, &'a Arc<Table<E>>);
 
