@@ -6,6 +6,7 @@
 use super::child::{Ending, Reply};
 use super::forks::Mailbox;
 use super::sandbox;
+use crate::api::services::state;
 use crate::runtime::world;
 use crate::{FaultEvent, Outcome, Switch, TraceEvent, Violation};
 use libc::c_int;
@@ -70,7 +71,9 @@ pub(super) fn prepare(mailbox: &Mailbox) {
 }
 
 extern "C" fn on_signal(signal: c_int) {
-    report(Cause::Signal(signal));
+    if signal != SPINNING || !state::is_changing() {
+        report(Cause::Signal(signal));
+    }
 
     // A hung run gets the signal again later.
     if FATAL.contains(&signal) {

@@ -13,7 +13,7 @@ pub mod net;
 mod network;
 mod programs;
 pub mod signal;
-mod state;
+pub(super) mod state;
 mod supervisor;
 pub mod turmoil;
 

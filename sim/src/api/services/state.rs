@@ -333,6 +333,12 @@ pub(super) fn polled_node() -> Option<u8> {
     STATE.try_with(|state| state.try_borrow().ok()?.as_ref()?.current_node()).ok()?
 }
 
+/// Returns whether a signal has interrupted a change, during which [`polled_node`] knows nothing.
+#[allow(dead_code, reason = "only some systems and features have hermetic tests")]
+pub(crate) fn is_changing() -> bool {
+    STATE.try_with(|state| state.try_borrow().is_err()).unwrap_or(false)
+}
+
 pub(crate) fn is_client(node: u8) -> bool {
     node > 0
         && STATE.with_borrow(|state| state.as_ref().is_some_and(|state| !state.nodes[usize::from(node) - 1].is_host))
