@@ -43,7 +43,7 @@ use std::sync::atomic::Ordering;
 
 /// Maximum number of carried bytes: enough to sustain 80 MB/s of appends through a 50 ms roll.
 const CARRIED_BYTES_MAX: u64 = 4 << 20;
-/// The smallest increment by which the old segment file grows to hold carried frames.
+/// The increment by which the old segment file grows to hold carried frames.
 const CARRIED_STEP_BYTES: u64 = 64 << 10;
 
 /// An unfinished roll: the old segment has ended, but its successor is not durable yet.
@@ -296,18 +296,14 @@ impl<E: Env> LogInner<E> {
     pub(super) fn may_carry(&self, io: &mut ActiveSegment<E>, stage: &LogBuffer, extra_bytes: u64) -> Result<bool> {
         let Some(next) = &io.next else { unreachable!("a roll is in progress") };
         let end = stage.end() + extra_bytes;
-        let carried_bytes = end - next.segment.header.base_lsn;
-        let is_small = carried_bytes <= self.env.limit("aof.carried", CARRIED_BYTES_MAX);
+        let is_small = end - next.segment.header.base_lsn <= self.env.limit("aof.carried", CARRIED_BYTES_MAX);
         if next.ahead || !is_small || stage.encrypts() {
             return Ok(false);
         }
 
         let need = io.active.offset(end);
         if need > io.file_bytes {
-            // Grow geometrically, because an append waits for each step.
-            let ahead_bytes = (3 * carried_bytes).min(CARRIED_BYTES_MAX.saturating_sub(carried_bytes));
-            let limit = (need.div_ceil(CARRIED_STEP_BYTES) + ahead_bytes / CARRIED_STEP_BYTES) * CARRIED_STEP_BYTES;
-            match io.active.grow(io.file_bytes, need, limit, true) {
+            match io.active.grow(io.file_bytes, need, need.next_multiple_of(CARRIED_STEP_BYTES), true) {
                 Err(error) if *error.kind() == ErrorKind::NoSpace => return Ok(false),
                 grown => io.file_bytes = grown.map_err(|error| self.fail(error))?,
             }
