@@ -409,9 +409,10 @@ impl Config {
     }
 
     /// Returns whether a replica flushes its data before a full resync that would not fit beside it. A volume that is
-    /// sized for `maxdisk` has room for only one dataset.
+    /// sized for `maxdisk` has room for only one dataset, but only a cache can afford to lose it.
     pub(crate) fn flushes_to_make_room(&self) -> bool {
-        self.disk_limit().is_some() && !matches!(self.value(setting::REPL_DISKLESS_LOAD), DisklessLoad::Swap)
+        let is_cache = self.disk_limit().is_some() && self.max_memory().policy.by != By::Nothing;
+        is_cache && !matches!(self.value(setting::REPL_DISKLESS_LOAD), DisklessLoad::Swap)
     }
 
     /// Returns the context for parsing ACL rules.

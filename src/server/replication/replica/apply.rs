@@ -10,7 +10,7 @@ use crate::base::{Error, ErrorKind};
 use crate::command::Context;
 use crate::command::db::Diverged;
 use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
-use crate::env::{Disk, Env};
+use crate::env::Env;
 use crate::replication::psync::MasterCondition;
 use crate::replication::{History, StreamPosition};
 use crate::resp::{Encoder, Protocol};
@@ -118,32 +118,20 @@ impl Applier {
             return error.to_string();
         }
 
-        self.status.lacks_space.store(true, Ordering::Relaxed);
         self.replication.note_lack_of_space();
         let has_no_remedy = self.replication.cluster.is_some() || self.replication.flushes_before_copy();
         self.replication.replica.needs_room.store(true, Ordering::Relaxed);
+        let makes_room = !has_no_remedy && self.replication.flushes_before_copy();
+        self.status.lacks_space.store(!makes_room, Ordering::Relaxed);
         let text = if has_no_remedy {
             "the disk has no space for the master's data"
-        } else if self.replication.flushes_before_copy() {
+        } else if makes_room {
             "the disk has no space for both datasets, so the next attempt deletes the old one first"
         } else {
             "the disk has no space for both the old and the new dataset; `CONFIG SET repl-diskless-load \
              flush-before-load` deletes the old data first"
         };
         text.to_owned()
-    }
-
-    /// Returns whether this is a cache whose volume has no room for a second dataset as large as the current one.
-    fn must_make_room(&self) -> bool {
-        let replication = &self.replication;
-        let config = replication.config();
-        if !config.flushes_to_make_room() {
-            return false;
-        }
-
-        let Some(engine) = replication.backend.engine() else { return false };
-        let free_bytes = replication.env.disk().free_space(&config.data_dir);
-        free_bytes.is_ok_and(|bytes| bytes < engine.disk_usage().live_bytes)
     }
 
     /// Deletes a target's data and reclaims the space. The target remembers its master but gets a new replication ID,
@@ -172,9 +160,6 @@ impl Applier {
         let spool = self.spool.clone();
         let began = self.replication.env.now();
         let offset = copy.offset;
-        if self.must_make_room() {
-            replication.replica.needs_room.store(true, Ordering::Relaxed);
-        }
         if replication.flushes_before_copy() {
             for target in targets.iter() {
                 self.flush(target, &copy)?;

@@ -78,7 +78,7 @@ pub(crate) struct ReplicaState {
     hides_stale: AtomicBool,
     /// Whether the data was flushed for a full resync that has not finished.
     pub(super) is_emptied: AtomicBool,
-    /// Whether the next full resync is known not to fit beside the current data.
+    /// Whether a full resync has run out of space beside the current data.
     pub(super) needs_room: AtomicBool,
 }
 
