@@ -60,7 +60,7 @@ pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
     if !run.workload.fills() {
         work.load()?;
     }
-    if run.workload != Workload::ReadRandomFresh {
+    if !matches!(run.workload, Workload::ReadRandomFresh | Workload::SeekRandomFresh) {
         if !run.workload.fills() {
             store.settle()?;
             process::wait_until_quiet()?;

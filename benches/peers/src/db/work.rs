@@ -80,7 +80,7 @@ impl Work<'_> {
             ReadRandom => timed(|| target.each(self.meter(1), random(self.run.hot_keys()), Client::get)),
             ReadRandomCold | ReadRandomFresh => timed(|| target.each(self.meter(1), random(num), Client::get)),
             ReadMissing => timed(|| target.each(self.meter(1), random(num), Client::get_missing)),
-            SeekRandom | SeekRandomLater => timed(|| target.each(self.meter(1), random(num), seek)),
+            SeekRandom | SeekRandomLater | SeekRandomFresh => timed(|| target.each(self.meter(1), random(num), seek)),
             ReadSeq => self.scan(Scan::All),
             ReadReverse => self.scan(Scan::Back),
             ReadWhileWriting => self.beside_writer(|| target.each(self.meter(1), random(num), Client::get)),

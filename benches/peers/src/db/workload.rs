@@ -27,6 +27,8 @@ pub enum Workload {
     SeekRandom,
     /// The same after five seconds of such reads.
     SeekRandomLater,
+    /// The same right after the load.
+    SeekRandomFresh,
     /// Scans the whole database forwards.
     ReadSeq,
     /// Scans the whole database backwards.
@@ -53,7 +55,7 @@ impl Workload {
         all.extend([1, 2, 8].map(FillBatch));
         all.extend(SYNC_THREADS.map(FillSync));
         all.extend([Overwrite, ReadRandom, ReadRandomCold, ReadRandomFresh, ReadMissing, SeekRandom, SeekRandomLater]);
-        all.extend([ReadSeq, ReadReverse, ReadWhileWriting, DeletesThenScan]);
+        all.extend([SeekRandomFresh, ReadSeq, ReadReverse, ReadWhileWriting, DeletesThenScan]);
         all.extend(['a', 'b', 'c', 'e', 'f'].map(Ycsb));
         all
     }
@@ -66,6 +68,7 @@ impl Workload {
             Workload::FillBatch(1) => "fillbatch".into(),
             Workload::FillBatch(threads) => format!("fillbatch-x{threads}"),
             Workload::SeekRandomLater => "seekrandom-later".into(),
+            Workload::SeekRandomFresh => "seekrandom-fresh".into(),
             Workload::FillSync(threads) => format!("fillsync-x{threads}"),
             Workload::ReadRandomCold => "readrandom-cold".into(),
             Workload::ReadRandomFresh => "readrandom-fresh".into(),
@@ -113,6 +116,7 @@ impl Workload {
             Workload::ReadRandomFresh
             | Workload::SeekRandom
             | Workload::SeekRandomLater
+            | Workload::SeekRandomFresh
             | Workload::ReadWhileWriting => 4,
             Workload::Ycsb('e') => 20,
             Workload::Ycsb(_) => 2,
