@@ -100,6 +100,7 @@ use publisher::Publisher;
 use replication::Replication;
 use resume::attachments::Attachments;
 use resume::kills::RecentKills;
+use resume::subscribers::MovingSubscribers;
 use script::Scripts;
 use storage::backend::Backend;
 use storage::footprint::Footprint;
@@ -164,6 +165,7 @@ pub struct Server {
     monitors: Monitors,
     attachments: Attachments,
     recent_kills: RecentKills,
+    subscribers: MovingSubscribers,
     #[cfg(target_os = "linux")]
     forwarding: net::node::Forwarding,
     pause: Arc<Pause>,
@@ -336,6 +338,7 @@ impl Server {
             monitors: Monitors::default(),
             attachments: Attachments::default(),
             recent_kills: RecentKills::default(),
+            subscribers: MovingSubscribers::default(),
             #[cfg(target_os = "linux")]
             forwarding: net::node::Forwarding::default(),
             idle: OnceLock::new(),

@@ -132,6 +132,8 @@ pub(crate) enum Wait {
     Election(usize),
     /// The acknowledgement of all earlier replies by the node that the client is connected to.
     Ack,
+    /// The subscribers that are on their way from the previous leader.
+    Subscribers,
 
     // The request has been executed, and later requests wait until it is complete.
     /// The time that `DEBUG SLEEP` asks for.

@@ -3,7 +3,8 @@
 //! Messages are not replicated, so only a leader that outlives its term can tell that a subscriber has all of them. It
 //! then notes the term in the connection's state, and the leader of the very next term supplies the rest from its
 //! [history](super::history). In any other case the connection is closed, which tells the client to check what it has
-//! missed.
+//! missed. So is a subscriber that arrives after a client has published to it, because `PUBLISH` has not counted it.
+//! That is rare, because publishers [wait](crate::server::resume::subscribers).
 //!
 //! **Invariant:** a subscriber whose connection stays open has missed no message. **Tripped by**
 //! `resume_subscriber_unaware`.

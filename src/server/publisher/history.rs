@@ -26,7 +26,7 @@ pub(super) struct TermHistory {
     opening: u64,
     /// When the first message was recorded, or `None` once the history has been dropped.
     pub(super) since: Option<Mono>,
-    /// Each message, and whether it was withheld because it may have been published before.
+    /// Each message, and whether it is withheld from late subscribers.
     messages: Vec<(Message, bool)>,
     /// Indexes into `messages`, so that thousands of subscribers need not each scan them all.
     by_channel: BTreeMap<Vec<u8>, Vec<usize>>,
@@ -38,7 +38,8 @@ impl TermHistory {
         TermHistory { opening: 0, since: None, messages: Vec::new(), by_channel: BTreeMap::new(), memory }
     }
 
-    /// Records a message. `text` is `None` if it was withheld.
+    /// Records a message. `text` is `None` if late subscribers must not get it, because it may have been published
+    /// before, or because its publisher was told a count without them.
     pub(super) fn record(&mut self, opening: u64, kind: ChannelKind, channel: &[u8], text: Option<&[u8]>) {
         if opening > self.opening {
             self.discard();

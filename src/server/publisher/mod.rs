@@ -29,17 +29,31 @@ use outbox::{Outbox, Source};
 /// The reserved client ID for changes that the server makes itself, such as expirations.
 pub(crate) const SERVER: u64 = 0;
 
+/// Where a message comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// A keyspace event. Events are not replicated, because replicas generate their own.
+    Event,
+    /// The replication stream.
+    Master,
+    /// A client, which is told how many subscribers receive it.
+    Client,
+}
+
 /// A message or keyspace event waiting to be delivered.
 struct Post {
-    /// Whether this is a keyspace event. Events are not replicated, because replicas generate their own.
-    is_event: bool,
+    origin: Origin,
     message: Message,
 }
 
 impl Post {
+    fn message(author: u64, message: Message) -> Post {
+        Post { origin: if author == SERVER { Origin::Master } else { Origin::Client }, message }
+    }
+
     fn event(channel: &[u8], text: &[u8]) -> Post {
         Post {
-            is_event: true,
+            origin: Origin::Event,
             message: Message { kind: ChannelKind::Channel, channel: channel.to_vec(), text: text.to_vec() },
         }
     }
@@ -91,7 +105,7 @@ impl Publisher {
             self.cluster.as_ref().map(|_| self.outbox.lock()).filter(|outbox| outbox.has_client(author))
         {
             let message = Message { kind, channel: channel.to_vec(), text: text.to_vec() };
-            outbox.push(author, None, vec![Post { is_event: false, message }]);
+            outbox.push(author, None, vec![Post::message(author, message)]);
             return Some(self.notifier.pubsub.receivers(kind, channel));
         }
 
@@ -101,7 +115,7 @@ impl Publisher {
             if opening.is_some_and(|opening| opening != current) {
                 return None;
             }
-            history.record(current, kind, channel, Some(text));
+            history.record(current, kind, channel, None);
         }
         self.pass_on(kind, channel, text);
         Some(self.notifier.pubsub.publish(kind, channel, text))
@@ -147,7 +161,7 @@ impl Publisher {
                 Notice::Change(change) => {
                     self.notifier.events_of(&change, &mut |channel, text| posts.push(Post::event(channel, text)))
                 }
-                Notice::Message(message) => posts.push(Post { is_event: false, message: message.clone().into() }),
+                Notice::Message(message) => posts.push(Post::message(author, message.clone().into())),
             }
         }
 
@@ -176,7 +190,7 @@ impl Publisher {
     /// Sends the messages from a transaction that used no slot group, after its client's earlier messages.
     pub(crate) fn announce_without_group(&self, plan: &Plan, author: u64) {
         let posts: Vec<_> =
-            plan.messages().iter().map(|message| Post { is_event: false, message: message.clone().into() }).collect();
+            plan.messages().iter().map(|message| Post::message(author, message.clone().into())).collect();
         let mut outbox = self.outbox.lock();
         if outbox.has_client(author) { outbox.push(author, None, posts) } else { self.send(&posts) }
     }
@@ -184,11 +198,11 @@ impl Publisher {
     /// Sends messages with no others between them. Events go to all nodes if `cluster-keyspace-events` says so.
     fn send(&self, posts: &[Post]) {
         let mut history = self.history.as_ref().map(|history| history.lock());
-        for Post { is_event, message: Message { kind, channel, text } } in posts {
+        for Post { origin, message: Message { kind, channel, text } } in posts {
             if let Some(history) = &mut history {
-                history.record(self.opening(), *kind, channel, Some(text));
+                history.record(self.opening(), *kind, channel, (*origin != Origin::Client).then_some(text));
             }
-            if !is_event {
+            if *origin != Origin::Event {
                 self.pass_on(*kind, channel, text);
             } else if let Some(cluster) = &self.cluster
                 && self.notifier.settings.spreads_events()

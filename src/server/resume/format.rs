@@ -20,7 +20,7 @@
 //! | 8 | the input offset that is answered once this frame is complete |
 //! | 4, 8 | lengths of the state records and of the replies, which follow in that order |
 //!
-//! **State** is a log of records, which the entry node stores without parsing. Each starts with a tag byte:
+//! **State** is a log of records, which the entry node stores as it is. Each starts with a tag byte:
 //!
 //! | tag | fields |
 //! |---|---|
@@ -36,7 +36,8 @@
 //! replies. Earlier releases replicate these keys and otherwise ignore them, so they need no format marker.
 //!
 //! **Notices** are ASK frames on the cluster bus: 16 asks which of a list of connections are closed, and 17 lists
-//! those. 18 carries a script as flags (1), digest and code, and 19 empties the script cache.
+//! those. 18 carries a script as flags (1), digest and code, and 19 empties the script cache. 20 says that some of the
+//! sender's subscribers are between leaders, and 21 that none are; only nodes that offer shared links get these two.
 //!
 //! **Shared links** carry many attachments as streams. A node offers them by listing `shared-link` among the settings in
 //! its STATUS, where 0.3.0 ignores it. A CLIENT frame with that word as the client's address opens a link, and has the
@@ -542,6 +543,7 @@ pub(crate) enum NodeNotice<'a> {
     Closed(Vec<ConnectionId>),
     Script { digest: &'a str, code: &'a [u8], writes: Option<bool>, allows_oom: bool, is_loaded: bool },
     FlushScripts,
+    SubscribersMoving(bool),
 }
 
 impl NodeNotice<'_> {
@@ -561,6 +563,8 @@ impl NodeNotice<'_> {
                 18
             }
             NodeNotice::FlushScripts => 19,
+            NodeNotice::SubscribersMoving(true) => 20,
+            NodeNotice::SubscribersMoving(false) => 21,
         };
         (kind, out)
     }
@@ -578,6 +582,7 @@ impl NodeNotice<'_> {
                 Some(NodeNotice::Script { digest, code: from.slice()?, writes, allows_oom, is_loaded })
             }
             19 => Some(NodeNotice::FlushScripts),
+            20 | 21 => Some(NodeNotice::SubscribersMoving(kind == 20)),
             _ => None,
         }
     }

@@ -19,6 +19,7 @@
 //! | `attachments` | the leader's connection table, which fences off superseded attachments |
 //! | `journal` | decides what each receipt contains |
 //! | `kills` | applies `CLIENT KILL` to connections that were between leaders |
+//! | `subscribers` | makes `PUBLISH` wait for subscribers that are between leaders |
 //! | `commands::saved_state`, `session::resumable` | save and restore a session, and frame its output |
 //! | `net::node` | the two ends of an attachment, the links between them, receipt deletion and script propagation |
 //! | `publisher::handover` | keeps subscribers from missing messages |
@@ -32,6 +33,7 @@ pub(crate) mod attachments;
 pub mod format;
 pub(crate) mod journal;
 pub(crate) mod kills;
+pub(crate) mod subscribers;
 #[cfg(test)]
 mod tests;
 

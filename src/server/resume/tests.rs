@@ -96,6 +96,8 @@ fn samples() -> Vec<(&'static str, Vec<u8>)> {
             OutputHead { answered: 8, reply_bytes: OutputHead::ENDLESS, ..OutputHead::default() }.encode(),
         ),
         ("subscriber_state", written(|out| Properties { flags: handover, ..Properties::default() }.put(out))),
+        ("subscribers_moving", notice(NodeNotice::SubscribersMoving(true))),
+        ("subscribers_moved", notice(NodeNotice::SubscribersMoving(false))),
     ]
 }
 

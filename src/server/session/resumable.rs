@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use super::{CLOSE_TIME, Parked, Session, Transport};
 use crate::command::db::AttachmentEvent;
-use crate::command::registry::{ADMIN, REACHES, WRITE};
+use crate::command::registry::{ADMIN, PUBSUB, REACHES, WRITE};
 use crate::env::Env;
 use crate::server::Server;
 use crate::server::clients::{Client, call};
@@ -31,7 +31,7 @@ use crate::server::storage::leadership::{LeaderTerm, term_number};
 use crate::server::storage::run::BlockedRequest;
 use crate::server::table::request::{Request, Requests};
 use crate::server::table::{Dispatch, Registered};
-use aidb_command::internal::{PUBLISHES, REPEATABLE, RUNS_QUEUE, SpecExt, TO_SHARD, UNREPEATABLE};
+use aidb_command::internal::{PUBLISHES, REPEATABLE, RUNS_QUEUE, SUBSCRIPTION, SpecExt, TO_SHARD, UNREPEATABLE};
 
 /// How long a subscriber waits for a leadership transfer to end.
 const HANDOVER_TIME: Duration = Duration::from_secs(2);
@@ -141,6 +141,19 @@ pub(super) fn admit<'r>(
         list = run_until(list, |request| request.command.is_some_and(|command| command.has(REACHES)));
     }
 
+    if server.subscribers.expected_until().is_some() {
+        let may_count = match &state.queue {
+            Some(queue) => {
+                first.has_tag(RUNS_QUEUE) && queue.requests().any(|(command, _)| may_count_subscribers(command))
+            }
+            None => first.command.is_some_and(may_count_subscribers),
+        };
+        if may_count {
+            return Err(Flow::Wait(Wait::Subscribers));
+        }
+        list = run_until(list, |request| request.command.is_some_and(may_count_subscribers));
+    }
+
     if journal.blocks_writes(unsent_bytes(&state.out)) {
         if first.has_tag(RUNS_QUEUE) || is_run && first.may_write() {
             return Err(Flow::Wait(Wait::Ack));
@@ -149,6 +162,10 @@ pub(super) fn admit<'r>(
     }
     state.begin_resumable_step(first.is_data());
     Ok(Requests { list, ..parsed })
+}
+
+fn may_count_subscribers(command: &Registered) -> bool {
+    command.has(REACHES) || command.has(PUBSUB) && !command.has_tag(SUBSCRIPTION)
 }
 
 fn is_repeatable(command: &Registered) -> bool {

@@ -51,6 +51,8 @@ pub(super) enum Parked {
     Sleep(Instant),
     /// `CLIENT PAUSE`, for all clients or for those that write.
     Paused,
+    /// Subscribers are still on their way from the previous leader.
+    Subscribers,
     /// The client is [blocked](super::blocked) on a key.
     Key(BlockedRequest, KeyTimer),
     /// Other nodes or replicas do not have the last writes yet (`WAIT`).
@@ -73,6 +75,7 @@ impl Parked {
             Parked::No | Parked::Locks | Parked::Memory => std::future::pending().await,
             Parked::Sleep(until) => sleep_until(*until).await,
             Parked::Paused => server.pause.over(&server.env).await,
+            Parked::Subscribers => Box::pin(server.subscribers.arrived()).await,
             Parked::Copies(copies) => copies.over(server).await,
             // This needs no waker, because the session polls it after the read that receives the acknowledgement.
             Parked::Ack(attachment, offset) => {
@@ -119,6 +122,7 @@ impl Session {
                 self.parked = Parked::Memory;
             }
             Wait::Unpause => self.parked = Parked::Paused,
+            Wait::Subscribers => self.parked = Parked::Subscribers,
             Wait::Ack => self.await_ack(),
             Wait::Sleep(time) => self.parked = Parked::Sleep(Instant::now() + time),
             Wait::Replicas(wanted) => self.parked = Parked::Copies(wanted.begin(&self.server)),

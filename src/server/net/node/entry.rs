@@ -34,7 +34,8 @@ use crate::server::clients::{Client, Registration, call};
 use crate::server::cluster::Cluster;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, sleep_until, timeout, timeout_at};
 use crate::server::resume::KEPT_INPUT_BYTES_MAX;
-use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState};
+use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
+use crate::server::resume::subscribers::SubscriberGuard;
 use crate::server::session::LastPipeline;
 
 /// Larger frames are passed to the client as they arrive.
@@ -134,6 +135,9 @@ struct Relay<IO> {
     /// False while the client's output is ahead of `point`, or the state is incomplete.
     is_resumable: bool,
     is_replica: bool,
+    is_subscriber: bool,
+    /// Makes the next leader wait for this subscriber.
+    awaited: Option<SubscriberGuard>,
     /// The number of reply bytes accepted for the client.
     delivered_bytes: u64,
     memory: Reservation,
@@ -170,6 +174,8 @@ pub(super) async fn serve<IO>(
         point: ResumePoint::default(),
         is_resumable: true,
         is_replica: false,
+        is_subscriber: false,
+        awaited: None,
         delivered_bytes: 0,
         memory: server.backend.databases().memory_pool().reservation(),
         lacks_memory: false,
@@ -182,6 +188,7 @@ pub(super) async fn serve<IO>(
         () = client.calls(call::KILL) => {}
         () = relay.run(&server, &cluster, &registration, connection) => {}
     }
+    relay.awaited = None;
 
     if relay.has_input_ended || !client.needs_linger() && !relay.is_replica {
         // Ignore the result: the client may be gone.
@@ -213,7 +220,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                 }
             };
 
-            let (end, has_answered) = self.attach(server, node, wire).await;
+            let (end, has_answered) = self.attach(server, node, cluster.cluster_term().term, wire).await;
             if end == LinkEnd::Closed || !self.is_resumable {
                 break;
             }
@@ -245,6 +252,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
             }
         }
 
+        self.awaited = None;
         // Ignore the result: the client may be gone.
         let _ = poll_fn(|cx| {
             // A client may not read its replies until it has written all of its requests.
@@ -312,7 +320,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
     }
 
     /// Relays the connection over `wire` until that ends. Also returns whether the session sent any output frame.
-    async fn attach(&mut self, server: &Server, node: Option<NodeId>, mut wire: Wire) -> (LinkEnd, bool) {
+    async fn attach(&mut self, server: &Server, node: Option<NodeId>, term: u64, mut wire: Wire) -> (LinkEnd, bool) {
         // The leader must know of the attachment before it gets any input. Otherwise delayed input could arrive after
         // the connection has closed and its stored replies are gone.
         let mut greeting = [0; OutputHead::BYTES];
@@ -341,9 +349,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         let mut is_silent = false;
         let mut awaited_reply = None;
         let end = poll_fn(|cx| {
-            if let Poll::Ready(end) = self.poll_relay(cx, &mut link) {
-                return Poll::Ready(end);
+            let end = self.poll_relay(cx, &mut link);
+            // A subscriber that does not read cannot move, and must not hold up publishers.
+            if !self.is_subscriber || self.socket.unsent.len() >= WINDOW_BYTES {
+                self.awaited = None;
+            } else if link.has_answered && self.awaited.as_deref() != Some(&term) {
+                self.awaited = Some(server.subscribers.register(term));
             }
+            if end.is_ready() {
+                return end;
+            }
+
             if self.shutdown.is_some() && node.is_some() && self.has_unanswered() && self.socket.unsent.is_empty() {
                 awaited_reply.get_or_insert_with(|| server.forwarding.awaited_replies.clone());
             } else {
@@ -480,6 +496,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                     self.point.state = Vec::new();
                 }
                 self.point.state.extend_from_slice(state);
+                if !state.is_empty()
+                    && let Some(properties) = SavedState::decode(state).and_then(|changes| changes.properties)
+                {
+                    self.is_subscriber = properties.has(flag::NEEDS_ALL_MESSAGES);
+                }
                 self.is_resumable = false;
                 self.is_replica = head.reply_bytes == OutputHead::ENDLESS;
                 link.received.advance(OutputHead::BYTES + head.state_bytes as usize);

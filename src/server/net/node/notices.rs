@@ -1,4 +1,5 @@
-//! The leader's background work for resumable connections: deleting receipts and propagating scripts.
+//! The background work for resumable connections: deleting receipts, propagating scripts, and reporting
+//! [moving subscribers](crate::server::resume::subscribers).
 //!
 //! **Receipts.** A receipt holds replies that were stored with a write, for replay after a failover. Once a second, the
 //! leader asks the *entry nodes*, which hold the client sockets, about connections that have receipts but no session. A
@@ -12,7 +13,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::forward::{PAUSE, RESUMING_VERSION, connection_id};
+use super::forward::{PAUSE, RESUMING_VERSION, connection_id, leader_deadline};
 use crate::cluster::bus::format::{FrameKind, encode_ask};
 use crate::env::{Env, NodeId};
 use crate::raft::LeaderTerm;
@@ -58,6 +59,7 @@ pub(super) fn receive(server: &Server, from: NodeId, notice: NodeNotice<'_>) {
         // A late flush from the previous leader must not remove newer scripts.
         NodeNotice::FlushScripts if cluster.lead(0).is_some() => {}
         NodeNotice::FlushScripts => server.scripts.flush(),
+        NodeNotice::SubscribersMoving(are_moving) => server.subscribers.note_report(from, are_moving),
     }
 }
 
@@ -108,6 +110,28 @@ pub(super) async fn delete_receipts(server: Weak<Server>, cluster: Arc<Cluster>)
             } else {
                 loaded = None;
             }
+        }
+    }
+}
+
+/// Reports after each leader change that this node's subscribers are moving, until they have resumed or timed out.
+pub(super) async fn report_subscribers(server: Weak<Server>, cluster: Arc<Cluster>) {
+    let term = || cluster.cluster_term().term;
+    let mut reported = 0;
+    loop {
+        cluster.wait_until(&|| term() != reported && cluster.is_led(0)).await;
+        reported = term();
+        let Some(server) = server.upgrade() else { return };
+        let deadline = leader_deadline(&server, &cluster);
+
+        let mut are_moving = server.subscribers.has_own_before(reported);
+        while are_moving {
+            are_moving = server.subscribers.has_own_before(term()) && Instant::now() < deadline;
+            server.subscribers.note_report(cluster.number, are_moving);
+            for node in cluster.links.members().others().filter(|node| cluster.shares_links_with(*node) == Some(true)) {
+                send(&cluster, node, &NodeNotice::SubscribersMoving(are_moving));
+            }
+            sleep(PAUSE).await;
         }
     }
 }

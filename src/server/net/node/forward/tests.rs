@@ -149,6 +149,38 @@ fn a_subscriber_follows_the_leader() {
 }
 
 #[test]
+fn requests_that_count_subscribers_wait_for_those_between_leaders() {
+    let nodes = Nodes::start(24_500, "");
+    let leader = nodes.leader();
+    let [next, entry] = nodes.other_than(leader).collect::<Vec<_>>()[..] else { unreachable!() };
+    let mut subscriber = Client::of(entry);
+    assert_eq!(subscriber.ask("CONFIG SET cluster-wait 60", ""), "+OK\r\n");
+    subscriber.ask("SUBSCRIBE news", ":1");
+    let term = cluster(entry).cluster_term().term;
+    until(|| entry.subscribers.has_own_before(term + 1).then_some(()));
+    drop(subscriber);
+    until(|| (!entry.subscribers.has_own_before(term + 1)).then_some(()));
+
+    let late_subscriber = entry.subscribers.register(term);
+    make_leader(next);
+    until(|| next.subscribers.expected_until());
+    let script = "EVAL \"return redis.call('PUBLISH', 'news', 'b')\" 0";
+    let clients = ["PUBLISH news a", script, "MULTI\r\nPUBLISH news c\r\nEXEC", "PUBSUB NUMSUB news"].map(|request| {
+        let mut client = Client::of(entry);
+        assert_eq!(client.ask(&format!("SET key value\r\n{request}"), ""), "+OK\r\n");
+        client
+    });
+
+    let mut subscriber = Client::of(entry);
+    subscriber.ask("SUBSCRIBE news", ":1");
+    drop(late_subscriber);
+    for mut client in clients {
+        let replies = client.ask("PING", "PONG");
+        assert!(replies.ends_with(":1\r\n+PONG\r\n"), "{replies}");
+    }
+}
+
+#[test]
 fn a_slow_script_moves_to_the_next_leader_and_runs_once() {
     let nodes = Nodes::start(23_800, "");
     let leader = nodes.leader();

@@ -1,0 +1,83 @@
+//! [`MovingSubscribers`]: tells a new leader to wait for subscribers before it counts them.
+//!
+//! Each *entry node*, which holds client sockets, tracks the terms in which its subscribers were last attached. After
+//! a leader change, it keeps reporting to all nodes that some are moving, until all have resumed or closed. Meanwhile
+//! the leader holds back the requests that may count subscribers.
+//!
+//! Reports may be late or lost. The [handover](crate::server::publisher) then closes a subscriber that `PUBLISH` has
+//! left out of its count.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use crate::env::NodeId;
+use crate::server::host::{Changes, Instant, Mutex, timeout_at};
+
+/// How long a report holds unless it is repeated or withdrawn.
+const REPORT_LIFETIME: Duration = Duration::from_secs(2);
+
+/// Represents one subscriber of this node until it is dropped. Holds the term in which the subscriber was attached.
+pub(crate) type SubscriberGuard = Arc<u64>;
+
+/// This node's subscribers, and the nodes whose subscribers are between two leaders.
+#[derive(Default)]
+pub(crate) struct MovingSubscribers {
+    /// One entry for each term.
+    own: Mutex<Vec<Weak<u64>>>,
+    /// The reporting nodes, and when their reports expire.
+    reports: Mutex<Vec<(NodeId, Instant)>>,
+    /// Lets requests check `reports` without locking it.
+    has_reports: AtomicBool,
+    changes: Changes,
+}
+
+impl MovingSubscribers {
+    /// Registers a subscriber of this node that has a session in `term`.
+    pub(crate) fn register(&self, term: u64) -> SubscriberGuard {
+        let mut own = self.own.lock();
+        own.retain(|guard| guard.strong_count() > 0);
+        own.iter().filter_map(Weak::upgrade).find(|guard| **guard == term).unwrap_or_else(|| {
+            let guard = Arc::new(term);
+            own.push(Arc::downgrade(&guard));
+            guard
+        })
+    }
+
+    /// Returns whether a subscriber of this node has yet to resume in `term`.
+    pub(crate) fn has_own_before(&self, term: u64) -> bool {
+        self.own.lock().iter().filter_map(Weak::upgrade).any(|guard| *guard < term)
+    }
+
+    /// Records whether subscribers of `node` are moving.
+    pub(crate) fn note_report(&self, node: NodeId, are_moving: bool) {
+        let mut reports = self.reports.lock();
+        reports.retain(|(other, _)| *other != node);
+        reports.extend(are_moving.then(|| (node, Instant::now() + REPORT_LIFETIME)));
+        self.has_reports.store(!reports.is_empty(), SeqCst);
+        drop(reports);
+        if !are_moving {
+            self.changes.notify();
+        }
+    }
+
+    /// Returns until when subscribers are expected, or `None` if none are.
+    pub(crate) fn expected_until(&self) -> Option<Instant> {
+        if !self.has_reports.load(SeqCst) {
+            return None;
+        }
+        let mut reports = self.reports.lock();
+        reports.retain(|(_, expiry)| *expiry > Instant::now());
+        self.has_reports.store(!reports.is_empty(), SeqCst);
+        reports.iter().map(|(_, expiry)| *expiry).min()
+    }
+
+    /// Completes when no subscribers are expected.
+    pub(crate) async fn arrived(&self) {
+        while let Some(until) = self.expected_until() {
+            // Ignore the result: the report may have been repeated.
+            let _ = timeout_at(until, self.changes.until(|| self.expected_until().is_none())).await;
+        }
+    }
+}
