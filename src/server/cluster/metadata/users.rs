@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::base::Error;
 use crate::cluster::bus::request::format::RequestKind;
 use crate::cluster::metadata::format::{FIRST_USERS, decode_users, encode_users};
 use crate::cluster::metadata::{ClusterMetadata, SharedUsers};
@@ -46,7 +47,7 @@ impl Cluster {
     /// Returns the cluster users cached by the previous run, or `None` if the configured users apply.
     ///
     /// # Errors
-    /// Fails if the file is unreadable. The message suggests a fix.
+    /// Fails if the file is unreadable for a reason other than corruption or a bad sector. The message suggests a fix.
     pub(crate) fn kept_users(&self, config: &Config) -> Result<Option<UserSet>, ServerError> {
         if config.value(setting::CLUSTER_IGNORE_USERS) {
             tracing::warn!(
@@ -56,14 +57,12 @@ impl Cluster {
         }
 
         let path = self.dir.path(NodeFile::Users);
-        let read_error = |why: ServerError| {
-            failure!("cannot read {}: {why}; remove it to fetch the users from the other nodes", path.display())
-        };
-        let Some(bytes) = self.dir.read_bytes(NodeFile::Users).map_err(|error| read_error(error.into()))? else {
-            return Ok(None);
-        };
-        let bytes = match unseal(self.keys.as_ref(), &path, &bytes) {
-            Err(error) if !error.is_corruption() => return Err(read_error(error.into())),
+        let Some(read) = self.dir.read_bytes(NodeFile::Users).transpose() else { return Ok(None) };
+        let read = read.map_err(|error| Error::io("read", &path, error));
+        let bytes = match read.and_then(|bytes| unseal(self.keys.as_ref(), &path, &bytes)) {
+            Err(error) if error.damaged_file().is_none() => {
+                return Err(failure!("{error}; remove {} to fetch the users from the other nodes", path.display()));
+            }
             unsealed => unsealed.ok(),
         };
         let parse = |lines: &[u8]| parse_shared(self.parts.users.commands, lines);
