@@ -37,6 +37,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("resume_receipts_expire", "the leader deletes the receipts of a connection that is still open"),
     ("resume_replay_unconfirmed", "a leader replays a receipt without confirming that it still leads"),
     ("resume_subscriber_unaware", "a subscriber stays connected although it has missed messages in a failover"),
+    ("resume_subscriber_uncounted", "PUBLISH does not count a subscriber that gets the message after a failover"),
     ("resume_unfenced", "a session keeps running after its connection has resumed on the same leader"),
     ("resume_waiter_unreceipted", "the batch that serves a blocked client stores no receipt for it"),
     ("server_budget_ignored", "with data on disk, the caches grow beyond maxmemory"),

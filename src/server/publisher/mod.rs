@@ -115,7 +115,9 @@ impl Publisher {
             if opening.is_some_and(|opening| opening != current) {
                 return None;
             }
-            history.record(current, kind, channel, None);
+            let replayed = None;
+            planted!(HostEnv, "resume_subscriber_uncounted" => let replayed = Some(text));
+            history.record(current, kind, channel, replayed);
         }
         self.pass_on(kind, channel, text);
         Some(self.notifier.pubsub.publish(kind, channel, text))
@@ -200,7 +202,9 @@ impl Publisher {
         let mut history = self.history.as_ref().map(|history| history.lock());
         for Post { origin, message: Message { kind, channel, text } } in posts {
             if let Some(history) = &mut history {
-                history.record(self.opening(), *kind, channel, (*origin != Origin::Client).then_some(text));
+                let may_replay = *origin != Origin::Client;
+                planted!(HostEnv, "resume_subscriber_uncounted" => let may_replay = true);
+                history.record(self.opening(), *kind, channel, may_replay.then_some(text));
             }
             if *origin != Origin::Event {
                 self.pass_on(*kind, channel, text);

@@ -20,6 +20,7 @@ use super::{CLOSE_TIME, Parked, Session, Transport};
 use crate::command::db::AttachmentEvent;
 use crate::command::registry::{ADMIN, PUBSUB, REACHES, WRITE};
 use crate::env::Env;
+use crate::planted;
 use crate::server::Server;
 use crate::server::clients::{Client, call};
 use crate::server::commands::{Flow, SessionState, Wait};
@@ -165,6 +166,7 @@ pub(super) fn admit<'r>(
 }
 
 fn may_count_subscribers(command: &Registered) -> bool {
+    planted!(HostEnv, "resume_subscriber_uncounted" => return false);
     command.has(REACHES) || command.has(PUBSUB) && !command.has_tag(SUBSCRIPTION)
 }
 

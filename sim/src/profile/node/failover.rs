@@ -9,6 +9,9 @@
 //!
 //! **Invariant:** a subscriber gets every message or is disconnected, and a planned stop does not disconnect it.
 //! **Tripped by** `resume_subscriber_unaware`.
+//!
+//! **Invariant:** `PUBLISH` counts every subscriber that gets its message and stays connected, even one that a slow
+//! link keeps between two leaders. **Tripped by** `resume_subscriber_uncounted`.
 
 use super::case::{ALL_NODES, Action, Flag, Interruption, MASTER, Op, Step, Stop, Trouble, Workload};
 use super::client::{Client, Connection, command, deadline};
@@ -44,6 +47,8 @@ const OUTAGE_MS: u32 = 2_500;
 /// Stands for the number of receivers, which depends on when the subscriber has resumed.
 const ANY_REPLY: &str = "*";
 const LATE_MS: u32 = 600;
+/// The number of messages that are published while a subscriber is late.
+const LATE_MESSAGES: u32 = 12;
 /// Every this many turns, the nodes forward each client over its own link, as 0.3.0 does.
 const COMPATIBLE_PERIOD: u64 = 5;
 const COMPATIBLE_RELEASE: &str = "0.3.0";
@@ -155,6 +160,53 @@ impl Client {
                 _ => {}
             }
         }
+
+        let is_current = |node: &u8| setting(&self.shared, *node, "compatible-with").is_empty();
+        let has_handover = self.shared.workload().old_nodes.is_empty() && self.shared.members().iter().all(is_current);
+        if has_handover && interruptions.contains(&Interruption::Transfer) && self.await_health() {
+            let uncounted = self.publish_to_late_subscriber(&format!("late{step}"));
+            count("PUBLISH counts every receiver", uncounted.is_some());
+            if let Some([text, ..]) = uncounted.as_deref() {
+                self.env.violation("wrong-reply", format!("PUBLISH did not count a receiver; {text}"));
+            }
+        }
+    }
+
+    /// Publishes after a planned transfer, while a slow link delays the subscriber's move. Returns the messages that it
+    /// got although `PUBLISH` returned 0, or `None` if a connection failed.
+    fn publish_to_late_subscriber(&mut self, channel: &str) -> Option<Vec<String>> {
+        let leader = self.shared.pick(MASTER);
+        let entry = self.shared.topology().node_after(leader);
+        let first_socket = world().tcp.borrow().next_socket();
+        let mut subscriber = Application::open(entry).ok()?;
+        let successor = self.shared.topology().node_after(entry);
+        let mut publisher = Application::open(successor).ok()?;
+        subscriber.send(&format!("subscribe {channel}"), "1");
+        subscriber.check().ok()?;
+
+        let numbers = first_socket..world().tcp.borrow().next_socket();
+        let at_entry = SocketFilter { numbers, node: entry, peer: leader };
+        add_exemption(Cause::Reset, Nodes::All, Lasts::For(u64::from(LATE_MS) * 1_000_000));
+        world().tcp.borrow_mut().delay_input(&at_entry, ns_after(LATE_MS));
+        self.ask_node(successor, "CLUSTER FAILOVER");
+
+        let mut uncounted = Vec::new();
+        for number in 0..LATE_MESSAGES {
+            self.pause_briefly();
+            let text = format!("{channel}.{number}");
+            publisher.send(&format!("publish {channel} {text}"), ANY_REPLY);
+            if matches!(publisher.connection.read(deadline(TIMEOUT_MS)).ok()?, Reply::Integer(0)) {
+                uncounted.push(text);
+            }
+        }
+
+        subscriber.send("ping last", "last");
+        let mut received = Vec::new();
+        while received.last().is_none_or(|text| text != "last") {
+            received.push(last_value(&subscriber.connection.read(deadline(TIMEOUT_MS)).ok()?)?);
+        }
+        uncounted.retain(|text| received.contains(text));
+        Some(uncounted)
     }
 
     fn run_interrupted(&mut self, key: &str, interruption: Interruption) -> Result<(), Mishap> {
