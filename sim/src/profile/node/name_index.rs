@@ -11,17 +11,19 @@ use super::production::insert;
 use crate::base::chooser::Salted;
 use crate::roll;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 const FLAG: &str = "name-index yes";
-/// The moduli and remainders that select the seeds. No recipe that predates the index has such a seed.
-const TURNS: [(u64, u64); 3] = [(42, 10), (43, 20), (51, 22)];
+/// The moduli and remainders that select about a quarter of the seeds. No recipe that predates the index has such a
+/// seed.
+const TURNS: [(u64, Range<u64>); 4] = [(42, 10..11), (43, 20..21), (51, 22..23), (267, 167..227)];
 
 /// Enables the index, if it is the turn of `seed` and the workload allows it.
 pub(super) fn stage(workload: &mut Workload, seed: u64) {
     let is_ruled_out = workload.topology.is_cluster()
         || !workload.old_nodes.is_empty()
         || workload.flags.iter().any(|flag| flag.text == "engine memory" || flag.name() == "compatible-with");
-    if is_ruled_out || TURNS.iter().all(|(modulus, remainder)| seed % modulus != *remainder) {
+    if is_ruled_out || !TURNS.iter().any(|(modulus, remainders)| remainders.contains(&(seed % modulus))) {
         return;
     }
     workload.flags.push(Flag::for_all(FLAG));
