@@ -149,6 +149,13 @@ impl Trace {
         }
     }
 
+    /// Returns the memory that the recorded events take.
+    #[cfg(feature = "profiles")]
+    pub(crate) fn heap_bytes(&self) -> usize {
+        let note_bytes: usize = self.events.iter().map(|event| event.note.capacity()).sum();
+        self.events.capacity() * size_of::<TraceEvent>() + note_bytes
+    }
+
     /// Records an annotation, which affects neither the hash nor the event count.
     pub(crate) fn annotate(&mut self, ns: u64, fiber: Option<u32>, event: Event, note: impl FnOnce() -> String) {
         if self.recording {

@@ -63,7 +63,11 @@ pub(crate) fn freed_by(work: impl FnOnce()) -> u64 {
 }
 
 /// Returns this thread's allocated minus freed bytes, which is 0 unless [`CountingAllocator`] is the global allocator.
+/// The trace is left out, so that recording it does not change a verdict.
 #[cfg(feature = "profiles")]
 pub(crate) fn heap_balance() -> isize {
-    BALANCE.get()
+    match BALANCE.get() {
+        0 => 0,
+        balance => balance - super::world().core.borrow().trace.heap_bytes() as isize,
+    }
 }
