@@ -53,6 +53,16 @@ fn a_trace_does_not_change_the_run() {
     assert!(traced.trace.iter().any(|event| event.note.contains("listens on")), "the server's output is in it");
 }
 
+/// In this seed, the trace outgrows its buffer while a command's memory is being measured.
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_trace_does_not_count_as_server_memory() {
+    aidb_sim_node::install();
+    let mut case = Profile::Node.case(328, &Default::default());
+    case.world.record_trace = true;
+    assert_eq!(Profile::Node.run(&case).outcome.violation, None);
+}
+
 fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec<Step>, planted: &[&str]) -> Case {
     aidb_sim_node::install();
     let workload = Workload {
@@ -261,8 +271,12 @@ fn order(request: &str) -> Action {
 
 /// Asserts that one of the first ten seeds reports `bug` as a `kind` violation, and passes without the bug.
 fn assert_detects(bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case) {
+    assert_detects_within(10, bug, kind, case_of);
+}
+
+fn assert_detects_within(seeds: u64, bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case) {
     let violation = |seed, planted: &[&str]| Profile::Node.run(&case_of(seed, planted)).outcome.violation;
-    let seed = (0..10).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
+    let seed = (0..seeds).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
     assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None);
 }
 
@@ -272,7 +286,8 @@ fn the_allocator_reveals_uncharged_client_state() {
     let case =
         |seed, planted: &[&str]| case_without_faults(seed, Topology::Single, &["engine memory"], Vec::new(), planted);
     assert_detects("server_state_uncharged", "unbounded", case);
-    assert_detects("server_definitions_uncharged", "unbounded", case);
+    // A run probes a sample of the commands, so only about one seed in thirty creates a user.
+    assert_detects_within(200, "server_definitions_uncharged", "unbounded", case);
     for seed in 0..16 {
         assert_eq!(Profile::Node.run(&case(seed, &[])).outcome.violation, None, "seed {seed}");
     }
@@ -509,13 +524,13 @@ fn evictions_from_disk_reach_a_replica_and_survive_a_crash() {
     }
 }
 
-#[test]
-#[ignore = "long: run with --ignored"]
-fn a_cache_replica_resyncs_on_a_volume_with_room_for_one_dataset() {
-    let flags = ["maxdisk 8mb", "maxmemory-policy allkeys-lru", "compression none", "repl-backlog-size 16kb"];
+/// Forces a full resync on a replica whose disk holds one dataset, then sends it `requests`. Asserts that the trace has
+/// the first occurrences of the `expected` texts in order.
+fn assert_resync_without_room([limit, policy]: [&str; 2], requests: &[&str], expected: &[&str]) {
+    let flags = [limit, policy, "compression none", "repl-backlog-size 16kb"];
     let step = |id: u32| {
         let (node, action) = match id {
-            28 => (2, Action::Stop(Stop::Terminate, None)),
+            28 => (2, Action::Stop(Stop::Terminate, Some(4000))),
             _ => (1, Action::Send((0..16).map(|key| format!("SETRANGE cached{id}.{key} 16000 x")).collect())),
         };
         Step::Client { id, client: 0, op: Op { pause_ms: 200, node, action } }
@@ -523,14 +538,39 @@ fn a_cache_replica_resyncs_on_a_volume_with_room_for_one_dataset() {
     // The commands above are short, so it takes a large value to overflow the backlog.
     let overflow =
         |id| Step::Client { id, client: 0, op: Op { pause_ms: 200, node: 1, action: Action::Ballast(70_000) } };
-    let steps = (0..29).map(step).chain((29..39).map(overflow)).collect();
+    let ask = |(id, request): (u32, &&str)| {
+        let action = Action::Send(vec![(*request).to_owned()]);
+        Step::Client { id, client: 0, op: Op { pause_ms: 15_000, node: 2, action } }
+    };
+    let steps = (0..29).map(step).chain((29..39).map(overflow)).chain((39..).zip(requests).map(ask)).collect();
 
     let mut case = case_without_faults(0, Topology::Replicas(2), &flags, steps, &[]);
     case.world.faults.capacity_bytes = Some(12 << 20);
     case.world.record_trace = true;
     let outcome = Profile::Node.run(&case).outcome;
     assert_eq!(outcome.violation, None);
-    assert!(outcome.trace.iter().any(|event| event.note.contains("deleting the old data")));
+    let position = |text: &&str| outcome.trace.iter().position(|event| event.note.contains(text)).expect(text);
+    assert!(expected.iter().map(position).is_sorted());
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_cache_replica_resyncs_on_a_volume_with_room_for_one_dataset() {
+    let expected = ["no space for both datasets", "deleting the old data"];
+    assert_resync_without_room(["maxdisk 8mb", "maxmemory-policy allkeys-lru"], &[], &expected);
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_replica_that_cannot_evict_keeps_its_data_until_told_otherwise() {
+    let requests = ["GETRANGE cached0.0 -1 -1", "CONFIG SET repl-diskless-load flush-before-load"];
+    let expected = [
+        "no space for both the old and the new dataset",
+        ": \"x\"",
+        "sends CONFIG SET repl-diskless-load",
+        "deleting the old data",
+    ];
+    assert_resync_without_room(["maxdisk 9mb", "maxmemory-policy noeviction"], &requests, &expected);
 }
 
 #[test]
