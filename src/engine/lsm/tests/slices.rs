@@ -47,6 +47,45 @@ fn a_full_database_is_not_rewritten_for_every_few_flushes() {
 }
 
 #[test]
+fn a_backlog_is_compacted_without_waiting_for_an_idle_moment() {
+    let (db, _) = open(Options::default());
+    let pause = db.pause_compactions().unwrap();
+    for number in 0..4 * 25 {
+        db.put(key(scatter(number) % 10_000), [7; 7500]).unwrap();
+        if number % 25 == 24 {
+            db.flush().unwrap();
+        }
+    }
+    drop(pause);
+
+    let has_compacted = (0..6000).any(|_| {
+        db.delete(key(0)).unwrap();
+        std::thread::sleep(Duration::from_millis(10));
+        db.statistics().compaction_bytes_written > 0 && !db.has_compaction_backlog()
+    });
+    assert!(has_compacted);
+}
+
+#[test]
+fn tombstones_are_not_live_data() {
+    let (db, _) = open(Options::default());
+    let _pause = db.pause_compactions().unwrap();
+    let key = |number| scatter(number).to_be_bytes().repeat(16);
+    for number in 0..1000 {
+        db.put(key(number), "1").unwrap();
+    }
+    db.flush().unwrap();
+    let before = db.disk_usage().live_bytes;
+
+    for number in 0..500 {
+        db.delete(key(number)).unwrap();
+    }
+    db.flush().unwrap();
+    let percent = db.disk_usage().live_bytes * 100 / before;
+    assert!((45..=55).contains(&percent), "{percent}% is live");
+}
+
+#[test]
 fn sliced_compaction_matches_a_model() {
     const KEYS: u64 = 600;
     let (db, limit) = open(Options {

@@ -170,11 +170,10 @@ impl<E: Env> Version<E> {
     pub(in crate::lsm) fn overlap(&self, env: &E) -> Option<(usize, u64, u64)> {
         let l0 = &self.levels[0][..];
         planted!(env, "l0_newest_order_wrong" => let l0 = &l0[..0]);
-        let l0 = l0.iter().enumerate().flat_map(|(at, newer)| l0[at + 1..].iter().map(move |older| [newer, older]));
-        let is_interleaved = |[newer, older]: &[&Arc<Table<E>>; 2]| {
-            newer.info().seq_min <= older.info().seq_max && newer.info().meets(older.info())
-        };
-        let l0 = l0.filter(is_interleaved).map(|pair| (0, pair)).next();
+        let l0 = l0.iter().enumerate().find_map(|(at, newer)| {
+            let mut interleaved = l0[at + 1..].iter().take_while(|older| newer.info().seq_min <= older.info().seq_max);
+            Some((0, [newer, interleaved.find(|older| newer.info().meets(older.info()))?]))
+        });
         let below = self.levels.iter().enumerate().skip(1).find_map(|(number, level)| {
             let pair = level.windows(2).find(|pair| pair[0].info().reaches(pair[1].info().low()))?;
             Some((number, [&pair[0], &pair[1]]))
@@ -224,8 +223,10 @@ impl<E: Env> Version<E> {
     ) -> Result<Option<(Tag, Value)>> {
         let hash = hash64(key, 0);
         // Each filter probe misses the CPU cache, so start those of level 0 together.
-        for table in self.levels[0].iter().take(self.runs).skip(1) {
-            table.warm_filter(hash);
+        for run in self.runs().iter().skip(1) {
+            if let [table] = &run[..] {
+                table.warm_filter(hash);
+            }
         }
 
         for (at, table) in self.covering(key).filter(|(_, table)| table.info().seq_min <= seq) {

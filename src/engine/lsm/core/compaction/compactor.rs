@@ -226,11 +226,12 @@ impl<'a, E: Env> Compactor<'a, E> {
         fit(picked, state.compactions.running())
     }
 
-    /// Returns the keyspaces that may need compacting, or all of them if the engine is idle. Corrupt ones are excluded.
+    /// Returns the keyspaces that may need compacting, except corrupt ones.
     fn candidates(&self, state: &State<E>) -> Vec<Candidate<E>> {
         let is_healthy = |keyspace: &&TreeState<E>| keyspace.damage.is_none();
         let candidate = |keyspace: &TreeState<E>| (Arc::clone(&keyspace.tree), Arc::clone(&keyspace.version));
-        if self.is_idle {
+        // The index knows neither the idle rules nor those for slices.
+        if self.is_idle || self.core.gauge.limit().is_some() {
             state.trees.values().filter(is_healthy).map(candidate).collect()
         } else {
             let unsettled = state.index.to_compact.iter().map(|id| &state.trees[id]);

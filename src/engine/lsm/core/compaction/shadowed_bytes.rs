@@ -79,7 +79,7 @@ struct Samples {
     reads: Sampler,
 }
 
-/// The versions in the table being written that only snapshots can see.
+/// The versions in the table being written that only snapshots can see. A precise estimate adds its tombstones.
 #[derive(Default)]
 struct RetainedVersions {
     /// Whether the previous entry was visible only to snapshots.
@@ -166,6 +166,10 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         retained.is_in_run = newer.is_some_and(|(_, newer)| retained.is_in_run || !newer.kind().is_merge())
             || self.own_ranges.as_mut().is_some_and(|ranges| ranges.over(key) > tag.seq());
         if !retained.is_in_run {
+            // Otherwise eviction would take its own tombstones for live data, and evict more.
+            if self.is_precise && tag.kind() == ValueKind::Delete {
+                retained.raw_bytes += raw_bytes;
+            }
             return self.sample_key(key, tag.kind());
         }
 
