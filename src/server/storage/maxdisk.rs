@@ -5,7 +5,8 @@
 //! - While the *live data* exceeds its [share](DiskLimit) of the limit, a background thread evicts keys. If no key is
 //!   evictable, commands that may add data are rejected. The engine only accounts for what it has flushed, so the
 //!   thread runs after each flush and estimates what has been deleted since. It flushes before it rejects anything.
-//! - While the *files* exceed theirs, such commands wait for eviction, flushes and compaction to catch up.
+//! - While the *files* exceed theirs, such commands wait for eviction, flushes and compaction to catch up. That work
+//!   comes in steps that grow with the limit, so a small *allowance* lets a few writes through in the meantime.
 //!
 //! Writers do not wait for an excess that they did not cause: garbage pinned by a snapshot, or data from before the
 //! limit was lowered. That excess is tolerated, and the tolerance shrinks by half of any space that is reclaimed later.
@@ -27,7 +28,7 @@ use crate::command::Context;
 use crate::command::db::{DiskEviction, EvictionHand};
 use crate::command::eviction::{By, MaxMemory};
 use crate::env::Env;
-use crate::lsm::{DiskLimit, Engine};
+use crate::lsm::{DiskLimit, Engine, Options};
 use crate::planted;
 use crate::server::clients::notify::Notifier;
 use crate::server::clients::pause::Pause;
@@ -50,6 +51,10 @@ const SKETCH_BYTES_MAX: u64 = 256 << 20;
 const BATCH_PART: u64 = 256;
 /// How often a waiting writer checks for space.
 const POLL: Duration = Duration::from_millis(5);
+/// While writers are held back, they may add `limit / ALLOWANCE_PART` bytes.
+const ALLOWANCE_PART: u64 = 256;
+/// The wait for each such write, which grows as the allowance runs out.
+const ALLOWANCE_DELAY: Duration = Duration::from_millis(25);
 /// A writer proceeds once no space has been freed for this long, so that it cannot hang if compactions are failing.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The pause after a round that failed or found nothing to evict.
@@ -62,6 +67,8 @@ pub(crate) struct DiskQuota {
     notifier: Notifier,
     /// The disk usage above which writers wait, or 0 without a limit.
     stall_bytes: AtomicU64,
+    /// The lowest disk usage since writers have been held back, where their allowance starts.
+    held_bytes: AtomicU64,
     is_enforcing: AtomicBool,
     /// The engine's flush count when the last round began.
     seen_flushes: AtomicU64,
@@ -93,6 +100,7 @@ impl DiskQuota {
             pause,
             notifier,
             stall_bytes: AtomicU64::new(0),
+            held_bytes: AtomicU64::new(u64::MAX),
             is_enforcing: AtomicBool::new(false),
             seen_flushes: AtomicU64::new(0),
             state: Mutex::default(),
@@ -172,10 +180,15 @@ impl DiskQuota {
     pub(crate) async fn wait_for_space(self: &Arc<Self>) {
         self.waits.fetch_add(1, Ordering::Relaxed);
         let mut lowest_bytes = self.used_bytes();
-        let mut deadline = Instant::now() + WAIT_MAX;
+        let began = Instant::now();
+        let mut deadline = began + WAIT_MAX;
         let mut used_bytes = lowest_bytes;
         let mut unchanged_polls = 0u32;
         while self.holds_writes_back() && Instant::now() < deadline {
+            if self.allowance_delay(used_bytes).is_some_and(|delay| began.elapsed() >= delay) {
+                return;
+            }
+
             // Back off while nothing changes, because each round looks at every table.
             unchanged_polls += 1;
             if unchanged_polls.is_power_of_two() {
@@ -192,6 +205,21 @@ impl DiskQuota {
                 deadline = Instant::now() + WAIT_MAX;
             }
         }
+        self.held_bytes.store(u64::MAX, Ordering::Relaxed);
+    }
+
+    /// Returns how long a writer waits before it may use the allowance, or `None` if there is none left.
+    fn allowance_delay(&self, used_bytes: u64) -> Option<Duration> {
+        let limit = DiskLimit::new(self.state.lock().settings.bytes)?;
+        let allowance_bytes = limit.bytes() / ALLOWANCE_PART;
+        let start_bytes = self.held_bytes.fetch_min(used_bytes, Ordering::Relaxed).min(used_bytes);
+
+        // The limit's share for writes in flight includes 2% for a new WAL segment, which is always smaller than that.
+        let segment_bytes = limit.wal_segment_bytes().min(Options::default().wal_segment_bytes);
+        let bytes_max = self.stall_bytes.load(Ordering::Relaxed) + (limit.bytes() / 50).saturating_sub(segment_bytes);
+        let left_bytes = bytes_max.min(start_bytes + allowance_bytes).saturating_sub(used_bytes);
+        let is_usable = left_bytes > 0 && !self.backend.engine()?.is_flush_overdue();
+        is_usable.then(|| ALLOWANCE_DELAY.mul_f64(allowance_bytes as f64 / left_bytes as f64))
     }
 
     /// Starts a round on a blocking thread, if there is a limit and no round is running.
@@ -220,6 +248,9 @@ impl DiskQuota {
         };
         let databases = self.backend.databases();
         self.update_tolerance(engine);
+        if !self.holds_writes_back() {
+            self.held_bytes.store(u64::MAX, Ordering::Relaxed);
+        }
 
         self.seen_flushes.store(engine.flush_count(), Ordering::Relaxed);
 

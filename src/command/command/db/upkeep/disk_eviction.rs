@@ -16,7 +16,7 @@ use super::leftovers::copy_markers;
 use super::maxmemory::{Candidate, GROUP_MAX, evict_if, is_by_use, plan_of, sample_database};
 use crate::base::Result;
 use crate::base::hash::scatter;
-use crate::command::db::format::parse_copy_key;
+use crate::command::db::format::{parse_copy_key, put_name_key};
 use crate::command::db::{Context, Databases, Db, Plan, damaged, records};
 use crate::command::model::eviction::{By, MaxMemory, Policy};
 use crate::command::model::format::{Header, Zone};
@@ -37,6 +37,8 @@ const VICTIMS_PER_SAMPLE: f64 = 1.5;
 /// Measuring a key costs a read, so one record stands for this many while the round has over `SAMPLED_BYTES_MIN` left.
 const RECORDS_PER_MEASUREMENT: u64 = 8;
 const SAMPLED_BYTES_MIN: u64 = 128 << 10;
+/// Larger records are always measured, because a few of them can be all that a round has to free.
+const SAMPLED_RECORD_BYTES_MAX: usize = 4 << 10;
 
 /// Where the sweep continues. It outlives a round, so that all keys are examined equally often.
 #[derive(Debug, Default)]
@@ -146,13 +148,14 @@ impl<'r, E: Env> DiskEviction<'r, E> {
             return Ok(false);
         }
 
-        let evicted = evict_if(batch, self.policy, &chosen, notify, |ctx, Candidate { key, .. }, header| {
-            let is_victim = self.left_bytes > 0 && self.score(key) >= self.cutoff;
-            if is_victim {
-                self.charge(ctx.epoch, key, header);
-            }
-            Ok(is_victim)
-        })?;
+        let evicted =
+            evict_if(batch, self.policy, &chosen, notify, |ctx, Candidate { key, .. }, header, payload_bytes| {
+                let is_victim = self.left_bytes > 0 && self.score(key) >= self.cutoff;
+                if is_victim {
+                    self.charge(ctx.epoch, key, header, payload_bytes);
+                }
+                Ok(is_victim)
+            })?;
 
         let has_more = if self.policy.by == By::Expiry { evicted > 0 } else { self.swept_dbs <= self.dbs.len() };
         Ok(has_more && self.left_bytes > 0)
@@ -247,8 +250,9 @@ impl<'r, E: Env> DiskEviction<'r, E> {
     }
 
     /// Counts an evicted key towards the round's target.
-    fn charge(&mut self, epoch: u32, key: &[u8], header: &Header) {
-        let bytes = if header.split.is_some() || self.left_bytes <= SAMPLED_BYTES_MIN {
+    fn charge(&mut self, epoch: u32, key: &[u8], header: &Header, payload_bytes: usize) {
+        let is_large = header.split.is_some() || key.len() + payload_bytes > SAMPLED_RECORD_BYTES_MAX;
+        let bytes = if is_large || self.left_bytes <= SAMPLED_BYTES_MIN {
             self.stored_bytes(epoch, key, header)
         } else {
             if self.records.is_multiple_of(RECORDS_PER_MEASUREMENT) {
@@ -260,7 +264,7 @@ impl<'r, E: Env> DiskEviction<'r, E> {
         self.left_bytes = self.left_bytes.saturating_sub(bytes);
     }
 
-    /// Estimates the compressed size of a key's record, expiry index entry and elements.
+    /// Estimates the compressed size of a key's record, index entries and elements.
     fn stored_bytes(&self, epoch: u32, key: &[u8], header: &Header) -> u64 {
         let position = records::position(key, records::key_hash(key));
         let mut record_key = Vec::new();
@@ -271,6 +275,11 @@ impl<'r, E: Env> DiskEviction<'r, E> {
             let mut expiry_key = Vec::new();
             records::put_expiry_key(&mut expiry_key, epoch, expiry, position, key);
             keys.push(expiry_key);
+        }
+        if self.databases.names.is_maintained() {
+            let mut name_key = Vec::new();
+            put_name_key(&mut name_key, epoch, key);
+            keys.push(name_key);
         }
         self.engine.bytes_freed_by(&keys, header.split.map(|(id, _)| records::element_range(epoch, id)))
     }

@@ -405,18 +405,19 @@ fn evict_chosen<E: Env>(
     chosen: &[Candidate],
     notify: &mut dyn FnMut(&Plan),
 ) -> Result<u64> {
-    evict_if(batch, policy, chosen, notify, |ctx, candidate, _| {
+    evict_if(batch, policy, chosen, notify, |ctx, candidate, _, _| {
         Ok(!is_by_use(policy) || ctx.usage().touch(&candidate.key)? == Some(candidate.touch))
     })
 }
 
-/// Evicts the chosen keys that the policy still covers and that `confirm` accepts. Returns their number.
+/// Evicts the chosen keys that the policy still covers and that `confirm` accepts, given their header and payload size.
+/// Returns their number.
 pub(super) fn evict_if<E: Env>(
     mut batch: Batch<'_, E>,
     policy: Policy,
     chosen: &[Candidate],
     notify: &mut dyn FnMut(&Plan),
-    mut confirm: impl FnMut(&mut Ctx<'_>, &Candidate, &Header) -> Result<bool, Failure>,
+    mut confirm: impl FnMut(&mut Ctx<'_>, &Candidate, &Header, usize) -> Result<bool, Failure>,
 ) -> Result<u64> {
     let databases = batch.databases;
     let mut evicted = 0;
@@ -426,9 +427,12 @@ pub(super) fn evict_if<E: Env>(
         ctx.no_touch();
 
         // The key was chosen without its lock, so check it again.
-        let Some(header) = ctx.header(key).map_err(Failure::into_error)? else { continue };
+        let object = ctx.get(key).map_err(Failure::into_error)?;
+        let Some((header, payload_bytes)) = object.map(|object| (*object.header(), object.payload().len())) else {
+            continue;
+        };
         let is_evictable = header.expiry.is_some() || !policy.volatile;
-        if !is_evictable || !confirm(&mut ctx, candidate, &header).map_err(Failure::into_error)? {
+        if !is_evictable || !confirm(&mut ctx, candidate, &header, payload_bytes).map_err(Failure::into_error)? {
             continue;
         }
 
