@@ -22,8 +22,8 @@
 //! because it may have missed such a step. **Checked by** `bytes_survive_a_restart_unless_rolled_back`,
 //! `next_write_reuses_rolled_back_offsets` and `a_backlog_that_cannot_roll_back_is_removed`.
 //!
-//! **Limits:** whole segments are dropped beyond `bytes_max`, even if a reader still needs them. To leave room for
-//! data, the backlog uses at most a quarter of the free space (counting its own files as free), and fails if that
+//! **Limits:** whole segments are dropped beyond `bytes_max`, unless the stream retains them for a reader. To leave room
+//! for data, the backlog uses at most a quarter of the free space (counting its own files as free), and fails if that
 //! cannot hold a few segments. Opening it reads the entire backlog.
 
 use super::{History, ReplicationId};
@@ -57,6 +57,8 @@ pub struct DiskBacklog<E: Env> {
     dir: PathBuf,
     frames: FrameIndex,
     bytes_max: u64,
+    /// The offset from which bytes are kept despite `bytes_max`.
+    retained_from: u64,
     segment_bytes: u64,
     /// Bytes appended since the last trim.
     untrimmed_bytes: u64,
@@ -201,12 +203,25 @@ impl<E: Env> DiskBacklog<E> {
         }
 
         let (log, _) = opened?;
-        Ok(DiskBacklog { log, dir: dir.to_path_buf(), frames, bytes_max, segment_bytes, untrimmed_bytes: 0 })
+        Ok(DiskBacklog {
+            log,
+            dir: dir.to_path_buf(),
+            frames,
+            bytes_max,
+            retained_from: u64::MAX,
+            segment_bytes,
+            untrimmed_bytes: 0,
+        })
     }
 
     /// Sets the size limit, which takes effect at the next trim.
     pub(super) fn set_bytes_max(&mut self, bytes_max: u64) {
         self.bytes_max = bytes_max;
+    }
+
+    /// Keeps the bytes from `offset` beyond the size limit, as far as the space budget allows.
+    pub(super) fn retain_from(&mut self, offset: Option<u64>) {
+        self.retained_from = offset.unwrap_or(u64::MAX);
     }
 
     /// Returns the earliest offset that a replica can resume from.
@@ -315,7 +330,8 @@ impl<E: Env> DiskBacklog<E> {
             return Err(no_space("the disk space is needed for data"));
         }
 
-        let keep_from = self.frames.end.saturating_sub(self.bytes_max.min(budget - overhead));
+        let wanted_bytes = self.bytes_max.max(self.frames.end.saturating_sub(self.retained_from));
+        let keep_from = self.frames.end.saturating_sub(wanted_bytes.min(budget - overhead));
         let count = self.frames.index.partition_point(|entry| entry.offset <= keep_from).saturating_sub(1);
         if count == 0 {
             return Ok(());

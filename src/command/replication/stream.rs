@@ -21,7 +21,7 @@
 //! - R4: a full resync snapshot is taken during a turn, once all earlier writes are visible, so it matches its stated
 //!   position.
 //! - R7: the backlog retains every byte that a reader needs, unless the reader exceeds the lag limit and is
-//!   disconnected. The limit is the on-disk backlog's size if there is one, and otherwise comes from
+//!   disconnected. The limit is the on-disk backlog's size or lag limit if there is one, and otherwise comes from
 //!   [`set_limits`](Stream::set_limits).
 //!
 //! **Tripped by** `repl_place_apart`, `repl_shown_early`, `server_stream_unsynced`, `repl_copy_beside_place` and
@@ -69,6 +69,8 @@ pub struct Stream<E: Env> {
 struct DiskState<E: Env> {
     open: Option<OpenBacklogFn<E>>,
     backlog: Option<DiskBacklog<E>>,
+    /// The backlog outgrows its size for readers that lag by no more than this.
+    lag_bytes_max: u64,
 }
 
 impl<E: Env> DiskState<E> {
@@ -153,7 +155,7 @@ impl<E: Env> Stream<E> {
             turn_ended: Condvar::<E>::default(),
             wake: OnceLock::new(),
             planted: Box::new(planted),
-            disk: Mutex::<E, _>::new(DiskState { open: None, backlog: None }),
+            disk: Mutex::<E, _>::new(DiskState { open: None, backlog: None, lag_bytes_max: 0 }),
             disk_start: AtomicU64::new(u64::MAX),
             has_failed_write: AtomicBool::new(false),
         }
@@ -193,6 +195,7 @@ impl<E: Env> Stream<E> {
     /// Applies a change to the on-disk backlog, if any. On failure it is dropped, and replicas are served from memory.
     fn update_disk(&self, disk: &mut DiskState<E>, change: impl FnOnce(&mut DiskBacklog<E>) -> Result<()>) {
         let Some(backlog) = &mut disk.backlog else { return };
+        backlog.retain_from(self.slowest_reader_within(disk.lag_bytes_max));
         let start = match change(backlog) {
             Ok(()) => backlog.start(),
             Err(error) => {
@@ -201,6 +204,18 @@ impl<E: Env> Stream<E> {
             }
         };
         self.disk_start.store(start, Ordering::Release);
+    }
+
+    /// Returns the lowest offset among the readers that lag by at most `bytes_max`.
+    fn slowest_reader_within(&self, bytes_max: u64) -> Option<u64> {
+        let inner = (bytes_max > 0).then(|| self.inner.lock())?;
+        let oldest = inner.position.offset.saturating_sub(bytes_max);
+        inner.readers.values().copied().filter(|reached| *reached >= oldest).min()
+    }
+
+    /// Lets the on-disk backlog grow to `bytes_max` while a reader needs that much.
+    pub(crate) fn set_disk_lag_limit(&self, bytes_max: u64) {
+        self.disk.lock().lag_bytes_max = bytes_max;
     }
 
     /// Returns whether the backlog is also kept on disk.
@@ -749,6 +764,22 @@ mod tests {
         stream.turn().append_bytes(b"refused");
         assert_eq!(resync_bytes(&start_with_disk(&env.fork_durable(), 13)).as_deref(), Some("SET"));
         assert_eq!(resync_bytes(&start_with_disk(&env, 20)), None);
+    }
+
+    #[test]
+    fn the_backlog_outgrows_its_size_only_for_a_reader_within_the_lag_limit() {
+        const MIB: u64 = 1 << 20;
+        let stream = start_with_disk(&TestEnv::below(), 10);
+        stream.set_disk_lag_limit(3 * MIB);
+        let reader = stream.resume(ID, 10).unwrap().1;
+        for written in 1..=4 {
+            let mut turn = stream.turn();
+            turn.append_bytes(&vec![b'x'; MIB as usize]);
+            turn.commit();
+            stream.trim_disk();
+            assert_eq!(reader.is_cut_off(), written > 3);
+        }
+        assert!(stream.written() - stream.report().backlog_start <= 2 * MIB);
     }
 
     #[test]

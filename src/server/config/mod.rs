@@ -446,6 +446,13 @@ impl Config {
         self.given(setting::REPL_BACKLOG_DISK_SIZE).unwrap_or(setting::REPL_BACKLOG_DISK_SIZE.default().min(share))
     }
 
+    /// Returns how far a backlog that `maxdisk` has lowered may grow for a connected replica, or 0. Its usual size would
+    /// not outlast a full resync.
+    pub(crate) fn disk_lag_bytes_max(&self) -> u64 {
+        let limit = self.disk_limit().filter(|_| self.given(setting::REPL_BACKLOG_DISK_SIZE).is_none());
+        limit.map_or(0, DiskLimit::bytes)
+    }
+
     /// Returns the memory limit for the data, and the eviction policy.
     pub(super) fn max_memory(&self) -> MaxMemory {
         MaxMemory {

@@ -339,6 +339,11 @@ impl<E: Env> Databases<E> {
         self.stream().release_if_unused();
     }
 
+    /// Lets the on-disk backlog grow to `bytes_max` while a connected replica needs that much.
+    pub(crate) fn set_disk_lag_limit(&self, bytes_max: u64) {
+        self.stream().set_disk_lag_limit(bytes_max);
+    }
+
     /// Relays the master's stream to sub-replicas, starting at the data's position. [`Follower`](super::Follower)
     /// batches then include the stream's bytes.
     ///

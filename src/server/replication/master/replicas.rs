@@ -412,6 +412,7 @@ impl Replication {
         self.enforce_min_replicas();
         self.close_lagging_replicas(&config);
         databases.stream().resize_disk(config.disk_backlog_bytes());
+        databases.set_disk_lag_limit(config.disk_lag_bytes_max());
         databases.stream().trim_disk();
         if self.cluster.is_some() && !databases.stream().is_on() {
             *self.replicas.idle_since.lock() = None;
