@@ -6,6 +6,7 @@ use aidb::env::{Env, StdEnv};
 use aidb::typed::Codec;
 use aidb::{DB, Durability, Json, MapDef, Postcard, PrefixFilter, Result, Unchecked};
 use std::hint::black_box;
+use std::time::Duration;
 
 const ENTRIES: u64 = 200_000;
 /// Rounds are short, so that some of them run without being preempted.
@@ -38,6 +39,36 @@ struct Account {
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 #[serde(transparent)]
 struct AccountId(u64);
+
+/// This takes so little time to encode that the write check stands out.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+struct Point {
+    x: u8,
+    y: u8,
+    z: u8,
+}
+
+/// The write check has to decode this type too.
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+struct Login {
+    name: String,
+    email: String,
+    #[serde(with = "seconds")]
+    time: Duration,
+}
+
+mod seconds {
+    use serde::{Deserialize, Deserializer, Serializer};
+    use std::time::Duration;
+
+    pub(super) fn serialize<S: Serializer>(time: &Duration, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_u64(time.as_secs())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+        u64::deserialize(from).map(Duration::from_secs)
+    }
+}
 
 const USERS: MapDef<u64, User, Postcard> = MapDef::new("users");
 
@@ -205,6 +236,11 @@ fn main() -> std::io::Result<()> {
         let accounts = vec![account; users.len()];
         checked_put::<Json, _>("transparent", records, &accounts)?;
         checked_put::<Postcard, _>("transparent", records, &accounts)?;
+        checked_put::<Postcard, _>("numbers", records, &vec![Point { x: 1, y: 2, z: 3 }; users.len()])?;
+        let login = Login { name: user.name.clone(), email: user.email.clone(), time: Duration::from_secs(1 << 30) };
+        let logins = vec![login; users.len()];
+        checked_put::<Json, _>("with", records, &logins)?;
+        checked_put::<Postcard, _>("with", records, &logins)?;
         checked_put::<Json, _>("tagged", records, &vec![Event::Visit(user.clone()); users.len()])?;
     }
 

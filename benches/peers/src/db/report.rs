@@ -93,16 +93,10 @@ pub fn print(plan: &Plan, results: &Results, took: Duration) {
     );
     rates(plan, results);
     each(plan, results, "CPU us/op", |_| true, |figures| Some(format!("{:.2}", figures.get("cpu")?)));
-    each(
-        plan,
-        results,
-        "p50 / p99 / p99.9 / max us",
-        |_| true,
-        |figures| {
-            let part = |name| figures.get(name).map(micros);
-            Some(format!("{} / {} / {} / {}", part("p50")?, part("p99")?, part("p999")?, part("max")?))
-        },
-    );
+    for (title, [low, high]) in [("p50 / p99 us", ["p50", "p99"]), ("p99.9 / max us", ["p999", "max"])] {
+        let cell = |figures: &Figures| Some(format!("{} / {}", micros(figures.get(low)?), micros(figures.get(high)?)));
+        each(plan, results, title, |_| true, cell);
+    }
     each(plan, results, "space / write amplification", Workload::writes, |figures| {
         let space = or_dash(figures.get("space"), |space| format!("{space:.2}"));
         Some(format!("{space} / {:.2}", figures.get("write")?))
