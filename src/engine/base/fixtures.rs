@@ -3,10 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
-/// `testdata` links to the corpus, so that Cargo packages these files. A Windows checkout may lack the link.
+/// `testdata` links to the corpus, so that Cargo packages these files. A Windows checkout may lack the links.
 pub(crate) fn golden_path(name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    root.join(if root.join("testdata").is_dir() { "testdata" } else { "../../corpus/formats/v9" }).join(name)
+    let formats = root.join(if root.join("testdata/v9").is_dir() { "testdata" } else { "../../corpus/formats" });
+    let released = formats.join("v9").join(name);
+    if released.exists() { released } else { formats.join("v10").join(name) }
 }
 
 pub(crate) fn read_golden(name: &str) -> Vec<u8> {
