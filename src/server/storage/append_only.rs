@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::command::Databases;
 use crate::command::append_only::{self, LoadedLog};
 use crate::env::{Disk, DiskFile, Env, Mono, OpenMode};
@@ -347,7 +347,11 @@ impl AppendOnlyLog {
                     }
                 }
                 Err(error) => {
-                    tracing::error!(%error, "cannot rewrite the append-only file");
+                    if *error.kind() == ErrorKind::Closed {
+                        tracing::info!("append-only file rewrite cancelled");
+                    } else {
+                        tracing::error!(%error, "cannot rewrite the append-only file");
+                    }
                     work.failed_at = Some(now);
                     work.report.failures += 1;
                 }
