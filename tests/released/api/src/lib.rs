@@ -13,6 +13,8 @@
 //! | `without-log` | there if a database has no write-ahead log |
 //! | `compatible-with` | the release with which a database or a replicated map stays compatible |
 //! | `declared` | present if a database has the keyspaces, prefix filters and typed maps in [`declared`] |
+//! | `interrupted` | the unfinished job of a `schema` fixture, whose rows are in [`schemas`] |
+//! | `name-index.txt` | the state of the server's [name index](name_index) |
 //! | `leftovers.txt` | [internal keys](leftovers) that the server must delete after it starts |
 //! | `mark.txt` | the release and the feature that each engine is [marked](marks) for |
 //! | `flags` | further arguments of the server, one a line |
@@ -39,7 +41,9 @@ pub mod declared;
 pub mod leftovers;
 pub mod map;
 pub mod marks;
+pub mod name_index;
 pub mod nodes;
+pub mod schemas;
 pub mod server;
 
 use aidb::lsm::merge::{AddI64, Append, Max, Min};

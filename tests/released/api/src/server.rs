@@ -77,7 +77,7 @@ impl Reply {
         if let Reply::Text(text) = self { text } else { Vec::new() }
     }
 
-    fn sorted(self) -> Reply {
+    pub(crate) fn sorted(self) -> Reply {
         let mut items = self.items();
         items.sort();
         Reply::List(items)
