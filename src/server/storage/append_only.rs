@@ -347,8 +347,8 @@ impl AppendOnlyLog {
                     }
                 }
                 Err(error) => {
-                    if *error.kind() == ErrorKind::Closed {
-                        tracing::info!("append-only file rewrite cancelled");
+                    if matches!(error.kind(), ErrorKind::Closed | ErrorKind::NotLeader) {
+                        tracing::warn!(reason = %error, "append-only file rewrite cancelled");
                     } else {
                         tracing::error!(%error, "cannot rewrite the append-only file");
                     }
