@@ -53,14 +53,27 @@ fn a_trace_does_not_change_the_run() {
     assert!(traced.trace.iter().any(|event| event.note.contains("listens on")), "the server's output is in it");
 }
 
-/// In this seed, the trace outgrows its buffer while a command's memory is being measured.
+/// In some of these seeds, the trace outgrows its buffer while a command's memory is being measured.
 #[test]
 #[ignore = "long: run with --ignored"]
 fn a_trace_does_not_count_as_server_memory() {
+    for seed in 0..16 {
+        let mut case = case_without_faults(seed, Topology::Single, &["engine memory"], Vec::new(), &[]);
+        case.world.record_trace = true;
+        assert_eq!(Profile::Node.run(&case).outcome.violation, None, "seed {seed}");
+    }
+}
+
+/// These seeds have a backup during a memory check, an AOF rewrite on a deposed leader, and a replica that is killed
+/// during a leadership transfer.
+#[test]
+#[ignore = "long: run with --ignored"]
+fn harmless_coincidences_are_not_violations() {
     aidb_sim_node::install();
-    let mut case = Profile::Node.case(328, &Default::default());
-    case.world.record_trace = true;
-    assert_eq!(Profile::Node.run(&case).outcome.violation, None);
+    for seed in [93_000_053, 93_002_695, 93_004_279] {
+        let case = Profile::Node.case(seed, &Default::default());
+        assert_eq!(Profile::Node.run(&case).outcome.violation, None, "seed {seed}");
+    }
 }
 
 fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec<Step>, planted: &[&str]) -> Case {

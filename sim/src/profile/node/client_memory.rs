@@ -45,6 +45,11 @@ impl Client {
             return;
         }
 
+        // Backups go to a simulated disk, which is on the same heap.
+        if !["", "0"].contains(&&*setting(&self.shared, NODE, "backup-every")) {
+            self.ask_node(NODE, "CONFIG SET backup-every 0");
+        }
+
         let (opening, repeated) = HOLDINGS[(roll(world().seed(), "holding", 0) % HOLDINGS.len() as u64) as usize];
         let before = heap_balance();
         let connection = self.hold(opening, repeated);

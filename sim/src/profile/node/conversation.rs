@@ -8,6 +8,7 @@ use super::case::{Round, Talk};
 use super::client::{Client, Command, Connection, command, deadline};
 use super::request_generator::RequestGenerator;
 use super::settings;
+use super::standby::KILL_REPLICAS;
 use super::supervisor::PORT;
 use crate::check::server::SCRIPT;
 use aidb::command::registry::{BLOCKING, READONLY, WRITE};
@@ -48,7 +49,7 @@ const MAINTENANCE_COMMANDS: [&str; 9] = [
     "bgrewriteaof",
     "save",
     "bgsave",
-    "client kill type replica",
+    KILL_REPLICAS,
     "client pause 20 write",
     "client pause 200 write",
     "client pause 40 all",
@@ -611,6 +612,9 @@ impl Client {
 
         let (node, _) = process;
         self.tell(node, || format!("sends on connection {}: {}", round.connection, round.requests.join("; ")));
+        if round.requests.iter().any(|request| request == KILL_REPLICAS) {
+            self.shared.with(|state| state.standby.note_kill());
+        }
         let commands: Vec<Command> = round.requests.iter().map(|request| expand(request)).collect();
         connection.write(&commands, deadline_ns).ok()?;
 

@@ -6,12 +6,12 @@
 //! **Invariants:**
 //! - A snapshot or stream contains a token only once it has committed. **Tripped by** `server_uncommitted_streamed`.
 //! - A stream skips and repeats no token, even across partial resyncs.
-//! - Unless another fault interferes, `CLUSTER FAILOVER` succeeds and causes no full resync.
+//! - Unless another fault or `CLIENT KILL` interferes, `CLUSTER FAILOVER` succeeds and causes no full resync.
 
 use super::case::{ALL_NODES, FOLLOWER, MASTER, Stop};
 use super::client::{Client, Connection, command, deadline, encode};
 use super::disks::SECOND;
-use super::shared::{Shared, ns_after, world};
+use super::shared::{Shared, now_ns, ns_after, world};
 use super::supervisor::{PORT, setting};
 use crate::base::chooser::Salted;
 use crate::roll;
@@ -29,6 +29,9 @@ const ACK_INTERVAL_MS: u32 = 300;
 const SILENT_ACKS_MAX: u32 = 10;
 const OUTAGE_MS: u32 = 2_500;
 const CATCH_UP_POLLS: u32 = 300;
+pub(super) const KILL_REPLICAS: &str = "client kill type replica";
+/// The time for that request to arrive, and for the replica to reconnect.
+const RECONNECT_MS: u32 = 300;
 
 /// What the cluster has committed, and what the replica has received.
 #[derive(Default)]
@@ -38,6 +41,8 @@ pub(super) struct Standby {
     /// The number of committed tokens that the replica has, if that is known.
     received: Option<usize>,
     full_resyncs: u32,
+    /// Until when `CLIENT KILL` may keep the replica from getting a leader's last writes.
+    killed_until_ns: u64,
 }
 
 fn tokens_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -45,6 +50,11 @@ fn tokens_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 impl Standby {
+    /// Records that a client has sent [`KILL_REPLICAS`].
+    pub(super) fn note_kill(&mut self) {
+        self.killed_until_ns = ns_after(RECONNECT_MS);
+    }
+
     /// Records the data of an entry that a node is about to apply.
     #[cfg(target_os = "linux")]
     pub(super) fn note_committed(&mut self, entry: &[u8]) {
@@ -200,9 +210,11 @@ impl Client {
         let full_resyncs = |shared: &Shared| shared.with(|state| state.standby.full_resyncs);
         let before = full_resyncs(&self.shared);
         self.patience_ms = self.patience_ms.max(3 * OUTAGE_MS);
+        let began_ns = now_ns();
         let outcome = self.ask_node(self.shared.pick(FOLLOWER), "CLUSTER FAILOVER");
+        let was_attached = self.shared.with(|state| state.standby.killed_until_ns < began_ns);
         self.await_standby();
-        if self.is_standby_calm() && (!outcome.is_done() || full_resyncs(&self.shared) != before) {
+        if self.is_standby_calm() && (!outcome.is_done() || was_attached && full_resyncs(&self.shared) != before) {
             self.env.violation("no-progress", format!("a planned failover fails or costs a full resync; {outcome:?}"));
         }
         self.await_health();
