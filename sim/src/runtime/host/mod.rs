@@ -93,7 +93,10 @@ fn check_logged_error(world: &World, node: u8, error: &str) {
     // A backup depends on its target, while a join and a cluster's save depend on nodes that may be down.
     let may_need_peers = error.starts_with("cannot save the data") && world.machines.borrow().nodes > 1;
     let has_outside_cause = may_need_peers || error.contains("/backups") || error.starts_with("CLUSTER MEET failed");
-    if !has_outside_cause && !is_exempt(&causes, Nodes::All, since(0)) {
+    // An operator has removed this node, or started it on a release that cannot read the data.
+    let is_rejected = error.starts_with("the cluster has let this node go")
+        || error.contains("is older than the data of this cluster");
+    if !has_outside_cause && !is_rejected && !is_exempt(&causes, Nodes::All, since(0)) {
         world.violate("error-without-cause", format!("node {node} logged an error, and no fault explains it; {error}"));
     }
 }
