@@ -449,8 +449,10 @@ impl Config {
     /// Returns how far a backlog that `maxdisk` has lowered may grow for a connected replica, or 0. Its usual size would
     /// not outlast a full resync.
     pub(crate) fn disk_lag_bytes_max(&self) -> u64 {
-        let limit = self.disk_limit().filter(|_| self.given(setting::REPL_BACKLOG_DISK_SIZE).is_none());
-        limit.map_or(0, DiskLimit::bytes)
+        if self.given(setting::REPL_BACKLOG_DISK_SIZE).is_some() {
+            return 0;
+        }
+        self.disk_limit().map_or(0, DiskLimit::bytes)
     }
 
     /// Returns the memory limit for the data, and the eviction policy.

@@ -70,7 +70,7 @@ fn a_backlog_is_compacted_without_waiting_for_an_idle_moment() {
 fn tombstones_are_not_live_data() {
     let (db, _) = open(Options::default());
     let _pause = db.pause_compactions().unwrap();
-    let key = |number| scatter(number).to_be_bytes().repeat(16);
+    let key = |number| format!("{:016x}", scatter(number)).repeat(8);
     for number in 0..1000 {
         db.put(key(number), "1").unwrap();
     }
