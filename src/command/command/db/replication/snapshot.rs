@@ -26,6 +26,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The first collection number for a snapshot reader's temporary data, halfway through the 48-bit range.
 const FIRST_UNWRITTEN_NUMBER: u64 = 1 << 47;
+/// A walk keeps the files that compaction replaces, which in a full cache soon doubles the disk usage. It is therefore
+/// reopened after this many keys.
+const KEYS_PER_WALK: u64 = 512;
 
 /// A snapshot of all databases that can be read concurrently with writes.
 pub struct DatabaseSnapshot {
@@ -209,7 +212,16 @@ impl DatabaseSnapshot {
         let mut work = BatchOverlay::default();
         let (low, high) = records::epoch_range(Zone::Record, epoch);
         let mut walk = self.store.walk(&low, &high, false)?;
+        let keys_max = if self.store.slice().is_some() { KEYS_PER_WALK } else { u64::MAX };
+        let mut keys = 0;
         while let Some(raw) = walk.key() {
+            if keys == keys_max {
+                walk = self.store.walk(raw, &high, false)?;
+                keys = 0;
+                continue;
+            }
+
+            keys += 1;
             let (_, key) = records::parse_record_key(raw).ok_or_else(|| damaged("unknown store key"))?;
             self.look_with(&mut work, db, key, visit)?;
             walk.next()?;
