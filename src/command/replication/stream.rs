@@ -208,7 +208,10 @@ impl<E: Env> Stream<E> {
 
     /// Returns the lowest offset among the readers that lag by at most `bytes_max`.
     fn slowest_reader_within(&self, bytes_max: u64) -> Option<u64> {
-        let inner = (bytes_max > 0).then(|| self.inner.lock())?;
+        if bytes_max == 0 {
+            return None;
+        }
+        let inner = self.inner.lock();
         let oldest = inner.position.offset.saturating_sub(bytes_max);
         inner.readers.values().copied().filter(|reached| *reached >= oldest).min()
     }

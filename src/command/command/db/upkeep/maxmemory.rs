@@ -427,10 +427,9 @@ pub(super) fn evict_if<E: Env>(
         ctx.no_touch();
 
         // The key was chosen without its lock, so check it again.
-        let object = ctx.get(key).map_err(Failure::into_error)?;
-        let Some((header, payload_bytes)) = object.map(|object| (*object.header(), object.payload().len())) else {
-            continue;
-        };
+        let Some(object) = ctx.get(key).map_err(Failure::into_error)? else { continue };
+        let header = *object.header();
+        let payload_bytes = object.payload().len();
         let is_evictable = header.expiry.is_some() || !policy.volatile;
         if !is_evictable || !confirm(&mut ctx, candidate, &header, payload_bytes).map_err(Failure::into_error)? {
             continue;
