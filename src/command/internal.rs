@@ -58,6 +58,7 @@ aidb_engine::expose! {
     trait DatabasesExt<E> for Databases<E> {
         fn set_await_memory(self: &Self, wait: db::AwaitMemory, copies: usize);
         fn stream_in_cluster(self: &Self, current_term: db::CurrentTermFn, new_id: fn() -> ReplicationId);
+        fn library_changes(self: &Self) -> u64;
         fn release_unused_stream(self: &Self);
         fn set_disk_lag_limit(self: &Self, bytes_max: u64);
         fn name_index_state(self: &Self) -> NameIndexState;

@@ -11,7 +11,8 @@
 //! **Checked by** `a_library_that_registers_wrongly_is_refused`, `functions_are_called_by_name` and
 //! `libraries_outlive_the_server`.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mlua::{Function as Callback, Table, Value, Variadic};
@@ -27,6 +28,7 @@ use crate::env::{Env, Mono};
 use crate::lsm::WriteBatch;
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::words::split;
+use aidb_command::internal::DatabasesExt;
 use aidb_engine::internal::{SharedSort, SortedMap};
 
 /// The reply to deleting a library that does not exist.
@@ -143,9 +145,26 @@ fn is_recent(time: Mono) -> bool {
 }
 
 impl Scripts {
-    /// Returns the current libraries.
+    /// Returns the current libraries. A replica first loads a change that its master has just made, because a client
+    /// may already have seen the keys that came with it.
     pub(crate) fn libraries(&self) -> Arc<Libraries> {
+        if let Some(databases) = self.replicated.get().and_then(Weak::upgrade)
+            && databases.library_changes() > self.loaded_changes.load(Ordering::Acquire)
+        {
+            // The replication link loads the change too, and reports a failure.
+            let _ = self.open(&databases);
+        }
+        self.loaded_libraries()
+    }
+
+    /// Returns the libraries without reading the store.
+    pub(super) fn loaded_libraries(&self) -> Arc<Libraries> {
         self.libraries.lock().clone()
+    }
+
+    /// Makes [`libraries`](Self::libraries) reflect the changes that a master makes to `databases`.
+    pub(crate) fn follow(&self, databases: &Arc<Databases<HostEnv>>) {
+        self.replicated.get_or_init(|| Arc::downgrade(databases));
     }
 
     /// Loads the stored libraries. Any that fail to load are logged and left in the store.
@@ -153,19 +172,22 @@ impl Scripts {
     /// # Errors
     /// Fails on a storage error.
     pub(crate) fn open(&self, databases: &Databases<HostEnv>) -> crate::base::Result<()> {
-        self.read(databases.store())
+        let changes = databases.library_changes();
+        self.read(databases.store())?;
+        self.loaded_changes.fetch_max(changes, Ordering::Release);
+        Ok(())
     }
 
     /// Returns the error if a library failed to load the last time the store was read.
     pub(crate) fn load_failure(&self) -> Option<String> {
-        self.libraries().failure.clone()
+        self.loaded_libraries().failure.clone()
     }
 
     /// Like [`open`](Self::open), but reads from `store`.
     pub(crate) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
         let _guard = self.updating.lock();
         let (low, high) = function_keys();
-        let before = self.libraries();
+        let before = self.loaded_libraries();
         let mut libraries = Libraries::default();
         let mut walk = store.walk(&low, &high, false)?;
         while let Some(key) = walk.key() {
@@ -195,7 +217,7 @@ impl Scripts {
 
     /// Returns the writes that apply `change` to the cluster-wide libraries.
     pub(crate) fn shared_change(&self, change: &Edit<'_>) -> Result<WriteBatch, Vec<u8>> {
-        let current = self.libraries();
+        let current = self.loaded_libraries();
         let mut next = Libraries { is_shared: true, ..Libraries::clone(&current) };
         change(&mut next)?;
         Ok(current.changes_to(&next).0)

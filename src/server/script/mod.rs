@@ -40,6 +40,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use crate::command::Databases;
 use crate::command::registry::WRITE;
 use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::env::{Env, Mono};
@@ -101,6 +102,10 @@ pub(crate) struct Scripts {
     pub(crate) library_charge: ServerCharge,
     /// Held while the libraries are changed or read from the store, so that neither undoes the other.
     updating: Mutex<()>,
+    /// The databases in which a master may change the libraries.
+    replicated: OnceLock<Weak<Databases<HostEnv>>>,
+    /// How many of the databases' library changes have been loaded.
+    loaded_changes: AtomicU64,
     pub(crate) idle: Mutex<Vec<Vm>>,
     pub(crate) running: Mutex<Vec<Arc<Running>>>,
     /// `busy-reply-threshold` in milliseconds.
@@ -147,6 +152,8 @@ impl Scripts {
             libraries: Mutex::new(Arc::default()),
             library_charge: ServerCharge::default(),
             updating: Mutex::new(()),
+            replicated: OnceLock::new(),
+            loaded_changes: AtomicU64::new(0),
             idle: Mutex::new(Vec::new()),
             running: Mutex::new(Vec::new()),
             threshold_ms: AtomicU64::new(5000),
@@ -266,7 +273,7 @@ impl Scripts {
         match command {
             "eval" => Body::parse(args[1]).map_or(true, |body| body.writes != Some(false)),
             "evalsha" => self.bodies.lock().get(args[1]).is_none_or(|body| body.writes != Some(false)),
-            _ => self.libraries().function(args[1]).is_none_or(|(_, function)| function.writes),
+            _ => self.loaded_libraries().function(args[1]).is_none_or(|(_, function)| function.writes),
         }
     }
 
@@ -276,7 +283,7 @@ impl Scripts {
         match command {
             "eval" => Body::parse(args[1]).is_ok_and(|body| body.writes == Some(true)),
             "evalsha" => self.bodies.lock().get(args[1]).is_some_and(|body| body.writes == Some(true)),
-            "fcall" => self.libraries().function(args[1]).is_some_and(|(_, function)| function.writes),
+            "fcall" => self.loaded_libraries().function(args[1]).is_some_and(|(_, function)| function.writes),
             _ => false,
         }
     }
@@ -296,7 +303,7 @@ impl Scripts {
 
     /// Returns statistics for `INFO`.
     pub(super) fn known(&self) -> Known {
-        let libraries = self.libraries();
+        let libraries = self.loaded_libraries();
         let (scripts, script_bytes) = self.bodies.lock().size();
         let all = || libraries.by_name.values();
         Known {

@@ -4,14 +4,18 @@ use std::sync::Arc;
 
 use super::vm::End;
 use crate::command::db::format::function_key;
+use crate::command::replica::{StreamApplier, Target};
 use crate::command::{Context, Plan, Replayer};
 use crate::env::{Env, StdEnv};
+use crate::persistence::append_only::format::put_command;
 use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths, Replay, load_aof};
+use crate::replication::{History, ReplicationId, StreamPosition};
 use crate::resp::Protocol;
 use crate::server::Server;
 use crate::server::auth::Principal;
-use crate::server::commands::{COMMANDS, SessionState};
+use crate::server::commands::{COMMANDS, SessionState, find_data};
 use crate::server::config::Config;
+use crate::server::host::HostEnv;
 use crate::server::storage::run::CommandRun;
 use crate::server::table::Dispatch;
 use crate::server::table::request::Request;
@@ -552,6 +556,34 @@ async fn libraries_outlive_the_server() {
     let third = start();
     assert_eq!(Client::of(&third).ask(&["function", "list"]), "*0");
     stop(third).await;
+}
+
+#[tokio::test]
+async fn a_replica_calls_functions_as_soon_as_they_are_stored() {
+    let library = |number: u8| {
+        let function = format!("function_name='f', callback=function() return {number} end, flags={{'no-writes'}}");
+        format!("#!lua name=lib\nredis.register_function{{{function}}}")
+    };
+    let server = server(|_| {});
+    let databases = server.backend.databases();
+    let master = Some(("master".to_owned(), 1));
+    databases.follow(master.clone(), ReplicationId([1; 20])).unwrap();
+    server.scripts.follow(databases);
+
+    let mut resync = databases.begin_loading(Context::default()).unwrap();
+    let history = History { master, ..History::new(ReplicationId([2; 20])) };
+    resync.set_stream(databases.term(), StreamPosition::default(), history);
+    assert!(resync.add_library(b"lib", library(1).as_bytes()));
+    assert!(resync.finish_if(&|| true).unwrap());
+    assert_eq!(Client::of(&server).ask(&["fcall_ro", "f", "0"]), ":1");
+
+    let mut stream = Vec::new();
+    put_command(&mut stream, &[b"function".as_slice(), b"load", b"replace", library(2).as_bytes()]);
+    let targets = [Target { group: 0, databases, term: databases.term() }];
+    let mut applier = StreamApplier::new(&HostEnv, 1, &targets, find_data).unwrap();
+    applier.take(&mut stream, &mut |_| Err("not a data command".to_owned())).unwrap();
+    applier.commit(&mut |_, _| ()).unwrap();
+    assert_eq!(Client::of(&server).ask(&["fcall_ro", "f", "0"]), ":2");
 }
 
 mod libraries;

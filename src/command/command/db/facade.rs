@@ -334,6 +334,12 @@ impl<E: Env> Databases<E> {
         let _ = self.propagator.cluster.set(ClusterStream { current_term, new_id });
     }
 
+    /// Returns how often a load or the master has changed the function libraries. A change is counted before the keys
+    /// that came with it can be read.
+    pub(crate) fn library_changes(&self) -> u64 {
+        self.following.library_changes()
+    }
+
     /// Frees the backlog of a stream that has ended, once its replicas have left.
     pub(crate) fn release_unused_stream(&self) {
         self.stream().release_if_unused();

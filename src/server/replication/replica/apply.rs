@@ -80,6 +80,10 @@ impl Applier {
     ) -> Result<(), ServerError> {
         let replication = &self.replication;
         let status = &self.status;
+        if replication.backend.has_one_group() {
+            replication.backend.scripts.follow(replication.backend.databases());
+        }
+
         let mut targets: Vec<_> = members.iter().map(|member| member.target(replication)).collect();
         let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| self.explain(&error))?;
         if targets.is_empty() {

@@ -357,7 +357,13 @@ impl<'d, E: Env> Follower<'d, E> {
                 assert!(relayed == position, "the relayed stream position must match the master's");
             }
 
-            let committed = batch.commit_and_notify(|plan| notify(plan)).map_err(|failure| failure.error().clone())?;
+            let committed = batch.commit_and_notify(|plan| {
+                if !self.functions.is_empty() {
+                    databases.following.note_library_change();
+                }
+                notify(plan);
+            });
+            let committed = committed.map_err(|failure| failure.error().clone())?;
             if committed.position.is_none() {
                 // A batch without changes writes nothing, but the position has moved.
                 databases.propagator.write_position(position)?;

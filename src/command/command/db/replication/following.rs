@@ -33,6 +33,8 @@ pub(in crate::command::db) struct Following<E: Env> {
     /// How many times the databases have been reopened, which is added to the term. Only modified under the exclusive
     /// lock.
     openings: AtomicU64,
+    /// How many times a load or the master has changed the stored function libraries.
+    library_changes: AtomicU64,
 }
 
 /// A guard for the term lock. The master cannot change while it is held.
@@ -59,6 +61,7 @@ impl<E: Env> Following<E> {
             has_master: AtomicBool::new(false),
             master_changes: Mutex::<E, _>::new(0),
             openings: AtomicU64::new(0),
+            library_changes: AtomicU64::new(0),
         }
     }
 
@@ -71,6 +74,15 @@ impl<E: Env> Following<E> {
     /// Returns how many times the databases have been reopened.
     pub(in crate::command::db) fn openings(&self) -> u64 {
         self.openings.load(Ordering::Acquire)
+    }
+
+    pub(in crate::command::db) fn library_changes(&self) -> u64 {
+        self.library_changes.load(Ordering::Acquire)
+    }
+
+    /// Must be called after the batch is written, and before it releases its locks.
+    pub(super) fn note_library_change(&self) {
+        self.library_changes.fetch_add(1, Ordering::Release);
     }
 
     pub(in crate::command::db) fn lock_term(&self) -> TermLock<'_, E> {

@@ -254,6 +254,7 @@ impl<'d, E: Env> Loading<'d, E> {
             if rebuilds_names {
                 databases.names.set_state(NameIndexState::Building(BuildPoint::START));
             }
+            databases.following.note_library_change();
             databases.reached("cmd.data_replaced");
             if is_annotated {
                 log.annotate([Annotation::Replaced]);
