@@ -23,11 +23,15 @@ const MS: Duration = Duration::from_millis(1);
 const IS_CHILD: &str = "AIDB_SIM_CHILD";
 
 fn fault_free() -> Test {
-    aidb_sim::test(0..1).faults(|_| FaultConfig::default()).shrink_runs(0)
+    aidb_sim::test(0..1).quiet().faults(|_| FaultConfig::default()).shrink_runs(0)
 }
 
 fn with_crashes() -> Test {
-    aidb_sim::test(0..20).faults(|_| FaultConfig { crash: Rate::one_in(3), crashes_max: 3, ..FaultConfig::default() })
+    aidb_sim::test(0..20).quiet().faults(|_| FaultConfig {
+        crash: Rate::one_in(3),
+        crashes_max: 3,
+        ..FaultConfig::default()
+    })
 }
 
 /// Restarts `main` on the host `api` until it returns `Ok`.
@@ -485,7 +489,7 @@ fn files_behave_like_tokios() {
 #[test]
 fn concurrent_appends_do_not_overwrite_each_other() {
     let slow_disk = |_| FaultConfig { latency_ns_max: 1_000_000, ..FaultConfig::default() };
-    on_host(aidb_sim::test(0..5).faults(slow_disk), async |_, _| {
+    on_host(aidb_sim::test(0..5).quiet().faults(slow_disk), async |_, _| {
         let append = || fs::blocking::File::options().append(true).create(true).open("log")?.write_all(b"x");
         for job in [append; 10].map(spawn_blocking) {
             job.await?.unwrap();
@@ -504,7 +508,7 @@ fn a_fault_names_the_call_that_it_hit() {
 
     let failing_syncs = |_| FaultConfig { sync_fail: Rate::one_in(30), ..FaultConfig::default() };
     let report = assert_fails(&["api: sync", ", during `put` "], || {
-        on_host(aidb_sim::test(0..5).faults(failing_syncs).shrink_runs(0), async |_, env| {
+        on_host(aidb_sim::test(0..5).quiet().faults(failing_syncs).shrink_runs(0), async |_, env| {
             let db = DB::builder("data").open_async_in(env).await?;
             loop {
                 credit(&db).await;
@@ -535,7 +539,7 @@ fn buggify_fires_only_among_random_faults() {
 
     let main = async |_, _| if fires() { panic!("the rare path") } else { Ok(()) };
     assert_fails(&["the rare path", "buggify! was true at"], || on_host(with_crashes(), main));
-    on_host(aidb_sim::test(0..20).faults(|_| FaultConfig::default()), main);
+    on_host(aidb_sim::test(0..20).quiet().faults(|_| FaultConfig::default()), main);
     with_crashes().services(|sim| {
         sim.host("api", async |_| Ok(fs::write("file", "").await?));
         sim.client("user", async move {

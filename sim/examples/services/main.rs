@@ -54,12 +54,12 @@ mod tests {
 
     #[test]
     fn users_survive_faults() {
-        aidb_sim::test(0..scaled(3, 200)).services(users_test::setup);
+        aidb_sim::test(0..scaled(3, 200)).quiet().services(users_test::setup);
     }
 
     #[test]
     fn orders_are_billed_exactly_once() {
-        aidb_sim::test(0..scaled(3, 200)).services(outbox_test::setup);
+        aidb_sim::test(0..scaled(3, 200)).quiet().services(outbox_test::setup);
     }
 
     #[test]
@@ -77,7 +77,7 @@ mod tests {
 
     /// Checks that the test fails with `symptom`. A full test run also checks that it shrinks to three faults or fewer.
     fn assert_found(test: Test, setup: fn(Sim), symptom: &str) {
-        let test = test.shrink_runs(scaled(0, 1000));
+        let test = test.quiet().shrink_runs(scaled(0, 1000));
         let panic = catch_unwind(AssertUnwindSafe(|| test.services(setup))).expect_err("the bug was not found");
         let report = panic.downcast::<String>().unwrap();
         assert!(report.contains(symptom) && !report.contains("differs from run to run"), "{report}");

@@ -60,7 +60,8 @@ impl SimNet {
     }
 
     /// Sends a message to node `to` without waiting for delivery. Like a disk write, this is a point at which the
-    /// sender may crash.
+    /// sender may crash. A crash before the message leaves can repeat after the restart, because faults are placed by
+    /// the number of messages sent.
     ///
     /// # Panics
     /// Panics if node `to` does not exist.

@@ -15,6 +15,7 @@ use aidb_sim::turmoil::net::{TcpListener, TcpStream, UdpSocket};
 use aidb_sim::{FaultConfig, Rate, Sim, SimEnv, SimResult, Test};
 use std::cell::Cell;
 use std::io;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 use std::rc::Rc;
@@ -29,8 +30,13 @@ const READ: u8 = 0;
 const ADD: u8 = 1;
 const ADD_UNSYNCED: u8 = 2;
 
+/// Many of these tests use turmoil's own streams or are not hermetic, because that has to keep working too.
+fn quiet_test(seeds: Range<u64>) -> Test {
+    aidb_sim::test(seeds).quiet()
+}
+
 fn fault_free() -> Test {
-    aidb_sim::test(0..2).faults(|_| FaultConfig::default())
+    quiet_test(0..2).faults(|_| FaultConfig::default())
 }
 
 #[track_caller]
@@ -203,7 +209,7 @@ fn faults_that_cannot_be_injected_cause_warnings() {
 #[test]
 fn failures_saved_by_0_3_0_replay_exactly() {
     if let Ok(expected) = std::env::var("EXPECTED") {
-        assert_fails(&[&expected], || aidb_sim::test(0..0).services(shop::setup));
+        assert_fails(&[&expected], || quiet_test(0..0).services(shop::setup));
         return;
     }
 
@@ -246,7 +252,7 @@ fn a_partition_delays_tcp_and_drops_udp() {
 #[test]
 fn clients_wait_for_a_host_whose_disk_stalls() {
     let stalls = |_| FaultConfig { stall: Rate::one_in(1), stall_ns_max: 10_000_000_000, ..FaultConfig::default() };
-    aidb_sim::test(0..3).faults(stalls).services(|sim| {
+    quiet_test(0..3).faults(stalls).services(|sim| {
         sim.set_tick(SECOND / 10);
         sim.host("api", counter);
         sim.client("user", async { Ok(TcpStream::connect("api:80").await.map(drop)?) });
@@ -255,7 +261,7 @@ fn clients_wait_for_a_host_whose_disk_stalls() {
 
 #[test]
 fn settle_waits_for_every_client() {
-    aidb_sim::test(0..10).services(|sim| {
+    quiet_test(0..10).services(|sim| {
         let finished = Rc::new(Cell::new(0));
         sim.host("api", counter);
         for requests in [0, 5] {
@@ -276,7 +282,7 @@ fn settle_waits_for_every_client() {
 
 #[test]
 fn the_async_record_log_keeps_acknowledged_records() {
-    aidb_sim::test(0..aidb_sim::test_scale::scaled(8, 300)).services(|sim| {
+    quiet_test(0..aidb_sim::test_scale::scaled(8, 300)).services(|sim| {
         sim.host("log", async |env| {
             let config = aidb::aof::AofConfig { segment_bytes: 8192, ..Default::default() };
             let log = aidb::async_aof::Aof::open_in(env, "/log", config).await?;
@@ -307,7 +313,7 @@ fn the_async_record_log_keeps_acknowledged_records() {
 
 #[test]
 fn a_network_fault_shrinks_to_one_event() {
-    let test = aidb_sim::test(0..20).faults(|_| FaultConfig { cut: Rate::one_in(1), ..FaultConfig::default() });
+    let test = quiet_test(0..20).faults(|_| FaultConfig { cut: Rate::one_in(1), ..FaultConfig::default() });
     assert_fails(&["user returned an error: deadline has elapsed", "faults to 1 in", "partition at second 0"], || {
         with_counter(test, async |_| Ok(timeout(SECOND / 2, call("api", READ)).await?.map(drop)?));
     });
@@ -316,7 +322,7 @@ fn a_network_fault_shrinks_to_one_event() {
 #[test]
 fn a_lost_write_is_reported_and_replayed() {
     let report = assert_fails(&["user: a write was lost", "power loss", "api: INFO counted count="], || {
-        with_counter(aidb_sim::test(0..100), async |sim| {
+        with_counter(quiet_test(0..100), async |sim| {
             let acknowledged = call("api", ADD_UNSYNCED).await.unwrap_or(0);
             sim.settle().await;
             assert!(call("api", READ).await? >= acknowledged, "a write was lost");
@@ -336,7 +342,7 @@ fn a_lost_write_is_reported_and_replayed() {
 
 #[test]
 fn a_crash_closes_connections_in_a_fixed_order() {
-    with_counter(aidb_sim::test(0..8).faults(|_| FaultConfig::default()), async |sim| {
+    with_counter(quiet_test(0..8).faults(|_| FaultConfig::default()), async |sim| {
         let mut readers = tokio::task::JoinSet::new();
         for number in 0..7 {
             let mut stream = TcpStream::connect("api:80").await?;
@@ -469,6 +475,19 @@ fn using_only_real_disk_fails() {
             async { Ok(builder.open_async().await?.close().await?) }
         });
     });
+}
+
+#[test]
+fn only_a_quiet_test_lets_the_harness_capture_its_warnings() {
+    let warns = |test: &str| {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["--exact", test]).env("AIDB_SIM_CHILD", "1").env_remove("RUST_TEST_NOCAPTURE");
+        let output = command.output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("warning:")
+    };
+    assert!(warns("faults_that_cannot_be_injected_cause_warnings"));
+    assert!(!warns("a_test_that_also_uses_a_real_store_passes_with_a_warning"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! An axum service on three hosts that issues invoice numbers from a replicated map, under a lock.
 
-use crate::{SECOND, assert_fails};
+use crate::{SECOND, assert_fails, quiet_test};
 use aidb::Options;
 use aidb::env::Env;
 use aidb::replicated::{AsyncReplicated, Cluster, Replicated, Txn};
@@ -95,13 +95,13 @@ fn the_manual_quotes_this_file() {
 
 #[test]
 fn invoice_numbers_are_unique() {
-    aidb_sim::test(26..26 + scaled(1, 100)).hermetic().services(setup);
+    quiet_test(26..26 + scaled(1, 100)).hermetic().services(setup);
 }
 
 #[test]
 #[cfg(target_env = "gnu")]
 fn an_unfenced_write_is_found() {
-    let test = |seeds| aidb_sim::test(seeds).hermetic().shrink_runs(30).plant("unfenced_write");
+    let test = |seeds| quiet_test(seeds).hermetic().shrink_runs(30).plant("unfenced_write");
     if is_whole() {
         let report = assert_fails(&["was issued twice"], || test(0..1000).services(setup));
         assert!(!report.contains("differs from run to run"), "{report}");
@@ -116,7 +116,7 @@ fn an_unfenced_write_is_found() {
 
 #[test]
 fn requested_faults_reach_the_cluster() {
-    aidb_sim::test(0..1).faults(|_| FaultConfig::default()).services(|sim| {
+    quiet_test(0..1).faults(|_| FaultConfig::default()).services(|sim| {
         add_hosts(sim);
         sim.client("user", async move {
             assert_eq!(request("a").await, Some(1));

@@ -1,6 +1,6 @@
 //! When hosts are restarted: full disks, health checks and `SIGTERM`.
 
-use crate::{ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free};
+use crate::{ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free, quiet_test};
 use aidb::{DB, MapDef};
 use aidb_sim::net::TcpListener;
 use aidb_sim::signal::unix::{SignalKind, signal};
@@ -50,7 +50,7 @@ fn a_store_accepts_writes_after_random_full_disks() {
         copy_on_write: seed.is_multiple_of(2),
         ..FaultConfig::default()
     };
-    aidb_sim::test(0..scaled(4, 150)).faults(faults).services(|sim| {
+    quiet_test(0..scaled(4, 150)).faults(faults).services(|sim| {
         sim.host("notes", notes);
         sim.client("user", async move {
             for _ in 0..10 {
@@ -118,7 +118,7 @@ fn sigterm_restarts_a_host_within_the_grace_period() {
 
 #[test]
 fn sigterm_is_sent_at_random() {
-    let test = aidb_sim::test(0..100).faults(|_| FaultConfig { crash: Rate(1), ..FaultConfig::default() });
+    let test = quiet_test(0..100).faults(|_| FaultConfig { crash: Rate(1), ..FaultConfig::default() });
     assert_fails(&["faults to 1 in", "api: SIGTERM after busy step"], || {
         test.services(|sim| {
             sim.host("api", graceful);

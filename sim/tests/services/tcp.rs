@@ -1,6 +1,6 @@
 //! TCP faults: merged and split reads, resets and half-open connections.
 
-use crate::{SECOND, assert_fails, counter, fault_free};
+use crate::{SECOND, assert_fails, counter, fault_free, quiet_test};
 use aidb_sim::net::{TcpListener, TcpStream};
 use aidb_sim::{FaultConfig, Rate, Sim, SimResult, Test, http};
 use axum::{Router, routing::get};
@@ -27,7 +27,7 @@ fn with_echo(test: Test, client: impl AsyncFn(Sim, TcpStream) -> SimResult + Cop
 }
 
 fn splitting() -> Test {
-    aidb_sim::test(0..5).faults(|_| FaultConfig { frame_late: Rate::one_in(6), ..FaultConfig::default() })
+    quiet_test(0..5).faults(|_| FaultConfig { frame_late: Rate::one_in(6), ..FaultConfig::default() })
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_reset_wakes_the_reader_and_spares_new_connections() {
 
 #[test]
 fn healthy_connections_are_reset_at_random() {
-    let test = aidb_sim::test(0..100).faults(|_| FaultConfig { frame_lost: Rate(1), ..FaultConfig::default() });
+    let test = quiet_test(0..100).faults(|_| FaultConfig { frame_lost: Rate(1), ..FaultConfig::default() });
     assert_fails(&["faults to 1 in", "echo: connections are reset"], || {
         with_echo(test, async |_, mut stream| {
             for byte in 0..20 {

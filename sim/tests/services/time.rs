@@ -1,6 +1,8 @@
 //! Long workloads: idle time, long faults, and where the faults land.
 
-use crate::{ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free, run_child, with_counter};
+use crate::{
+    ADD, READ, SECOND, assert_fails, blocking, call, counter, execute, fault_free, quiet_test, run_child, with_counter,
+};
 use aidb::env::Env;
 use aidb_sim::{FaultConfig, Rate, Sim, SimEnv};
 use std::cell::Cell;
@@ -12,7 +14,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 fn one_fault_free_seed() -> aidb_sim::Test {
-    aidb_sim::test(0..1).faults(|_| FaultConfig::default())
+    quiet_test(0..1).faults(|_| FaultConfig::default())
 }
 
 #[test]
@@ -140,7 +142,7 @@ fn wakeups_from_outside_end_idle_time() {
 #[test]
 fn only_a_hermetic_test_is_paused() {
     let pauses = |_| FaultConfig { stall: Rate(1), pause_ns_max: 120_000_000_000, ..FaultConfig::default() };
-    with_counter(aidb_sim::test(0..20).faults(pauses), async |_| {
+    with_counter(quiet_test(0..20).faults(pauses), async |_| {
         for _ in 0..10 {
             timeout(SECOND / 20, call("api", ADD)).await??;
         }
@@ -218,15 +220,12 @@ fn pauses_and_downtime_can_outlast_a_lease() {
     ];
     for (fault, config) in kinds {
         assert_fails(&["the lease expired", fault], || {
-            with_counter(
-                aidb_sim::test(0..300).hermetic().shrink_runs(0).faults(move |_| config.clone()),
-                async |_| {
-                    for _ in 0..10 {
-                        assert!(timeout(30 * SECOND, call("api", ADD)).await.is_ok(), "the lease expired");
-                    }
-                    Ok(())
-                },
-            );
+            with_counter(quiet_test(0..300).hermetic().shrink_runs(0).faults(move |_| config.clone()), async |_| {
+                for _ in 0..10 {
+                    assert!(timeout(30 * SECOND, call("api", ADD)).await.is_ok(), "the lease expired");
+                }
+                Ok(())
+            });
         });
     }
 }
@@ -234,7 +233,7 @@ fn pauses_and_downtime_can_outlast_a_lease() {
 #[test]
 fn crashes_reach_the_end_of_a_long_workload() {
     assert_fails(&["interrupted after an hour"], || {
-        aidb_sim::test(0..30).shrink_runs(0).services(|sim| {
+        quiet_test(0..30).shrink_runs(0).services(|sim| {
             sim.set_tick(30 * SECOND);
             sim.set_timeout(20_000 * SECOND);
             let writes = Rc::new(Cell::new(0));
@@ -260,7 +259,7 @@ fn crashes_reach_the_end_of_a_long_workload() {
 #[test]
 fn most_restarts_come_after_the_first_request() {
     let restarts = Rc::new([Cell::new(0), Cell::new(0)]);
-    aidb_sim::test(0..20).services(|sim| {
+    quiet_test(0..20).services(|sim| {
         let has_begun = Rc::new(Cell::new(false));
         let (phase, restarts) = (has_begun.clone(), restarts.clone());
         let is_restart = Cell::new(false);

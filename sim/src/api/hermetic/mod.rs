@@ -18,7 +18,6 @@
 
 mod lockfile;
 
-use super::test::coverage::warn;
 use super::test::runner::Search;
 use super::test::{Test, test_name};
 use std::time::Duration;
@@ -66,7 +65,7 @@ impl Test {
         self.isolation.search = if is_disabled { None } else { SEARCH };
         if !self.is_hermetic() {
             let cause = if is_disabled { "SIM_HERMETIC is 0" } else { "it needs Linux with glibc" };
-            warn(&format!(
+            self.warn(&format!(
                 "{} is not hermetic, because {cause}: std::time is real, failures may not replay, no random fault is \
                  long, a pause does not stop spawned tasks, and real files, sockets and threads go unnoticed",
                 test_name()

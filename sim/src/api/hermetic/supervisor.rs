@@ -6,13 +6,13 @@
 
 use super::child;
 use super::forks::{FirstRun, Forks, Mailbox, die_with_parent};
-use crate::api::test::coverage::{WARNING, warn};
+use crate::api::test::coverage::WARNING;
 use crate::api::test::runner::RunFn;
 use crate::report::page::View;
 use crate::{REPLAY, Test};
 use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::process::{CommandExt, parent_id};
 use std::panic::{AssertUnwindSafe, Location, catch_unwind};
@@ -64,7 +64,7 @@ pub(super) fn search(test: &Test, name: &str, caller: &Location<'_>, run: RunFn<
             }
         }
     } else {
-        match start_supervisor(name, &own) {
+        match start_supervisor(test, name, &own) {
             Ok(verdict) => {
                 if let (Some(first), Some(_)) = (&verdict.first_run, std::env::var_os(REPLAY)) {
                     replay_here(test, name, first, run);
@@ -95,7 +95,7 @@ fn supervise(mailbox: &Mailbox, forks: &Forks<'_>, search: &dyn Fn(&Forks<'_>) -
     std::process::exit(0)
 }
 
-fn start_supervisor(name: &str, request: &Request) -> io::Result<Verdict> {
+fn start_supervisor(test: &Test, name: &str, request: &Request) -> io::Result<Verdict> {
     let mailbox = Mailbox::new()?;
     mailbox.write(request);
     let descriptor = mailbox.0.as_raw_fd();
@@ -122,10 +122,10 @@ fn start_supervisor(name: &str, request: &Request) -> io::Result<Verdict> {
     let mut stdout = supervisor.stdout.take().expect("it is piped");
     let mut stderr = supervisor.stderr.take().expect("it is piped");
     let early_errors = std::thread::scope(|scope| {
-        scope.spawn(|| relay(&mut stdout, |line| print!("{line}")));
-        relay(&mut stderr, |line| match line.starts_with(WARNING) {
-            true => _ = io::stderr().write_all(line.as_bytes()),
-            false => eprint!("{line}"),
+        scope.spawn(|| relay(&mut stdout, &|line| print!("{line}")));
+        relay(&mut stderr, &|line| match line.strip_prefix(WARNING) {
+            Some(warning) => test.warn(warning.trim_end()),
+            None => eprint!("{line}"),
         })
     });
     let status = supervisor.wait()?;
@@ -135,7 +135,7 @@ fn start_supervisor(name: &str, request: &Request) -> io::Result<Verdict> {
 }
 
 /// Passes the lines after the start marker to `print`, where the test harness can capture them. Returns those before it.
-fn relay(pipe: &mut dyn Read, print: fn(&str)) -> String {
+fn relay(pipe: &mut dyn Read, print: &dyn Fn(&str)) -> String {
     let mut pipe = BufReader::new(pipe);
     let mut early = String::new();
     let mut line = Vec::new();
@@ -159,7 +159,7 @@ fn replay_here(test: &Test, name: &str, first: &FirstRun, run: RunFn<'_>) {
     }
 
     if child::run_here(run, &first.world, test.isolation) != first.hash {
-        warn(&format!(
+        test.warn(&format!(
             "{name} ran differently in this process than in its report. If other tests or runs came first, replay it \
              alone with `-- --exact`"
         ));

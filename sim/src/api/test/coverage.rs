@@ -2,7 +2,7 @@
 
 use crate::base::trace::mix;
 use crate::runtime::probes::{SATISFIED, UNSATISFIED};
-use crate::{At, Fault, Outcome};
+use crate::{At, Fault, Outcome, Test};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,9 +26,15 @@ pub(crate) fn note_escape(what: impl FnOnce() -> String) {
     ESCAPE.with_borrow_mut(|escape| _ = escape.get_or_insert_with(what));
 }
 
-/// Prints a one-line warning. The test harness would swallow `eprintln!` if the test passes.
-pub(crate) fn warn(text: &str) {
-    let _ = std::io::stderr().write_all(format!("{WARNING}{text}\n").as_bytes());
+impl Test {
+    /// Prints a one-line warning. The test harness hides `eprintln!` if the test passes, but not a direct write.
+    pub(crate) fn warn(&self, text: &str) {
+        if self.is_quiet {
+            eprintln!("{WARNING}{text}");
+        } else {
+            let _ = std::io::stderr().write_all(format!("{WARNING}{text}\n").as_bytes());
+        }
+    }
 }
 
 /// Totals over the runs of one test.
@@ -107,16 +113,16 @@ impl Coverage {
     }
 
     /// Fails if no fault could reach the test's data, and warns if only part of it was simulated.
-    pub(super) fn check(&self, test: &str, needs_disk: bool) -> Result<(), String> {
+    pub(super) fn check(&self, test: &Test, name: &str, needs_disk: bool) -> Result<(), String> {
         const UNUSED: &str = "never used the simulated disk, so no fault could reach its data";
         for gap in &self.gaps {
-            warn(&format!("{test} {gap}"));
+            test.warn(&format!("{name} {gap}"));
         }
         match (ESCAPE.take(), self.disk_ops) {
             (Some(escape), 0) => Err(format!("the test {escape} and {UNUSED}.\n  {REMEDY}")),
             (None, 0) if needs_disk && self.seeds > 0 => Err(format!("the test {UNUSED}.\n  {REMEDY}")),
             (Some(escape), _) => {
-                warn(&format!("{test} {escape}, which simulated faults do not reach"));
+                test.warn(&format!("{name} {escape}, which simulated faults do not reach"));
                 Ok(())
             }
             (None, _) => Ok(()),

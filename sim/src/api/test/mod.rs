@@ -102,6 +102,7 @@ pub fn test(seeds: Range<u64>) -> Test {
         enumerates_pairs: false,
         shrink_runs: SHRINK_RUNS,
         is_service_test: false,
+        is_quiet: false,
         isolation: Isolation {
             search: None,
             is_requested: false,
@@ -125,6 +126,7 @@ pub struct Test {
     shrink_runs: u64,
     /// A service test must use the simulated disk, and its faults may be moved while shrinking.
     pub(crate) is_service_test: bool,
+    is_quiet: bool,
     pub(crate) isolation: Isolation,
     /// The `sometimes!` labels that must be reached, and those that may stay false.
     required: BTreeSet<String>,
@@ -186,6 +188,15 @@ impl Test {
         self
     }
 
+    /// Shows warnings only with the test's other output, which means on failure or with `--nocapture`.
+    ///
+    /// By default, even a passing test warns about what the simulation could not reach. Use this once you have accepted
+    /// those gaps.
+    pub fn quiet(mut self) -> Test {
+        self.is_quiet = true;
+        self
+    }
+
     pub(crate) fn is_hermetic(&self) -> bool {
         self.isolation.search.is_some()
     }
@@ -225,8 +236,9 @@ impl Test {
         } else {
             let _watchdog = Watchdog::begin(&name);
             if self.is_service_test && !self.isolation.is_requested {
-                static WARNED: Once = Once::new();
-                WARNED.call_once(|| coverage::warn(&format!("{name} {NOT_HERMETIC}")));
+                // A quiet test must not use up the warning that the others would show.
+                static WARNED: [Once; 2] = [Once::new(), Once::new()];
+                WARNED[usize::from(self.is_quiet)].call_once(|| self.warn(&format!("{name} {NOT_HERMETIC}")));
             }
             let failure = self.first_failure(&name, self.seeds.clone(), &InProcess(run), view);
             match failure {
@@ -286,7 +298,7 @@ impl Test {
         let failure = runner.run_all(Box::new(seeds.map(world))).find_map(|(world, outcome)| {
             let is_repeated = repeats && outcome.violation.is_none() && coverage.seeds.is_multiple_of(repeat_every);
             if is_repeated && run(&world) != outcome {
-                coverage::warn(&format!("seed {} of {name} may not replay. {}", world.seed, hint.trim_start()));
+                self.warn(&format!("seed {} of {name} may not replay. {}", world.seed, hint.trim_start()));
                 repeats = false;
             }
 
@@ -301,7 +313,7 @@ impl Test {
             }
             result.err().map(|failure| *failure)
         });
-        if let Err(problem) = coverage.check(name, self.is_service_test && failure.is_none()) {
+        if let Err(problem) = coverage.check(self, name, self.is_service_test && failure.is_none()) {
             let first =
                 failure.map(|(world, _, violation)| format!("\n  seed {} also failed: {violation}", world.seed));
             return Some(problem + &first.unwrap_or_default());

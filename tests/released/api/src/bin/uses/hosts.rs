@@ -83,7 +83,7 @@ async fn client(sim: Sim) -> SimResult {
 }
 
 pub fn all(_dir: &Path) -> Done {
-    aidb_sim::test(0..1).faults(|_| FaultConfig::default()).must_reach("served").may_miss("rare").services(|sim| {
+    aidb_sim::test(0..1).quiet().faults(|_| FaultConfig::default()).must_reach("served").may_miss("rare").services(|sim| {
         sim.host("files", serve);
         sim.restart_only_on_exit("files");
         sim.client("client", client(sim));
