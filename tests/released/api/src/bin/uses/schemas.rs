@@ -4,7 +4,7 @@ use crate::Done;
 use aidb::async_db::{AsyncIndexView, AsyncIndexedView, IndexScan};
 use aidb::typed::{IndexIter, IndexReport, IndexView};
 use aidb::{AsyncDb, AsyncIndexedMap, AsyncMap, DB, Error, ErrorKind, Index, IndexedMap, Json, Map, MapDef, Options};
-use aidb::{Result, TransactionOptions, Unchecked};
+use aidb::{Release, Result, TransactionOptions, Unchecked};
 use std::path::Path;
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ fn increment(score: Option<u32>) -> Option<u32> {
 }
 
 pub fn all(dir: &Path) -> Done {
-    let db = DB::open(dir.join("blocking"), Options::default())?;
+    assert_eq!("0.4.0".parse::<Release>()?, Release::V0_4_0);
+    let db = DB::builder(dir.join("blocking")).compatible_with(Release::V0_4_0).open()?;
     migrations(&db)?;
     indexes(&db)?;
     fields!(db.statistics() => transaction_conflicts: u64, transaction_reservations: u64);
