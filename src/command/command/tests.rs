@@ -40,6 +40,7 @@ mod planted;
 mod reply_order;
 mod slot_groups;
 mod small_collection_edits;
+mod snapshots;
 mod steps;
 mod string_edits;
 mod waiters;

@@ -16,6 +16,7 @@
 //! - Under sustained writes, the files stay within 1.2 times the limit and no write is rejected while keys can be
 //!   evicted. **Checked by** `a_zipf_load_stays_within_maxdisk_and_close_to_exact_lru`.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -211,15 +212,9 @@ impl DiskQuota {
     /// Returns how long a writer waits before it may use the allowance, or `None` if there is none left.
     fn allowance_delay(&self, used_bytes: u64) -> Option<Duration> {
         let limit = DiskLimit::new(self.state.lock().settings.bytes)?;
-        let allowance_bytes = limit.bytes() / ALLOWANCE_PART;
         let start_bytes = self.held_bytes.fetch_min(used_bytes, Ordering::Relaxed).min(used_bytes);
-
-        // The limit's share for writes in flight includes 2% for a new WAL segment, which is always smaller than that.
-        let segment_bytes = limit.wal_segment_bytes().min(Options::default().wal_segment_bytes);
-        let bytes_max = self.stall_bytes.load(Ordering::Relaxed) + (limit.bytes() / 50).saturating_sub(segment_bytes);
-        let left_bytes = bytes_max.min(start_bytes + allowance_bytes).saturating_sub(used_bytes);
-        let is_usable = left_bytes > 0 && !self.backend.engine()?.is_flush_overdue();
-        is_usable.then(|| ALLOWANCE_DELAY.mul_f64(allowance_bytes as f64 / left_bytes as f64))
+        let delay = paced_delay(limit, self.stall_bytes.load(Ordering::Relaxed), start_bytes..used_bytes)?;
+        (!self.backend.engine()?.is_flush_overdue()).then_some(delay)
     }
 
     /// Starts a round on a blocking thread, if there is a limit and no round is running.
@@ -368,5 +363,37 @@ impl DiskQuota {
         state.tolerated_bytes = if excess_bytes == 0 { excused_bytes } else { unpaid_bytes.max(excused_bytes) };
         state.used_bytes = used_bytes;
         self.stall_bytes.store(limit.stall_bytes() + state.tolerated_bytes, Ordering::Relaxed);
+    }
+}
+
+/// Returns the wait for the next write after the disk usage has grown over `growth` on the allowance, or `None` if that
+/// has used it up.
+fn paced_delay(limit: DiskLimit, stall_bytes: u64, growth: Range<u64>) -> Option<Duration> {
+    let allowance_bytes = limit.bytes() / ALLOWANCE_PART;
+
+    // The limit's share for writes in flight includes 2% for a new WAL segment, which is always smaller than that.
+    let segment_bytes = limit.wal_segment_bytes().min(Options::default().wal_segment_bytes);
+    let bytes_max = stall_bytes + (limit.bytes() / 50).saturating_sub(segment_bytes);
+    let left_bytes = bytes_max.min(growth.start + allowance_bytes).saturating_sub(growth.end);
+    (left_bytes > 0).then(|| ALLOWANCE_DELAY.mul_f64(allowance_bytes as f64 / left_bytes as f64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_allowance_slows_writes_down_and_then_stops_them_at_any_limit() {
+        for bytes in [32 << 20, 1 << 30, 64 << 30] {
+            let limit = DiskLimit::new(bytes).unwrap();
+            let stall_bytes = limit.stall_bytes();
+            let delay = |start, added| paced_delay(limit, stall_bytes, start..start + added);
+            let allowance_bytes = bytes / ALLOWANCE_PART;
+
+            assert_eq!(delay(stall_bytes, 0), Some(ALLOWANCE_DELAY));
+            assert_eq!(delay(stall_bytes, allowance_bytes / 2), Some(2 * ALLOWANCE_DELAY));
+            assert_eq!(delay(stall_bytes, allowance_bytes), None);
+            assert_eq!(delay(stall_bytes + bytes / 50, 0), None, "a new allowance must not raise the bound");
+        }
     }
 }
