@@ -30,6 +30,9 @@ fn a_long_visit_sees_each_key_once_and_releases_compacted_tables() {
             store.engine().compact_range::<&[u8]>(..).unwrap();
             assert!(has_old_tables(), "the walk is still reading them");
         } else if keys.len() == KEYS {
+            // A compaction deletes unused files, and closing waits for a background thread that got there first.
+            store.engine().compact_range::<&[u8]>(..).unwrap();
+            store.engine().close().unwrap();
             assert!(!has_old_tables());
         }
         Ok(())
