@@ -2,8 +2,9 @@
 
 use crate::case::Case;
 use crate::profile::Profile;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 /// Returns whether `argument` refers to a profile or case that this binary cannot run.
@@ -15,6 +16,12 @@ fn needs_server(argument: &str) -> bool {
     // A recipe starts with its profile.
     let argument = argument.split(' ').next().unwrap_or_default();
     argument.split(['=', ',', ':']).any(|word| word.parse().is_ok_and(|profile: Profile| !profile.can_run()))
+}
+
+/// Returns the Cargo profile that built `executable`, which its directory is named after.
+fn cargo_profile(executable: &Path) -> &OsStr {
+    let directory = executable.parent().and_then(Path::file_name);
+    directory.filter(|name| *name != "debug").unwrap_or("dev".as_ref())
 }
 
 /// Replaces this process with `sim-node` if any command-line argument requires the server.
@@ -37,7 +44,7 @@ pub(super) fn if_needed() -> Result<(), String> {
         Some(cargo) => {
             let mut command = Command::new(cargo);
             command.args(["run", "--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/node/Cargo.toml")]);
-            command.args((!cfg!(debug_assertions)).then_some("--release")).arg("--");
+            command.arg("--profile").arg(cargo_profile(&current_exe)).arg("--");
             command
         }
         None => Command::new(current_exe.with_file_name("sim-node")),
@@ -46,4 +53,15 @@ pub(super) fn if_needed() -> Result<(), String> {
     Err(format!(
         "this profile runs in sim-node, which cannot be started ({error}): use `cargo run --profile sim -p aidb-sim-node`"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sim_node_is_built_with_the_same_cargo_profile() {
+        let executables = ["target/debug/sim", "target/sim/sim", "target/release/sim"];
+        assert_eq!(executables.map(|path| cargo_profile(path.as_ref())), ["dev", "sim", "release"]);
+    }
 }
