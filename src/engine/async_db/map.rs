@@ -1,9 +1,10 @@
 //! [`AsyncMap`]: typed writes to one map.
 
+use super::ingest::IngestProgress;
 use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncView};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
-use crate::lsm::{CommitInfo, Keyspace};
+use crate::lsm::CommitInfo;
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, Plain};
 use crate::typed::{encode_value, prefix_range};
 use std::fmt;
@@ -86,13 +87,20 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
 
     /// Bulk-loads entries in strictly ascending key order, all or none, on a worker thread and after earlier writes.
     ///
-    /// If cancelled, it is completed if it has started, and skipped otherwise.
+    /// The entries supersede writes that are made while this runs. If cancelled, it is either discarded or applied
+    /// before any write that follows the cancellation.
     pub async fn ingest(
         &self,
         entries: impl IntoIterator<Item = (impl EncodeKey<K>, V)> + Send + 'static,
     ) -> Result<CommitInfo> {
-        let (name, rows) = (Arc::clone(&self.0.blocking.name), Arc::clone(&self.raw().source.keyspace));
-        self.raw().db.after_writes(move |_| Map::<K, V, C, E>::new(name, Keyspace::clone(&rows)).ingest(entries)).await
+        let name = Arc::clone(&self.0.blocking.name);
+        let rows = Arc::clone(&self.raw().source.keyspace);
+        let ingest = move |progress: &IngestProgress<E>| {
+            let encode = |(key, value)| Ok((KeyWriter::of(&key), encode_value::<V, C>(&name, &value)?));
+            let mut entries = entries.into_iter().map(encode);
+            rows.try_ingest(&mut std::iter::from_fn(|| progress.admit(entries.next())))
+        };
+        self.raw().db.run_ingest(Box::new(ingest)).await
     }
 
     /// Removes `key`, if it exists. If [cancelled](super#cancellation), it may still be applied.

@@ -23,6 +23,7 @@
 
 mod chunk;
 mod db;
+mod ingest;
 mod keyspace;
 mod map;
 mod map_index_scan;

@@ -7,6 +7,7 @@ use crate::typed::KeyWriter;
 use crate::{DB, Durability, Error, ErrorKind, MapDef, Options, Result, WriteBatch, WriteOptions};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinSet;
 
 const NAMES: MapDef<u64, String> = MapDef::new("names");
@@ -237,4 +238,56 @@ async fn checkpoint_close_and_drop_include_cancelled_writes() {
     abandon(names.put(&3, "Edsger"));
     drop(names);
     assert_eq!(stored("db"), 3);
+}
+
+/// Drives `ingest` until it reports that it has `arrived`, and then cancels it.
+async fn cancel_on_arrival(ingest: impl Future, arrived: &mut UnboundedReceiver<()>) {
+    tokio::select! {
+        _ = ingest => panic!("the ingest ended early"),
+        _ = arrived.recv() => {}
+    }
+}
+
+#[tokio::test]
+async fn a_cancelled_ingest_is_discarded() {
+    let (_db, names) = open().await;
+    let (arrive, mut arrived) = unbounded_channel();
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    let entries = (0..3_u64).map(move |key| {
+        if key == 2 {
+            arrive.send(()).unwrap();
+            resumed.recv().unwrap();
+        }
+        (key, "ingested".to_owned())
+    });
+    cancel_on_arrival(names.ingest(entries), &mut arrived).await;
+
+    names.put(&1, "later").await.unwrap();
+    resume.send(()).unwrap();
+    assert_eq!(arrived.recv().await, None, "the entries are dropped when the ingest ends");
+    assert_eq!(names.iter().next_page(10).await.unwrap(), [(1, "later".to_owned())]);
+}
+
+#[tokio::test]
+async fn writes_wait_for_an_ingest_that_was_cancelled_too_late() {
+    let (db, _) = open().await;
+    let (arrive, mut arrived) = unbounded_channel();
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    let engine = db.engine.target_now().clone();
+    let ingest = db.run_ingest(Box::new(move |progress| {
+        assert!(progress.admit::<()>(None).is_none());
+        arrive.send(()).unwrap();
+        resumed.recv().unwrap();
+        engine.ingest([("a", "ingested"), ("b", "ingested")])
+    }));
+    cancel_on_arrival(ingest, &mut arrived).await;
+
+    let keyspace = db.default_keyspace();
+    abandon(keyspace.put("a", "later"));
+    resume.send(()).unwrap();
+    assert_eq!(arrived.recv().await, None);
+    keyspace.put("c", "waits for the abandoned write").await.unwrap();
+    for (key, value) in [("a", "later"), ("b", "ingested")] {
+        assert_eq!(keyspace.get(key).await.unwrap().unwrap().to_vec(), value.as_bytes());
+    }
 }
