@@ -138,7 +138,8 @@ impl Cluster {
     /// Seeds a new cluster from a [backup](super::Replicated::backup), or from any closed database without keyspaces.
     ///
     /// The first node in the list reads the backup without modifying it. The others ignore this setting and replicate
-    /// from that node. It has no effect once the cluster exists. Keys with a TTL keep their deadlines.
+    /// from that node. It has no effect once that node has data, so omit it if you replace its disk. Keys with a TTL
+    /// keep their deadlines.
     #[doc(alias = "founded_on")]
     pub fn bootstrap_from(self, backup: impl Into<PathBuf>) -> Cluster {
         Cluster { backup: Some(backup.into()), ..self }

@@ -529,7 +529,7 @@ impl<P: Platform> Replicated<P> {
     ///
     /// Open the backup with [`DB::open`](crate::DB), or restore it into a new cluster with [`Cluster::bootstrap_from`].
     /// It is encrypted if the node's data is, and omits locks, revisions and [`call_once`](Self::call_once) keys. Keys
-    /// keep their remaining TTL, and keys attached to a lease get the lease's TTL. The directory has a `.partial`
+    /// keep their deadlines, and keys attached to a lease get the lease's TTL. The directory has a `.partial`
     /// suffix until it is complete and durable.
     ///
     /// # Errors

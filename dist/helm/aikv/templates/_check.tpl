@@ -11,7 +11,7 @@
 {{- end }}
 
 {{- if regexMatch "^v?0[.]1[.]" .Values.image.tag }}
-{{- fail "image.tag must be 0.2.0 or later. To downgrade further, see the Kubernetes page in the manual" }}
+{{- fail "image.tag must be 0.2.0 or later. To downgrade further, see the upgrade guide in the manual" }}
 {{- end }}
 
 {{- if and (ge (int .Values.cluster.recoverAt) 0) (gt (int .Values.cluster.nodes) 3) }}
