@@ -147,6 +147,19 @@ fn the_backup_of_a_successor_is_not_mistaken_for_the_lost_data() {
 }
 
 #[test]
+fn a_restored_password_outlives_restarts_until_another_is_configured() {
+    for engine in ["--engine aidb", "--engine memory --appendonly yes"] {
+        let site = Site::new();
+        site.run(&format!("{engine} --requirepass old"), "AUTH old;INCR n;BACKUP");
+        site.lose_volume();
+        for flags in [IF_EMPTY, IF_EMPTY, ""] {
+            assert_eq!(site.run(&format!("{engine} {flags}"), "EXISTS n;AUTH old;EXISTS n"), "-NOAUTH +OK :1");
+        }
+        assert_eq!(site.run(&format!("{engine} --requirepass new"), "AUTH old;AUTH new"), "-WRONGPASS +OK");
+    }
+}
+
+#[test]
 fn neither_saved_rules_nor_a_backup_restore_an_old_password() {
     let site = Site::new();
     site.write("data/rules", "");

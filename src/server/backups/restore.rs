@@ -29,6 +29,9 @@ use crate::server::storage::opening::keys;
 use crate::server::table::CommandTable;
 use crate::server::user::DEFAULT;
 
+/// Keeps a backup's users if nothing else protects the restored data, so that a restart does not open it to everyone.
+const RESTORED_USERS_FILE: &str = "restored-users";
+
 /// Returns whether startup may restore or load data into an empty directory, which can take hours.
 pub(crate) fn may_fill(config: &Config) -> bool {
     config.value(setting::BACKUP_RESTORE_IF_EMPTY) && config.value(setting::REPLICAOF).is_none()
@@ -61,7 +64,16 @@ pub(crate) fn prepare_dir(
     } else if may_fill(&config) {
         restore_if_empty(commands, &mut config, loading).map_err(|why| why.about(setting::BACKUP_RESTORE_IF_EMPTY))?;
     }
+    if !config.is_in_cluster() && !has_credentials(&config) && config.has_file(RESTORED_USERS_FILE) {
+        let path = config.data_dir.join(RESTORED_USERS_FILE);
+        tracing::info!(path = %path.display(), "no password or users are configured: using those of the restored backup");
+        config.sources.users = auth::file::read(commands, &path, &config)?;
+    }
     Ok(config)
+}
+
+fn has_credentials(config: &Config) -> bool {
+    !config.requirepass.reveal().is_empty() || !config.sources.users.is_empty() || auth::file::path_of(config).is_some()
 }
 
 /// Loads the backup selected by [`prepare_dir`] into the memory engine.
@@ -93,12 +105,16 @@ fn restore_if_empty(
     }
     let Some(backup) = choose(config)? else { return Ok(()) };
     tracing::info!(dir = %dir.display(), backup = %backup.manifest, "the data directory is empty: restoring a backup");
+    let was_open = !has_credentials(config);
     restore_users(commands, config, &backup.users)?;
-    let files = vec![
+    let mut files = vec![
         (ORIGIN_FILE, Origin::after(&backup.manifest)),
         restore_mark(&HostEnv),
         (SETTINGS_FILE, format!("engine {}\n", config.engine_name()).into()),
     ];
+    if was_open && config.sources.users.get(DEFAULT).is_some_and(|user| !(user.is_open() && user.is_all())) {
+        files.push((RESTORED_USERS_FILE, backup.users.clone()));
+    }
     if config.engine == EngineKind::Memory {
         config.sources.backup_to_load = Some(backup.manifest.number);
         for (name, bytes) in &files {
