@@ -241,3 +241,15 @@ fn a_change_of_functions_counts_as_unsaved() {
     );
     assert_eq!(info_field(&mut client, "rdb_changes_since_last_save"), "1");
 }
+
+#[test]
+fn an_import_warns_about_the_member_ttls_of_keydb() {
+    let dir = tempfile::tempdir().unwrap();
+    let [file, data] = ["keydb.rdb", "data"].map(|name| dir.path().join(name));
+    let set = b"REDIS0009\xfe\0\x02\x01s\x01\x01m".as_slice();
+    let ttl = b"\xfa\x13keydb-subexpire-key\x01m\xfa\x14keydb-subexpire-when\x011";
+    std::fs::write(&file, [set, ttl, b"\xff", &[0; 8]].concat()).unwrap();
+
+    let (code, text) = aidb(&["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), data.as_os_str()]);
+    assert!(code == Some(0) && text.contains("EXPIREMEMBER") && text.contains("members=1"), "{text}");
+}

@@ -5,6 +5,12 @@
 
 use std::io::{self, BufWriter, ErrorKind, StdoutLock, Write};
 
+/// Prints the library's warnings to standard error from now on.
+pub(crate) fn show_warnings() {
+    let warnings = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(io::stderr);
+    let _ = warnings.with_target(false).with_ansi(false).try_init();
+}
+
 /// Buffered standard output that tolerates a broken pipe. Once the reader closes the pipe, writes are discarded and
 /// [`is_open`](Output::is_open) returns false.
 pub(crate) struct Output {

@@ -224,6 +224,7 @@ fn import_log(options: &Import) -> Result<(), String> {
 
 /// Atomically imports an RDB file or AOF directory into the server's data.
 pub(crate) fn import(options: &Import) -> Result<(), String> {
+    crate::output::show_warnings();
     crate::permissions::restrict();
     let Import { file, data, replace, .. } = options;
     if file.is_dir() {

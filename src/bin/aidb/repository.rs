@@ -26,8 +26,7 @@ pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository<
     let Some(location) = location.to_str().filter(|location| is_repository(&StdEnv, location)) else { return Ok(None) };
     crate::permissions::restrict();
     // Enable logging so that the operator can see why a command is waiting for the bucket.
-    let warnings = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
-    let _ = warnings.with_target(false).with_ansi(false).try_init();
+    crate::output::show_warnings();
     Repository::connect(StdEnv, location, keys.ring()?, || false).map(Some).map_err(error_text)
 }
 

@@ -92,6 +92,8 @@ struct Loader<'d, E: Env> {
     left_out: SortedMap<ForeignType, u64>,
     /// Whether the file was written by Redis 8 or later.
     is_from_redis_8: bool,
+    /// The number of members that have an expiry from KeyDB's `EXPIREMEMBER`.
+    member_ttls: u64,
     /// The master's function libraries when there are several groups, since they belong to no group.
     shared_libraries: Vec<Vec<u8>>,
 }
@@ -347,6 +349,7 @@ impl<'d, E: Env> Loader<'d, E> {
             settings,
             left_out: SortedMap::new(),
             is_from_redis_8: false,
+            member_ttls: 0,
             shared_libraries: Vec::new(),
         })
     }
@@ -363,8 +366,12 @@ impl<'d, E: Env> Loader<'d, E> {
         self.parts.into_iter().flatten().try_fold(true, |all, part| Ok(part.finish_if(should_commit)? && all))
     }
 
-    /// Logs and counts the keys that were left out of a whole file.
+    /// Logs and counts what was left out of a whole file.
     fn report_left_out(&self) {
+        if self.member_ttls > 0 {
+            logging::warn!(members = %self.member_ttls, "KeyDB's EXPIREMEMBER is not supported: members lost their TTLs");
+        }
+
         let Some(settings) = self.settings else { return };
         for (foreign, keys) in &self.left_out {
             logging::warn!(%keys, data_type = %foreign.name(), "keys were left out; see leave-out-types");
@@ -494,6 +501,7 @@ impl<E: Env> Content for Loader<'_, E> {
             b"repl-stream-db" => self.position.database = number().and_then(|db| u32::try_from(db).ok()).unwrap_or(0),
             b"repl-offset" => self.position.offset = number().unwrap_or(0),
             b"repl-id" => self.stream = ReplicationId::parse(value),
+            b"keydb-subexpire-when" => self.member_ttls += 1,
             b"redis-ver" if is_redis_8(value) => {
                 self.is_from_redis_8 = true;
                 for part in self.parts.iter_mut().flatten() {
