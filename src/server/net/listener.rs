@@ -127,7 +127,7 @@ pub(super) fn refuse<IO: AsyncWrite + Send + Unpin + 'static>(server: &Server, m
     });
 }
 
-fn is_loopback(peer: SocketAddr) -> bool {
+pub(super) fn is_loopback(peer: SocketAddr) -> bool {
     peer.ip().to_canonical().is_loopback()
 }
 

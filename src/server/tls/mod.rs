@@ -190,7 +190,8 @@ pub(crate) fn reason(error: &io::Error) -> String {
         ("CaUsedAsEndEntity", "its certificate is marked as a CA: if it is trusted, add it to tls-ca-cert-file"),
         (
             "UnsupportedSignatureAlgorithm",
-            "its chain has an unsupported key or signature: use RSA, P-256, P-384 or Ed25519, and no SHA-1",
+            "its chain has an unsupported key or signature: use RSA, P-256, P-384 or Ed25519, and no SHA-1 or \
+             ECDSA with SHA-512",
         ),
     ];
     known.iter().find(|(name, _)| text.contains(name)).map_or(text, |(_, reason)| (*reason).to_owned())

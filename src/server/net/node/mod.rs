@@ -1,5 +1,6 @@
 //! Connects a cluster node to the server's clients.
 
+mod admin_port;
 mod attach;
 mod entry;
 mod forward;
@@ -55,7 +56,7 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), ServerError> {
         cluster.links.spawn("subscribers", notices::report_subscribers(Arc::downgrade(server), cluster.clone()));
     }
     if let Some(sockets) = cluster.take_node_listener() {
-        Host::spawn("accept", listener::accept(server.clone(), sockets, listener::welcome));
+        Host::spawn("accept", listener::accept(server.clone(), sockets, admin_port::welcome));
     }
     Ok(())
 }
