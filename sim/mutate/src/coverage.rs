@@ -22,8 +22,15 @@ pub const PROBES: usize = 1 << 16;
 /// The lowest indices stand for checker rules instead of functions.
 const RULES_MAX: usize = 1024;
 /// Prefixes of the product's symbols. Generic code keeps its name in whichever crate instantiates it.
-const PRODUCT: [&str; 7] =
-    ["aidb::", "aidb_cluster::", "aidb_command::", "aidb_engine::", "aidb_sim_node::server::", "aidb_store::", "raft::"];
+const PRODUCT: [&str; 7] = [
+    "aidb::",
+    "aidb_cluster::",
+    "aidb_command::",
+    "aidb_engine::",
+    "aidb_sim_node::server::",
+    "aidb_store::",
+    "raft::",
+];
 
 /// Cargo applies this wrapper only to workspace members, so dependencies are built as usual.
 const RUSTC_WRAPPER: &str = r#"#!/bin/sh
