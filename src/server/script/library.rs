@@ -149,12 +149,19 @@ impl Scripts {
     /// may already have seen the keys that came with it.
     pub(crate) fn libraries(&self) -> Arc<Libraries> {
         if let Some(databases) = self.replicated.get().and_then(Weak::upgrade)
-            && databases.library_changes() > self.loaded_changes.load(Ordering::Acquire)
+            && self.is_behind(&databases)
         {
-            // The replication link loads the change too, and reports a failure.
-            let _ = self.open(&databases);
+            let _guard = self.updating.lock();
+            if self.is_behind(&databases) {
+                // The replication link loads the change too, and reports a failure.
+                let _ = self.catch_up(&databases);
+            }
         }
         self.loaded_libraries()
+    }
+
+    fn is_behind(&self, databases: &Databases<HostEnv>) -> bool {
+        databases.library_changes() > self.loaded_changes.load(Ordering::Acquire)
     }
 
     /// Returns the libraries without reading the store.
@@ -172,9 +179,15 @@ impl Scripts {
     /// # Errors
     /// Fails on a storage error.
     pub(crate) fn open(&self, databases: &Databases<HostEnv>) -> crate::base::Result<()> {
+        let _guard = self.updating.lock();
+        self.catch_up(databases)
+    }
+
+    /// The caller must hold `updating`.
+    fn catch_up(&self, databases: &Databases<HostEnv>) -> crate::base::Result<()> {
         let changes = databases.library_changes();
-        self.read(databases.store())?;
-        self.loaded_changes.fetch_max(changes, Ordering::Release);
+        self.load_from(databases.store())?;
+        self.loaded_changes.store(changes, Ordering::Release);
         Ok(())
     }
 
@@ -186,6 +199,11 @@ impl Scripts {
     /// Like [`open`](Self::open), but reads from `store`.
     pub(crate) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
         let _guard = self.updating.lock();
+        self.load_from(store)
+    }
+
+    /// The caller must hold `updating`.
+    fn load_from(&self, store: &dyn Store) -> crate::base::Result<()> {
         let (low, high) = function_keys();
         let before = self.loaded_libraries();
         let mut libraries = Libraries::default();
