@@ -152,10 +152,11 @@ fn a_restored_password_outlives_restarts_until_another_is_configured() {
         let site = Site::new();
         site.run(&format!("{engine} --requirepass old"), "AUTH old;INCR n;BACKUP");
         site.lose_volume();
-        for flags in [IF_EMPTY, IF_EMPTY, ""] {
+        for flags in [IF_EMPTY, IF_EMPTY, "", "--user monitor on >other +info"] {
             assert_eq!(site.run(&format!("{engine} {flags}"), "EXISTS n;AUTH old;EXISTS n"), "-NOAUTH +OK :1");
         }
         assert_eq!(site.run(&format!("{engine} --requirepass new"), "AUTH old;AUTH new"), "-WRONGPASS +OK");
+        assert_eq!(site.run(engine, "AUTH old"), "-ERR", "the old password must not come back");
     }
 }
 

@@ -45,8 +45,7 @@ pub(crate) fn path_of(config: &Config) -> Option<PathBuf> {
     Some(config.value(setting::ACLFILE)).filter(|name| !name.is_empty()).map(|name| config.data_dir.join(name))
 }
 
-/// Reads and parses the ACL file at `path`.
-pub(crate) fn read(commands: &'static CommandTable, path: &Path, config: &Config) -> Result<UserSet, ServerError> {
+fn read(commands: &'static CommandTable, path: &Path, config: &Config) -> Result<UserSet, ServerError> {
     let name = path.display().to_string();
     let text = source::read_regular(&HostEnv, path)
         .map_err(|error| failure!("cannot read the aclfile {name}: {error}; the file must exist, but may be empty"))?;

@@ -14,7 +14,7 @@ use super::last::LastBackup;
 use super::origin::Origin;
 use super::write_file;
 use crate::command::dump::Loaded;
-use crate::env::{Disk, Env};
+use crate::env::{Disk, Env, read_file};
 use crate::planted;
 use crate::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine, restore_mark};
 use crate::repository::{INCOMPLETE, OpenBackup, Repository};
@@ -56,6 +56,11 @@ pub(crate) fn prepare_dir(
 
     config.read_passwords(&HostEnv)?;
     config.apply_restored_settings()?;
+    let adopts_restored_users = !config.is_in_cluster() && auth::file::path_of(&config).is_none();
+    if adopts_restored_users && defines_default_user(&config) {
+        forget_restored_users(&config);
+    }
+
     if config.is_in_cluster() {
         Cluster::recover_at_start(commands, &config)?;
     }
@@ -64,16 +69,44 @@ pub(crate) fn prepare_dir(
     } else if may_fill(&config) {
         restore_if_empty(commands, &mut config, loading).map_err(|why| why.about(setting::BACKUP_RESTORE_IF_EMPTY))?;
     }
-    if !config.is_in_cluster() && !has_credentials(&config) && config.has_file(RESTORED_USERS_FILE) {
-        let path = config.data_dir.join(RESTORED_USERS_FILE);
-        tracing::info!(path = %path.display(), "no password or users are configured: using those of the restored backup");
-        config.sources.users = auth::file::read(commands, &path, &config)?;
+    if adopts_restored_users {
+        keep_restored_users(commands, &mut config)?;
     }
     Ok(config)
 }
 
-fn has_credentials(config: &Config) -> bool {
-    !config.requirepass.reveal().is_empty() || !config.sources.users.is_empty() || auth::file::path_of(config).is_some()
+/// Returns whether the settings define the `default` user, apart from an ACL file.
+fn defines_default_user(config: &Config) -> bool {
+    !config.requirepass.reveal().is_empty() || config.sources.users.contains_key(DEFAULT)
+}
+
+/// Protects the data with the users of an earlier restore, if any. Configured users replace all but `default`.
+fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> Result<(), ServerError> {
+    if defines_default_user(config) || !config.has_file(RESTORED_USERS_FILE) {
+        return Ok(());
+    }
+
+    let path = config.data_dir.join(RESTORED_USERS_FILE);
+    tracing::info!(path = %path.display(), "using the restored backup's users: set a password or delete this file to drop them");
+    let lines =
+        read_file(HostEnv.disk(), &path).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
+    let is_unconfigured = config.sources.users.is_empty();
+    for (name, user) in auth::file::parse(commands, &lines, RESTORED_USERS_FILE, config)? {
+        if is_unconfigured || name == DEFAULT {
+            config.sources.users.insert(name, user);
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the users of an earlier restore, so that their passwords cannot come back.
+fn forget_restored_users(config: &Config) {
+    let path = config.data_dir.join(RESTORED_USERS_FILE);
+    if config.has_file(RESTORED_USERS_FILE)
+        && let Err(error) = HostEnv.disk().remove(&path).and_then(|()| HostEnv.disk().sync_dir(&config.data_dir))
+    {
+        tracing::warn!(path = %path.display(), %error, "cannot delete the users of an earlier restore");
+    }
 }
 
 /// Loads the backup selected by [`prepare_dir`] into the memory engine.
@@ -105,7 +138,7 @@ fn restore_if_empty(
     }
     let Some(backup) = choose(config)? else { return Ok(()) };
     tracing::info!(dir = %dir.display(), backup = %backup.manifest, "the data directory is empty: restoring a backup");
-    let was_open = !has_credentials(config);
+    let was_open = !defines_default_user(config);
     restore_users(commands, config, &backup.users)?;
     let mut files = vec![
         (ORIGIN_FILE, Origin::after(&backup.manifest)),
@@ -114,7 +147,10 @@ fn restore_if_empty(
     ];
     if was_open && config.sources.users.get(DEFAULT).is_some_and(|user| !(user.is_open() && user.is_all())) {
         files.push((RESTORED_USERS_FILE, backup.users.clone()));
+    } else if auth::file::path_of(config).is_none() {
+        forget_restored_users(config);
     }
+
     if config.engine == EngineKind::Memory {
         config.sources.backup_to_load = Some(backup.manifest.number);
         for (name, bytes) in &files {
