@@ -48,7 +48,8 @@ impl Principal {
     pub(crate) fn new(users: &Arc<Users>, client: Arc<Client>) -> Principal {
         let generation = users.generation();
         let user = users.default_user();
-        let access = if user.is_open() { access_of(&user) } else { Access::Unauthenticated };
+        let access =
+            if user.is_open() && !client.needs_password() { access_of(&user) } else { Access::Unauthenticated };
         Principal { users: users.clone(), client, user, access, generation }
     }
 
@@ -66,6 +67,9 @@ impl Principal {
     pub(crate) fn logged_in(&self, name: &[u8], password: &[u8]) -> Option<Principal> {
         let generation = self.users.generation();
         let user = self.users.get(name).filter(|user| user.accepts(password))?;
+        if user.is_open() && self.client.needs_password() {
+            return None;
+        }
         Some(Principal { access: access_of(&user), user, generation, ..self.clone() })
     }
 

@@ -32,6 +32,17 @@ testing, restart it with the '--protected-mode no' option. 4) Setup a an authent
 NOTE: You only need to do one of the above things in order for the server to start accepting connections from the \
 outside.\r\n";
 
+/// How a new client may log in.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Login {
+    /// As any user that accepts it.
+    Any,
+    /// It starts as the user that its certificate names.
+    Certified(String),
+    /// Not as a user that has `nopass`.
+    PasswordOnly,
+}
+
 /// Accepts connections until the server stops, and passes them to `welcome`.
 pub(crate) async fn accept<L: Listener>(
     server: Arc<Server>,
@@ -66,7 +77,9 @@ pub(super) async fn accept_for<C, F: Future<Output = io::Result<C>>>(
 /// Starts a session for a new connection, or rejects it.
 pub(crate) fn welcome<L: Listener>(server: &Arc<Server>, listener: &L, stream: L::Stream, peer: SocketAddr) {
     match admit(server, listener, &stream, peer) {
-        Ok(local) => begin(server, stream, peer.to_string(), local, None, |stream, why| refuse(server, stream, why)),
+        Ok(local) => {
+            begin(server, stream, peer.to_string(), local, Login::Any, |stream, why| refuse(server, stream, why))
+        }
         Err(why) => refuse(server, stream, why),
     }
 }
@@ -92,14 +105,13 @@ pub(super) fn admit<L: Listener>(
     Ok(listener.address_of(stream).map(|address| address.to_string()).unwrap_or_default())
 }
 
-/// Starts a client session, or calls `on_reject` if the client limit is reached. `user` comes from the client's
-/// certificate, if any.
+/// Starts a client session, or calls `on_reject` if the client limit is reached.
 pub(super) fn begin<IO>(
     server: &Arc<Server>,
     stream: IO,
     peer: String,
     local: String,
-    user: Option<String>,
+    login: Login,
     on_reject: impl FnOnce(IO, &'static [u8]),
 ) where
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -109,8 +121,10 @@ pub(super) fn begin<IO>(
         None => on_reject(stream, TOO_MANY),
         Some(_) if server.stopping.is_set() => {}
         Some(registration) => {
-            if let Some(user) = user {
-                registration.client.set_certified_user(user);
+            match login {
+                Login::Any => {}
+                Login::Certified(user) => registration.client.set_certified_user(user),
+                Login::PasswordOnly => registration.client.require_password(),
             }
             Host::spawn("session", serve_client(server.clone(), registration, stream));
         }

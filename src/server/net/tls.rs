@@ -12,7 +12,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::{certified_user, listener};
+use super::certified_user;
+use super::listener::{self, Login};
 use crate::runtime::Replayed;
 use crate::server::Server;
 use crate::server::host::{Host, Runtime, TcpListener, TcpStream, timeout};
@@ -41,9 +42,9 @@ pub(crate) fn welcome(server: &Arc<Server>, listener: &TcpListener, stream: TcpS
             () = server.stopping.wait() => return,
             result = handshake(&server, stream) => result,
         };
-        match result.and_then(|stream| Ok((certified_user(&server, &stream)?, stream))) {
-            Ok((user, stream)) => match admitted {
-                Ok(local) => listener::begin(&server, stream, peer.to_string(), local, user, |stream, why| {
+        match result.and_then(|stream| Ok((login_of(&server, &stream)?, stream))) {
+            Ok((login, stream)) => match admitted {
+                Ok(local) => listener::begin(&server, stream, peer.to_string(), local, login, |stream, why| {
                     listener::refuse(&server, stream, why);
                 }),
                 Err(why) => listener::refuse(&server, stream, why),
@@ -71,10 +72,11 @@ async fn handshake(server: &Server, mut stream: TcpStream) -> io::Result<TlsStre
     timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(Replayed::new(first, stream))).await?
 }
 
-/// Returns the user name from the client's certificate.
-fn certified_user<IO>(server: &Server, stream: &TlsStream<IO>) -> io::Result<Option<String>> {
+/// Returns the login that the client's certificate names, if any.
+fn login_of<IO>(server: &Server, stream: &TlsStream<IO>) -> io::Result<Login> {
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    certificate.map_or(Ok(None), |certificate| certified_user::named_by(server, certificate))
+    let user = certificate.map_or(Ok(None), |certificate| certified_user::named_by(server, certificate))?;
+    Ok(user.map_or(Login::Any, Login::Certified))
 }
 
 /// Sends a plaintext error to a client that connected without TLS.

@@ -109,7 +109,7 @@ pub(crate) async fn accept(server: Arc<Server>, local: Local) {
     };
     let welcome = |(stream, _)| match takes_reserved(&stream) {
         true => refuse(stream, listener::TOO_MANY),
-        false => listener::begin(&server, stream, name.clone(), name.clone(), None, refuse),
+        false => listener::begin(&server, stream, name.clone(), name.clone(), listener::Login::Any, refuse),
     };
     listener::accept_for(&server, || local.listener.accept(), welcome).await;
 }

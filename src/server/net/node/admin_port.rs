@@ -1,6 +1,7 @@
 //! Admits clients to the administration port of a single-group node, which has no TLS.
 //!
-//! **Invariant:** if the client ports require a certificate, a remote client cannot get in here without any credential.
+//! If the client ports require a certificate, users may have no password. A remote client must not be able to log in as
+//! one of those here, where it has shown no certificate.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,48 +10,64 @@ use crate::runtime::Listener;
 use crate::server::Server;
 use crate::server::config::value::ClientAuth;
 use crate::server::config::{Config, setting};
-use crate::server::net::listener;
-use crate::server::user::set::UserSet;
-
-const DENIED: &[u8] = b"-DENIED cluster-sentinel-port cannot check client certificates, and a user has no password: \
-connect from the node itself, or give every enabled user a password\r\n";
+use crate::server::net::listener::{self, Login};
 
 /// Starts a session for a new connection, or rejects it.
 pub(super) fn welcome<L: Listener>(server: &Arc<Server>, sockets: &L, stream: L::Stream, peer: SocketAddr) {
-    if !listener::is_loopback(peer) && relies_on_certificates(&server.config(), || server.users.all()) {
-        listener::refuse(server, stream, DENIED);
-    } else {
-        listener::welcome(server, sockets, stream, peer);
+    let refuse = |stream, why| listener::refuse(server, stream, why);
+    match listener::admit(server, sockets, &stream, peer) {
+        Ok(local) => {
+            let login = login_of(&server.config(), peer, &local);
+            listener::begin(server, stream, peer.to_string(), local, login, refuse);
+        }
+        Err(why) => refuse(stream, why),
     }
 }
 
-/// Returns whether nothing but a client certificate protects one of the `users`.
-fn relies_on_certificates(config: &Config, users: impl FnOnce() -> Arc<UserSet>) -> bool {
-    config.port == 0
+fn login_of(config: &Config, peer: SocketAddr, local: &str) -> Login {
+    let is_local = listener::is_loopback(peer) || local.parse().is_ok_and(|local: SocketAddr| local.ip() == peer.ip());
+    let requires_certificates = config.port == 0
         && config.value(setting::TLS_PORT) != 0
-        && config.value(setting::TLS_AUTH_CLIENTS) == ClientAuth::Yes
-        && users().values().any(|user| user.is_open())
+        && config.value(setting::TLS_AUTH_CLIENTS) == ClientAuth::Yes;
+    if requires_certificates && !is_local { Login::PasswordOnly } else { Login::Any }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::auth::users::Users;
+    use crate::server::auth::{Access, Principal};
+    use crate::server::clients::Client;
+    use crate::server::commands::COMMANDS;
     use crate::server::user::set::default_alone;
 
     #[test]
-    fn only_a_node_that_is_protected_by_certificates_alone_refuses_remote_clients() {
-        for (port, client_auth, password, expected) in [
-            ("0", "yes", "", true),
-            ("0", "yes", "secret", false),
-            ("0", "optional", "", false),
-            ("6379", "yes", "", false),
+    fn a_remote_client_needs_a_password_if_other_ports_need_a_certificate() {
+        for (port, client_auth, peer, expected) in [
+            ("0", "yes", "10.0.0.2:1", Login::PasswordOnly),
+            ("0", "yes", "10.0.0.1:1", Login::Any),
+            ("0", "yes", "127.0.0.1:1", Login::Any),
+            ("0", "optional", "10.0.0.2:1", Login::Any),
+            ("6379", "yes", "10.0.0.2:1", Login::Any),
         ] {
             let mut config = Config::default();
             for (name, value) in [("port", port), ("tls-port", "6380"), ("tls-auth-clients", client_auth)] {
                 config.set(name, value).unwrap();
             }
-            let users = || Arc::new(default_alone(password));
-            assert_eq!(relies_on_certificates(&config, users), expected, "{port} {client_auth} {password}");
+            assert_eq!(login_of(&config, peer.parse().unwrap(), "10.0.0.1:26379"), expected, "{port} {peer}");
         }
+    }
+
+    #[test]
+    fn such_a_client_cannot_log_in_as_a_user_without_a_password() {
+        let users = Arc::new(Users::new(&COMMANDS, default_alone("secret")));
+        let client = Client::guest();
+        client.require_password();
+        let principal = Principal::new(&users, client);
+        assert!(principal.logged_in(b"default", b"secret").is_some());
+
+        users.replace(default_alone(""));
+        assert_eq!(principal.renewed().unwrap().access, Access::Unauthenticated);
+        assert!(principal.logged_in(b"default", b"anything").is_none());
     }
 }
