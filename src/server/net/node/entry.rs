@@ -309,12 +309,15 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         match found {
             Ok((leader, true)) if Instant::now() <= until => return Some(leader),
             _ if self.point.is_start() => self.socket.unsent.tail().extend_from_slice(NO_LEADER),
-            // Each text is logged only once, however many clients are affected.
-            _ => cluster.links.warn(format_args!(
-                "closing clients that no leader has resumed in time (term {}); if the nodes are only slow, raise \
-                 cluster-wait",
-                cluster.cluster_term().term
-            )),
+            _ => {
+                tracing::debug!(client = %self.client.id, "client closed: no leader can resume its connection");
+                // Each text is logged only once, however many clients are affected.
+                cluster.links.warn(format_args!(
+                    "closing clients that no leader has resumed in time (term {}); if the nodes are only slow, raise \
+                     cluster-wait",
+                    cluster.cluster_term().term
+                ));
+            }
         }
         None
     }
