@@ -41,7 +41,9 @@ use crate::raft::{Entry, Generation, GroupId, LeaderTerm, not_leader};
 use crate::store::{MemoryStore, Position, Store, Walk};
 use crate::store::{Peers, Readers};
 use ::bytes::Bytes;
-use aidb_engine::internal::{DbIteratorExt, EngineExt, WriteBatchExt};
+#[cfg(feature = "replicated")]
+use aidb_engine::internal::EngineExt;
+use aidb_engine::internal::{DbIteratorExt, WriteBatchExt};
 use aidb_store::internal::readers_of;
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
