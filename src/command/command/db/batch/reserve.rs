@@ -61,7 +61,8 @@ impl Reserved<'_, '_> {
             }
             Use::Change | Use::Reply | Use::Visited | Use::Scratch => bytes as u64,
         };
-        set.count(self.counter, weight)?;
+        // After a failure the bytes stay counted, because the error reply depends on which limit they exceed.
+        set.count(self.counter, weight).inspect_err(|_| self.bytes = 0)?;
         self.bytes += weight;
         Ok(())
     }
