@@ -111,6 +111,10 @@ fn fill_until_evicting(policy: &str) -> (Vec<String>, LimitedClient) {
         limited.run(&format!("SET key:{number:05} {value} EX {}", 100_000 - number));
     }
 
+    // Five samples per eviction only keep finding unused keys while those are more than a fifth of all keys.
+    limited.bytes = limited.client.databases.counted_bytes() / 20 * 21;
+    limited.set_policy(policy);
+
     for round in 0..6 {
         limited.client.context.now_ms += 60_000;
         for number in 0..2000 {
