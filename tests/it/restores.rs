@@ -147,7 +147,7 @@ fn the_backup_of_a_successor_is_not_mistaken_for_the_lost_data() {
 }
 
 #[test]
-fn a_restored_password_outlives_restarts_until_another_is_configured() {
+fn a_restored_password_outlives_restarts_unless_another_is_configured() {
     for engine in ["--engine aidb", "--engine memory --appendonly yes"] {
         let site = Site::new();
         site.run(&format!("{engine} --requirepass old"), "AUTH old;INCR n;BACKUP");
@@ -156,7 +156,11 @@ fn a_restored_password_outlives_restarts_until_another_is_configured() {
             assert_eq!(site.run(&format!("{engine} {flags}"), "EXISTS n;AUTH old;EXISTS n"), "-NOAUTH +OK :1");
         }
         assert_eq!(site.run(&format!("{engine} --requirepass new"), "AUTH old;AUTH new"), "-WRONGPASS +OK");
-        assert_eq!(site.run(engine, "AUTH old"), "-ERR", "the old password must not come back");
+        assert_eq!(site.run(engine, "EXISTS n"), "-NOAUTH");
+
+        site.write("data/rules", "");
+        assert!(site.refusal(&format!("{engine} --aclfile rules")).contains("without its password"));
+        assert_eq!(site.run(&format!("{engine} --aclfile restored-users"), "AUTH old"), "+OK");
     }
 }
 

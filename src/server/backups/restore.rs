@@ -28,8 +28,10 @@ use crate::server::storage::loading::Loading;
 use crate::server::storage::opening::keys;
 use crate::server::table::CommandTable;
 use crate::server::user::DEFAULT;
+use crate::server::user::set::UserSet;
 
 /// Keeps a backup's users if nothing else protects the restored data, so that a restart does not open it to everyone.
+/// Only the operator deletes it, because a start with a password does not prove that the next one will have one.
 const RESTORED_USERS_FILE: &str = "restored-users";
 
 /// Returns whether startup may restore or load data into an empty directory, which can take hours.
@@ -56,11 +58,6 @@ pub(crate) fn prepare_dir(
 
     config.read_passwords(&HostEnv)?;
     config.apply_restored_settings()?;
-    let adopts_restored_users = !config.is_in_cluster() && auth::file::path_of(&config).is_none();
-    if adopts_restored_users && defines_default_user(&config) {
-        forget_restored_users(&config);
-    }
-
     if config.is_in_cluster() {
         Cluster::recover_at_start(commands, &config)?;
     }
@@ -69,7 +66,7 @@ pub(crate) fn prepare_dir(
     } else if may_fill(&config) {
         restore_if_empty(commands, &mut config, loading).map_err(|why| why.about(setting::BACKUP_RESTORE_IF_EMPTY))?;
     }
-    if adopts_restored_users {
+    if !config.is_in_cluster() {
         keep_restored_users(commands, &mut config)?;
     }
     Ok(config)
@@ -80,6 +77,10 @@ fn defines_default_user(config: &Config) -> bool {
     !config.requirepass.reveal().is_empty() || config.sources.users.contains_key(DEFAULT)
 }
 
+fn restricts_default_user(users: &UserSet) -> bool {
+    users.get(DEFAULT).is_some_and(|user| !(user.is_open() && user.is_all()))
+}
+
 /// Protects the data with the users of an earlier restore, if any. Configured users replace all but `default`.
 fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> Result<(), ServerError> {
     if defines_default_user(config) || !config.has_file(RESTORED_USERS_FILE) {
@@ -87,6 +88,16 @@ fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> 
     }
 
     let path = config.data_dir.join(RESTORED_USERS_FILE);
+    if auth::file::path_of(config).is_some() {
+        if restricts_default_user(&auth::file::at_start(commands, config)?) {
+            return Ok(());
+        }
+        let path = path.display();
+        return Err(failure!(
+            "the aclfile leaves restored data without its password: copy {path} into it, or delete {path}"
+        ));
+    }
+
     tracing::info!(path = %path.display(), "using the restored backup's users: set a password or delete this file to drop them");
     let lines =
         read_file(HostEnv.disk(), &path).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
@@ -97,16 +108,6 @@ fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> 
         }
     }
     Ok(())
-}
-
-/// Deletes the users of an earlier restore, so that their passwords cannot come back.
-fn forget_restored_users(config: &Config) {
-    let path = config.data_dir.join(RESTORED_USERS_FILE);
-    if config.has_file(RESTORED_USERS_FILE)
-        && let Err(error) = HostEnv.disk().remove(&path).and_then(|()| HostEnv.disk().sync_dir(&config.data_dir))
-    {
-        tracing::warn!(path = %path.display(), %error, "cannot delete the users of an earlier restore");
-    }
 }
 
 /// Loads the backup selected by [`prepare_dir`] into the memory engine.
@@ -145,10 +146,8 @@ fn restore_if_empty(
         restore_mark(&HostEnv),
         (SETTINGS_FILE, format!("engine {}\n", config.engine_name()).into()),
     ];
-    if was_open && config.sources.users.get(DEFAULT).is_some_and(|user| !(user.is_open() && user.is_all())) {
+    if was_open && restricts_default_user(&config.sources.users) {
         files.push((RESTORED_USERS_FILE, backup.users.clone()));
-    } else if auth::file::path_of(config).is_none() {
-        forget_restored_users(config);
     }
 
     if config.engine == EngineKind::Memory {
