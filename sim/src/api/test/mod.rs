@@ -15,7 +15,7 @@ pub use nodes::{NodesTest, SimNode};
 
 use crate::report::page::{self, View};
 use crate::report::write;
-use crate::runtime::watchdog::Watchdog;
+use crate::runtime::watchdog::{Watchdog, unwatched};
 use crate::runtime::world::was_called_from_outside;
 use crate::shrinker::{Bounds, Shrinker, Trial};
 use crate::story::process;
@@ -518,7 +518,8 @@ fn report(name: &str, trial: &TestTrial<'_>, shrink_stats: Option<(usize, u64)>,
     }
 
     let saved = SavedFailure { format: FORMAT, test: name.to_owned(), world: trial.world.clone() };
-    match saved.write(&file("json")).and_then(|()| write(&file("html"), &(view.page)(name, &traced))) {
+    let page = unwatched(|| (view.page)(name, &traced));
+    match saved.write(&file("json")).and_then(|()| write(&file("html"), &page)) {
         Ok(()) => {
             let _ = writeln!(text, "  report:  {}", file("html").display());
             let _ = writeln!(text, "  replay:  {REPLAY}={} cargo test {name}", file("json").display());
