@@ -40,6 +40,7 @@ pub(super) enum Login {
     /// It starts as the user that its certificate names.
     Certified(String),
     /// Not as a user that has `nopass`.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
     PasswordOnly,
 }
 

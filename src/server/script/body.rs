@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use super::sha1;
 use crate::server::words::split;
+#[cfg(target_os = "linux")]
 use aidb_engine::internal::SharedSort;
 
 const EVALUATED_MAX: usize = 500;

@@ -197,6 +197,7 @@ impl Scripts {
     }
 
     /// Like [`open`](Self::open), but reads from `store`.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
     pub(crate) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
         let _guard = self.updating.lock();
         self.load_from(store)
