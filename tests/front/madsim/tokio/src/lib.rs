@@ -9,7 +9,36 @@ compile_error!(
 );
 
 pub use madsim::task::spawn;
-pub use real::{io, join, net, pin, runtime, select, signal, sync};
+pub use real::{io, join, net, pin, select, signal, sync};
+
+/// Runtimes. A server with a memory limit keeps a handle for its replication thread, which no scenario starts.
+pub mod runtime {
+    pub use real::runtime::{Builder, RuntimeFlavor, TryCurrentError};
+
+    /// A handle that can be stored, but panics when it is used.
+    #[derive(Clone, Debug)]
+    pub struct Handle;
+
+    impl Handle {
+        /// Returns a handle although there is no runtime.
+        pub fn current() -> Handle {
+            Handle
+        }
+
+        /// Fails, because there is no runtime.
+        pub fn try_current() -> Result<Handle, TryCurrentError> {
+            real::runtime::Handle::try_current().map(|_| Handle)
+        }
+    }
+
+    impl std::ops::Deref for Handle {
+        type Target = real::runtime::Handle;
+
+        fn deref(&self) -> &Self::Target {
+            panic!("a scenario needs a real tokio runtime")
+        }
+    }
+}
 
 /// Tasks. Work that normally has its own thread is a task here.
 pub mod task {
