@@ -127,6 +127,11 @@ fn shut_down(server: &Server, force: bool, waits: bool) -> Result<(), ReplyError
 fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
     server.pause.begin(PauseCause::Shutdown, PauseScope::Writers, server.env.now().after(WRITE_PAUSE_MAX));
     let saved = server.saves.save_last();
+    if saved.is_err() && server.stopping.is_set() {
+        // A concurrent shutdown cannot be aborted, and may already have closed the data.
+        server.pause.end(PauseCause::Shutdown);
+        return Ok(());
+    }
     if !force && let Err(why) = &saved {
         server.pause.end(PauseCause::Shutdown);
         let why = why.reason();
