@@ -165,6 +165,24 @@ fn a_restored_password_outlives_restarts_unless_another_is_configured() {
 }
 
 #[test]
+fn only_a_configured_default_user_replaces_the_password_of_a_backup() {
+    for engine in ["aidb", "memory"] {
+        let site = Site::new();
+        let flags = format!("{IF_EMPTY} --engine {engine}");
+        site.run(&format!("{flags} --requirepass old"), "AUTH old;INCR n;BACKUP");
+        site.lose_volume();
+        let with_monitor = format!("{flags} --user monitor on >other +info");
+        assert_eq!(site.run(&with_monitor, "EXISTS n;AUTH old;EXISTS n"), "-NOAUTH +OK :1");
+
+        site.lose_volume();
+        let with_file = format!("{flags} --aclfile {}", site.write("rules", ""));
+        assert!(site.refusal(&with_file).contains("without its password"));
+        site.write("rules", "user default on nopass ~* +@all");
+        assert_eq!(site.run(&with_file, "EXISTS n"), ":1");
+    }
+}
+
+#[test]
 fn neither_saved_rules_nor_a_backup_restore_an_old_password() {
     let site = Site::new();
     site.write("data/rules", "");

@@ -10,6 +10,7 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
+use crate::server::user::DEFAULT;
 use crate::server::user::set::{UserSet, default_alone, format_lines, parse_lines, remove_plain_default, with_default};
 
 /// The reply to `ACL LOAD` and `ACL SAVE` when no ACL file is configured.
@@ -25,8 +26,18 @@ pub(crate) fn parse(
     name: &str,
     config: &Config,
 ) -> Result<UserSet, ServerError> {
+    Ok(with_default(parse_listed(commands, text, name, config)?, config.requirepass.reveal()))
+}
+
+/// Like [`parse`], but does not add a missing `default` user.
+fn parse_listed(
+    commands: &'static CommandTable,
+    text: &[u8],
+    name: &str,
+    config: &Config,
+) -> Result<UserSet, ServerError> {
     let text = &plain::lines(text).map_err(|why| failure!("{name}: {why}"))?;
-    parse_lines(text, name, config.rule_context(commands)).map(|users| with_default(users, config.requirepass.reveal()))
+    parse_lines(text, name, config.rule_context(commands))
 }
 
 /// Serializes `users` as an ACL file. `name` is used in error messages.
@@ -46,10 +57,20 @@ pub(crate) fn path_of(config: &Config) -> Option<PathBuf> {
 }
 
 fn read(commands: &'static CommandTable, path: &Path, config: &Config) -> Result<UserSet, ServerError> {
+    Ok(with_default(read_listed(commands, path, config)?, config.requirepass.reveal()))
+}
+
+/// Returns whether there is an ACL file with a line for the `default` user.
+pub(crate) fn lists_default(commands: &'static CommandTable, config: &Config) -> Result<bool, ServerError> {
+    let Some(path) = path_of(config) else { return Ok(false) };
+    Ok(read_listed(commands, &path, config)?.contains_key(DEFAULT))
+}
+
+fn read_listed(commands: &'static CommandTable, path: &Path, config: &Config) -> Result<UserSet, ServerError> {
     let name = path.display().to_string();
     let text = source::read_regular(&HostEnv, path)
         .map_err(|error| failure!("cannot read the aclfile {name}: {error}; the file must exist, but may be empty"))?;
-    parse(commands, &text, &name, config)
+    parse_listed(commands, &text, &name, config)
 }
 
 /// Loads the initial users at startup.
@@ -107,7 +128,6 @@ pub(crate) fn with_users(config: &Config, users: &UserSet) -> Config {
 mod tests {
     use super::*;
     use crate::server::commands::COMMANDS;
-    use crate::server::user::DEFAULT;
 
     #[test]
     fn an_acl_file_loads_atomically() {

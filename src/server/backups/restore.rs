@@ -33,6 +33,8 @@ use crate::server::user::set::UserSet;
 /// Keeps a backup's users if nothing else protects the restored data, so that a restart does not open it to everyone.
 /// Only the operator deletes it, because a start with a password does not prove that the next one will have one.
 const RESTORED_USERS_FILE: &str = "restored-users";
+/// The name of a backup's ACL file in error messages.
+const BACKUP_USERS: &str = "the users of the backup";
 
 /// Returns whether startup may restore or load data into an empty directory, which can take hours.
 pub(crate) fn may_fill(config: &Config) -> bool {
@@ -89,12 +91,12 @@ fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> 
 
     let path = config.data_dir.join(RESTORED_USERS_FILE);
     if auth::file::path_of(config).is_some() {
-        if restricts_default_user(&auth::file::at_start(commands, config)?) {
+        if auth::file::lists_default(commands, config)? {
             return Ok(());
         }
         let path = path.display();
         return Err(failure!(
-            "the aclfile leaves restored data without its password: copy {path} into it, or delete {path}"
+            "the aclfile leaves restored data without its password: add a default user, such as the one in {path}"
         ));
     }
 
@@ -146,7 +148,8 @@ fn restore_if_empty(
         restore_mark(&HostEnv),
         (SETTINGS_FILE, format!("engine {}\n", config.engine_name()).into()),
     ];
-    if was_open && restricts_default_user(&config.sources.users) {
+    let is_unprotected = was_open && !auth::file::lists_default(commands, config)?;
+    if is_unprotected && restricts_default_user(&auth::file::parse(commands, &backup.users, BACKUP_USERS, config)?) {
         files.push((RESTORED_USERS_FILE, backup.users.clone()));
     }
 
@@ -198,7 +201,7 @@ fn restore_users(commands: &'static CommandTable, config: &mut Config, lines: &[
     }
 
     if config.sources.users.is_empty() && !lines.is_empty() {
-        config.sources.users = auth::file::parse(commands, lines, "the users of the backup", config)?;
+        config.sources.users = auth::file::parse(commands, lines, BACKUP_USERS, config)?;
         let password = config.requirepass.reveal();
         if !password.is_empty()
             && let Some(user) = config.sources.users.get_mut(DEFAULT)
