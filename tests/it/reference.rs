@@ -26,7 +26,7 @@ const SETTINGS_OPENING: &str = "# Settings
 You can pass any setting as a flag (`--port 6380`), or put it in a `redis.conf` or in the TOML section shown below (in
 TOML, `dir` is called `data_dir`). See [Start and configure](configuration.md) for examples. Settings marked *live* can
 be changed at runtime with `CONFIG SET`. Sizes accept the suffixes `k`, `m`, `g` (powers of 1000) and `kb`, `mb`, `gb`
-(powers of 1024).
+(powers of 1024). With a `redis.conf`, `bind`, `dir`, `engine` and `save` follow Redis' defaults.
 ";
 
 /// Compares a page of the manual with `text`, or writes it.
@@ -169,7 +169,7 @@ fn the_settings_reference_is_current() {
         (Effect::Fixed, "## Unsupported features\n\nThese settings accept only their default:"),
         (
             Effect::Kept,
-            "## Ignored settings\n\nThese Redis and Valkey settings are accepted but have no effect. Changing one logs a warning:",
+            "## Ignored settings\n\nThese Redis and Valkey settings are accepted but have no effect. Most log a warning if changed:",
         ),
     ] {
         let chosen = PARAMETERS.iter().filter(|parameter| parameter.effect == effect);

@@ -188,11 +188,11 @@ settings! {
     BLOCK_CACHE_BYTES in block_cache_bytes: usize = storage "block-cache-bytes", bytes(0, 1 << 40), AtStart, "256mb",
         "size of the block and hot key caches; if unset, they grow with maxmemory or the container limit";
     MAXDISK: u64 = storage "maxdisk", bytes(0, ANY), Live, "0",
-        "size limit for the data files, at which maxmemory-policy evicts keys or rejects writes; 0 = no limit";
+        "data file size limit (at least 8mb), at which maxmemory-policy evicts keys or rejects writes; 0 = no limit";
     COMPRESSION: Codec = storage "compression", Word(Codec::WORDS), AtStart, "lz4",
         "compression for new data files: lz4, zstd (smaller but slower) or none";
     COMPACTION_RATE_LIMIT: u64 = storage "compaction-rate-limit", bytes(0, 1 << 40), Live, "0",
-        "bytes per second that flushes and compactions may write, such as 50mb; 0 = no limit";
+        "bytes per second that flushes and compactions may write, at least 1mb; 0 = no limit";
     NAME_INDEX: bool = storage "name-index", Flag, Live, "no",
         "index key names on disk, so that KEYS and SCAN find a prefix without reading every key";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
@@ -330,7 +330,7 @@ settings! {
     REPL_BACKLOG_DISK_SIZE: u64 = compat "repl-backlog-disk-size", bytes(0, ANY), Live, "1gb",
         "on-disk replication backlog size, capped at a quarter of the free space; 0 = none";
     REPL_DISKLESS_LOAD: DisklessLoad = compat "repl-diskless-load", Word(DisklessLoad::WORDS), Live, "disabled",
-        "flush-before-load deletes a replica's data before a full resync; other modes need space for both datasets";
+        "flush-before-load and flushdb delete a replica's data before a full resync, to save space; swapdb never does";
     REPL_BACKLOG_TTL: u64 = compat "repl-backlog-ttl", number(0, ANY), Live, "3600",
         "seconds to keep the backlog after the last replica disconnects, 0 = forever";
     MIN_REPLICAS_TO_WRITE: u64 = compat "min-replicas-to-write", number(0, MAX), Live, "0",
@@ -396,7 +396,7 @@ settings! {
     TLS_SESSION_CACHING: bool = compat "tls-session-caching", Flag, Live, "yes",
         "let clients resume TLS sessions";
     TLS_SESSION_CACHE_SIZE: usize = compat "tls-session-cache-size", number(0, MAX), Live, "20480",
-        "maximum number of cached TLS sessions";
+        "maximum number of cached TLS sessions, capped at 131072; 0 = the cap";
 }
 
 /// Size thresholds for the compact encodings that `OBJECT ENCODING` reports.

@@ -57,10 +57,10 @@ const OBJECT: &[Command] = &[
     Command::new("object|help", object_help, "", Keys::NONE, LOADING | STALE)
         .docs(GENERIC, "6.2.0", "O(1)", "Lists the subcommands."),
     Command::new("object|idletime", object_idletime, "key", Keys::SECOND, READONLY)
-        .docs(GENERIC, "2.2.3", "O(1)", "Returns the seconds since a key was last used.").key_flags(&["RO"])
+        .docs(GENERIC, "2.2.3", "O(1)", "Estimates the seconds since a key was last used.").key_flags(&["RO"])
         .tips(&["nondeterministic_output"]),
     Command::new("object|refcount", object_refcount, "key", Keys::SECOND, READONLY)
-        .docs(GENERIC, "2.2.3", "O(1)", "Returns how many keys share the value.").key_flags(&["RO"])
+        .docs(GENERIC, "2.2.3", "O(1)", "Returns the reference count that Redis would report.").key_flags(&["RO"])
         .tips(&["nondeterministic_output"]),
 ];
 

@@ -30,10 +30,10 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("bitfield", field::bitfield,
         "key [GET encoding offset | [OVERFLOW WRAP|SAT|FAIL] (SET encoding offset value:integer | INCRBY encoding offset increment)]+",
         Keys::FIRST, WRITE | DENYOOM)
-        .docs(BITMAP, "3.2.0", "O(operations)", "Reads and changes integers of any width in a string.")
+        .docs(BITMAP, "3.2.0", "O(operations)", "Reads and changes integer bit fields in a string.")
         .key_flags(&["RW access update variable_flags"]).key_flags_by(field::uses),
     Command::new("bitfield_ro", field::bitfield_ro, "key [GET encoding offset]+", Keys::FIRST, READONLY | FAST)
-        .docs(BITMAP, "6.0.0", "O(operations)", "Reads integers of any width in a string."),
+        .docs(BITMAP, "6.0.0", "O(operations)", "Reads integer bit fields in a string."),
     Command::new("bitop", combine::bitop, "AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destkey (key)+", Keys::Range { first: 2, last: -1, step: 1 }, WRITE | DENYOOM)
         .docs(BITMAP, "2.6.0", "O(bytes of all strings)", "Combines strings bit by bit and stores the result.")
         .key_flags(&["OW update", "RO access"]),
