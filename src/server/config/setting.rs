@@ -188,7 +188,7 @@ settings! {
     BLOCK_CACHE_BYTES in block_cache_bytes: usize = storage "block-cache-bytes", bytes(0, 1 << 40), AtStart, "256mb",
         "size of the block and hot key caches; if unset, they grow with maxmemory or the container limit";
     MAXDISK: u64 = storage "maxdisk", bytes(0, ANY), Live, "0",
-        "data file size limit (at least 8mb), at which maxmemory-policy evicts keys or rejects writes; 0 = no limit";
+        "total data file size (at least 8mb) at which maxmemory-policy evicts keys or rejects writes; 0 = no limit";
     COMPRESSION: Codec = storage "compression", Word(Codec::WORDS), AtStart, "lz4",
         "compression for new data files: lz4, zstd (smaller but slower) or none";
     COMPACTION_RATE_LIMIT: u64 = storage "compaction-rate-limit", bytes(0, 1 << 40), Live, "0",
