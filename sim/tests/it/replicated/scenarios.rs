@@ -324,6 +324,60 @@ fn keys_expire_after_bootstrap_from_backup() {
     });
 }
 
+#[test]
+fn keys_expire_on_a_full_disk() {
+    scenario_on(Some(3 << 20), 1, |node, _: &()| {
+        let cluster = Cluster::over(node.net()).log_bytes(8 << 20);
+        let db = Replicated::open_in(node.env(), "/db", cluster, Options::default())?;
+        // A full disk does not accept this many deletes.
+        let mut batch = WriteBatch::new();
+        for key in 0..40u8 {
+            batch.put_with_ttl([key; 400], "", 20 * SECOND);
+        }
+        db.write(batch)?;
+
+        let value = noise(&node.env(), 10_000);
+        // Flushes free some space at first.
+        for round in 0..5 {
+            assert!((0..1000).any(|key| db.put(format!("filler/{round}/{key}"), &value).is_err()));
+            node.env().sleep(2 * SECOND);
+        }
+        assert!(db.get([39; 400])?.is_some());
+
+        node.env().sleep(11 * SECOND);
+        assert_eq!(kind(db.put("filler", &value)), ErrorKind::NoSpace);
+        assert_eq!((db.get([39; 400])?, db.snapshot()?.prefix([39]).count()), (None, 0));
+        Ok(())
+    });
+}
+
+#[test]
+fn leases_that_expire_together_each_lose_their_keys_atomically() {
+    // One lease's keys fit into a removal batch, but those of two do not.
+    const KEYS: u8 = 40;
+    scenario(1, |node, has_crashed: &Cell<bool>| {
+        let db = open_map(node, Cluster::over(node.net()))?;
+        if !has_crashed.replace(true) {
+            for first in [0, KEYS] {
+                let lease = db.grant(5 * SECOND)?;
+                for key in first..first + KEYS {
+                    db.put_with_lease([key; 400], "", lease.id())?;
+                }
+                // Dropping the lease would revoke it.
+                std::mem::forget(lease);
+            }
+            return kill(node, db);
+        }
+
+        let mut watch = db.watch("", db.snapshot()?.revision());
+        for removed in 1..=2 * KEYS {
+            let change = watch.next().unwrap()?;
+            assert!(!change.ends_batch || removed.is_multiple_of(KEYS), "a batch ends after {removed} keys");
+        }
+        db.close()
+    });
+}
+
 /// Fills the disk, restarts, and checks that removing all keys with `delete` frees space.
 fn free_a_full_disk(memtable_bytes: usize, delete: fn(&Map, u8) -> Result<()>) {
     scenario_on(Some(3 << 20), 1, move |node, _: &()| {

@@ -196,7 +196,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             match term.expire_batch() {
                 Ok(has_staged) => has_expired = has_staged,
                 // A full disk must not block reads, or the deletes that would free space.
-                Err(error) if *error.kind() == ErrorKind::NoSpace => {}
+                Err(error) if *error.kind() == ErrorKind::NoSpace => term.state.time.expire_unstored(),
                 Err(error) => return Err(error),
             }
         }

@@ -154,6 +154,12 @@ impl LeaderTime {
         self.stored_ms = self.now_ms;
         self.expired_ms = self.expiring_ms();
     }
+
+    /// Hides due keys from reads although a full disk keeps the time from being persisted. The next leader shows such a
+    /// key again if its clocks are still before the deadline.
+    pub(crate) fn expire_unstored(&mut self) {
+        self.expired_ms = self.expiring_ms();
+    }
 }
 
 #[cfg(test)]

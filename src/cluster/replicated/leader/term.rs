@@ -220,7 +220,7 @@ impl<'a, P: Platform> Term<'a, P> {
         let mut staging = Staging::new(self.store, self.rules());
         let schedule = self.state.schedule.expire(&mut staging, now_ms, expiry_batch_bytes(&P::current()))?;
 
-        // Store the time if due keys remain, because readers only hide keys based on a stored time.
+        // Store the time if due keys remain, so that readers hide them under any leader.
         let has_write = !staging.batch.is_empty() || schedule.due_ms() <= now_ms;
         if has_write {
             // This write also stops watches from mistaking the next delete for an expiry.
@@ -300,7 +300,9 @@ impl<'a, P: Platform> Term<'a, P> {
 
         for ended in &self.state.leases.ended {
             processed += 1;
-            if let Some(resume_at) = remove_lease(self.store, ended, &mut batch, bytes_max)? {
+            // Each lease gets the whole limit, so that a small one is never split.
+            let end_bytes = batch.bytes() + bytes_max;
+            if let Some(resume_at) = remove_lease(self.store, ended, &mut batch, end_bytes)? {
                 unfinished = Some(EndedLease { resume_at: Some(resume_at), ..*ended });
             }
             if batch.bytes() >= bytes_max {
