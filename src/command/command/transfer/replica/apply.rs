@@ -24,7 +24,7 @@ use crate::command::registry::Spec;
 use crate::command::transfer::noop_copy::NoopCopyFilter;
 use crate::command::types::string;
 use crate::env::Env;
-use crate::resp::{Limits, Parser};
+use crate::resp::{Limits, Parser, ProtocolError};
 
 /// Maximum commands and bytes per batch. A transaction may exceed them.
 const BATCH_COMMANDS_MAX: u64 = 4096;
@@ -143,8 +143,10 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         let ahead = router.followers.iter().flatten().filter(|(_, from)| *from > offset).map(|(_, from)| from - offset);
         let stop = ahead.min().and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes <= buffer.len());
         let end = stop.unwrap_or(buffer.len());
-        let commands_max = if offset < self.unbatched_until { 1 } else { self.commands_max };
-        let parsed = parser.parse(&mut buffer[..end], commands_max, BATCH_BYTES_MAX);
+        // After a library change within a transaction, the batch ends with that transaction.
+        let changes_functions = router.active_followers().any(|follower| follower.changes_functions());
+        let commands_max = if changes_functions || offset < self.unbatched_until { 1 } else { self.commands_max };
+        let parsed = parse_batch(parser, &mut buffer[..end], commands_max);
         parsed.map_err(|(_, error)| format!("after offset {offset}: {error}"))?;
         let mut args = Vec::new();
         for number in 0..parser.len() {
@@ -206,6 +208,19 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         }
         Ok(applied)
     }
+}
+
+/// Parses up to `commands_max` commands, and stops after a `FUNCTION` command. A batch applies and logs its library
+/// changes last, so a later write in the same batch would overtake them.
+fn parse_batch(parser: &mut Parser, buffer: &mut [u8], commands_max: usize) -> Result<(), (usize, ProtocolError)> {
+    for number in 0..commands_max {
+        if parser.parse(buffer, number + 1, BATCH_BYTES_MAX)? == number
+            || parser.request(number, buffer).get(0).is_some_and(|name| name.eq_ignore_ascii_case(b"function"))
+        {
+            break;
+        }
+    }
+    Ok(())
 }
 
 impl<'d, E: Env> Router<'d, E> {
