@@ -183,6 +183,21 @@ fn only_a_configured_default_user_replaces_the_password_of_a_backup() {
 }
 
 #[test]
+fn a_backup_without_a_password_does_not_disable_the_configured_one() {
+    for engine in ["aidb", "memory"] {
+        let site = Site::new();
+        let flags = format!("{IF_EMPTY} --engine {engine}");
+        site.run(&flags, "ACL SETUSER default -keys;INCR n;BACKUP");
+        site.lose_volume();
+
+        let flags = &format!("{flags} --aclfile rules --requirepass-file {}", site.write("password", "old"));
+        assert_eq!(site.run(flags, "EXISTS n;AUTH old;EXISTS n;KEYS *"), "-NOAUTH +OK :1 -NOPERM");
+        site.write("password", "new");
+        assert_eq!(site.run(flags, "AUTH old;AUTH new"), "-WRONGPASS +OK");
+    }
+}
+
+#[test]
 fn neither_saved_rules_nor_a_backup_restore_an_old_password() {
     let site = Site::new();
     site.write("data/rules", "");

@@ -197,7 +197,7 @@ fn restore_users(commands: &'static CommandTable, config: &mut Config, lines: &[
         let disk = HostEnv.disk();
         let is_lost = disk.absolute(&path).starts_with(disk.absolute(&config.data_dir))
             && !config.has_file(&config.value(setting::ACLFILE));
-        return if is_lost { write_file(&path, lines) } else { Ok(()) };
+        return if is_lost { write_file(&path, &with_password(commands, config, lines)?) } else { Ok(()) };
     }
 
     if config.sources.users.is_empty() && !lines.is_empty() {
@@ -210,4 +210,15 @@ fn restore_users(commands: &'static CommandTable, config: &mut Config, lines: &[
         }
     }
     Ok(())
+}
+
+/// Returns a backup's ACL file, with the configured password added if its `default` user has none.
+fn with_password(commands: &'static CommandTable, config: &Config, lines: &[u8]) -> Result<Vec<u8>, ServerError> {
+    let password = config.requirepass.reveal();
+    let mut users = auth::file::parse(commands, lines, BACKUP_USERS, config)?;
+    match users.get_mut(DEFAULT) {
+        Some(user) if user.is_open() && !password.is_empty() => Arc::make_mut(user).set_password(password),
+        _ => return Ok(lines.to_vec()),
+    }
+    auth::file::format(&users, BACKUP_USERS)
 }
