@@ -143,6 +143,8 @@ impl Durable {
             | MessageKind::RecoveryRequest
             | MessageKind::RecoveryReply => return Ok(()),
             MessageKind::InstallSnapshot | MessageKind::FetchSnapshot | MessageKind::SnapshotChunk => return Ok(()),
+            // A follower's request for a transfer only names the leader's term, and never reaches the Raft core.
+            MessageKind::TimeoutNow if *refuses => return Ok(()),
             MessageKind::RequestVote => Some(from.0),
             MessageKind::RequestVoteReply if !refuses => Some(to.0),
             _ => None,
@@ -404,6 +406,7 @@ mod tests {
         assert!(
             accepts(MessageKind::RequestVoteReply, 3, 4, 0, true) && !accepts(MessageKind::RequestVote, 3, 5, 0, false)
         );
+        assert!(accepts(MessageKind::TimeoutNow, 2, 5, 0, true) && !accepts(MessageKind::TimeoutNow, 2, 5, 0, false));
         assert!(accepts(MessageKind::AppendEntriesReply, 2, 4, 9, false));
         assert!(!accepts(MessageKind::AppendEntriesReply, 2, 4, 10, false));
         assert!(accepts(MessageKind::AppendEntriesReply, 2, 3, 10, false), "a later leader has replaced it");
