@@ -574,7 +574,7 @@ impl<E: Env> GroupDriver<E> {
         assert_eq!(self.core.log().generation(), generation, "the log must record a generation before it is used (D6)");
 
         // The snapshot contains these entries.
-        self.committed.clear();
+        self.discard_committed();
         self.group.machine.switch_to(generation)?;
         self.group.snapshots.end(Some(generation));
 
@@ -582,6 +582,13 @@ impl<E: Env> GroupDriver<E> {
         self.group.applied.store(base.index, Ordering::Relaxed);
         self.publish_members();
         Ok(())
+    }
+
+    /// Drops the unapplied entries together with their error, which would otherwise keep the worker from accepting any
+    /// more.
+    fn discard_committed(&mut self) {
+        self.committed.clear();
+        self.apply_error = None;
     }
 
     /// Returns whether the committed entries cannot wait for the next tick.

@@ -11,11 +11,12 @@ use super::members::Members;
 use super::node::{Node, NodeConfig};
 use super::types::{Entry, EntryId, Generation, GroupId};
 use super::wire::format::{Message, MessageKind, put_message};
-use crate::base::Result;
 use crate::base::hash::scatter;
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Net, NodeId};
 use crate::log::test_env::TestEnv;
 use ::bytes::Bytes;
+use aidb_engine::internal::ErrorExt;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -90,6 +91,8 @@ struct Set {
     generation: Option<Generation>,
     /// Whether the cluster is out of disk space.
     is_full: bool,
+    /// Applying entries to this generation fails for lack of space.
+    full_generation: Option<Generation>,
     now: GenerationData,
     /// Numbers written in the current term but not yet applied. Those in `staged` have not been proposed either.
     pending: BTreeSet<u64>,
@@ -170,6 +173,10 @@ impl StateMachine for Numbers {
     fn apply_with(&self, entries: &[Entry], members: &Members) -> Result<()> {
         let mut history = self.history.lock();
         let mut state = self.state.lock();
+        if state.full_generation.is_some_and(|full| state.generation == Some(full)) {
+            return Err(Error::new(ErrorKind::NoSpace, "the disk is full".to_owned()));
+        }
+
         for entry in entries {
             let index = entry.mark.index;
             assert_eq!(index, state.now.last.index.max(1) + 1, "entries come in order");
@@ -630,6 +637,25 @@ fn a_node_with_a_full_disk_yields_leadership() {
     assert!(confirmed(&cluster) > before + 50, "two nodes of three have space");
     cluster.envs[0].set_room(None);
     cluster.run_until([Some(1), Some(2)]);
+}
+
+#[test]
+fn a_snapshot_ends_the_wait_for_space_to_apply_entries() {
+    let mut cluster = Cluster::new(6, None);
+    cluster.run_until([Some(1), Some(2)]);
+    let follower = cluster.nodes[2].1[0].clone();
+    follower.state.lock().full_generation = Some(Generation::FIRST);
+
+    // The leader truncates its log while the follower is away.
+    for isolated in [None, Some(NodeId(3)), None] {
+        cluster.isolated = isolated;
+        for _ in 0..20_000 {
+            cluster.step(true);
+        }
+    }
+
+    assert_ne!(follower.state.lock().generation, Some(Generation::FIRST), "no snapshot was installed");
+    assert!(!cluster.nodes[2].0.is_full());
 }
 
 #[test]

@@ -79,8 +79,7 @@ impl<E: Env> GroupDriver<E> {
         }
 
         // raft-rs was restarted and will redeliver these entries.
-        self.committed.clear();
-        self.apply_error = None;
+        self.discard_committed();
         Ok(())
     }
 

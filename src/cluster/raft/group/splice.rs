@@ -83,7 +83,7 @@ impl<E: Env> GroupDriver<E> {
         } else if self.group.repair.order.load(Relaxed) == RepairOrder::Copy as u8 {
             // raft-rs returns the later entries again when the pause ends.
             self.core.pause_at_anchor();
-            self.committed.clear();
+            self.discard_committed();
         }
     }
 
