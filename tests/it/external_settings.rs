@@ -40,6 +40,28 @@ fn environment_variables_rank_between_file_and_flags_and_are_not_saved() {
 }
 
 #[test]
+fn a_first_password_applies_after_users_were_saved() {
+    for (settings, save) in [("save ''\n", "CONFIG REWRITE"), ("save ''\naclfile users\n", "ACL SAVE")] {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, users] = ["redis.conf", "users"].map(|name| dir.path().join(name));
+        fs::write(&file, settings).and_then(|()| fs::write(users, "")).unwrap();
+        let flags = ["--bind", "127.0.0.1", "--config", file.to_str().unwrap()];
+
+        let server = Process::start(dir.path(), &flags);
+        let mut client = server.connect();
+        client.ask("ACL SETUSER app on >own", "+OK\r\n");
+        client.ask(save, "+OK\r\n");
+        server.kill();
+
+        let server = Process::start(dir.path(), &[&flags[..], &["--requirepass", "first"]].concat());
+        let mut client = server.connect();
+        assert!(client.line_after("PING").starts_with("-NOAUTH"), "{save}");
+        client.ask("AUTH first", "+OK\r\n");
+        client.ask("AUTH app own", "+OK\r\n");
+    }
+}
+
+#[test]
 fn a_new_password_in_its_file_replaces_the_old_one_after_users_were_saved() {
     for (settings, save) in [("save ''\n", "CONFIG REWRITE"), ("save ''\naclfile users\n", "ACL SAVE")] {
         let dir = tempfile::tempdir().unwrap();

@@ -100,9 +100,8 @@ pub(crate) fn load(commands: &'static CommandTable, config: &Config) -> Result<U
 pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
     let path = path_of(config).ok_or(NO_ACL_FILE)?;
     let mut users = users.clone();
-    // Do not save an external password's hash, because it would remain valid after the password is rotated.
-    if config.is_external(setting::REQUIREPASS.parameter) {
-        config.check_unchanged(setting::REQUIREPASS.parameter).map_err(ReplyError::because)?;
+    config.check_unchanged(setting::REQUIREPASS.parameter).map_err(ReplyError::because)?;
+    if config.omits_plain_default() {
         remove_plain_default(&mut users, config.requirepass.reveal());
     }
     let text = format(&users, &path.display().to_string()).map_err(ReplyError::because)?;

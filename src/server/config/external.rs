@@ -114,6 +114,12 @@ impl Config {
         self.sources.external.0.contains_key(parameter.name)
     }
 
+    /// Returns whether saved users should leave out a `default` user that `requirepass` alone defines. A saved rule
+    /// overrides that setting, so it would keep a rotated password valid, or the server open once it has a password.
+    pub(crate) fn omits_plain_default(&self) -> bool {
+        self.requirepass.is_empty() || self.is_external(setting::REQUIREPASS.parameter)
+    }
+
     /// Fails if an external setting was changed at runtime, since a restart would revert it.
     pub(crate) fn check_unchanged(&self, parameter: &Parameter) -> Result<(), ServerError> {
         if self.sources.external.0.get(parameter.name).is_none_or(|value| *value == self.get(parameter)) {

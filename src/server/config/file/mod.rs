@@ -17,8 +17,8 @@ mod toml;
 
 use std::path::{Path, PathBuf};
 
+use super::Config;
 use super::parameters::PARAMETERS;
-use super::{Config, setting};
 use crate::env::{Disk, Env, read_file, write_file_atomic_as};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::table::CommandTable;
@@ -178,8 +178,7 @@ fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
     let mut users = config.own_users();
     users.retain(|name, _| !file.sources.included_users.contains_key(name));
 
-    // Do not save an external password's hash, because it would remain valid after the password is rotated.
-    if users == default_only || config.is_external(setting::REQUIREPASS.parameter) {
+    if users == default_only || config.omits_plain_default() {
         remove_plain_default(&mut users, config.requirepass.reveal());
     }
 
