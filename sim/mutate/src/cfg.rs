@@ -4,7 +4,7 @@ use syn::punctuated::Punctuated;
 use syn::{Attribute, Expr, ExprLit, Lit, Meta, Token};
 
 /// The features that a default build lacks.
-const DISABLED_FEATURES: [&str; 3] = ["manuals", "s3", "testing"];
+const DISABLED_FEATURES: [&str; 4] = ["manuals", "s3", "testing", "uuid"];
 
 /// Returns whether a default build compiles code that has these attributes.
 pub fn is_compiled(attributes: &[Attribute]) -> bool {
