@@ -89,3 +89,19 @@ fn a_default_engine_never_starts_empty_next_to_the_other_engines_data() {
     assert_eq!(dir.run(REDIS, "--engine memory", "DBSIZE;SAVE"), ":0 +OK");
     assert!(dir.refusal(COMMENTS, "").contains("has disk engine data"), "the RDB file has no keys");
 }
+
+#[test]
+fn an_import_next_to_memory_engine_files_names_the_engine_that_serves_it() {
+    let dir = WorkDir::new();
+    dir.run(REDIS, "--dbfilename backup", "SET n 100;SAVE");
+    dir.run(REDIS, "", "SET n 0;SAVE");
+
+    let mut import = Command::new(env!("CARGO_BIN_EXE_aidb"));
+    let output = import.args(["import", "backup", "--data-dir", "."]).current_dir(&dir.0).output().unwrap();
+    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--engine aidb"), "{output:?}");
+
+    assert_eq!(dir.run(REDIS, "--logfile server.txt", "INCR n"), ":1");
+    let log = std::fs::read_to_string(dir.0.path().join("server.txt")).unwrap();
+    assert!(log.contains("ignoring disk engine data"), "{log}");
+    assert_eq!(dir.run(REDIS, "--engine aidb", "INCR n"), ":101");
+}

@@ -4,6 +4,17 @@ use aidb::env::StdEnv;
 use aidb::repository::is_repository;
 use std::path::Path;
 
+fn has_extension(path: &Path, wanted: &str) -> bool {
+    path.extension().is_some_and(|extension| extension == wanted)
+}
+
+/// Returns whether `dir` contains RDB or AOF files.
+pub(crate) fn has_memory_engine_files(dir: &Path) -> bool {
+    let Ok(entries) = std::fs::read_dir(dir) else { return false };
+    let mut paths = entries.flatten().map(|entry| entry.path());
+    paths.any(|path| has_extension(&path, "rdb") || has_extension(&path, "aof") || path.ends_with("appendonlydir"))
+}
+
 /// Returns an error unless `dir` contains a database.
 pub(crate) fn expect_database(dir: &Path) -> Result<(), String> {
     let has = |name: &str| dir.join(name).exists();
@@ -20,21 +31,19 @@ pub(crate) fn expect_database(dir: &Path) -> Result<(), String> {
 
     let entries = std::fs::read_dir(dir).map_err(|error| format!("{dir_name} has no database: {error}"))?;
     let paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
-    let has_extension =
-        |wanted: &str| paths.iter().any(|path| path.extension().is_some_and(|extension| extension == wanted));
     Err(if has("cluster/CURRENT") {
         format!(
             "{dir_name} belongs to a cluster node: `aidb verify {dir_name}/cluster` checks its tables, and `aidb export` writes its keys to a file"
         )
     } else if has("node/CURRENT") {
         format!("{dir_name} belongs to a replicated map node: `aidb verify {dir_name}/node` checks its tables")
-    } else if has_extension("rdb") || has("appendonlydir") || has_extension("aof") {
+    } else if has_memory_engine_files(dir) {
         format!("{dir_name} has the RDB or AOF files of an in-memory server: `aidb import` converts them to a database")
     } else if dir.to_str().is_some_and(|dir| is_repository(&StdEnv, dir))
         || aidb::backup::list(dir).is_ok_and(|list| !list.backups.is_empty())
     {
         format!("{dir_name} has backups: see `aidb backup list {dir_name}`, and `aidb restore`")
-    } else if has("manifest") && has_extension("log") {
+    } else if has("manifest") && paths.iter().any(|path| has_extension(path, "log")) {
         format!("{dir_name} is a record log: see `aidb aof verify {dir_name}`")
     } else if paths.is_empty() {
         format!("{dir_name} has no database: it is empty")

@@ -1,5 +1,6 @@
 //! `aidb import` and `aidb export`: convert between a server's data directory and Redis files.
 
+use crate::directory::has_memory_engine_files;
 use crate::keys::KeyFile;
 use crate::output::print_line;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
@@ -132,6 +133,14 @@ impl Import {
     /// Opens or creates the databases, with the settings of the import.
     fn open(&self) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
         let (store, databases) = self.data.open(true, self.compatible_with)?;
+        if has_memory_engine_files(&self.data.data_dir) {
+            tracing::warn!(
+                "{} also has RDB or AOF files, which the memory engine would load instead of this import: start the \
+                 server with --engine aidb",
+                self.data.data_dir.display()
+            );
+        }
+
         let settings = databases.module_settings();
         settings.leave_out(self.leave_out_types.unwrap_or_default());
         settings.set_bloom_defaults(BloomDefaults {
