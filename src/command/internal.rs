@@ -19,6 +19,7 @@ pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
 };
+pub use crate::persistence::append_only::locate::locate_log;
 
 /// A Raft term, together with the cluster's ID because a restored cluster counts its terms from the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

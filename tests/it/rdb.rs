@@ -179,6 +179,30 @@ fn the_cli_imports_and_exports_rdb_files() {
 }
 
 #[test]
+fn an_import_of_a_single_file_aof_includes_the_commands_after_its_snapshot() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let source = dir.path().join("source");
+    let server = Process::start(&source, MEMORY);
+    server.connect().ask("SET a old", "+OK\r\n");
+    assert_eq!(server.terminate(), Some(0));
+    let mut log = std::fs::read(source.join("dump.rdb")).expect("a snapshot");
+    log.extend(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$3\r\nnew\r\n");
+
+    let data = dir.path().join("data");
+    for (name, status, message) in [
+        ("appendonly.bak", 1, "commands follow the snapshot"),
+        ("appendonly.aof.1.base.aof", 1, "only one part"),
+        ("appendonly.aof", 0, "1 commands imported"),
+    ] {
+        let file = source.join(name);
+        std::fs::write(&file, &log).expect("a log");
+        let (code, said) = aidb(&["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), data.as_os_str()]);
+        assert!(code == Some(status) && said.contains(message), "{said}");
+    }
+    Process::start(&data, &[]).connect().ask("GET a", "$3\r\nnew\r\n");
+}
+
+#[test]
 fn an_import_fails_on_unsupported_data_unless_skipping_is_allowed() {
     let dir = tempfile::tempdir().expect("a directory");
     let log = dir.path().join("appendonlydir");

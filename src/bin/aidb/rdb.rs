@@ -16,7 +16,7 @@ use aidb::env::{Disk, Env, StdEnv, write_file_atomic};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
 use aidb::repository::restore::restore_mark;
 use aidb::{DB, Options, Release};
-use aidb_command::internal::check_repair_finished;
+use aidb_command::internal::{check_repair_finished, locate_log};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -98,7 +98,7 @@ impl Data {
 /// The arguments of `aidb import`.
 #[derive(clap::Args)]
 pub(crate) struct Import {
-    /// An RDB file or an AOF directory. An AOF needs a data directory without keys.
+    /// An RDB file, an AOF directory or a single .aof file. An AOF needs a data directory without keys.
     file: PathBuf,
     /// Replaces all existing keys with those of the RDB file. Without it, existing keys are an error.
     #[arg(long)]
@@ -185,29 +185,18 @@ pub(crate) struct Export {
     data: Data,
 }
 
-/// Atomically imports a Redis AOF directory into an empty data directory.
-fn import_log(options: &Import) -> Result<(), String> {
+/// Atomically imports a Redis AOF into an empty data directory.
+fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let data = &options.data;
-    let dir = StdEnv.disk().absolute(&options.file);
-    let entries = StdEnv.disk().list(&dir).map_err(|error| format!("cannot list {}: {error}", dir.display()))?;
-    let names = entries.iter().filter_map(|entry| entry.name.to_str()?.strip_suffix(".manifest"));
-    let file_name = names.max().ok_or_else(|| format!("{} has no AOF manifest", dir.display()))?;
-    let dir_name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let data_dir = dir.parent().unwrap_or(&dir).to_path_buf();
-    let paths = LogPaths { data_dir, dir_name, file_name: file_name.to_owned() };
     let (store, databases) = options.open()?;
     let count = || (0..databases.count()).map(|db| databases.size(db).0).sum::<u64>();
     if count() > 0 {
-        return Err(format!(
-            "{} has {} keys: an append-only directory needs an empty --data-dir",
-            data.data_dir.display(),
-            count()
-        ));
+        return Err(format!("{} has {} keys: an AOF needs an empty --data-dir", data.data_dir.display(), count()));
     }
 
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
     replayer.set_strict(!options.skip_failed);
-    let loaded = Files::find(&StdEnv, &paths).and_then(|files| files.load(&StdEnv, &paths, true, &mut replayer));
+    let loaded = Files::find(&StdEnv, paths).and_then(|files| files.load(&StdEnv, paths, true, &mut replayer));
     let loaded = loaded.map_err(|error| match replayer.command(&[b"FLUSHALL"]) {
         Ok(()) => error.to_string(),
         Err(why) => format!("{error}; failed to roll back the partial import: {why}"),
@@ -231,13 +220,17 @@ fn import_log(options: &Import) -> Result<(), String> {
     report_modules(settings)
 }
 
-/// Atomically imports an RDB file or AOF directory into the server's data.
+/// Atomically imports an RDB file or AOF into the server's data.
 pub(crate) fn import(options: &Import) -> Result<(), String> {
     crate::output::show_warnings();
     crate::permissions::restrict();
     let Import { file, data, replace, .. } = options;
+    if let Some(paths) = locate_log(StdEnv.disk(), file).map_err(|error| error.to_string())? {
+        return import_log(options, &paths);
+    }
     if file.is_dir() {
-        return import_log(options);
+        StdEnv.disk().list(file).map_err(|error| format!("cannot list {}: {error}", file.display()))?;
+        return Err(format!("{} has no AOF manifest", file.display()));
     }
     if !file.is_file() {
         return Err(format!("{}: there is no such file", file.display()));

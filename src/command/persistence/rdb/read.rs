@@ -56,7 +56,15 @@ pub fn read_opened<F: DiskFile>(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<()> {
     let read_at = |bytes: &mut [u8], at: u64| file.read_at(bytes, at);
-    read_whole(&mut Input::new(path, 0, end, &read_at), content, progress)
+    let mut input = Input::new(path, 0, end, &read_at);
+    read_whole(&mut input, content, progress)?;
+
+    // Redis ignores whatever follows the checksum, but commands there are the newest writes of an AOF.
+    let offset = input.offset();
+    if input.left() >= 2 && matches!(input.array()?, [b'*', b'1'..=b'9'] | [b'#', b'T']) {
+        return Err(input.wrong(offset, "commands follow the snapshot: load this file as an AOF, named appendonly.aof"));
+    }
+    Ok(())
 }
 
 /// Reads a snapshot that makes up the entire input.

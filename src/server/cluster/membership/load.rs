@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aidb_command::internal::locate_log;
+
 use super::settings::{applicant, guard_of};
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::Bootstrap;
@@ -252,12 +254,17 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     if number.is_some() {
         return Err(failure!("{name} has no backups: remove cluster-load-backup"));
     }
-    let Ok(entries) = HostEnv.disk().list(path) else {
+    if !exists(&path.join("CURRENT"))
+        && let Some(paths) = locate_log(HostEnv.disk(), path)?
+    {
+        return replay_aof(config, &paths);
+    }
+    if HostEnv.disk().list(path).is_err() {
         return match exists(path) {
             true => Ok(LoadSource::File(path.to_path_buf())),
             false => Err(failure!("{name}: no such file or directory")),
         };
-    };
+    }
     if exists(&path.join("CURRENT")) {
         return open_engine(config, path);
     }
@@ -269,25 +276,19 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
         ));
     }
 
-    let is_aof_dir = |dir: &Path| HostEnv.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
-    let log = path.join(config.value(setting::APPENDDIRNAME));
+    let mut logs = Vec::new();
+    for log in [setting::APPENDDIRNAME, setting::APPENDFILENAME].map(|name| path.join(config.value(name))) {
+        logs.extend(locate_log(HostEnv.disk(), &log)?.map(|paths| (log, paths)));
+    }
     let dump = path.join(&config.dbfilename);
-    match (manifest(&entries).is_some(), is_aof_dir(&log), exists(&dump)) {
-        (true, ..) => replay_aof(config, path),
-        (_, true, false) => replay_aof(config, &log),
-        (_, false, true) => Ok(LoadSource::File(dump)),
-        (_, true, true) => {
+    match (logs.first(), exists(&dump)) {
+        (Some((_, paths)), false) => replay_aof(config, paths),
+        (None, true) => Ok(LoadSource::File(dump)),
+        (Some((log, _)), true) => {
             Err(failure!("both {} and {} exist: specify which one to load", log.display(), dump.display()))
         }
-        _ => Err(failure!(
-            "{name} has no data: expected a stopped server's data directory, an RDB file, or an append-only directory"
-        )),
+        _ => Err(failure!("{name} has no data: expected a stopped server's data directory, an RDB file, or an AOF")),
     }
-}
-
-/// Returns the append-only file's name, if its manifest is among `entries`.
-fn manifest(entries: &[crate::env::DirEntry]) -> Option<&str> {
-    entries.iter().filter_map(|entry| entry.name.to_str()?.strip_suffix(".manifest")).max()
 }
 
 /// Opens a stopped server's on-disk engine read-only.
@@ -312,22 +313,15 @@ fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
     Ok(LoadSource::Databases { snapshot, _lock: lock })
 }
 
-/// Replays an append-only directory into memory.
-fn replay_aof(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
-    let dir = HostEnv.disk().absolute(dir);
-    let files = HostEnv.disk().list(&dir).map_err(|error| failure!("cannot list {}: {error}", dir.display()))?;
-    let paths = LogPaths {
-        data_dir: dir.parent().unwrap_or(&dir).to_path_buf(),
-        dir_name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-        file_name: manifest(&files).unwrap_or_default().to_owned(),
-    };
+/// Replays an AOF into memory.
+fn replay_aof(config: &Config, paths: &LogPaths) -> Result<LoadSource, ServerError> {
     let loaded = (|| {
         let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), DATABASES)?;
         setting::configure_modules(config, databases.module_settings());
         let now_ms = HostEnv.wall().millis();
         let mut replayer = Replayer::new(HostEnv, &databases, now_ms);
         replayer.set_strict(true);
-        let loaded = Files::find(&HostEnv, &paths)?.load(&HostEnv, &paths, true, &mut replayer)?;
+        let loaded = Files::find(&HostEnv, paths)?.load(&HostEnv, paths, true, &mut replayer)?;
         if let Some((path, at)) = loaded.torn {
             let path = path.display();
             tracing::warn!(
