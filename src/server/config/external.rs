@@ -12,6 +12,7 @@ use super::value::Setting;
 use super::{Config, setting};
 use crate::env::Env;
 use crate::server::error::{ServerError, failure};
+use crate::server::os::daemon::DAEMON_ENV_VAR;
 
 const PREFIX: &str = "AIKV_";
 const DEFAULT_PREFIX: &str = "AIKV_DEFAULT_";
@@ -33,7 +34,7 @@ impl Config {
         has_flag: impl Fn(&Parameter) -> bool,
     ) -> Result<(), ServerError> {
         let is_default = |variable: &OsString| variable.to_string_lossy().starts_with(DEFAULT_PREFIX);
-        let variables = variables.iter().filter(|(variable, _)| !is_default(variable));
+        let variables = variables.iter().filter(|(variable, _)| !is_default(variable) && variable != DAEMON_ENV_VAR);
         let configured_dir = self.has(setting::DIR.parameter).then(|| self.data_dir.clone());
         self.read_prefixed(PREFIX, variables, |_, parameter| has_flag(parameter))?;
         if let Some(dir) = configured_dir.filter(|dir| *dir != self.data_dir) {

@@ -186,7 +186,7 @@ pub struct Config {
     pub requirepass: Secret,
     /// Seconds after which an idle client is disconnected; 0 disables the timeout.
     pub timeout_seconds: u64,
-    /// Seconds between keep-alive probes; 0 disables them.
+    /// Idle seconds before keep-alive probes start; 0 disables them.
     pub tcp_keepalive_seconds: u64,
     /// Maximum number of connections waiting to be accepted.
     pub tcp_backlog: u32,

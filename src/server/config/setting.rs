@@ -90,7 +90,7 @@ settings! {
     TIMEOUT in timeout_seconds: u64 = server "timeout", number(0, MAX), Live, "0",
         "seconds before an idle client is disconnected, 0 = never";
     TCP_KEEPALIVE in tcp_keepalive_seconds: u64 = server "tcp-keepalive", number(0, MAX), Live, "300",
-        "seconds between keep-alive probes, 0 = none";
+        "idle seconds before keep-alive probes start, 0 = none";
     TCP_BACKLOG in tcp_backlog: u32 = server "tcp-backlog", number(0, MAX), AtStart, "511",
         "maximum number of connections waiting to be accepted";
     THREADS in threads: usize = server "threads", number(0, 1024), AtStart, "0",

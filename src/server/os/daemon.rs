@@ -29,7 +29,7 @@ use crate::server::config::{Config, setting};
 use crate::server::host::{HostEnv, Mutex};
 
 /// The environment variable that marks the background process.
-const DAEMON_ENV_VAR: &str = "AIKV_IN_BACKGROUND";
+pub(crate) const DAEMON_ENV_VAR: &str = "AIKV_IN_BACKGROUND";
 /// The environment variable that holds the supervisor's socket path.
 const SUPERVISOR_ENV_VAR: &str = "NOTIFY_SOCKET";
 
