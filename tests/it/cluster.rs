@@ -672,7 +672,12 @@ fn a_cluster_bootstraps_from_a_single_servers_data() {
     server.terminate();
     let before = image(&single);
 
-    for source in [single.clone(), single.join("dump.rdb")] {
+    // A single-file AOF that extends the list after its snapshot.
+    let log = dir.path().join("appendonly.aof");
+    let snapshot = std::fs::read(single.join("dump.rdb")).expect("a snapshot");
+    std::fs::write(&log, [&snapshot[..], b"*3\r\n$5\r\nRPUSH\r\n$4\r\nlist\r\n$1\r\nd\r\n"].concat()).expect("a log");
+
+    for (source, len) in [(single.clone(), 2), (single.join("dump.rdb"), 2), (log, 3)] {
         let mut cluster = Cluster::load(Some(source), &[]);
         cluster.settle();
         // The other nodes have all the data even without the first.
@@ -692,7 +697,7 @@ fn a_cluster_bootstraps_from_a_single_servers_data() {
         cluster.revive(0);
         cluster.settle();
         until(|| client.ask(&["LLEN", "list"]).then_some(()));
-        assert_eq!(client.reply, ":2\r\n");
+        assert_eq!(client.reply, format!(":{len}\r\n"));
     }
     assert!(image(&single) == before, "the source directory was modified");
 }
