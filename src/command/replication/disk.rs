@@ -196,7 +196,14 @@ impl<E: Env> DiskBacklog<E> {
             index_step_bytes: env.limit("repl_index_step_bytes", INDEX_STEP_BYTES),
             ..FrameIndex::default()
         };
-        let opened = Log::open(env.clone(), dir, options, &mut |frame| frames.replay(&frame));
+        let no_frames = frames.clone();
+        let mut opened = Log::open(env.clone(), dir, options.clone(), &mut |frame| frames.replay(&frame));
+        // Compaction does not rewrite the backlog, so it may still use an encryption key that has been retired.
+        if opened.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Key) {
+            remove_files(&env, dir)?;
+            frames = no_frames;
+            opened = Log::open(env.clone(), dir, options, &mut |frame| frames.replay(&frame));
+        }
         if opened.is_err() {
             // Cleanup is best effort, so report the original error.
             let _ = remove_files(&env, dir);
@@ -443,6 +450,19 @@ mod tests {
         for backlog in [backlog, open(dir.path())] {
             assert_eq!(read(&backlog, 11).as_deref(), Some("ETDELINCR"));
             assert_eq!((read(&backlog, 9), read(&backlog, 21)), (None, None));
+        }
+    }
+
+    #[test]
+    fn a_backlog_starts_over_once_its_encryption_key_is_retired() {
+        let dir = tempfile::tempdir().unwrap();
+        for (key, offset) in [(1, 10), (2, 13)] {
+            let keys = crate::KeyRing::new(key, [(key, [key as u8; 32])]).ok();
+            let options = LogOptions { keys, ..LogOptions::default() };
+            let mut backlog = DiskBacklog::open(StdEnv, dir.path(), 1 << 30, options).unwrap();
+            backlog.resume_at(offset).unwrap();
+            backlog.append(ID, offset, b"SET").unwrap();
+            assert_eq!((backlog.start(), read(&backlog, offset).as_deref()), (offset, Some("SET")));
         }
     }
 
