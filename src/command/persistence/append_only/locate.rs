@@ -3,7 +3,6 @@
 use super::LogPaths;
 use crate::base::{Error, Result};
 use crate::env::Disk;
-use aidb_engine::internal::ErrorExt;
 use std::path::Path;
 
 /// Returns the log at `path`: either a directory with a manifest, or a single `.aof` file from before Redis 7.
