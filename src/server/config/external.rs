@@ -12,10 +12,11 @@ use super::value::Setting;
 use super::{Config, setting};
 use crate::env::Env;
 use crate::server::error::{ServerError, failure};
-use crate::server::os::daemon::DAEMON_ENV_VAR;
 
 const PREFIX: &str = "AIKV_";
 const DEFAULT_PREFIX: &str = "AIKV_DEFAULT_";
+/// The environment variable that marks the background process.
+pub(crate) const DAEMON_ENV_VAR: &str = "AIKV_IN_BACKGROUND";
 /// Pairs each password setting with its password file setting.
 const PASSWORD_FILES: [(&Parameter, Setting<String>); 2] = [
     (setting::REQUIREPASS.parameter, setting::REQUIREPASS_FILE),

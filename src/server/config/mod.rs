@@ -16,7 +16,7 @@
 //! - *Fixed* ones belong to features that AiDb lacks, and accept only their default.
 
 pub(crate) mod event_classes;
-mod external;
+pub(crate) mod external;
 pub(crate) mod file;
 pub(crate) mod ineffective;
 pub(crate) mod output_limits;

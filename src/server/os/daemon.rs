@@ -24,12 +24,11 @@ use super::log_format::{self, LineFormat};
 use super::syslog::Syslog;
 use super::umask;
 use crate::env::{Disk, DiskFile, Env, OpenMode, write_file_atomic};
+use crate::server::config::external::DAEMON_ENV_VAR;
 use crate::server::config::value::Supervisor;
 use crate::server::config::{Config, setting};
 use crate::server::host::{HostEnv, Mutex};
 
-/// The environment variable that marks the background process.
-pub(crate) const DAEMON_ENV_VAR: &str = "AIKV_IN_BACKGROUND";
 /// The environment variable that holds the supervisor's socket path.
 const SUPERVISOR_ENV_VAR: &str = "NOTIFY_SOCKET";
 
