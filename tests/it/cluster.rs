@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::rdb::single_file_aof;
 use crate::support::{Process, Raw, command, image, request, until_blocked};
 
 const NODES: usize = 3;
@@ -674,8 +675,7 @@ fn a_cluster_bootstraps_from_a_single_servers_data() {
 
     // A single-file AOF that extends the list after its snapshot.
     let log = dir.path().join("appendonly.aof");
-    let snapshot = std::fs::read(single.join("dump.rdb")).expect("a snapshot");
-    std::fs::write(&log, [&snapshot[..], b"*3\r\n$5\r\nRPUSH\r\n$4\r\nlist\r\n$1\r\nd\r\n"].concat()).expect("a log");
+    std::fs::write(&log, single_file_aof(&single.join("dump.rdb"), &["RPUSH", "list", "d"])).expect("a log");
 
     for (source, len) in [(single.clone(), 2), (single.join("dump.rdb"), 2), (log, 3)] {
         let mut cluster = Cluster::load(Some(source), &[]);

@@ -4,6 +4,7 @@
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::support::{Process, Raw, command, eventually, request};
@@ -15,6 +16,14 @@ fn aidb(words: &[&OsStr]) -> (Option<i32>, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_aidb")).args(words).output().expect("aidb runs");
     let said = String::from_utf8(output.stdout).expect("text") + &String::from_utf8_lossy(&output.stderr);
     (output.status.code(), said)
+}
+
+/// Returns an AOF as Redis 6 writes it with `rdbchecksum no`: the RDB file `snapshot`, followed by `command`.
+pub(crate) fn single_file_aof(snapshot: &Path, command: &[&str]) -> Vec<u8> {
+    let (header, checksum) = (b"REDIS0009", [0; 8]);
+    let snapshot = std::fs::read(snapshot).expect("a snapshot");
+    let content = &snapshot[header.len()..snapshot.len() - checksum.len()];
+    [header, content, &checksum, request(command).as_ref()].concat()
 }
 
 #[test]
@@ -185,8 +194,7 @@ fn an_import_of_a_single_file_aof_includes_the_commands_after_its_snapshot() {
     let server = Process::start(&source, MEMORY);
     server.connect().ask("SET a old", "+OK\r\n");
     assert_eq!(server.terminate(), Some(0));
-    let mut log = std::fs::read(source.join("dump.rdb")).expect("a snapshot");
-    log.extend(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$3\r\nnew\r\n");
+    let log = single_file_aof(&source.join("dump.rdb"), &["SET", "a", "new"]);
 
     let data = dir.path().join("data");
     for (name, status, message) in [
