@@ -138,7 +138,8 @@ fn every_case_in_a_directory_is_enumerated() {
     let (output, text) = sim(dir.path(), &arguments);
     assert!(output.status.success() && text.contains("workloads: 2"), "{text}");
     let [pruned, planned, runs, effective] = counts(&text, "fault pairs");
-    assert!(pruned > 0 && planned > runs && effective > runs / 2, "{text}");
+    assert!(pruned > 0 && effective > runs / 2, "{text}");
+    assert!(if aidb_sim::test_scale::is_whole() { runs == planned } else { runs < planned }, "{text}");
 }
 
 #[test]
