@@ -390,7 +390,6 @@ impl Server {
             if self.backend.keyspace().iter().all(|(keys, _)| *keys == 0) {
                 storage::other_engine::check_after_empty_load(&config)?;
             }
-            storage::other_engine::warn_of_disk_engine_files(&config);
             storage::other_engine::update_marker(&config);
             password_history::write(&config);
         }

@@ -102,6 +102,6 @@ fn an_import_next_to_memory_engine_files_names_the_engine_that_serves_it() {
 
     assert_eq!(dir.run(REDIS, "--logfile server.txt", "INCR n"), ":1");
     let log = std::fs::read_to_string(dir.0.path().join("server.txt")).unwrap();
-    assert!(log.contains("ignoring disk engine data"), "{log}");
+    assert!(log.contains("ignoring the on-disk engine's data"), "{log}");
     assert_eq!(dir.run(REDIS, "--engine aidb", "INCR n"), ":101");
 }

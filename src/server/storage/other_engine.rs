@@ -100,14 +100,6 @@ pub(crate) fn check_after_empty_load(config: &Config) -> Result<(), ServerError>
     Ok(())
 }
 
-/// Warns if the memory engine runs next to a database, such as one that `aidb import` has written. This is not an error,
-/// because switching engines leaves the previous engine's files behind.
-pub(crate) fn warn_of_disk_engine_files(config: &Config) {
-    if config.engine == EngineKind::Memory && config.has_file("CURRENT") {
-        tracing::warn!(dir = %config.data_dir.display(), "ignoring disk engine data: use it with --engine aidb");
-    }
-}
-
 /// Records which engine persists to the data directory, in case the settings file is empty at the next start.
 pub(crate) fn update_marker(config: &Config) {
     let disk = HostEnv.disk();
