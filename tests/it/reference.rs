@@ -27,6 +27,7 @@ You can pass any setting as a flag (`--port 6380`), or put it in a `redis.conf` 
 TOML, `dir` is called `data_dir`). See [Start and configure](configuration.md) for examples. Settings marked *live* can
 be changed at runtime with `CONFIG SET`. Sizes accept the suffixes `k`, `m`, `g` (powers of 1000) and `kb`, `mb`, `gb`
 (powers of 1024). With a `redis.conf`, `bind`, `dir`, `engine` and `save` follow Redis' defaults.
+A cluster node rejects or overrides some settings, and cannot change `port` or `bind` at runtime.
 ";
 
 /// Compares a page of the manual with `text`, or writes it.
