@@ -76,6 +76,15 @@ fn harmless_coincidences_are_not_violations() {
     }
 }
 
+/// In this seed, a power loss shortens a WAL segment whose header is corrupt.
+#[test]
+#[ignore = "long: run with --ignored"]
+fn the_operator_restores_a_corrupt_file_that_has_lost_its_tail() {
+    aidb_sim_node::install();
+    let case = Profile::Redis.case(919, &Default::default());
+    assert_eq!(Profile::Redis.run(&case).outcome.violation, None);
+}
+
 fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec<Step>, planted: &[&str]) -> Case {
     aidb_sim_node::install();
     let workload = Workload {

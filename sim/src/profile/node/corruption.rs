@@ -73,7 +73,7 @@ fn detectable_corruption(
     }
 }
 
-/// Restores the intact file after a server exits with an error, unless the file has changed since.
+/// Restores the intact file after a server exits with an error, unless the corruption has been overwritten since.
 pub(super) fn restore_intact_file(shared: &Shared, node: u8) {
     let Some(DamagedFile { path, intact, corrupted }) = shared.node(node, |node_state| node_state.damaged_file.take())
     else {
@@ -88,6 +88,12 @@ pub(super) fn restore_intact_file(shared: &Shared, node: u8) {
         // The bytes were unreadable but not modified. Keep the current contents, because a power loss may have
         // truncated the file since.
         disk.mend(&path, &current);
+    } else if let Some(last) = intact.iter().zip(&corrupted).rposition(|(old, new)| old != new) {
+        // A power loss may have dropped the unsynced tail. Compare whole sectors, so that a new file cannot match.
+        let end = (last + 1).next_multiple_of(512).min(corrupted.len()).min(intact.len());
+        if let Some(tail) = current.strip_prefix(&corrupted[..end]) {
+            disk.mend(&path, &[&intact[..end], tail].concat());
+        }
     }
 }
 
