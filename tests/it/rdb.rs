@@ -211,6 +211,22 @@ fn an_import_of_a_single_file_aof_includes_the_commands_after_its_snapshot() {
 }
 
 #[test]
+fn a_server_refuses_the_data_of_an_interrupted_aof_import() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [log, data] = ["appendonly.aof", "data"].map(|name| dir.path().join(name));
+    std::fs::write(&log, request(&["INCR", "n"]).repeat(1_000_000)).expect("a log");
+
+    let mut import = Command::new(env!("CARGO_BIN_EXE_aidb"));
+    let mut import = import.arg("import").arg(log).arg("--data-dir").arg(&data).spawn().expect("aidb starts");
+    eventually("the import starts", || data.join("INCOMPLETE").exists());
+    import.kill().expect("aidb runs");
+    assert!(!import.wait().expect("aidb exits").success());
+
+    let said = crate::cluster::refusal(&data, &[]);
+    assert!(said.contains("did not finish"), "{said}");
+}
+
+#[test]
 fn an_import_fails_on_unsupported_data_unless_skipping_is_allowed() {
     let dir = tempfile::tempdir().expect("a directory");
     let log = dir.path().join("appendonlydir");

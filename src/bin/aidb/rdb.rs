@@ -14,6 +14,7 @@ use aidb::command::slot::SLOTS;
 use aidb::command::{Context, Databases, EngineStore, Replayer};
 use aidb::env::{Disk, Env, StdEnv, write_file_atomic};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
+use aidb::repository::INCOMPLETE;
 use aidb::repository::restore::restore_mark;
 use aidb::{DB, Options, Release};
 use aidb_command::internal::{check_repair_finished, locate_log};
@@ -185,7 +186,20 @@ pub(crate) struct Export {
     data: Data,
 }
 
-/// Atomically imports a Redis AOF into an empty data directory.
+/// Runs `fill` with a marker in `dir`, so that nothing opens the partial data if it fails or is interrupted.
+fn while_incomplete<T>(dir: &Path, fill: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    let disk = StdEnv.disk();
+    let marker = dir.join(INCOMPLETE);
+    write_file_atomic(disk, &marker, b"An import into this directory did not finish.\n")
+        .map_err(|error| format!("cannot write {}: {error}", marker.display()))?;
+
+    let filled = fill()?;
+    let removed = disk.remove(&marker).and_then(|()| disk.sync_dir(dir));
+    removed.map_err(|error| format!("cannot remove {}: {error}", marker.display()))?;
+    Ok(filled)
+}
+
+/// Imports a Redis AOF into an empty data directory, and deletes the keys again if a command fails.
 fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let data = &options.data;
     let (store, databases) = options.open()?;
@@ -196,13 +210,20 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
 
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
     replayer.set_strict(!options.skip_failed);
-    let loaded = Files::find(&StdEnv, paths).and_then(|files| files.load(&StdEnv, paths, true, &mut replayer));
-    let loaded = loaded.map_err(|error| match replayer.command(&[b"FLUSHALL"]) {
-        Ok(()) => error.to_string(),
-        Err(why) => format!("{error}; failed to roll back the partial import: {why}"),
+    let loaded = while_incomplete(&data.data_dir, || {
+        let loaded = Files::find(&StdEnv, paths).and_then(|files| files.load(&StdEnv, paths, true, &mut replayer));
+        match &loaded {
+            Ok(_) => write_restore_id(&data.data_dir)?,
+            Err(error) => replayer
+                .command(&[b"FLUSHALL"])
+                .map_err(|why| format!("{error}; failed to roll back the partial import: {why}"))?,
+        }
+        databases.sync().map_err(|error| error.to_string())?;
+        Ok(loaded)
     })?;
-    write_restore_id(&data.data_dir)?;
-    databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
+    let loaded = loaded.map_err(|error| error.to_string())?;
+    store.engine().close().map_err(|error| error.to_string())?;
+
     let torn = loaded.torn.map_or(String::new(), |(file, at)| {
         format!("; {} ends within a command, at offset {at}, which is left out", file.display())
     });
@@ -220,7 +241,7 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     report_modules(settings)
 }
 
-/// Atomically imports an RDB file or AOF into the server's data.
+/// Imports an RDB file or AOF into the server's data.
 pub(crate) fn import(options: &Import) -> Result<(), String> {
     crate::output::show_warnings();
     crate::permissions::restrict();
