@@ -211,6 +211,29 @@ fn an_import_of_a_single_file_aof_includes_the_commands_after_its_snapshot() {
 }
 
 #[test]
+fn a_single_file_aof_replaces_keys_only_if_no_commands_follow_its_snapshot() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [source, data, file] = ["source", "data", "appendonly.aof"].map(|name| dir.path().join(name));
+    for (dir, flags, write) in [(&source, MEMORY, "SET a new"), (&data, &[], "SET a old")] {
+        let server = Process::start(dir, flags);
+        server.connect().ask(write, "+OK\r\n");
+        assert_eq!(server.terminate(), Some(0));
+    }
+
+    let dump = source.join("dump.rdb");
+    for (log, status, message, value) in [
+        (single_file_aof(&dump, &["DEL", "a"]), 1, "needs an empty --data-dir", "$3\r\nold\r\n"),
+        (std::fs::read(&dump).expect("a snapshot"), 0, "1 keys imported", "$3\r\nnew\r\n"),
+    ] {
+        std::fs::write(&file, log).expect("a log");
+        let (code, said) =
+            aidb(&["import".as_ref(), file.as_os_str(), "--replace".as_ref(), "--data-dir".as_ref(), data.as_os_str()]);
+        assert!(code == Some(status) && said.contains(message), "{said}");
+        Process::start(&data, &[]).connect().ask("GET a", value);
+    }
+}
+
+#[test]
 fn a_server_refuses_the_data_of_an_interrupted_aof_import() {
     let dir = tempfile::tempdir().expect("a directory");
     let [log, data] = ["appendonly.aof", "data"].map(|name| dir.path().join(name));

@@ -99,7 +99,7 @@ impl Data {
 /// The arguments of `aidb import`.
 #[derive(clap::Args)]
 pub(crate) struct Import {
-    /// An RDB file, an AOF directory or a single .aof file. An AOF needs a data directory without keys.
+    /// An RDB file, an AOF directory or a single .aof file. An AOF with commands needs a directory without keys.
     file: PathBuf,
     /// Replaces all existing keys with those of the RDB file. Without it, existing keys are an error.
     #[arg(long)]
@@ -199,13 +199,24 @@ fn while_incomplete<T>(dir: &Path, fill: impl FnOnce() -> Result<T, String>) -> 
     Ok(filled)
 }
 
+fn key_count(databases: &Databases<StdEnv>) -> u64 {
+    (0..databases.count()).map(|db| databases.size(db).0).sum()
+}
+
 /// Imports a Redis AOF into an empty data directory, and deletes the keys again if a command fails.
 fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let data = &options.data;
     let (store, databases) = options.open()?;
-    let count = || (0..databases.count()).map(|db| databases.size(db).0).sum::<u64>();
-    if count() > 0 {
-        return Err(format!("{} has {} keys: an AOF needs an empty --data-dir", data.data_dir.display(), count()));
+    let keys = key_count(&databases);
+    if keys > 0 {
+        let refusal = format!("{} has {keys} keys: an AOF needs an empty --data-dir", data.data_dir.display());
+        if !options.replace || !options.file.is_file() {
+            return Err(refusal);
+        }
+
+        // A freshly rewritten AOF is a plain RDB file, which can replace the keys atomically.
+        return import_snapshot(options, &store, &databases)
+            .map_err(|error| format!("{refusal}, unless it loads as an RDB file ({error})"));
     }
 
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
@@ -245,7 +256,7 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
 pub(crate) fn import(options: &Import) -> Result<(), String> {
     crate::output::show_warnings();
     crate::permissions::restrict();
-    let Import { file, data, replace, .. } = options;
+    let file = &options.file;
     if let Some(paths) = locate_log(StdEnv.disk(), file).map_err(|error| error.to_string())? {
         return import_log(options, &paths);
     }
@@ -258,7 +269,13 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     }
 
     let (store, databases) = options.open()?;
-    let keys: u64 = (0..databases.count()).map(|db| databases.size(db).0).sum();
+    import_snapshot(options, &store, &databases)
+}
+
+/// Replaces the data with that of an RDB file.
+fn import_snapshot(options: &Import, store: &EngineStore, databases: &Databases<StdEnv>) -> Result<(), String> {
+    let Import { file, data, replace, .. } = options;
+    let keys = key_count(databases);
     if keys > 0 && !replace {
         let dir = data.data_dir.display();
         return Err(format!("{dir} has {keys} keys: pass --replace to delete them, or choose another --data-dir"));
@@ -270,7 +287,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
         bar.set_position(read);
     };
     let context = Context { now_ms: StdEnv.wall().millis(), seed: StdEnv.rand_u64() };
-    let loaded = dump::load(&StdEnv, &databases, file, context, progress);
+    let loaded = dump::load(&StdEnv, databases, file, context, progress);
     if loaded.is_err() && keys == 0 {
         // The failed load was rolled back. Compact now to reclaim its space, because the process exits before
         // background compaction would. The load error is the one worth reporting.

@@ -44,7 +44,8 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     let has_node = exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine));
     if HostEnv.disk().open(&config.data_dir.join(INCOMPLETE), OpenMode::Read).is_ok() {
         return Err(failure!(
-            "an import or a restore into {dir} did not finish (it holds {INCOMPLETE}): restore again, or empty it"
+            "an import or a restore into {dir} did not finish (it holds {INCOMPLETE}): restore again, or import \
+             into a new directory"
         ));
     }
 

@@ -281,8 +281,8 @@ impl<'a> Found<'a> {
         if self.main.kinds.contains(&FileType::Incomplete) {
             let dir = self.dir.display();
             return Err(Error::invalid_argument(format_args!(
-                "{dir} is from a checkpoint or restore that did not finish (it contains {INCOMPLETE}): remove \
-                 the directory and try again"
+                "{dir} is from a checkpoint, import or restore that did not finish (it contains {INCOMPLETE}): \
+                 try again with a new directory"
             )));
         }
 
