@@ -336,7 +336,7 @@ settings! {
     MIN_REPLICAS_TO_WRITE: u64 = compat "min-replicas-to-write", number(0, MAX), Live, "0",
         "refuse writes unless this many replicas are within min-replicas-max-lag";
     MIN_REPLICAS_MAX_LAG: u64 = compat "min-replicas-max-lag", number(0, MAX), Live, "10",
-        "maximum seconds since a replica's last acknowledgement, for min-replicas-to-write";
+        "maximum seconds since a replica's last acknowledgement, for min-replicas-to-write; 0 = no check";
     SHUTDOWN_TIMEOUT: Duration = compat "shutdown-timeout", number(0, MAX), Live, "10",
         "seconds that a shutdown waits for replicas to catch up, or for commands that it has forwarded to a leader";
     REPLICA_SERVE_STALE_DATA: bool = compat "replica-serve-stale-data", Flag, Live, "yes",
@@ -352,7 +352,7 @@ settings! {
     ENABLE_PROTECTED_CONFIGS: DebugCommand = compat "enable-protected-configs", Word(DebugCommand::WORDS), AtStart, "no",
         "allow CONFIG SET dbfilename: no, local (clients on this machine) or yes; enforced only if set";
     SOCKET_MARK_ID: u32 = compat "socket-mark-id", number(0, u32::MAX as i64), AtStart, "0",
-        "firewall mark (SO_MARK) for the server's packets on Linux, 0 = none";
+        "firewall mark (SO_MARK) for client connections on Linux, 0 = none";
     BIND_SOURCE_ADDR: Option<IpAddr> = compat "bind-source-addr", Text, Live, "",
         "source address of a replica's connection to its master";
     SYSLOG_ENABLED: bool = compat "syslog-enabled", Flag, AtStart, "no",

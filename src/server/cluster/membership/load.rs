@@ -40,10 +40,11 @@ use crate::raft::NodeConfig;
 use crate::repository::{Choice, OpenBackup, Repository, is_repository};
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
 use crate::server::cluster::{NodeDir, data_dir_check};
-use crate::server::config::{Config, setting};
+use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
 use crate::server::storage::opening::{engine_options, keys};
+use crate::server::storage::other_engine::has_keys;
 use crate::server::table::CommandTable;
 
 /// The staging directory, relative to the data directory.
@@ -52,8 +53,8 @@ const NEW_DIR: &str = "cluster.new";
 const SCRATCH_DIR: &str = "backup";
 /// How often to poll the other nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Number of databases available when replaying an append-only file.
-const DATABASES: usize = 16;
+/// Minimum number of databases available when replaying an append-only file.
+const DATABASES_MIN: usize = 16;
 
 /// The data source selected by `cluster-load`.
 enum LoadSource {
@@ -310,13 +311,30 @@ fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
         ErrorKind::Key => format!("{error}; set key-file to the encryption key file"),
         _ => format!("cannot read {name}: {error}"),
     })?;
+    check_memory_engine_files(config, dir)?;
     Ok(LoadSource::Databases { snapshot, _lock: lock })
+}
+
+/// Fails if an empty disk engine would hide RDB or AOF files in `dir`. If the engine has keys, this only warns, because
+/// `SAVE` and `aidb import` leave such files behind.
+fn check_memory_engine_files(config: &Config, dir: &Path) -> Result<(), ServerError> {
+    let source = Config { engine: EngineKind::Memory, data_dir: dir.to_path_buf(), ..config.clone() };
+    if !source.has_data() {
+        return Ok(());
+    }
+
+    let dir = dir.display();
+    if !has_keys(&source) {
+        return Err(failure!("{dir} has RDB or AOF files next to an empty disk engine: specify which file to load"));
+    }
+    tracing::warn!(%dir, "loading the disk engine's data and ignoring RDB or AOF files: specify one to load it instead");
+    Ok(())
 }
 
 /// Replays an AOF into memory.
 fn replay_aof(config: &Config, paths: &LogPaths) -> Result<LoadSource, ServerError> {
     let loaded = (|| {
-        let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), DATABASES)?;
+        let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), config.databases.max(DATABASES_MIN))?;
         setting::configure_modules(config, databases.module_settings());
         let now_ms = HostEnv.wall().millis();
         let mut replayer = Replayer::new(HostEnv, &databases, now_ms);
@@ -333,4 +351,32 @@ fn replay_aof(config: &Config, paths: &LogPaths) -> Result<LoadSource, ServerErr
         databases.freeze(now_ms)
     })();
     loaded.map(|snapshot| LoadSource::Databases { snapshot, _lock: None }).map_err(|error: Error| error.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::write_file_atomic;
+    use crate::lsm::Options;
+
+    #[test]
+    fn an_empty_disk_engine_does_not_hide_an_rdb_file() {
+        let dir = tempfile::tempdir().unwrap();
+        Engine::open_in(HostEnv, dir.path(), Options::default()).unwrap().close().unwrap();
+        write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
+
+        let refusal = open(&Config::default(), dir.path()).map(drop).unwrap_err().to_string();
+        assert!(refusal.contains("specify which file"), "{refusal}");
+    }
+
+    #[test]
+    fn an_aof_may_use_all_configured_databases() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("appendonly.aof");
+        let commands = b"*2\r\n$6\r\nSELECT\r\n$2\r\n20\r\n*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n";
+        write_file_atomic(HostEnv.disk(), &log, commands).unwrap();
+
+        assert!(open(&Config::default(), &log).is_err());
+        assert_eq!(open(&Config { databases: 32, ..Config::default() }, &log).map(drop), Ok(()));
+    }
 }
