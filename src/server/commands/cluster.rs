@@ -77,7 +77,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: replicas are placed automatically."),
     Command::new("cluster|reset", reset, "[HARD|SOFT]", Keys::NONE, ADMIN | NOSCRIPT | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)",
-            "Has no effect on a node that is being removed. Returns an error on others.").arity(-2),
+            "Has no effect on a node that is being removed. Returns an error on other members.").arity(-2),
     Command::new("cluster|set-config-epoch", no_effect, "config-epoch:integer", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: epochs follow from elections."),
     Command::new("cluster|setslot", reject_slot_change, "slot:integer (IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE)", Keys::NONE,

@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replconf", replconf, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
         .docs(SERVER, "3.0.0", "O(1)", "Reports a replica's options and offset. Sent by replicas.").arity(-1),
     Command::new("sync", sync, "", Keys::NONE, SYNC_FLAGS)
-        .docs(SERVER, "1.0.0", "", "Starts a replication stream with a full copy. Sent by old replicas."),
+        .docs(SERVER, "1.0.0", "", "Starts a replication stream with a full resync. Sent by old replicas."),
 ];
 
 /// Returns an error reply if this server cannot serve a replica now. `known` is the replica's position.

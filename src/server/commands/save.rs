@@ -13,7 +13,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("bgrewriteaof", rewrite, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .docs(SERVER, "1.0.0", "O(1)", "Rewrites the append-only file in the background."),
     Command::new("bgsave", bgsave, "[SCHEDULE|CANCEL]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
-        .docs(SERVER, "1.0.0", "O(1)", "Writes all databases to the RDB file in the background, or ends that."),
+        .docs(SERVER, "1.0.0", "O(1)", "Writes all databases to the RDB file in the background, or cancels a save."),
     Command::new("compact", compact, "[CANCEL]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE)
         .docs(SERVER, "1.0.0", "O(1)", "Starts or cancels a background compaction, which frees the disk space of deleted values."),
     Command::new("lastsave", lastsave, "", Keys::NONE, LOADING | STALE | FAST)
