@@ -71,11 +71,9 @@ pub fn parse_with_variables<E: Env>(
 ) -> Result<Invocation, String> {
     let (is_like_redis, arguments) = strip_program_name(env, arguments);
     let mut flags: Vec<(&str, Vec<String>)> = Vec::new();
+    let (reads_stdin, arguments) = strip_stdin(arguments);
     let (mut file, arguments) = match arguments {
-        [first, rest @ ..] if first == source::STDIN || !first.starts_with('-') => (Some(first.clone()), rest),
-        [.., before, last] if last == source::STDIN && !is_flag(before) => {
-            (Some(last.clone()), &arguments[..arguments.len() - 1])
-        }
+        [first, rest @ ..] if !first.starts_with('-') => (Some(first.clone()), rest),
         _ => (None, arguments),
     };
     let mut rest = arguments.iter().map(String::as_str).peekable();
@@ -116,6 +114,10 @@ pub fn parse_with_variables<E: Env>(
         }
     }
 
+    if reads_stdin && let Some(other) = file.replace(source::STDIN.to_owned()) {
+        return Err(format!("cannot read settings from both {other} and stdin (\"-\"): put them in one of the two"));
+    }
+
     let is_like_redis = is_like_redis || flags.iter().any(|(name, _)| *name == "include");
     let is_streamed = file.as_deref().is_some_and(source::is_stream);
     let mut config = match file {
@@ -135,6 +137,18 @@ pub fn parse_with_variables<E: Env>(
             .to_owned());
     }
     Ok(Invocation::Run(Box::new(config)))
+}
+
+/// Strips a leading or trailing `-`, unless it is a flag's only value. Returns whether there was one.
+fn strip_stdin(arguments: &[String]) -> (bool, &[String]) {
+    let needs_value = |argument: &str| argument.strip_prefix("--").is_some_and(is_known);
+    match arguments {
+        [first, rest @ ..] if first == source::STDIN => (true, rest),
+        [.., before, last] if last == source::STDIN && !needs_value(before) => {
+            (true, &arguments[..arguments.len() - 1])
+        }
+        _ => (false, arguments),
+    }
 }
 
 /// Strips a leading program name. Returns whether it was Redis or Valkey, along with the remaining arguments.
@@ -317,6 +331,19 @@ mod tests {
             .sources
             .renamed;
         assert_eq!(renamed, [("FLUSHALL".into(), "".into()), ("CONFIG".into(), "guarded".into())]);
+    }
+
+    #[test]
+    fn settings_on_stdin_are_never_ignored() {
+        for line in [
+            &["a.conf", "--dbfilename", "a.rdb", "-"][..],
+            &["a.conf", "--dbfilename a.rdb", "-"],
+            &["--config", "a.conf", "-"],
+            &["-", "--config", "a.conf"],
+        ] {
+            assert!(parsed(line).unwrap_err().contains("both a.conf and stdin"), "{line:?}");
+        }
+        assert_eq!(parsed(&["--requirepass", "-"]).unwrap().requirepass.reveal(), "-");
     }
 
     #[test]
