@@ -180,7 +180,7 @@ settings! {
     DIR in data_dir: PathBuf = storage "dir", Text, AtStart, "data",
         "data directory";
     DATABASES in databases: usize = storage "databases", number(1, MAX), AtStart, "16",
-        "number of databases";
+        "number of databases, capped at 65536";
     APPENDFSYNC in appendfsync: AppendFsync = storage "appendfsync", Word(AppendFsync::WORDS), Live, "everysec",
         "when to sync writes: always, everysec or no";
     MEMTABLE_BYTES in memtable_bytes: usize = storage "memtable-bytes", bytes(64 << 10, 4 << 30), AtStart, "64mb",
@@ -274,11 +274,11 @@ settings! {
     SLOWLOG_MAX_LEN in slowlog_entries_max: usize = compat "slowlog-max-len", number(0, ANY), Live, "128",
         "maximum number of entries in SLOWLOG";
     COMMANDLOG_REQUEST_LARGER_THAN: i64 = compat "commandlog-request-larger-than", number(-1, ANY), Live, "1048576",
-        "COMMANDLOG threshold for large requests in bytes, -1 = off";
+        "COMMANDLOG threshold for large requests in bytes, without a suffix; -1 = off";
     COMMANDLOG_LARGE_REQUEST_MAX_LEN: usize = compat "commandlog-large-request-max-len", number(0, ANY), Live, "128",
         "maximum number of large requests in COMMANDLOG";
     COMMANDLOG_REPLY_LARGER_THAN: i64 = compat "commandlog-reply-larger-than", number(-1, ANY), Live, "1048576",
-        "COMMANDLOG threshold for large replies in bytes, -1 = off";
+        "COMMANDLOG threshold for large replies in bytes, without a suffix; -1 = off";
     COMMANDLOG_LARGE_REPLY_MAX_LEN: usize = compat "commandlog-large-reply-max-len", number(0, ANY), Live, "128",
         "maximum number of large replies in COMMANDLOG";
     BUSY_REPLY_THRESHOLD: u64 = compat "busy-reply-threshold", number(0, ANY), Live, "5000",

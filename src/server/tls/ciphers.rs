@@ -2,8 +2,8 @@
 //! syntax.
 //!
 //! rustls has nine suites, all AEAD with forward secrecy. `HIGH` and `DEFAULT` select all of them, a keyword such as
-//! `AES256` selects a subset, and a full name selects one. As in OpenSSL, `A+B` is an intersection, and `!A` or `-A`
-//! removes suites. Ordering keywords are ignored.
+//! `AES256` selects a subset, and a full name selects one. As in OpenSSL, `A+B` is an intersection, `-A` removes
+//! suites and `!A` excludes them for good. Suites are preferred in the order listed, ignoring `+A` and `@STRENGTH`.
 
 use rustls::crypto::ring::cipher_suite::{
     TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
@@ -67,21 +67,35 @@ fn select_suites(
     suites: &[Suite],
 ) -> Result<Vec<SupportedCipherSuite>, ServerError> {
     let text = config.value(setting);
-    let mut is_chosen = vec![text.trim().is_empty(); suites.len()];
-    for word in text.split([':', ',', ' ', ';']).filter(|word| !word.is_empty() && !word.starts_with(['+', '@'])) {
+    let list = if text.trim().is_empty() { "ALL" } else { &text };
+    let mut chosen = Vec::new();
+    let mut banned = Vec::new();
+    for word in list.split([':', ',', ' ', ';']).filter(|word| !word.is_empty() && !word.starts_with(['+', '@'])) {
         let (adds, kinds) = word.strip_prefix(['!', '-']).map_or((true, word), |rest| (false, rest));
-        for (chosen, (name, keywords, _)) in is_chosen.iter_mut().zip(suites) {
+        // This excludes RSA key exchange, which no suite uses, rather than RSA certificates.
+        if !adds && kinds.eq_ignore_ascii_case("RSA") {
+            continue;
+        }
+
+        for (name, keywords, suite) in suites {
             let matches_suite = |kind: &str| {
                 let kind = kind.to_ascii_uppercase();
                 kind == *name || keywords.contains(&&*kind) || ALL.contains(&&*kind)
             };
-            if kinds.split('+').all(matches_suite) {
-                *chosen = adds;
+            if !kinds.split('+').all(matches_suite) {
+                continue;
+            }
+            if word.starts_with('!') {
+                banned.push(*suite);
+            } else if !adds {
+                chosen.retain(|other| other != suite);
+            } else if !chosen.contains(suite) {
+                chosen.push(*suite);
             }
         }
     }
 
-    let chosen: Vec<_> = suites.iter().zip(is_chosen).filter_map(|(suite, chosen)| chosen.then_some(suite.2)).collect();
+    chosen.retain(|suite| !banned.contains(suite));
     if chosen.is_empty() {
         let names: Vec<&str> = suites.iter().map(|(name, ..)| *name).collect();
         return Err(failure!("{setting} \"{text}\" leaves no cipher; choose from {}", names.join(":")));
@@ -134,6 +148,9 @@ mod tests {
             ("ECDHE+AESGCM:ECDHE+CHACHA20:!aRSA", 3),
             ("ecdhe-rsa-aes256-gcm-sha384", 1),
             ("AES256:-ECDSA", 1),
+            ("!AES256:ALL", 4),
+            ("-AES256:ALL", 6),
+            ("HIGH:!RSA", 6),
         ] {
             assert_eq!(count("tls-ciphers", words), Ok(expected), "{words}");
         }
@@ -146,6 +163,13 @@ mod tests {
         );
         let suites = provider(&config_with("tls-ciphersuites", "TLS_AES_128_GCM_SHA256")).unwrap().cipher_suites;
         assert_eq!(suites.len(), 7);
+    }
+
+    #[test]
+    fn suites_keep_the_configured_order() {
+        let config = config_with("tls-ciphersuites", "TLS_CHACHA20_POLY1305_SHA256:TLS_AES_128_GCM_SHA256");
+        let suites = provider(&config).unwrap().cipher_suites;
+        assert_eq!(suites[..2], [TLS13_CHACHA20_POLY1305_SHA256, TLS13_AES_128_GCM_SHA256]);
     }
 
     #[test]
