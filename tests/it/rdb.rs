@@ -234,6 +234,23 @@ fn a_single_file_aof_replaces_keys_only_if_no_commands_follow_its_snapshot() {
 }
 
 #[test]
+fn a_failed_aof_import_leaves_the_functions_unchanged() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [log, data] = ["appendonly.aof", "data"].map(|name| dir.path().join(name));
+    for (name, last, status) in [("kept", "DEL", 0), ("dropped", "LPOP", 1)] {
+        let library = format!("#!lua name={name}\nredis.register_function('{name}', function() return 1 end)");
+        let commands: [&[&str]; 3] = [&["FUNCTION", "LOAD", &library], &["SET", "a", "1"], &[last, "a"]];
+        std::fs::write(&log, commands.map(request).concat()).expect("a log");
+        let (code, said) = aidb(&["import".as_ref(), log.as_os_str(), "--data-dir".as_ref(), data.as_os_str()]);
+        assert_eq!(code, Some(status), "{said}");
+    }
+
+    let server = Process::start(&data, &[]);
+    server.connect().ask("FCALL kept 0", ":1\r\n");
+    server.connect().ask("FCALL dropped 0", "-ERR Function not found\r\n");
+}
+
+#[test]
 fn a_server_refuses_the_data_of_an_interrupted_aof_import() {
     let dir = tempfile::tempdir().expect("a directory");
     let [log, data] = ["appendonly.aof", "data"].map(|name| dir.path().join(name));

@@ -203,7 +203,14 @@ fn key_count(databases: &Databases<StdEnv>) -> u64 {
     (0..databases.count()).map(|db| databases.size(db).0).sum()
 }
 
-/// Imports a Redis AOF into an empty data directory, and deletes the keys again if a command fails.
+/// Deletes all keys, and leaves only the function `libraries`.
+fn roll_back(replayer: &mut impl Replay, libraries: &[Vec<u8>]) -> Result<(), String> {
+    replayer.command(&[b"FLUSHALL"])?;
+    replayer.command(&[b"FUNCTION", b"FLUSH"])?;
+    libraries.iter().try_for_each(|library| replayer.command(&[b"FUNCTION", b"LOAD", library]))
+}
+
+/// Imports a Redis AOF into a data directory without keys, and rolls back if a command fails.
 fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let data = &options.data;
     let (store, databases) = options.open()?;
@@ -219,14 +226,15 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
             .map_err(|error| format!("{refusal}, unless it loads as an RDB file ({error})"));
     }
 
+    let libraries = databases.freeze(StdEnv.wall().millis()).and_then(|snapshot| snapshot.libraries());
+    let libraries = libraries.map_err(|error| error.to_string())?;
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
     replayer.set_strict(!options.skip_failed);
     let loaded = while_incomplete(&data.data_dir, || {
         let loaded = Files::find(&StdEnv, paths).and_then(|files| files.load(&StdEnv, paths, true, &mut replayer));
         match &loaded {
             Ok(_) => write_restore_id(&data.data_dir)?,
-            Err(error) => replayer
-                .command(&[b"FLUSHALL"])
+            Err(error) => roll_back(&mut replayer, &libraries)
                 .map_err(|why| format!("{error}; failed to roll back the partial import: {why}"))?,
         }
         databases.sync().map_err(|error| error.to_string())?;

@@ -130,7 +130,7 @@ impl Config {
 
     /// Returns whether there is an append-only file, even if it is unreadable. An interrupted first rewrite leaves a
     /// manifest with nothing to load, which does not count.
-    fn has_aof(&self) -> bool {
+    pub(crate) fn has_aof(&self) -> bool {
         let dir_name = self.value(setting::APPENDDIRNAME);
         let file_name = self.value(setting::APPENDFILENAME);
         let exists = self.has_file(&format!("{dir_name}/{file_name}.manifest")) || self.has_file(&file_name);

@@ -467,9 +467,12 @@ pub(crate) fn load_at_start(
 ) -> Result<Loaded, ServerError> {
     let path = config.dump_path();
     let has_log = backend.databases().command_log().is_some();
-    if config.engine == EngineKind::Aidb && exists(env, &path) && backend.keyspace().iter().all(|(keys, _)| *keys == 0)
-    {
+    let is_empty = || backend.keyspace().iter().all(|(keys, _)| *keys == 0);
+    if config.engine == EngineKind::Aidb && exists(env, &path) && is_empty() {
         tracing::warn!(path = %path.display(), "the RDB file is not loaded by the aidb engine: use `aidb import`");
+    }
+    if config.engine == EngineKind::Aidb && is_empty() && config.has_aof() {
+        tracing::warn!(dir = %config.data_dir.display(), "the AOF is not loaded by the aidb engine: use `aidb import`");
     }
     if config.engine != EngineKind::Memory || has_log {
         return Ok(Loaded::default());

@@ -282,14 +282,21 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
         logs.extend(locate_log(HostEnv.disk(), &log)?.map(|paths| (log, paths)));
     }
     let dump = path.join(&config.dbfilename);
+    let ambiguous =
+        |log: &Path| failure!("both {} and {} exist: specify which one to load", log.display(), dump.display());
     match (logs.first(), exists(&dump)) {
         (Some((_, paths)), false) => replay_aof(config, paths),
-        (None, true) => Ok(LoadSource::File(dump)),
-        (Some((log, _)), true) => {
-            Err(failure!("both {} and {} exist: specify which one to load", log.display(), dump.display()))
-        }
+        (None, true) => renamed_aof(path).map_or(Ok(LoadSource::File(dump.clone())), |log| Err(ambiguous(&log))),
+        (Some((log, _)), true) => Err(ambiguous(log)),
         _ => Err(failure!("{name} has no data: expected a stopped server's data directory, an RDB file, or an AOF")),
     }
+}
+
+/// Looks for an AOF of any name in `dir`, except for the temporary files of Redis.
+fn renamed_aof(dir: &Path) -> Option<PathBuf> {
+    let entries = HostEnv.disk().list(dir).ok()?;
+    let lasting = entries.iter().filter(|entry| !entry.name.as_encoded_bytes().starts_with(b"temp-"));
+    lasting.map(|entry| dir.join(&entry.name)).find(|path| matches!(locate_log(HostEnv.disk(), path), Ok(Some(_))))
 }
 
 /// Opens a stopped server's on-disk engine read-only.
@@ -367,6 +374,15 @@ mod tests {
 
         let refusal = open(&Config::default(), dir.path()).map(drop).unwrap_err().to_string();
         assert!(refusal.contains("specify which file"), "{refusal}");
+    }
+
+    #[test]
+    fn an_rdb_file_does_not_hide_an_aof_with_another_name() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, is_ambiguous) in [("dump.rdb", false), ("temp-rewriteaof-7.aof", false), ("6379.aof", true)] {
+            write_file_atomic(HostEnv.disk(), &dir.path().join(name), b"REDIS0011").unwrap();
+            assert_eq!(open(&Config::default(), dir.path()).is_err(), is_ambiguous, "{name}");
+        }
     }
 
     #[test]
