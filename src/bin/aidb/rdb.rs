@@ -207,7 +207,10 @@ fn key_count(databases: &Databases<StdEnv>) -> u64 {
 fn roll_back(replayer: &mut impl Replay, libraries: &[Vec<u8>]) -> Result<(), String> {
     replayer.command(&[b"FLUSHALL"])?;
     replayer.command(&[b"FUNCTION", b"FLUSH"])?;
-    libraries.iter().try_for_each(|library| replayer.command(&[b"FUNCTION", b"LOAD", library]))
+    for library in libraries {
+        replayer.command(&[b"FUNCTION", b"LOAD", library])?;
+    }
+    Ok(())
 }
 
 /// Imports a Redis AOF into a data directory without keys, and rolls back if a command fails.
