@@ -13,7 +13,7 @@ use aidb_command::internal::{BEFORE_JOIN, NO_LEASE, READS_CLOCK, RESTARTABLE, ST
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("lolwut", lolwut, "[VERSION version:integer]", Keys::NONE, READONLY | FAST)
-        .docs(SERVER, "5.0.0", "O(1)", "Returns a greeting with the server's version."),
+        .docs(SERVER, "5.0.0", "O(1)", "Returns a greeting with the emulated Redis version."),
     Command::container("module", MODULE)
         .docs(SERVER, "4.0.0", "", "Inspects modules. This server loads none."),
     tagged(RESTARTABLE | READS_CLOCK | NO_LEASE | WHILE_IDLE,
@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[Command] = &[
     tagged(STOPS_SERVER | BEFORE_JOIN,
         Command::new("shutdown", shutdown, "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]", Keys::NONE,
         ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY))
-        .docs(SERVER, "1.0.0", "O(1)", "Syncs the data to disk and stops the server."),
+        .docs(SERVER, "1.0.0", "O(1)", "Stops the server, after syncing the data if persistence is enabled."),
 ];
 
 #[rustfmt::skip]

@@ -281,6 +281,8 @@ fn list(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         [by, kind, value] if by.eq_ignore_ascii_case(b"filterby") => {
             let value = value.to_ascii_lowercase();
             match kind.to_ascii_lowercase().as_slice() {
+                b"module" if value == b"rejson" => every.filter(|command| command.group.name == "json").collect(),
+                b"module" if value == b"bf" => every.filter(|command| command.group.name == "bf").collect(),
                 b"module" => Vec::new(),
                 b"aclcat" => every
                     .filter(|command| category_names(command.categories()).any(|name| name.as_bytes() == value))

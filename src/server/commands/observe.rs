@@ -20,7 +20,7 @@ const FLAGS: Flags = ADMIN | LOADING | STALE;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     tagged(REPEATABLE, Command::new("monitor", monitor, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE))
-        .docs(SERVER, "1.0.0", "", "Streams every executed command to this connection."),
+        .docs(SERVER, "1.0.0", "", "Streams executed commands, except administrative ones, to this connection."),
     Command::container("slowlog", SUBCOMMANDS)
         .docs(SERVER, "2.2.12", "", "Inspects the log of slow commands."),
     Command::container("commandlog", COMMANDLOG)

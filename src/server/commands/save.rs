@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("compact", compact, "[CANCEL]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE)
         .docs(SERVER, "1.0.0", "O(1)", "Starts or cancels a background compaction, which frees the disk space of deleted values."),
     Command::new("lastsave", lastsave, "", Keys::NONE, LOADING | STALE | FAST)
-        .docs(SERVER, "1.0.0", "O(1)", "Returns the Unix time at which the RDB file was last written.")
+        .docs(SERVER, "1.0.0", "O(1)", "Returns the Unix time of the last RDB save, or else of startup.")
         .categories(acl::ADMIN | acl::DANGEROUS).tips(&["nondeterministic_output"]),
     Command::new("save", save, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
         .docs(SERVER, "1.0.0", "O(keys)", "Writes all databases to the RDB file."),
