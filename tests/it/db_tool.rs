@@ -55,6 +55,25 @@ fn get_and_scan_show_the_keys_of_a_server() {
 }
 
 #[test]
+fn get_does_not_call_a_key_of_a_corrupt_server_missing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let name = dir.path().to_str().expect("text");
+    let server = Process::start(dir.path(), &[]);
+    server.connect().ask("SET a 1", "+OK\r\n");
+    server.terminate();
+    aidb(&["compact", name]).unwrap();
+
+    let mut paths = std::fs::read_dir(name).unwrap().map(|entry| entry.unwrap().path());
+    let table = paths.find(|path| path.extension().is_some_and(|extension| extension == "sst")).expect("a table");
+    let mut bytes = std::fs::read(&table).unwrap();
+    bytes[10] ^= 1;
+    std::fs::write(&table, bytes).unwrap();
+
+    let error = aidb(&["get", name, "a"]).unwrap_err();
+    assert!(error.contains(".sst"), "{error}");
+}
+
+#[test]
 fn a_directory_of_another_kind_is_reported() {
     for (files, kind) in [
         ("cluster/CURRENT", "a cluster node"),

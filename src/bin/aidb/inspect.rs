@@ -127,6 +127,9 @@ fn get_from_keyspace(view: &ReadOnly, options: &Get) -> Result<Option<Vec<u8>>, 
 
     let map = typed_map(view, options.keyspace.as_deref());
     let Some(value) = view.get(&key).map_err(|error| error.to_string())? else {
+        if map.is_none() {
+            options.server.check_layout(view)?;
+        }
         let missing = |error| format!("there is no key {:?} as bytes, and {error}", options.key);
         return map
             .map_or(Ok(None), |map| map.encode_key(&options.key).map_err(missing).and_then(|_| map.get(&options.key)));

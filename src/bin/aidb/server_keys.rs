@@ -22,6 +22,16 @@ pub(crate) struct ServerView {
     raw: bool,
 }
 
+impl ServerView {
+    /// Fails if corruption hides whether `view` is a server's database, where a missing record is not a missing key.
+    pub(crate) fn check_layout(&self, view: &ReadOnly) -> Result<(), String> {
+        if !self.raw {
+            view.contains_key(LAYOUT_KEY).map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+}
+
 /// A read-only view of one numbered Redis database.
 pub(crate) struct ServerKeys {
     snapshot: DatabaseSnapshot,
