@@ -120,6 +120,16 @@ fn repair_drops_only_key_with_corrupt_blob() {
             let first = Some(b"key 0".to_vec());
             // A corrupt header loses no data, because repair moves the values into tables.
             assert_eq!(lost, if offset == 60 { vec![first] } else { Vec::new() });
+
+            // The corrupt record remains as garbage, which the first backup flags for removal.
+            healed(harness, move |env| {
+                let db = open(env)?;
+                assert_eq!(db.backup("/backups").is_err(), offset == 60);
+                db.compact_corrupt_blob_files()?;
+                db.backup("/backups")?;
+                db.close()
+            });
+
             let read = reopened(harness);
             assert_eq!(read.len(), if offset == 60 { 7 } else { 8 });
             assert!(read.iter().all(|(key, value)| value.starts_with(&key[4..])));

@@ -56,7 +56,7 @@ impl<E: Env> PinnedFiles<'_, E> {
             visit(PinnedFile { path: table.path(), bytes: table.info().file_bytes, verify })?;
         }
         for file in self.live.values() {
-            let verify = &|| file.records(&mut |_, _, _| Ok(())).map(drop);
+            let verify = &|| file.mark.confirm(|| file.records(&mut |_, _, _| Ok(())), || ()).map(drop);
             visit(PinnedFile { path: file.path(), bytes: file.info().file_bytes, verify })?;
         }
         Ok(())

@@ -233,8 +233,9 @@ impl<E: Env> BackupWriter<'_, E> {
         let copied = ValueFile::open(&self.core.env, &temporary, file.file_no, keys, BlockCache::new(0));
         if let Err(error) = copied.and_then(|copied| copied.records(&mut |_, _, _| Ok(()))) {
             self.store.remove(&temporary)?;
-            // If the source is also corrupt, report that instead.
-            source.records(&mut |_, _, _| Ok(()))?;
+            // If the source is also corrupt, report that instead. Flagging it lets `compact_corrupt_blob_files` remove it
+            // even if no key refers to the corrupt record.
+            source.mark.confirm(|| source.records(&mut |_, _, _| Ok(())), || ())?;
             return Err(error);
         }
 
