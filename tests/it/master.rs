@@ -11,7 +11,7 @@ use redis::{Connection, Value};
 use crate::commands::{Redis, shown};
 use crate::differential::{ask, connect};
 use crate::replica::{LOGGED, Writer, expect_same, follow, info};
-use crate::support::{InProcess, Process, Raw, eventually, request, require_redis, until_blocked};
+use crate::support::{InProcess, Process, Raw, eventually, free_port, request, require_redis, until_blocked};
 use crate::test_scale::scaled;
 
 fn number(connection: &mut Connection, section: &str, field: &str) -> u64 {
@@ -271,4 +271,23 @@ fn shutdown_waits_for_replicas() {
     assert_eq!(master.terminate(), Some(0));
     let last = ask(&mut connect(replica.address(), "resp3"), &["GET", "last"]).map(|value| shown(&value));
     assert_eq!(last, Ok("1".to_owned()));
+}
+
+#[test]
+fn a_replica_receives_an_aof_that_was_imported_into_its_master() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [log, data, other] = ["appendonly.aof", "data", "other"].map(|name| dir.path().join(name));
+    let port = free_port().port().to_string();
+    let master = Process::start(&data, &["--port", &port]);
+    let replica = Process::start(&other, &[]);
+    follow(replica.address, master.address);
+    until(&mut connect(replica.address, "resp3"), "replication", "master_link_status", "up");
+    master.terminate();
+
+    std::fs::write(&log, request(&["SET", "a", "1"])).expect("a log");
+    let import = Command::new(env!("CARGO_BIN_EXE_aidb")).arg("import").arg(log).arg("--data-dir").arg(&data).output();
+    assert!(import.expect("aidb runs").status.success());
+
+    let _master = Process::start(&data, &["--port", &port]);
+    eventually("the replica has the key", || replica.connect().line_after("EXISTS a") == ":1\r\n");
 }

@@ -14,9 +14,10 @@ use aidb::command::slot::SLOTS;
 use aidb::command::{Context, Databases, EngineStore, Replayer};
 use aidb::env::{Disk, Env, StdEnv, write_file_atomic};
 use aidb::persistence::append_only::{Files, LogPaths, Replay};
+use aidb::replication::position::{HISTORY_KEY, POSITION_KEY};
 use aidb::repository::INCOMPLETE;
 use aidb::repository::restore::restore_mark;
-use aidb::{DB, Options, Release};
+use aidb::{DB, Options, Release, WriteBatch};
 use aidb_command::internal::{check_repair_finished, locate_log};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
@@ -203,6 +204,14 @@ fn key_count(databases: &Databases<StdEnv>) -> u64 {
     (0..databases.count()).map(|db| databases.size(db).0).sum()
 }
 
+/// Forces a full resync, because the imported keys are not part of the replication stream.
+fn forget_replication_stream(engine: &DB) -> Result<(), String> {
+    let mut writes = WriteBatch::new();
+    writes.delete(HISTORY_KEY);
+    writes.delete(POSITION_KEY);
+    engine.write(writes).map(drop).map_err(|error| error.to_string())
+}
+
 /// Deletes all keys, and leaves only the function `libraries`.
 fn roll_back(replayer: &mut impl Replay, libraries: &[Vec<u8>]) -> Result<(), String> {
     replayer.command(&[b"FLUSHALL"])?;
@@ -236,7 +245,10 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let loaded = while_incomplete(&data.data_dir, || {
         let loaded = Files::find(&StdEnv, paths).and_then(|files| files.load(&StdEnv, paths, true, &mut replayer));
         match &loaded {
-            Ok(_) => write_restore_id(&data.data_dir)?,
+            Ok(_) => {
+                forget_replication_stream(store.engine())?;
+                write_restore_id(&data.data_dir)?;
+            }
             Err(error) => roll_back(&mut replayer, &libraries)
                 .map_err(|why| format!("{error}; failed to roll back the partial import: {why}"))?,
         }
