@@ -52,6 +52,8 @@ fn catch_up(master: SocketAddr, destination: &[SocketAddr]) {
     for node in destination {
         let is_up = || field(*node, "INFO replication", "master_link_status") == "up";
         until(|| (is_up() && offset(*node, "slave_repl_offset") >= end).then_some(()));
+        let id = |address| field(address, "INFO replication", "master_replid");
+        until(|| (id(*node) == id(master)).then_some(()));
     }
 }
 

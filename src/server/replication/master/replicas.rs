@@ -465,9 +465,11 @@ impl Replication {
         list.field("master_failover_state", self.failover.word());
         let databases = self.backend.databases();
         let report = databases.stream().is_on().then(|| databases.stream().report());
+        // A node can read the state only of the groups that it leads.
+        let followed = || self.backend.groups().iter().find_map(|group| group.stream_state().ok().flatten());
         let (id, offset) = match &report {
             Some(report) => (report.history.id.to_string(), report.position.offset),
-            None if let Ok(Some((_, followed))) = databases.stream_state() => (followed.id.to_string(), self.replica.applied()),
+            None if let Some((_, followed)) = followed() => (followed.id.to_string(), self.replica.applied()),
             None => (run_id.to_owned(), 0),
         };
         let former = report.as_ref().and_then(|report| report.history.former.first());
