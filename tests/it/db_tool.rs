@@ -73,6 +73,34 @@ fn get_does_not_call_a_key_of_a_corrupt_server_missing() {
     assert!(error.contains(".sst"), "{error}");
 }
 
+/// Zeroes `len` bytes, starting `before` bytes ahead of `needle`, in the file of `dir` that contains it.
+fn zero_around(dir: &Path, needle: &[u8], before: usize, len: usize) {
+    for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file()) {
+        let mut bytes = std::fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
+            bytes[at - before..][..len].fill(0);
+            return std::fs::write(path, bytes).unwrap();
+        }
+    }
+    panic!("no file in {} has the value", dir.display());
+}
+
+#[test]
+fn corruption_in_the_last_wal_segment_is_not_taken_for_its_end() {
+    for (before, len) in [(0, 1), (100, 4096)] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let server = Process::start(dir.path(), &["--appendfsync", "always"]);
+        for value in ["first", "needle", &"x".repeat(8192), "last"] {
+            server.connect().ask(&format!("SET a {value}"), "+OK\r\n");
+        }
+        server.kill();
+        zero_around(&dir.path().join("wal"), b"needle", before, len);
+
+        let error = aidb(&["get", dir.path().to_str().expect("text"), "a"]).unwrap_err();
+        assert!(error.contains("it was durable"), "{error}");
+    }
+}
+
 #[test]
 fn a_directory_of_another_kind_is_reported() {
     for (files, kind) in [

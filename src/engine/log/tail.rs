@@ -177,7 +177,7 @@ impl<E: Env> ReadOnlyChain<E> {
             let lsn = frames.lsn();
             let header = match frames.advance()? {
                 Some(Ok(header)) => header,
-                // Either the end of the written data or corruption. Only the writer's next recovery can tell which.
+                // Either the end of the written data or corruption. `check_tail` can tell which.
                 Some(Err(_)) if segment.end_lsn.is_none() => break,
                 Some(Err(_)) if !self.is_current(&reader)? => return Err(replaced_error()),
                 Some(Err(fault)) => return Err(Error::corruption(reader.name(), frames.offset(lsn), fault)),

@@ -18,9 +18,10 @@
 
 use super::chain::{LogStart, SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use super::crypt::KeyRing;
-use super::format::SegmentHeader;
+use super::format::{Fault, SegmentHeader};
 use super::names::{Listing, segment_name};
 use super::read::{LocalFile, ReadAt, SegmentReader, read_header};
+use super::scan::scan_past_bad_frame;
 use super::types::Lsn;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env, Mutex};
@@ -32,6 +33,8 @@ use std::time::Duration;
 const ATTEMPTS: u32 = 20;
 /// How often to check for new records while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How far to look for frames behind zeros. This covers a lost disk block without reading all the preallocated space.
+const BLANK_SCAN_BYTES: u64 = 64 << 10;
 
 /// The segments in a directory that this process does not write.
 pub struct ReadOnlyChain<E: Env> {
@@ -55,6 +58,8 @@ struct Tail<E: Env> {
     end: u64,
     /// The highest durable LSN recorded by any frame so far.
     durable: u64,
+    /// Why there is no valid frame at `end`.
+    fault: Fault,
 }
 
 impl<E: Env> std::fmt::Debug for ReadOnlyChain<E> {
@@ -85,19 +90,25 @@ impl<E: Env> ChainSnapshot<E> {
             if reader.header() != last {
                 return Err(Error::not_found(format_args!("{} was replaced", reader.name().display())));
             }
-            self.tail = Some(Tail { reader: Arc::new(reader), end: last.base_lsn, durable: last.base_lsn });
+            self.tail = Some(Tail {
+                reader: Arc::new(reader),
+                end: last.base_lsn,
+                durable: last.base_lsn,
+                fault: Fault::Blank,
+            });
         }
 
         let Some(tail) = &mut self.tail else { return Ok(()) };
         let mut frames = tail.reader.frames(tail.end, u64::MAX / 2).probing();
-        loop {
+        tail.fault = loop {
             let lsn = frames.lsn();
             match frames.advance()? {
                 Some(Ok(header)) => tail.durable = tail.durable.max(header.durable(lsn).unwrap_or(0)),
-                // Either the end of the written data or corruption. Only the writer's next recovery can tell which.
-                Some(Err(_)) | None => break,
+                // Either the end of the written data or corruption. `check_tail` can tell which.
+                Some(Err(fault)) => break fault,
+                None => break Fault::Blank,
             }
-        }
+        };
 
         tail.end = frames.lsn();
         // During a roll, the writer carries frames past the end of the old segment. They stop belonging to it once the
@@ -154,6 +165,30 @@ impl<E: Env> ReadOnlyChain<E> {
             Visibility::Durable => tail.durable,
             Visibility::Written => tail.end,
         }))
+    }
+
+    /// Checks that the log really ends where the last listing stopped reading.
+    ///
+    /// # Errors
+    /// [`Corruption`](crate::ErrorKind::Corruption) if a later frame records that position as durable (rule R2).
+    pub(crate) fn check_tail(&self) -> Result<()> {
+        let tail = self.seen.lock().tail.as_ref().map(|tail| (Arc::clone(&tail.reader), tail.end, tail.fault));
+        let Some((reader, end, fault)) = tail else { return Ok(()) };
+        let offset = reader.offset(Lsn(end));
+        let limit = if fault == Fault::Blank { reader.bytes().min(offset + BLANK_SCAN_BYTES) } else { reader.bytes() };
+        let trailing = scan_past_bad_frame(&self.env, Arc::clone(&reader), reader.header(), limit, end)?;
+        if trailing.durable <= end {
+            return Ok(());
+        }
+
+        // A live writer may have completed the frame since it was read, or recycled the file.
+        let is_valid_now = matches!(reader.frames(end, u64::MAX / 2).advance()?, Some(Ok(_)));
+        if is_valid_now || !self.is_current(&reader)? {
+            return Ok(());
+        }
+        let witness = reader.offset(Lsn(trailing.witness));
+        let what = format_args!("frame {fault}, and the one at offset {witness} says that it was durable");
+        Err(Error::corruption(reader.name(), offset, what))
     }
 
     /// Reads the directory and the last segment again.

@@ -592,6 +592,9 @@ impl<E: Env> ScanContext<'_, E> {
         });
         let mut replayed = Replayed::new(self.env, &durable);
         let log = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
+        if let Some((chain, _)) = &log {
+            chain.check_tail()?;
+        }
         let trees = replayed.join(self.env, std::mem::take(&mut durable.trees), versions, self.options);
         let trees: SortedMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
         for tree in trees.values() {
