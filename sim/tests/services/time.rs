@@ -111,6 +111,22 @@ fn timers_are_exact() {
 }
 
 #[test]
+fn a_timer_that_fires_with_every_step_is_not_skipped() {
+    with_counter(one_fault_free_seed().hermetic(), async |_| {
+        // Between steps, this task is always in the run queue and has no timer.
+        let ticker = tokio::spawn(async {
+            let start = Instant::now();
+            for _ in 0..20 {
+                sleep(SECOND / 200).await;
+            }
+            start.elapsed()
+        });
+        assert_eq!(ticker.await?, SECOND / 10);
+        Ok(())
+    });
+}
+
+#[test]
 fn wakeups_from_outside_end_idle_time() {
     async fn takes(expected: Duration, steps_max: u32, work: impl Future) {
         let start = Instant::now();
@@ -119,6 +135,7 @@ fn wakeups_from_outside_end_idle_time() {
     }
 
     one_fault_free_seed().hermetic().services(|sim| {
+        sim.set_timeout(3600 * SECOND);
         let (sender, mut hosts) = unbounded_channel();
         sim.host("api", move |env| {
             sender.send((env.clone(), Handle::current())).unwrap();
@@ -129,6 +146,15 @@ fn wakeups_from_outside_end_idle_time() {
             for length in [SECOND / 10, 7 * SECOND, 1000 * SECOND] {
                 takes(length, 1, blocking(&env, move |env| env.sleep(length))).await;
                 takes(length, 2, runtime.spawn(async move { sleep(length).await })).await;
+                let job_env = env.clone();
+                takes(length, 2, runtime.spawn(async move { blocking(&job_env, move |env| env.sleep(length)).await }))
+                    .await;
+                let timer = sleep(2 * length);
+                let start_timer_late = move |env: SimEnv| {
+                    env.sleep(length);
+                    aidb_sim::block_on(timer);
+                };
+                takes(2 * length, 2, blocking(&env, start_timer_late)).await;
                 sim.partition("api", "user", length);
                 takes(length, 6, call("api", READ)).await;
                 sim.pause("api", length);

@@ -7,11 +7,11 @@
 //! **Checked by** `a_host_can_crash_at_an_exact_line`.
 
 use super::faults::Planner;
-use super::idle::{self, Quiet};
+use super::idle::{self, StepProbes};
 use super::network::{self, Network};
 use super::programs::{run_client, start_host};
 use super::state::{self, Node, Phase, Program, State, Status, now_ns, with_state};
-use super::{freeze, supervisor};
+use super::{freeze, probes, supervisor};
 use crate::api::test::runner::Isolation;
 use crate::fault::service::ServiceFault;
 use crate::runtime::disk::DiskState;
@@ -95,11 +95,12 @@ impl Driver {
         let world = host::world();
         let is_hermetic = isolation.search.is_some();
         // A real thread could wake a task unnoticed.
-        let detects_idle_time =
-            is_hermetic && !isolation.allows_escapes && with_state(|state| !state.is_legacy) && watch_runtimes(&world);
+        let is_watched = is_hermetic && !isolation.allows_escapes && with_state(|state| !state.is_legacy);
+        world.tasks.io.is_watched.set(is_watched);
+        let detects_idle_time = is_watched && check_probes(&world);
 
         let mut builder = turmoil::Builder::new();
-        if detects_idle_time {
+        if is_watched {
             builder.enable_tokio_io();
         }
         let turmoil = builder
@@ -135,8 +136,9 @@ impl Driver {
 
     fn run(&mut self) {
         self.register_nodes();
+        let mut is_quiet = false;
         loop {
-            let is_quiet = self.step();
+            is_quiet = self.step(is_quiet);
             if !is_quiet && now_ns() >= self.planner.long_faults_end_ns {
                 self.busy_time += with_state(|state| state.tick);
             }
@@ -149,8 +151,9 @@ impl Driver {
             self.advance_phase();
 
             let is_active = with_state(|state| std::mem::take(&mut state.is_active));
+            is_quiet &= !is_active;
             self.run_threads();
-            if is_quiet && !is_active {
+            if is_quiet {
                 match self.no_skipping {
                     Some(warning) => _ = self.world.core.borrow_mut().marks.insert(warning),
                     None => self.skip_idle_steps(),
@@ -168,27 +171,25 @@ impl Driver {
 
     /// Runs only the threads, for as long as neither the tasks nor the driver have anything to do.
     fn skip_idle_steps(&self) {
-        let mut steps_left = with_state(|state| {
-            let steps_max = self.steps_without_events(state);
-            idle::steps_without_timers(state, steps_max)
-        });
-
-        let start = with_state(|state| state.clock);
+        let mut steps_left =
+            with_state(|state| self.steps_without_events(state).min(idle::steps_without_timers(state)));
+        let mut skipped = 0;
         while steps_left > 0 {
             // A thread can wake a task or crash its host, so look again whenever one has run.
             let thread_ns = self.world.core.borrow().next_run_ns();
             let steps = with_state(|state| state.steps_until(thread_ns)).clamp(1, steps_left);
             with_state(|state| state.clock += state.tick * steps);
+            skipped += steps;
             self.run_threads();
             steps_left = (steps_left - steps).min(with_state(|state| self.steps_without_events(state)));
         }
-        with_state(|state| idle::catch_up(state, state.clock - start));
+        with_state(|state| idle::catch_up(state, skipped));
     }
 
     /// Returns how many steps pass before a task is woken, a message arrives or the supervisor acts.
     fn steps_without_events(&self, state: &mut State) -> u32 {
         state.wake_waiters();
-        if state.is_active || self.world.tasks.io.wakeups.get() > 0 || !state.crashes.is_empty() {
+        if state.is_active || idle::has_woken_tasks(state) || !state.crashes.is_empty() {
             return 0;
         }
 
@@ -229,14 +230,15 @@ impl Driver {
                 }
                 Program::Client(main) => {
                     self.world.begin(node);
-                    self.enter(TaskMode::Polling, |turmoil| turmoil.client(address, run_client(node, main)));
+                    let client = probes::watch_local_tasks(run_client(node, main));
+                    self.enter(TaskMode::Polling, |turmoil| turmoil.client(address, client));
                 }
             }
         }
     }
 
-    /// Returns whether the step was [quiet](idle).
-    fn step(&mut self) -> bool {
+    /// Returns whether the step was [quiet](idle). `was_quiet` describes the previous one.
+    fn step(&mut self, was_quiet: bool) -> bool {
         // No host can crash from here to the end of turmoil's step, so no crash can go unnoticed.
         for index in 0..self.hosts.len() {
             let (node, address) = self.hosts[index];
@@ -246,13 +248,13 @@ impl Driver {
             self.network.release(&self.turmoil, state, now_ns());
             state.wake_waiters();
         });
-        let expected = if self.detects_idle_time { with_state(|state| Quiet::expect(state)) } else { None };
+        let probes = self.detects_idle_time.then(|| with_state(|state| StepProbes::start(state, was_quiet)));
         let is_hermetic = self.is_hermetic;
         self.enter(TaskMode::Polling, |turmoil| {
             let mut step = || _ = turmoil.step().expect("only a panic fails a step");
             if is_hermetic { freeze::around_step(step) } else { step() }
         });
-        let is_quiet = self.detects_idle_time && expected == Some(with_state(|state| Quiet::observe(state)));
+        let is_quiet = probes.is_some_and(|probes| with_state(|state| probes.finish(state)));
 
         let planned_crash = with_state(|state| {
             state.clock += state.tick;
@@ -403,15 +405,14 @@ impl Driver {
     }
 }
 
-/// Starts to count the wakeups of tokio's runtimes, and returns whether they reveal idle time.
-fn watch_runtimes(world: &World) -> bool {
-    let is_watched = &world.tasks.io.is_watched;
-    is_watched.set(true);
-    world.tasks.enter(TaskMode::Polling, state::describe_panic, || is_watched.set(idle::can_find_timers()));
-    if !is_watched.get() {
+/// Returns whether idle time can be detected, and warns if not.
+fn check_probes(world: &World) -> bool {
+    let mut are_supported = false;
+    world.tasks.enter(TaskMode::Polling, state::describe_panic, || are_supported = probes::are_supported());
+    if !are_supported {
         world.core.borrow_mut().marks.insert(NO_SKIPPING);
     }
-    is_watched.get()
+    are_supported
 }
 
 fn all_nodes(condition: impl Fn(&Node) -> bool) -> bool {

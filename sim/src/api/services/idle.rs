@@ -1,107 +1,89 @@
 //! Finds the steps of a hermetic run in which no task would run, so that the driver can skip them.
 //!
-//! Tokio reveals neither its next deadline nor its run queue. But a runtime with an I/O driver wakes itself through an
-//! eventfd, which a hermetic run [counts](crate::runtime::tasks::IoDrivers). That happens when a task is woken from
-//! outside, and when a new timer is earlier than all others, so we can search for the next deadline with trial timers.
-//!
-//! A step leaves tasks in the run queue only if a timer fires together with turmoil's own. This cannot happen in a
-//! *quiet* step: no timer was due at its start, turmoil's timer caused the only wakeup, and no task yielded.
+//! A step can leave tasks in a run queue, because their timers fire together with turmoil's own. So skipping starts
+//! only after a *quiet* step, in which no task ran and no timer fired. It ends at the next timer, or when a task is
+//! woken from outside.
 //!
 //! **Invariant:** skipping changes no time that a task can observe. **Checked by** `timers_are_exact` and
 //! `wakeups_from_outside_end_idle_time`.
 
-use super::state::{State, Status};
+use super::probes::{QueueProbe, TimerProbe};
+use super::state::{Node, State, Status};
 use crate::host;
 use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
-use tokio::runtime::{Builder, Handle};
-use tokio::time::sleep;
+use tokio::runtime::Handle;
 
-/// The counters that a step must leave behind if it is quiet.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Quiet {
-    wakeups: u64,
-    /// How often the I/O drivers were polled without parking, plus an arbitrary offset.
-    yields: u64,
+/// The probes that accompany one step.
+pub(super) struct StepProbes {
+    /// One entry for each node.
+    timers: Vec<Option<TimerProbe>>,
+    queues: Vec<QueueProbe>,
+    may_be_quiet: bool,
 }
 
-impl Quiet {
-    /// Returns `None` if the next step cannot be quiet.
-    pub(super) fn expect(state: &State) -> Option<Quiet> {
-        let is_possible = !state.is_active
-            && take_wakeups() == 0
-            && running(state).all(|runtime| has_no_timer_within(runtime, state.tick));
-        is_possible.then(|| Quiet { wakeups: running(state).count() as u64, yields: yields(state) })
+impl StepProbes {
+    /// Call this before a step. `was_quiet` describes the previous one.
+    pub(super) fn start(state: &mut State, was_quiet: bool) -> StepProbes {
+        // A local task that is still waiting sets this again when it is polled.
+        host::world().tasks.has_activity.set(false);
+        let may_be_quiet = !state.is_active && !has_woken_tasks(state) && steps_without_timers(state) > 0;
+
+        let needs_queues = may_be_quiet && !was_quiet;
+        let queues = running(state).filter(|_| needs_queues).map(QueueProbe::start).collect();
+        let timers = state.nodes.iter_mut().map(|node| {
+            node.next_timer.advance(1);
+            // More activity is likely to follow, which would make the search useless.
+            let runtime = running_runtime(node).filter(|_| !state.is_active)?;
+            Some(TimerProbe::start(runtime, state.tick, node.next_timer))
+        });
+        StepProbes { timers: timers.collect(), queues, may_be_quiet }
     }
 
-    /// Returns the counters of the step that has just ended.
-    pub(super) fn observe(state: &State) -> Quiet {
-        Quiet { wakeups: take_wakeups(), yields: yields(state) }
-    }
-}
-
-/// Returns the runtimes whose clocks advance in a step.
-fn running(state: &State) -> impl Iterator<Item = &Handle> {
-    let is_alive = |status: Status| status.is_running() || status == Status::Settling;
-    let nodes = state.nodes.iter().filter(move |node| is_alive(node.status) && node.frozen_at.is_none());
-    nodes.filter_map(|node| node.runtime.as_ref())
-}
-
-fn take_wakeups() -> u64 {
-    host::world().tasks.io.wakeups.take()
-}
-
-fn yields(state: &State) -> u64 {
-    let parks: u64 = running(state).map(|runtime| runtime.metrics().worker_park_count(0)).sum();
-    host::world().tasks.io.polls.get().wrapping_sub(parks)
-}
-
-/// Returns false if a timer may be due. Tokio rounds distant deadlines down, so a long sleep takes a few jumps.
-fn has_no_timer_within(runtime: &Handle, duration: Duration) -> bool {
-    let _context = runtime.enter();
-    let _ = pin!(sleep(duration)).poll(&mut Context::from_waker(Waker::noop()));
-    take_wakeups() > 0
-}
-
-/// Returns whether this version of tokio wakes its runtimes as described above.
-pub(super) fn can_find_timers() -> bool {
-    const MS: Duration = Duration::from_millis(1);
-    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build();
-    let runtime = runtime.expect("out of file descriptors");
-    runtime.spawn(async { sleep(11 * MS).await });
-    runtime.block_on(async { sleep(MS).await });
-
-    take_wakeups();
-    has_no_timer_within(runtime.handle(), 9 * MS) && !has_no_timer_within(runtime.handle(), 10 * MS)
-}
-
-/// Returns how many steps pass without a timer, up to `steps_max`. The last step must have been quiet.
-pub(super) fn steps_without_timers(state: &State, steps_max: u32) -> u32 {
-    running(state).fold(steps_max, |steps_max, runtime| {
-        let is_free = |steps: u32| has_no_timer_within(runtime, state.tick * steps);
-        if steps_max == 0 || is_free(steps_max) {
-            return steps_max;
-        }
-
-        // Most timers are near, so the guesses grow geometrically before they bisect.
-        let mut free = 0;
-        let mut taken = steps_max;
-        while taken - free > 1 {
-            let guess = u32::midpoint(free, taken).min(free.saturating_mul(8).max(1));
-            if is_free(guess) {
-                free = guess;
-            } else {
-                taken = guess;
+    /// Returns whether the step was quiet.
+    pub(super) fn finish(self, state: &mut State) -> bool {
+        for (node, probe) in state.nodes.iter_mut().zip(self.timers) {
+            match probe {
+                Some(probe) => node.next_timer = probe.finish(),
+                None => node.next_timer.free = 0,
             }
         }
-        free
-    })
+        self.may_be_quiet
+            && !state.is_active
+            && !has_woken_tasks(state)
+            && self.queues.into_iter().all(QueueProbe::was_empty)
+    }
 }
 
-/// Adds skipped time to tokio's clocks.
-pub(super) fn catch_up(state: &mut State, skipped: Duration) {
+/// Returns the node's runtime if its clock advances in a step.
+fn running_runtime(node: &Node) -> Option<&Handle> {
+    let is_alive = node.status.is_running() || node.status == Status::Settling;
+    node.runtime.as_ref().filter(|_| is_alive && node.frozen_at.is_none())
+}
+
+fn running(state: &State) -> impl Iterator<Item = &Handle> {
+    state.nodes.iter().filter_map(running_runtime)
+}
+
+/// Returns whether a task may be waiting to run. Misses spawned tasks that their own runtime has woken.
+pub(super) fn has_woken_tasks(state: &State) -> bool {
+    host::world().tasks.has_activity.get() || running(state).any(|runtime| runtime.metrics().global_queue_depth() > 0)
+}
+
+/// Returns how many steps pass without a timer, unless a task runs.
+pub(super) fn steps_without_timers(state: &State) -> u32 {
+    let nodes = state.nodes.iter().filter(|node| running_runtime(node).is_some());
+    nodes.map(|node| node.next_timer.free).min().unwrap_or(u32::MAX)
+}
+
+/// Adds skipped steps to tokio's clocks.
+pub(super) fn catch_up(state: &mut State, steps: u32) {
+    let skipped = state.tick * steps;
     state.skipped += skipped;
+    for node in &mut state.nodes {
+        node.next_timer.advance(steps);
+    }
     for runtime in running(state) {
         let _context = runtime.enter();
         advance_clock(skipped);

@@ -11,6 +11,7 @@ mod idle;
 mod logs;
 pub mod net;
 mod network;
+mod probes;
 mod programs;
 pub mod signal;
 pub(super) mod state;

@@ -1,5 +1,6 @@
 //! The futures that turmoil runs: wrappers around the main functions of hosts and clients, and health checks.
 
+use super::probes::watch_local_tasks;
 use super::state::{self, HealthCheck, Main, Phase, RestartPolicy, Status, with_state};
 use super::{SimResult, idle};
 use crate::{SimEnv, host};
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(super) fn start_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> impl Future<Output = SimResult> {
     // A new runtime's clock starts at zero, but the host's clock must not go back.
     idle::advance_clock(with_state(|state| if state.is_legacy { Duration::ZERO } else { state.clock }));
-    run_host(node, main)
+    watch_local_tasks(run_host(node, main))
 }
 
 fn register_runtime(node: u8) {

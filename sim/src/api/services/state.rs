@@ -5,6 +5,7 @@
 
 use super::SimResult;
 use super::net::endpoints::Endpoints;
+use super::probes::NextTimer;
 use super::signal::unix::SignalKind;
 use crate::runtime::tasks::BLOCKING_CALL;
 use crate::{Loss, SimEnv, WorldConfig, host};
@@ -93,6 +94,7 @@ pub(super) struct Node {
     pub(super) is_host: bool,
     pub(super) status: Status,
     pub(super) runtime: Option<Handle>,
+    pub(super) next_timer: NextTimer,
     pub(super) address: Option<IpAddr>,
     pub(super) starts: u64,
     /// Set when the host's main future completes. The value is true if it returned `Ok`.
