@@ -7,7 +7,7 @@ use aidb::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
 use aidb::lsm::{Engine, KeyspaceOptions, Options, PLANTED_BUGS, REPAIR_PLANTED_BUGS, WriteBatch};
 use aidb_sim::story::{files, flip, healed, process, world};
 use aidb_sim::test_scale::sampled;
-use aidb_sim::{At, Fault, FaultEvent, Harness, Outcome, SimEnv, WorldConfig, run};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -173,7 +173,12 @@ fn crash_everywhere(planted: Option<&str>) -> Option<String> {
         // Try every operation when a bug is planted, because only one of them may expose it.
         for io in sampled(span.ios, if planted.is_some() { u64::MAX } else { 4 }) {
             for after in [false, true] {
-                for event in [FaultEvent::process_crash(io, after), power_fails(io, after)] {
+                let torn_writes = [LossMode::Prefix, LossMode::Sectors].into_iter().flat_map(|mode| {
+                    (0..3).map(move |salt| FaultEvent::power_loss(io, after, Loss { mode, salt: 3 * io + salt }))
+                });
+                for event in
+                    [FaultEvent::process_crash(io, after), power_fails(io, after)].into_iter().chain(torn_writes)
+                {
                     if let Some(violation) = scenario(case, &config(vec![event]), &mut RepairSpan::default()).violation
                     {
                         return Some(format!("{}, operation {io}: {violation}", case.name));

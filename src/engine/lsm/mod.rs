@@ -199,6 +199,7 @@ pub const BOUND_PLANTED_BUGS: &[(&str, &str)] = &[
 pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
     ("repair_moves_log_first", "repair quarantines the log before CURRENT points to the new MANIFEST"),
     ("repair_counts_unfinished_manifest", "repair prefers the MANIFEST of an interrupted repair to the current one"),
+    ("repair_names_table_early", "an interrupted repair leaves a torn table, which the next one salvages"),
     ("salvage_forgets_moved_tables", "with a corrupt MANIFEST, repair treats a moved table as removed"),
 ];
 

@@ -1,7 +1,8 @@
 //! The write phase of a repair, which stores the salvaged data and quarantines the replaced files.
 //!
 //! 1. Write `REPAIRING`, durably.
-//! 2. Durably write the new tables, under file numbers that were never used.
+//! 2. Durably write the new tables, under file numbers that were never used. Each gets its name only when it is
+//!    complete, because another repair would salvage a torn one without knowing its keyspace.
 //! 3. Durably write a new MANIFEST and point CURRENT to it. This is the commit point.
 //! 4. Move all files that the MANIFEST does not list to `lost/`, including a replaced log. Then remove `REPAIRING`.
 
@@ -40,6 +41,8 @@ use std::sync::Arc;
 
 /// The contents of the `REPAIRING` marker, which explain it to anyone who finds it.
 const REPAIRING_TEXT: &[u8] = b"A repair of this directory did not finish: run it again.\n";
+/// The name of the table that is being written.
+const UNFINISHED_TABLE: &str = "REPAIRING.sst.tmp";
 
 /// The salvaged WAL operations for each keyspace, as regular-size memtables, oldest first.
 type Operations = SortedMap<u32, Vec<AnyMemtable>>;
@@ -64,6 +67,7 @@ pub(super) fn write<E: Env>(
     let values = SalvageBlobs::open(env, dir, options.encryption.as_ref())?;
     let mut writer =
         RepairWriter { env, dir, dirs, options, next_file: scan.next_file, temporary: Vec::new(), values, report };
+    writer.remove_unfinished_table()?;
     let mut operations = if scan.log_is_intact { Operations::new() } else { writer.read_log(&mut scan)? };
     let last_seq = scan.last_seq;
     let log_is_intact = scan.log_is_intact;
@@ -147,6 +151,18 @@ impl<E: Env> RepairWriter<'_, E> {
         self.env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
     }
 
+    /// Removes the table that an interrupted repair was writing.
+    fn remove_unfinished_table(&self) -> Result<()> {
+        for dir in self.dirs.all() {
+            let path = dir.join(UNFINISHED_TABLE);
+            match self.env.disk().remove(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", &path, error)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the unflushed WAL records, skipping gaps.
     fn read_log(&mut self, scan: &mut RepairScan) -> Result<Operations> {
         let mut operations = Operations::new();
@@ -228,7 +244,8 @@ impl<E: Env> RepairWriter<'_, E> {
     fn builder(&mut self, keyspace: u32, tree: &SalvageTree, level: usize) -> Result<TableBuilder<E>> {
         let number = self.next_file_number();
         self.dirs.place(number, level, self.options.levels_max);
-        let path = self.dirs.table(number);
+        let path = self.dirs.table(number).with_file_name(UNFINISHED_TABLE);
+        planted!(self.env, "repair_names_table_early" => let path = self.dirs.table(number));
         let mut builder = TableBuilder::create(self.env, &path, number, table_options(self.options, level))?;
         builder.set_keyspace(keyspace, &tree.name);
         Ok(builder)
@@ -271,10 +288,15 @@ impl<E: Env> RepairWriter<'_, E> {
         builder.map(finish).transpose()
     }
 
-    /// Finishes a table and records its directory.
+    /// Finishes a table, gives it its name and records its directory.
     fn finish(&self, builder: TableBuilder<E>) -> Result<TableInfo> {
         let info = builder.finish()?;
-        Ok(TableInfo { is_cold: self.dirs.is_cold(info.file_no), ..info })
+        let info = TableInfo { is_cold: self.dirs.is_cold(info.file_no), ..info };
+        planted!(self.env, "repair_names_table_early" => return Ok(info));
+        let path = self.dirs.table(info.file_no);
+        let unfinished = path.with_file_name(UNFINISHED_TABLE);
+        self.env.disk().rename(&unfinished, &path).map_err(|error| Error::io("rename", &unfinished, error))?;
+        Ok(info)
     }
 
     fn is_missing(&self, path: &Path) -> Result<bool> {
