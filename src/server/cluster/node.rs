@@ -555,8 +555,11 @@ impl Replicated for Cluster {
     }
 
     fn log_memory_bytes(&self) -> u64 {
-        let stores = (0..self.node.groups()).map(|group| self.node.store(group));
-        stores.map(|store| (store.log_memory_bytes() + store.undecided_bytes()) as u64).sum()
+        (0..self.node.groups()).map(|group| self.node.store(group).log_memory_bytes() as u64).sum()
+    }
+
+    fn uncommitted_bytes(&self) -> u64 {
+        (0..self.node.groups()).map(|group| self.node.store(group).undecided_bytes() as u64).sum()
     }
 
     fn charge_entries_to(&self, pool: &Arc<MemoryPool>, on_charge: Arc<dyn Fn() + Send + Sync>) {

@@ -498,8 +498,13 @@ impl Backend {
     /// Charges server memory to the engine's budget. `overhead` covers clients and Lua. Called once a second.
     pub(crate) fn charge_memory(&self, overhead: u64, cluster: Option<&dyn Replicated>) {
         let Some(store) = &self.engine else { return };
-        if store.engine().memory_budget().is_some() {
-            self.raft_log_bytes.store(cluster.map_or(0, Replicated::log_memory_bytes), Ordering::Relaxed);
+        let has_budget = store.engine().memory_budget().is_some();
+        if let Some(cluster) = cluster {
+            // Uncommitted writes are short-lived, so they only matter to a budget.
+            let uncommitted_bytes = if has_budget { cluster.uncommitted_bytes() } else { 0 };
+            self.raft_log_bytes.store(cluster.log_memory_bytes() + uncommitted_bytes, Ordering::Relaxed);
+        }
+        if has_budget {
             let active = allocator::figures().map(|figures| figures.active);
             let parts = self.parts_with(&store.engine().statistics());
             let overhead = overhead + self.databases().access_sketch_bytes() as u64;

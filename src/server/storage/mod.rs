@@ -64,8 +64,11 @@ pub(crate) trait Replicated: Send + Sync {
     /// Returns each slot group's store.
     fn stores(&self) -> Vec<Arc<dyn Store>>;
 
-    /// Returns the bytes of memory used by all Raft logs and uncommitted writes.
+    /// Returns the bytes of memory used by all Raft logs.
     fn log_memory_bytes(&self) -> u64;
+
+    /// Returns the size of the uncommitted writes. Takes a lock in every group.
+    fn uncommitted_bytes(&self) -> u64;
 
     /// Charges large entries from other leaders to the memory pool, and calls `on_charge` after each one.
     fn charge_entries_to(&self, pool: &Arc<MemoryPool>, on_charge: Arc<dyn Fn() + Send + Sync>);
