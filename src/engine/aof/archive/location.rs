@@ -65,6 +65,36 @@ pub fn connect<E: Env>(
 fn allows_http() -> bool {
     use std::env::var;
     let endpoint = var("AWS_ENDPOINT_URL_S3").or_else(|_| var("AWS_ENDPOINT_URL")).unwrap_or_default();
-    ["http://127.0.0.1", "http://localhost"].iter().any(|start| endpoint.starts_with(start))
-        || var("AWS_ALLOW_HTTP").is_ok_and(|value| value == "true")
+    is_local(&endpoint) || var("AWS_ALLOW_HTTP").is_ok_and(|value| value == "true")
+}
+
+/// Returns whether `endpoint` is a plain HTTP URL on this machine.
+#[cfg(any(feature = "s3", test))]
+fn is_local(endpoint: &str) -> bool {
+    let Some(authority) = endpoint.strip_prefix("http://").and_then(|rest| rest.split('/').next()) else {
+        return false;
+    };
+    let host = match authority.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => authority,
+    };
+    // LocalStack's documented name resolves to 127.0.0.1.
+    ["localhost", "localhost.", "localhost.localdomain", "localhost.localstack.cloud"].contains(&host)
+        || host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_local;
+
+    #[test]
+    fn only_the_whole_host_makes_an_endpoint_local() {
+        for local in ["localhost", "localhost:9000/", "127.0.0.12:9000", "[::1]:9000", "[::1]"] {
+            assert!(is_local(&format!("http://{local}")), "{local}");
+        }
+        for remote in ["localhost.example", "127.0.0.1.example:9000", "localhost:1@s3.example", "s3.example/localhost"]
+        {
+            assert!(!is_local(&format!("http://{remote}")), "{remote}");
+        }
+    }
 }
