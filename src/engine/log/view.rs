@@ -172,23 +172,40 @@ impl<E: Env> ReadOnlyChain<E> {
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) if a later frame records that position as durable (rule R2).
     pub(crate) fn check_tail(&self) -> Result<()> {
+        self.find_corrupt_tail()?.map_or(Ok(()), |(error, _)| Err(error))
+    }
+
+    /// Moves the end past any frame that [`check_tail`](Self::check_tail) would reject, so that cursors return the
+    /// records before it and then fail.
+    pub(crate) fn include_corrupt_tail(&mut self) -> Result<()> {
+        if let Some((_, durable)) = self.find_corrupt_tail()?
+            && let Some(tail) = &mut self.seen.lock().tail
+        {
+            tail.end = durable;
+            tail.durable = durable;
+        }
+        Ok(())
+    }
+
+    /// If reading stopped at a corrupt frame, describes it and returns the durable LSN that later frames record.
+    fn find_corrupt_tail(&self) -> Result<Option<(Error, u64)>> {
         let tail = self.seen.lock().tail.as_ref().map(|tail| (Arc::clone(&tail.reader), tail.end, tail.fault));
-        let Some((reader, end, fault)) = tail else { return Ok(()) };
+        let Some((reader, end, fault)) = tail else { return Ok(None) };
         let offset = reader.offset(Lsn(end));
         let limit = if fault == Fault::Blank { reader.bytes().min(offset + BLANK_SCAN_BYTES) } else { reader.bytes() };
         let trailing = scan_past_bad_frame(&self.env, Arc::clone(&reader), reader.header(), limit, end)?;
         if trailing.durable <= end {
-            return Ok(());
+            return Ok(None);
         }
 
         // A live writer may have completed the frame since it was read, or recycled the file.
         let is_valid_now = matches!(reader.frames(end, u64::MAX / 2).advance()?, Some(Ok(_)));
         if is_valid_now || !self.is_current(&reader)? {
-            return Ok(());
+            return Ok(None);
         }
         let witness = reader.offset(Lsn(trailing.witness));
         let what = format_args!("frame {fault}, and the one at offset {witness} says that it was durable");
-        Err(Error::corruption(reader.name(), offset, what))
+        Ok(Some((Error::corruption(reader.name(), offset, what), trailing.durable)))
     }
 
     /// Reads the directory and the last segment again.

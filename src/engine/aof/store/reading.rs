@@ -117,8 +117,9 @@ impl<E: Env> AofReader<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::{EnvJoin, StdEnv};
+    use crate::env::{EnvJoin, StdEnv, read_file, write_file_atomic};
     use crate::log::LogError;
+    use crate::log::names::segment_name;
     use parking_lot::Mutex;
 
     #[test]
@@ -147,6 +148,36 @@ mod tests {
         drop(aof);
         assert!(thread.unwrap().join());
         assert_eq!(*seen.lock(), [9, 10, 11]);
+    }
+
+    #[test]
+    fn a_reader_does_not_take_corruption_for_the_end() {
+        for len in [20, 2_000, 200_000] {
+            let dir = tempfile::tempdir().unwrap();
+            let (aof, _) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
+            for number in 1..=5u8 {
+                aof.append_sync(&vec![number; len]).unwrap();
+            }
+            aof.close().unwrap();
+
+            let path = dir.path().join(segment_name(1));
+            let mut bytes = read_file(StdEnv.disk(), &path).unwrap();
+            let third = bytes.windows(20).position(|window| window == [3; 20]).unwrap();
+            bytes[third + 10] ^= 1;
+            write_file_atomic(StdEnv.disk(), &path, &bytes).unwrap();
+
+            let reader = Aof::open_read_only(StdEnv, dir.path(), AofConfig::default()).unwrap();
+            let ids = |from| {
+                let records = reader.cursor(from).unwrap();
+                Vec::from_iter(
+                    records.map(|record| record.map(|record| record.id).map_err(|error| error.is_corruption())),
+                )
+            };
+            assert_eq!(ids(CursorStart::First), [Ok(1), Ok(2), Err(true)]);
+            assert_eq!(ids(CursorStart::TailMinus(4)).last(), Some(&Err(true)));
+            assert!(reader.read(3).unwrap_err().is_corruption());
+            assert!(!reader.verify().unwrap().is_clean());
+        }
     }
 
     #[test]

@@ -34,7 +34,9 @@ impl<E: Env> StoreView<E> {
     /// # Errors
     /// Same as [`ReadOnlyChain::open`] and [`ManifestView::open`].
     pub(super) fn open(env: E, dir: &Path, config: &AofConfig) -> Result<Arc<StoreView<E>>> {
-        let local = Arc::new(ReadOnlyChain::open(env.clone(), dir, config.encryption.clone())?);
+        let mut local = ReadOnlyChain::open(env.clone(), dir, config.encryption.clone())?;
+        local.include_corrupt_tail()?;
+        let local = Arc::new(local);
         let manifest = Arc::new(ManifestView::open(env.clone(), dir)?);
         let remote = archiving::remote(&env, config, manifest.clone());
         let joined = remote::joined(env.clone(), local.clone(), manifest.clone(), remote.clone());
