@@ -1,13 +1,11 @@
 //! [`spawn_blocking`]: blocking work on a simulated thread of the calling host.
 
 use super::services::allows_panics;
-use crate::runtime::tasks::{BLOCKING_CALL, note_activity};
+use crate::runtime::tasks::BLOCKING_CALL;
 use crate::runtime::{host, world};
 use aidb::env::Env;
 use aidb_engine::internal::{JobEvent, message};
-use std::future::poll_fn;
 use std::panic::resume_unwind;
-use std::pin::pin;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -52,14 +50,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     match world::caller() {
         world::Caller::Outside => tokio::runtime::Handle::current().block_on(future),
         world::Caller::Task(_) => panic!("a task called `block_on`, {BLOCKING_CALL}: await the future instead"),
-        _ => {
-            let mut future = pin!(future);
-            host::block_on(poll_fn(|context| {
-                // The future may start one of tokio's timers, which idle time must not skip.
-                note_activity();
-                future.as_mut().poll(context)
-            }))
-        }
+        _ => host::block_on(future),
     }
 }
 

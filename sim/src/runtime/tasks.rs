@@ -55,17 +55,10 @@ pub(crate) struct IoDrivers {
     pub(crate) polls: Cell<u64>,
 }
 
-/// Sets [`Tasks::has_activity`], unless the run has ended.
-pub(crate) fn note_activity() {
-    if let Some(world) = super::world::current() {
-        world.tasks.has_activity.set(true);
-    }
-}
-
 #[derive(Default)]
 pub(crate) struct Tasks {
     pub(crate) io: IoDrivers,
-    /// Whether a local task was woken or polled, or a job polled a future, since the last step began.
+    /// Whether a local task was woken or polled, or a job may have run, since the last step ended.
     pub(crate) has_activity: Cell<bool>,
     pub(crate) survives_panic: Cell<Option<SurvivesPanic>>,
     pub(crate) mode: Cell<TaskMode>,

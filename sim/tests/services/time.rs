@@ -6,7 +6,9 @@ use crate::{
 use aidb::env::Env;
 use aidb_sim::{FaultConfig, Rate, Sim, SimEnv};
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::unbounded_channel;
@@ -122,6 +124,29 @@ fn a_timer_that_fires_with_every_step_is_not_skipped() {
             start.elapsed()
         });
         assert_eq!(ticker.await?, SECOND / 10);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_job_shares_the_clock_and_timers_of_its_runtime() {
+    with_counter(one_fault_free_seed().hermetic(), async |_| {
+        for length in [SECOND / 10, 7 * SECOND, 100 * SECOND] {
+            let start = Instant::now();
+            let timer = Arc::new(Mutex::new(Box::pin(sleep(10 * length))));
+            let shared = timer.clone();
+            let runtime = Handle::current();
+            let job = aidb_sim::spawn_blocking(move || {
+                aidb_sim::host::env().sleep(length);
+                let context = runtime.enter();
+                shared.lock().unwrap().as_mut().reset(Instant::now() + length);
+                drop(context);
+                aidb_sim::host::env().sleep(3 * length);
+            });
+            poll_fn(|context| timer.lock().unwrap().as_mut().poll(context)).await;
+            assert!(start.elapsed().abs_diff(2 * length) <= SECOND / 100, "{:?}", start.elapsed());
+            job.await?;
+        }
         Ok(())
     });
 }

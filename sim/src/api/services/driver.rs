@@ -7,7 +7,7 @@
 //! **Checked by** `a_host_can_crash_at_an_exact_line`.
 
 use super::faults::Planner;
-use super::idle::{self, StepProbes};
+use super::idle::{self, Activity, StepProbes};
 use super::network::{self, Network};
 use super::programs::{run_client, start_host};
 use super::state::{self, Node, Phase, Program, State, Status, now_ns, with_state};
@@ -83,7 +83,7 @@ struct Driver {
     no_skipping: Option<&'static str>,
     has_random_faults: bool,
     is_hermetic: bool,
-    /// The total length of the steps outside long faults, except for quiet ones.
+    /// The total length of the busy steps outside long faults.
     busy_time: Duration,
     /// The deadline for the clients to finish, which is set when fault injection stops.
     deadline_ns: Option<u64>,
@@ -138,8 +138,8 @@ impl Driver {
         self.register_nodes();
         let mut is_quiet = false;
         loop {
-            is_quiet = self.step(is_quiet);
-            if !is_quiet && now_ns() >= self.planner.long_faults_end_ns {
+            let activity = self.step(is_quiet);
+            if activity == Activity::Busy && now_ns() >= self.planner.long_faults_end_ns {
                 self.busy_time += with_state(|state| state.tick);
             }
             if all_nodes(|node| node.is_host || node.status == Status::Finished) {
@@ -151,7 +151,7 @@ impl Driver {
             self.advance_phase();
 
             let is_active = with_state(|state| std::mem::take(&mut state.is_active));
-            is_quiet &= !is_active;
+            is_quiet = activity == Activity::Quiet && !is_active;
             self.run_threads();
             if is_quiet {
                 match self.no_skipping {
@@ -166,24 +166,27 @@ impl Driver {
     fn run_threads(&self) {
         let fiber = self.world.running().expect("the driver runs on a fiber");
         let next_step_ns = with_state(|state| state.clock.as_nanos() as u64);
+        // A job may share a timer with a task, and reset it.
+        if self.detects_idle_time
+            && self.world.core.borrow().next_run_ns() <= next_step_ns
+            && (1..=with_state(|state| state.nodes.len() as u8)).any(supervisor::has_jobs)
+        {
+            self.world.tasks.has_activity.set(true);
+        }
         self.world.block_for(fiber, next_step_ns.saturating_sub(now_ns()).max(1), Reason::Sleep);
     }
 
     /// Runs only the threads, for as long as neither the tasks nor the driver have anything to do.
     fn skip_idle_steps(&self) {
-        let mut steps_left =
-            with_state(|state| self.steps_without_events(state).min(idle::steps_without_timers(state)));
-        let mut skipped = 0;
+        let mut steps_left = with_state(|state| self.steps_without_events(state).min(idle::steps_to_skip(state)));
         while steps_left > 0 {
             // A thread can wake a task or crash its host, so look again whenever one has run.
             let thread_ns = self.world.core.borrow().next_run_ns();
             let steps = with_state(|state| state.steps_until(thread_ns)).clamp(1, steps_left);
-            with_state(|state| state.clock += state.tick * steps);
-            skipped += steps;
+            with_state(|state| idle::skip(state, steps));
             self.run_threads();
             steps_left = (steps_left - steps).min(with_state(|state| self.steps_without_events(state)));
         }
-        with_state(|state| idle::catch_up(state, skipped));
     }
 
     /// Returns how many steps pass before a task is woken, a message arrives or the supervisor acts.
@@ -237,8 +240,8 @@ impl Driver {
         }
     }
 
-    /// Returns whether the step was [quiet](idle). `was_quiet` describes the previous one.
-    fn step(&mut self, was_quiet: bool) -> bool {
+    /// Runs one step. `was_quiet` says whether the previous one was [quiet](idle).
+    fn step(&mut self, was_quiet: bool) -> Activity {
         // No host can crash from here to the end of turmoil's step, so no crash can go unnoticed.
         for index in 0..self.hosts.len() {
             let (node, address) = self.hosts[index];
@@ -254,7 +257,7 @@ impl Driver {
             let mut step = || _ = turmoil.step().expect("only a panic fails a step");
             if is_hermetic { freeze::around_step(step) } else { step() }
         });
-        let is_quiet = probes.is_some_and(|probes| with_state(|state| probes.finish(state)));
+        let activity = probes.map_or(Activity::Busy, |probes| with_state(|state| probes.finish(state)));
 
         let planned_crash = with_state(|state| {
             state.clock += state.tick;
@@ -274,7 +277,7 @@ impl Driver {
             with_state(|state| state.node(node).is_stop_requested = true);
             self.env.crash_nodes(Some(node), loss);
         }
-        is_quiet
+        activity
     }
 
     /// Applies the plan to each host that was busy during this step.

@@ -6,8 +6,10 @@
 //!
 //! **Invariant:** skipping changes no time that a task can observe. **Checked by** `timers_are_exact` and
 //! `wakeups_from_outside_end_idle_time`.
+//!
+//! **Limits:** a `Sleep` may fire late if it is started or reset by another host, or by a thread that is not a job.
 
-use super::probes::{QueueProbe, TimerProbe};
+use super::probes::{NextTimer, QueueProbe, TimerProbe};
 use super::state::{Node, State, Status};
 use crate::host;
 use std::pin::pin;
@@ -15,22 +17,36 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
+/// Proving that a step is quiet costs about as much as running this many.
+const QUEUE_PROBE_STEPS: u32 = 4;
+
+/// What is known about a step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Activity {
+    Busy,
+    /// Nothing was woken, but spawned tasks from the previous step may have run.
+    Low,
+    Quiet,
+}
+
 /// The probes that accompany one step.
 pub(super) struct StepProbes {
     /// One entry for each node.
     timers: Vec<Option<TimerProbe>>,
     queues: Vec<QueueProbe>,
-    may_be_quiet: bool,
+    expected: Activity,
 }
 
 impl StepProbes {
     /// Call this before a step. `was_quiet` describes the previous one.
     pub(super) fn start(state: &mut State, was_quiet: bool) -> StepProbes {
-        // A local task that is still waiting sets this again when it is polled.
-        host::world().tasks.has_activity.set(false);
-        let may_be_quiet = !state.is_active && !has_woken_tasks(state) && steps_without_timers(state) > 0;
+        let expected = match steps_without_timers(state) {
+            steps if steps == 0 || state.is_active || has_woken_tasks(state) => Activity::Busy,
+            steps if steps < QUEUE_PROBE_STEPS && !was_quiet => Activity::Low,
+            _ => Activity::Quiet,
+        };
 
-        let needs_queues = may_be_quiet && !was_quiet;
+        let needs_queues = expected == Activity::Quiet && !was_quiet;
         let queues = running(state).filter(|_| needs_queues).map(QueueProbe::start).collect();
         let timers = state.nodes.iter_mut().map(|node| {
             node.next_timer.advance(1);
@@ -38,21 +54,21 @@ impl StepProbes {
             let runtime = running_runtime(node).filter(|_| !state.is_active)?;
             Some(TimerProbe::start(runtime, state.tick, node.next_timer))
         });
-        StepProbes { timers: timers.collect(), queues, may_be_quiet }
+        StepProbes { timers: timers.collect(), queues, expected }
     }
 
-    /// Returns whether the step was quiet.
-    pub(super) fn finish(self, state: &mut State) -> bool {
+    pub(super) fn finish(self, state: &mut State) -> Activity {
         for (node, probe) in state.nodes.iter_mut().zip(self.timers) {
             match probe {
                 Some(probe) => node.next_timer = probe.finish(),
                 None => node.next_timer.free = 0,
             }
         }
-        self.may_be_quiet
-            && !state.is_active
-            && !has_woken_tasks(state)
-            && self.queues.into_iter().all(QueueProbe::was_empty)
+
+        let is_busy = state.is_active || has_woken_tasks(state);
+        // A local task that is still waiting sets this again when it is polled.
+        host::world().tasks.has_activity.set(false);
+        if is_busy || !self.queues.into_iter().all(QueueProbe::was_empty) { Activity::Busy } else { self.expected }
     }
 }
 
@@ -72,14 +88,24 @@ pub(super) fn has_woken_tasks(state: &State) -> bool {
 }
 
 /// Returns how many steps pass without a timer, unless a task runs.
-pub(super) fn steps_without_timers(state: &State) -> u32 {
-    let nodes = state.nodes.iter().filter(|node| running_runtime(node).is_some());
-    nodes.map(|node| node.next_timer.free).min().unwrap_or(u32::MAX)
+fn steps_without_timers(state: &State) -> u32 {
+    next_timers(state).map(|timer| timer.free).min().unwrap_or(u32::MAX)
 }
 
-/// Adds skipped steps to tokio's clocks.
-pub(super) fn catch_up(state: &mut State, steps: u32) {
+/// Returns how many steps the timers allow to be skipped after a quiet one.
+pub(super) fn steps_to_skip(state: &State) -> u32 {
+    // Keep one quiet step in which to narrow inexact bounds.
+    next_timers(state).map(|timer| timer.free.saturating_sub((!timer.is_exact()).into())).min().unwrap_or(u32::MAX)
+}
+
+fn next_timers(state: &State) -> impl Iterator<Item = NextTimer> {
+    state.nodes.iter().filter(|node| running_runtime(node).is_some()).map(|node| node.next_timer)
+}
+
+/// Advances all clocks by `steps`.
+pub(super) fn skip(state: &mut State, steps: u32) {
     let skipped = state.tick * steps;
+    state.clock += skipped;
     state.skipped += skipped;
     for node in &mut state.nodes {
         node.next_timer.advance(steps);

@@ -5,7 +5,7 @@
 //! probes before each run.
 
 use crate::host;
-use crate::runtime::tasks::note_activity;
+use crate::runtime::world;
 use std::future::poll_fn;
 use std::iter::successors;
 use std::panic::resume_unwind;
@@ -39,13 +39,19 @@ impl NextTimer {
         self.taken = self.taken.saturating_sub(steps);
     }
 
+    pub(super) fn is_exact(self) -> bool {
+        self.taken == self.free + 1
+    }
+
     /// Returns the numbers of steps to try, in descending order. Most of them lie between the bounds.
     fn guesses(self) -> impl Iterator<Item = u32> {
         let stride = self.taken.saturating_sub(self.free).div_ceil(NARROWING);
         let first = if self.taken == 0 { STEPS_MAX } else { self.taken };
-        let next = move |&guess: &u32| match guess > self.free && stride > 0 {
-            true => Some(guess.saturating_sub(stride).max(self.free)),
-            false => Some(guess / 4),
+        let next = move |&guess: &u32| match guess {
+            _ if guess > self.free && stride > 0 => Some(guess.saturating_sub(stride).max(self.free)),
+            // Precision matters less for a distant timer.
+            16_384.. => Some(guess / 64),
+            _ => Some(guess / 4),
         };
         successors(Some(first), next).take_while(|&guess| guess > 0)
     }
@@ -148,6 +154,13 @@ impl Wake for ReportingWaker {
     fn wake(self: Arc<Self>) {
         note_activity();
         self.0.wake_by_ref();
+    }
+}
+
+fn note_activity() {
+    // A waker can outlive its run.
+    if let Some(world) = world::current() {
+        world.tasks.has_activity.set(true);
     }
 }
 

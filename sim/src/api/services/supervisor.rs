@@ -130,7 +130,7 @@ pub(super) fn next_action_ns(state: &mut State, node: u8) -> u64 {
         .fold(status_ns, u64::min)
 }
 
-fn has_jobs(node: u8) -> bool {
+pub(super) fn has_jobs(node: u8) -> bool {
     host::world().core.borrow().live_threads().any(|(_, thread)| thread.node == node && thread.name == JOB_THREAD)
 }
 
