@@ -47,12 +47,14 @@ impl StepProbes {
         };
 
         let needs_queues = expected == Activity::Quiet && !was_quiet;
-        let queues = running(state).filter(|_| needs_queues).map(QueueProbe::start).collect();
+        let queues = if needs_queues { running(state).map(QueueProbe::start).collect() } else { Vec::new() };
         let timers = state.nodes.iter_mut().map(|node| {
             node.next_timer.advance(1);
             // More activity is likely to follow, which would make the search useless.
-            let runtime = running_runtime(node).filter(|_| !state.is_active)?;
-            Some(TimerProbe::start(runtime, state.tick, node.next_timer))
+            if state.is_active {
+                return None;
+            }
+            Some(TimerProbe::start(running_runtime(node)?, state.tick, node.next_timer))
         });
         StepProbes { timers: timers.collect(), queues, expected }
     }
@@ -75,7 +77,7 @@ impl StepProbes {
 /// Returns the node's runtime if its clock advances in a step.
 fn running_runtime(node: &Node) -> Option<&Handle> {
     let is_alive = node.status.is_running() || node.status == Status::Settling;
-    node.runtime.as_ref().filter(|_| is_alive && node.frozen_at.is_none())
+    if is_alive && node.frozen_at.is_none() { node.runtime.as_ref() } else { None }
 }
 
 fn running(state: &State) -> impl Iterator<Item = &Handle> {
