@@ -13,7 +13,7 @@ use super::client::{Client, Connection, deadline};
 use super::disks::SECOND;
 use super::healing::RECOVERY_TIMEOUT_MS;
 use super::operator::saved_file;
-use super::shared::{now_ns, world};
+use super::shared::{now_ns, ns_after, world};
 use super::supervisor::{PORT, engine_dir, setting};
 use crate::base::chooser::Salted;
 use crate::roll;
@@ -22,6 +22,9 @@ use crate::runtime::exemptions::{Cause, DISK, Nodes, count, is_exempt, since};
 use aidb::env::Env;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+
+/// The time that two passes need with `scrub-every 2s`.
+const TWO_SCRUBS_MS: u32 = 4_000;
 
 /// Creates work for a job on a node, and waits until it is done.
 type JobCheck = fn(&mut Client, u8);
@@ -103,14 +106,18 @@ impl Client {
 
         // Ask for two more passes, so that a single one after startup is not enough.
         let mut targets = BTreeMap::new();
+        // A server that has reached `maxdisk` flushes every second, so some table is always too new for two passes.
+        let excuse_new_ns = ns_after(RECOVERY_TIMEOUT_MS / 4 * 3);
         self.retry_until_ok(|_| {
-            let tables = paths_on(node, is_table);
-            let mut is_done = !tables.is_empty();
-            for path in tables {
+            let mut is_any_scrubbed = false;
+            let mut is_any_awaited = false;
+            for path in paths_on(node, is_table) {
                 let reads = world().disks[usize::from(node)].borrow().times_read(path.as_ref()).unwrap_or(0);
-                is_done &= reads >= *targets.entry(path).or_insert(reads + 2);
+                let (target, due_ns) = *targets.entry(path).or_insert((reads + 2, ns_after(TWO_SCRUBS_MS)));
+                is_any_scrubbed |= reads >= target;
+                is_any_awaited |= reads < target && !(excuse_new_ns..due_ns).contains(&now_ns());
             }
-            overdue_unless(is_done, "the scrub")
+            overdue_unless(is_any_scrubbed && !is_any_awaited, "the scrub")
         });
     }
 
