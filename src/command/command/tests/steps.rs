@@ -208,6 +208,23 @@ fn a_replica_reports_a_batch_that_exceeds_its_memory() {
 }
 
 #[test]
+fn a_replica_shortens_its_batches_while_commands_change_much() {
+    let (client, _) = stepwise();
+    let databases = &client.databases;
+    databases.memory_pool().set_limits(0, 0);
+    databases.set_changed_bytes_max(20 << 20);
+    let term = databases.follow(Some(("master".to_owned(), 6379)), ReplicationId([1; 20])).unwrap();
+    let mut follower = Follower::new(StdEnv, databases, term, 0, find_command);
+    for (offset, len, expected) in [(1, 15_000, 50..250), (2, 15, 4096..usize::MAX)] {
+        for key in 0..100 {
+            follower.take(&split(&format!("SETRANGE {len}:{key} {len} x"))).unwrap();
+        }
+        assert_eq!(follower.commit(offset, &mut |_| ()).unwrap(), Some(Vec::new()));
+        assert!(expected.contains(&follower.commands_max()), "{len}: {}", follower.commands_max());
+    }
+}
+
+#[test]
 fn heavy_commands_insert_few_entries_per_write() {
     let sorted = numbered("ZADD k", 300, "# m#");
     for (fill, command) in [

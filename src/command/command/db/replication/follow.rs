@@ -8,7 +8,8 @@
 //! Relative TTLs, which older masters send, count from the command's arrival.
 //!
 //! **Memory.** A batch may take half of the process's limit without waiting. A larger one queues for memory like the
-//! request that its master accepted, so that a replica can keep up with a master of the same size.
+//! request that its master accepted, so that a replica can keep up with a master of the same size. Short commands
+//! such as `BF.ADD` can change far more than their own size, so each batch limits the length of the next.
 //!
 //! **Invariants**
 //! - The data reflects exactly the commands before its position, even after a crash, because both are written
@@ -134,6 +135,7 @@ pub struct Follower<'d, E: Env> {
     function_requests: Vec<Vec<Vec<u8>>>,
     /// Stream bytes received since the last batch, to relay to sub-replicas.
     relayed: Vec<u8>,
+    commands_max: usize,
 }
 
 impl<'d, E: Env> Follower<'d, E> {
@@ -160,6 +162,7 @@ impl<'d, E: Env> Follower<'d, E> {
             functions: WriteBatch::new(),
             function_requests: Vec::new(),
             relayed: Vec::new(),
+            commands_max: usize::MAX,
         }
     }
 
@@ -219,6 +222,11 @@ impl<'d, E: Env> Follower<'d, E> {
             0 => usize::MAX,
             third_of_limit => (third_of_limit + third_of_limit / 2).saturating_sub(self.queued_bytes()),
         }
+    }
+
+    /// Returns how many commands like those of the last batch fit in a ninth of the process's limit.
+    pub(in crate::command) fn commands_max(&self) -> usize {
+        self.commands_max
     }
 
     /// Returns whether the next batch changes any function library.
@@ -372,6 +380,12 @@ impl<'d, E: Env> Follower<'d, E> {
             break;
         }
 
+        let third_of_limit = databases.common.changed_bytes_max.load(Ordering::Relaxed) as usize;
+        if third_of_limit > 0
+            && let Some(bytes_each) = self.memory.bytes().checked_div(self.requests.len())
+        {
+            self.commands_max = (third_of_limit / 3).div_ceil(bytes_each.max(1)).max(1);
+        }
         self.clear();
         Ok(Some(Vec::new()))
     }

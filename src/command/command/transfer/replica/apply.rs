@@ -146,6 +146,8 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         // After a library change within a transaction, the batch ends with that transaction.
         let changes_functions = router.active_followers().any(|follower| follower.changes_functions());
         let commands_max = if changes_functions || offset < self.unbatched_until { 1 } else { self.commands_max };
+        let commands_max =
+            router.active_followers().map(|follower| follower.commands_max()).fold(commands_max, usize::min);
         let parsed = parse_batch(parser, &mut buffer[..end], commands_max);
         parsed.map_err(|(_, error)| format!("after offset {offset}: {error}"))?;
         let mut args = Vec::new();
