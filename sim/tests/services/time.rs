@@ -8,7 +8,7 @@ use aidb_sim::{FaultConfig, Rate, Sim, SimEnv};
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::unbounded_channel;
@@ -129,11 +129,12 @@ fn a_timer_that_fires_with_every_step_is_not_skipped() {
 }
 
 #[test]
+#[allow(clippy::disallowed_types, reason = "a task cannot take a simulated lock")]
 fn a_job_shares_the_clock_and_timers_of_its_runtime() {
     with_counter(one_fault_free_seed().hermetic(), async |_| {
         for length in [SECOND / 10, 7 * SECOND, 100 * SECOND] {
             let start = Instant::now();
-            let timer = Arc::new(Mutex::new(Box::pin(sleep(10 * length))));
+            let timer = Arc::new(std::sync::Mutex::new(Box::pin(sleep(10 * length))));
             let shared = timer.clone();
             let runtime = Handle::current();
             let job = aidb_sim::spawn_blocking(move || {
