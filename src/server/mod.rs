@@ -200,6 +200,8 @@ pub struct Server {
     expires_actively: AtomicBool,
     stopping: Arc<Latch>,
     stopped: Latch,
+    /// Why the data could not be synced and closed, which makes the process exit with an error.
+    close_failure: OnceLock<ServerError>,
 }
 
 impl fmt::Debug for Server {
@@ -349,6 +351,7 @@ impl Server {
             run_id: random_name::<HostEnv>(),
             expires_actively: AtomicBool::new(true),
             stopped: Latch::default(),
+            close_failure: OnceLock::new(),
         };
         Ok(Arc::new(server).connected())
     }
@@ -617,11 +620,14 @@ async fn shut_down_gracefully(server: Arc<Server>) {
         closing.backend.close()
     });
 
-    match closed.await {
-        Ok(Ok(())) if server.idle.get().is_some() => {}
-        Ok(Ok(())) => tracing::info!("data synced and closed"),
-        Ok(Err(error)) => tracing::error!(%error, "cannot close the data"),
-        Err(error) => tracing::error!(%error, "closing the data failed"),
+    match closed.await.map_err(ServerError::from).and_then(|closed| Ok(closed?)) {
+        Ok(()) if server.idle.get().is_some() => {}
+        Ok(()) => tracing::info!("data synced and closed"),
+        Err(error) => {
+            tracing::error!(%error, "cannot close the data");
+            let advice = "cannot sync and close the data, so recent writes may be lost; check the disk";
+            server.close_failure.get_or_init(|| error.about(advice));
+        }
     }
 
     if let Some(cluster) = &server.cluster {

@@ -28,7 +28,8 @@ const DISK_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// Runs the server until a signal or `SHUTDOWN` stops it; prints its addresses and how to connect.
 ///
 /// # Errors
-/// Fails if the server cannot start. The message gives the cause and suggests a fix.
+/// Fails if the server cannot start, or cannot sync its data when it stops. The message gives the cause and suggests a
+/// fix.
 pub fn run(mut config: Config) -> Result<(), String> {
     config.read_passwords(&HostEnv)?;
     Ok(Host::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))??)
@@ -186,7 +187,11 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         if is_signalled || !is_replaced() {
             service.stopping();
             server.stopped().await;
-            return if is_replaced() { Ok(()) } else { outcome() };
+            if is_replaced() {
+                return Ok(());
+            }
+            outcome()?;
+            return server.close_failure.get().cloned().map_or(Ok(()), Err);
         }
 
         HostEnv.reached("server.directory_replaced");

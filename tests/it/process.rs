@@ -122,6 +122,25 @@ fn sigterm_shuts_down_cleanly_and_keeps_the_data() {
     assert_eq!(server.wait(), Some(0));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_shutdown_that_cannot_close_the_data_exits_with_an_error() {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+    use std::process::Command;
+
+    // With SIGXFSZ ignored, a write beyond the file size limit fails instead of killing the process.
+    let dir = tempfile::tempdir().expect("a directory");
+    let aikv = command(dir.path(), &["--appendfsync", "no"]);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"trap '' XFSZ; exec "$0" "$@""#]).arg(aikv.get_program()).args(aikv.get_args());
+    let (server, _output) = Process::run(&mut shell);
+    server.connect().ask("SET unsynced 1", "+OK\r\n");
+
+    let pid = Pid::from_raw(server.id().cast_signed()).expect("a process ID");
+    prlimit(Some(pid), Resource::Fsize, Rlimit { current: Some(0), maximum: Some(0) }).expect("our own child");
+    assert_eq!(server.terminate(), Some(1));
+}
+
 /// By then the server's successor has copied its data, and would miss the write.
 #[test]
 fn shutdown_executes_no_suspended_write() {
