@@ -29,6 +29,10 @@ const FILLS_MAX: u32 = 3;
 const FILL_TIMEOUT_MS: u32 = 5000;
 /// Time limit for writes to resume once disk space is available.
 const RESUME_TIMEOUT_SECONDS: u32 = 15;
+/// Covers the longest backoff before leadership returns to a preferred leader.
+const TRANSFER_BACKOFF_MS_MAX: u32 = 125_000;
+/// Time for a leadership transfer to finish once its backoff has elapsed.
+const TRANSFER_NS: u64 = 1_000_000_000;
 /// The value prefix that lets faults locate the table to corrupt.
 const VALUE_PREFIX: &str = "THIS-MAY-ROT:";
 
@@ -264,8 +268,17 @@ impl Client {
         self.env.sleep(4 * SECOND);
     }
 
+    /// Waits for the transfers that earlier faults have left pending, which a healthy cluster can still have.
+    fn await_preferred_leaders(&self) {
+        let until_ns = ns_after(TRANSFER_BACKOFF_MS_MAX);
+        while now_ns() < until_ns && now_ns() < self.shared.with(|state| state.transfer_pending_at_ns) + TRANSFER_NS {
+            self.env.sleep(POLL_INTERVAL);
+        }
+    }
+
     /// Checks that a write stall at all nodes only slows the writer: leaders stay, and reads are served.
     fn import(&mut self, step: StepId) {
+        self.await_preferred_leaders();
         for node in self.shared.members() {
             self.env.cast(node, Spell::WritesCrawl, 12 * SECOND);
         }

@@ -91,11 +91,12 @@ pub(super) fn install(shared: Shared, driver: SimEnv) {
     assert!(world().observer.set(Box::new(observer)).is_ok(), "a run has one observer");
 }
 
-/// Records messages and stores, and checks that a replica has data from the moment it votes until it is removed.
+/// Records messages, stores and pending leadership transfers, and checks that a replica has data from the moment it
+/// votes until it is removed.
 #[cfg(target_os = "linux")]
 fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
     use aidb::cluster::ReplicaStore;
-    use aidb::raft::{GroupId, members::MemberEvent};
+    use aidb::raft::{GroupId, ReplicaId, members::MemberEvent};
 
     if let Some(GroupId(group)) = event.downcast_ref() {
         // Raft numbers the groups from 1, and the model from 0.
@@ -109,6 +110,9 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
                 node_state.applied.push(Rc::new(move || Some(store.upgrade()?.applied_data())))
             });
         }
+    } else if event.is::<(GroupId, ReplicaId)>() {
+        // A leader reports this on every tick until it transfers leadership to that preferred replica.
+        shared.with(|state| state.transfer_pending_at_ns = now_ns());
     } else if let Some((group, event)) = event.downcast_ref::<(GroupId, MemberEvent)>() {
         shared.with(|state| {
             let replicas = state.replicas.entry(group.0).or_default();

@@ -169,6 +169,8 @@ pub(super) struct State {
     pub(super) procedures: Vec<((StepId, u8), Procedure, Option<u32>)>,
     /// How many times a cluster node has become a group's leader.
     pub(super) elections: u64,
+    /// When a leader was last waiting to transfer a group to its preferred leader.
+    pub(super) transfer_pending_at_ns: u64,
     /// Metadata registers, keyed by kind and node. Shared metadata uses node 0.
     pub(super) registers: BTreeMap<(Metadata, u8), Register>,
 }

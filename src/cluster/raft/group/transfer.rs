@@ -147,6 +147,7 @@ impl<E: Env> GroupDriver<E> {
             self.transfer_delay.restart();
             return None;
         };
+        self.group.env.observe(&(self.group.id, preferred));
         let is_due = self.transfer_delay.tick();
         (is_due && keeps_up(preferred)).then_some(preferred)
     }
