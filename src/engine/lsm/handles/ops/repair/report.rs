@@ -78,7 +78,7 @@ impl fmt::Display for Lost {
             return f.write_str("; no entry is lost");
         }
         let key = |key: &Option<Vec<u8>>, none: &str| {
-            key.as_deref().map_or(none.into(), |key| format!("{:?}", key.escape_ascii().to_string()))
+            key.as_deref().map_or(none.into(), |key| format!("\"{}\"", key.escape_ascii()))
         };
         write!(f, "; keys from {} to {} are lost", key(&self.keys.0, "the first"), key(&self.keys.1, "the last"))
     }
@@ -127,5 +127,16 @@ impl fmt::Display for RepairReport {
             write!(f, "\nmoved to {}", moved.display())?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_keys_are_escaped_once() {
+        let lost = Lost { loses_entries: true, keys: (Some(b"\x02a\"".to_vec()), None), ..Lost::default() };
+        assert!(lost.to_string().ends_with(r#"keys from "\x02a\"" to the last are lost"#), "{lost}");
     }
 }
