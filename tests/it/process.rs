@@ -26,6 +26,8 @@ fn wrong_flags_and_files_are_reported() {
     assert!(refused(&["--appendfsync", "often"]).contains("everysec, always, no"));
     assert!(refused(&["--config", "/no/such/file.toml"]).contains("/no/such/file.toml"));
     assert!(refused(&["--bind", "not-an-address"]).contains("not-an-address"));
+    #[cfg(target_os = "linux")]
+    assert!(refused(&["--cluster-enabled", "yes", "--cluster-port", "17000"]).contains("use --cluster-nodes"));
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), "[server]\nprot = 1\n").expect("written");
     let text = refused(&["--config", file.path().to_str().expect("text")]);

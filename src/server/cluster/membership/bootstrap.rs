@@ -67,7 +67,10 @@ impl Cluster {
             return Ok(None);
         }
         crate::server::cluster::data_dir_check::check(config)?;
-        let port = Some(link_port(config)).filter(|port| *port != 0 && config.port != 0);
+        if config.port == 0 {
+            return Err("cluster-enabled: CLUSTER MEET needs a --port; set one, or use --cluster-nodes".into());
+        }
+        let port = Some(link_port(config)).filter(|port| *port != 0);
         let port = port.ok_or("cluster-enabled: nodes need a --port from 1 to 55535, or a --cluster-port")?;
         let listener = Sockets::bind(&config.bind, port);
         let listener = listener.map_err(|why| failure!("{why} (cluster bus): see --cluster-port"))?;
