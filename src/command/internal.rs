@@ -5,10 +5,12 @@
 use crate::Result;
 use crate::base::memory_pool::MemoryPool;
 use crate::base::release::Need;
+use crate::command::format::Zone;
 use crate::command::registry::Spec;
 use crate::command::store::Store;
 use crate::command::{self, Batch, CommandFn, Context, Ctx, Databases, Failure, Outcome, Plan, db};
 use crate::env::Env;
+use crate::lsm::ReadOnly;
 use crate::replication::ReplicationId;
 use crate::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
 use crate::resp::Encoder;
@@ -74,6 +76,12 @@ aidb_engine::expose! {
             self: &Self, db: usize, key: &[u8], context: Context, notify: &mut dyn FnMut(&Plan)
         ) -> Result<bool>;
     }
+}
+
+/// Returns whether a standalone server's engine contains keys or functions. An unreadable engine is assumed to.
+pub fn has_server_data<E: Env>(engine: &ReadOnly<E>) -> bool {
+    let (first, end) = db::format::function_keys();
+    engine.range([Zone::Record as u8]..).next().is_some() || engine.scan(first, end).next().is_some()
 }
 
 // These functions are in released modules, where they cannot be `pub`.

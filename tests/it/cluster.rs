@@ -652,6 +652,45 @@ fn all_data_can_be_exported_from_one_node() {
     assert_eq!(client.reply, "value\r\n");
 }
 
+/// Installing the package starts a standalone server, and loading its keys in place keeps its engine too.
+#[test]
+#[ignore = "long: run with --ignored"]
+fn an_earlier_standalone_engine_does_not_hide_a_node() {
+    const KEYS: usize = 50;
+    let dir = tempfile::tempdir().expect("a directory");
+    let [loaded, empty] = ["0", "1"].map(|name| dir.path().join(name));
+    let server = Process::start(&loaded, &[]);
+    server.connect().ask("SET key:0 old", "+OK\r\n");
+    server.terminate();
+    Process::start(&empty, &[]).terminate();
+
+    let nodes = (0..NODES).map(|_| None).collect();
+    let mut cluster = Cluster { dir, addresses: free_addresses(), nodes, flags: vec![], load: Some(loaded.clone()) };
+    for at in 0..NODES {
+        cluster.revive(at);
+    }
+    fill(&cluster.addresses, KEYS, "value");
+    cluster.settle();
+    cluster.nodes.iter_mut().filter_map(Option::take).for_each(Process::kill);
+
+    let run = |args: &[&str], dir: &Path| {
+        let mut tool = std::process::Command::new(env!("CARGO_BIN_EXE_aidb"));
+        let output = tool.current_dir(cluster.dir.path()).args(args).arg(dir).output().expect("aidb starts");
+        (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    };
+    let (done, printed) = run(&["export", "saved.rdb", "--with", "0", "--with", "2", "--data-dir"], &empty);
+    assert!(done && printed.contains(&format!("exported {KEYS} keys")), "{printed}");
+    let (done, printed) = run(&["verify"], &empty);
+    assert!(!done && printed.contains("belongs to a cluster node"), "{printed}");
+    let (done, printed) = run(&["export", "saved.rdb", "--data-dir"], &loaded);
+    assert!(done && printed.contains("1 keys exported") && printed.contains("for the cluster node's"), "{printed}");
+
+    let port = cluster.addresses[0].port().to_string();
+    let flags = ["--port", &port, "--cluster-nodes", &cluster.list(), "--cluster-load", empty.to_str().expect("text")];
+    let error = refusal(&cluster.dir.path().join("new"), &flags);
+    assert!(error.contains("contains cluster node data"), "{error}");
+}
+
 #[test]
 #[ignore = "long: run with --ignored"]
 fn a_cluster_bootstraps_from_a_single_servers_data() {

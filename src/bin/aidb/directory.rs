@@ -1,8 +1,12 @@
-//! Identifies a directory that is not a database, and suggests the right command for it.
+//! Identifies what a directory holds, and suggests the right command for one that is not a database.
 
+use crate::keys::KeyFile;
+use crate::output::print_stderr;
+use aidb::DB;
 use aidb::env::StdEnv;
 use aidb::repository::is_repository;
-use std::path::Path;
+use aidb_command::internal::has_server_data;
+use std::path::{Path, PathBuf};
 
 fn has_extension(path: &Path, wanted: &str) -> bool {
     path.extension().is_some_and(|extension| extension == wanted)
@@ -15,10 +19,46 @@ pub(crate) fn has_memory_engine_files(dir: &Path) -> bool {
     paths.any(|path| has_extension(&path, "rdb") || has_extension(&path, "aof") || path.ends_with("appendonlydir"))
 }
 
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+fn find_node(dir: &Path) -> Option<PathBuf> {
+    aidb::cluster::find_node(&StdEnv, dir)
+}
+
+#[cfg(not(all(feature = "cluster", target_os = "linux")))]
+fn find_node(_dir: &Path) -> Option<PathBuf> {
+    None
+}
+
+/// Returns whether `dir` directly contains keys or functions. An unreadable engine is assumed to.
+fn has_standalone_data(dir: &Path, keys: &KeyFile) -> bool {
+    let open = || DB::open_read_only(dir, keys.options().ok()?).ok();
+    dir.join("CURRENT").is_file() && open().is_none_or(|engine| has_server_data(&engine))
+}
+
+/// Returns the cluster node directory at or under `dir`.
+///
+/// A node that was first started as a standalone server still has that server's engine in `dir`, which takes precedence
+/// only if it has data.
+pub(crate) fn node_in(dir: &Path, keys: &KeyFile) -> Option<PathBuf> {
+    find_node(dir).filter(|node| node == dir || !has_standalone_data(dir, keys))
+}
+
+/// Warns if the database in `dir`, which the command is about to use, has a cluster node beside it.
+pub(crate) fn warn_of_ignored_node(dir: &Path) {
+    if let Some(node) = find_node(dir).filter(|node| node != dir) {
+        print_stderr(format_args!(
+            "aidb: warning: using the standalone server's data in {}; for the cluster node's, specify {}",
+            dir.display(),
+            node.display()
+        ));
+    }
+}
+
 /// Returns an error unless `dir` contains a database.
-pub(crate) fn expect_database(dir: &Path) -> Result<(), String> {
+pub(crate) fn expect_database(dir: &Path, keys: &KeyFile) -> Result<(), String> {
     let has = |name: &str| dir.join(name).exists();
-    if has("CURRENT") {
+    if has("CURRENT") && node_in(dir, keys).is_none_or(|node| node == dir) {
+        warn_of_ignored_node(dir);
         return Ok(());
     }
 

@@ -94,7 +94,7 @@ pub(crate) struct Scan {
 
 /// Opens the database in `dir` read-only.
 pub(crate) fn open_view(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadOnly, String> {
-    crate::directory::expect_database(dir)?;
+    crate::directory::expect_database(dir, keys)?;
     let view = DB::open_read_only(dir, keys.options()?).map_err(|error| error.to_string())?;
     match keyspace {
         Some(name) => view.keyspace(name).map_err(|error| error.to_string()),

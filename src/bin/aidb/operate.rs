@@ -19,7 +19,7 @@ pub(crate) fn open(dir: &Path, keys: &KeyFile) -> Result<DB, String> {
     let cold = ColdStorage::of(dir).map_err(|error| error.to_string())?;
     let options = Options { create_if_missing: false, cold, ..keys.options()? };
     // Otherwise the engine would create and lock an empty directory.
-    crate::directory::expect_database(dir)?;
+    crate::directory::expect_database(dir, keys)?;
     permissions::restrict_for(dir, keys);
     DB::open_among_peers(StdEnv, dir, options).map_err(|error| error.to_string())
 }
@@ -149,8 +149,9 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
         return Err(format!("{} is not a directory", dir.display()));
     }
 
-    let node = crate::rdb::node_in(dir);
+    let node = crate::directory::node_in(dir, keys);
     let dir = node.as_deref().unwrap_or(dir);
+    crate::directory::warn_of_ignored_node(dir);
     permissions::restrict_for(dir, keys);
     let options = RepairOptions { dry_run, options: keys.options()? };
     #[cfg(target_os = "linux")]

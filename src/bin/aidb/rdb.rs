@@ -1,6 +1,6 @@
 //! `aidb import` and `aidb export`: convert between a server's data directory and Redis files.
 
-use crate::directory::has_memory_engine_files;
+use crate::directory::{has_memory_engine_files, node_in, warn_of_ignored_node};
 use crate::keys::KeyFile;
 use crate::output::print_line;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
@@ -48,16 +48,6 @@ pub(crate) struct Data {
     keys: KeyFile,
 }
 
-/// Returns the cluster node directory at or under `dir`. A standalone server's data in `dir` takes precedence over a
-/// node in a subdirectory.
-pub(crate) fn node_in(dir: &Path) -> Option<PathBuf> {
-    #[cfg(all(feature = "cluster", target_os = "linux"))]
-    let node = cluster::find_node(&StdEnv, dir);
-    #[cfg(not(all(feature = "cluster", target_os = "linux")))]
-    let node = None::<PathBuf>;
-    node.filter(|node| node == dir || !dir.join("CURRENT").is_file())
-}
-
 /// Writes a new restore ID, so that the server's replicas can tell that its data may be older than theirs.
 fn write_restore_id(dir: &Path) -> Result<(), String> {
     let (name, content) = restore_mark(&StdEnv);
@@ -74,9 +64,10 @@ impl Data {
         compatible_with: Option<Release>,
     ) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
         let dir = self.data_dir.display();
-        if node_in(&self.data_dir).is_some() {
+        if node_in(&self.data_dir, &self.keys).is_some() {
             return Err(format!("{dir} belongs to a cluster node: choose another --data-dir"));
         }
+        warn_of_ignored_node(&self.data_dir);
         if !create && !self.data_dir.join("CURRENT").is_file() {
             return Err(format!("{dir} has no server data: set --data-dir to the server's data directory"));
         }
@@ -336,7 +327,7 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
     }
 
     #[cfg(all(feature = "cluster", target_os = "linux"))]
-    if let Some(node) = node_in(&data.data_dir) {
+    if let Some(node) = node_in(&data.data_dir, &data.keys) {
         return export_nodes(&node, options);
     }
 

@@ -6,9 +6,9 @@
 //! **Invariant:** such a start fails, unless the operator has set `engine` or the data will come from a master.
 //! **Checked by** `a_default_engine_never_starts_empty_next_to_the_other_engines_data`.
 
+use aidb_command::internal::has_server_data;
+
 use super::opening::engine_options;
-use crate::command::db::format::function_keys;
-use crate::command::format::Zone;
 use crate::env::{Disk, Env, write_file_atomic};
 use crate::lsm::Engine;
 use crate::repository::restore::has_engine;
@@ -128,8 +128,7 @@ pub(crate) fn has_keys(config: &Config) -> bool {
     }
     let Ok(options) = engine_options(&HostEnv, config) else { return true };
     let Ok(engine) = Engine::open_read_only_in(HostEnv, &config.data_dir, options) else { return true };
-    let (first, end) = function_keys();
-    engine.range([Zone::Record as u8]..).next().is_some() || engine.scan(first, end).next().is_some()
+    has_server_data(&engine)
 }
 
 /// Returns whether this is a standalone master that uses `engine` although nobody asked for it.

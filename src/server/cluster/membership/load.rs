@@ -266,15 +266,19 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
             false => Err(failure!("{name}: no such file or directory")),
         };
     }
+
+    // A node that was first started as a standalone server still has that server's engine.
+    if NodeDir::within(path).has(NodeFile::Engine) {
+        if !has_keys(&Config { data_dir: path.to_path_buf(), ..config.clone() }) {
+            return Err(failure!(
+                "{name} contains cluster node data: export it with `aidb export dump.rdb --data-dir {name}` and load \
+                 that file"
+            ));
+        }
+        tracing::warn!(dir = %name, "loading the standalone server's data and ignoring the cluster node's");
+    }
     if exists(&path.join("CURRENT")) {
         return open_engine(config, path);
-    }
-
-    if NodeDir::within(path).has(NodeFile::Engine) {
-        return Err(failure!(
-            "{name} contains cluster node data: export it with `aidb export dump.rdb --data-dir {name}` and load \
-             that file"
-        ));
     }
 
     let mut logs = Vec::new();
