@@ -683,12 +683,21 @@ fn an_earlier_standalone_engine_does_not_hide_a_node() {
     let (done, printed) = run(&["verify"], &empty);
     assert!(!done && printed.contains("belongs to a cluster node"), "{printed}");
     let (done, printed) = run(&["export", "saved.rdb", "--data-dir"], &loaded);
-    assert!(done && printed.contains("1 keys exported") && printed.contains("for the cluster node's"), "{printed}");
+    assert!(done && printed.contains("1 keys exported") && printed.contains("the cluster node's is in"), "{printed}");
+
+    // The node's own engine is not a server's database either.
+    let node = empty.join("cluster");
+    let (done, printed) = run(&["backup", "create", "1/cluster"], Path::new("backups"));
+    assert!(done && printed.contains("internal records"), "{printed}");
+    let (_, printed) = run(&["get", "1/cluster"], Path::new("key:1"));
+    assert!(printed.contains("internal records"), "{printed}");
 
     let port = cluster.addresses[0].port().to_string();
-    let flags = ["--port", &port, "--cluster-nodes", &cluster.list(), "--cluster-load", empty.to_str().expect("text")];
-    let error = refusal(&cluster.dir.path().join("new"), &flags);
-    assert!(error.contains("contains cluster node data"), "{error}");
+    for source in [&empty, &node].map(|dir| dir.to_str().expect("text")) {
+        let flags = ["--port", &port, "--cluster-nodes", &cluster.list(), "--cluster-load", source];
+        let error = refusal(&cluster.dir.path().join("new"), &flags);
+        assert!(error.contains("contains cluster node data"), "{error}");
+    }
 }
 
 #[test]

@@ -47,9 +47,20 @@ pub(crate) fn node_in(dir: &Path, keys: &KeyFile) -> Option<PathBuf> {
 pub(crate) fn warn_of_ignored_node(dir: &Path) {
     if let Some(node) = find_node(dir).filter(|node| node != dir) {
         print_stderr(format_args!(
-            "aidb: warning: using the standalone server's data in {}; for the cluster node's, specify {}",
+            "aidb: warning: using the standalone server's data in {}; the cluster node's is in {}",
             dir.display(),
             node.display()
+        ));
+    }
+}
+
+/// Warns if `dir` is a node's own directory, whose engine stores keys by group and may lag behind its Raft log.
+pub(crate) fn warn_of_internal_records(dir: &Path) {
+    if find_node(dir).is_some_and(|node| node == dir) {
+        print_stderr(format_args!(
+            "aidb: warning: this uses the internal records of the cluster node in {}, where neither a lookup nor a \
+             standalone server finds its keys; `aidb export` writes a server's keys to a file",
+            dir.display()
         ));
     }
 }

@@ -105,6 +105,7 @@ pub(crate) fn open_view(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> R
 /// Prints a key's value. Returns an error if the key does not exist.
 pub(crate) fn get(options: &Get) -> Result<(), String> {
     let view = open_view(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
+    crate::directory::warn_of_internal_records(&options.dir);
     let value = match &options.map {
         Some(name) => MapReader::open(&view, name)?.get(&options.key)?,
         None => get_from_keyspace(&view, options)?,
@@ -149,6 +150,7 @@ fn typed_map(view: &ReadOnly, keyspace: Option<&str>) -> Option<MapReader> {
 /// Prints keys and values.
 pub(crate) fn scan(options: &Scan) -> Result<(), String> {
     let view = open_view(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
+    crate::directory::warn_of_internal_records(&options.dir);
     if let Some(name) = &options.map {
         return MapReader::open(&view, name)?.scan(options);
     }

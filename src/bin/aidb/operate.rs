@@ -78,6 +78,7 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
 /// Creates a checkpoint of the database in `dir` at `target`.
 pub(crate) fn checkpoint(dir: &Path, target: &Path, keys: &KeyFile) -> Result<(), String> {
     let db = open(dir, keys)?;
+    crate::directory::warn_of_internal_records(dir);
     let report = db.checkpoint(target).map_err(|error| error.to_string())?;
     print_line(&format!("{}: {report}", target.display()))?;
     db.close().map_err(|error| error.to_string())
@@ -201,6 +202,7 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
         }
         Backup::Create { dir, backups, keys } => {
             let db = open(dir, keys)?;
+            crate::directory::warn_of_internal_records(dir);
             print_line(&db.backup(backups).map_err(|error| error.to_string())?.to_string())?;
             db.close().map_err(|error| error.to_string())
         }

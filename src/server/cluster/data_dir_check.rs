@@ -31,7 +31,7 @@ fn files(config: &Config) -> Option<PathBuf> {
 }
 
 /// Returns whether `dir` directly contains a node's data: an engine, and the log of the cluster.
-fn is_node(dir: &Path) -> bool {
+pub(super) fn is_node(dir: &Path) -> bool {
     exists(&dir.join("CURRENT")) && HostEnv.disk().list(&dir.join(LOG_DIR)).is_ok_and(|files| !files.is_empty())
 }
 

@@ -268,13 +268,15 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     }
 
     // A node that was first started as a standalone server still has that server's engine.
-    if NodeDir::within(path).has(NodeFile::Engine) {
-        if !has_keys(&Config { data_dir: path.to_path_buf(), ..config.clone() }) {
-            return Err(failure!(
-                "{name} contains cluster node data: export it with `aidb export dump.rdb --data-dir {name}` and load \
-                 that file"
-            ));
-        }
+    let has_node = NodeDir::within(path).has(NodeFile::Engine);
+    let has_standalone_data = || has_keys(&Config { data_dir: path.to_path_buf(), ..config.clone() });
+    if data_dir_check::is_node(path) || has_node && !has_standalone_data() {
+        return Err(failure!(
+            "{name} contains cluster node data: export it with `aidb export dump.rdb --data-dir {name}` and load \
+             that file"
+        ));
+    }
+    if has_node {
         tracing::warn!(dir = %name, "loading the standalone server's data and ignoring the cluster node's");
     }
     if exists(&path.join("CURRENT")) {
