@@ -165,3 +165,15 @@ class MigrationTest(unittest.TestCase):
         self.assertRegex(output, "BITFIELD.*'bits'")
         self.assertRegex(output, "not copied.*'filter'")
         self.assertRegex(output, "not copied.*'counter'")
+
+    def test_json_that_would_be_rounded_is_not_copied(self) -> None:
+        self.source.ask("JSON.SET", "fits", "$", f'[{-(2**63)},{2**64 - 1},1e22,0.1,"{2**64}"]')
+        too_large = {"above": 2**64, "below": -(2**63) - 1, "huge": 10**200 + 1}
+        for key, number in too_large.items():
+            self.source.ask("JSON.SET", key, "$", f'{{"a":[{number}]}}')
+
+        output = self.migrate()
+        self.assertEqual(self.target.ask("KEYS", "*"), [b"fits"])
+        self.assertEqual(self.target.value(b"fits"), self.source.value(b"fits"))
+        for key in too_large:
+            self.assertRegex(output, f"not copied.*'{key}'")
