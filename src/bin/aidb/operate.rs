@@ -129,7 +129,7 @@ pub(crate) enum Backup {
     },
     /// Removes all but the newest backups, along with leftovers from interrupted ones.
     ///
-    /// An empty or corrupt server backup never displaces a good one.
+    /// A server backup that is empty or marked DAMAGED never displaces a good one.
     Purge {
         /// The backup directory, or a server's backup-target.
         backups: PathBuf,

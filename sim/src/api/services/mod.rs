@@ -158,7 +158,7 @@ impl Sim {
 
     /// Sets the length of a simulation step, in whole milliseconds. The default is 5 ms.
     ///
-    /// Every message and storage call takes at least one step, so a service with very short timeouts needs a shorter
+    /// Tasks receive messages and storage results in steps, so a service with very short timeouts needs a shorter
     /// one. A longer step speeds up tests whose tasks poll.
     pub fn set_tick(self, tick: Duration) {
         let is_valid = !tick.is_zero() && tick.subsec_nanos().is_multiple_of(1_000_000);
