@@ -156,9 +156,14 @@ impl Durable {
             return Err(format!("node {from} sent {kind:?} in term {term} to {to}, but {durable_state}"));
         }
 
+        // A leader also takes a snapshot request as an acknowledgement of the sender's last entry.
+        let is_request = message.snapshot_min > 0;
+        let acknowledges = *kind == MessageKind::AppendEntriesReply && (is_request || !refuses);
+        let index = if is_request { message.refusal_hint } else { *index };
+
         // In the same pass of the `Ready` loop, a later leader may have replaced entries that the node acknowledged to
         // an earlier one.
-        if *kind == MessageKind::AppendEntriesReply && !refuses && promised == *term && kept.last.index < *index {
+        if acknowledges && promised == *term && kept.last.index < index {
             let durable_state = format!("a power loss would leave the log up to entry {}", kept.last.index);
             return Err(format!("node {from} acknowledged entry {index}, but {durable_state}"));
         }
@@ -413,5 +418,10 @@ mod tests {
         assert!(
             accepts(MessageKind::AppendEntriesReply, 2, 4, 10, true) && accepts(MessageKind::PreVote, 2, 5, 0, false)
         );
+
+        let reply = Message::new(MessageKind::AppendEntriesReply, NodeId(1), NodeId(2), 4);
+        let request = |last| Message { refuses: true, refusal_hint: last, snapshot_min: last, ..reply.clone() };
+        assert!(durable.covers(GroupId(2), &request(9)).is_ok());
+        assert!(durable.covers(GroupId(2), &request(10)).is_err());
     }
 }

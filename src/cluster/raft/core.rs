@@ -22,6 +22,7 @@
 //! | treats a message with term 0 as local, and may panic | [`RaftCore::step`] drops it |
 //! | skips or rejects parts of an invalid change | [`RaftCore::changed_by`] reports it before it is applied |
 //! | stops acknowledging entries while it requests a snapshot | [`repair`] uses its own request |
+//! | never repeats an acknowledgement that was lost before that | [`RaftCore::step`] derives it from the request |
 //! | panics if it cannot read an entry | the follower gets a snapshot, or [`RaftCore::check_log`] stops the node |
 //! | resends entries after every heartbeat reply | [`backlog`] sends an empty append instead |
 //! | sends a lagging follower more than its link can queue | [`backlog`] opens the window gradually |
@@ -453,6 +454,11 @@ impl<E: Env> RaftCore<E> {
             // A replica that applies no entries cannot lead.
             MessageKind::TimeoutNow if self.is_paused() => return Ok(()),
             MessageKind::PreVote => self.defer_to_candidate(&message),
+            // Deliver the acknowledgement instead. The follower repeats its request at the next heartbeat.
+            MessageKind::AppendEntriesReply if message.refuses && self.reveals_lost_acknowledgement(&message) => {
+                let reply = Message::new(message.kind, message.from, message.to, message.term);
+                message = Message { index: message.refusal_hint, ..reply };
+            }
             MessageKind::AppendEntriesReply if message.refuses => {
                 let Some(bounded) = self.bound_rejection(message) else { return Ok(()) };
                 message = bounded;

@@ -340,14 +340,20 @@ impl<E: Env> RaftCore<E> {
     /// Sends the snapshot requests and leadership transfers that a repair needs on this tick.
     pub(super) fn tick_repair(&mut self) {
         // The seed data exists on only one disk, so no write may commit until it has been replicated.
-        let awaits_seed_data = self.lacks_data() && self.node.store().log.entries().base().term == BASE.term;
+        let awaits_seed_data = self.lacks_data() && self.next_base().term == BASE.term;
         // A leader on an older release reports no condition and only understands the raft-rs request.
         let has_legacy_leader = self.repair.source.is_some_and(|source| source.fitness.is_none());
         planted!(self.log(), "repair_stops_logging" => let has_legacy_leader = true);
-        if awaits_seed_data || (has_legacy_leader && self.repair.requested_in.is_some()) {
+        // A request from an earlier term does not count, because the new leader has had no time to report.
+        let has_asked_leader = self.repair.requested_in == Some(self.node.raft.term);
+        if awaits_seed_data || (has_legacy_leader && has_asked_leader) {
             // raft-rs rejects the request if there is no leader or one is already pending. The next tick retries.
             let _ = self.node.request_snapshot();
         }
+        debug_assert!(
+            self.node.raft.pending_request_snapshot == 0 || awaits_seed_data || self.repair.requested_in.is_some(),
+            "a replica that has not asked for a snapshot must keep acknowledging entries"
+        );
 
         // An empty replica stays leader only long enough to replicate its entries.
         if self.lacks_data() && self.is_leader() && !self.is_transferring() {
@@ -360,6 +366,14 @@ impl<E: Env> RaftCore<E> {
                 None if is_late => self.resign(),
                 None => {}
             }
+        }
+    }
+
+    /// Returns the log's base as of the next frame, which moves it if the data was just discarded or replaced.
+    fn next_base(&self) -> EntryId {
+        match self.repair.replacement {
+            Some((_, base)) => base,
+            None => self.node.store().log.entries().base(),
         }
     }
 
@@ -409,6 +423,20 @@ impl<E: Env> RaftCore<E> {
     pub(super) fn stop_asking(&mut self) {
         self.repair.requested_in = None;
         self.back_off();
+    }
+
+    /// Returns whether `rejection` is a raft-rs snapshot request from a follower whose last acknowledgement was lost.
+    ///
+    /// Such a follower acknowledges nothing more until it gets a snapshot that includes its last entry. If that entry
+    /// cannot commit without it, the group would wait forever.
+    pub(super) fn reveals_lost_acknowledgement(&self, rejection: &Message) -> bool {
+        let term = self.node.raft.term;
+        let last = rejection.refusal_hint;
+        let is_request = rejection.snapshot_min > 0 && rejection.term == term && self.is_leader();
+        is_request
+            && rejection.log_term == term
+            && self.term_at(last) == Some(term)
+            && last > self.match_index(rejection.sender())
     }
 
     /// Returns whether the offered snapshot should be installed with [`replace_data`](Self::replace_data).

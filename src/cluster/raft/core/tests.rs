@@ -6,6 +6,7 @@ use crate::log::test_env::TestEnv;
 use crate::raft::log::{LogConfig, NodeLog};
 use crate::raft::members::NewRole;
 use crate::raft::types::HardState;
+use crate::raft::wire::format::Condition;
 use ::bytes::Bytes;
 use ::raft::Config;
 use ::raft::eraftpb::MessageType;
@@ -633,4 +634,61 @@ fn an_unapplied_membership_change_prevents_an_election() {
         node.step(message(MessageKind::TimeoutNow, 2)).unwrap();
         assert_eq!(node.node.raft.state, StateRole::Follower, "durable: {is_durable}");
     }
+}
+
+/// Ends the round with a tick, and returns whether the follower then acknowledges a new entry.
+fn acknowledges_after_tick(follower: &mut TestNode) -> bool {
+    follower.tick();
+    settle(follower);
+
+    let index = follower.last() + 1;
+    append_committed(follower, vec![Bytes::new()]);
+    let (sent, _) = settle(follower);
+    sent.iter().any(|reply| reply.kind == MessageKind::AppendEntriesReply && !reply.refuses && reply.index == index)
+}
+
+#[test]
+fn a_replica_that_discards_its_data_keeps_acknowledging_entries() {
+    // A log that was never truncated has the same base term as one that waits for seed data.
+    let mut follower = core(3);
+    append_committed(&mut follower, vec![Bytes::new()]);
+    settle(&mut follower);
+
+    follower.discard_data(Generation(2)).unwrap();
+    assert!(acknowledges_after_tick(&mut follower));
+}
+
+#[test]
+fn a_new_leader_is_not_mistaken_for_an_older_release() {
+    let mut follower = core(3);
+    follower.set_fitness(Fitness::Damaged);
+    follower.step(Message { data: Condition::default().encode(), ..message(MessageKind::Heartbeat, 1) }).unwrap();
+    settle(&mut follower);
+    follower.ask_for_snapshot(true).unwrap();
+    assert!(follower.is_paused());
+
+    // A leader reports its condition only after it has heard the follower's.
+    append_committed(&mut follower, vec![Bytes::new()]);
+    follower.step(message(MessageKind::Heartbeat, 2)).unwrap();
+    assert!(acknowledges_after_tick(&mut follower));
+}
+
+#[test]
+fn a_snapshot_request_makes_up_for_a_lost_acknowledgement() {
+    let mut leader = elected();
+    let last = leader.last();
+    let reply = message(MessageKind::AppendEntriesReply, 2);
+    let request = Message { refuses: true, index: 1, refusal_hint: last, log_term: 2, snapshot_min: last, ..reply };
+
+    // Another leader's entry at the same index does not count.
+    leader.step(Message { log_term: 1, ..request.clone() }).unwrap();
+    assert_eq!(leader.match_index(ReplicaId(2)), 0);
+
+    leader.step(request.clone()).unwrap();
+    settle(&mut leader);
+    assert_eq!(leader.applied_to(), last);
+
+    // The next heartbeat makes the follower repeat its request, with the new commit index.
+    leader.step(Message { index: last, ..request }).unwrap();
+    assert_eq!(leader.offered(ReplicaId(2)), Some(last));
 }
