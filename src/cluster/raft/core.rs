@@ -23,6 +23,7 @@
 //! | skips or rejects parts of an invalid change | [`RaftCore::changed_by`] reports it before it is applied |
 //! | stops acknowledging entries while it requests a snapshot | [`repair`] uses its own request |
 //! | never repeats an acknowledgement that was lost before that | [`RaftCore::step`] derives it from the request |
+//! | keeps that request across terms, and rejects the next leader's first entry | [`RaftCore::step`] drops it |
 //! | panics if it cannot read an entry | the follower gets a snapshot, or [`RaftCore::check_log`] stops the node |
 //! | resends entries after every heartbeat reply | [`backlog`] sends an empty append instead |
 //! | sends a lagging follower more than its link can queue | [`backlog`] opens the window gradually |
@@ -444,6 +445,7 @@ impl<E: Env> RaftCore<E> {
             return Ok(());
         }
         self.record_sender_state(&mut message);
+        self.drop_stale_request(&message);
 
         match message.kind {
             MessageKind::Heartbeat => {

@@ -425,6 +425,17 @@ impl<E: Env> RaftCore<E> {
         self.back_off();
     }
 
+    /// Drops a raft-rs snapshot request from an earlier term than that of a leader's `message`. The new leader may be
+    /// unable to answer it until this replica has acknowledged the first entry of its term.
+    pub(super) fn drop_stale_request(&mut self, message: &Message) {
+        let index = self.node.raft.pending_request_snapshot;
+        let is_from_leader = matches!(message.kind, MessageKind::AppendEntries | MessageKind::Heartbeat);
+        // raft-rs makes a request only at an entry of the current term.
+        if index > 0 && is_from_leader && self.term_at(index).is_some_and(|term| term < message.term) {
+            self.node.raft.pending_request_snapshot = 0;
+        }
+    }
+
     /// Returns whether `rejection` is a raft-rs snapshot request from a follower whose last acknowledgement was lost.
     ///
     /// Such a follower acknowledges nothing more until it gets a snapshot that includes its last entry. If that entry

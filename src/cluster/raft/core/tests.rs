@@ -692,3 +692,17 @@ fn a_snapshot_request_makes_up_for_a_lost_acknowledgement() {
     leader.step(Message { index: last, ..request }).unwrap();
     assert_eq!(leader.offered(ReplicaId(2)), Some(last));
 }
+
+#[test]
+fn a_snapshot_request_does_not_block_the_next_leader() {
+    let mut follower = core(3);
+    follower.step(message(MessageKind::Heartbeat, 1)).unwrap();
+    follower.node.request_snapshot().unwrap();
+    settle(&mut follower);
+
+    // A leader that has seen the request sends no more entries, so not even a heartbeat reply may repeat it.
+    follower.step(message(MessageKind::Heartbeat, 2)).unwrap();
+    let (sent, _) = settle(&mut follower);
+    assert_eq!(sent.iter().map(|reply| reply.kind).collect::<Vec<_>>(), [MessageKind::HeartbeatReply]);
+    assert!(acknowledges_after_tick(&mut follower));
+}
