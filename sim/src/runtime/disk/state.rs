@@ -152,12 +152,16 @@ impl DiskState {
         for node in &mut self.nodes {
             let Node::File(file) = node else { continue };
             file.handles = 0;
-            if std::mem::take(&mut file.evict) {
-                let old_len = file.cached.len() as u64;
+            let is_evicted = std::mem::take(&mut file.evict);
+            if file.links == 0 {
+                // A removed file takes no space, even though a power loss could still bring it back.
+                file.cached = Vec::new();
+            } else if is_evicted {
                 file.cached = file.after_sync();
-                self.used = self.used - old_len + file.cached.len() as u64;
             }
         }
+
+        // This also recomputes the used space.
         self.collect_garbage();
     }
 

@@ -342,6 +342,28 @@ fn full_disk_causes_short_writes_until_space_is_freed() {
 }
 
 #[test]
+fn removed_files_take_no_space_after_a_restart() {
+    let faults = FaultConfig { capacity_bytes: Some(1000), ..FaultConfig::default() };
+    for salt in 0..20 {
+        let events = vec![FaultEvent { at: At::Io(5), fault: Fault::SyncFail { no_space: false, salt } }];
+        assert_passes(WorldConfig { faults: faults.clone(), ..with_faults(events) }, |harness| {
+            harness.run_process(|env| {
+                let failed = create_durable(&env, "/f", b"first"); // I/O 0 to 3.
+                failed.write_at(b"second", 5).unwrap(); // 4
+                assert!(failed.sync(SyncKind::Data).is_err()); // 5
+                std::mem::forget(create_durable(&env, "/g", b"still open"));
+                env.disk().remove(Path::new("/f")).unwrap();
+                env.disk().remove(Path::new("/g")).unwrap();
+            });
+            harness.run_process(|env| assert_eq!(env.disk().free_space(Path::new("/")).unwrap(), 1000));
+
+            harness.power_loss(Loss::ALL);
+            assert_eq!(content(harness, "/g").expect("the removal was not synced"), b"still open");
+        });
+    }
+}
+
+#[test]
 fn copy_on_write_overwrite_fails_on_full_disk() {
     let also = vec![FaultEvent { at: At::Io(2), fault: Fault::NoSpace { ios: 1, salt: 4 } }];
     let faults = FaultConfig { copy_on_write: true, ..FaultConfig::default() };
