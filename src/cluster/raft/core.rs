@@ -18,6 +18,7 @@
 //! | applies membership changes late (not crash-safe) | the committing frame has a STATE (D8); the next waits (D16) |
 //! | replaces a second pending change with an empty entry | [`RaftCore::change`] refuses a second change |
 //! | keeps leading after applying its own removal, then panics on the next entry | the leader steps down first |
+//! | keeps leading as a learner, and confirms reads alone if one voter is left | the leader steps down first |
 //! | sends the entries of a group's only voter before its vote is durable | [`RaftCore::begin`] holds them back |
 //! | treats a message with term 0 as local, and may panic | [`RaftCore::step`] drops it |
 //! | skips or rejects parts of an invalid change | [`RaftCore::changed_by`] reports it before it is applied |

@@ -67,9 +67,11 @@ impl<E: Env> RaftCore<E> {
 
     /// Activates a committed membership change for elections and commit quorums.
     pub(super) fn take_effect(&mut self, change: &MemberChange, members: Members) {
-        if self.is_leader() && !members.contains(self.own()) {
-            // A previous leader proposed removing this node. Step down, because raft-rs would keep leading and panic on
-            // its next entry.
+        let own = self.own();
+        let has_vote = members.votes(own) || members.former_voters().any(|voter| voter == own);
+        if self.is_leader() && !has_vote {
+            // A previous leader proposed removing or demoting this node. Step down, because raft-rs would keep leading.
+            // It would then panic on its next entry, or confirm reads on behalf of the only remaining voter.
             self.resign();
         }
 

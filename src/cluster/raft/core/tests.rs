@@ -514,19 +514,31 @@ fn replica_votes_after_crash_following_first_snapshot() {
     }
 }
 
-#[test]
-fn a_leader_steps_down_when_another_one_has_removed_it() {
+/// Returns a former leader that has applied a change to `roles`, which an earlier leader proposed.
+fn after_inherited_change(roles: Vec<(ReplicaId, NewRole)>) -> TestNode {
     let mut node = elected();
     confirm(&mut node);
-    let removal = MemberChange(vec![(ReplicaId(1), NewRole::Removed)]);
-    for change in [removal, MemberChange::end_of_joint()] {
+    for change in [MemberChange(roles), MemberChange::end_of_joint()] {
         let entry = Entry { mark: EntryId { index: node.last(), term: 2 }, data: change.encode().into() };
         let changed = node.changed_by(&entry).unwrap();
         assert!(node.is_leader());
         let index = node.last();
         node.applied(index, changed);
     }
+    node
+}
+
+#[test]
+fn a_leader_steps_down_when_another_one_has_removed_it() {
+    let node = after_inherited_change(vec![(ReplicaId(1), NewRole::Removed)]);
     assert!(!node.is_leader() && !node.members().contains(ReplicaId(1)));
+}
+
+#[test]
+fn a_leader_steps_down_when_another_one_has_demoted_it() {
+    // Replica 2 can now elect itself and commit alone, so any read that replica 1 confirmed could be stale.
+    let node = after_inherited_change(vec![(ReplicaId(1), NewRole::Learner), (ReplicaId(3), NewRole::Removed)]);
+    assert!(!node.is_leader() && node.members().learners().eq([ReplicaId(1)]));
 }
 
 #[test]
