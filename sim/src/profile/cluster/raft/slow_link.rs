@@ -203,11 +203,16 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>) {
     env.tell(|| format!("from node {leader} to node {follower}, a fragment takes {:?}", TICK * ticks_per_fragment));
     shared.with(|state| state.slow_link = SlowLink { leader, follower, ticks_per_fragment, ..SlowLink::default() });
     let mut ticks = 0;
+    let mut ticks_until_write = FRAGMENTS * ticks_per_fragment / 2;
     while generation() == corrupt || !has_converged(shared, GROUP) {
         ticks += 1;
-        if ticks == FRAGMENTS * ticks_per_fragment / 2 {
-            // A transfer that starts over will now get a different snapshot.
-            write(random.bits(), 0);
+        // Until the transfer starts, the leader may not know of the gap, and would have to send a new entry twice.
+        if ticks_until_write > 0 && shared.with(|state| !state.slow_link.carried.is_empty()) {
+            ticks_until_write -= 1;
+            if ticks_until_write == 0 {
+                // A transfer that starts over will now get a different snapshot.
+                write(random.bits(), 0);
+            }
         }
         if ticks > SLOW_MESSAGES as u32 * FRAGMENTS * ticks_per_fragment + SPARE_TICKS {
             report_stuck(env, shared, GROUP, "catch up over a slow link");
