@@ -273,7 +273,8 @@ impl<P: Platform> Membership<P> {
             "no healthy node with current data is connected for a repair: start one. If none is left, restore a backup, or run \
              `aidb repair` on the newest directory in damaged/ of each node. If that loses entries, recover the cluster"
         } else if lacks_source() {
-            "no healthy node with current data is connected for a repair: start one, upgrade all nodes, or restore a backup"
+            "the repair is waiting for a healthy node with current data. If none connects, start one, upgrade all nodes, \
+             or restore a backup"
         } else if state.lacks_space {
             "the repair lacks space for a resync: free some disk space"
         } else if state.is_backing_off {
