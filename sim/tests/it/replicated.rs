@@ -9,6 +9,7 @@
 //!
 //! `REPLICATED_SEEDS=FROM..TO` runs other seeds.
 
+mod deadlines;
 mod disks;
 mod examples;
 mod leases;

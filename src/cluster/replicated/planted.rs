@@ -38,4 +38,5 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_live_lock_orphaned", "taking a lock revokes the other locks of the same process"),
     ("replicated_cache_never_reloads", "a cache does not reload after its revision is compacted away"),
     ("replicated_dispatch_misses_range", "a watch misses a deleted range that begins before its prefix"),
+    ("replicated_timer_from_stale_clock", "a pause between reading the clock and setting a timer postpones a deadline"),
 ];

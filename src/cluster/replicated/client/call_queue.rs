@@ -20,8 +20,9 @@ use crate::base::Error;
 use crate::env::{Mono, Mutex};
 use crate::planted;
 use crate::replicated::format::{Answer, Reply, Verdict};
+use crate::replicated::sync::clock::ClockReading;
 use crate::runtime::Platform;
-use crate::runtime::tasks::{Changes, timeout};
+use crate::runtime::tasks::{Changes, timeout_at};
 use aidb_engine::internal::ErrorExt;
 
 /// Timeout for a call that waits through outages. Once its queue is closed, the default timeout applies instead.
@@ -195,9 +196,9 @@ impl<P: Platform> CallQueue<P> {
     /// Fails each call that times out with the error from `timed_out`. Never completes.
     pub(crate) async fn run_timeouts(&self, timed_out: impl Fn(Duration) -> Error) {
         loop {
-            let now = P::current().now();
+            let clock = ClockReading::<P>::take();
             let (due, next) = self.set_alarm();
-            if due <= now
+            if due <= clock.now
                 && let Some((ticket, call_timeout)) = next
             {
                 self.withdraw(ticket, timed_out(call_timeout), true);
@@ -209,7 +210,7 @@ impl<P: Platform> CallQueue<P> {
                 rearmed.await;
             } else {
                 // Whether the timer fires or is rearmed, the next iteration recomputes the deadline.
-                let _ = timeout::<P, _>(due.since(now), rearmed).await;
+                let _ = timeout_at(clock.instant_of(due), rearmed).await;
             }
         }
     }

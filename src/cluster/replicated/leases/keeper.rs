@@ -18,9 +18,10 @@ use crate::planted;
 use crate::replicated::format::{Answer, Attempt, Lookup, NO_SESSION, Verdict, decode_leases, decode_reply};
 use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::supervisor::Shared;
+use crate::replicated::sync::clock::ClockReading;
 use crate::replicated::sync::wakeup::Wakeup;
 use crate::runtime::Platform;
-use crate::runtime::tasks::{Changes, sleep};
+use crate::runtime::tasks::{Changes, sleep_until};
 
 /// Divisor of the TTL that gives the holder's safety margin, which covers clock drift and stopping its work.
 const MARGIN_DIVISOR: u32 = 10;
@@ -230,7 +231,7 @@ impl<P: Platform> LeaseKeeper<P> {
                 biased;
                 () = rerouted => {}
                 () = self.rescheduled.until(|| self.state.lock().next_due().is_some_and(|next| next < due)) => {}
-                () = sleep::<P>(due.since(P::current().now())) => {}
+                () = sleep_until(ClockReading::<P>::take().instant_of(due)) => {}
             }
         }
     }

@@ -14,10 +14,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use super::clock::ClockReading;
 use super::promise::{Call, Promise};
 use crate::env::{Condvar, EnvCondvar, Mono, Mutex, StdEnv};
 use crate::runtime::Platform;
-use crate::runtime::tasks::{Changes, timeout};
+use crate::runtime::tasks::{Changes, timeout_at};
 
 /// A future that waits for a lease, a lock or a change. Await it on any runtime, or block with [`wait`](Self::wait).
 ///
@@ -171,15 +172,15 @@ impl<P: Platform> Alarms<P> {
     pub(crate) async fn run(&self) {
         loop {
             self.rearmed.until(|| self.set.lock().first().is_some()).await;
-            let now = P::current().now();
-            let due: Vec<_> = self.set.lock().promises.extract_if(..=(now, u64::MAX), |_, _| true).collect();
+            let clock = ClockReading::<P>::take();
+            let due: Vec<_> = self.set.lock().promises.extract_if(..=(clock.now, u64::MAX), |_, _| true).collect();
             // Fire the alarms outside the lock.
             drop(due);
 
             let Some(next) = self.set.lock().first() else { continue };
             let rearmed = self.rearmed.until(|| self.set.lock().first().is_some_and(|first| first < next));
             // Whether the timer fires or is rearmed, the next iteration rechecks the alarms.
-            let _ = timeout::<P, _>(next.since(now), rearmed).await;
+            let _ = timeout_at(clock.instant_of(next), rearmed).await;
         }
     }
 }
