@@ -146,7 +146,9 @@ fn a_rule_may_name_a_new_command_only_once_all_nodes_have_it() {
     cluster.revive(2);
     let mut admin = cluster.node(0).connect();
     until(|| admin.line_after("ACL SETUSER other on").contains("upgrade all nodes first").then_some(()));
-    change(&mut admin, "ACL SETUSER app +@all");
+    let refusal = admin.line_after("ACL SETUSER other on");
+    assert!(refusal.contains(r#"user "app""#) && refusal.contains("clearselectors and -@all"), "{refusal}");
+    change(&mut admin, "ACL SETUSER app clearselectors -@all +get");
     change(&mut admin, "ACL SETUSER other on >secret");
 }
 

@@ -50,7 +50,8 @@ impl Cluster {
                 continue;
             }
 
-            let is_known = self.check_support(command, metadata.version)?;
+            let is_known =
+                self.check_support(command, metadata.version).map_err(|error| command.explain(error, current))?;
             // A node that is down must not keep the operator from revoking a password.
             if !is_known && after > before {
                 return Err(FEATURE_UNKNOWN_AT_NODES.fill(&[&command.feature]).into());
@@ -94,6 +95,20 @@ impl Cluster {
 impl OwnCommand {
     fn needs_offer(&self) -> bool {
         self.release > Release::V0_3_0
+    }
+
+    /// Names a user in `stored` whose rule causes `error`, because the rejected change may concern another user.
+    fn explain(&self, error: ReplyError, stored: &[u8]) -> ReplyError {
+        let line = stored.split(|byte| *byte == b'\n').find(|line| self.rules_in(line) > 0);
+        let Some(user) = line.and_then(|line| line.split(|byte| *byte == b' ').nth(1)) else { return error };
+
+        let user = String::from_utf8_lossy(user);
+        let name = self.name;
+        format!(
+            "{error}, or remove the rules of user {user:?} that name '{name}'. Since -{name} names it too, use \
+             ACL SETUSER with clearselectors and -@all, followed by the permissions to keep"
+        )
+        .into()
     }
 
     /// Counts the rules that name this command or one of its subcommands. The server has formatted `lines`, so their
