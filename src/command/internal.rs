@@ -10,11 +10,13 @@ use crate::command::registry::Spec;
 use crate::command::store::Store;
 use crate::command::{self, Batch, CommandFn, Context, Ctx, Databases, Failure, Outcome, Plan, db};
 use crate::env::Env;
-use crate::lsm::ReadOnly;
+use crate::lsm::{ReadOnly, WriteBatch};
 use crate::replication::ReplicationId;
 use crate::replication::psync::Handshake;
 use crate::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
 use crate::resp::Encoder;
+use std::any::Any;
+use std::sync::Arc;
 
 pub use crate::command::db::names::{BuildPoint, NameIndexState};
 pub use crate::command::model::failure::Stopped;
@@ -37,11 +39,18 @@ aidb_engine::expose! {
             self: &mut Self, db: usize, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder
         ) -> Result<Option<db::EmptyReply>, Stopped>;
         fn withhold_messages(self: &mut Self) -> Vec<command::Message>;
+        fn write_refusal(self: &Self) -> Option<Failure>;
+        fn lacks_space(self: &Self) -> bool;
+        fn set_rights(self: &mut Self, rights: Arc<dyn db::Rights>);
+        fn pin(self: &mut Self, pinned: Arc<dyn Any + Send + Sync>);
+        fn interruption(self: &Self) -> Option<&'static str>;
     }
 
     trait CtxExt for Ctx<'_> {
         fn reserve_script_memory(self: &mut Self, before: usize, now: usize) -> Outcome;
         fn try_call(self: &mut Self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome;
+        fn pinned(self: &Self) -> Option<Arc<dyn Any + Send + Sync>>;
+        fn interrupt(self: &mut Self, text: &'static str);
     }
 
     trait FailureExt for Failure {
@@ -66,6 +75,7 @@ aidb_engine::expose! {
     trait DatabasesExt<E> for Databases<E> {
         fn set_await_memory(self: &Self, wait: db::AwaitMemory, copies: usize);
         fn stream_in_cluster(self: &Self, current_term: db::CurrentTermFn, new_id: fn() -> ReplicationId);
+        fn write_aside_in_batch(self: &Self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()>;
         fn library_changes(self: &Self) -> u64;
         fn release_unused_stream(self: &Self);
         fn set_disk_lag_limit(self: &Self, bytes_max: u64);

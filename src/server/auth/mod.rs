@@ -19,6 +19,8 @@
 //! - A2: the commands of `EXEC` and scripts, and the keys that `SORT` reads for `BY` and `GET`, are checked like
 //!   requests of the client (`acl_exec_free`, `acl_script_free`, `acl_sort_free`).
 //! - A3: a failed `ACL SETUSER` or `ACL LOAD` changes nothing, and passwords are never logged (`acl_half_set`).
+//! - A4: a transaction or script that has started is not affected by another client's change (`acl_revoked_in_exec`,
+//!   `acl_revoked_in_script`).
 //!
 //! **Checked by** `src/server/auth/tests.rs`.
 //!
@@ -31,5 +33,5 @@ mod principal;
 mod tests;
 pub(crate) mod users;
 
-pub(crate) use principal::{Access, Principal};
+pub(crate) use principal::{Access, BlockedRights, Principal};
 pub(crate) use users::Users;

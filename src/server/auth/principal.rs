@@ -1,7 +1,7 @@
 //! [`Principal`]: a client's authenticated user and its permissions.
 //!
 //! A principal is immutable, so when users change, the session [renews](Principal::renewed) it before the next command.
-//! The command layer queries it through [`Rights`].
+//! A transaction or script keeps the one that it started with. The command layer queries it through [`Rights`].
 
 use std::sync::Arc;
 
@@ -15,7 +15,9 @@ use crate::planted;
 use crate::server::clients::Client;
 use crate::server::host::HostEnv;
 use crate::server::user::User;
+use crate::server::user::rules::RuleContext;
 use crate::server::user::selector::Denial;
+use crate::server::user::set::UserSet;
 
 /// A client's access level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +37,7 @@ pub(crate) struct Principal {
     client: Arc<Client>,
     pub(crate) user: Arc<User>,
     pub(crate) access: Access,
-    /// The user table generation from which `access` was computed.
+    /// The user table generation from which `access` was computed, or 0, which is never current.
     generation: u64,
 }
 
@@ -66,11 +68,36 @@ impl Principal {
     /// Logs the client in. Returns `None` if the credentials are wrong or the user is disabled.
     pub(crate) fn logged_in(&self, name: &[u8], password: &[u8]) -> Option<Principal> {
         let generation = self.users.generation();
-        let user = self.users.get(name).filter(|user| user.accepts(password))?;
-        if user.is_open() && self.client.needs_password() {
-            return None;
-        }
-        Some(Principal { access: access_of(&user), user, generation, ..self.clone() })
+        Some(Principal { generation, ..self.logged_in_as(self.users.get(name)?, password)? })
+    }
+
+    /// Like [`logged_in`](Self::logged_in), for the `users` that a transaction has started with.
+    pub(crate) fn logged_in_among(&self, users: &UserSet, name: &[u8], password: &[u8]) -> Option<Principal> {
+        self.logged_in_as(users.get(name)?.clone(), password)
+    }
+
+    fn logged_in_as(&self, user: Arc<User>, password: &[u8]) -> Option<Principal> {
+        let is_accepted = user.accepts(password) && !(user.is_open() && self.client.needs_password());
+        is_accepted.then(|| self.with_user(user))
+    }
+
+    /// Returns a principal for `user`, which need not be current, and is therefore renewed before the next command.
+    fn with_user(&self, user: Arc<User>) -> Principal {
+        Principal { access: access_of(&user), user, generation: 0, ..self.clone() }
+    }
+
+    /// Applies `rules` to this principal's user, without picking up changes by other clients. Returns `None` if the
+    /// rules are not valid for this version of the user.
+    pub(crate) fn with_rules(&self, rules: &[&[u8]]) -> Option<Principal> {
+        let context = RuleContext { commands: self.users.commands, all_channels: self.users.has_all_channels() };
+        let mut user = User::clone(&self.user);
+        user.apply_all(rules, context).ok()?;
+        Some(self.with_user(Arc::new(user)))
+    }
+
+    /// Returns the principal of a deleted user, which has no permissions.
+    pub(crate) fn deleted(&self) -> Principal {
+        self.with_user(Arc::new(User { id: self.user.id, ..User::new(&self.user.name, false) }))
     }
 
     /// Logs the client in as the user named in its certificate. If that user is missing or disabled, the client remains
@@ -196,7 +223,9 @@ impl Denial {
 
 impl Rights for Principal {
     fn check_call(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
-        self.check_now(command, args).map_err(|denial| {
+        let checked = self.check(command, args);
+        planted!(HostEnv, "acl_revoked_in_script" => let checked = self.check_now(command, args));
+        checked.map_err(|denial| {
             self.note(denial, "lua", command, args);
             let reply = denial.reply(&self.user, command);
             [refusals::DENIED_IN_SCRIPT.fill(&[&""]).as_bytes(), reply.strip_prefix(b"NOPERM ").unwrap_or(&reply)]
@@ -205,13 +234,31 @@ impl Rights for Principal {
     }
 
     fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
-        planted!(HostEnv, "acl_waits_on" => return true);
-        !self.client.is_killed() && self.check_now(command, args).is_ok()
+        self.check(command, args).is_ok()
     }
 
     fn reads_all_keys(&self, args: &[&[u8]]) -> bool {
         planted!(HostEnv, "acl_sort_free" => return true);
         let command = self.users.commands.get(args[0]);
         self.access == Access::Full || command.is_some_and(|command| self.user.reads_all_keys(command, args))
+    }
+}
+
+/// The permissions of a blocked client. Its command has not started yet, so later changes apply to it.
+#[derive(Debug)]
+pub(crate) struct BlockedRights(pub(crate) Arc<Principal>);
+
+impl Rights for BlockedRights {
+    fn check_call(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
+        self.0.check_call(command, args)
+    }
+
+    fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
+        planted!(HostEnv, "acl_waits_on" => return true);
+        !self.0.client.is_killed() && self.0.check_now(command, args).is_ok()
+    }
+
+    fn reads_all_keys(&self, args: &[&[u8]]) -> bool {
+        self.0.reads_all_keys(args)
     }
 }

@@ -91,9 +91,13 @@ fn set_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if !has_room_for(server, state, args[2], &args[3..]) {
         return state.refuse(TOO_MANY_DEFINITIONS);
     }
-    state.reply(change_users(server, &[], &args[2..], |users| {
+    let changed = change_users(server, &[], &args[2..], |users| {
         users.set(args[2], &args[3..]).map_err(|refusal| refusal.reply().into())
-    }))
+    });
+    if changed.is_ok() && args[2] == state.principal.user.name {
+        state.follow_own_change(|principal| principal.with_rules(&args[3..]).or_else(|| principal.renewed()));
+    }
+    state.reply(changed)
 }
 
 /// Returns whether there is memory to apply `rules` to a user. Rules that only revoke or switch something always fit.
@@ -129,6 +133,9 @@ fn delete_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
         return state.fail(&error);
     }
 
+    if args[2..].contains(&&state.principal.user.name[..]) {
+        state.follow_own_change(|_| None);
+    }
     state.out.integer(deleted as i64);
     // If the client deleted its own user, close the connection after replying.
     if state.principal.renewed().is_none() { Flow::Close } else { Flow::Continue }

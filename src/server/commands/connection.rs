@@ -116,7 +116,7 @@ fn select(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 
 /// Authenticates the client. Returns false if the user is unknown or disabled, or the password is wrong.
 fn authenticate(state: &mut SessionState, command: &[u8], user: &[u8], password: &[u8]) -> bool {
-    match state.principal.logged_in(user, password) {
+    match state.logged_in(user, password) {
         Some(principal) => state.become_principal(principal),
         None => {
             state.principal.note_login(command, user);

@@ -16,6 +16,7 @@ pub(crate) mod info;
 mod latency;
 mod memory;
 pub(crate) mod observe;
+mod pinned;
 mod replconf;
 mod replica;
 mod save;

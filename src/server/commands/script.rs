@@ -94,6 +94,9 @@ fn flush_scripts(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> F
         return state.refuse("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
     }
     server.scripts.flush();
+    if let Some(snapshot) = state.pinned_scripts() {
+        snapshot.flush();
+    }
     state.ok()
 }
 
@@ -137,16 +140,19 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
     if !server.scripts.cache(&body, true) {
         return state.refuse(TOO_MANY_DEFINITIONS);
     }
+    if let Some(snapshot) = state.pinned_scripts() {
+        snapshot.add(&body);
+    }
     state.out.bulk(body.digest.as_bytes());
     Flow::Continue
 }
 
-/// Applies `change` to the function libraries. On failure, writes the error reply.
-fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Result<(), Flow> {
+/// Applies `edit` to the function libraries. On failure, writes the error reply.
+fn change(server: &Server, state: &mut SessionState, edit: &Edit<'_>) -> Result<(), Flow> {
     let client = state.client.clone();
     let change: &Edit<'_> = &|libraries| {
         let before = libraries.held_bytes();
-        change(libraries)?;
+        edit(libraries)?;
         let fits = client.may_add_state(before, libraries.held_bytes().saturating_sub(before));
         if fits { Ok(()) } else { Err(TOO_MANY_DEFINITIONS.into()) }
     };
@@ -158,8 +164,11 @@ fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Resul
             .share_libraries(&|| Ok(server.scripts.shared_change(change)?))
             .map_err(|error| state.fail(&error));
     }
-    let changed = server.scripts.change(server.backend.databases(), change);
+    let changed = server.scripts.change(server.backend.databases(), change, state.is_in_exec());
     changed.map_err(|text| state.refuse(text))?;
+    if let Some(snapshot) = state.pinned_scripts() {
+        snapshot.edit(&server.scripts, edit);
+    }
     state.wrote = true;
     Ok(())
 }

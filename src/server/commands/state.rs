@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::pinned::Pinned;
 use super::saved_state::Resumable;
 use super::subscribe::Subscriptions;
 use super::task::Task;
@@ -73,6 +74,8 @@ pub(crate) struct SessionState {
     pub(crate) tracks: ClientTracking,
     /// Messages to publish once the running transaction is stored.
     pub(crate) messages: Option<Vec<Message>>,
+    /// The server state that the running transaction has started with.
+    pub(super) pinned: Option<Box<Pinned>>,
     /// The results of the next request's waits.
     pub(crate) waited: Waited,
     /// The scripts that may share a batch with other requests.
@@ -184,6 +187,7 @@ impl SessionState {
             subscriptions: Subscriptions::default(),
             tracks: ClientTracking::default(),
             messages: None,
+            pinned: None,
             waited: Waited::default(),
             quick_scripts: QuickScripts::default(),
             slow: None,

@@ -50,7 +50,11 @@ pub(super) fn begin(server: &Server, state: &mut SessionState, task: Task) -> Fl
     if state.messages.is_none() {
         return Flow::Wait(Wait::Task(task));
     }
-    state.reply(carry_out(server, task))
+    let result = carry_out(server, task);
+    if task == Task::LoadUsers && result.is_ok() {
+        state.follow_own_change(auth::Principal::renewed);
+    }
+    state.reply(result)
 }
 
 /// Calls `write` with the current settings and users.

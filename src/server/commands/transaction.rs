@@ -5,6 +5,9 @@
 //! in Redis, a command that fails does not undo the others. If the storage refuses the batch, the whole transaction
 //! fails.
 //!
+//! Whether the commands may run is [decided once](super::pinned), under the locks. If one of them is interrupted all
+//! the same, because its script is killed or the disk fills up, the transaction is discarded.
+//!
 //! If a queued script needs another key that is locked, the transaction is rolled back and retried with that lock. The
 //! same happens if the memory pool is short, unless a session command has already had an effect.
 //!
@@ -14,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::observe::{self, Execution};
+use super::pinned::Pinned;
 use super::task::Task;
 use super::{Command, Flow, SessionState, Wait};
 use crate::command::Commit;
@@ -24,7 +28,7 @@ use crate::command::registry::{
 };
 use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::command::slot::slot;
-use crate::command::{Context, Failure, Plan};
+use crate::command::{Batch, Context, Failure, Plan};
 use crate::env::Env;
 use crate::planted;
 use crate::server::Server;
@@ -335,37 +339,19 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     let mut plan = Plan::charged_to(memory.clone(), footprint.copies);
     plan.note_reads(state.tracks.notes_reads());
     plan.set_no_touch(state.no_touch);
-    plan.guard(state.principal.clone());
     add_locks(&mut plan, state, &requests);
-    if let Some(refusal) = server.backend.groups()[state.group].write_refusal()
-        && requests
-            .iter()
-            .any(|(command, args)| command.has(WRITE) || server.scripts.declares_writes(command.name, args))
-    {
-        return abort(state, refusal.text().as_bytes());
-    }
 
-    // The link to the master may have gone down since the commands were queued.
-    if let Some(refusal) = server.replication.stale_refusal()
-        && requests.iter().any(|(command, _)| !command.has(STALE))
-    {
-        return abort(state, refusal);
-    }
-
-    if server.backend.lacks_space() && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
-        return abort(state, server.backend.databases().space_refusal().text().as_bytes());
-    }
     let context = state.context(server);
     let room = server.memory.evict_before(context, requests.iter().map(|(command, args)| (&***command, &args[..])));
-    if room.made == Eviction::Nothing && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
-        return abort(state, Failure::OUT_OF_MEMORY.text().as_bytes());
-    }
     if room.locks_all {
         plan.add_all();
     }
 
     let flow = loop {
-        match attempt(server, state, &requests, &mut plan, context) {
+        let attempted = attempt(server, state, &requests, &mut plan, context, room.made);
+        state.messages = None;
+        state.pinned = None;
+        match attempted {
             Ok(flow) => break flow,
             Err(Stopped::Locks) => plan.widen(),
             Err(stopped) => return Flow::Wait(stopped.into()),
@@ -381,6 +367,39 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     }
 }
 
+/// Returns the reason to discard a transaction whose `batch` has just begun. The server's state may have changed since
+/// the commands were queued.
+fn rejection(
+    server: &Server,
+    batch: &Batch<'_, HostEnv>,
+    requests: &[(&'static Registered, Vec<&[u8]>)],
+    stale_refusal: Option<&'static [u8]>,
+    eviction: Eviction,
+) -> Option<Vec<u8>> {
+    let text = |failure: Failure| Some(failure.text().as_bytes().to_vec());
+    if let Some(refusal) = batch.write_refusal()
+        && requests
+            .iter()
+            .any(|(command, args)| command.has(WRITE) || server.scripts.declares_writes(command.name, args))
+    {
+        return text(refusal);
+    }
+    if let Some(refusal) = stale_refusal
+        && requests.iter().any(|(command, _)| !command.has(STALE))
+    {
+        return Some(refusal.to_vec());
+    }
+
+    let adds_data = || requests.iter().any(|(command, _)| command.has(DENYOOM));
+    if batch.lacks_space() && adds_data() {
+        return text(server.backend.databases().space_refusal());
+    }
+    if eviction == Eviction::Nothing && adds_data() {
+        return text(Failure::OUT_OF_MEMORY);
+    }
+    None
+}
+
 /// Executes the requests of a transaction. Fails, with nothing changed, if one of them needs more locks or memory.
 fn attempt(
     server: &Server,
@@ -388,6 +407,7 @@ fn attempt(
     requests: &[(&'static Registered, Vec<&[u8]>)],
     plan: &mut Plan,
     context: Context,
+    eviction: Eviction,
 ) -> Result<Flow, Stopped> {
     let databases = &server.backend.groups()[state.group];
     let held = match state.waited.turn.hold(databases, plan) {
@@ -401,8 +421,19 @@ fn attempt(
         return Ok(Flow::Close);
     }
 
+    if !state.refresh_permissions() {
+        // The user was deleted.
+        return Ok(Flow::Close);
+    }
+    plan.guard(state.principal.clone());
+
     state.gather();
     let mut batch = databases.begin_with(held, plan, context);
+    let stale_refusal = server.replication.stale_refusal();
+    if let Some(reason) = rejection(server, &batch, requests, stale_refusal, eviction) {
+        return Ok(abort(state, &reason));
+    }
+
     batch.read_clock(may_reach(requests), &|| server.now_us());
     // Memory for the whole transaction was checked before, so do not stop halfway.
     batch.admit_all();
@@ -415,6 +446,11 @@ fn attempt(
     if is_deposed || state.watching.is_lost || !batch.unchanged(&state.watching.keys, &state.watching.watch) {
         state.out.null_array();
         return Ok(Flow::Continue);
+    }
+
+    state.pinned = Pinned::take(server, requests, stale_refusal);
+    if let Some(scripts) = state.pinned.as_ref().and_then(|pinned| pinned.scripts.clone()) {
+        batch.pin(scripts);
     }
 
     batch.warm(state.db);
@@ -438,15 +474,30 @@ fn attempt(
                     state.out.truncate(state.reply_at);
                     HostEnv.reached("server.transaction_repeated");
                     state.db = db;
-                    state.messages = None;
                     return Err(stopped);
                 }
             }
-            Dispatch::Session(handler) => match super::COMMANDS.run(handler, server, state, args) {
-                Flow::Continue => {}
-                Flow::Wait(Wait::Sleep(pause)) => server.env.sleep(pause),
-                other => flow = other,
-            },
+            Dispatch::Session(handler) => {
+                match super::COMMANDS.run(handler, server, state, args) {
+                    Flow::Continue => {}
+                    Flow::Wait(Wait::Sleep(pause)) => server.env.sleep(pause),
+                    other => flow = other,
+                }
+                // The command may have logged in, or changed the client's own user.
+                batch.set_rights(state.principal.clone());
+                if let Some(pinned) = &mut state.pinned {
+                    pinned.note_command(command);
+                }
+            }
+        }
+
+        let interruption = batch.interruption();
+        planted!(HostEnv, "server_interrupted_exec_commits" => let interruption = None::<&str>);
+        if let Some(reason) = interruption {
+            state.out.truncate(state.reply_at);
+            state.db = db;
+            abort(state, reason.as_bytes());
+            return Ok(flow);
         }
 
         for message in state.messages.iter_mut().flat_map(std::mem::take) {
@@ -462,7 +513,6 @@ fn attempt(
 
     if !has_session_commands && !state.client.begin_effects() {
         state.out.truncate(state.reply_at);
-        state.messages = None;
         return Ok(Flow::Close);
     }
 
@@ -496,7 +546,6 @@ fn conclude(
     committed: Result<Commit, CommitFailure>,
     ran_write_command: bool,
 ) {
-    state.messages = None;
     if let Some(resumable) = &mut state.resumable {
         resumable.end_batch(server, committed.as_ref().is_ok_and(|commit| commit.position.is_some()));
     }
@@ -516,9 +565,12 @@ fn conclude(
     }
 }
 
-/// Rechecks permissions for a queued command. If they were revoked, writes the error reply and returns true.
+/// Checks a queued command against the permissions that the transaction has started with. If they do not allow it,
+/// writes the error reply and returns true.
 fn is_refused(state: &mut SessionState, command: &Registered, args: &[&[u8]]) -> bool {
-    let Err(denial) = state.principal.check_now(command, args) else { return false };
+    let checked = state.principal.check(command, args);
+    planted!(HostEnv, "acl_revoked_in_exec" => let checked = state.principal.check_now(command, args));
+    let Err(denial) = checked else { return false };
     planted!(HostEnv, "acl_exec_free" => return false);
     state.principal.begin_command("exec");
     state.principal.note(denial, "multi", command, args);

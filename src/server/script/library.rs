@@ -242,15 +242,23 @@ impl Scripts {
         Ok(current.changes_to(&next).0)
     }
 
-    /// Applies `change` atomically to both memory and the store.
-    pub(crate) fn change(&self, databases: &Databases<HostEnv>, change: &Edit<'_>) -> Result<(), Vec<u8>> {
+    /// Applies `change` atomically to both memory and the store. `in_transaction` is set if `EXEC` has admitted it.
+    pub(crate) fn change(
+        &self,
+        databases: &Databases<HostEnv>,
+        change: &Edit<'_>,
+        in_transaction: bool,
+    ) -> Result<(), Vec<u8>> {
         let _guard = self.updating.lock();
         let mut current = self.libraries.lock();
         let mut next = Libraries::clone(&current);
         change(&mut next)?;
         let (mut writes, logged) = current.changes_to(&next);
         if !writes.is_empty() {
-            let written = databases.write_aside(&mut writes, &logged);
+            let written = match in_transaction {
+                true => databases.write_aside_in_batch(&mut writes, &logged),
+                false => databases.write_aside(&mut writes, &logged),
+            };
             written.map_err(|error| match error.kind() {
                 // The server has become a replica since it admitted the command.
                 ErrorKind::ReadOnly => Failure::READ_ONLY.text().as_bytes().to_vec(),

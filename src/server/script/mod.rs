@@ -10,6 +10,7 @@
 //! | [`run`] | the commands that run scripts, and `redis.call` |
 //! | [`body`] | the script cache and shebang parser |
 //! | [`library`] | libraries of functions, and how they are stored |
+//! | [`snapshot`] | the scripts and functions that a transaction has started with |
 //! | [`vm`] | a Lua state, and how a running script is ended |
 //! | [`host`], [`stack`] | connect `redis.call` with the command that runs the script, on Lua's C interface |
 //! | [`api`], [`reply`] | the table `redis`; replies as Lua values |
@@ -17,7 +18,7 @@
 //!
 //! A long-running script moves the other sessions to another thread after 10 ms, so it blocks only clients that need
 //! its locks. They wait until it has run for `busy-reply-threshold` and then get a BUSY error. `SCRIPT KILL` works even
-//! after the script has written, because nothing has been committed yet.
+//! after the script has written, because nothing has been committed yet. It discards the script's transaction too.
 
 mod api;
 mod bits;
@@ -32,6 +33,7 @@ mod pack;
 mod reply;
 pub(super) mod run;
 mod sha1;
+pub(crate) mod snapshot;
 mod stack;
 mod vm;
 

@@ -13,6 +13,7 @@ use mlua::{Function, Value};
 use super::body::Body;
 use super::heap::ScriptHeap;
 use super::host::{CallError, Given, Host, Invocation, Words};
+use super::snapshot::ScriptSnapshot;
 use super::vm::{Control, End, ScriptLine, Vm, text_of};
 use super::{GuestCall, Running, Scripts, has_side_effects, sha1};
 use crate::command::db::{Called, Ctx, bytes_of};
@@ -73,24 +74,27 @@ fn eval(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, reads: bool) -> Ou
         Some(body) => body,
         None => Arc::new(Body::parse(args[1]).map_err(message)?),
     };
-    run_body(ctx, scripts, &body, args, out, reads)
+    run_body(ctx, &body, args, out, reads, true)
 }
 
 fn evalsha(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, reads: bool) -> Outcome {
-    let scripts = attached(ctx);
-    let known = scripts.bodies.lock().get(args[1]);
+    let known = match ScriptSnapshot::of(ctx) {
+        Some(snapshot) => snapshot.body(args[1]),
+        None => attached(ctx).bodies.lock().get(args[1]),
+    };
     let body = known.ok_or(Failure::Text("NOSCRIPT No matching script. Please use EVAL."))?;
-    run_body(ctx, scripts, &body, args, out, reads)
+    run_body(ctx, &body, args, out, reads, false)
 }
 
 fn run_body(
     ctx: &mut Ctx<'_>,
-    scripts: &Scripts,
     body: &Arc<Body>,
     args: &[&[u8]],
     out: &mut Encoder,
     reads: bool,
+    caches: bool,
 ) -> Outcome {
+    let scripts = attached(ctx);
     let given = split(args, Failure::NOT_INTEGER)?;
     if reads && body.writes == Some(true) {
         return Err(MAY_WRITE);
@@ -110,14 +114,19 @@ fn run_body(
         }
     };
 
-    scripts.cache(body, false);
+    if caches {
+        scripts.cache(body, false);
+        if let Some(snapshot) = ScriptSnapshot::of(ctx) {
+            snapshot.add(body);
+        }
+    }
     let reads = reads || body.writes == Some(false);
     run(ctx, scripts, vm, &Task { function, name: &body.digest, args, given, reads, named: false }, out)
 }
 
 fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, reads: bool) -> Outcome {
     let scripts = attached(ctx);
-    let libraries = scripts.libraries();
+    let libraries = ScriptSnapshot::of(ctx).map_or_else(|| scripts.libraries(), |snapshot| snapshot.libraries());
     let (library, found) = libraries.function(args[1]).ok_or(Failure::Text(refusals::NO_FUNCTION.0))?;
     let given = split(args, Failure::Text("ERR Bad number of keys provided"))?;
     if reads && found.writes {
@@ -210,8 +219,9 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
     let control = &vm.control;
 
     // A script in the replication stream runs at time 0, and must be applied even if the link has gone down since.
-    let stale_refusal = match scripts.sessions() {
-        Some(sessions) if ctx.now_ms != 0 => sessions.stale_refusal(),
+    let stale_refusal = match (ScriptSnapshot::of(ctx), scripts.sessions()) {
+        (Some(snapshot), _) => snapshot.stale_refusal,
+        (None, Some(sessions)) if ctx.now_ms != 0 => sessions.stale_refusal(),
         _ => None,
     };
     let heap = ScriptHeap::begin(ctx, &vm);
@@ -236,8 +246,9 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
     let outcome = match (end, control.why()) {
         (None, End::No) => finish(scripts, vm, task, ran),
         (None, _) => {
-            let text = refusals::SCRIPT_KILLED.0.to_owned();
-            Err(failed(task.name, text, control.location()))
+            let text = refusals::SCRIPT_KILLED.0;
+            ctx.interrupt(text);
+            Err(failed(task.name, text.to_owned(), control.location()))
         }
         (Some(end), _) => {
             drop(ran);

@@ -17,7 +17,7 @@ use crate::command::{self, Batch, Context, Databases, Plan};
 use crate::env::Env;
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
-use crate::server::auth::{Access, Principal};
+use crate::server::auth::{Access, BlockedRights, Principal};
 use crate::server::clients::state_charge::{StateCharge, TOO_MUCH_STATE};
 use crate::server::clients::tracking::Tracking;
 use crate::server::clients::{Client, call};
@@ -370,7 +370,7 @@ fn block(
     charge: StateCharge,
 ) -> BlockedRequest {
     let (deliver, reply) = mailbox(run, batch.take_awaited());
-    let rights = run.principal.map(|principal| principal.clone() as Arc<dyn Rights>);
+    let rights = run.principal.map(|principal| Arc::new(BlockedRights(principal.clone())) as Arc<dyn Rights>);
     let (command, spec) = data_command(request);
     let args = &run.args[request.args.clone()];
     let request = db::Request { db: run.db, run: command, spec, args, protocol, deliver };

@@ -380,7 +380,13 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The storage failed or is full, or the databases follow a master.
     pub fn write_aside(&self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()> {
-        self.propagator.write_aside(self, writes, commands)
+        self.propagator.write_aside(self, writes, commands, false)
+    }
+
+    /// Like [`write_aside`](Self::write_aside), for a thread whose running batch may write. A new master's link waits
+    /// for that batch, so this write is still accepted, like those of the batch.
+    pub(crate) fn write_aside_in_batch(&self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()> {
+        self.propagator.write_aside(self, writes, commands, true)
     }
 
     /// Writes the replication history and, if given, the position. Deletes both if `history` is `None`.

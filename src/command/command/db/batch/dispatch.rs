@@ -39,7 +39,10 @@ pub(in crate::command::db) fn run_command(
     ctx.tags = spec.tags;
     let result = match run(ctx, args, out) {
         Ok(()) => ctx.settle_memory(out.len().saturating_sub(reply_start)),
-        Err(failure) => Err(ctx.work.working_set.explain(spec.name, failure)),
+        Err(failure) => {
+            ctx.note_failure(&failure);
+            Err(ctx.work.working_set.explain(spec.name, failure))
+        }
     };
 
     // A change counts once, unless the handler or the commands that it called have reported a number.

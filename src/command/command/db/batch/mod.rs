@@ -33,6 +33,7 @@ pub(super) mod services;
 pub(super) mod sort_order;
 pub(super) mod sorter;
 pub(super) mod steps;
+mod transaction;
 pub(super) mod working_set;
 
 use self::changes::{Called, Change, Message, Notice};

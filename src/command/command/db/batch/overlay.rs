@@ -27,7 +27,9 @@ use crate::command::db::upkeep::collection_cache::BatchCompanions;
 use crate::command::model::format::Header;
 use crate::command::store::ElementTrees;
 use crate::lsm::WriteBatch;
+use std::any::Any;
 use std::cell::Cell;
+use std::sync::Arc;
 
 /// Maximum undo log capacity retained between batches.
 const KEPT_STATES_MAX: usize = 4096;
@@ -125,6 +127,10 @@ pub(in crate::command::db) struct BatchOverlay {
 
     pub(in crate::command::db) ran: CommandsRun,
     pub(in crate::command::db) refusal: Refusal,
+    /// The server state that a transaction was admitted with. It persists across batches.
+    pub(super) pinned: Option<Arc<dyn Any + Send + Sync>>,
+    /// Why a command was [interrupted](super::transaction).
+    pub(super) interruption: Option<&'static str>,
     /// Whether the commands come from a log of Redis 8 or later. The flag persists across batches.
     pub(in crate::command::db) replays_redis_8: bool,
     pub(in crate::command::db) working_set: WorkingSet,
@@ -192,6 +198,7 @@ impl BatchOverlay {
         self.layout = None;
         self.changed = false;
         self.steps = 0;
+        self.interruption = None;
         self.ran = CommandsRun::None;
         if !self.writes.is_empty() {
             self.writes = WriteBatch::default();

@@ -194,19 +194,21 @@ impl<E: Env> Propagator<E> {
         Ok(written)
     }
 
-    /// Writes data that belongs to no database, and propagates the equivalent `commands`.
+    /// Writes data that belongs to no database, and propagates the equivalent `commands`. `is_admitted` skips the
+    /// check for a master.
     pub(in crate::command::db) fn write_aside(
         &self,
         databases: &Databases<E>,
         writes: &mut WriteBatch,
         commands: &[Vec<&[u8]>],
+        is_admitted: bool,
     ) -> Result<()> {
         // A load holds this lock while it swaps in its data, so it sees an up-to-date change count.
         let _term = databases.following.lock_term();
         // Always take a turn, so that a stream starting concurrently includes this write in either its snapshot or its
         // commands.
         let mut turn = self.stream.turn();
-        if databases.following.has_master() {
+        if databases.following.has_master() && !is_admitted {
             return Err(Error::read_only());
         }
 
