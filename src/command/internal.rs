@@ -19,12 +19,17 @@ use std::any::Any;
 use std::sync::Arc;
 
 pub use crate::command::db::names::{BuildPoint, NameIndexState};
+pub use crate::command::db::replication::followed::Followed;
 pub use crate::command::model::failure::Stopped;
 pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
 };
+pub use crate::command::replica::copy::load_copy_unless_empty;
 pub use crate::persistence::append_only::locate::locate_log;
+
+/// The restore ID of a master whose answer was missing, malformed or ambiguous.
+pub const UNKNOWN_RESTORE: u64 = crate::replication::psync::UNKNOWN_RESTORE;
 
 /// A Raft term, together with the cluster's ID because a restored cluster counts its terms from the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,6 +81,11 @@ aidb_engine::expose! {
         fn set_await_memory(self: &Self, wait: db::AwaitMemory, copies: usize);
         fn stream_in_cluster(self: &Self, current_term: db::CurrentTermFn, new_id: fn() -> ReplicationId);
         fn write_aside_in_batch(self: &Self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()>;
+        fn obey_order(
+            self: &Self, term: u64, number: u64, master: Option<&(String, u16)>, is_linked: &dyn Fn() -> bool
+        ) -> Result<Option<u64>>;
+        fn followed(self: &Self) -> Result<Followed>;
+        fn note_followed(self: &Self, term: u64, restore: Option<u64>) -> Result<()>;
         fn library_changes(self: &Self) -> u64;
         fn release_unused_stream(self: &Self);
         fn set_disk_lag_limit(self: &Self, bytes_max: u64);

@@ -9,6 +9,7 @@
 //! | `02 FFFFFFFF "p"` | version u8 = 1, offset u64, database u32 that the stream has selected there |
 //! | `02 FFFFFFFF "h"` | version u8 = 1, ID count u8, IDs newest first (20 bytes, end u64), optional master `host port` |
 //! | `02 FFFFFFFF "o"` | version u8 = 1, sequence number u64 of the last `REPLICAOF` applied by this cluster group |
+//! | `02 FFFFFFFF "f"` | version u8 = 1, number u64 of the `REPLICAOF` that permits any resync or 0, optional restore ID u64 |
 //! | `02 FFFFFFFF "P"` | like `"p"`, for the stream that a cluster sends to its replicas |
 //! | `02 FFFFFFFF "H"` | cluster ID u64, Raft term u64 of the leader that wrote that stream, then like `"h"` |
 //!
@@ -30,6 +31,8 @@ pub const POSITION_KEY: &[u8] = b"\x02\xff\xff\xff\xffp";
 pub const HISTORY_KEY: &[u8] = b"\x02\xff\xff\xff\xffh";
 /// Store key for the last applied `REPLICAOF` sequence number; see [`encode_order`].
 pub const ORDER_KEY: &[u8] = b"\x02\xff\xff\xff\xffo";
+/// Store key for the origin of a cluster group's replicated data. Releases up to 0.4.0 ignore it.
+pub(crate) const FOLLOWED_KEY: &[u8] = b"\x02\xff\xff\xff\xfff";
 /// Store keys of a cluster's outgoing stream. Releases up to 0.3.0 ignore them.
 pub(crate) const CLUSTER_POSITION_KEY: &[u8] = b"\x02\xff\xff\xff\xffP";
 pub(crate) const CLUSTER_HISTORY_KEY: &[u8] = b"\x02\xff\xff\xff\xffH";

@@ -6,8 +6,8 @@
 //! PING                                       +PONG, or an error that asks for a password
 //! AUTH [user] password                       +OK                                           only with a password
 //! REPLCONF listening-port 6380               +OK, or an error, which has no effect
-//! REPLCONF capa eof capa psync2 capa condition   the same; aikv may append its condition: +OK [restore=<number>] [damaged]
-//! REPLCONF version 9.0.0                     the same
+//! REPLCONF capa eof capa psync2 capa condition   +OK [restore=<number>] [damaged]; anything else leaves the ID unknown
+//! REPLCONF version 9.0.0                     +OK, or an error, which has no effect
 //! REPLCONF ip-address 10.0.0.7               the same                                      only with an announced address
 //! PSYNC <id> <next offset> [FAILOVER] | PSYNC ? -1
 //!                                            +CONTINUE [<id>]               partial resync
@@ -32,6 +32,8 @@ const LINE_BYTES_MAX: usize = 4 << 10;
 const VALKEY_VERSION: &str = "9.0.0";
 /// Length of a replication ID, and of the EOF marker after a snapshot.
 pub const ID_BYTES: usize = 40;
+/// The restore ID of a master whose answer was missing, malformed or ambiguous.
+pub(crate) const UNKNOWN_RESTORE: u64 = u64::MAX;
 
 /// The parameters that a replica sends to its master.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,7 +57,7 @@ pub struct Greeting {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct MasterCondition {
-    /// ID of the last backup restore in the dataset's history, or 0 for none.
+    /// ID of the last backup restore in the dataset's history, 0 for none, or `u64::MAX` if it is unknown.
     pub restore: u64,
     /// The master has corrupt files, so a full resync may abort.
     pub is_damaged: bool,
@@ -71,15 +73,18 @@ impl MasterCondition {
         format!("OK{restore}{}", if self.is_damaged { " damaged" } else { "" })
     }
 
-    /// Parses the recognized words in a `REPLCONF` reply.
-    fn read(&mut self, line: &[u8]) {
-        let Some(words) = line.strip_prefix(b"+OK ") else { return };
-        for word in String::from_utf8_lossy(words).split(' ') {
-            self.is_damaged |= word == "damaged";
-            if let Some(digits) = word.strip_prefix("restore=") {
-                self.restore = u64::from_str_radix(digits, 16).unwrap_or(u64::MAX);
-            }
-        }
+    /// Parses the reply to the `REPLCONF` that asks for the status.
+    fn parse(line: &[u8]) -> MasterCondition {
+        let line = String::from_utf8_lossy(line);
+        let undamaged = line.strip_suffix(" damaged");
+        let restore = match undamaged.unwrap_or(&line) {
+            "+OK" => Some(0),
+            other => other
+                .strip_prefix("+OK restore=")
+                .filter(|digits| digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
+                .and_then(|digits| u64::from_str_radix(digits, 16).ok()),
+        };
+        MasterCondition { restore: restore.unwrap_or(UNKNOWN_RESTORE), is_damaged: undamaged.is_some() }
     }
 }
 
@@ -115,7 +120,7 @@ pub enum Outcome {
 enum ExpectedReply {
     Pong,
     Auth,
-    /// This many `REPLCONF` replies. Errors are ignored, because older masters do not support every option.
+    /// This many `REPLCONF` replies. Errors are not fatal, because older masters do not support every option.
     Replconf(usize),
     Psync,
     Snapshot {
@@ -201,8 +206,11 @@ impl Handshake {
                 return Err(format!("authentication failed: {}; {advice}", text(line)));
             }
             ExpectedReply::Replconf(remaining) if matches!(line[0], b'+' | b'-') => {
-                self.condition.read(line);
                 *remaining -= 1;
+                // The capabilities are followed by the version, and by the address if there is one.
+                if *remaining == 1 + usize::from(!self.greeting.address.is_empty()) {
+                    self.condition = MasterCondition::parse(line);
+                }
                 if *remaining == 0 {
                     self.send_psync();
                 }
@@ -392,6 +400,19 @@ mod tests {
                 .receive(format!("+PONG\r\n+OK\r\n+{}\r\n-ERR damaged\r\n", condition.reply()).as_bytes())
                 .unwrap();
             assert_eq!(handshake.condition(), condition);
+        }
+    }
+
+    #[test]
+    fn an_unreadable_condition_is_unknown() {
+        let id = "restore=00000000000000ab";
+        let twice = format!("+OK {id} {id}");
+        for reply in ["-NOPERM no", "-LOADING soon", "+", "+OK restore=", "+OK restore=0", "+OK other", &twice] {
+            for address in ["", "10.0.0.7"] {
+                let mut handshake = Handshake::new(Greeting { address: address.to_owned(), ..Greeting::default() });
+                handshake.receive(format!("+PONG\r\n+OK\r\n{reply}\r\n+OK {id}\r\n").as_bytes()).unwrap();
+                assert_eq!(handshake.condition().restore, UNKNOWN_RESTORE, "{reply}");
+            }
         }
     }
 

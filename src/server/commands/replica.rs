@@ -30,13 +30,15 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
         Err(text) => return state.refuse(text),
     };
 
-    // Tools send this command repeatedly, so repeating the connected master's address does not authorize a rollback.
-    let linked = server.replication.replica.role().filter(|(_, state, _)| *state == LinkState::Up);
-    let is_consent = master.is_some() && linked.map(|(linked, ..)| linked) != master;
-    server.replication.guard.set_consent(is_consent);
     let followed = match &server.cluster {
         Some(cluster) => server.replication.order(cluster, master.as_ref()).map(|()| true),
-        None => server.replication.follow(master.clone()),
+        None => {
+            // Tools send this command repeatedly, so repeating the connected master does not authorize a rollback.
+            let linked = server.replication.replica.role().filter(|(_, state, _)| *state == LinkState::Up);
+            let is_consent = master.is_some() && linked.map(|(linked, ..)| linked) != master;
+            server.replication.guard.set_consent(is_consent);
+            server.replication.follow(master.clone())
+        }
     };
     match followed {
         Ok(false) if master.is_some() => {

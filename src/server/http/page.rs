@@ -13,7 +13,6 @@ use crate::server::cluster::view::{Peer, Report};
 use crate::server::config::schedule::Schedule;
 use crate::server::config::setting;
 use crate::server::metrics::figures::{FigureList, FigureValue};
-use crate::server::replication::replica::guard::MASTER_IS_RESTORED;
 use crate::server::user::DEFAULT;
 
 const STYLE: &str = include_str!("page.css");
@@ -91,6 +90,7 @@ fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Ve
     let ignores_password = fields.text("aidb_settings_without_effect").split(',').any(|name| name == "requirepass")
         && server.users.all()[DEFAULT].is_on
         || server.cluster.as_ref().is_some_and(|cluster| cluster.ignores_a_password());
+    let refused_resync = server.replication.guard.refusal();
     let rules = [
         (
             ignores_password,
@@ -106,7 +106,7 @@ fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Ve
         (number("aidb_backup_late") > 0.0, "a backup is late"),
         (number("aidb_backup_last_damaged_pieces") > 0.0, "the last backup found corruption in earlier ones"),
         (fields.text("master_link_status") == "down", "the link to the master is down"),
-        (server.replication.guard.refuses_restored(), MASTER_IS_RESTORED),
+        (refused_resync.is_some(), refused_resync.unwrap_or_default()),
         (number("aidb_disk_failing") > 0.0, "this disk repeatedly corrupts data: replace it"),
         (number("aidb_cluster_copies_missing") > 0.0, "replicas are missing"),
         (number("aidb_cluster_settings_differing") > 0.0, "settings differ between nodes"),

@@ -5,6 +5,7 @@
 
 use super::batch::observed::{self, Observer, Occasion};
 use super::replication::cluster_stream::{ClusterStream, CurrentTermFn};
+use super::replication::followed::Followed;
 use super::replication::logged::Logged;
 use super::replication::stream_records;
 use super::upkeep::check;
@@ -266,11 +267,33 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// Fails on a storage error, in which case nothing is changed.
     pub fn obey(&self, term: u64, number: u64, master: Option<&(String, u16)>) -> Result<Option<u64>> {
-        let term = self.following.obey(&self.locks, term, number, master)?;
+        self.obey_order(term, number, master, &|| false)
+    }
+
+    /// Like [`obey`](Self::obey). The directive is no [consent](Followed::has_consent) if it repeats the master and the
+    /// group `is_linked` to it, which is called under the term lock.
+    pub(crate) fn obey_order(
+        &self,
+        term: u64,
+        number: u64,
+        master: Option<&(String, u16)>,
+        is_linked: &dyn Fn() -> bool,
+    ) -> Result<Option<u64>> {
+        let term = self.following.obey(&self.locks, term, number, master, is_linked)?;
         if self.propagator.cluster.get().is_some() && self.follows() && self.stream().is_on() {
             self.end_stream()?;
         }
         Ok(term)
+    }
+
+    /// Returns what a cluster group knows about the dataset that it replicates.
+    pub(crate) fn followed(&self) -> Result<Followed> {
+        Followed::read(&*self.store)
+    }
+
+    /// Uses up a cluster group's consent, and records the master's `restore` ID if it is known, unless `term` is over.
+    pub(crate) fn note_followed(&self, term: u64, restore: Option<u64>) -> Result<()> {
+        self.following.note_followed(&self.locks, term, restore)
     }
 
     /// Resumes replication from the master recorded in the group's data, if any. A new leader calls this before serving

@@ -66,7 +66,7 @@ pub(super) mod features;
 pub mod format;
 mod locks;
 pub(crate) mod names;
-mod replication;
+pub(crate) mod replication;
 mod upkeep;
 
 pub(crate) use self::replication::follow::AwaitMemory;

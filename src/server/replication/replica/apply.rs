@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::guard::AcceptedCopy;
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::base::{Error, ErrorKind};
 use crate::command::Context;
 use crate::command::db::Diverged;
-use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
+use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target};
 use crate::env::Env;
 use crate::replication::psync::MasterCondition;
 use crate::replication::{History, StreamPosition};
@@ -21,6 +22,7 @@ use crate::server::publisher::SERVER;
 use crate::server::replication::Replication;
 use crate::server::script::{GuestCall, library};
 use crate::server::table::Dispatch;
+use aidb_command::internal::load_copy_unless_empty;
 
 /// In a cluster, a load waits for a majority after this many snapshot chunks of up to 256 KiB. Pending writes are
 /// merged into one entry, and applying a large entry can cost a node its leadership.
@@ -36,6 +38,8 @@ pub(super) struct Applier {
     pub(super) status: Arc<LinkStatus>,
     pub(super) spool: Arc<Spool>,
     pub(super) runtime: Host,
+    /// What the master has reported in the handshake.
+    pub(super) master: MasterCondition,
 }
 
 /// Executes a session command without permission checks. Returns the error reply on failure.
@@ -72,12 +76,7 @@ impl Applier {
     ///
     /// # Errors
     /// Fails if the data cannot be applied, in which case a partial or full resync is needed.
-    pub(super) fn run(
-        &self,
-        members: &[LinkMember],
-        copy: Option<AnnouncedCopy>,
-        master: MasterCondition,
-    ) -> Result<(), ServerError> {
+    pub(super) fn run(&self, members: &[LinkMember], copy: Option<AcceptedCopy>) -> Result<(), ServerError> {
         let replication = &self.replication;
         let status = &self.status;
         if replication.backend.has_one_group() {
@@ -86,11 +85,16 @@ impl Applier {
 
         let mut targets: Vec<_> = members.iter().map(|member| member.target(replication)).collect();
         let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| self.explain(&error))?;
+        if rest == Some(None) {
+            // The next attempt is refused in the handshake, so it needs no long delay.
+            status.set_state(LinkState::Handshake);
+            return Err(replication.refuse_empty_copy(&targets));
+        }
         if targets.is_empty() {
             return Ok(());
         }
 
-        replication.note_master(master);
+        replication.note_master(&targets, self.master)?;
         self.check_libraries()?;
         if replication.cluster.is_none() {
             replication.backend.databases().relay()?;
@@ -104,14 +108,26 @@ impl Applier {
 
         // After a failure the stream resumes at the same command, so report the link as up only once that succeeds.
         if !status.has_stopped.swap(false, Ordering::Relaxed) || rest.is_some() {
-            status.set_state(LinkState::Up);
+            self.set_link_up(&targets)?;
         }
 
         replication.replica.is_emptied.store(false, Ordering::Relaxed);
         status.acknowledge.notify_one();
-        let applied = self.apply(&targets, applier, rest.unwrap_or_default());
+        let applied = self.apply(&targets, applier, rest.flatten().unwrap_or_default());
         status.has_stopped.store(applied.is_err() || status.state() != LinkState::Up, Ordering::Relaxed);
         applied
+    }
+
+    /// Reports the link as up. A `REPLICAOF` that arrived until now must not count as consent to a later resync.
+    fn set_link_up(&self, targets: &[Target<'_, HostEnv>]) -> Result<(), ServerError> {
+        if self.status.state() == LinkState::Up {
+            return Ok(());
+        }
+        self.status.set_state(LinkState::Up);
+        match self.replication.cluster {
+            Some(_) => self.replication.note_master(targets, self.master),
+            None => Ok(()),
+        }
     }
 
     /// Records and returns why a full resync failed, adding a remedy if the disk is full.
@@ -158,8 +174,10 @@ impl Applier {
         Ok(())
     }
 
-    /// Replaces the targets' data with a snapshot. Returns any stream bytes that were read past its end.
-    fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
+    /// Replaces the targets' data with a snapshot. Returns any stream bytes that were read past its end, or `None` if
+    /// the snapshot was refused for having no keys.
+    fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AcceptedCopy) -> Result<Option<Vec<u8>>, Error> {
+        let AcceptedCopy { announced: copy, refuses_empty } = copy;
         let replication = &self.replication;
         let spool = self.spool.clone();
         let began = self.replication.env.now();
@@ -186,10 +204,17 @@ impl Applier {
             spool.take(to)?;
             await_end_of_pause(&paused).map_err(std::io::Error::other)
         };
-        let LoadedCopy { keys, rest } =
-            load_copy(&replication.env, (groups, targets), copy, more, &mut tick, &mut |args| {
-                self.change_libraries(args)
-            })?;
+        let mut share = |args: &[&[u8]]| self.change_libraries(args);
+        let loaded = load_copy_unless_empty(
+            &replication.env,
+            (groups, targets),
+            copy,
+            more,
+            &mut tick,
+            &mut share,
+            refuses_empty,
+        )?;
+        let Some(LoadedCopy { keys, rest }) = loaded else { return Ok(None) };
         if !targets.is_empty() {
             replication.drop_corrupt_tables(damaged).unwrap_or_else(|error| {
                 tracing::warn!(
@@ -201,7 +226,7 @@ impl Applier {
             let seconds = replication.env.now().since(began).as_secs_f64();
             tracing::info!(%keys, seconds = %format!("{seconds:.1}"), %offset, "full resync complete");
         }
-        Ok(rest)
+        Ok(Some(rest))
     }
 
     /// Updates everything that depends on the replaced data.
@@ -251,7 +276,7 @@ impl Applier {
                 self.commit(targets, &mut applier)?;
                 if std::mem::take(&mut is_first) {
                     self.status.phase.lock().error.clear();
-                    self.status.set_state(LinkState::Up);
+                    self.set_link_up(targets)?;
                 }
                 others.run(&self.replication, &self.status);
             }

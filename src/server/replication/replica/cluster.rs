@@ -34,6 +34,7 @@ use crate::server::config::value::{Master, SettingValue};
 use crate::server::error::ReplyError;
 use crate::server::host::{Task, sleep, unblock};
 use crate::server::replication::Replication;
+use aidb_command::internal::DatabasesExt;
 
 /// The metadata setting that stores the `REPLICAOF` order: its number, followed by the master's host and port, if any.
 const SETTING: &str = "replicaof";
@@ -127,6 +128,9 @@ impl GroupLinks {
         }
 
         let is_complete = is_complete && self.waiting.0.is_empty() && cluster.leaderless().is_empty();
+        if self.links.is_empty() {
+            replication.guard.clear_refusal();
+        }
         let links = self.links.iter().map(|link| link.status.clone()).collect::<Vec<_>>();
         replication.replica.set_links(number, links, is_complete && !self.links.is_empty(), now);
     }
@@ -167,6 +171,7 @@ impl Replication {
             if master != before {
                 log_master(master.as_ref());
             }
+            self.guard.clear_refusal();
             self.obey(cluster, number, master.as_ref());
         }
     }
@@ -181,8 +186,12 @@ impl Replication {
             let term = databases.term();
             let was_replica = databases.follows();
             // Recheck leadership to confirm that it did not change while `term` was being read.
-            let result =
-                if cluster.lead(group) == Some(lead) { databases.obey(term, number, master) } else { Ok(None) };
+            let result = match cluster.lead(group) == Some(lead) {
+                true => {
+                    databases.obey_order(term, number, master, &|| self.replica.is_linked(LinkMember { group, term }))
+                }
+                false => Ok(None),
+            };
 
             match result {
                 Ok(Some(term)) => accepted.push(LinkMember { group, term }),

@@ -1,31 +1,44 @@
-//! [`CopyGuard`]: stops a replica from replacing its data with a full resync that is known to be worse.
+//! [`CopyGuard`]: stops a replica from replacing its data with a full resync that may be worse.
 //!
 //! A master reports its [condition](MasterCondition) in the handshake. A restore writes a random restore ID to the data
-//! directory, and each replica records the ID of the master that its data came from. A cluster reports its own ID,
-//! which changes when it is restored, recovered or created again.
+//! directory, and a cluster reports its own ID, which changes when it is restored, recovered or created again. Each
+//! replica records the ID of the master that its data came from: a standalone server in a file, and a cluster in the
+//! data of [each group](Followed), where it outlives leaders and restarts.
 //!
 //! | the master | a replica with keys |
 //! |---|---|
-//! | has a different ID, so it has restored a backup | refuses to resync until `REPLICAOF` names that master again, unless it was just restored itself |
+//! | has a different ID, or its answer cannot be read | refuses to resync until `REPLICAOF` names that master again, unless it was just restored itself |
+//! | has no ID, no keys and a new stream | refuses likewise if it is a cluster |
 //! | has corrupt files | refuses a resync that would flush its data first |
 //!
-//! **Invariant:** only an operator can roll a replica back to a backup. **Tripped by**
-//! `replica_follows_restored_master`.
+//! A node cannot see the keys of groups that it does not lead, so a cluster with several groups always counts as having
+//! keys.
 //!
-//! **Limits:** both servers need release 0.2.0 or later. A cluster that follows a master has no guard.
+//! **Invariant:** only an operator can roll a replica back to a backup. **Tripped by**
+//! `replica_follows_restored_master` and `standby_forgets_its_source`.
+//!
+//! **Limits:** Redis, releases before 0.2.0 and a standalone server that was never restored have no ID. If such a master
+//! loses its data and accepts a write before its replica reconnects, that looks like an ordinary restart.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use crate::base::ErrorKind;
+use crate::command::replica::{AnnouncedCopy, Target};
 use crate::env::{Disk, Env, read_file, write_file_atomic};
 use crate::planted;
 use crate::replication::psync::MasterCondition;
 use crate::repository::restore::RESTORE_FILE;
 use crate::server::error::{ServerError, failure};
+use crate::server::host::{HostEnv, Mutex};
 use crate::server::replication::Replication;
+use aidb_command::internal::{DatabasesExt, Followed, UNKNOWN_RESTORE};
 
-pub(crate) const MASTER_IS_RESTORED: &str = "the master has restored a backup, and this replica may have later \
+const MASTER_IS_RESTORED: &str = "the master has restored a backup or lost its data, and this replica may have later \
     writes. To keep them, send REPLICAOF NO ONE here and make the master a replica of this server. To discard them, \
     send REPLICAOF with that master here";
+const MASTER_IS_UNKNOWN: &str = "the master gave no readable answer to REPLCONF, so it may have restored a backup or \
+    lost its data. Check that masteruser may run REPLCONF there. To replace this replica's data anyway, send \
+    REPLICAOF with that master here";
 
 /// Suffix in the [`RESTORE_FILE`] that marks a restore ID inherited from a master.
 const FOLLOWED: &str = " followed";
@@ -40,19 +53,58 @@ pub(crate) struct CopyGuard {
     is_own_restore: AtomicBool,
     /// Whether an operator chose the master with `REPLICAOF` and the first sync is still pending.
     has_consent: AtomicBool,
-    refuses_restored: AtomicBool,
+    /// Why the last full resync was refused.
+    refusal: Mutex<Option<&'static str>>,
+}
+
+/// A full resync that the guard has accepted.
+pub(super) struct AcceptedCopy {
+    pub(super) announced: AnnouncedCopy,
+    /// Whether it still has to be [refused](Replication::refuse_empty_copy) if it turns out to have no keys.
+    pub(super) refuses_empty: bool,
+}
+
+/// How the stream that a master announces relates to a replica's position.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Continuity {
+    /// The replica has never synced.
+    NoPosition,
+    /// It is the replica's stream, at the same or a later offset.
+    SameStream,
+    OtherStream,
+}
+
+/// Returns why a replica with keys must refuse a full resync from a master with the ID `restore`.
+fn refusal(followed: Followed, restore: u64, continuity: Continuity) -> Option<&'static str> {
+    match followed.restore {
+        _ if followed.has_consent => None,
+        None if continuity == Continuity::NoPosition => None,
+        _ if restore == UNKNOWN_RESTORE => Some(MASTER_IS_UNKNOWN),
+        Some(recorded) => (recorded != restore).then_some(MASTER_IS_RESTORED),
+        // An earlier release has synced this group, without recording the ID.
+        None => (restore != 0 && continuity == Continuity::OtherStream).then_some(MASTER_IS_RESTORED),
+    }
 }
 
 impl CopyGuard {
-    /// Records whether the latest `REPLICAOF` permits replacing the data with the master's.
+    /// Records whether the latest `REPLICAOF` permits replacing a standalone server's data with the master's.
     pub(crate) fn set_consent(&self, has_consent: bool) {
         self.has_consent.store(has_consent, Relaxed);
-        self.refuses_restored.store(false, Relaxed);
+        self.clear_refusal();
     }
 
-    /// Returns whether the last full resync was refused because the master had restored a backup.
-    pub(crate) fn refuses_restored(&self) -> bool {
-        self.refuses_restored.load(Relaxed)
+    pub(super) fn clear_refusal(&self) {
+        *self.refusal.lock() = None;
+    }
+
+    /// Returns why the last full resync was refused, if it waits for an operator.
+    pub(crate) fn refusal(&self) -> Option<&'static str> {
+        *self.refusal.lock()
+    }
+
+    fn refuse(&self, text: &'static str) -> ServerError {
+        *self.refusal.lock() = Some(text);
+        text.into()
     }
 }
 
@@ -72,7 +124,7 @@ impl Replication {
         let followed = text.trim().strip_suffix(FOLLOWED);
         let number = u64::from_str_radix(followed.unwrap_or(text.trim()), 16);
         self.guard.is_own_restore.store(followed.is_none() && number.is_ok(), Relaxed);
-        self.guard.restore.store(number.unwrap_or(u64::MAX), Relaxed);
+        self.guard.restore.store(number.unwrap_or(UNKNOWN_RESTORE), Relaxed);
         Ok(())
     }
 
@@ -85,42 +137,104 @@ impl Replication {
         }
     }
 
-    /// Checks that a full resync from `master` may replace the data.
-    pub(super) fn check_copy(&self, master: MasterCondition) -> Result<(), ServerError> {
-        if self.cluster.is_some() || self.is_empty() {
+    /// Returns where the data of `target` came from.
+    fn followed(&self, target: &Target<'_, HostEnv>) -> Result<Followed, ServerError> {
+        if self.cluster.is_some() {
+            planted!(self.env, "standby_forgets_its_source" => return Ok(Followed { restore: None, has_consent: true }));
+            return Ok(target.databases.followed()?);
+        }
+        let has_consent = self.guard.has_consent.load(Relaxed) || self.guard.is_own_restore.load(Relaxed);
+        Ok(Followed { restore: Some(self.guard.restore.load(Relaxed)), has_consent })
+    }
+
+    /// Checks that a full resync from `master` may replace the data of `targets`.
+    pub(super) fn check_copy(
+        &self,
+        targets: &[Target<'_, HostEnv>],
+        master: MasterCondition,
+        announced: AnnouncedCopy,
+    ) -> Result<AcceptedCopy, ServerError> {
+        let has_keys = !self.backend.has_one_group() || !self.is_empty();
+        let mut refuses_empty = false;
+        for target in targets.iter().filter(|_| has_keys) {
+            let followed = self.followed(target)?;
+            let continuity = self.continuity(target, &announced)?;
+            let refusal = refusal(followed, master.restore, continuity);
+            planted!(self.env, "replica_follows_restored_master" => let refusal = None);
+            if let Some(text) = refusal {
+                return Err(self.guard.refuse(text));
+            }
+            refuses_empty |= master.restore == 0 && !followed.has_consent && continuity == Continuity::OtherStream;
+        }
+
+        self.guard.clear_refusal();
+        if has_keys && master.is_damaged && self.flushes_before_copy() {
+            return Err("it has damaged files, so this replica keeps its data: see INFO disk there".into());
+        }
+
+        // A cluster records the ID before the data, so that its next leader accepts this master and no other.
+        if self.cluster.is_some() {
+            self.note_master(targets, master)?;
+        }
+        Ok(AcceptedCopy { announced, refuses_empty: refuses_empty && self.cluster.is_some() })
+    }
+
+    fn continuity(&self, target: &Target<'_, HostEnv>, copy: &AnnouncedCopy) -> Result<Continuity, ServerError> {
+        // A standalone server always knows its ID, and may need this resync because it cannot read its position.
+        if self.cluster.is_none() {
+            return Ok(Continuity::OtherStream);
+        }
+        Ok(match target.databases.stream_state()? {
+            Some((at, history)) if history.id == copy.history.id && at.offset <= copy.offset => Continuity::SameStream,
+            None if !target.databases.has_stream()? => Continuity::NoPosition,
+            _ => Continuity::OtherStream,
+        })
+    }
+
+    /// Refuses a master that has come back empty, also once it has keys again. Returns the reason.
+    pub(super) fn refuse_empty_copy(&self, targets: &[Target<'_, HostEnv>]) -> ServerError {
+        for target in targets {
+            if let Err(error) = target.databases.note_followed(target.term, Some(UNKNOWN_RESTORE)) {
+                return error.into();
+            }
+        }
+        self.guard.refuse(MASTER_IS_RESTORED)
+    }
+
+    /// Records that `targets` replicate `master`, which uses up an operator's consent. Blocks on disk I/O.
+    pub(super) fn note_master(
+        &self,
+        targets: &[Target<'_, HostEnv>],
+        master: MasterCondition,
+    ) -> Result<(), ServerError> {
+        self.guard.set_consent(false);
+        let restore = Some(master.restore).filter(|restore| *restore != UNKNOWN_RESTORE);
+        if self.cluster.is_none() {
+            self.write_restore(restore.unwrap_or(self.guard.restore.load(Relaxed)));
             return Ok(());
         }
-        let is_restored = ![0, self.guard.restore.load(Relaxed)].contains(&master.restore);
-        planted!(self.env, "replica_follows_restored_master" => let is_restored = false);
-        let refuses = is_restored && !self.guard.has_consent.load(Relaxed) && !self.guard.is_own_restore.load(Relaxed);
-        self.guard.refuses_restored.store(refuses, Relaxed);
 
-        if refuses {
-            return Err(MASTER_IS_RESTORED.into());
-        }
-        if master.is_damaged && self.flushes_before_copy() {
-            return Err("it has damaged files, so this replica keeps its data: see INFO disk there".into());
+        for target in targets {
+            match target.databases.note_followed(target.term, restore) {
+                // The group's next leader opens its own link.
+                Err(error) if *error.kind() == ErrorKind::NotLeader => {}
+                noted => noted?,
+            }
         }
         Ok(())
     }
 
-    /// Records the master's restore ID after a successful sync. Blocks on disk I/O.
-    pub(super) fn note_master(&self, master: MasterCondition) {
-        self.guard.has_consent.store(false, Relaxed);
-        self.guard.refuses_restored.store(false, Relaxed);
-        if self.cluster.is_some() {
-            return;
-        }
-
+    /// Stores the restore ID that a standalone server has inherited from its master.
+    fn write_restore(&self, restore: u64) {
         let was_own_restore = self.guard.is_own_restore.swap(false, Relaxed);
-        let previous = self.guard.restore.swap(master.restore, Relaxed);
-        if previous == master.restore && !was_own_restore {
+        let previous = self.guard.restore.swap(restore, Relaxed);
+        if previous == restore && !was_own_restore {
             return;
         }
 
         let dir = self.config().data_dir.clone();
         let disk = self.env.disk();
-        let text = format!("{:016x}{FOLLOWED}\n", master.restore);
+        let text = format!("{restore:016x}{FOLLOWED}\n");
         let written =
             disk.create_dir_all(&dir).and_then(|()| write_file_atomic(disk, &dir.join(RESTORE_FILE), text.as_bytes()));
         if let Err(error) = written {
@@ -137,6 +251,30 @@ impl Replication {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_recorded_master_is_accepted_without_consent() {
+        use Continuity::{NoPosition, OtherStream, SameStream};
+
+        for (recorded, reported, continuity, expected) in [
+            (Some(7), 7, OtherStream, None),
+            (Some(0), 0, OtherStream, None),
+            (Some(7), 8, SameStream, Some(MASTER_IS_RESTORED)),
+            (Some(0), 8, OtherStream, Some(MASTER_IS_RESTORED)),
+            (Some(7), 0, OtherStream, Some(MASTER_IS_RESTORED)),
+            (Some(7), 8, NoPosition, Some(MASTER_IS_RESTORED)),
+            (Some(UNKNOWN_RESTORE), 0, OtherStream, Some(MASTER_IS_RESTORED)),
+            (Some(0), UNKNOWN_RESTORE, SameStream, Some(MASTER_IS_UNKNOWN)),
+            (Some(UNKNOWN_RESTORE), UNKNOWN_RESTORE, OtherStream, Some(MASTER_IS_UNKNOWN)),
+            (None, 8, NoPosition, None),
+            (None, 8, SameStream, None),
+            (None, 8, OtherStream, Some(MASTER_IS_RESTORED)),
+        ] {
+            let followed = Followed { restore: recorded, has_consent: false };
+            assert_eq!(refusal(followed, reported, continuity), expected, "{recorded:?} and {reported}");
+            assert_eq!(refusal(Followed { has_consent: true, ..followed }, reported, continuity), None);
+        }
+    }
 
     /// Other releases read this text from disk, so it must not be reworded.
     #[test]

@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
 
 use super::apply::Applier;
+use super::guard::AcceptedCopy;
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::command::replica::{self, AnnouncedCopy};
@@ -212,15 +213,15 @@ impl Link<'_> {
                 None
             }
             Outcome::Copy { id, offset, end } => {
-                self.replication.check_copy(condition)?;
+                let history = History { master: Some(self.master.clone()), ..History::new(parse(id)?) };
+                let copy = self.replication.check_copy(&targets, condition, AnnouncedCopy { history, offset, end })?;
                 self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
                 self.replication.repair.wants_copy.store(false, Ordering::Relaxed);
                 // Acknowledge offset 0 until the snapshot is loaded, so that the master does not count the old data.
                 self.status.set_offsets(offset, 0);
                 self.replication.env.reached("server.full_copy");
                 tracing::info!(%host, %port, "starting a full resync from the master");
-                let history = History { master: Some(self.master.clone()), ..History::new(parse(id)?) };
-                Some(AnnouncedCopy { history, offset, end })
+                Some(copy)
             }
         };
         self.apply(stream, input, targets.iter().map(LinkMember::of).collect(), copy, condition).await
@@ -233,7 +234,7 @@ impl Link<'_> {
         stream: impl AsyncRead + AsyncWrite,
         input: Vec<u8>,
         members: Vec<LinkMember>,
-        copy: Option<AnnouncedCopy>,
+        copy: Option<AcceptedCopy>,
         condition: MasterCondition,
     ) -> Result<Infallible, ServerError> {
         let config = self.replication.config();
@@ -243,15 +244,15 @@ impl Link<'_> {
             is_plain.then(|| config.data_dir.join(name)),
             self.replication.backend.process_limit(),
         ));
-        let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
+        let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.announced.end));
         let spool_guard = SpoolGuard(spool.clone());
         let (ended, mut end) = oneshot::channel();
         let replication = self.replication.clone();
         let status = self.status.clone();
         let runtime = Host::current();
-        let applier = Applier { replication, status, spool: spool.clone(), runtime };
+        let applier = Applier { replication, status, spool: spool.clone(), runtime, master: condition };
         let run = move || {
-            let outcome = applier.run(&members, copy, condition);
+            let outcome = applier.run(&members, copy);
             // Ignore the result: the link may have ended first.
             let _ = ended.send(outcome);
         };

@@ -102,7 +102,7 @@ impl ReplicaState {
         }
     }
 
-    /// Starts `term` with no links. Returns false if this term or a later one has already started.
+    /// Starts `term`, with no links if the master changes. Returns false if this term or a later one has already started.
     pub(super) fn begin(&self, term: u64, master: Option<Master>, now: Mono) -> bool {
         let mut following = self.following.lock();
         if term <= following.term {
@@ -110,9 +110,13 @@ impl ReplicaState {
         }
         self.has_master.store(master.is_some(), Ordering::Relaxed);
         self.is_emptied.fetch_and(master.is_some(), Ordering::Relaxed);
-        let last_repair = following.last_repair;
-        let was_up = master.is_some() && following.was_linked();
-        *following = FollowState { term, master, links: Vec::new(), partial_since: Some(now), last_repair, was_up };
+        if master.is_some() && master == following.master {
+            following.term = term;
+        } else {
+            let last_repair = following.last_repair;
+            let was_up = master.is_some() && following.was_linked();
+            *following = FollowState { term, master, links: Vec::new(), partial_since: Some(now), last_repair, was_up };
+        }
         drop(following);
         self.changed.notify_waiters();
         true
@@ -126,6 +130,12 @@ impl ReplicaState {
             following.links = links;
             following.partial_since = if covers_all_slots { None } else { following.partial_since.or(Some(now)) };
         }
+    }
+
+    /// Returns whether a link that is up feeds `member`.
+    pub(super) fn is_linked(&self, member: LinkMember) -> bool {
+        let links = self.following.lock().links.clone();
+        links.iter().any(|link| link.state() == LinkState::Up && link.members.lock().contains(&member))
     }
 
     /// Creates and registers a standalone server's link for `term`.

@@ -12,6 +12,7 @@
 //! **Checked by** `load_writes_nothing_for_a_later_leader`, `the_latest_directive_wins` and
 //! `sim/src/check/quiescence.rs`.
 
+use super::followed::{Followed, last_order};
 use super::propagator::Propagator;
 use super::stream_records::{put_records, stream_history, stream_state};
 use crate::base::Result;
@@ -19,7 +20,7 @@ use crate::command::db::locks::locking::LockManager;
 use crate::command::store::Store;
 use crate::env::{Env, Mutex, MutexGuard};
 use crate::lsm::WriteBatch;
-use crate::replication::position::{ORDER_KEY, decode_order, encode_order};
+use crate::replication::position::{ORDER_KEY, encode_order};
 use crate::replication::{History, ReplicationId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -140,12 +141,13 @@ impl<E: Env> Following<E> {
         term: u64,
         number: u64,
         master: Option<&(String, u16)>,
+        is_linked: &dyn Fn() -> bool,
     ) -> Result<Option<u64>> {
         // Hold the layout lock so that the databases cannot be reopened, which would end the term.
         let _layout = locks.layout();
         let mut current = self.lock_term();
         let is_current = current.term() == term;
-        let last_applied = self.store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0);
+        let last_applied = last_order(&*self.store)?;
         if !is_current || last_applied > number {
             return Ok(None);
         }
@@ -162,6 +164,11 @@ impl<E: Env> Following<E> {
         let mut writes = WriteBatch::new();
         writes.put(ORDER_KEY, encode_order(number));
         put_records(&mut writes, history.as_ref(), None);
+        if master.is_some() {
+            // Tools repeat the directive, so naming the connected master does not authorize a later rollback.
+            let has_consent = master_changed || !is_linked();
+            Followed { has_consent, ..Followed::read(&*self.store)? }.put(&mut writes, number);
+        }
         self.store.write(&mut writes)?;
 
         self.has_master.store(master.is_some(), Ordering::Release);
@@ -170,6 +177,29 @@ impl<E: Env> Following<E> {
         }
         current.advance();
         Ok(Some(term + 1))
+    }
+
+    /// Uses up a cluster group's consent, and stores `restore` if there is one. Does nothing if `term` has ended.
+    pub(in crate::command::db) fn note_followed(
+        &self,
+        locks: &LockManager<E>,
+        term: u64,
+        restore: Option<u64>,
+    ) -> Result<()> {
+        let _layout = locks.layout();
+        let current = self.lock_term();
+        if current.term() != term {
+            return Ok(());
+        }
+
+        let before = Followed::read(&*self.store)?;
+        let after = Followed { restore: restore.or(before.restore), has_consent: false };
+        if after != before {
+            let mut writes = WriteBatch::new();
+            after.put(&mut writes, 0);
+            self.store.write(&mut writes)?;
+        }
+        Ok(())
     }
 
     /// Stores a new replication history. Does nothing if `term` has ended.

@@ -4,6 +4,7 @@
 //! | type | owns |
 //! |---|---|
 //! | [`Following`](following::Following) | whether the databases follow a master, and the term |
+//! | [`Followed`](followed::Followed) | which dataset a cluster group replicates |
 //! | [`Propagator`](propagator::Propagator) | the replication stream; writes each batch to stream, log and store |
 //! | [`ClusterStream`](cluster_stream::ClusterStream) | lets a cluster's next leader continue the stream |
 //! | [`CurrentLog`](current_log::CurrentLog) | the command log, if there is one |
@@ -14,6 +15,7 @@
 pub(super) mod cluster_stream;
 pub(super) mod current_log;
 pub(super) mod follow;
+pub(crate) mod followed;
 pub(super) mod following;
 pub(super) mod functions;
 pub(super) mod loading;

@@ -17,7 +17,7 @@
 //! `group_that_is_ahead_asks_for_itself_when_the_id_changes`.
 
 mod apply;
-mod copy;
+pub(crate) mod copy;
 #[cfg(test)]
 mod tests;
 

@@ -196,6 +196,30 @@ fn the_latest_directive_wins() {
 }
 
 #[test]
+fn a_later_leader_knows_the_source_and_the_consent() {
+    let group = &groups()[0];
+    let master = Some(("master".to_owned(), 1));
+    let at_next_leader = || {
+        group.reopen(|| ()).and_then(|()| group.resume_following()).unwrap();
+        let followed = group.followed().unwrap();
+        (followed.restore, followed.has_consent)
+    };
+    assert_eq!(at_next_leader(), (None, true));
+
+    let ended_term = group.term();
+    group.note_followed(group.term(), Some(7)).unwrap();
+    assert_eq!(at_next_leader(), (Some(7), false));
+    group.note_followed(ended_term, Some(8)).unwrap();
+    group.obey(group.term(), 1, master.as_ref()).unwrap();
+    assert_eq!(at_next_leader(), (Some(7), false), "a new leader applies the old directive again");
+
+    group.obey_order(group.term(), 2, master.as_ref(), &|| true).unwrap();
+    assert_eq!(at_next_leader(), (Some(7), false), "the link was up");
+    group.obey_order(group.term(), 3, master.as_ref(), &|| false).unwrap();
+    assert_eq!(at_next_leader(), (Some(7), true));
+}
+
+#[test]
 fn load_writes_nothing_for_a_later_leader() {
     let groups = groups();
     let mut loading = groups[0].begin_loading(Context::default()).unwrap();
