@@ -383,6 +383,26 @@ fn a_killed_client_writes_nothing() {
     });
 }
 
+#[test]
+fn a_running_transaction_keeps_its_permissions_and_scripts() {
+    for bug in ["acl_revoked_in_exec", "acl_revoked_in_script", "server_scripts_change_in_exec"] {
+        assert_detects_within(60, bug, "wrong-report", |seed, planted| {
+            case_without_faults(seed, Topology::Single, &[], Vec::new(), planted)
+        });
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "long: run with --ignored"]
+fn a_standby_cluster_refuses_a_replaced_master() {
+    for groups in [1, 3] {
+        assert_detects("standby_forgets_its_source", "data-given-up", |seed, planted| {
+            case_without_faults(seed, Topology::Cluster { nodes: 3, groups }, &[], Vec::new(), planted)
+        });
+    }
+}
+
 /// Returns whether some seed detects `bug` with a single operator step, and passes without the bug.
 fn step_detects(bug: &str, topology: Topology, more_flags: &[&str], action: &Action) -> bool {
     let flags = [&["scrub-every 2s", "memtable-bytes 65536", "http-port 9121"], more_flags].concat();

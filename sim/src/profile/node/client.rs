@@ -10,7 +10,7 @@ use super::supervisor::PORT;
 use crate::SimEnv;
 use crate::check::redis::reply::Reply;
 use crate::check::server::errors::{cause_in, code, is_failure, is_whole};
-use crate::host::{self, Stream, name_of};
+use crate::host::{self, Listener, OUTSIDE, Stream, name_of};
 use crate::roll;
 use crate::runtime::exemptions::{ABRUPT, Cause, DISK, Nodes, applies, count, is_exempt, lately, since};
 use crate::runtime::scheduler::NODES_MAX;
@@ -180,6 +180,12 @@ impl Connection {
         let opened_ns = now_ns();
         let stream = block_until(deadline_ns, Stream::connect(address))?;
         Ok(Connection { stream, input: Vec::new(), node, opened_ns })
+    }
+
+    /// Waits for a node to connect to the clients' machine.
+    pub(super) fn accept(listener: &Listener, deadline_ns: u64) -> io::Result<Connection> {
+        let (stream, _) = block_until(deadline_ns, poll_fn(|context| listener.poll_accept(context).map(Ok)))?;
+        Ok(Connection { stream, input: Vec::new(), node: OUTSIDE, opened_ns: now_ns() })
     }
 
     /// Returns whether a connection that failed with `error` was closed gracefully, after all its writes were answered.

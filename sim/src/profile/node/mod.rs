@@ -26,6 +26,7 @@
 //! | `failover.rs` | exactly-once execution across leader changes and broken links |
 //! | `name_index.rs` | switching the name index on and off, and scans by prefix |
 //! | `standby.rs`, `leader_zone.rs` | a replica of a cluster whose leader changes; a preferred zone for that leader |
+//! | `source.rs` | the cluster as the standby of a master that loses its data |
 //! | `fencing.rs` | clients that are killed while they write |
 //! | `backups.rs`, `restores.rs` | backups and health checks; restoring a master from backup |
 //! | `disks.rs` | corrupted, slow and hung disks; stopping each node as soon as the previous one is ready |
@@ -43,7 +44,7 @@
 //! |---|---|---|
 //! | backup consistency | `check/cut.rs` | `backup-gap` |
 //! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
-//! | automatic repairs | `fault_scenarios.rs`, `restores.rs` | `data-given-up` |
+//! | automatic repairs | `fault_scenarios.rs`, `restores.rs`, `source.rs` | `data-given-up` |
 //! | space and memory | `bounds.rs`, `client_memory.rs`, `command_memory.rs` | `unbounded` |
 //! | links | `impostors.rs` | `stranger-admitted` |
 //! | restores | `backups.rs` | `lost-backup` |
@@ -96,6 +97,7 @@ mod restores;
 pub(crate) mod rules;
 mod settings;
 mod shared;
+mod source;
 mod staging;
 mod standby;
 mod supervisor;

@@ -76,7 +76,9 @@ pub(super) fn install(shared: Shared, driver: SimEnv) {
             releases::on_gate_event(&shared, node, *event);
         } else if let Some(event) = event.downcast_ref::<AttachmentEvent>() {
             let place = Place { node, group: 0, fiber: world().running().unwrap_or(0) };
-            report(shared.with(|state| state.model.check_attachment(place, event)));
+            if !shared.with(|state| state.has_foreign_data) {
+                report(shared.with(|state| state.model.check_attachment(place, event)));
+            }
         } else if let Some((host, _)) = event.downcast_ref::<(String, u16)>() {
             report(admin_requests::check_successor(&shared, node, host));
         } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {
@@ -154,6 +156,9 @@ fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
 /// Forwards a database event to the model.
 fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     let (Caller::Fiber(world, fiber), Some(shared)) = (caller(), current()) else { return };
+    if shared.with(|state| state.has_foreign_data) {
+        return;
+    }
     let group = shared.with(|state| part_of(databases.slots().start, state.model.groups));
     let place = Place { node: host::process(&world).node, group, fiber };
 

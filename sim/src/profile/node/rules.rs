@@ -43,6 +43,7 @@ const RULES: &[&str] = &[
     "a server recovers from a disk error without a restart",
     "a server reports the memory that it holds",
     "a server that rejects writes is not ready",
+    "a standby cluster refuses a replaced master",
     "a surviving node leaves no outcome unknown",
     "a trouble begins",
     "a write is synced in time",

@@ -150,6 +150,8 @@ pub(super) struct State {
     pub(super) has_burst: bool,
 
     pub(super) standby: super::standby::Standby,
+    /// Whether the cluster follows a master that the model does not know.
+    pub(super) has_foreign_data: bool,
     pub(super) model: ServerModel,
     /// The replica checker for each group.
     #[cfg(target_os = "linux")]

@@ -10,6 +10,7 @@
 //! | `status.rs` | `INFO`, `CLUSTER`, the health probes and `/metrics`, against the model and the disk |
 //! | `limits.rs` | each limit rejects work while it is exceeded, and only then |
 //! | `administration.rs` | settings, users and scripts read back as they were written |
+//! | `transactions.rs` | a running transaction keeps its permissions and scripts |
 //! | `probe.rs` | the connection that audits use |
 
 mod administration;
@@ -18,6 +19,7 @@ mod counters;
 mod limits;
 mod probe;
 mod status;
+mod transactions;
 
 use super::backups::HTTP_FLAG;
 use super::case::{MASTER, Topology};
@@ -39,7 +41,7 @@ type AuditResult<T = ()> = Result<T, String>;
 /// A rule, the topologies in which it applies, and its check.
 type AuditRule = (&'static str, fn(Topology) -> bool, fn(&mut Audit<'_>) -> AuditResult);
 
-pub(super) const AUDITS: [AuditRule; 11] = [
+pub(super) const AUDITS: [AuditRule; 12] = [
     ("a node reports its keys, role and health", |_| true, status::check_nodes),
     ("a server reports its saves and compactions", is_single, status::check_jobs),
     (
@@ -55,6 +57,7 @@ pub(super) const AUDITS: [AuditRule; 11] = [
     ("a script stays cached until a flush", is_single, administration::check_scripts),
     ("commands without arguments succeed", is_single, administration::check_bare_commands),
     ("CONFIG SET changes all of its settings or none", is_single, administration::check_settings),
+    ("a running transaction is not affected by other clients", |_| true, transactions::check),
 ];
 
 /// Overrides the generated settings that would close an audit's connections or reject its writes.
