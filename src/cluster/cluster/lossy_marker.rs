@@ -6,18 +6,19 @@
 //! **Invariant:** lossy tables are served only if the node has no peers or an operator has requested a recovery.
 //! **Tripped by** `repair_trusts_lossy_tables`.
 
+use super::file_check::exists;
 use super::stopped::find_node;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, OpenMode, write_file_atomic};
+use crate::env::{Disk, Env, write_file_atomic};
 use crate::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
 use crate::lsm::set_aside::{DAMAGED_DIR, LOSSY};
 use crate::planted;
 use std::path::Path;
 
 /// Returns whether the tables in `dir` are marked lossy.
-pub(crate) fn is_lossy<E: Env>(env: &E, dir: &Path) -> bool {
-    planted!(env, "repair_trusts_lossy_tables" => return false);
-    env.disk().open(&dir.join(LOSSY), OpenMode::Read).is_ok()
+pub(crate) fn is_lossy<E: Env>(env: &E, dir: &Path) -> Result<bool> {
+    planted!(env, "repair_trusts_lossy_tables" => return Ok(false));
+    exists(env, &dir.join(LOSSY))
 }
 
 pub(crate) fn unmark<E: Env>(env: &E, dir: &Path) -> Result<()> {
@@ -39,7 +40,7 @@ pub fn has_tables_of_node<E: Env>(env: &E, dir: &Path) -> bool {
 /// # Errors
 /// Same as [`repair`](crate::repair).
 pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions) -> Result<RepairReport> {
-    if options.dry_run || is_lossy(env, dir) {
+    if options.dry_run || is_lossy(env, dir)? {
         return repair_in(env, dir, options);
     }
 

@@ -9,6 +9,7 @@
 //! election rule, that replica has every committed entry that any of them has. The other replicas are rolled forward to
 //! the same entry and used wherever the latest is corrupt.
 
+use super::file_check::{exists, is_absent};
 use super::frozen::Frozen;
 use super::lossy_marker::is_lossy;
 use super::metadata::stored;
@@ -16,7 +17,7 @@ use super::node::LOG_DIR;
 use super::replica::{Pending, ReplicaStore};
 use super::spliced::SplicedStore;
 use crate::base::{Error, Result};
-use crate::env::{Disk, Env, OpenMode};
+use crate::env::{Disk, Env};
 use crate::lsm::{Durability, Engine, Options};
 use crate::raft::{EntryId, StoppedGroup, StoppedLog};
 use crate::store::Store;
@@ -59,8 +60,13 @@ fn data_group_count(groups: usize) -> usize {
 /// Locates a node's data, given either the server directory or the data directory itself.
 pub fn find_node<E: Env>(env: &E, dir: &Path) -> Option<PathBuf> {
     let is_node = |dir: &PathBuf| {
-        let has = |name: &str| env.disk().open(&dir.join(name), OpenMode::Read).is_ok();
-        has("CURRENT") && env.disk().list(&dir.join(LOG_DIR)).is_ok_and(|files| !files.is_empty())
+        // Unreadable files still make a node, so that opening it reports the error.
+        let has_log =
+            || env.disk().list(&dir.join(LOG_DIR)).map_or_else(|error| !is_absent(&error), |files| !files.is_empty());
+        match exists(env, &dir.join("CURRENT")) {
+            Ok(has_engine) => has_engine && has_log(),
+            Err(_) => env.disk().list(dir).is_ok() && has_log(),
+        }
     };
     [dir.to_path_buf(), dir.join(NODE_DIR)].into_iter().find(is_node)
 }
@@ -94,7 +100,7 @@ impl<E: Env> Stopped<E> {
             lacks_past |= index < data_groups && group.is_new();
             groups.push(Some(StoppedReplica { store, applied, last: group.last() }));
         }
-        Ok(Stopped { engine, log, groups, data_groups, cluster, lacks_past, is_lossy: is_lossy(env, dir) })
+        Ok(Stopped { engine, log, groups, data_groups, cluster, lacks_past, is_lossy: is_lossy(env, dir)? })
     }
 
     /// Returns a group's most up-to-date replica and its last index, ignoring nodes that never finished catching up.

@@ -63,7 +63,7 @@ fn find<E: Env>(
         let (dir, options) = quarantine.locate(number, options);
         let engine = Engine::open_read_only_in(env.clone(), &dir, without_wal(&options))?;
         // The lossy marker is written before a repaired engine can open.
-        if losses == Losses::Refused && is_lossy(env, &dir) {
+        if losses == Losses::Refused && is_lossy(env, &dir)? {
             return Ok(None);
         }
         for need in needs {

@@ -156,7 +156,7 @@ impl<P: Platform> Membership<P> {
         Ok(Arc::new(Membership {
             node: Arc::new(node),
             repairs,
-            former_clusters: if cluster == 0 { recovery::former_clusters(&dir) } else { Vec::new() },
+            former_clusters: if cluster == 0 { recovery::former_clusters(&dir)? } else { Vec::new() },
             has_caught_up: AtomicBool::new(false),
             has_fallen_behind: AtomicBool::new(false),
             links,

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use super::Failure;
 use crate::base::Error;
 use crate::base::hash::hash64;
-use crate::env::{Disk, OpenMode, read_file, write_file_atomic};
+use crate::cluster::file_check::exists;
+use crate::env::{Disk, read_file, write_file_atomic};
 use crate::failure;
 use crate::lsm::set_aside::DAMAGED_DIR;
 use crate::runtime::Platform;
@@ -115,14 +116,22 @@ impl<P: Platform> NodeDir<P> {
     }
 
     pub fn has(&self, file: NodeFile) -> bool {
-        // A node that has ever started had an engine, even if it is now lost or quarantined.
-        P::current().disk().open(&self.path(file), OpenMode::Read).is_ok()
-            || file == NodeFile::Engine && self.has(NodeFile::Incarnations)
+        match file {
+            // A node that has ever started had an engine, even if it is now lost or quarantined.
+            NodeFile::Engine => self.may_have(file) || self.may_have(NodeFile::Incarnations),
+            _ => exists(&P::current(), &self.path(file)).is_ok_and(|exists| exists),
+        }
+    }
+
+    /// Returns whether `file` exists or is unreadable, in which case the directory must not be treated as new.
+    fn may_have(&self, file: NodeFile) -> bool {
+        exists(&P::current(), &self.path(file)).unwrap_or(true)
     }
 
     /// Returns whether the directory holds node data or records membership in a cluster.
     pub fn has_cluster(&self) -> bool {
-        [NodeFile::Engine, NodeFile::Member, NodeFile::Founder, NodeFile::Lost].into_iter().any(|file| self.has(file))
+        self.has(NodeFile::Engine)
+            || [NodeFile::Member, NodeFile::Founder, NodeFile::Lost].into_iter().any(|file| self.may_have(file))
     }
 
     /// Reads a file. Returns `None` if it does not exist.

@@ -28,12 +28,13 @@ use super::node_list::NodeList;
 use super::repair::try_restore_quarantined;
 use super::settings::SettingNames;
 use super::{Failure, Program};
+use crate::cluster::file_check::{exists, is_absent};
 use crate::cluster::format::{APPLIED, Applied, CUT};
 use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
 use crate::cluster::metadata::{ClusterMetadata, stored};
 use crate::cluster::unquarantine::Losses;
 use crate::cluster::{Bootstrap, Stopped, find_node};
-use crate::env::{Disk, OpenMode, read_file, write_file_atomic};
+use crate::env::{Disk, read_file, write_file_atomic};
 use crate::failure;
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Options, WriteBatch};
@@ -79,8 +80,8 @@ fn sibling_dir<P: Platform>(dir: &NodeDir<P>, suffix: &str) -> NodeDir<P> {
     NodeDir::new(name)
 }
 
-fn is_recovered<P: Platform>(dir: &NodeDir<P>) -> bool {
-    P::current().disk().open(&dir.0.join(RECOVERED), OpenMode::Read).is_ok()
+fn is_recovered<P: Platform>(dir: &NodeDir<P>) -> crate::Result<bool> {
+    exists(&P::current(), &dir.0.join(RECOVERED))
 }
 
 fn rename<P: Platform>(from: &NodeDir<P>, to: &NodeDir<P>) -> Result<(), Failure> {
@@ -102,10 +103,10 @@ fn parse_cluster_ids(text: &str) -> Vec<u64> {
 pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_requested: bool) -> Result<(), Failure> {
     if !dir.has_cluster() {
         let new = sibling_dir(dir, ".recovering");
-        return if is_recovered(&new) { rename(&new, dir) } else { Ok(()) };
+        return if is_recovered(&new)? { rename(&new, dir) } else { Ok(()) };
     }
     // Until the new cluster has formed, this file is the only record of its predecessors.
-    if !is_requested && is_recovered(dir) && dir.has(NodeFile::Addresses) {
+    if !is_requested && is_recovered(dir)? && dir.has(NodeFile::Addresses) {
         let path = dir.0.join(RECOVERED);
         P::current().disk().remove(&path).map_err(|error| failure!("cannot remove {}: {error}", path.display()))?;
     }
@@ -125,9 +126,13 @@ pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &Sett
 }
 
 /// Lists the predecessor cluster IDs that a recovery recorded in `dir`.
-pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> Vec<u64> {
-    let bytes = read_file(P::current().disk(), &dir.0.join(RECOVERED)).unwrap_or_default();
-    parse_cluster_ids(&String::from_utf8_lossy(&bytes))
+pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> crate::Result<Vec<u64>> {
+    let path = dir.0.join(RECOVERED);
+    match read_file(P::current().disk(), &path) {
+        Ok(bytes) => Ok(parse_cluster_ids(&String::from_utf8_lossy(&bytes))),
+        Err(error) if is_absent(&error) => Ok(Vec::new()),
+        Err(error) => Err(crate::Error::io("read", &path, error)),
+    }
 }
 
 /// Lists the clusters that the one in `metadata` has replaced, oldest first.
@@ -172,7 +177,7 @@ impl<P: Platform> Recovery<'_, P> {
     #[inline(never)]
     pub(crate) fn run_with(self, reseed: Reseed<'_>) -> Result<(), Failure> {
         let setting = self.applicant.settings.program().names().recover;
-        if is_recovered(self.dir) {
+        if is_recovered(self.dir)? {
             logging::warn!(
                 %setting,
                 "the setting has no effect because this node has already recovered: start it once without the setting"

@@ -115,7 +115,7 @@ impl<P: Platform> Repairs<P> {
         let set_aside = SetAside::of(env.clone(), &dir.0, options);
         let may_restore = try_restore_quarantined(dir, &set_aside, options, Losses::Refused)?;
 
-        if lossy_marker::is_lossy(&env, &dir.0) {
+        if lossy_marker::is_lossy(&env, &dir.0)? {
             if has_replicas {
                 move_engine(&set_aside, "`aidb repair` has dropped entries")?;
             } else {

@@ -23,9 +23,10 @@ use crate::base::coding::get_u64;
 use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::bus::format::FrameKind;
+use crate::cluster::file_check::exists;
 use crate::cluster::format::{APPLIED, Applied};
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
-use crate::env::{Disk, EnvJoin, Mutex, Net, NodeId, OpenMode};
+use crate::env::{EnvJoin, Mutex, Net, NodeId};
 use crate::failure;
 use crate::lsm::{Durability, Options};
 use crate::membership::address::ListedNode;
@@ -497,10 +498,10 @@ fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
         return Ok(());
     }
 
-    let has = |file: &str| P::current().disk().open(&dir.join(file), OpenMode::Read).is_ok();
-    let problem = if has("NODES") || has("STARTS") {
+    let has = |file: &str| exists(&P::current(), &dir.join(file));
+    let problem = if has("NODES")? || has("STARTS")? {
         "a node's internal files: specify the directory above it"
-    } else if has("CURRENT") {
+    } else if has("CURRENT")? {
         "a database: specify an empty directory, and pass this one to Cluster::bootstrap_from"
     } else if NodeDir::<P>::within(dir).has_cluster() {
         "an aikv node: specify another directory"
