@@ -11,6 +11,7 @@ use crate::command::store::Store;
 use crate::command::{self, Batch, CommandFn, Context, Ctx, Databases, Failure, Outcome, Plan, db};
 use crate::env::Env;
 use crate::lsm::{ReadOnly, WriteBatch};
+use crate::persistence::append_only::{Files, Loaded, LogPaths, Replay};
 use crate::replication::ReplicationId;
 use crate::replication::psync::Handshake;
 use crate::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
@@ -26,7 +27,8 @@ pub use crate::command::repair::{
     Finding, check_repair_finished, format as repair_format, repair_copy, repair_directory,
 };
 pub use crate::command::replica::copy::load_copy_unless_empty;
-pub use crate::persistence::append_only::locate::locate_log;
+pub use crate::persistence::append_only::load::TailPolicy;
+pub use crate::persistence::append_only::locate::{exists, list, locate_log, logs_in, warning_about_other_logs};
 
 /// The restore ID of a master whose answer was missing, malformed or ambiguous.
 pub const UNKNOWN_RESTORE: u64 = crate::replication::psync::UNKNOWN_RESTORE;
@@ -113,6 +115,19 @@ pub fn has_server_data<E: Env>(engine: &ReadOnly<E>) -> bool {
 
 pub fn is_exhausted(pool: &MemoryPool) -> bool {
     command::request_memory::is_exhausted(pool, 0)
+}
+
+pub fn load_log<E: Env>(
+    env: &E,
+    databases: &Databases<E>,
+    paths: &LogPaths,
+    policy: TailPolicy,
+) -> Result<Option<command::append_only::LoadedLog>> {
+    command::append_only::load_with(env, databases, paths, policy)
+}
+
+pub fn replay_log(env: &impl Env, paths: &LogPaths, policy: TailPolicy, replay: &mut dyn Replay) -> Result<Loaded> {
+    Files::find(env, paths)?.load_with(env, paths, policy, replay)
 }
 
 pub fn need_of_key(key: &[u8]) -> Result<Option<Need<'static>>> {

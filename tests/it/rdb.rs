@@ -211,6 +211,33 @@ fn an_import_of_a_single_file_aof_includes_the_commands_after_its_snapshot() {
 }
 
 #[test]
+fn an_import_never_passes_over_a_log_in_silence() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let source = dir.path().join("source");
+    for name in ["orders.aof", "sessions.aof"] {
+        let server = Process::start(&source, &[MEMORY, &["--appendonly", "yes", "--appendfilename", name]].concat());
+        server.connect().ask(&format!("SET {name} 1"), "+OK\r\n");
+        assert_eq!(server.terminate(), Some(0));
+    }
+
+    for (number, (name, status, message)) in [
+        ("appendonlydir", 1, "several logs (orders.aof.manifest, sessions.aof.manifest)"),
+        ("appendonlydir/orders.aof.1.base.rdb", 1, "only one part"),
+        ("appendonlydir/orders.aof.manifest", 0, "commands imported"),
+        ("dump.rdb", 0, "may have newer writes"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let file = source.join(name);
+        let data = dir.path().join(number.to_string());
+        let (code, said) = aidb(&["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), data.as_os_str()]);
+        assert!(code == Some(status) && said.contains(message), "{said}");
+    }
+    Process::start(&dir.path().join("2"), &[]).connect().ask("KEYS *", "*1\r\n$10\r\norders.aof\r\n");
+}
+
+#[test]
 fn a_single_file_aof_replaces_keys_only_if_no_commands_follow_its_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let [source, data, file] = ["source", "data", "appendonly.aof"].map(|name| dir.path().join(name));

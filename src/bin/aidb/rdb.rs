@@ -18,7 +18,7 @@ use aidb::replication::position::{HISTORY_KEY, POSITION_KEY};
 use aidb::repository::INCOMPLETE;
 use aidb::repository::restore::restore_mark;
 use aidb::{DB, Options, Release, WriteBatch};
-use aidb_command::internal::{check_repair_finished, locate_log};
+use aidb_command::internal::{check_repair_finished, locate_log, warning_about_other_logs};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -91,7 +91,7 @@ impl Data {
 /// The arguments of `aidb import`.
 #[derive(clap::Args)]
 pub(crate) struct Import {
-    /// An RDB file, an AOF directory or a single .aof file. An AOF with commands needs a directory without keys.
+    /// An RDB file, an AOF directory or manifest, or a single .aof file. An AOF with commands needs a directory without keys.
     file: PathBuf,
     /// Replaces all existing keys with those of the RDB file. Without it, existing keys are an error.
     #[arg(long)]
@@ -216,11 +216,12 @@ fn roll_back(replayer: &mut impl Replay, libraries: &[Vec<u8>]) -> Result<(), St
 /// Imports a Redis AOF into a data directory without keys, and rolls back if a command fails.
 fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let data = &options.data;
+    let files = Files::find(&StdEnv, paths).map_err(|error| error.to_string())?;
     let (store, databases) = options.open()?;
     let keys = key_count(&databases);
     if keys > 0 {
         let refusal = format!("{} has {keys} keys: an AOF needs an empty --data-dir", data.data_dir.display());
-        if !options.replace || !options.file.is_file() {
+        if !options.replace || files.paths(paths) != [StdEnv.disk().absolute(&options.file)] {
             return Err(refusal);
         }
 
@@ -234,7 +235,7 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
     replayer.set_strict(!options.skip_failed);
     let loaded = while_incomplete(&data.data_dir, || {
-        let loaded = Files::find(&StdEnv, paths).and_then(|files| files.load(&StdEnv, paths, true, &mut replayer));
+        let loaded = files.load(&StdEnv, paths, true, &mut replayer);
         match &loaded {
             Ok(_) => {
                 forget_replication_stream(store.engine())?;
@@ -271,11 +272,17 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     crate::output::show_warnings();
     crate::permissions::restrict();
     let file = &options.file;
-    if let Some(paths) = locate_log(StdEnv.disk(), file).map_err(|error| error.to_string())? {
+    let log = locate_log(&StdEnv, file).map_err(|error| error.to_string())?;
+    if file.is_file()
+        && let Some(warning) = warning_about_other_logs(StdEnv.disk(), file, "appendonlydir")
+    {
+        tracing::warn!("{warning}");
+    }
+
+    if let Some(paths) = log {
         return import_log(options, &paths);
     }
     if file.is_dir() {
-        StdEnv.disk().list(file).map_err(|error| format!("cannot list {}: {error}", file.display()))?;
         return Err(format!("{} has no AOF manifest", file.display()));
     }
     if !file.is_file() {

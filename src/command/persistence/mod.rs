@@ -23,6 +23,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmdlog_manifest_first", "the manifest lists the new base before it is renamed into place"),
     ("cmdlog_tail_kept", "a torn final command is not truncated"),
     ("cmdlog_tail_not_renewed", "commands whose sync failed are treated as durable after a restart"),
+    ("cmdlog_zeros_refused", "zeros that a power loss leaves at the end of the log prevent a restart"),
     ("rdb_dir_not_synced", "a snapshot is reported saved before its rename is durable"),
     ("rdb_named_before_sync", "a snapshot replaces the previous one before it is durable"),
 ];

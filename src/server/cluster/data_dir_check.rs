@@ -7,6 +7,8 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use aidb_command::internal::list;
+
 use super::NodeDir;
 use crate::env::{Disk, Env, OpenMode};
 use crate::membership::node_dir::NodeFile;
@@ -31,8 +33,8 @@ fn files(config: &Config) -> Option<PathBuf> {
 }
 
 /// Returns whether `dir` directly contains a node's data: an engine, and the log of the cluster.
-pub(super) fn is_node(dir: &Path) -> bool {
-    exists(&dir.join("CURRENT")) && HostEnv.disk().list(&dir.join(LOG_DIR)).is_ok_and(|files| !files.is_empty())
+pub(super) fn is_node(dir: &Path) -> Result<bool, ServerError> {
+    Ok(exists(&dir.join("CURRENT")) && list(HostEnv.disk(), &dir.join(LOG_DIR))?.is_some_and(|files| !files.is_empty()))
 }
 
 /// Refuses to start a node on the data of a single server, or the other way round.
@@ -42,14 +44,17 @@ pub(super) fn is_node(dir: &Path) -> bool {
 pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     let dir = config.data_dir.display();
     let has_node = exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine));
-    if HostEnv.disk().open(&config.data_dir.join(INCOMPLETE), OpenMode::Read).is_ok() {
+    let is_incomplete = aidb_command::internal::exists(HostEnv.disk(), &config.data_dir.join(INCOMPLETE));
+    if is_incomplete
+        .map_err(|error| failure!("{error}: make the data directory accessible, or choose another --dir"))?
+    {
         return Err(failure!(
             "an import or a restore into {dir} did not finish (it holds {INCOMPLETE}): restore again, or import \
              into a new directory"
         ));
     }
 
-    if is_node(&config.data_dir) {
+    if is_node(&config.data_dir)? {
         return Err(failure!("{dir} is inside a cluster node's data directory: set --dir to its parent"));
     }
     if config.is_in_cluster() {

@@ -51,7 +51,7 @@ impl Config {
     pub(crate) fn apply_restored_settings(&mut self) -> Result<(), ServerError> {
         let disk = HostEnv.disk();
         let path = self.data_dir.join(SETTINGS_FILE);
-        if self.is_in_cluster() || disk.open(&path, OpenMode::Read).is_err() || self.has_file(INCOMPLETE) {
+        if self.is_in_cluster() || !self.has_file(SETTINGS_FILE) || self.has_file(INCOMPLETE) {
             return Ok(());
         }
 
@@ -128,12 +128,12 @@ impl Config {
         }
     }
 
-    /// Returns whether there is an append-only file, even if it is unreadable. An interrupted first rewrite leaves a
-    /// manifest with nothing to load, which does not count.
+    /// Returns whether there is an append-only file, even if it is unreadable or has lost its manifest. An interrupted
+    /// first rewrite leaves a manifest with nothing to load, which does not count.
     pub(crate) fn has_aof(&self) -> bool {
         let dir_name = self.value(setting::APPENDDIRNAME);
         let file_name = self.value(setting::APPENDFILENAME);
-        let exists = self.has_file(&format!("{dir_name}/{file_name}.manifest")) || self.has_file(&file_name);
+        let exists = self.has_file(&dir_name) || self.has_file(&file_name);
         let paths = LogPaths { data_dir: self.data_dir.clone(), dir_name, file_name };
         exists && !Files::find(&HostEnv, &paths).is_ok_and(|files| files.is_empty())
     }

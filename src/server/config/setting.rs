@@ -222,7 +222,9 @@ settings! {
     APPENDFILENAME: String = compat "appendfilename", Text, AtStart, "appendonly.aof",
         "prefix for AOF file names";
     AOF_LOAD_TRUNCATED: bool = compat "aof-load-truncated", Flag, Live, "yes",
-        "load an AOF even if its last command is incomplete";
+        "load an AOF even if it ends in an incomplete command or in zeros";
+    AOF_LOAD_CORRUPT_TAIL_MAX_SIZE: u64 = compat "aof-load-corrupt-tail-max-size", bytes(0, ANY), Live, "0",
+        "discard a corrupt AOF tail that is smaller than this at startup; 0 = never";
     AOF_USE_RDB_PREAMBLE: bool = compat "aof-use-rdb-preamble", Flag, Live, "yes",
         "write the base of a rewritten AOF as RDB instead of commands";
     AUTO_AOF_REWRITE_PERCENTAGE: u64 = compat "auto-aof-rewrite-percentage", number(0, MAX), Live, "100",

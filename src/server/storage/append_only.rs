@@ -18,6 +18,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aidb_command::internal::{TailPolicy, load_log};
+
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::Databases;
 use crate::command::append_only::{self, LoadedLog};
@@ -131,8 +133,9 @@ impl AppendOnlyLog {
         if !Settings::of(config).enabled {
             return Ok(());
         }
-        let allow_truncated = config.value(setting::AOF_LOAD_TRUNCATED);
-        self.load(allow_truncated).map_err(ServerError::from)
+        let allow_torn = config.value(setting::AOF_LOAD_TRUNCATED);
+        let corrupt_bytes_limit = Some(config.value(setting::AOF_LOAD_CORRUPT_TAIL_MAX_SIZE));
+        self.load(TailPolicy { allow_torn, corrupt_bytes_limit }).map_err(ServerError::from)
     }
 
     /// Creates the log if `appendonly` is on and none exists, seeding it with any data loaded from a snapshot.
@@ -148,13 +151,13 @@ impl AppendOnlyLog {
         Ok(())
     }
 
-    /// Returns the path of a non-empty log that was not loaded, if any.
+    /// Returns the path of a log that was not loaded, unless it is known to be empty.
     pub(super) fn left_out(&self) -> Option<PathBuf> {
-        let files = Files::find(&self.env, &self.paths).ok()?;
         self.check_names().ok()?;
+        let Ok(files) = Files::find(&self.env, &self.paths) else { return Some(self.paths.dir()) };
         let has_data = |path: &PathBuf| {
             let opened = self.env.disk().open(path, OpenMode::Read);
-            opened.and_then(|file| file.len()).is_ok_and(|bytes| bytes > 0)
+            !opened.and_then(|file| file.len()).is_ok_and(|bytes| bytes == 0)
         };
         files.paths(&self.paths).into_iter().rev().find(has_data)
     }
@@ -170,11 +173,10 @@ impl AppendOnlyLog {
         }
     }
 
-    fn load(&self, allow_truncated: bool) -> Result<()> {
+    fn load(&self, policy: TailPolicy) -> Result<()> {
         self.check_names()?;
         let AppendOnlyLog { env, paths, databases, .. } = self;
-        let Some(LoadedLog { files, needs_rewrite }) = append_only::load(env, databases, paths, allow_truncated)?
-        else {
+        let Some(LoadedLog { files, needs_rewrite }) = load_log(env, databases, paths, policy)? else {
             return Ok(());
         };
         if let Some((path, at)) = &files.torn {

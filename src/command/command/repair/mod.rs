@@ -22,8 +22,9 @@ use super::store::{EngineStore, Store};
 use super::types::upkeep_of;
 use crate::base::key::SeqNum;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, OpenMode, read_file, write_file_atomic};
+use crate::env::{Disk, Env, read_file, write_file_atomic};
 use crate::lsm::{Engine, Options, RepairOptions, RepairReport};
+use crate::persistence::append_only::locate::{exists, list};
 use crate::replication::ReplicationId;
 use aidb_engine::internal::{EngineExt, LOST_DIR, logging, repair_dir};
 use losses::{Loss, Losses};
@@ -112,7 +113,7 @@ pub fn repair_directory<E: Env>(env: &E, dir: &Path, options: RepairOptions, not
     if belongs_to_server(env, dir, &options)? {
         let store = EngineStore::new(Engine::open_among_peers(env.clone(), dir, options)?);
         // This includes directories that an earlier release has repaired.
-        if !losses.is_empty() || env.disk().list(&dir.join(LOST_DIR)).is_ok() {
+        if !losses.is_empty() || list(env.disk(), &dir.join(LOST_DIR))?.is_some() {
             features::stored_needs(&store, upkeep_of)?;
             write_journal(&losses)?;
             has_lost |= repair_keys(env, &store, &Losses::new(losses), notify)?;
@@ -177,9 +178,9 @@ pub fn repair_copy(store: &dyn Store) -> Result<()> {
 /// Checks that `dir` is safe to serve.
 ///
 /// # Errors
-/// A repair was interrupted, so some keys may be incomplete.
+/// A repair was interrupted, so some keys may be incomplete, or an I/O error hides whether one was.
 pub fn check_repair_finished(env: &impl Env, dir: &Path) -> Result<()> {
-    if env.disk().open(&dir.join(JOURNAL), OpenMode::Read).is_err() {
+    if !exists(env.disk(), &dir.join(JOURNAL))? {
         return Ok(());
     }
     let dir = dir.display();

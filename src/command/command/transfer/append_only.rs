@@ -8,6 +8,7 @@ use crate::base::Result;
 use crate::command::db::DatabaseSnapshot;
 use crate::command::{Databases, Replayer};
 use crate::env::Env;
+use crate::persistence::append_only::load::TailPolicy;
 use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths};
 use std::path::Path;
 use std::sync::Arc;
@@ -38,13 +39,23 @@ pub fn load<E: Env>(
     paths: &LogPaths,
     allow_truncated: bool,
 ) -> Result<Option<LoadedLog>> {
+    load_with(env, databases, paths, TailPolicy { allow_torn: allow_truncated, corrupt_bytes_limit: None })
+}
+
+/// Like [`load`], but `policy` decides what may be discarded.
+pub(crate) fn load_with<E: Env>(
+    env: &E,
+    databases: &Databases<E>,
+    paths: &LogPaths,
+    policy: TailPolicy,
+) -> Result<Option<LoadedLog>> {
     let files = Files::find(env, paths)?;
     if files.is_empty() {
         return Ok(None);
     }
 
     let mut replayer = Replayer::new(env.clone(), databases, env.wall().millis());
-    let loaded = files.load(env, paths, allow_truncated, &mut replayer)?;
+    let loaded = files.load_with(env, paths, policy, &mut replayer)?;
     let annotated = replayer.into_position();
     let needs_rewrite = annotated.is_replaced();
     if let Some((history, position)) = annotated.finish() {

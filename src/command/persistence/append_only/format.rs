@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Numbers are unsigned decimals. There is no checksum, so only the lengths can reveal errors. An incomplete last
-//! command means that the log was truncated, and any other error means that it is corrupt.
+//! command, or zeros up to the end of the file, mean that the log is torn. Any other error means that it is corrupt.
 //!
 //! **Limits:** 2^31 - 1 arguments of 4 GiB each; a comment of 1,024 bytes. Memory is allocated only for bytes that
 //! exist.

@@ -7,18 +7,21 @@
 //! | neither | empty |
 //!
 //! Loading **fails** on corruption, a command that cannot be applied, a bad manifest or a missing file. The error gives
-//! the file and offset, and nothing is modified. A torn command or transaction at the end of the last non-empty file is
-//! **tolerated**: it is skipped, and [`CommandLog`](super::CommandLog) truncates it. A transaction is applied only once
-//! it has been read in full.
+//! the file and offset, and nothing is modified. A transaction is applied only once it has been read in full.
+//!
+//! A torn tail (an incomplete command or transaction, or zeros) is **tolerated** in the last file that has data: it is
+//! skipped, and [`CommandLog`](super::CommandLog) truncates it. So is a corrupt tail below the operator's limit. A base
+//! that a rewrite has produced is never torn, because it was synced before the manifest listed it.
 //!
 //! Source: `loadAppendOnlyFiles` in `aof.c` of Redis 7.0.
 
 use super::manifest::{Manifest, Part};
-use super::read::{Reader, Step};
+use super::read::{Malformed, Reader, Step};
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, read_file};
 use crate::persistence::rdb::format::{MAGIC, VALKEY};
-use aidb_engine::internal::ErrorExt;
+use crate::planted;
+use aidb_engine::internal::{ErrorExt, logging};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -89,6 +92,31 @@ pub struct Loaded {
     pub torn: Option<(PathBuf, u64)>,
 }
 
+/// What a load may discard at the end of the log.
+#[derive(Clone, Copy, Debug)]
+pub struct TailPolicy {
+    /// Whether to discard a torn tail (`aof-load-truncated`).
+    pub allow_torn: bool,
+    /// A corrupt tail is discarded if it is shorter than this, counted from the first malformed command
+    /// (`aof-load-corrupt-tail-max-size`). `None` if the caller has no such setting.
+    pub corrupt_bytes_limit: Option<u64>,
+}
+
+/// The end of a file, which cannot be loaded.
+struct Tail {
+    /// The end of the last complete command outside a transaction.
+    start: u64,
+    /// The number of bytes after the last complete command, even if that is in a transaction.
+    unparsed_bytes: u64,
+    kind: TailKind,
+}
+
+enum TailKind {
+    Truncated,
+    Zeroed,
+    Corrupt(Malformed),
+}
+
 pub(super) fn len<D: Disk>(disk: &D, path: &Path) -> Result<Option<u64>> {
     match disk.open(path, OpenMode::Read).and_then(|file| file.len()) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -111,9 +139,7 @@ impl Files {
         let manifest = match read_file(disk, &path) {
             Ok(bytes) => Manifest::decode(&path, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if legacy_len.is_none() {
-                    reject_unlisted_files(disk, paths)?;
-                }
+                reject_unlisted_files(disk, paths, legacy_len.is_some())?;
                 Manifest::default()
             }
             Err(error) => return Err(Error::read(&path, error)),
@@ -163,50 +189,154 @@ impl Files {
     /// rejects, or a torn tail unless `allow_torn` is set. I/O errors are propagated. Anything already passed to
     /// `replay` is not rolled back.
     pub fn load<E: Env>(&self, env: &E, paths: &LogPaths, allow_torn: bool, replay: &mut dyn Replay) -> Result<Loaded> {
+        self.load_with(env, paths, TailPolicy { allow_torn, corrupt_bytes_limit: None }, replay)
+    }
+
+    /// Like [`load`](Self::load), but `policy` decides what may be discarded.
+    pub(crate) fn load_with<E: Env>(
+        &self,
+        env: &E,
+        paths: &LogPaths,
+        policy: TailPolicy,
+        replay: &mut dyn Replay,
+    ) -> Result<Loaded> {
+        let disk = env.disk();
         let parts = self.paths(paths);
         let mut loaded = Loaded::default();
         for (number, path) in parts.iter().enumerate() {
-            let bytes = len(env.disk(), path)?.unwrap_or(0);
-            let Some(torn) = load_file(env.disk(), path, bytes, replay, &mut loaded.commands)? else {
+            let is_rewritten = number == 0 && self.has_rewritten_base(paths);
+            let bytes =
+                len(disk, path)?.ok_or_else(|| Error::persistence(path, 0, "the file was removed meanwhile"))?;
+            if bytes == 0 && is_rewritten && path.extension().is_some_and(|extension| extension == "rdb") {
+                return Err(Error::persistence(path, 0, "the snapshot is empty: restore it from a backup"));
+            }
+
+            let Some(tail) = load_file(disk, path, bytes, replay, &mut loaded.commands)? else {
                 loaded.bytes += bytes;
                 continue;
             };
-            let cause = "the last command is truncated";
-            if !allow_torn {
-                let what = format_args!("{cause}; set aof-load-truncated yes to discard it and load the rest");
-                return Err(Error::persistence(path, torn, what));
-            }
+            planted!(env, "cmdlog_zeros_refused" => if matches!(tail.kind, TailKind::Zeroed) {
+                return Err(tail.error(path, ""));
+            });
 
+            let remedy = format!(
+                "restore a backup, or give up the rest of this file: copy it, then truncate it to {} bytes",
+                tail.start
+            );
+            if is_rewritten {
+                return Err(tail.error(path, format_args!(", but a base file is written in full; {remedy}")));
+            }
             for later_file in &parts[number + 1..] {
-                if len(env.disk(), later_file)?.is_some_and(|bytes| bytes > 0) {
-                    let what = format_args!("{cause}, but the log continues in {}", later_file.display());
-                    return Err(Error::persistence(path, torn, what));
+                if !is_blank(disk, later_file)? {
+                    let later_file = later_file.display();
+                    return Err(tail.error(path, format_args!(", but the log continues in {later_file}; {remedy}")));
                 }
             }
-            loaded.bytes += torn;
-            loaded.torn = Some((path.clone(), torn));
+
+            tail.check(path, policy)?;
+            loaded.bytes += tail.start;
+            loaded.torn = Some((path.clone(), tail.start));
+            break;
         }
         Ok(loaded)
     }
+
+    /// Returns whether the base comes from a rewrite, so that nothing was ever appended to it.
+    fn has_rewritten_base(&self, paths: &LogPaths) -> bool {
+        let Manifest { base, increments, .. } = &self.manifest;
+        let is_rewritten = |name: &str| name != paths.file_name && (name.ends_with(".rdb") || !increments.is_empty());
+        base.as_ref().is_some_and(|base| is_rewritten(&base.name))
+    }
 }
 
-/// Fails if the directory contains log files but no manifest, because a new log would overwrite them.
-fn reject_unlisted_files<D: Disk>(disk: &D, paths: &LogPaths) -> Result<()> {
+/// Fails if the directory contains log files but no manifest, because a new or upgraded log would overwrite them.
+fn reject_unlisted_files<D: Disk>(disk: &D, paths: &LogPaths, has_legacy_file: bool) -> Result<()> {
     let dir = paths.dir();
     let entries = match disk.list(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(|error| Error::io("list", &dir, error))?,
     };
-    let is_log_file = |name: &str| name.starts_with(&paths.file_name) && !name.ends_with(".tmp");
+    let is_log_file = |name: &str| match has_legacy_file {
+        true => log_of_part(name) == Some(&paths.file_name),
+        false => name.starts_with(&paths.file_name) && !name.ends_with(".tmp"),
+    };
 
     match entries.iter().find(|entry| entry.bytes > 0 && entry.name.to_str().is_some_and(is_log_file)) {
         None => Ok(()),
         Some(entry) => {
             let what = format_args!(
-                "the manifest is missing, but {} exists; move it away to start a new log",
+                "the manifest is missing, but {} exists; restore the manifest, or move it away to start a new log",
                 entry.name.display()
             );
             Err(Error::persistence(&paths.manifest(), 0, what))
+        }
+    }
+}
+
+/// Returns the name of the log that a base or incremental file belongs to, judging by the file's name.
+pub(super) fn log_of_part(name: &str) -> Option<&str> {
+    let stem = [".base.rdb", ".base.aof", ".incr.aof"].into_iter().find_map(|suffix| name.strip_suffix(suffix))?;
+    let (log, number) = stem.rsplit_once('.')?;
+    number.parse::<u64>().is_ok().then_some(log)
+}
+
+/// Returns whether the file at `path` holds nothing but zeros, if anything.
+fn is_blank<D: Disk>(disk: &D, path: &Path) -> Result<bool> {
+    const CHUNK_BYTES: u64 = 64 << 10;
+
+    let scan = || {
+        let file = disk.open(path, OpenMode::Read)?;
+        let bytes = file.len()?;
+        for at in (0..bytes).step_by(CHUNK_BYTES as usize) {
+            let mut chunk = vec![0; CHUNK_BYTES.min(bytes - at) as usize];
+            file.read_exact_at(&mut chunk, at)?;
+            if chunk.iter().any(|byte| *byte != 0) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    };
+    scan().map_err(|error| Error::read(path, error))
+}
+
+impl Tail {
+    /// Describes the tail of the file at `path`, followed by `advice`.
+    fn error(&self, path: &Path, advice: impl std::fmt::Display) -> Error {
+        let (at, cause) = match &self.kind {
+            TailKind::Truncated => (self.start, "the last command is truncated"),
+            TailKind::Zeroed => (self.start, "the file ends in zeros"),
+            TailKind::Corrupt(Malformed { at, what }) => (*at, what.as_str()),
+        };
+        Error::persistence(path, at, format_args!("{cause}{advice}"))
+    }
+
+    /// Checks that `policy` allows discarding this tail of the log's last file.
+    fn check(&self, path: &Path, policy: TailPolicy) -> Result<()> {
+        let Tail { start, unparsed_bytes, kind } = self;
+        let is_below_limit = policy.corrupt_bytes_limit.is_some_and(|limit| *unparsed_bytes < limit);
+        match kind {
+            TailKind::Truncated | TailKind::Zeroed if policy.allow_torn => Ok(()),
+            // Redis counts zeros as corruption, so its limit covers them.
+            TailKind::Zeroed if is_below_limit => Ok(()),
+            TailKind::Truncated | TailKind::Zeroed => {
+                Err(self.error(path, "; set aof-load-truncated yes to discard it and load the rest"))
+            }
+            TailKind::Corrupt(_) if is_below_limit => {
+                let file = path.display();
+                logging::warn!(%file, offset = %start, bytes = %unparsed_bytes, "discarding a corrupt tail of the AOF");
+                Ok(())
+            }
+            TailKind::Corrupt(_) => {
+                let setting = match policy.corrupt_bytes_limit {
+                    Some(_) => format!(", or set aof-load-corrupt-tail-max-size to {}", unparsed_bytes + 1),
+                    None => String::new(),
+                };
+                let advice = format_args!(
+                    "; restore a backup, or give up the commands from there on: copy the file, then truncate it to \
+                     {start} bytes{setting}"
+                );
+                Err(self.error(path, advice))
+            }
         }
     }
 }
@@ -219,14 +349,14 @@ struct Transaction {
     commands: Vec<(u64, Vec<Vec<u8>>)>,
 }
 
-/// Loads one file. Returns the offset of its torn tail, if it has one.
+/// Loads one file up to its torn or corrupt tail, which it returns.
 fn load_file<D: Disk>(
     disk: &D,
     path: &Path,
     bytes: u64,
     replay: &mut dyn Replay,
     commands: &mut u64,
-) -> Result<Option<u64>> {
+) -> Result<Option<Tail>> {
     let from = match begins_with_snapshot(disk, path, bytes)? {
         true if *commands > 0 => {
             return Err(Error::persistence(path, 0, "unexpected snapshot after commands"));
@@ -240,9 +370,16 @@ fn load_file<D: Disk>(
     loop {
         let step = reader.step_with(&mut |line| replay.remark(line))?;
         let offset = reader.offset();
-        if step != Step::Command {
-            let torn = (step == Step::Torn).then_some(offset);
-            return Ok(txn.map(|txn| txn.start_offset).or(torn));
+        let tail = match step {
+            Ok(Step::Command) => None,
+            Ok(Step::End) if txn.is_none() => return Ok(None),
+            Ok(Step::Torn) if reader.has_zeros() => Some(TailKind::Zeroed),
+            Ok(Step::Torn | Step::End) => Some(TailKind::Truncated),
+            Err(malformed) => Some(TailKind::Corrupt(malformed)),
+        };
+        if let Some(kind) = tail {
+            let start = txn.map_or(offset, |txn| txn.start_offset);
+            return Ok(Some(Tail { start, unparsed_bytes: bytes.saturating_sub(offset), kind }));
         }
 
         let args: Vec<&[u8]> = reader.args().collect();

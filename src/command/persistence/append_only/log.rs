@@ -131,7 +131,8 @@ impl<E: Env> CommandLog<E> {
         let disk = env.disk();
         let dir = paths.dir();
         let lock = lock_and_clean_dir(&env, &dir)?;
-        let base = if files.manifest.base.is_some() { files.paths(&paths).into_iter().next() } else { None };
+        let parts = files.paths(&paths);
+        let base = parts.first().filter(|_| files.manifest.base.is_some());
         let Files { mut manifest, is_legacy } = files;
         for part in &manifest.history {
             // Obsolete files stay listed in the manifest until it is next updated.
@@ -144,8 +145,19 @@ impl<E: Env> CommandLog<E> {
             Some((torn, at)) if torn == path => Ok(*at),
             _ => Ok(len(disk, path)?.unwrap_or(0)),
         };
-        if let Some(base) = base.filter(|base| torn.is_some_and(|(torn, _)| torn == base)) {
-            drop(AppendFile::open(&env, &base, valid_len(&base)?)?);
+
+        // The files after a torn one hold nothing but zeros.
+        for later in parts.iter().skip_while(|part| torn.is_none_or(|(torn, _)| torn != *part)).skip(1) {
+            drop(AppendFile::open(&env, later, 0)?);
+        }
+        if let Some(base) = base.filter(|base| torn.is_some_and(|(torn, _)| torn == *base)) {
+            drop(AppendFile::open(&env, base, valid_len(base)?)?);
+        }
+        if is_legacy {
+            // Its previous writer may have left it unsynced, and it must not be torn once commands follow it.
+            let path = paths.legacy_file();
+            let synced = disk.open(&path, OpenMode::Read).and_then(|file| file.sync(SyncKind::All));
+            synced.map_err(|error| Error::io("sync", &path, error))?;
         }
 
         let needs_increment = manifest.increments.is_empty();
@@ -368,16 +380,21 @@ impl<E: Env> CommandLog<E> {
     /// Fails if writing the deferred annotations or syncing fails. After a failed sync, appends fail until the log is
     /// rewritten.
     pub fn sync(&self) -> Result<()> {
-        let (annotated, sync, number) = {
+        self.sync_current().map(drop)
+    }
+
+    /// Syncs the current increment, and returns its durable length.
+    fn sync_current(&self) -> Result<u64> {
+        let (annotated, sync, number, bytes) = {
             let writer = &mut *self.writer.lock();
             writer.check_not_stopped()?;
             let annotated = if writer.deferred.is_empty() { Ok(()) } else { writer.write(writer.selected_db) };
-            (annotated, writer.file.sync(), writer.number)
+            (annotated, writer.file.sync(), writer.number, writer.file.bytes())
         };
         let synced = sync().inspect_err(|error| {
             self.writer.lock().stopped.get_or_insert_with(|| (number, error.clone()));
         });
-        synced.and(annotated)
+        synced.and(annotated).map(|()| bytes)
     }
 
     /// Syncs the current increment. A stopped log is skipped, because the rewrite will discard its failed increment.
@@ -415,8 +432,16 @@ impl<E: Env> CommandLog<E> {
     /// # Errors
     /// Any I/O error, in which case the log is unchanged.
     pub fn switch(&self, prepared: Prepared<E>) -> Result<Switched> {
-        self.sync_last()?;
-        let mut writer = self.writer.lock();
+        // A probe appends without locking the databases. Unless it is synced too, a power loss can tear this file and
+        // keep the next one.
+        let mut writer = loop {
+            let durable_bytes = if self.is_stopped() { None } else { Some(self.sync_current()?) };
+            let writer = self.writer.lock();
+            if durable_bytes.is_none_or(|bytes| bytes == writer.file.bytes()) {
+                break writer;
+            }
+        };
+
         // Any remaining annotations belong to a file whose tail is unknown after an I/O failure. Nothing is appended
         // until that file is removed.
         writer.deferred.clear();

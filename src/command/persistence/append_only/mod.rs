@@ -6,7 +6,7 @@
 //! | `manifest` | the list of the log's files |
 //! | `read` | reads a file's commands, and distinguishes a torn tail from corruption |
 //! | `load` | finds the files and loads them |
-//! | `locate` | finds the log that a path names |
+//! | `locate` | finds the log that a path names, and any others next to it |
 //! | `append` | appends whole commands to a file |
 //! | `base` | writes a snapshot as commands |
 //! | `log` | the server's multi-part log, and rewriting it |
@@ -16,7 +16,7 @@ mod append;
 mod base;
 #[doc(hidden)]
 pub mod format;
-mod load;
+pub(crate) mod load;
 pub(crate) mod locate;
 mod log;
 #[doc(hidden)]

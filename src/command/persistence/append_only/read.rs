@@ -8,6 +8,11 @@
 //! reader therefore searches past the start of the incomplete command for a complete one that is followed by another
 //! command or the end of the file. If it finds one, it reports corruption and nothing is truncated. An argument that
 //! itself contains log data can cause a false positive, but never data loss.
+//!
+//! **Zeros at the end** are a torn tail too, because a file system may persist the length of a file before its data.
+//! Every item ends with a line feed, so trailing zeros are never part of a complete one, whatever its arguments hold.
+//! The reader treats the file as if it ended before them. Zeros that are followed by data are corruption, because
+//! nothing in the file tells whether that data had been synced.
 
 use super::format::{Found, parse};
 use crate::base::{Error, Result};
@@ -20,6 +25,8 @@ use std::path::Path;
 const CHUNK_BYTES: usize = 256 << 10;
 /// The overlap between chunks when searching for a valid command after a torn one.
 const OVERLAP_BYTES: usize = 64 << 10;
+/// The smallest unit that a disk can lose.
+const SECTOR_BYTES: usize = 512;
 
 /// The outcome of advancing a [`Reader`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,8 +35,16 @@ pub enum Step {
     Command,
     /// The file ended cleanly at a command boundary.
     End,
-    /// The file ends with an incomplete command, which starts at [`Reader::offset`].
+    /// The file ends with an incomplete command or with zeros, starting at [`Reader::offset`].
     Torn,
+}
+
+/// Bytes that are neither a command nor a torn tail. The item that contains them starts at [`Reader::offset`].
+#[derive(Debug)]
+pub(super) struct Malformed {
+    /// The offset of the first invalid byte.
+    pub(super) at: u64,
+    pub(super) what: String,
 }
 
 /// A buffered, sequential reader for the commands in one log file.
@@ -37,7 +52,10 @@ pub enum Step {
 pub struct Reader<'p, F> {
     file: F,
     path: &'p Path,
+    /// The length of the file, less any trailing zeros that have been found.
     file_bytes: u64,
+    /// The number of zeros at the end of the file. They are counted only once an item fails to parse.
+    zero_bytes: Option<u64>,
     /// The offset of `buffer` in the file.
     buffer_offset: u64,
     buffer: Vec<u8>,
@@ -58,7 +76,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
         let (file_bytes, file) = opened.map_err(|error| Error::io("open", path, error))?;
         let buffer = Vec::new();
         let args = Vec::new();
-        Ok(Reader { file, path, file_bytes, buffer_offset: offset, buffer, next: 0, last: 0, args })
+        Ok(Reader { file, path, file_bytes, zero_bytes: None, buffer_offset: offset, buffer, next: 0, last: 0, args })
     }
 
     /// Reads the next command.
@@ -66,31 +84,51 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     /// # Errors
     /// [`Persistence`](crate::ErrorKind::Persistence) if the log is corrupt, or an I/O error.
     pub fn step(&mut self) -> Result<Step> {
-        self.step_with(&mut |_| ())
+        self.step_with(&mut |_| ())?.map_err(|Malformed { at, what }| {
+            let end = self.offset();
+            let remedy =
+                format_args!("to load the preceding commands, back up the file and truncate it to {end} bytes");
+            Error::persistence(self.path, at, format_args!("{what}; {remedy}"))
+        })
     }
 
-    /// Like [`step`](Self::step), but passes each annotation that precedes the command to `on_annotation`.
-    pub(super) fn step_with(&mut self, on_annotation: &mut dyn FnMut(&[u8])) -> Result<Step> {
+    /// Like [`step`](Self::step), but passes each annotation that precedes the command to `on_annotation`. The outer
+    /// error is an I/O error.
+    pub(super) fn step_with(&mut self, on_annotation: &mut dyn FnMut(&[u8])) -> Result<Result<Step, Malformed>> {
         loop {
             self.last = self.next;
+            let left = self.file_bytes.saturating_sub(self.offset());
             match parse(&self.buffer[self.next..], &mut self.args) {
                 Ok(Found::Command(bytes)) => {
                     self.next += bytes;
-                    return Ok(Step::Command);
+                    return Ok(Ok(Step::Command));
+                }
+                // Such a line ends in a later command, so skipping it would hide the commands that the sector held.
+                Ok(Found::Remark(bytes)) if has_zeroed_sector(&self.buffer[self.next..][..bytes]) => {
+                    return Ok(Err(self.malformed(0, "the end of an annotation")));
                 }
                 Ok(Found::Remark(bytes)) => {
                     self.next += bytes;
                     on_annotation(&self.buffer[self.last..self.next]);
                 }
-                Ok(Found::Part(_)) if self.offset() >= self.file_bytes => return Ok(Step::End),
-                Ok(Found::Part(min_len)) if min_len > self.file_bytes - self.offset() => return self.classify_tail(),
-                Ok(Found::Part(min_len)) => self.fill(min_len as usize)?,
-                Err(error) => {
-                    let what = format_args!("corrupt log: expected {}", error.expected);
-                    return Err(Error::persistence(self.path, self.offset() + error.at as u64, what));
+                Ok(Found::Part(_)) if left == 0 => {
+                    return Ok(Ok(if self.has_zeros() { Step::Torn } else { Step::End }));
                 }
+                Ok(Found::Part(min_len)) if min_len <= left => self.fill(min_len as usize)?,
+                _ if self.zero_bytes.is_none() => self.exclude_zeros()?,
+                Ok(Found::Part(_)) => return self.classify_tail(),
+                Err(error) => return Ok(Err(self.malformed(error.at, error.expected))),
             }
         }
+    }
+
+    /// Returns whether the torn tail or corruption just found is in a file that ends with zeros.
+    pub(super) fn has_zeros(&self) -> bool {
+        self.zero_bytes.is_some_and(|bytes| bytes > 0)
+    }
+
+    fn malformed(&self, at: usize, expected: &str) -> Malformed {
+        Malformed { at: self.offset() + at as u64, what: format!("corrupt log: expected {expected}") }
     }
 
     /// Returns the file offset of the item just read.
@@ -128,23 +166,43 @@ impl<'p, F: DiskFile> Reader<'p, F> {
         read.map_err(|error| Error::read(self.path, error))
     }
 
-    /// Distinguishes a torn tail from corruption.
-    fn classify_tail(&mut self) -> Result<Step> {
-        let torn = self.offset();
-        if let Some(next) = self.find_command_after(torn)? {
-            let what = format_args!(
-                "corrupt log: this command has a wrong length, because another one starts at offset {next}. \
-             If that is part of its value, truncate the file at offset {torn} to load the preceding commands"
-            );
-            return Err(Error::persistence(self.path, torn, what));
+    /// Moves the end of the file to just before its trailing zeros, but not before the current item.
+    fn exclude_zeros(&mut self) -> Result<()> {
+        let mut chunk = Vec::new();
+        let mut end = self.file_bytes;
+        while end > self.offset() {
+            let start = end.saturating_sub(CHUNK_BYTES as u64).max(self.offset());
+            chunk.resize((end - start) as usize, 0);
+            self.file.read_exact_at(&mut chunk, start).map_err(|error| Error::read(self.path, error))?;
+            if let Some(last) = chunk.iter().rposition(|byte| *byte != 0) {
+                end = start + last as u64 + 1;
+                break;
+            }
+            end = start;
         }
+
+        self.zero_bytes = Some(self.file_bytes - end);
+        self.file_bytes = end;
+        self.buffer.truncate((end - self.buffer_offset).min(self.buffer.len() as u64) as usize);
+        Ok(())
+    }
+
+    /// Distinguishes a torn tail from corruption.
+    fn classify_tail(&mut self) -> Result<Result<Step, Malformed>> {
+        let torn = self.offset();
+        let next = self.find_command_after(torn);
 
         // The search reused the buffer, so discard it and rewind to the torn command.
         self.buffer_offset = torn;
         self.next = 0;
         self.last = 0;
         self.buffer.clear();
-        Ok(Step::Torn)
+
+        let Some(next) = next? else { return Ok(Ok(Step::Torn)) };
+        let what = format!(
+            "corrupt log: this command has a wrong length, unless the command at offset {next} is part of its value"
+        );
+        Ok(Err(Malformed { at: torn, what }))
     }
 
     /// Finds a complete command after `from`. Returns its offset.
@@ -175,6 +233,10 @@ impl<'p, F: DiskFile> Reader<'p, F> {
         }
         Ok(None)
     }
+}
+
+fn has_zeroed_sector(line: &[u8]) -> bool {
+    line.len() > SECTOR_BYTES && line.split(|byte| *byte != 0).any(|zeros| zeros.len() >= SECTOR_BYTES)
 }
 
 fn is_command_name(word: &[u8]) -> bool {

@@ -1,6 +1,9 @@
 //! Tests for loading command logs, rejecting invalid ones without modifying them, and crash recovery.
 #![allow(clippy::disallowed_methods, reason = "looks at the files from outside")]
 
+mod sources;
+mod tails;
+
 use super::*;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::StdEnv;
@@ -146,7 +149,7 @@ fn corruption_reports_its_offset_and_modifies_nothing() {
         (dir(|bytes| bytes[27] = b'!'), second, "corrupt log: expected"),
         (dir(|bytes| bytes[32] = b'9'), second, "corrupt log: expected"),
         (dir(|bytes| drop(bytes.splice(32..33, *b"900000"))), second, "wrong length"),
-        (dir(|bytes| bytes.extend([0; 64])), 4 * second + 2, "corrupt log: expected"),
+        (dir(|bytes| bytes.extend(b"\0\0\0x")), 4 * second + 2, "corrupt log: expected"),
         (dir(|bytes| bytes[35..38].copy_from_slice(b"SOT")), second, "unknown command"),
     ] {
         let before = snapshot(corrupt.path());

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aidb_command::internal::locate_log;
+use aidb_command::internal::{TailPolicy, exists, list, locate_log, logs_in, replay_log, warning_about_other_logs};
 
 use super::settings::{applicant, guard_of};
 use crate::base::{Error, ErrorKind, Result};
@@ -30,12 +30,12 @@ use crate::command::dump::{self, Loaded, Source};
 use crate::command::slot::slots_of;
 use crate::command::store::{StoppedEngine, Store};
 use crate::command::{Context, Databases, MemoryStore, Replayer};
-use crate::env::{Disk, Env, NodeId, OpenMode};
+use crate::env::{Disk, Env, NodeId};
 use crate::lsm::{Engine, WriteBatch};
 use crate::membership::NodeSettings;
 use crate::membership::node_dir::NodeFile;
 use crate::membership::node_list::NodeList;
-use crate::persistence::append_only::{Files, LogPaths};
+use crate::persistence::append_only::LogPaths;
 use crate::raft::NodeConfig;
 use crate::repository::{Choice, OpenBackup, Repository, is_repository};
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
@@ -70,10 +70,6 @@ enum LoadSource {
 
 /// Progress callback, called with the completed and total work.
 type Progress<'p> = &'p mut dyn FnMut(u64, u64);
-
-fn exists(path: &Path) -> bool {
-    HostEnv.disk().open(path, OpenMode::Read).is_ok()
-}
 
 impl Cluster {
     /// Loads the configured initial data, unless the cluster already exists. Blocks the calling thread.
@@ -241,9 +237,11 @@ fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
 
 /// Detects what kind of source `path` is, and opens it for reading.
 fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
+    let disk = HostEnv.disk();
     let name = path.display();
+    let has_engine = exists(disk, &path.join("CURRENT"))?;
     let number = Some(config.value(setting::CLUSTER_LOAD_BACKUP)).filter(|number| *number > 0);
-    if is_repository(&HostEnv, &name.to_string()) && !exists(&path.join("CURRENT")) {
+    if is_repository(&HostEnv, &name.to_string()) && !has_engine {
         let repository = Repository::connect(HostEnv, &name.to_string(), keys(&HostEnv, &config.key_file)?, || false)?;
         let choose = || repository.choose()?.number("Choose one with --cluster-load-backup N");
         let backup = repository.backup(if number.is_some() { number } else { choose()? })?;
@@ -255,22 +253,17 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     if number.is_some() {
         return Err(failure!("{name} has no backups: remove cluster-load-backup"));
     }
-    if !exists(&path.join("CURRENT"))
-        && let Some(paths) = locate_log(HostEnv.disk(), path)?
-    {
-        return replay_aof(config, &paths);
+    if list(disk, path)?.is_none() {
+        return open_file(config, path);
     }
-    if HostEnv.disk().list(path).is_err() {
-        return match exists(path) {
-            true => Ok(LoadSource::File(path.to_path_buf())),
-            false => Err(failure!("{name}: no such file or directory")),
-        };
+    if !has_engine && let Some(paths) = locate_log(&HostEnv, path)? {
+        return replay_aof(config, &paths);
     }
 
     // A node that was first started as a standalone server still has that server's engine.
     let has_node = NodeDir::within(path).has(NodeFile::Engine);
     let has_standalone_data = || has_keys(&Config { data_dir: path.to_path_buf(), ..config.clone() });
-    if data_dir_check::is_node(path) || has_node && !has_standalone_data() {
+    if data_dir_check::is_node(path)? || has_node && !has_standalone_data() {
         return Err(failure!(
             "{name} contains cluster node data: export it with `aidb export dump.rdb --data-dir {name}` and load \
              that file"
@@ -279,30 +272,63 @@ fn open(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     if has_node {
         tracing::warn!(dir = %name, "loading the standalone server's data and ignoring the cluster node's");
     }
-    if exists(&path.join("CURRENT")) {
-        return open_engine(config, path);
-    }
-
-    let mut logs = Vec::new();
-    for log in [setting::APPENDDIRNAME, setting::APPENDFILENAME].map(|name| path.join(config.value(name))) {
-        logs.extend(locate_log(HostEnv.disk(), &log)?.map(|paths| (log, paths)));
-    }
-    let dump = path.join(&config.dbfilename);
-    let ambiguous =
-        |log: &Path| failure!("both {} and {} exist: specify which one to load", log.display(), dump.display());
-    match (logs.first(), exists(&dump)) {
-        (Some((_, paths)), false) => replay_aof(config, paths),
-        (None, true) => renamed_aof(path).map_or(Ok(LoadSource::File(dump.clone())), |log| Err(ambiguous(&log))),
-        (Some((log, _)), true) => Err(ambiguous(log)),
-        _ => Err(failure!("{name} has no data: expected a stopped server's data directory, an RDB file, or an AOF")),
-    }
+    if has_engine { open_engine(config, path) } else { open_memory_engine_files(config, path) }
 }
 
-/// Looks for an AOF of any name in `dir`, except for the temporary files of Redis.
-fn renamed_aof(dir: &Path) -> Option<PathBuf> {
-    let entries = HostEnv.disk().list(dir).ok()?;
-    let lasting = entries.iter().filter(|entry| !entry.name.as_encoded_bytes().starts_with(b"temp-"));
-    lasting.map(|entry| dir.join(&entry.name)).find(|path| matches!(locate_log(HostEnv.disk(), path), Ok(Some(_))))
+/// Opens the RDB file, single-file AOF or manifest that the operator has named.
+fn open_file(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
+    if !exists(HostEnv.disk(), path)? {
+        return Err(failure!("{}: no such file or directory", path.display()));
+    }
+
+    let log = locate_log(&HostEnv, path)?;
+    if let Some(warning) = warning_about_other_logs(HostEnv.disk(), path, &config.value(setting::APPENDDIRNAME)) {
+        tracing::warn!("cluster-load: {warning}");
+    }
+    log.map_or_else(|| Ok(LoadSource::File(path.to_path_buf())), |paths| replay_aof(config, &paths))
+}
+
+/// Opens the only RDB file or AOF in a server's data directory.
+fn open_memory_engine_files(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
+    let disk = HostEnv.disk();
+    let dir_name = config.value(setting::APPENDDIRNAME);
+    let file_name = config.value(setting::APPENDFILENAME);
+    let log_dir = dir.join(&dir_name);
+    let single_file = dir.join(&file_name);
+    let dump = dir.join(&config.dbfilename);
+
+    let mut sources = logs_in(disk, dir, &dir_name)?;
+    if !sources.contains(&single_file) && exists(disk, &single_file)? {
+        sources.push(single_file.clone());
+    }
+
+    // An operator who has set the name of the log has chosen between those of several servers.
+    let manifest = log_dir.join(format!("{file_name}.manifest"));
+    let is_configured = |log: &PathBuf| *log == manifest || *log == single_file;
+    let is_chosen = config.has(setting::APPENDDIRNAME.parameter) || config.has(setting::APPENDFILENAME.parameter);
+    if is_chosen && sources.iter().any(is_configured) {
+        sources.retain(is_configured);
+    }
+    if exists(disk, &dump)? {
+        sources.push(dump.clone());
+    }
+
+    let name = dir.display();
+    match &sources[..] {
+        [] => Err(failure!("{name} has no data: expected a stopped server's data directory, an RDB file, or an AOF")),
+        [only] if *only == dump => Ok(LoadSource::File(dump)),
+        [only] if *only == single_file => {
+            replay_aof(config, &LogPaths { data_dir: disk.absolute(dir), dir_name: String::new(), file_name })
+        }
+        [only] if only.starts_with(&log_dir) => match locate_log(&HostEnv, &log_dir)? {
+            Some(paths) => replay_aof(config, &paths),
+            None => Err(failure!("{} has no AOF manifest: restore it from a backup", log_dir.display())),
+        },
+        [only] => Err(failure!("{name} has no data under the configured names: specify {} to load it", only.display())),
+        [first, second, ..] => {
+            Err(failure!("both {} and {} exist: specify which one to load", first.display(), second.display()))
+        }
+    }
 }
 
 /// Opens a stopped server's on-disk engine read-only.
@@ -332,7 +358,7 @@ fn open_engine(config: &Config, dir: &Path) -> Result<LoadSource, ServerError> {
 /// `SAVE` and `aidb import` leave such files behind.
 fn check_memory_engine_files(config: &Config, dir: &Path) -> Result<(), ServerError> {
     let source = Config { engine: EngineKind::Memory, data_dir: dir.to_path_buf(), ..config.clone() };
-    if !source.has_data() {
+    if !source.has_data() && logs_in(HostEnv.disk(), dir, &config.value(setting::APPENDDIRNAME))?.is_empty() {
         return Ok(());
     }
 
@@ -352,7 +378,8 @@ fn replay_aof(config: &Config, paths: &LogPaths) -> Result<LoadSource, ServerErr
         let now_ms = HostEnv.wall().millis();
         let mut replayer = Replayer::new(HostEnv, &databases, now_ms);
         replayer.set_strict(true);
-        let loaded = Files::find(&HostEnv, paths)?.load(&HostEnv, paths, true, &mut replayer)?;
+        let corrupt_bytes_limit = Some(config.value(setting::AOF_LOAD_CORRUPT_TAIL_MAX_SIZE));
+        let loaded = replay_log(&HostEnv, paths, TailPolicy { allow_torn: true, corrupt_bytes_limit }, &mut replayer)?;
         if let Some((path, at)) = loaded.torn {
             let path = path.display();
             tracing::warn!(
@@ -389,6 +416,34 @@ mod tests {
             write_file_atomic(HostEnv.disk(), &dir.path().join(name), b"REDIS0011").unwrap();
             assert_eq!(open(&Config::default(), dir.path()).is_err(), is_ambiguous, "{name}");
         }
+    }
+
+    #[test]
+    fn a_data_directory_with_two_logs_needs_a_choice() {
+        let dir = tempfile::tempdir().unwrap();
+        for (log_dir, name) in [("appendonlydir", "appendonly.aof"), ("other", "orders.aof")] {
+            let log_dir = dir.path().join(log_dir);
+            let manifest = format!("file {name}.1.incr.aof seq 1 type i\n");
+            HostEnv.disk().create_dir_all(&log_dir).unwrap();
+            write_file_atomic(HostEnv.disk(), &log_dir.join(format!("{name}.1.incr.aof")), b"").unwrap();
+            write_file_atomic(HostEnv.disk(), &log_dir.join(format!("{name}.manifest")), manifest.as_bytes()).unwrap();
+        }
+
+        let refusal = open(&Config::default(), dir.path()).map(drop).unwrap_err().to_string();
+        assert!(refusal.contains("appendonly.aof.manifest") && refusal.contains("orders.aof.manifest"), "{refusal}");
+        assert_eq!(open(&Config::default(), &dir.path().join("other/orders.aof.manifest")).map(drop), Ok(()));
+    }
+
+    #[test]
+    fn an_rdb_file_does_not_hide_an_aof_without_a_manifest() {
+        let dir = tempfile::tempdir().unwrap();
+        HostEnv.disk().create_dir_all(&dir.path().join("appendonlydir")).unwrap();
+        write_file_atomic(HostEnv.disk(), &dir.path().join("appendonlydir/appendonly.aof.2.incr.aof"), b"*").unwrap();
+        assert!(Config { data_dir: dir.path().to_owned(), ..Config::default() }.has_aof());
+
+        write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
+        let refusal = open(&Config::default(), dir.path()).map(drop).unwrap_err().to_string();
+        assert!(refusal.contains("2.incr.aof"), "{refusal}");
     }
 
     #[test]

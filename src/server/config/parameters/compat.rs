@@ -159,7 +159,6 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("vm-pages", bytes(0, ANY), "134217728"),
     kept("vm-swap-file", SettingKind::Text, "/tmp/redis.swap"),
     // Settings from Redis 8.8 and Valkey 9.1.
-    kept("aof-load-corrupt-tail-max-size", bytes(0, ANY), "0"),
     kept("array-slice-size", number(256, 65536), "4096"),
     kept("array-sparse-kmax", number(0, 256), "10"),
     kept("array-sparse-kmin", number(0, 256), "5"),
