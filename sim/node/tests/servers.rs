@@ -1,7 +1,6 @@
 //! Simulates complete servers with few enough seeds for `cargo test`. Use `sim-node sweep` for longer runs.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
-use aidb_sim::Harm;
 use aidb_sim::campaign::{self, fingerprint};
 use aidb_sim::case::Case;
 use aidb_sim::profile::Profile;
@@ -9,6 +8,7 @@ use aidb_sim::profile::node::case::{
     Action, DiskFault, Flag, Obstacle, Op, Procedure, Round, Step, Stop, Talk, Topology, Trouble, Workload,
 };
 use aidb_sim::test_scale::scaled;
+use aidb_sim::{Harm, LossMode};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -148,6 +148,26 @@ fn a_restore_is_repeated_after_a_power_loss_in_its_first_aof_rewrite() {
     let steps = (0..).zip((24..64).step_by(8)).map(restore).collect();
     let case = case_without_faults(0, Topology::Single, &flags, steps, &[]);
     assert_eq!(Profile::Node.run(&case).outcome.violation, None);
+}
+
+#[test]
+fn a_server_restarts_after_a_power_loss_leaves_zeros_in_its_aof() {
+    let flags = ["engine memory", "appendonly yes", "appendfsync no", "save "];
+    let violation = |seed, planted: &[&str]| {
+        let actions = (0..3).flat_map(|_| [Action::Ballast(2000), Action::Stop(Stop::PowerLoss, Some(0))]);
+        let step = |(id, action)| Step::Client { id, client: 0, op: Op { pause_ms: 200, node: 1, action } };
+        let mut case =
+            case_without_faults(seed, Topology::Single, &flags, (0..).zip(actions).map(step).collect(), planted);
+        case.world.faults.grows_in_order = true;
+        case.world.faults.loss_modes = vec![LossMode::Sectors];
+        Profile::Node.run(&case).outcome.violation
+    };
+
+    let finds_bug = |seed: &u64| {
+        violation(*seed, &["cmdlog_zeros_refused"]).is_some_and(|found| found.message.contains("ends in zeros"))
+    };
+    let seed = (0..100).find(finds_bug).expect("the bug is detected");
+    assert_eq!(violation(seed, &[]), None);
 }
 
 #[test]

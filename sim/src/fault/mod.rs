@@ -459,8 +459,8 @@ pub struct FaultConfig {
     pub frame_latency_ns_max: u64,
     /// Whether the file system is copy-on-write, like btrfs and ZFS. If so, even overwrites fail on a full disk.
     pub copy_on_write: bool,
-    /// Whether appended data reaches the disk before the new file length does, as on ext4 with `data=ordered`. If so, a
-    /// crash preserves a prefix of the appended bytes.
+    /// Whether appended data reaches the disk in order. If so, a power loss preserves a prefix of the appended bytes.
+    /// Zeros may follow that prefix, as on ext4, where the new file length can reach the disk before the data.
     pub grows_in_order: bool,
     /// The capacity of the disk in bytes; `None` for no limit. Removing files frees space.
     pub capacity_bytes: Option<u64>,

@@ -957,7 +957,7 @@ impl Generator {
         let is_calm = self.is_gentle || has_calm_turn(seed, self.focus.is_some());
         let faults = if is_calm { self.delays() } else { self.all_faults() };
 
-        // An append-only file has no checksums, so its disk keeps a prefix of the appended bytes.
+        // An append-only file has no checksums, so its disk keeps a prefix of the appended bytes, and maybe zeros.
         let grows_in_order = !self.topology.is_cluster();
         let low_limits = faults.low_limits || self.allows_downgrade();
         FaultConfig { frame_latency_ns_max: self.latency_ns_max, grows_in_order, low_limits, ..faults }

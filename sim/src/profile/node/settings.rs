@@ -24,6 +24,7 @@ const CHANGES_REPLIES: &str = "it changes replies, and the reference runs with i
 const EXCLUDED: &[(&str, &str)] = &[
     ("acl-pubsub-default", CHANGES_REPLIES),
     ("aclfile", SET_BY_SUPERVISOR),
+    ("aof-load-corrupt-tail-max-size", "it discards acknowledged writes, which no checker may allow"),
     ("aof-load-truncated", "without it, an operator must truncate the file after every torn write"),
     ("appendfsync", SET_BY_GENERATOR),
     ("appendonly", SET_BY_GENERATOR),

@@ -3,11 +3,14 @@
 //! Each effect is a pure function of the disk state and a salt, which seeds its random choices. See [`LossMode`].
 
 use super::change::{Change, DirChange, put, set_len};
-use super::state::{DiskState, Node, SECTOR_BYTES};
+use super::state::{DiskState, FileNode, Node, SECTOR_BYTES};
 use crate::base::chooser::Salted;
 use crate::fault::{Fault, Loss, LossMode};
 use crate::runtime::config::Damage;
 use std::collections::BTreeSet;
+
+/// The size of a file system block.
+const BLOCK_BYTES: usize = 4096;
 
 /// Applies a random subset of a write's sectors. If `garbage` is set, some of the rest are filled with noise.
 fn apply_some_sectors(durable: &mut Vec<u8>, offset: u64, bytes: &[u8], garbage: bool, salted: &mut Salted) {
@@ -83,6 +86,24 @@ fn apply_ordered_append(durable: &mut Vec<u8>, change: &Change, is_partial: bool
     true
 }
 
+/// May extend a file that has lost appended data with zeros, because its length reached the disk first. They end at the
+/// next block boundary, at the length that the process saw, or anywhere before that.
+fn keep_length_without_data(file: &mut FileNode, salted: &mut Salted) {
+    let kept = file.durable.len();
+    let written = file.cached.len();
+    if written <= kept {
+        return;
+    }
+
+    let len = match salted.below(6) {
+        0 => (kept + 1).next_multiple_of(BLOCK_BYTES).min(written),
+        1 => written,
+        2 => kept + 1 + salted.below((written - kept) as u64) as usize,
+        _ => return,
+    };
+    set_len(&mut file.durable, len);
+}
+
 /// Returns whether the pages of a sync that fails with `salt` leave the page cache at the next restart.
 pub(crate) fn failed_sync_evicts(salt: u64) -> bool {
     evicts(&mut Salted::new(salt))
@@ -152,6 +173,14 @@ impl DiskState {
                     }
                 }
                 Node::Freed => {}
+            }
+        }
+
+        if in_order && !matches!(loss.mode, LossMode::All | LossMode::Nothing) {
+            for node in &mut self.nodes {
+                if let Node::File(file) = node {
+                    keep_length_without_data(file, &mut salted);
+                }
             }
         }
 

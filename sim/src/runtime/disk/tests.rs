@@ -270,6 +270,24 @@ fn lost_data_may_leave_zeros_or_garbage_behind() {
 }
 
 #[test]
+fn a_file_that_grows_in_order_keeps_a_prefix_and_maybe_zeros() {
+    let mut tails = BTreeSet::new();
+    for salt in 0..100 {
+        let faults = FaultConfig { grows_in_order: true, ..FaultConfig::default() };
+        assert_passes(WorldConfig { faults, ..fault_free() }, |harness| {
+            harness.run_process(|env| create_durable(&env, "/f", b"head").write_at(&[7; 6000], 4).unwrap());
+            harness.power_loss(Loss { mode: LossMode::Sectors, salt });
+
+            let bytes = content(harness, "/f").unwrap();
+            let kept = 4 + bytes[4..].iter().take_while(|byte| **byte == 7).count();
+            assert!(bytes.starts_with(b"head") && bytes[kept..].iter().all(|byte| *byte == 0));
+            tails.insert((kept < bytes.len()).then_some(bytes.len()));
+        });
+    }
+    assert!([None, Some(4096), Some(6004)].iter().all(|tail| tails.contains(tail)), "{tails:?}");
+}
+
+#[test]
 fn truncation_is_lost_or_kept_like_a_write() {
     let seen = survivors(LossMode::Sectors, |env| create_durable(env, "/f", b"long content").truncate(4).unwrap());
     assert_eq!(seen, [Some(b"long".to_vec()), Some(b"long content".to_vec())].into());
