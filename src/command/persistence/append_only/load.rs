@@ -139,7 +139,10 @@ impl Files {
         let manifest = match read_file(disk, &path) {
             Ok(bytes) => Manifest::decode(&path, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                reject_unlisted_files(disk, paths, legacy_len.is_some())?;
+                // An import of a single file has no log directory, and overwrites nothing.
+                if legacy_len.is_none() || !paths.dir_name.is_empty() {
+                    reject_unlisted_files(disk, paths, legacy_len.is_some())?;
+                }
                 Manifest::default()
             }
             Err(error) => return Err(Error::read(&path, error)),

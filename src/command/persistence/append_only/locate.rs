@@ -59,7 +59,15 @@ pub fn locate_log(env: &impl Env, path: &Path) -> Result<Option<LogPaths>> {
     if path.file_name().is_some_and(|name| name.to_str().is_none()) {
         return Err(Error::persistence(&path, 0, "the name of an AOF must be valid UTF-8: rename the file"));
     }
-    Ok(Some(LogPaths { data_dir: dir.to_path_buf(), dir_name: String::new(), file_name: name.into_owned() }))
+
+    // A manifest of the same name takes precedence, which is right only if the file is its base.
+    let paths = LogPaths { data_dir: dir.to_path_buf(), dir_name: String::new(), file_name: name.into_owned() };
+    if !Files::find(env, &paths)?.paths(&paths).contains(&path) {
+        let manifest = paths.manifest();
+        let what = format_args!("{} does not list this file: specify that, or move this away", manifest.display());
+        return Err(Error::persistence(&path, 0, what));
+    }
+    Ok(Some(paths))
 }
 
 /// Lists the logs in a server's data directory and its subdirectories. Each is named by its manifest, by its only file,
@@ -103,7 +111,7 @@ pub fn warning_about_other_logs(disk: &impl Disk, file: &Path, dir_name: &str) -
     };
     let is_own = |log: &&PathBuf| {
         let log_name = log.file_name().unwrap_or_default().to_string_lossy();
-        log.parent() == Some(dir) && name_of_log(&log_name) == name_of_log(&name)
+        log.parent() == Some(dir) && belongs_to(&name, &log_name)
     };
     let others: Vec<_> = logs.iter().filter(|log| !is_own(log)).map(|log| log.display().to_string()).collect();
     (!others.is_empty()).then(|| {
@@ -142,9 +150,14 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
-/// Returns the `appendfilename` that the name of a log's file begins with.
-fn name_of_log(file_name: &str) -> &str {
-    file_name.strip_suffix(MANIFEST_SUFFIX).or(log_of_part(file_name)).unwrap_or(file_name)
+/// Returns whether the file `name` belongs to the log that the file `log` stands for, judging by their names.
+fn belongs_to(name: &str, log: &str) -> bool {
+    match (log.strip_suffix(MANIFEST_SUFFIX), log_of_part(log)) {
+        // An upgraded single-file log keeps its name as the base.
+        (Some(prefix), _) => log_of_part(name).unwrap_or(name) == prefix,
+        (None, Some(prefix)) => log_of_part(name) == Some(prefix),
+        (None, None) => name == log,
+    }
 }
 
 /// Returns the log whose manifest in `dir` has the name `file_name`, apart from its suffix.
@@ -180,8 +193,7 @@ fn logs_among<'e>(disk: &impl Disk, dir: &Path, entries: &'e [DirEntry]) -> Vec<
 
     for (name, bytes) in files.iter().copied() {
         let has_data = bytes > 0 && (name.ends_with(".aof") || log_of_part(name).is_some());
-        let is_known =
-            || logs.iter().any(|log| name_of_log(log) == name_of_log(name)) || listed().any(|part| part.name == name);
+        let is_known = || logs.iter().any(|log| belongs_to(name, log)) || listed().any(|part| part.name == name);
         if has_data && !is_known() {
             logs.push(name);
         }

@@ -132,7 +132,7 @@ impl<E: Env> CommandLog<E> {
         let dir = paths.dir();
         let lock = lock_and_clean_dir(&env, &dir)?;
         let parts = files.paths(&paths);
-        let base = parts.first().filter(|_| files.manifest.base.is_some());
+        let base = if files.manifest.base.is_some() { parts.first() } else { None };
         let Files { mut manifest, is_legacy } = files;
         for part in &manifest.history {
             // Obsolete files stay listed in the manifest until it is next updated.

@@ -56,6 +56,19 @@ fn a_file_next_to_a_log_gets_a_warning() {
 }
 
 #[test]
+fn a_single_file_is_not_confused_with_parts_of_the_same_name() {
+    let dir = log_dir(&["SET a 1"], 0);
+    let paths = paths(dir.path());
+    let file = paths.dir().join("appendonly.aof");
+    fs::write(&file, encode("SET a 2")).unwrap();
+    assert!(located(&file).unwrap_err().contains("does not list this file"));
+
+    fs::remove_file(paths.manifest()).unwrap();
+    assert_eq!(located(&file), Ok(Some("appendonly.aof".to_owned())));
+    assert!(warning_about_other_logs(StdEnv.disk(), &file, "appendonlydir").unwrap().contains("1.incr.aof"));
+}
+
+#[test]
 fn an_unfinished_first_log_is_not_an_empty_dataset() {
     let dir = tempfile::tempdir().unwrap();
     drop(CommandLog::begin(StdEnv, paths(dir.path())).unwrap());
