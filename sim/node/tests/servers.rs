@@ -417,9 +417,13 @@ fn a_running_transaction_keeps_its_permissions_and_scripts() {
 #[ignore = "long: run with --ignored"]
 fn a_standby_cluster_refuses_a_replaced_master() {
     for groups in [1, 3] {
-        assert_detects("standby_forgets_its_source", "data-given-up", |seed, planted| {
+        let case = |seed, planted: &[&str]| {
             case_without_faults(seed, Topology::Cluster { nodes: 3, groups }, &[], Vec::new(), planted)
-        });
+        };
+        assert_detects("standby_forgets_its_source", "data-given-up", case);
+        for seed in 0..24 {
+            assert_eq!(Profile::Node.run(&case(seed, &[])).outcome.violation, None, "seed {seed}");
+        }
     }
 }
 

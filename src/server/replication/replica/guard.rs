@@ -53,6 +53,9 @@ pub(crate) struct CopyGuard {
     is_own_restore: AtomicBool,
     /// Whether an operator chose the master with `REPLICAOF` and the first sync is still pending.
     has_consent: AtomicBool,
+    /// Whether the configuration names another master than the one that the data came from. That permits the first
+    /// sync if the master has no ID, whereas one that has been restored may merely have moved.
+    has_new_address: AtomicBool,
     /// Why the last full resync was refused.
     refusal: Mutex<Option<&'static str>>,
 }
@@ -90,7 +93,13 @@ impl CopyGuard {
     /// Records whether the latest `REPLICAOF` permits replacing a standalone server's data with the master's.
     pub(crate) fn set_consent(&self, has_consent: bool) {
         self.has_consent.store(has_consent, Relaxed);
+        self.has_new_address.store(false, Relaxed);
         self.clear_refusal();
+    }
+
+    /// Records that the server has started with a different master in its configuration.
+    pub(super) fn note_new_address(&self) {
+        self.has_new_address.store(true, Relaxed);
     }
 
     pub(super) fn clear_refusal(&self) {
@@ -138,12 +147,14 @@ impl Replication {
     }
 
     /// Returns where the data of `target` came from.
-    fn followed(&self, target: &Target<'_, HostEnv>) -> Result<Followed, ServerError> {
+    fn followed(&self, target: &Target<'_, HostEnv>, master: MasterCondition) -> Result<Followed, ServerError> {
         if self.cluster.is_some() {
             planted!(self.env, "standby_forgets_its_source" => return Ok(Followed { restore: None, has_consent: true }));
             return Ok(target.databases.followed()?);
         }
-        let has_consent = self.guard.has_consent.load(Relaxed) || self.guard.is_own_restore.load(Relaxed);
+        let has_consent = self.guard.has_consent.load(Relaxed)
+            || self.guard.is_own_restore.load(Relaxed)
+            || self.guard.has_new_address.load(Relaxed) && master.restore == 0;
         Ok(Followed { restore: Some(self.guard.restore.load(Relaxed)), has_consent })
     }
 
@@ -156,8 +167,9 @@ impl Replication {
     ) -> Result<AcceptedCopy, ServerError> {
         let has_keys = !self.backend.has_one_group() || !self.is_empty();
         let mut refuses_empty = false;
-        for target in targets.iter().filter(|_| has_keys) {
-            let followed = self.followed(target)?;
+        let guarded = if has_keys { targets } else { &[] };
+        for target in guarded {
+            let followed = self.followed(target, master)?;
             let continuity = self.continuity(target, &announced)?;
             let refusal = refusal(followed, master.restore, continuity);
             planted!(self.env, "replica_follows_restored_master" => let refusal = None);

@@ -380,8 +380,12 @@ impl Replication {
         let history = self.backend.databases().stream_history()?;
         let has_history = history.is_some();
         let has_config_file = config.sources.origin.is_some();
-        let stored_master = if has_config_file { None } else { history.and_then(|history| history.master) };
+        let last_master = history.and_then(|history| history.master);
+        let stored_master = if has_config_file { None } else { last_master.clone() };
         let master = config.value(setting::REPLICAOF).or(stored_master);
+        if last_master.is_some() && master != last_master {
+            self.guard.note_new_address();
+        }
 
         if master.is_some() || has_history {
             let id = ReplicationId::random(|| self.env.rand_u64());
