@@ -7,7 +7,8 @@
 //! `a_failed_sync_stops_the_log_until_it_is_rewritten` and `appends_resume_once_disk_space_is_available`.
 //!
 //! **Truncation:** a file system may persist the new length before the data below it, which a power loss then turns
-//! into zeros. The data is therefore synced before truncating, and the truncation before the next append.
+//! into zeros, which Redis refuses to load. The data is therefore synced before truncating, and the truncation before
+//! the next append.
 
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind};
