@@ -216,6 +216,19 @@ fn no_plaintext_remains_after_unencrypted_segments_are_dropped() {
     }
 }
 
+#[test]
+fn no_file_keeps_an_old_key_after_its_segments_are_dropped() {
+    let env = TestEnv::default();
+    for current in [1, 2] {
+        let (log, _) = open(&env, Some(ring(current, &[1, 2]))).unwrap();
+        write(&log, 0..if current == 1 { 120 } else { 1 });
+        log.truncate_before(log.segments().last().unwrap().base_lsn).unwrap();
+    }
+    for file in env.files() {
+        assert!(!SegmentHeader::decode(&env.read(&file)).is_ok_and(|header| header.key_id == 1), "{}", file.display());
+    }
+}
+
 /// Opens the log unencrypted, then encrypted, then with a rotated key. Returns how many records were acknowledged and
 /// issued.
 fn run_workload(env: &TestEnv) -> (usize, usize) {

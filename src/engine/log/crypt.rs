@@ -27,8 +27,8 @@
 //! output, so it reveals nothing about the key.
 //!
 //! **Rotation:** an existing segment keeps its key, and the next one uses the ring's current key, if any. Old keys must
-//! stay in the ring while segments or objects need them. Once a log is encrypted, plaintext segment files are no longer
-//! recycled.
+//! stay in the ring while segments or objects need them. Once a log is encrypted, it recycles only segment files that
+//! have the current key, so that no spare keeps frames that are plaintext or that a retired key can read.
 //!
 //! **Limits:** the segment size limits one key to 2^32 frames or blocks. GCM allows 2^61 messages with a 96-bit counter
 //! nonce, and 2^36 bytes per message. Sources: RFC 5869, NIST SP 800-38D section 8.2.1 (deterministic nonces).

@@ -367,7 +367,7 @@ impl<E: Env> Segments<E> {
             Ok(file) => {
                 self.spare_next = self.spare_next.max(number + 1);
                 let spare_file = SpareFile { file: Arc::new(file), path, number, file_bytes, recycled };
-                match if recycled { self.may_hold_plaintext(number) } else { Ok(false) } {
+                match if recycled { self.may_lack_current_key(number) } else { Ok(false) } {
                     Ok(false) => Ok(spare_file),
                     Ok(true) => self.wiped(spare_file),
                     Err(error) => {
@@ -383,9 +383,9 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Returns true if the log is encrypted and spare `number` may still contain plaintext, meaning that its header is
-    /// unencrypted or torn.
-    fn may_hold_plaintext(&self, number: u64) -> Result<bool> {
+    /// Returns true if the log is encrypted and spare `number` may still contain frames that the current key does not
+    /// protect, meaning that its header is unencrypted, names another key or is torn.
+    fn may_lack_current_key(&self, number: u64) -> Result<bool> {
         if !self.encrypts() {
             return Ok(false);
         }
@@ -393,11 +393,15 @@ impl<E: Env> Segments<E> {
         let mut header = vec![0; HEADER_BYTES];
         file.read_at(&mut header, 0)?;
         let is_new = header.iter().all(|byte| *byte == 0);
-        Ok(!is_new && !SegmentHeader::decode(&header).is_ok_and(|header| header.key_id != 0))
+        Ok(!is_new && !SegmentHeader::decode(&header).is_ok_and(|header| header.key_id == self.key_id()))
     }
 
     fn encrypts(&self) -> bool {
-        self.keys.as_ref().is_some_and(|keys| keys.current() != 0)
+        self.key_id() != 0
+    }
+
+    fn key_id(&self) -> u32 {
+        self.keys.as_ref().map_or(0, |keys| keys.current())
     }
 
     /// Zeroes the old contents of `spare_file`. The header is left intact, so that an interrupted wipe is detected and
@@ -652,7 +656,7 @@ impl<E: Env> Segments<E> {
         // The reserve is kept in addition to the spares.
         let should_recycle =
             self.spares.len() < self.spares_max + RESERVE_FILES && file_bytes <= 2 * self.segment_bytes;
-        let should_recycle = should_recycle && !(self.encrypts() && oldest.header.key_id == 0);
+        let should_recycle = should_recycle && !(self.encrypts() && oldest.header.key_id != self.key_id());
         // Do not let a large file join the reserve, where it would hold on to its space.
         let should_recycle = should_recycle && (file_bytes <= 2 * self.reserve_bytes() || !self.is_short_of_reserve());
         if self.may_recycle(number) && should_recycle {
@@ -678,12 +682,12 @@ impl<E: Env> Segments<E> {
         self.sync_dir()
     }
 
-    /// Removes surplus spares, which crashes can leave. Once a log is encrypted, also removes spares of unencrypted
-    /// segments.
+    /// Removes surplus spares, which crashes can leave. Once a log is encrypted, also removes spares of segments
+    /// without the current key.
     pub(super) fn drop_spares(&mut self) -> Result<()> {
         for at in (0..self.spares.len()).rev() {
             let (number, _) = self.spares[at];
-            if self.may_hold_plaintext(number)? {
+            if self.may_lack_current_key(number)? {
                 self.spares.remove(at);
                 self.remove_spare(number)?;
             }

@@ -137,10 +137,11 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         let newest = core.visible();
         core.flush_and_wait(None)?;
         let pass = Pass::begin(core, newest, interrupted);
-        if interrupted.is_none() || core.versions().iter().any(|version| pass.left_bytes(version) > 0) {
-            Self::run_pass(core, pass, keep_going)?;
+        let has_work = interrupted.is_none() || core.versions().iter().any(|version| pass.left_bytes(version) > 0);
+        if has_work && !Self::run_pass(core, pass, keep_going)? {
+            return Ok(());
         }
-        Ok(())
+        core.drop_old_log_keys()
     }
 
     /// Runs the remaining steps of `pass`. Returns false if `keep_going` stopped it.
