@@ -83,7 +83,8 @@ impl<P: Platform> Links<P> {
     }
 
     fn passwords(&self) -> Passwords {
-        self.owner().map(|owner| owner.passwords()).unwrap_or_default()
+        // Once the node has closed, its passwords are unknown, so no proof is good enough.
+        self.owner().map_or(Passwords(Some(Vec::new())), |owner| owner.passwords())
     }
 
     /// Returns whether the cluster has metadata, or is about to write its first one.
