@@ -29,6 +29,8 @@ pub use crate::command::repair::{
 pub use crate::command::replica::copy::load_copy_unless_empty;
 pub use crate::persistence::append_only::load::TailPolicy;
 pub use crate::persistence::append_only::locate::{exists, list, locate_log, logs_in, warning_about_other_logs};
+pub use crate::repository::key_rotation::{Uncovered, rekey_server_files, uncovered_files};
+pub use crate::repository::saved_history::{PASSWORD_HISTORY_FILE, join_history, split_history};
 
 /// The restore ID of a master whose answer was missing, malformed or ambiguous.
 pub const UNKNOWN_RESTORE: u64 = crate::replication::psync::UNKNOWN_RESTORE;
@@ -90,6 +92,7 @@ aidb_engine::expose! {
         fn note_followed(self: &Self, term: u64, restore: Option<u64>) -> Result<()>;
         fn library_changes(self: &Self) -> u64;
         fn release_unused_stream(self: &Self);
+        fn drop_old_backlog_keys(self: &Self);
         fn set_disk_lag_limit(self: &Self, bytes_max: u64);
         fn name_index_state(self: &Self) -> NameIndexState;
         fn name_index_percent(self: &Self) -> u64;

@@ -38,8 +38,9 @@ use crate::server::replication::Replication;
 use crate::server::storage::backend::Backend;
 use crate::server::storage::opening::keys;
 use crate::server::storage::save::View;
+use crate::server::user::DEFAULT;
 use crate::server::user::set::{UserSet, format_lines, remove_plain_default};
-use aidb_command::internal::RepositoryExt;
+use aidb_command::internal::{RepositoryExt, join_history};
 use last::LastBackup;
 use origin::Origin;
 
@@ -430,16 +431,12 @@ impl Backups {
             }
         };
 
+        let history = self.users.passwords.lock().for_backup(&self.settings.get(), &users);
         // A restore must not remove the server's password.
         remove_plain_default(&mut users, "");
-        Ok(BackupSource {
-            origin,
-            now_ms,
-            snapshots,
-            engine: self.backend.engine(),
-            remote,
-            users: format_lines(&users),
-        })
+        let lines = format_lines(&users);
+        let users = if users.contains_key(DEFAULT) { join_history(&history, &lines) } else { lines };
+        Ok(BackupSource { origin, now_ms, snapshots, engine: self.backend.engine(), remote, users })
     }
 
     /// Returns whether another server or cluster is known to have written the newest backup.

@@ -238,6 +238,9 @@ fn apply<E: Env>(env: &E, config: &mut Config, flags: &[(&str, Vec<String>)]) ->
             _ => config.set(name, &value).map_err(ServerError::from),
         };
         applied.map_err(|why| failure!("--{name}: {why}"))?;
+        if let Some(parameter) = Parameter::find(name) {
+            config.note_password(parameter, &value, format_args!("--{name}"));
+        }
     }
 
     // Users come last, because they depend on other settings.
@@ -256,7 +259,7 @@ fn set_user(config: &mut Config, values: &[String]) -> Result<(), ServerError> {
     };
     let (name, rules) = words.split_first().ok_or("a name is missing")?;
     let context = config.rule_context(&COMMANDS);
-    config.sources.users.remove(*name);
+    config.override_user(name);
     add(&mut config.sources.users, name, rules, context)
 }
 

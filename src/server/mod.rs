@@ -71,6 +71,7 @@ use crate::base::health::NodeHealth;
 use crate::env::{Env, Mono};
 use crate::membership::address::random_name;
 use auth::Users;
+use auth::password_history::HistoryFile;
 use backups::{Backups, restore};
 use clients::Clients;
 use clients::monitors::Monitors;
@@ -107,14 +108,12 @@ use storage::footprint::Footprint;
 use storage::loading::Loading;
 use storage::maxdisk::DiskQuota;
 use storage::maxmemory::MemoryLimit;
-use storage::password_history;
 use storage::pressure::MemoryPressure;
 use storage::resident::ResidentWatch;
 use storage::save::{self, Saves};
 use storage::syncer::Syncer;
 use table::names::CommandNames;
 use tls::Tls;
-use user::set::UserSet;
 
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
@@ -262,16 +261,12 @@ impl Server {
     }
 
     /// Opens the storage and builds the server's components, lowest layer first. The server will listen on `addresses`.
-    fn open_at(
-        mut config: Config,
-        addresses: Vec<SocketAddr>,
-        stopping: Arc<Latch>,
-    ) -> Result<Arc<Server>, ServerError> {
+    fn open_at(config: Config, addresses: Vec<SocketAddr>, stopping: Arc<Latch>) -> Result<Arc<Server>, ServerError> {
         let names = Arc::new(CommandNames::new(&COMMANDS, &config.sources.renamed)?);
         storage::budget::prepare_recovery(&config);
         cluster::data_dir_check::check(&config)?;
         storage::other_engine::check_before_open(&config)?;
-        let users = Arc::new(Users::new(&COMMANDS, first_users(&mut config)?));
+        let users = Arc::new(first_users(&config)?);
         let settings = Arc::new(Settings::new(config));
         let scripts = Arc::new(Scripts::new(names.clone()));
         let (stats, latency): (Arc<Stats>, Arc<LatencyLog>) = Default::default();
@@ -292,9 +287,12 @@ impl Server {
 
         let config = settings.get();
         let replicated = cluster.clone().map(net::node::replicated);
-        if let Some(kept) = cluster.as_ref().map_or(Ok(None), |cluster| cluster.kept_users(&config))? {
+        let kept = cluster.as_ref().map_or(Ok(None), |cluster| cluster.kept_users(&config))?;
+        let is_shared = kept.is_some();
+        if let Some(kept) = kept {
             users.replace(kept);
         }
+        users.passwords.lock().check(&config, &users.default_user(), is_shared)?;
 
         let backend = Arc::new(Backend::open(&config, replicated.as_ref(), scripts.clone(), stats.clone())?);
         let syncer = backend.start_syncer(latency.clone())?;
@@ -394,7 +392,7 @@ impl Server {
                 storage::other_engine::check_after_empty_load(&config)?;
             }
             storage::other_engine::update_marker(&config);
-            password_history::write(&config);
+            self.users.passwords.lock().write(&config);
         }
 
         for databases in self.backend.groups() {
@@ -562,13 +560,17 @@ impl Server {
     }
 }
 
-/// Returns the configured users, with any rotated external password applied.
-fn first_users(config: &mut Config) -> Result<UserSet, ServerError> {
-    let mut users = auth::file::at_start(&COMMANDS, config)?;
-    config.sources.password_history = password_history::read(config);
-    if config.sources.password_history.apply(&mut users) {
-        tracing::info!("requirepass has changed: replacing the default user's previous password");
-    }
+/// Returns the configured users, with any changed password applied.
+fn first_users(config: &Config) -> Result<Users, ServerError> {
+    let listed = auth::file::at_start(&COMMANDS, config)?;
+    let keys = match storage::opening::keys(&HostEnv, &config.key_file) {
+        // The memory engine needs a key only for a history that the disk engine wrote, which then counts as unreadable.
+        Err(_) if config.engine == EngineKind::Memory => None,
+        keys => keys?,
+    };
+    let (passwords, initial) = HistoryFile::open(config, keys, listed);
+    let users = Users::new(&COMMANDS, initial);
+    *users.passwords.lock() = passwords;
     Ok(users)
 }
 

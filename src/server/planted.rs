@@ -9,6 +9,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("acl_reader_writes", "a user with %R~ may run a command that reads and writes"),
     ("acl_revoked_in_exec", "revoking a permission makes the rest of a running transaction fail"),
     ("acl_revoked_in_script", "revoking a permission makes the calls of an admitted script fail"),
+    ("acl_saved_password_survives", "saved users keep the old password after requirepass has changed"),
     ("acl_script_free", "a script may call commands that its user may not"),
     ("cluster_acknowledged_before_leases", "a node behind a broken link runs a function that has been replaced"),
     ("cluster_departure_drops_replies", "a forgotten node's clients lose the replies to their committed commands"),

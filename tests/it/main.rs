@@ -56,6 +56,7 @@ mod replica;
 #[cfg(target_os = "linux")]
 mod replicated;
 mod restores;
+mod rotation;
 mod sessions;
 mod settings;
 mod support;

@@ -161,6 +161,9 @@ fn a_restored_password_outlives_restarts_unless_another_is_configured() {
         site.write("data/rules", "");
         assert!(site.refusal(&format!("{engine} --aclfile rules")).contains("without its password"));
         assert_eq!(site.run(&format!("{engine} --aclfile restored-users"), "AUTH old"), "+OK");
+
+        site.write("data/restored-users", "");
+        assert!(site.refusal(engine).contains("has lost the default user"));
     }
 }
 

@@ -2,12 +2,12 @@
 
 use crate::aof::time;
 use crate::keys::KeyFile;
-use crate::output::{Output, print_line, unescape};
+use crate::output::{Output, print_line, print_stderr, unescape};
 use crate::permissions;
 use crate::repository;
 use aidb::env::StdEnv;
 use aidb::{ColdStorage, DB, ErrorKind, KeyspaceOptions, Options, RepairOptions, backup};
-use aidb_command::internal::repair_directory;
+use aidb_command::internal::{Uncovered, rekey_server_files, repair_directory};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
@@ -56,8 +56,9 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
     let to = key(&options.to)?.map_or(Bound::Unbounded, Bound::Excluded);
     let db = open(&options.dir, &options.keys)?;
     let before = db.statistics();
+    let is_complete = options.keyspace.is_none() && (&from, &to) == (&Bound::Unbounded, &Bound::Unbounded);
     match &options.keyspace {
-        None if (&from, &to) == (&Bound::Unbounded, &Bound::Unbounded) => db.force_compaction(),
+        None if is_complete => db.force_compaction(),
         None => db.compact_range((from, to)),
         Some(name) if !db.keyspaces().contains(name) => {
             return Err(format!("there is no keyspace {name:?} in {}", options.dir.display()));
@@ -72,7 +73,23 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
     let after = db.statistics();
     let files = after.levels.iter().map(|level| level.files).sum::<u64>();
     print_line(&format!("{} bytes of tables became {} bytes in {files} tables", bytes(&before), bytes(&after)))?;
-    db.close().map_err(error_text)
+
+    // The open database keeps a server from using its other files meanwhile.
+    let uncovered = match options.keys.ring()?.filter(|_| is_complete) {
+        Some(keys) => rekey_server_files(&StdEnv, &options.dir, &keys).map_err(error_text)?,
+        None => Vec::new(),
+    };
+    db.close().map_err(error_text)?;
+    report_uncovered(&uncovered)
+}
+
+/// Warns of files that the current key does not protect. Fails if a node could not start without its old keys.
+fn report_uncovered(files: &[Uncovered]) -> Result<(), String> {
+    let (logs, others): (Vec<_>, Vec<_>) = files.iter().partition(|file| matches!(file, Uncovered::RaftLog(_)));
+    for file in others {
+        print_stderr(format_args!("aidb: warning: {file}"));
+    }
+    logs.first().map_or(Ok(()), |log| Err(format!("the key rotation is incomplete: {log}")))
 }
 
 /// Creates a checkpoint of the database in `dir` at `target`.

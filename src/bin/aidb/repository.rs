@@ -6,6 +6,7 @@ use crate::output::{print_line, print_stderr};
 use crate::rdb::bar;
 use crate::signals;
 use aidb::env::{Disk, Env, StdDisk, StdEnv};
+use aidb::log::sealed::format::seal;
 use aidb::repository::format::BackupManifest;
 use aidb::repository::restore::{
     DUMP_FILE, ORIGIN_FILE, RECORDED_SETTINGS, RestorePlan, SETTINGS_FILE, UNUSED_LINE, USERS_FILE, is_free_name,
@@ -13,6 +14,7 @@ use aidb::repository::restore::{
 };
 use aidb::repository::{ListedBackup, Repository, is_repository};
 use aidb::{Error, ErrorKind, Result};
+use aidb_command::internal::{PASSWORD_HISTORY_FILE, split_history};
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -103,17 +105,23 @@ pub(crate) fn restore(
     let users = settings.remove("aclfile").unwrap_or(USERS_FILE.to_owned());
     let lines: String = settings.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
     let origin = format!("{:016x}\n", manifest.related_origin(StdEnv.rand_u64()));
-    let plan = RestorePlan {
+    let (history, rules) = split_history(&backup.users);
+    let mut plan = RestorePlan {
         dir: &StdDisk.absolute(dir),
         dump: manifest.is_of_memory().then(|| settings.get("dbfilename").map_or(DUMP_FILE, String::as_str)),
         files: vec![
-            (&users, backup.users.clone()),
+            (&users, rules.to_vec()),
             (SETTINGS_FILE, (UNUSED_LINE.to_owned() + &lines).into()),
             (ORIGIN_FILE, origin.into()),
             restore_mark(&StdEnv),
         ],
         allows_others: false,
     };
+    if let Some(history) = history {
+        let ring = keys.ring()?.filter(|_| !manifest.is_of_memory());
+        plan.files.push((PASSWORD_HISTORY_FILE, seal(&StdEnv, ring.as_ref(), history)));
+    }
+
     let expired = with_progress("restored", |progress| backup.restore_for(compatible_with, &plan, progress))
         .map_err(error_text)?;
     print_line(&format!("{}: restored {manifest}, taken at {}", dir.display(), creation_time(manifest)))?;
@@ -127,9 +135,7 @@ pub(crate) fn restore(
     let is_passwordless_default =
         |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");
     if String::from_utf8_lossy(&backup.users).lines().any(is_passwordless_default) {
-        print_stderr(format_args!(
-            "aidb: {users} lets the default user log in without a password, regardless of requirepass"
-        ));
+        print_stderr(format_args!("aidb: {users} lets the default user log in without a password"));
     }
 
     settings.retain(|name, _| name != "engine" || manifest.is_of_memory());

@@ -164,7 +164,7 @@ fn space_budget<E: Env>(env: &E, dir: &Path, used_bytes: u64) -> u64 {
 
 /// Removes the backlog's files, newest segment first, so that the next open cannot find bytes that contradict the
 /// dataset.
-fn remove_files<E: Env>(env: &E, dir: &Path) -> Result<()> {
+pub(crate) fn remove_files<E: Env>(env: &E, dir: &Path) -> Result<()> {
     let disk = env.disk();
     let io_error = |error| Error::io("remove the files of", dir, error);
     for entry in disk.list(dir).map_err(io_error)?.iter().rev() {
@@ -198,7 +198,7 @@ impl<E: Env> DiskBacklog<E> {
         };
         let no_frames = frames.clone();
         let mut opened = Log::open(env.clone(), dir, options.clone(), &mut |frame| frames.replay(&frame));
-        // Compaction does not rewrite the backlog, so it may still use an encryption key that has been retired.
+        // The backlog is only a cache, so losing its encryption key must not prevent a start.
         if opened.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Key) {
             remove_files(&env, dir)?;
             frames = no_frames;
@@ -351,6 +351,21 @@ impl<E: Env> DiskBacklog<E> {
         self.log.truncate_before(first.lsn)
     }
 
+    /// Drops the segments that use another encryption key than new segments, or none, and all bytes before them.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub(super) fn drop_old_keys(&mut self) -> Result<()> {
+        let segments = self.log.segments();
+        let current = segments.last().map(|active| active.key_id);
+        let last_old = segments.iter().rfind(|segment| Some(segment.key_id) != current);
+        let Some(end) = last_old.and_then(|segment| segment.end_lsn) else { return Ok(()) };
+
+        self.frames.index.retain(|entry| entry.lsn >= end);
+        self.frames.start = self.frames.index.front().map_or(self.frames.end, |first| first.offset);
+        self.log.truncate_before(end)
+    }
+
     /// Returns a reader that starts after `offset`, or `None` if that is outside the backlog.
     pub(super) fn reader(&self, offset: u64) -> Option<DiskReader<E>> {
         if offset < self.frames.start || offset > self.frames.end {
@@ -463,6 +478,23 @@ mod tests {
             backlog.resume_at(offset).unwrap();
             backlog.append(ID, offset, b"SET").unwrap();
             assert_eq!((backlog.start(), read(&backlog, offset).as_deref()), (offset, Some("SET")));
+        }
+    }
+
+    #[test]
+    fn bytes_under_an_old_key_are_served_until_they_are_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        for (key, offset) in [(0, 10), (1, 13), (2, 16)] {
+            let keys = crate::KeyRing::new(key, [(1, [1; 32]), (2, [2; 32])]).ok();
+            let options = LogOptions { keys, ..LogOptions::default() };
+            let mut backlog = DiskBacklog::open(StdEnv, dir.path(), 1 << 30, options).unwrap();
+            backlog.resume_at(offset).unwrap();
+            assert_eq!(backlog.start(), 10.max(offset - 3));
+
+            backlog.drop_old_keys().unwrap();
+            backlog.append(ID, offset, b"SET").unwrap();
+            assert_eq!((backlog.start(), read(&backlog, offset).as_deref()), (offset, Some("SET")));
+            assert!(backlog.log.segments().iter().all(|segment| segment.key_id == key));
         }
     }
 

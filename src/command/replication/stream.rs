@@ -335,6 +335,12 @@ impl<E: Env> Stream<E> {
         }
     }
 
+    /// Drops the part of the on-disk backlog that does not use the current encryption key.
+    pub(crate) fn drop_old_keys(&self) {
+        let _turn = self.turn();
+        self.update_disk(&mut self.disk.lock(), DiskBacklog::drop_old_keys);
+    }
+
     /// Returns whether the stream is enabled, in which case writes must be appended to it.
     #[inline]
     pub fn is_on(&self) -> bool {

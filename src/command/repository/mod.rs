@@ -31,16 +31,20 @@
 //! | `catalog` | lists backups and their health, and selects one |
 //! | `retention`, `purge` | the retention policy; deleting expired backups |
 //! | `read`, `restore` | reading a backup; restoring it to a data directory |
+//! | `saved_history` | the password history that accompanies a backup's users |
+//! | `key_rotation` | moving the files beside a server's engine to the current encryption key |
 
 mod abandonable;
 mod catalog;
 mod create;
 pub mod format;
+pub(crate) mod key_rotation;
 mod leftovers;
 mod purge;
 mod read;
 pub mod restore;
 mod retention;
+pub(crate) mod saved_history;
 mod scrub;
 #[cfg(test)]
 mod tests;

@@ -30,7 +30,7 @@ pub(crate) fn parse(
 }
 
 /// Like [`parse`], but does not add a missing `default` user.
-fn parse_listed(
+pub(crate) fn parse_listed(
     commands: &'static CommandTable,
     text: &[u8],
     name: &str,
@@ -73,27 +73,24 @@ fn read_listed(commands: &'static CommandTable, path: &Path, config: &Config) ->
     parse_listed(commands, &text, &name, config)
 }
 
-/// Loads the initial users at startup.
+/// Loads the users that the settings or the ACL file define, which need not include `default`.
 ///
 /// # Errors
 /// Fails if the ACL file is unreadable or invalid, or if the configuration also defines users.
 pub(crate) fn at_start(commands: &'static CommandTable, config: &Config) -> Result<UserSet, ServerError> {
     match path_of(config) {
-        None => Ok(with_default(config.sources.users.clone(), config.requirepass.reveal())),
+        None => Ok(config.sources.users.clone()),
         Some(_) if !config.sources.users.is_empty() => {
             Err("aclfile: users are also defined in the settings; move them into that file".into())
         }
-        Some(path) => read(commands, &path, config),
+        Some(path) => read_listed(commands, &path, config),
     }
 }
 
 /// Reads the ACL file for `ACL LOAD`. Performs blocking I/O.
 pub(crate) fn load(commands: &'static CommandTable, config: &Config) -> Result<UserSet, ReplyError> {
     let path = path_of(config).ok_or(NO_ACL_FILE)?;
-    let mut users =
-        read(commands, &path, config).map_err(|why| ReplyError::because(format_args!("{why}. {UNCHANGED}")))?;
-    config.sources.password_history.replace_retired(&mut users);
-    Ok(users)
+    read(commands, &path, config).map_err(|why| ReplyError::because(format_args!("{why}. {UNCHANGED}")))
 }
 
 /// Writes `users` to the ACL file. Performs blocking I/O.

@@ -10,6 +10,7 @@
 //! | `users` | the user registry; ACL rules are in `user` |
 //! | `principal` | a session's authenticated user and its permission checks |
 //! | `file` | the ACL file |
+//! | `password_history` | the file that tells which password the operator has just changed |
 //! | `log` | `ACL LOG` |
 //!
 //! **Invariants**, each with the planted bugs that break it:
@@ -28,6 +29,7 @@
 
 pub(super) mod file;
 pub(crate) mod log;
+pub(crate) mod password_history;
 mod principal;
 #[cfg(test)]
 mod tests;

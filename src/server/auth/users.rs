@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::log::AclLog;
+use super::password_history::HistoryFile;
 use crate::command::request_memory::SMALL_BYTES_MAX;
 use crate::env::Env;
 use crate::planted;
@@ -31,6 +32,7 @@ pub(crate) struct Users {
     all_channels: AtomicBool,
     last_id: AtomicU64,
     pub(crate) log: AclLog,
+    pub(crate) passwords: Mutex<HistoryFile>,
     pub(crate) charge: ServerCharge,
 }
 
@@ -71,6 +73,7 @@ impl Users {
             all_channels: AtomicBool::new(false),
             last_id: AtomicU64::new(0),
             log: AclLog::default(),
+            passwords: Mutex::default(),
             charge: ServerCharge::default(),
         };
         users.replace(initial);

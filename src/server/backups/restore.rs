@@ -29,6 +29,7 @@ use crate::server::storage::opening::keys;
 use crate::server::table::CommandTable;
 use crate::server::user::DEFAULT;
 use crate::server::user::set::UserSet;
+use aidb_command::internal::{PASSWORD_HISTORY_FILE, split_history};
 
 /// Keeps a backup's users if nothing else protects the restored data, so that a restart does not open it to everyone.
 /// Only the operator deletes it, because a start with a password does not prove that the next one will have one.
@@ -103,8 +104,17 @@ fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> 
     tracing::info!(path = %path.display(), "using the restored backup's users: set a password or delete this file to drop them");
     let lines =
         read_file(HostEnv.disk(), &path).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
+    let restored = auth::file::parse_listed(commands, &lines, RESTORED_USERS_FILE, config)?;
+    if !restored.contains_key(DEFAULT) {
+        return Err(failure!(
+            "{} has lost the default user that protects the restored data: set a password, or delete the file to \
+             start without one",
+            path.display()
+        ));
+    }
+
     let is_unconfigured = config.sources.users.is_empty();
-    for (name, user) in auth::file::parse(commands, &lines, RESTORED_USERS_FILE, config)? {
+    for (name, user) in restored {
         if is_unconfigured || name == DEFAULT {
             config.sources.users.insert(name, user);
         }
@@ -142,15 +152,20 @@ fn restore_if_empty(
     let Some(backup) = choose(config)? else { return Ok(()) };
     tracing::info!(dir = %dir.display(), backup = %backup.manifest, "the data directory is empty: restoring a backup");
     let was_open = !defines_default_user(config);
-    restore_users(commands, config, &backup.users)?;
+    let (history, users) = split_history(&backup.users);
+    restore_users(commands, config, users)?;
     let mut files = vec![
         (ORIGIN_FILE, Origin::after(&backup.manifest)),
         restore_mark(&HostEnv),
         (SETTINGS_FILE, format!("engine {}\n", config.engine_name()).into()),
     ];
     let is_unprotected = was_open && !auth::file::lists_default(commands, config)?;
-    if is_unprotected && restricts_default_user(&auth::file::parse(commands, &backup.users, BACKUP_USERS, config)?) {
-        files.push((RESTORED_USERS_FILE, backup.users.clone()));
+    if is_unprotected && restricts_default_user(&auth::file::parse(commands, users, BACKUP_USERS, config)?) {
+        files.push((RESTORED_USERS_FILE, users.to_vec()));
+    }
+    if let Some(history) = history.filter(|_| !config.has_file(PASSWORD_HISTORY_FILE) || config.has_file(INCOMPLETE)) {
+        let keys = keys(&HostEnv, &config.key_file)?;
+        files.push((PASSWORD_HISTORY_FILE, auth::password_history::contents(config, keys.as_ref(), history)));
     }
 
     if config.engine == EngineKind::Memory {
@@ -164,7 +179,7 @@ fn restore_if_empty(
     let plan = RestorePlan { dir: &dir, dump: None, files, allows_others: true };
     backup.restore_for(config.value(setting::COMPATIBLE_WITH), &plan, &mut loading.reporter())?;
     // The restore may have deleted the ACL file while cleaning up after an interrupted attempt.
-    restore_users(commands, config, &backup.users)
+    restore_users(commands, config, users)
 }
 
 fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {

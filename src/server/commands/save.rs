@@ -5,6 +5,7 @@ use super::{Command, Flow, SYNTAX, SessionState, Wait};
 use crate::command::registry::{ADMIN, FAST, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, acl};
 use crate::server::Server;
 use crate::server::config::setting;
+use crate::server::storage::compact::finish_key_rotation;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -57,7 +58,10 @@ fn compact(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 
     let stopping = server.stopping.clone();
-    match server.backend.compaction.start(engine, move || stopping.is_set()) {
+    let backend = server.backend.clone();
+    let config = server.config();
+    let finish = move || finish_key_rotation(&backend, &config);
+    match server.backend.compaction.start(engine, move || stopping.is_set(), finish) {
         true => state.ok(),
         false => state.refuse("ERR compact in progress"),
     }

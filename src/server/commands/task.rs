@@ -68,7 +68,9 @@ fn write_file(
     let _writer = server.file_writer.lock();
     planted!(server.env, "server_files_unlocked" => drop(_writer));
     let users = server.users.for_export().map_err(ReplyError::because)?;
-    write(&server.config(), &users)
+    let config = server.config();
+    server.users.passwords.lock().note(&config, &users);
+    write(&config, &users)
 }
 
 /// Runs `task`, blocking the calling thread.
@@ -84,11 +86,15 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
             config::file::rewrite(&server.env, &COMMANDS, &auth::file::with_users(config, users))
         }),
         Task::LoadUsers => {
-            let loaded = auth::file::load(&COMMANDS, &server.config())?;
+            let config = server.config();
+            let mut loaded = auth::file::load(&COMMANDS, &config)?;
+            server.users.passwords.lock().history.apply_to_reloaded(&mut loaded);
             change_users(server, &[], &[], |users| {
                 users.replace(loaded.clone());
                 Ok(())
-            })
+            })?;
+            server.users.passwords.lock().note(&config, &loaded);
+            Ok(())
         }
         Task::SaveUsers => write_file(server, auth::file::save),
         Task::Drain => {

@@ -66,10 +66,16 @@ impl Config {
             let variable = variable.to_string_lossy();
             let Some(name) = variable.strip_prefix(prefix) else { continue };
             match parameter_for_variable(prefix, name, &value.to_string_lossy()) {
-                Ok(parameter) if is_overridden(self, parameter) => {}
+                Ok(parameter) if is_overridden(self, parameter) => {
+                    // A default is meant to be overridden.
+                    if prefix != DEFAULT_PREFIX {
+                        self.note_password(parameter, &value.to_string_lossy(), &variable);
+                    }
+                }
                 Ok(parameter) => {
                     let text = value.to_str().ok_or_else(|| failure!("{variable}: this is not UTF-8 text"))?;
                     self.set_external(parameter, text).map_err(|why| why.about(&variable))?;
+                    self.note_password(parameter, text, &variable);
                 }
                 Err(why) => self.sources.warnings.push(format!("the variable {variable} is ignored: {why}")),
             }
@@ -101,6 +107,7 @@ impl Config {
                 ));
             }
             self.set_external(password, &line)?;
+            self.note_password(password, &line, format_args!("{file} {path}"));
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ pub(crate) mod file;
 pub(crate) mod ineffective;
 pub(crate) mod output_limits;
 pub mod parameters;
+mod password_sources;
 mod restored;
 pub(crate) mod schedule;
 pub(crate) mod setting;
@@ -40,7 +41,6 @@ use crate::membership::address::{ListedNode, parse_nodes};
 use crate::server::error::ServerError;
 use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
-use crate::server::user::history::PasswordHistory;
 use crate::server::user::rules::RuleContext;
 use crate::server::user::set::UserSet;
 use aidb_engine::internal::SortedMap;
@@ -243,8 +243,8 @@ pub(crate) struct Sources {
     periods_without_unit: BTreeSet<&'static str>,
     /// The backup for the memory engine to load at startup.
     pub(crate) backup_to_load: Option<u64>,
-    /// Previous passwords of the `default` user.
-    pub(crate) password_history: PasswordHistory,
+    /// Every password that the settings gave the `default` user at startup, including overridden ones.
+    passwords: Vec<password_sources::PasswordSource>,
     /// The clamped values of out-of-range settings.
     replaced: SortedMap<&'static str, i64>,
     /// Renamed commands, each with its new name. An empty name disables the command.

@@ -5,9 +5,14 @@
 
 use std::sync::Arc;
 
+use super::backend::Backend;
+use super::opening::keys;
 use crate::base::ErrorKind;
 use crate::lsm::Engine;
+use crate::server::config::Config;
+use crate::server::error::ServerError;
 use crate::server::host::{Host, HostEnv, Mutex, Runtime};
+use aidb_command::internal::{DatabasesExt, uncovered_files};
 
 /// The progress of the current or most recent compaction.
 #[derive(Clone, Debug, Default)]
@@ -38,9 +43,14 @@ impl CompactionProgress {
 pub(crate) struct ManualCompaction(Arc<Mutex<CompactionProgress>>);
 
 impl ManualCompaction {
-    /// Starts compacting `engine`, stopping early if `is_stopping` returns true. Returns false if a compaction is
-    /// already running.
-    pub(crate) fn start(&self, engine: &Engine<HostEnv>, is_stopping: impl Fn() -> bool + Send + 'static) -> bool {
+    /// Starts compacting `engine`, stopping early if `is_stopping` returns true, and calls `finish` if that completes.
+    /// Returns false if a compaction is already running.
+    pub(crate) fn start(
+        &self,
+        engine: &Engine<HostEnv>,
+        is_stopping: impl Fn() -> bool + Send + 'static,
+        finish: impl FnOnce() + Send + 'static,
+    ) -> bool {
         let mut progress = self.0.lock();
         if progress.is_running {
             return false;
@@ -62,6 +72,9 @@ impl ManualCompaction {
             let is_stopped = is_stopping() || shared.lock().is_cancelled;
             let compacted =
                 compacted.and_then(|()| if is_stopped { Ok(()) } else { engine.compact_corrupt_blob_files() });
+            if compacted.is_ok() && !is_stopped {
+                finish();
+            }
 
             let mut progress = shared.lock();
             progress.is_running = false;
@@ -92,5 +105,22 @@ impl ManualCompaction {
 
     pub(crate) fn progress(&self) -> CompactionProgress {
         self.0.lock().clone()
+    }
+}
+
+/// Drops the part of the backlog that has an old encryption key, and warns of files that the current key does not cover.
+pub(crate) fn finish_key_rotation(backend: &Backend, config: &Config) {
+    let finish = || -> Result<_, ServerError> {
+        let Some(keys) = keys(&HostEnv, &config.key_file)? else { return Ok(Vec::new()) };
+        backend.databases().drop_old_backlog_keys();
+        Ok(uncovered_files(&HostEnv, &config.data_dir, &keys)?)
+    };
+    match finish() {
+        Ok(files) => {
+            for file in files {
+                tracing::warn!("COMPACT does not encrypt everything with the current key: {file}");
+            }
+        }
+        Err(why) => tracing::warn!(error = %why, "cannot tell whether all files use the current encryption key"),
     }
 }

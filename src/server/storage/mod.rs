@@ -12,7 +12,6 @@
 //! | `maxdisk` | the size limit for data on disk, and its eviction |
 //! | `name_index` | builds and removes the index of key names |
 //! | `other_engine` | refuses to start empty next to the other engine's data |
-//! | `password_history` | the passwords that outlast a restart |
 
 use std::sync::Arc;
 
@@ -31,7 +30,7 @@ mod append_only;
 pub(crate) mod backend;
 pub(crate) mod blocking;
 pub(super) mod budget;
-mod compact;
+pub(crate) mod compact;
 pub(crate) mod footprint;
 pub(crate) mod leadership;
 pub(crate) mod loading;
@@ -41,7 +40,6 @@ pub(crate) mod maxmemory;
 pub(crate) mod name_index;
 pub(crate) mod opening;
 pub(crate) mod other_engine;
-pub(crate) mod password_history;
 pub(crate) mod pressure;
 pub(crate) mod quick_scripts;
 pub(crate) mod resident;

@@ -368,6 +368,11 @@ impl<E: Env> Databases<E> {
         self.stream().release_if_unused();
     }
 
+    /// Drops the part of the on-disk backlog that does not use the current encryption key.
+    pub(crate) fn drop_old_backlog_keys(&self) {
+        self.stream().drop_old_keys();
+    }
+
     /// Lets the on-disk backlog grow to `bytes_max` while a connected replica needs that much.
     pub(crate) fn set_disk_lag_limit(&self, bytes_max: u64) {
         self.stream().set_disk_lag_limit(bytes_max);

@@ -27,7 +27,7 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, unblock};
 use crate::server::table::CommandTable;
-use crate::server::user::set::{UserSet, admin_hashes};
+use crate::server::user::set::{UserSet, admin_hashes, with_default};
 
 /// How long to wait for a listed name to resolve to this machine. The shorter timeout applies when the other nodes have
 /// already formed a cluster.
@@ -135,7 +135,8 @@ pub(crate) fn passwords_of(commands: &CommandTable, users: &UserSet) -> Password
 
 /// Like [`passwords_of`], but reads the users from the configuration.
 pub(crate) fn passwords_at_start(commands: &'static CommandTable, config: &Config) -> Result<Passwords, ServerError> {
-    Ok(passwords_of(commands, &auth::file::at_start(commands, config)?))
+    let users = with_default(auth::file::at_start(commands, config)?, config.requirepass.reveal());
+    Ok(passwords_of(commands, &users))
 }
 
 /// Creates the client that sends this server's join requests.

@@ -4,8 +4,8 @@
 //! receives it. From then on the metadata is authoritative. All users are stored as a single value in ACL file format,
 //! so changes are atomic.
 //!
-//! Passwords from a file or environment variable are the exception: a node that starts with a changed one applies it to
-//! the whole cluster.
+//! The `default` user's password is the exception: a node that starts with a changed one applies it to the whole
+//! cluster, and to its own copy of the users until it has done so.
 //!
 //! **Invariant:** a restart never reverts to users that this node has replaced. Because a node accepts clients before
 //! it has replayed the metadata, it caches the latest users in the `USERS` file and reads that first. The file holds
@@ -29,16 +29,18 @@ use crate::command::store::Store;
 use crate::log::sealed::format::{seal, unseal};
 use crate::membership::changes::{CONFLICT, Unchanged};
 use crate::membership::node_dir::NodeFile;
+use crate::server::auth::password_history;
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{HostEnv, sleep, unblock};
-use crate::server::storage::password_history;
-use crate::server::user::history::PasswordHistory;
+use crate::server::user::history::Previous;
+use crate::server::user::history::format::Record;
 use crate::server::user::rules::RuleContext;
 use crate::server::user::set::{UserSet, format_lines, parse_lines, parse_shared};
 use crate::server::user::{DEFAULT, User};
+use aidb_command::internal::split_history;
 
 /// Delay between attempts to replicate a changed password.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -66,7 +68,7 @@ impl Cluster {
             unsealed => unsealed.ok(),
         };
         let parse = |lines: &[u8]| parse_shared(self.parts.users.commands, lines);
-        let Some((users, cached)) =
+        let Some((mut users, cached)) =
             bytes.and_then(|bytes| decode_users(&bytes)).and_then(|cached| Some((parse(&cached.lines).ok()?, cached)))
         else {
             tracing::error!(
@@ -83,6 +85,7 @@ impl Cluster {
             self.write_users(&cached);
         }
 
+        self.apply_unshared_password(&mut users);
         tracing::info!("the cluster's users override requirepass and the users in this node's settings");
         let mut overridden = UserSet::clone(&self.parts.users.all());
         overridden.retain(|_, configured| lacks_password_of(&users, configured));
@@ -92,7 +95,8 @@ impl Cluster {
     }
 
     /// Merges a backup's users, if any, over the configured ones and stores them in the initial metadata. A
-    /// passwordless `default` user inherits the configured credentials, and an external password replaces the backup's.
+    /// passwordless `default` user inherits the configured credentials, and a `requirepass` that has changed since
+    /// the backup replaces the backup's password.
     pub(crate) fn restore_users(&self, initial: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         let Some(lines) = store.get(FIRST_USERS)?.filter(|lines| !lines.is_empty()) else { return Ok(()) };
         let context = RuleContext { commands: self.parts.users.commands, all_channels: false };
@@ -103,10 +107,9 @@ impl Cluster {
             Arc::make_mut(restored).log_in_as(&configured);
         }
 
-        let config = self.parts.settings.get();
-        if config.is_external(setting::REQUIREPASS.parameter) {
-            PasswordHistory::new(PasswordHistory::UNKNOWN, config.requirepass.reveal()).apply(&mut users);
-        }
+        let record = split_history(&lines).0.and_then(|bytes| Record::decode(&bytes));
+        let previous = record.map_or(Previous::Restored, Previous::Recorded);
+        password_history::resume(previous, &self.parts.settings.get(), &mut users);
 
         let lines = format_lines(&users);
         self.admit_rules(initial, &lines).map_err(|why| failure!("the users of the backup: {}", why.reason()))?;
@@ -116,30 +119,44 @@ impl Cluster {
 
     /// Replicates a password that has changed since the last startup, then records it in the password history.
     pub(crate) async fn share_changed_password(self: Arc<Self>) {
-        let config = self.parts.settings.get();
-        let mut is_pending = config.sources.password_history.has_changed;
+        // The history is locked during disk I/O, so only blocking threads may use it.
+        let cluster = self.clone();
+        let is_unshared = unblock("password", move || cluster.parts.users.passwords.lock().is_unshared);
+        let Ok(mut is_pending) = is_unshared.await else { return };
         while is_pending {
             sleep(RETRY_DELAY).await;
             if self.lease_state() == LeaseState::Held && self.known_metadata().is_some() {
                 let cluster = self.clone();
-                let history = config.sources.password_history.clone();
-                is_pending = !matches!(unblock("password", move || cluster.share_password(&history)).await, Ok(Ok(())));
+                is_pending = !matches!(unblock("password", move || cluster.share_password()).await, Ok(Ok(())));
             }
         }
-        // Ignore the result: if the write fails, the password is shared again at the next startup.
-        let _ = unblock("password", move || password_history::write(&config)).await;
+
+        let record = move || {
+            let mut passwords = self.parts.users.passwords.lock();
+            passwords.is_unshared = false;
+            passwords.note_shared(&self.parts.settings.get(), &self.parts.users.all());
+        };
+        // Ignore the result: without the record, the password is shared again at the next startup.
+        let _ = unblock("password", record).await;
     }
 
-    fn share_password(self: &Arc<Self>, history: &PasswordHistory) -> Result<(), ReplyError> {
+    /// Applies this node's changed password to the cluster's `users`, unless the cluster has already got it.
+    fn apply_unshared_password(&self, users: &mut UserSet) {
+        let passwords = self.parts.users.passwords.lock();
+        if passwords.is_unshared {
+            passwords.history.apply_to_shared(users);
+        }
+    }
+
+    fn share_password(self: &Arc<Self>) -> Result<(), ReplyError> {
+        let history = self.parts.users.passwords.lock().history.clone();
         self.compare_and_set(RequestKind::Users, &[], |metadata| {
             let Some(shared) = &metadata.users else { return Ok(None) };
             let mut users = parse_shared(self.parts.users.commands, &shared.lines).map_err(ReplyError::because)?;
-            if !history.clone().apply(&mut users) {
+            if !history.apply_to_shared(&mut users) {
                 return Ok(None);
             }
-            tracing::info!(
-                "requirepass has changed since the last start: replacing the previous password on all nodes"
-            );
+            tracing::info!("the password has changed since the last start: replacing the previous one on all nodes");
             Ok(Some(encode_users(&SharedUsers { revision: shared.revision, lines: format_lines(&users) })))
         })
     }
@@ -185,7 +202,7 @@ impl Cluster {
             return;
         }
 
-        let users = match parse_shared(self.parts.users.commands, &shared.lines) {
+        let mut users = match parse_shared(self.parts.users.commands, &shared.lines) {
             Ok(users) => users,
             Err(why) => {
                 return tracing::error!(
@@ -195,6 +212,8 @@ impl Cluster {
             }
         };
         self.write_users(shared);
+        self.apply_unshared_password(&mut users);
+        self.parts.users.passwords.lock().note_shared(&self.parts.settings.get(), &users);
         match self.lease_state() {
             LeaseState::Held if self.known_revision() > 0 => self.parts.users.replace(users),
             // Clients may have authenticated against stale users.

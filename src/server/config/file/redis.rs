@@ -91,6 +91,10 @@ impl<E: Env> Reader<'_, E> {
             }
             if !directive.eq_ignore_ascii_case("include") {
                 self.apply(&directive.to_ascii_lowercase(), values).map_err(with_location)?;
+                if let Some(parameter) = Parameter::find(&directive.to_ascii_lowercase()) {
+                    let value = self.config.get(parameter);
+                    self.config.note_password(parameter, &value, format_args!("{directive} in {name}:{}", number + 1));
+                }
                 continue;
             }
             self.include(values, depth, &with_location)?;

@@ -60,6 +60,7 @@ impl Config {
                 let value = octal_text(parameter, value, text, [section, key]).or_else(|| toml_text(value));
                 let value = value.ok_or(format!("{origin}: [{section}] {key}: a plain value is expected"))?;
                 self.set(parameter.name, &value).map_err(|why| failure!("{origin}: [{section}] {key}: {why}"))?;
+                self.note_password(parameter, &value, format_args!("{key} in {origin}"));
             }
         }
         self.apply_users(commands, &document).map_err(|why| failure!("{origin}: [users] {why}"))

@@ -1,0 +1,155 @@
+//! Moves the files beside a server's engine to the current encryption key, and finds those that cannot be moved.
+//!
+//! `aidb compact` and `COMPACT` call this after they have rewritten the engine's own files.
+//!
+//! | files | what happens to them |
+//! |---|---|
+//! | `password-history`, a node's `USERS` | encrypted again |
+//! | `replication/backlog` | deleted, because it is only a cache |
+//! | `raft`, the backlog of a memory engine | reported while they have a segment with another key |
+//! | `lost`, `damaged` | reported, because they cannot be rewritten |
+//! | RDB, AOF and ACL files | reported, because they are never encrypted |
+//!
+//! All other files hold only IDs, addresses and counters.
+//!
+//! **Invariant:** every file with keys, values or password hashes uses the current key or is reported. Each step is
+//! atomic, so a call that was interrupted can be repeated. **Checked by**
+//! `no_file_escapes_a_change_of_the_encryption_key`.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::saved_history::PASSWORD_HISTORY_FILE;
+use crate::base::{Error, Result};
+use crate::env::{DirEntry, Disk, DiskFile, Env, OpenMode, read_file, write_file_atomic};
+use crate::log::KeyRing;
+use crate::log::format::{HEADER_BYTES, SegmentHeader};
+use crate::log::sealed::format::{seal, unseal};
+use crate::lsm::set_aside::DAMAGED_DIR;
+use crate::replication::disk::remove_files;
+use aidb_engine::internal::LOST_DIR;
+
+const NODE_DIR: &str = "cluster";
+const RAFT_DIR: &str = "raft";
+const REPLICATION_DIR: &str = "replication";
+const SEALED_FILES: [&str; 2] = [PASSWORD_HISTORY_FILE, "USERS"];
+
+/// A file or directory that the current key does not protect. Displays as the cause and the remedy.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Uncovered {
+    /// A Raft log, without which its node cannot start.
+    RaftLog(PathBuf),
+    Backlog(PathBuf),
+    /// A small encrypted file that is corrupt, or whose key is missing.
+    Unreadable(PathBuf),
+    Quarantined(PathBuf),
+    NeverEncrypted(PathBuf),
+}
+
+impl fmt::Display for Uncovered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (path, advice) = match self {
+            Uncovered::RaftLog(path) => {
+                (path, "has entries from before the last change of keys: keep all keys in the key file")
+            }
+            Uncovered::Backlog(path) => {
+                (path, "has writes from before the last change of keys: delete it while no server uses it")
+            }
+            Uncovered::Unreadable(path) => (path, "cannot be decrypted: add its key to the key file, or delete it"),
+            Uncovered::Quarantined(path) => {
+                (path, "has files that are not encrypted again: delete it once you no longer need them")
+            }
+            Uncovered::NeverEncrypted(path) => (path, "is never encrypted: protect it otherwise, or delete it"),
+        };
+        write!(f, "{} {advice}", path.display())
+    }
+}
+
+/// Rewrites the files beside the engine in `dir`, which the caller must have locked. Returns what is left uncovered.
+///
+/// # Errors
+/// Any I/O error.
+pub fn rekey_server_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<Vec<Uncovered>> {
+    let dir = env.disk().absolute(dir);
+    let is_node = dir.ends_with(NODE_DIR) && !list(env, &dir.join(RAFT_DIR))?.is_empty();
+    let data_dir = dir.parent().filter(|_| is_node).unwrap_or(&dir);
+
+    let [history, users] = SEALED_FILES;
+    reseal(env, &data_dir.join(history), keys)?;
+    reseal(env, &dir.join(users), keys)?;
+
+    let backlog = data_dir.join(REPLICATION_DIR).join("backlog");
+    if has_other_key(env, &backlog, keys)? {
+        remove_files(env, &backlog)?;
+    }
+    uncovered_files(env, data_dir, keys)
+}
+
+/// Lists what the current key does not protect in a server's data directory, apart from the engine's own files.
+///
+/// # Errors
+/// Any I/O error.
+pub fn uncovered_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<Vec<Uncovered>> {
+    let mut found = Vec::new();
+    for entry in list(env, dir)? {
+        let path = dir.join(&entry.name);
+        match (&*entry.name.to_string_lossy(), entry.is_dir) {
+            (NODE_DIR | REPLICATION_DIR, true) => found.extend(uncovered_files(env, &path, keys)?),
+            (RAFT_DIR, true) if has_other_key(env, &path, keys)? => found.push(Uncovered::RaftLog(path)),
+            (name, true) if name.starts_with("backlog") && has_other_key(env, &path, keys)? => {
+                found.push(Uncovered::Backlog(path));
+            }
+            (LOST_DIR | DAMAGED_DIR, true) if !list(env, &path)?.is_empty() => found.push(Uncovered::Quarantined(path)),
+            (name, false) if SEALED_FILES.contains(&name) => {
+                let bytes = read_file(env.disk(), &path).map_err(|error| Error::io("read", &path, error))?;
+                found.extend(unseal(Some(keys), &path, &bytes).is_err().then_some(Uncovered::Unreadable(path)));
+            }
+            (name, _) if keys.current() != 0 && is_never_encrypted(name) => found.push(Uncovered::NeverEncrypted(path)),
+            _ => {}
+        }
+    }
+    Ok(found)
+}
+
+fn is_never_encrypted(name: &str) -> bool {
+    let has_suffix = [".rdb", ".aof", ".acl"].iter().any(|suffix| name.ends_with(suffix));
+    has_suffix || ["appendonlydir", "restored-users"].contains(&name)
+}
+
+/// Encrypts a small file with the current key, unless it is missing or cannot be decrypted.
+fn reseal<E: Env>(env: &E, path: &Path, keys: &KeyRing) -> Result<()> {
+    let Some(bytes) = unless_missing(read_file(env.disk(), path), path)? else { return Ok(()) };
+    // `uncovered_files` reports such a file.
+    let Ok(contents) = unseal(Some(keys), path, &bytes) else { return Ok(()) };
+    write_file_atomic(env.disk(), path, &seal(env, Some(keys), contents))
+        .map_err(|error| Error::io("write", path, error))
+}
+
+/// Returns whether a segment or spare of the log in `dir` may hold frames that do not use the current key.
+fn has_other_key<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<bool> {
+    for entry in list(env, dir)?.iter().filter(|entry| !entry.is_dir) {
+        let path = dir.join(&entry.name);
+        let mut header = vec![0; HEADER_BYTES];
+        let read = env.disk().open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut header, 0));
+        // A running server may have dropped the segment since it was listed.
+        unless_missing(read, &path)?;
+
+        let is_blank = header.iter().all(|byte| *byte == 0);
+        if !is_blank && !SegmentHeader::decode(&header).is_ok_and(|header| header.key_id == keys.current()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn list<E: Env>(env: &E, dir: &Path) -> Result<Vec<DirEntry>> {
+    Ok(unless_missing(env.disk().list(dir), dir)?.unwrap_or_default())
+}
+
+fn unless_missing<T>(read: io::Result<T>, path: &Path) -> Result<Option<T>> {
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| Error::io("read", path, error)),
+    }
+}

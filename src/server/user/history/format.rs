@@ -1,0 +1,98 @@
+//! Format of the password history. Numbers are little-endian.
+//!
+//! | size | field |
+//! |---|---|
+//! | 32 | digest of `requirepass` |
+//! | 32 each | digests of the retired passwords |
+//! | 32 each | fingerprints of the `initial`, then the `later`, then the `overridden` passwords |
+//! | 4 each | the lengths of those three lists |
+//! | 8 | the start of the SHA-256 of all earlier bytes |
+//!
+//! A digest is the SHA-256 of a password's hash, because the hash itself is enough to join a cluster. A fingerprint is
+//! the SHA-256 of a digest. No password is treated as an empty one.
+//!
+//! Releases up to 0.4.0 write only the first two fields, so their files are a multiple of 32 bytes long. They can read
+//! this format, because they ignore the last 20 bytes and take the fingerprints for digests that match no password.
+
+use std::collections::BTreeSet;
+
+use crate::base::coding::{Decoder, put_u32};
+use crate::server::user::{Hash, hash};
+
+const CHECKSUM_BYTES: usize = 8;
+const TRAILER_BYTES: usize = 3 * 4 + CHECKSUM_BYTES;
+const _: () = assert!(TRAILER_BYTES < size_of::<Hash>());
+
+/// Identifies a password without revealing its hash.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Digest(Hash);
+
+/// Identifies a password in a way that earlier releases do not recognize.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Fingerprint(Hash);
+
+impl Digest {
+    pub(super) fn of(password: &Hash) -> Digest {
+        Digest(hash(password))
+    }
+
+    pub(super) fn fingerprint(self) -> Fingerprint {
+        Fingerprint(hash(&self.0))
+    }
+}
+
+/// What one run of a server knew about the `default` user's passwords.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Record {
+    /// `requirepass` at startup.
+    pub(super) configured: Digest,
+    /// The passwords that a change of `requirepass` has replaced.
+    pub(super) retired: BTreeSet<Digest>,
+    /// `requirepass` and the passwords in the ACL rules at startup. Empty if the rules were not recorded.
+    pub(super) initial: Vec<Fingerprint>,
+    /// The passwords that were set while the server ran, oldest first.
+    pub(super) later: Vec<Fingerprint>,
+    /// The passwords in settings that another source overrode.
+    pub(super) overridden: Vec<Fingerprint>,
+}
+
+impl Record {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let lists = [&self.initial, &self.later, &self.overridden];
+        let mut bytes = self.configured.0.to_vec();
+        bytes.extend(self.retired.iter().flat_map(|digest| digest.0));
+        bytes.extend(lists.into_iter().flatten().flat_map(|fingerprint| fingerprint.0));
+        for list in lists {
+            put_u32(&mut bytes, list.len() as u32);
+        }
+
+        let checksum = hash(&bytes);
+        bytes.extend(&checksum[..CHECKSUM_BYTES]);
+        bytes
+    }
+
+    /// Returns `None` if the bytes are corrupt.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Record> {
+        let (mut entries, trailer) = bytes.as_chunks::<32>();
+        let mut lists: [Vec<Fingerprint>; 3] = Default::default();
+        if !trailer.is_empty() {
+            let (checked, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+            if trailer.len() != TRAILER_BYTES || !hash(checked).starts_with(checksum) {
+                return None;
+            }
+
+            let mut decoder = Decoder::new(trailer);
+            let lengths = [decoder.u32()?, decoder.u32()?, decoder.u32()?];
+            for (list, length) in lists.iter_mut().zip(lengths).rev() {
+                let (earlier, own) = entries.split_at(entries.len().checked_sub(length as usize)?);
+                list.extend(own.iter().copied().map(Fingerprint));
+                entries = earlier;
+            }
+        }
+
+        let (configured, retired) = entries.split_first()?;
+        let retired = retired.iter().copied().map(Digest).collect();
+        let [initial, later, overridden] = lists;
+        Some(Record { configured: Digest(*configured), retired, initial, later, overridden })
+    }
+}
