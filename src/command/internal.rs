@@ -29,7 +29,9 @@ pub use crate::command::repair::{
 pub use crate::command::replica::copy::load_copy_unless_empty;
 pub use crate::persistence::append_only::load::TailPolicy;
 pub use crate::persistence::append_only::locate::{exists, list, locate_log, logs_in, warning_about_other_logs};
-pub use crate::repository::key_rotation::{Uncovered, rekey_server_files, uncovered_files};
+pub use crate::repository::key_rotation::{
+    RESTORED_USERS_FILE, Uncovered, is_sealed, rekey_server_files, uncovered_files,
+};
 pub use crate::repository::saved_history::{PASSWORD_HISTORY_FILE, join_history, split_history};
 
 /// The restore ID of a master whose answer was missing, malformed or ambiguous.

@@ -28,6 +28,7 @@ use crate::server::auth::Users;
 use crate::server::clients::Clients;
 use crate::server::clients::snapshot_hold::ExportHold;
 use crate::server::cluster::Cluster;
+use crate::server::config::external::keys;
 use crate::server::config::schedule::{Schedule, retention};
 use crate::server::config::settings::Settings;
 use crate::server::config::{EngineKind, setting};
@@ -36,7 +37,6 @@ use crate::server::host::{HostEnv, Latch, Mutex};
 use crate::server::publisher::Publisher;
 use crate::server::replication::Replication;
 use crate::server::storage::backend::Backend;
-use crate::server::storage::opening::keys;
 use crate::server::storage::save::View;
 use crate::server::user::DEFAULT;
 use crate::server::user::set::{UserSet, format_lines, remove_plain_default};
@@ -431,7 +431,7 @@ impl Backups {
             }
         };
 
-        let history = self.users.passwords.lock().for_backup(&self.settings.get(), &users);
+        let history = self.users.passwords.lock().copy(&self.settings.get(), &users);
         // A restore must not remove the server's password.
         remove_plain_default(&mut users, "");
         let lines = format_lines(&users);

@@ -563,7 +563,7 @@ impl Server {
 /// Returns the configured users, with any changed password applied.
 fn first_users(config: &Config) -> Result<Users, ServerError> {
     let listed = auth::file::at_start(&COMMANDS, config)?;
-    let keys = match storage::opening::keys(&HostEnv, &config.key_file) {
+    let keys = match config::external::keys(&HostEnv, &config.key_file) {
         // The memory engine needs a key only for a history that the disk engine wrote, which then counts as unreadable.
         Err(_) if config.engine == EngineKind::Memory => None,
         keys => keys?,

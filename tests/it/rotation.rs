@@ -104,6 +104,20 @@ fn a_password_that_changes_in_the_settings_replaces_the_saved_one() {
 }
 
 #[test]
+fn saved_settings_show_a_changed_password_without_their_data_directory() {
+    for settings in ["requirepass leaked", "[server]\nrequirepass = 'leaked'"] {
+        let site = Site::new();
+        let flags = &format!("--config {}", site.write("settings", settings));
+        site.run(flags, "AUTH leaked;ACL SETUSER app on;CONFIG REWRITE;CONFIG SET timeout 9;CONFIG REWRITE");
+        assert_eq!(fs::read_to_string(site.path("settings")).unwrap().matches("# password-history").count(), 1);
+
+        fs::remove_dir_all(site.path("data")).unwrap();
+        site.edit("settings", "leaked", "fresh");
+        assert_eq!(site.accepted(flags), "fresh");
+    }
+}
+
+#[test]
 fn a_password_that_was_saved_later_outlives_requirepass() {
     let site = Site::new();
     let flags = &format!("--config {}", site.write("settings", "requirepass first\n"));
@@ -213,6 +227,24 @@ fn no_file_escapes_a_change_of_the_encryption_key() {
             site.write_keys(&[key_id]);
         }
         site.run(&flags, "AUTH word;SAVE");
+    }
+}
+
+#[test]
+fn restored_users_follow_the_encryption_key() {
+    let site = Site::new();
+    let flags = &format!("--backup-target {} --key-file {}", site.path("backups"), site.write_keys(&[1]));
+    site.run(&format!("{flags} --requirepass fresh"), &format!("AUTH fresh;ACL SETUSER {MARKER} on;BACKUP"));
+    fs::remove_dir_all(site.path("data")).unwrap();
+    site.run(&format!("{flags} --backup-restore-if-empty yes"), "AUTH fresh;SET a 1");
+    assert_eq!(site.files_without_key(1), [""; 0]);
+
+    tool(&["compact", &site.path("data"), "--key-file", &site.write_keys(&[1, 2])]).unwrap();
+    assert_eq!(site.files_without_key(2), [""; 0]);
+    site.write_keys(&[2]);
+    for (more, plain_files) in [("--compatible-with 0.4.0", 1), ("", 0), ("--aclfile restored-users", 1)] {
+        assert_eq!(site.accepted(&format!("{flags} {more}")), "fresh");
+        assert_eq!(site.files_without_key(2).len(), plain_files, "{more}");
     }
 }
 

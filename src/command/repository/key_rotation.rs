@@ -5,9 +5,10 @@
 //! | files | what happens to them |
 //! |---|---|
 //! | `password-history`, a node's `USERS` | encrypted again |
+//! | `restored-users` | encrypted again, or reported if it is plaintext, because it may be the server's ACL file |
 //! | `replication/backlog` | deleted, because it is only a cache |
 //! | `raft`, the backlog of a memory engine | reported while they have a segment with another key |
-//! | `lost`, `damaged` | reported, because they cannot be rewritten |
+//! | `lost`, `damaged`, what a restore or recovery has left | reported, because they cannot be rewritten |
 //! | RDB, AOF and ACL files | reported, because they are never encrypted |
 //!
 //! All other files hold only IDs, addresses and counters.
@@ -30,6 +31,9 @@ use crate::lsm::set_aside::DAMAGED_DIR;
 use crate::replication::disk::remove_files;
 use aidb_engine::internal::LOST_DIR;
 
+/// Keeps a backup's users if nothing else protects the restored data, so that a restart does not open it to everyone.
+/// Only the operator deletes it, because a start with a password does not prove that the next one will have one.
+pub const RESTORED_USERS_FILE: &str = "restored-users";
 const NODE_DIR: &str = "cluster";
 const RAFT_DIR: &str = "raft";
 const REPLICATION_DIR: &str = "replication";
@@ -43,7 +47,9 @@ pub enum Uncovered {
     Backlog(PathBuf),
     /// A small encrypted file that is corrupt, or whose key is missing.
     Unreadable(PathBuf),
-    Quarantined(PathBuf),
+    /// [`RESTORED_USERS_FILE`] in plaintext.
+    RestoredUsers(PathBuf),
+    Leftovers(PathBuf),
     NeverEncrypted(PathBuf),
 }
 
@@ -57,7 +63,11 @@ impl fmt::Display for Uncovered {
                 (path, "has writes from before the last change of keys: delete it while no server uses it")
             }
             Uncovered::Unreadable(path) => (path, "cannot be decrypted: add its key to the key file, or delete it"),
-            Uncovered::Quarantined(path) => {
+            Uncovered::RestoredUsers(path) => (
+                path,
+                "is not encrypted yet: start the server with neither compatible-with nor this file as its aclfile",
+            ),
+            Uncovered::Leftovers(path) => {
                 (path, "has files that are not encrypted again: delete it once you no longer need them")
             }
             Uncovered::NeverEncrypted(path) => (path, "is never encrypted: protect it otherwise, or delete it"),
@@ -78,6 +88,10 @@ pub fn rekey_server_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result
     let [history, users] = SEALED_FILES;
     reseal(env, &data_dir.join(history), keys)?;
     reseal(env, &dir.join(users), keys)?;
+    let restored = data_dir.join(RESTORED_USERS_FILE);
+    if unless_missing(read_file(env.disk(), &restored), &restored)?.is_some_and(|bytes| is_sealed(&bytes)) {
+        reseal(env, &restored, keys)?;
+    }
 
     let backlog = data_dir.join(REPLICATION_DIR).join("backlog");
     if has_other_key(env, &backlog, keys)? {
@@ -100,10 +114,16 @@ pub fn uncovered_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<Ve
             (name, true) if name.starts_with("backlog") && has_other_key(env, &path, keys)? => {
                 found.push(Uncovered::Backlog(path));
             }
-            (LOST_DIR | DAMAGED_DIR, true) if !list(env, &path)?.is_empty() => found.push(Uncovered::Quarantined(path)),
-            (name, false) if SEALED_FILES.contains(&name) => {
+            (name, true) if holds_leftovers(name) && !list(env, &path)?.is_empty() => {
+                found.push(Uncovered::Leftovers(path));
+            }
+            (name, false) if SEALED_FILES.contains(&name) || name == RESTORED_USERS_FILE => {
                 let bytes = read_file(env.disk(), &path).map_err(|error| Error::io("read", &path, error))?;
-                found.extend(unseal(Some(keys), &path, &bytes).is_err().then_some(Uncovered::Unreadable(path)));
+                if unseal(Some(keys), &path, &bytes).is_err() {
+                    found.push(Uncovered::Unreadable(path));
+                } else if name == RESTORED_USERS_FILE && keys.current() != 0 && !is_sealed(&bytes) {
+                    found.push(Uncovered::RestoredUsers(path));
+                }
             }
             (name, _) if keys.current() != 0 && is_never_encrypted(name) => found.push(Uncovered::NeverEncrypted(path)),
             _ => {}
@@ -112,9 +132,18 @@ pub fn uncovered_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<Ve
     Ok(found)
 }
 
+/// Returns whether `bytes` are those of a small encrypted file.
+pub fn is_sealed(bytes: &[u8]) -> bool {
+    unseal(None, Path::new(""), bytes).is_err()
+}
+
+/// Returns whether a directory holds files that a repair, a restore or a recovery has set aside or abandoned.
+fn holds_leftovers(name: &str) -> bool {
+    [LOST_DIR, DAMAGED_DIR, "restore.tmp"].contains(&name) || name.starts_with("cluster.")
+}
+
 fn is_never_encrypted(name: &str) -> bool {
-    let has_suffix = [".rdb", ".aof", ".acl"].iter().any(|suffix| name.ends_with(suffix));
-    has_suffix || ["appendonlydir", "restored-users"].contains(&name)
+    name == "appendonlydir" || [".rdb", ".aof", ".acl"].iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// Encrypts a small file with the current key, unless it is missing or cannot be decrypted.

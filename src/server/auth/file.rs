@@ -5,6 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::log::sealed::format::unseal;
+use crate::server::config::external::keys;
 use crate::server::config::file::{plain, replace_file, source};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
@@ -12,6 +14,7 @@ use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
 use crate::server::user::DEFAULT;
 use crate::server::user::set::{UserSet, default_alone, format_lines, parse_lines, remove_plain_default, with_default};
+use aidb_command::internal::is_sealed;
 
 /// The reply to `ACL LOAD` and `ACL SAVE` when no ACL file is configured.
 const NO_ACL_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL \
@@ -70,7 +73,16 @@ fn read_listed(commands: &'static CommandTable, path: &Path, config: &Config) ->
     let name = path.display().to_string();
     let text = source::read_regular(&HostEnv, path)
         .map_err(|error| failure!("cannot read the aclfile {name}: {error}; the file must exist, but may be empty"))?;
-    parse_listed(commands, &text, &name, config)
+    parse_listed(commands, &decrypted(config, path, &text)?, &name, config)
+}
+
+/// Returns the text of a file with users. The one that a restore leaves may be encrypted.
+pub(crate) fn decrypted(config: &Config, path: &Path, bytes: &[u8]) -> Result<Vec<u8>, ServerError> {
+    if !is_sealed(bytes) {
+        return Ok(bytes.to_vec());
+    }
+    let text = unseal(keys(&HostEnv, &config.key_file)?.as_ref(), path, bytes);
+    text.map_err(|error| failure!("cannot read the users: {error}; set key-file to the encryption key file"))
 }
 
 /// Loads the users that the settings or the ACL file define, which need not include `default`.

@@ -62,6 +62,9 @@ impl HistoryFile {
         let path = config.data_dir.join(PASSWORD_HISTORY_FILE);
         let read = || match read_file(HostEnv.disk(), &path) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                if let Some(record) = config.sources.saved_history.as_ref().and_then(|saved| Record::decode(&saved.0)) {
+                    return Ok(Previous::Recorded(record));
+                }
                 let is_restored = !config.requirepass.is_empty() && config.has_file(SETTINGS_FILE);
                 Ok(if is_restored { Previous::Restored } else { Previous::Unrecorded })
             }
@@ -147,8 +150,8 @@ impl HistoryFile {
         self.write(config);
     }
 
-    /// Returns the encoded record for a backup of `users`.
-    pub(crate) fn for_backup(&self, config: &Config, users: &UserSet) -> Vec<u8> {
+    /// Returns the encoded record to store with `users` in a backup or the settings file.
+    pub(crate) fn copy(&self, config: &Config, users: &UserSet) -> Vec<u8> {
         let mut history = self.history.clone();
         history.note(config.requirepass.reveal(), &users[DEFAULT], true);
         history.record().encode()

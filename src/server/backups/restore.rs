@@ -15,25 +15,23 @@ use super::origin::Origin;
 use super::write_file;
 use crate::command::dump::Loaded;
 use crate::env::{Disk, Env, read_file};
+use crate::log::sealed::format::seal;
 use crate::planted;
 use crate::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine, restore_mark};
 use crate::repository::{INCOMPLETE, OpenBackup, Repository};
 use crate::server::auth;
 use crate::server::cluster::Cluster;
+use crate::server::config::external::keys;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::storage::backend::Backend;
 use crate::server::storage::loading::Loading;
-use crate::server::storage::opening::keys;
 use crate::server::table::CommandTable;
 use crate::server::user::DEFAULT;
 use crate::server::user::set::UserSet;
-use aidb_command::internal::{PASSWORD_HISTORY_FILE, split_history};
+use aidb_command::internal::{PASSWORD_HISTORY_FILE, RESTORED_USERS_FILE, is_sealed, split_history};
 
-/// Keeps a backup's users if nothing else protects the restored data, so that a restart does not open it to everyone.
-/// Only the operator deletes it, because a start with a password does not prove that the next one will have one.
-const RESTORED_USERS_FILE: &str = "restored-users";
 /// The name of a backup's ACL file in error messages.
 const BACKUP_USERS: &str = "the users of the backup";
 
@@ -72,7 +70,33 @@ pub(crate) fn prepare_dir(
     if !config.is_in_cluster() {
         keep_restored_users(commands, &mut config)?;
     }
+    // Only warn, because a server must be able to start on a full or read-only disk.
+    if let Err(why) = rekey_restored_users(&config) {
+        tracing::warn!(error = %why, "cannot encrypt {RESTORED_USERS_FILE} with the current key");
+    }
     Ok(config)
+}
+
+/// Returns the contents of the file for a restore's users. They are encrypted if the data is, unless the operator edits
+/// them as the ACL file or may downgrade to a release that reads only plaintext.
+fn restored_users_file(config: &Config, lines: &[u8]) -> Result<Vec<u8>, ServerError> {
+    let is_acl_file = auth::file::path_of(config).is_some_and(|path| path.ends_with(RESTORED_USERS_FILE));
+    let is_plain = config.engine != EngineKind::Aidb
+        || is_acl_file
+        || config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_4_0);
+    let keys = if is_plain { None } else { keys(&HostEnv, &config.key_file)? };
+    Ok(seal(&HostEnv, keys.as_ref(), lines.to_vec()))
+}
+
+/// Makes the users of an earlier restore follow a change of the encryption keys.
+fn rekey_restored_users(config: &Config) -> Result<(), ServerError> {
+    if config.key_file.as_os_str().is_empty() || !config.has_file(RESTORED_USERS_FILE) {
+        return Ok(());
+    }
+    let path = config.data_dir.join(RESTORED_USERS_FILE);
+    let stored = read_file(HostEnv.disk(), &path)?;
+    let contents = restored_users_file(config, &auth::file::decrypted(config, &path, &stored)?)?;
+    if is_sealed(&stored) || is_sealed(&contents) { write_file(&path, &contents) } else { Ok(()) }
 }
 
 /// Returns whether the settings define the `default` user, apart from an ACL file.
@@ -97,13 +121,14 @@ fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> 
         }
         let path = path.display();
         return Err(failure!(
-            "the aclfile leaves restored data without its password: add a default user, such as the one in {path}"
+            "the aclfile leaves restored data without its password: add a default user, or use {path} instead"
         ));
     }
 
     tracing::info!(path = %path.display(), "using the restored backup's users: set a password or delete this file to drop them");
     let lines =
         read_file(HostEnv.disk(), &path).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
+    let lines = auth::file::decrypted(config, &path, &lines)?;
     let restored = auth::file::parse_listed(commands, &lines, RESTORED_USERS_FILE, config)?;
     if !restored.contains_key(DEFAULT) {
         return Err(failure!(
@@ -161,7 +186,7 @@ fn restore_if_empty(
     ];
     let is_unprotected = was_open && !auth::file::lists_default(commands, config)?;
     if is_unprotected && restricts_default_user(&auth::file::parse(commands, users, BACKUP_USERS, config)?) {
-        files.push((RESTORED_USERS_FILE, users.to_vec()));
+        files.push((RESTORED_USERS_FILE, restored_users_file(config, users)?));
     }
     if let Some(history) = history.filter(|_| !config.has_file(PASSWORD_HISTORY_FILE) || config.has_file(INCOMPLETE)) {
         let keys = keys(&HostEnv, &config.key_file)?;

@@ -7,6 +7,7 @@ use super::{COMMANDS, Flow, SessionState, Wait};
 use crate::env::Env;
 use crate::planted;
 use crate::server::clients::pause::{PauseCause, PauseScope};
+use crate::server::config::password_sources::SavedHistory;
 use crate::server::config::value::Setting;
 use crate::server::config::{self, Config, EngineKind};
 use crate::server::error::ReplyError;
@@ -83,7 +84,9 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
         Task::Backup { is_anew } => server.backups.request_and_wait(is_anew),
         Task::Reload { saves } => server.saves.reload(saves),
         Task::Rewrite => write_file(server, |config, users| {
-            config::file::rewrite(&server.env, &COMMANDS, &auth::file::with_users(config, users))
+            let mut config = auth::file::with_users(config, users);
+            config.sources.saved_history = Some(SavedHistory(server.users.passwords.lock().copy(&config, users)));
+            config::file::rewrite(&server.env, &COMMANDS, &config)
         }),
         Task::LoadUsers => {
             let config = server.config();

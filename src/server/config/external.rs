@@ -1,4 +1,5 @@
-//! External settings: the `AIKV_NAME` and `AIKV_DEFAULT_NAME` environment variables, and password files.
+//! External settings: the `AIKV_NAME` and `AIKV_DEFAULT_NAME` environment variables, password files and the
+//! key file.
 //!
 //! **Invariants:** `CONFIG REWRITE` copies no such value into the settings file. An empty variable or file never
 //! removes a password. **Checked by** `environment_variables_rank_between_file_and_flags_and_are_not_saved`.
@@ -10,7 +11,8 @@ use super::file::{plain, source};
 use super::parameters::{PARAMETERS, Parameter, nearest};
 use super::value::Setting;
 use super::{Config, setting};
-use crate::env::Env;
+use crate::env::{Env, read_file};
+use crate::log::KeyRing;
 use crate::server::error::{ServerError, failure};
 
 const PREFIX: &str = "AIKV_";
@@ -161,6 +163,17 @@ impl Config {
         }
         Ok(config)
     }
+}
+
+/// Reads the encryption keys, if a key file is configured.
+pub(crate) fn keys(env: &impl Env, file: &Path) -> Result<Option<KeyRing>, ServerError> {
+    if file.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    let name = file.display();
+    let text = read_file(env.disk(), file).map_err(|error| failure!("cannot read key-file {name}: {error}"))?;
+    let text = String::from_utf8(text).map_err(|_| failure!("key-file {name} is not text"))?;
+    KeyRing::parse(&text).map(Some).map_err(|error| failure!("key-file {name}: {error}"))
 }
 
 /// Returns the setting that an environment variable controls, or why the variable is ignored.

@@ -21,7 +21,7 @@ pub(crate) mod file;
 pub(crate) mod ineffective;
 pub(crate) mod output_limits;
 pub mod parameters;
-mod password_sources;
+pub(crate) mod password_sources;
 mod restored;
 pub(crate) mod schedule;
 pub(crate) mod setting;
@@ -245,6 +245,8 @@ pub(crate) struct Sources {
     pub(crate) backup_to_load: Option<u64>,
     /// Every password that the settings gave the `default` user at startup, including overridden ones.
     passwords: Vec<password_sources::PasswordSource>,
+    /// The password history in the settings file.
+    pub(crate) saved_history: Option<password_sources::SavedHistory>,
     /// The clamped values of out-of-range settings.
     replaced: SortedMap<&'static str, i64>,
     /// Renamed commands, each with its new name. An empty name disables the command.

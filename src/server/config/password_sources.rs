@@ -8,6 +8,7 @@ use std::fmt;
 use super::parameters::Parameter;
 use super::{Config, setting};
 use crate::server::user::{DEFAULT, Hash, hash};
+use aidb_command::internal::{join_history, split_history};
 
 /// A password and the setting that it came from.
 #[derive(Clone)]
@@ -20,6 +21,27 @@ pub(crate) struct PasswordSource {
 impl fmt::Debug for PasswordSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PasswordSource").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// A copy of the password history, which `CONFIG REWRITE` saves in a comment along with the `default` user. It stands in
+/// for the file if the settings outlive the data directory.
+#[derive(Clone)]
+pub(crate) struct SavedHistory(pub(crate) Vec<u8>);
+
+impl fmt::Debug for SavedHistory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SavedHistory").finish_non_exhaustive()
+    }
+}
+
+impl SavedHistory {
+    pub(super) fn of_line(line: &[u8]) -> Option<SavedHistory> {
+        split_history(&[line.trim_ascii(), b"\n"].concat()).0.map(SavedHistory)
+    }
+
+    pub(super) fn line(&self) -> Vec<u8> {
+        join_history(&self.0, b"")
     }
 }
 

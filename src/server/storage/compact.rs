@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use super::backend::Backend;
-use super::opening::keys;
 use crate::base::ErrorKind;
 use crate::lsm::Engine;
 use crate::server::config::Config;
+use crate::server::config::external::keys;
 use crate::server::error::ServerError;
 use crate::server::host::{Host, HostEnv, Mutex, Runtime};
 use aidb_command::internal::{DatabasesExt, uncovered_files};

@@ -1,9 +1,8 @@
-//! Opens the storage engine with its options and encryption keys, and explains any failure.
+//! Opens the storage engine with its options, and explains any failure.
 //!
 //! A replica with corrupt files quarantines them and starts with an empty engine. A later startup restores them if they
 //! have become readable and no full resync has arrived.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use super::budget;
@@ -11,27 +10,16 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::command::format::Zone;
 use crate::command::slot::slots_of;
 use crate::command::{self, Databases, EngineStore};
-use crate::env::{Disk, Env, read_file};
-use crate::lsm::crypt::KeyRing;
+use crate::env::{Disk, Env};
 use crate::lsm::second_look::open_patiently;
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Engine, Options, WAY_OUT};
+use crate::server::config::external::keys;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::os::system_memory;
 use aidb_command::internal::check_repair_finished;
-
-/// Reads the encryption keys, if a key file is configured.
-pub(crate) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, ServerError> {
-    if file.as_os_str().is_empty() {
-        return Ok(None);
-    }
-    let name = file.display();
-    let text = read_file(env.disk(), file).map_err(|error| failure!("cannot read key-file {name}: {error}"))?;
-    let text = String::from_utf8(text).map_err(|_| failure!("key-file {name} is not text"))?;
-    KeyRing::parse(&text).map(Some).map_err(|error| failure!("key-file {name}: {error}"))
-}
 
 /// Returns the options to open the engine with.
 pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, ServerError> {

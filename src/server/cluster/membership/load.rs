@@ -40,10 +40,11 @@ use crate::raft::NodeConfig;
 use crate::repository::{Choice, OpenBackup, Repository, is_repository};
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
 use crate::server::cluster::{NodeDir, data_dir_check};
+use crate::server::config::external::keys;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
-use crate::server::storage::opening::{engine_options, keys};
+use crate::server::storage::opening::engine_options;
 use crate::server::storage::other_engine::has_keys;
 use crate::server::table::CommandTable;
 

@@ -19,9 +19,11 @@ use std::path::{Path, PathBuf};
 
 use super::Config;
 use super::parameters::PARAMETERS;
+use super::password_sources::SavedHistory;
 use crate::env::{Disk, Env, read_file, write_file_atomic_as};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::table::CommandTable;
+use crate::server::user::DEFAULT;
 use crate::server::user::set::{default_alone, remove_plain_default, with_default};
 
 pub(crate) use redis::include;
@@ -105,6 +107,7 @@ pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str)
     if is_stream && was_empty {
         return Err(failure!("--config: no settings were read from {name}; check the program that writes them"));
     }
+    config.sources.saved_history = bytes.split_inclusive(|byte| *byte == b'\n').find_map(SavedHistory::of_line);
     config.sources.origin = (!is_stream).then(|| Origin { path: env.disk().absolute(path), format, was_empty });
     Ok(config)
 }
@@ -142,7 +145,14 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     let before = origin.format.settings(env, commands, &old_text, &name).map_err(failed)?;
     let (config, unwritten) = without_included(config, &before);
     let config = &config.without_external(&before).map_err(failed)?;
-    let new = origin.format.rewritten(env, commands, &old_text, &name, config).map_err(failed)?;
+    let lines = old_text.split_inclusive(|byte| *byte == b'\n').filter(|line| SavedHistory::of_line(line).is_none());
+    let kept = Vec::from_iter(lines.flatten().copied());
+    let mut new = origin.format.rewritten(env, commands, &kept, &name, config).map_err(failed)?;
+    if let Some(history) = config.sources.saved_history.as_ref().filter(|_| config.sources.users.contains_key(DEFAULT))
+    {
+        new.extend((!new.ends_with(b"\n")).then_some(b'\n'));
+        new.extend(history.line());
+    }
     if let Some((_, found)) = plain::first_ambiguous_line_end(&new) {
         return Err(failed(failure!("cannot write {found} to {name}: remove it from the settings and users")));
     }

@@ -13,6 +13,7 @@ use crate::env::{Disk, Env, Mono};
 use crate::log::LogOptions;
 use crate::replication::{DiskBacklog, Reader, ReplicationId};
 use crate::server::clients::Client;
+use crate::server::config::external::keys;
 use crate::server::config::output_limits::OutputLimit;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::ServerError;
@@ -21,7 +22,6 @@ use crate::server::metrics::figures::FigureList;
 use crate::server::metrics::figures::FigureValue::Parts;
 use crate::server::metrics::stats::Counter;
 use crate::server::replication::Replication;
-use crate::server::storage::opening::keys;
 use aidb_command::internal::DatabasesExt;
 use aidb_engine::internal::SortedMap;
 
