@@ -5,6 +5,7 @@ use aidb::command::db::format::{Layout, decode_counts, encode_counts};
 use aidb::command::format::{Header, parse_expiry_key, parse_record_key, put_expiry_key, put_record_key};
 use aidb::replication::{History, StreamPosition};
 use aidb_command::internal::repair_format;
+use aidb_command::internal::saved_history_format;
 
 /// Decodes `input` as each kind of record.
 pub fn record(input: &[u8]) {
@@ -30,6 +31,9 @@ pub fn record(input: &[u8]) {
         if let Some(losses) = repair_format::decode(journal) {
             assert_eq!(repair_format::encode(&losses), journal);
         }
+    }
+    if let Some(record) = saved_history_format::PasswordRecord::decode(input) {
+        assert!(saved_history_format::PasswordRecord::decode(&record.encode()) == Some(record));
     }
     let epoch = |bytes: &[u8]| bytes[1..5].iter().fold(0u32, |epoch, byte| epoch << 8 | u32::from(*byte));
     if let Some((position, key)) = parse_record_key(input) {

@@ -32,7 +32,9 @@ pub use crate::persistence::append_only::locate::{exists, list, locate_log, logs
 pub use crate::repository::key_rotation::{
     RESTORED_USERS_FILE, Uncovered, is_sealed, rekey_server_files, uncovered_files,
 };
-pub use crate::repository::saved_history::{PASSWORD_HISTORY_FILE, join_history, split_history};
+pub use crate::repository::saved_history::{
+    PASSWORD_HISTORY_FILE, format as saved_history_format, join_history, split_history,
+};
 
 /// The restore ID of a master whose answer was missing, malformed or ambiguous.
 pub const UNKNOWN_RESTORE: u64 = crate::replication::psync::UNKNOWN_RESTORE;

@@ -75,9 +75,9 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
     print_line(&format!("{} bytes of tables became {} bytes in {files} tables", bytes(&before), bytes(&after)))?;
 
     // The open database keeps a server from using its other files meanwhile.
-    let uncovered = match options.keys.ring()?.filter(|_| is_complete) {
-        Some(keys) => rekey_server_files(&StdEnv, &options.dir, &keys).map_err(error_text)?,
-        None => Vec::new(),
+    let uncovered = match options.keys.ring()? {
+        Some(keys) if is_complete => rekey_server_files(&StdEnv, &options.dir, &keys).map_err(error_text)?,
+        _ => Vec::new(),
     };
     db.close().map_err(error_text)?;
     report_uncovered(&uncovered)

@@ -118,7 +118,7 @@ pub(crate) fn restore(
         allows_others: false,
     };
     if let Some(history) = history {
-        let ring = keys.ring()?.filter(|_| !manifest.is_of_memory());
+        let ring = if manifest.is_of_memory() { None } else { keys.ring()? };
         plan.files.push((PASSWORD_HISTORY_FILE, seal(&StdEnv, ring.as_ref(), history)));
     }
 

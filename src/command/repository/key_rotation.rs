@@ -83,7 +83,7 @@ impl fmt::Display for Uncovered {
 pub fn rekey_server_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result<Vec<Uncovered>> {
     let dir = env.disk().absolute(dir);
     let is_node = dir.ends_with(NODE_DIR) && !list(env, &dir.join(RAFT_DIR))?.is_empty();
-    let data_dir = dir.parent().filter(|_| is_node).unwrap_or(&dir);
+    let data_dir = if is_node { dir.parent().unwrap_or(&dir) } else { &dir };
 
     let [history, users] = SEALED_FILES;
     reseal(env, &data_dir.join(history), keys)?;

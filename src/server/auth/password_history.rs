@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** a crash never hides a change of the password. The file is written before any users are saved, and in
 //! a cluster only after the other nodes have a changed password. A start that is interrupted earlier therefore finds
-//! the same change again.
+//! the same change again. **Checked by** `sim/src/profile/node/audit/passwords.rs`.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -15,11 +15,11 @@ use crate::repository::restore::SETTINGS_FILE;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
-use crate::server::user::history::format::Record;
 use crate::server::user::history::{Configured, Conflict, PasswordHistory, Previous};
 use crate::server::user::set::{UserSet, with_default};
 use crate::server::user::{DEFAULT, User};
 use aidb_command::internal::PASSWORD_HISTORY_FILE;
+use aidb_command::internal::saved_history_format::PasswordRecord;
 
 /// A server's password history and its file. The default value records nothing.
 #[derive(Default)]
@@ -34,7 +34,7 @@ pub(crate) struct HistoryFile {
     /// Whether the cluster has yet to get this node's changed password.
     pub(crate) is_unshared: bool,
     /// The record that this run has last written.
-    written: Option<Record>,
+    written: Option<PasswordRecord>,
 }
 
 impl fmt::Debug for HistoryFile {
@@ -53,7 +53,7 @@ pub(crate) fn resume(previous: Previous, config: &Config, users: &mut UserSet) -
 
 /// Returns the contents of the file for an encoded `record`. The memory engine's files are not encrypted.
 pub(crate) fn contents(config: &Config, keys: Option<&KeyRing>, record: Vec<u8>) -> Vec<u8> {
-    seal(&HostEnv, keys.filter(|_| config.engine == EngineKind::Aidb), record)
+    if config.engine == EngineKind::Aidb { seal(&HostEnv, keys, record) } else { record }
 }
 
 impl HistoryFile {
@@ -62,14 +62,16 @@ impl HistoryFile {
         let path = config.data_dir.join(PASSWORD_HISTORY_FILE);
         let read = || match read_file(HostEnv.disk(), &path) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                if let Some(record) = config.sources.saved_history.as_ref().and_then(|saved| Record::decode(&saved.0)) {
+                if let Some(record) =
+                    config.sources.saved_history.as_ref().and_then(|saved| PasswordRecord::decode(&saved.0))
+                {
                     return Ok(Previous::Recorded(record));
                 }
                 let is_restored = !config.requirepass.is_empty() && config.has_file(SETTINGS_FILE);
                 Ok(if is_restored { Previous::Restored } else { Previous::Unrecorded })
             }
             bytes => {
-                let record = Record::decode(&unseal(keys.as_ref(), &path, &bytes?)?);
+                let record = PasswordRecord::decode(&unseal(keys.as_ref(), &path, &bytes?)?);
                 record.map(Previous::Recorded).ok_or_else(|| failure!("it is corrupt"))
             }
         };

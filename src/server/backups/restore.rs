@@ -188,7 +188,9 @@ fn restore_if_empty(
     if is_unprotected && restricts_default_user(&auth::file::parse(commands, users, BACKUP_USERS, config)?) {
         files.push((RESTORED_USERS_FILE, restored_users_file(config, users)?));
     }
-    if let Some(history) = history.filter(|_| !config.has_file(PASSWORD_HISTORY_FILE) || config.has_file(INCOMPLETE)) {
+    if let Some(history) = history
+        && (!config.has_file(PASSWORD_HISTORY_FILE) || config.has_file(INCOMPLETE))
+    {
         let keys = keys(&HostEnv, &config.key_file)?;
         files.push((PASSWORD_HISTORY_FILE, auth::password_history::contents(config, keys.as_ref(), history)));
     }

@@ -55,7 +55,10 @@ impl Config {
 
     /// Removes a user that a flag redefines.
     pub(crate) fn override_user(&mut self, name: &[u8]) {
-        let Some(user) = self.sources.users.remove(name).filter(|_| name == DEFAULT) else { return };
+        let Some(user) = self.sources.users.remove(name) else { return };
+        if name != DEFAULT {
+            return;
+        }
         let source = |hash: &Hash| PasswordSource { name: "the default user in the settings file".into(), hash: *hash };
         self.sources.passwords.extend(user.passwords.iter().map(source));
     }

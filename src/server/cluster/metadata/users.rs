@@ -36,10 +36,10 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{HostEnv, sleep, unblock};
 use crate::server::user::history::Previous;
-use crate::server::user::history::format::Record;
 use crate::server::user::rules::RuleContext;
 use crate::server::user::set::{UserSet, format_lines, parse_lines, parse_shared};
 use crate::server::user::{DEFAULT, User};
+use aidb_command::internal::saved_history_format::PasswordRecord;
 use aidb_command::internal::split_history;
 
 /// Delay between attempts to replicate a changed password.
@@ -107,7 +107,7 @@ impl Cluster {
             Arc::make_mut(restored).log_in_as(&configured);
         }
 
-        let record = split_history(&lines).0.and_then(|bytes| Record::decode(&bytes));
+        let record = split_history(&lines).0.and_then(|bytes| PasswordRecord::decode(&bytes));
         let previous = record.map_or(Previous::Restored, Previous::Recorded);
         password_history::resume(previous, &self.parts.settings.get(), &mut users);
 

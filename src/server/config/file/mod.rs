@@ -148,7 +148,8 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     let lines = old_text.split_inclusive(|byte| *byte == b'\n').filter(|line| SavedHistory::of_line(line).is_none());
     let kept = Vec::from_iter(lines.flatten().copied());
     let mut new = origin.format.rewritten(env, commands, &kept, &name, config).map_err(failed)?;
-    if let Some(history) = config.sources.saved_history.as_ref().filter(|_| config.sources.users.contains_key(DEFAULT))
+    if let Some(history) = &config.sources.saved_history
+        && config.sources.users.contains_key(DEFAULT)
     {
         new.extend((!new.ends_with(b"\n")).then_some(b'\n'));
         new.extend(history.line());

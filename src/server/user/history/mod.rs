@@ -2,7 +2,7 @@
 //!
 //! Configuration files, ACL files, backups and cluster metadata all store that user's password hashes, and normally
 //! take precedence over `requirepass`. To tell which source the operator has just changed, the server compares them
-//! all with the [`Record`] of its previous run.
+//! all with the [`PasswordRecord`] of its previous run.
 //!
 //! | since the previous run | outcome |
 //! |---|---|
@@ -24,7 +24,6 @@
 //! **Limits:** releases up to 0.4.0 keep a record only in a cluster or for an external password, so the first start
 //! after an upgrade may have nothing to compare with.
 
-pub(crate) mod format;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +34,7 @@ use super::{DEFAULT, Hash, User, hash};
 use crate::env::Env;
 use crate::planted;
 use crate::server::host::HostEnv;
-use format::{Digest, Record};
+use aidb_command::internal::saved_history_format::{Digest, PasswordRecord};
 
 /// The passwords in a server's settings.
 pub(crate) struct Configured<'c> {
@@ -55,7 +54,7 @@ pub(crate) enum Previous {
     /// The data comes from a backup that has no record.
     Restored,
     Unreadable,
-    Recorded(Record),
+    Recorded(PasswordRecord),
 }
 
 /// Why a server must not start with its `default` user.
@@ -73,7 +72,7 @@ pub(crate) enum Conflict {
 #[derive(Clone, Default)]
 pub(crate) struct PasswordHistory {
     previous: Previous,
-    record: Record,
+    record: PasswordRecord,
     /// The hash of `requirepass` at startup, unless that was empty.
     password: Option<Hash>,
     is_external: bool,
@@ -107,35 +106,21 @@ fn replace(users: &mut UserSet, is_old: impl Fn(Digest) -> bool, new: &[Hash]) -
     true
 }
 
-impl Record {
-    /// Returns when a password appeared: 0 at startup, and higher numbers later. `None` means never.
-    fn rank(&self, password: Digest) -> Option<usize> {
-        let fingerprint = password.fingerprint();
-        let later = self.later.iter().position(|later| *later == fingerprint).map(|index| index + 1);
-        later.or(self.initial.contains(&fingerprint).then_some(0))
-    }
-
-    /// Returns whether this record shows that `password` was introduced after it was written.
-    fn predates(&self, password: Digest) -> bool {
-        !self.initial.is_empty() && self.rank(password).is_none()
-    }
-}
-
 impl PasswordHistory {
     /// Continues the history of the `previous` run, and gives the `default` user in `users` its current passwords.
     pub(crate) fn start(previous: Previous, configured: &Configured<'_>, users: &mut UserSet) -> PasswordHistory {
         let previous = match previous {
             // No password has the default digest, so this one counts as changed.
-            Previous::Restored if configured.is_external => Previous::Recorded(Record::default()),
+            Previous::Restored if configured.is_external => Previous::Recorded(PasswordRecord::default()),
             previous => previous,
         };
         let requirepass = digest(configured.requirepass);
         let stored = digests_of(&users[DEFAULT]);
-        let record = Record {
+        let record = PasswordRecord {
             configured: requirepass,
             initial: stored.iter().chain([&requirepass]).map(|password| password.fingerprint()).collect(),
             overridden: configured.overridden.iter().map(|password| Digest::of(password).fingerprint()).collect(),
-            ..Record::default()
+            ..PasswordRecord::default()
         };
         let mut history = PasswordHistory {
             previous,
@@ -156,12 +141,12 @@ impl PasswordHistory {
         history
     }
 
-    fn previous(&self) -> Option<&Record> {
+    fn previous(&self) -> Option<&PasswordRecord> {
         if let Previous::Recorded(record) = &self.previous { Some(record) } else { None }
     }
 
     /// Returns the previous record if `requirepass` has got a new password since.
-    fn before_change(&self) -> Option<&Record> {
+    fn before_change(&self) -> Option<&PasswordRecord> {
         planted!(HostEnv, "acl_saved_password_survives" => return None);
         self.previous().filter(|previous| self.password.is_some() && previous.configured != self.record.configured)
     }
@@ -263,7 +248,7 @@ impl PasswordHistory {
     }
 
     /// Returns the record for the next start.
-    pub(crate) fn record(&self) -> &Record {
+    pub(crate) fn record(&self) -> &PasswordRecord {
         &self.record
     }
 }

@@ -33,7 +33,7 @@ impl Server {
 
     /// Starts with `requirepass` and the passwords in `rules`. Returns the accepted passwords.
     fn start(&mut self, requirepass: &str, rules: &str) -> Result<String, Conflict> {
-        let stored = self.history.as_ref().map(|history| Record::decode(&history.record().encode()).unwrap());
+        let stored = self.history.as_ref().map(|history| PasswordRecord::decode(&history.record().encode()).unwrap());
         self.start_after(stored.map_or(Previous::Unrecorded, Previous::Recorded), requirepass, rules)
     }
 
@@ -177,7 +177,7 @@ fn a_temporary_password_is_never_shared() {
 #[test]
 fn records_are_compatible_with_release_0_4() {
     let digest_bytes = |password: &str| hash(&hash(password.as_bytes()));
-    let released = Record::decode(&[digest_bytes("b"), digest_bytes("a")].concat()).unwrap();
+    let released = PasswordRecord::decode(&[digest_bytes("b"), digest_bytes("a")].concat()).unwrap();
     let mut server = Server::default();
     assert_eq!(server.start_after(Previous::Recorded(released), "b", "ax").as_deref(), Ok("bx"));
 
@@ -189,7 +189,7 @@ fn records_are_compatible_with_release_0_4() {
     for at in 0..bytes.len() {
         let mut corrupt = bytes.clone();
         corrupt[at] ^= 1;
-        assert!(Record::decode(&corrupt).is_none(), "{at}");
+        assert!(PasswordRecord::decode(&corrupt).is_none(), "{at}");
     }
-    assert!(Record::decode(b"").is_none());
+    assert!(PasswordRecord::decode(b"").is_none());
 }

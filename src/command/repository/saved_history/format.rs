@@ -16,48 +16,67 @@
 
 use std::collections::BTreeSet;
 
+use sha2::{Digest as _, Sha256};
+
 use crate::base::coding::{Decoder, put_u32};
-use crate::server::user::{Hash, hash};
+
+type Hash = [u8; 32];
 
 const CHECKSUM_BYTES: usize = 8;
 const TRAILER_BYTES: usize = 3 * 4 + CHECKSUM_BYTES;
 const _: () = assert!(TRAILER_BYTES < size_of::<Hash>());
 
+fn hash(bytes: &[u8]) -> Hash {
+    Sha256::digest(bytes).into()
+}
+
 /// Identifies a password without revealing its hash.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Digest(Hash);
+pub struct Digest(Hash);
 
 /// Identifies a password in a way that earlier releases do not recognize.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Fingerprint(Hash);
+pub struct Fingerprint(Hash);
 
 impl Digest {
-    pub(super) fn of(password: &Hash) -> Digest {
+    pub fn of(password: &Hash) -> Digest {
         Digest(hash(password))
     }
 
-    pub(super) fn fingerprint(self) -> Fingerprint {
+    pub fn fingerprint(self) -> Fingerprint {
         Fingerprint(hash(&self.0))
     }
 }
 
 /// What one run of a server knew about the `default` user's passwords.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Record {
+pub struct PasswordRecord {
     /// `requirepass` at startup.
-    pub(super) configured: Digest,
+    pub configured: Digest,
     /// The passwords that a change of `requirepass` has replaced.
-    pub(super) retired: BTreeSet<Digest>,
+    pub retired: BTreeSet<Digest>,
     /// `requirepass` and the passwords in the ACL rules at startup. Empty if the rules were not recorded.
-    pub(super) initial: Vec<Fingerprint>,
+    pub initial: Vec<Fingerprint>,
     /// The passwords that were set while the server ran, oldest first.
-    pub(super) later: Vec<Fingerprint>,
+    pub later: Vec<Fingerprint>,
     /// The passwords in settings that another source overrode.
-    pub(super) overridden: Vec<Fingerprint>,
+    pub overridden: Vec<Fingerprint>,
 }
 
-impl Record {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+impl PasswordRecord {
+    /// Returns when a password appeared: 0 at startup, and higher numbers later. `None` means never.
+    pub fn rank(&self, password: Digest) -> Option<usize> {
+        let fingerprint = password.fingerprint();
+        let later = self.later.iter().position(|later| *later == fingerprint).map(|index| index + 1);
+        later.or(self.initial.contains(&fingerprint).then_some(0))
+    }
+
+    /// Returns whether this record shows that `password` was introduced after it was written.
+    pub fn predates(&self, password: Digest) -> bool {
+        !self.initial.is_empty() && self.rank(password).is_none()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
         let lists = [&self.initial, &self.later, &self.overridden];
         let mut bytes = self.configured.0.to_vec();
         bytes.extend(self.retired.iter().flat_map(|digest| digest.0));
@@ -72,7 +91,7 @@ impl Record {
     }
 
     /// Returns `None` if the bytes are corrupt.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Record> {
+    pub fn decode(bytes: &[u8]) -> Option<PasswordRecord> {
         let (mut entries, trailer) = bytes.as_chunks::<32>();
         let mut lists: [Vec<Fingerprint>; 3] = Default::default();
         if !trailer.is_empty() {
@@ -93,6 +112,6 @@ impl Record {
         let (configured, retired) = entries.split_first()?;
         let retired = retired.iter().copied().map(Digest).collect();
         let [initial, later, overridden] = lists;
-        Some(Record { configured: Digest(*configured), retired, initial, later, overridden })
+        Some(PasswordRecord { configured: Digest(*configured), retired, initial, later, overridden })
     }
 }

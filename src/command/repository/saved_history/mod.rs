@@ -2,7 +2,9 @@
 //! `requirepass` has changed since the backup.
 //!
 //! The history is a comment before the first user: `# password-history ` and its bytes in hexadecimal. Releases up to
-//! 0.4.0 skip it like any other comment. The server defines the bytes, and puts the same comment in settings files.
+//! 0.4.0 skip it like any other comment. The server puts the same comment in settings files.
+
+pub mod format;
 
 /// The file in a server's data directory that holds its password history.
 pub const PASSWORD_HISTORY_FILE: &str = "password-history";
