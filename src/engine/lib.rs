@@ -48,5 +48,5 @@ pub use typed::Json;
 pub use typed::Postcard;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 pub use typed::Unchecked;
-pub use typed::{Index, IndexedMap, Map, MapDef, Plain};
+pub use typed::{Index, IndexedMap, Map, MapDef, Plain, Verified};
 pub use typed::{WatchEvent, Watcher};

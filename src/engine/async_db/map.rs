@@ -4,7 +4,7 @@ use super::ingest::IngestProgress;
 use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncView};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
-use crate::lsm::CommitInfo;
+use crate::lsm::{CommitInfo, Lifetime};
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, Plain};
 use crate::typed::{encode_value, prefix_range};
 use std::fmt;
@@ -45,7 +45,11 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<()> {
-        self.raw().put(KeyWriter::of(key), encode_value(self.name(), value)?).await
+        let (key, value) = (KeyWriter::of(key), encode_value(self.name(), value)?);
+        if self.0.blocking.context.has_new_shape(&value) {
+            return Box::pin(self.row_writer(None).put(key, value, Lifetime::Forever)).await;
+        }
+        self.raw().put(key, value).await
     }
 
     /// Sets `key` to `value` until `ttl` has passed. If [cancelled](super#cancellation), it may still be applied.
@@ -55,7 +59,11 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        self.raw().put_with_ttl(KeyWriter::of(key), encode_value(self.name(), value)?, ttl).await
+        let (key, value) = (KeyWriter::of(key), encode_value(self.name(), value)?);
+        if self.0.blocking.context.has_new_shape(&value) {
+            return Box::pin(self.row_writer(None).put(key, value, Lifetime::For(ttl))).await;
+        }
+        self.raw().put_with_ttl(key, value, ttl).await
     }
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
@@ -93,10 +101,10 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         &self,
         entries: impl IntoIterator<Item = (impl EncodeKey<K>, V)> + Send + 'static,
     ) -> Result<CommitInfo> {
-        let name = Arc::clone(&self.0.blocking.name);
+        let context = Arc::clone(&self.0.blocking.context);
         let rows = Arc::clone(&self.raw().source.keyspace);
         let ingest = move |progress: &IngestProgress<E>| {
-            let encode = |(key, value)| Ok((KeyWriter::of(&key), encode_value::<V, C>(&name, &value)?));
+            let encode = |(key, value)| Ok((KeyWriter::of(&key), context.encode::<V, C, E>(&rows, &value)?));
             let mut entries = entries.into_iter().map(encode);
             rows.try_ingest(&mut std::iter::from_fn(|| progress.admit(entries.next())))
         };

@@ -50,7 +50,7 @@ impl<I: Key, K: Key, V, C: Codec<V>, E: Env> AsyncIndexView<'_, I, K, V, C, E> {
                 view.db.run(move |_| indexes.find_at(source.snapshot(), at, key.as_ref())).await?
             }
         };
-        row.map(|(key, value)| decode_entry::<K, V, C>(self.map.name(), &key, &value)).transpose()
+        row.map(|(key, value)| decode_entry::<K, V, C>(&self.map.rows.0.context, &key, &value)).transpose()
     }
 
     /// Scans all rows with the index key `key`.
@@ -84,7 +84,7 @@ impl<I: Key, K: Key, V, C: Codec<V>, E: Env> AsyncIndexView<'_, I, K, V, C, E> {
         let open: OpenIndex =
             Box::new(move |bounds| indexes.scan_at(source.snapshot(), indexes.schema.position(&spec)?, bounds));
         let scan = Scan::new(view.clone(), bounds).configure(|plan| plan.index = Some(open));
-        IndexScan::new::<C>(scan.of_map(Arc::clone(&self.map.rows.0.name)), spec.is_unique)
+        IndexScan::new::<C>(scan.of_map(Arc::clone(&self.map.rows.0.context)), spec.is_unique)
     }
 }
 

@@ -29,7 +29,7 @@ struct IndexedHandles<K, V, C, E: Env> {
 impl<K, V, C, E: Env> AsyncIndexedMap<K, V, C, E> {
     pub(super) fn new(db: &AsyncDb<E>, blocking: IndexedMap<K, V, C, E>) -> Self {
         let keyspace = AsyncKeyspace::new(db, blocking.raw().rows.clone());
-        let rows = AsyncMapView(MapView::new(Arc::clone(&blocking.name), AsyncView::clone(&keyspace)));
+        let rows = AsyncMapView(MapView::new(Arc::clone(&blocking.context), AsyncView::clone(&keyspace)));
         let view = AsyncIndexedView { indexes: db.share(Arc::clone(&blocking.raw().set)), rows };
         AsyncIndexedMap(Arc::new(IndexedHandles { blocking, view, keyspace }))
     }
@@ -108,7 +108,7 @@ impl<E: Env> AsyncSnapshot<E> {
     /// Returns `map` and its indexes as they were when the snapshot was taken.
     pub fn indexed<K, V, C>(&self, map: &AsyncIndexedMap<K, V, C, E>) -> AsyncIndexedView<K, V, C, E> {
         let rows = self.keyspace(map.keyspace());
-        let rows = AsyncMapView(MapView::new(Arc::clone(&map.rows.0.name), rows));
+        let rows = AsyncMapView(MapView::new(Arc::clone(&map.rows.0.context), rows));
         AsyncIndexedView { indexes: Arc::clone(&map.indexes), rows }
     }
 }

@@ -68,8 +68,8 @@ impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'static, &AsyncDb<E>, K
     pub fn open(self) -> impl Future<Output = Result<AsyncIndexedMap<K, V, C, E>>> + Send {
         let (db, request) = self.into_request();
         async move {
-            let (name, indexed) = db.after_writes(move |db| IndexSet::open(db, request)).await?;
-            Ok(AsyncIndexedMap::new(db, MapView::new(name, indexed)))
+            let (context, indexed) = db.after_writes(move |db| IndexSet::open(db, request)).await?;
+            Ok(AsyncIndexedMap::new(db, MapView::new(context, indexed)))
         }
     }
 }

@@ -19,7 +19,7 @@ pub struct AsyncMapView<K, V, C = Plain, E: Env = StdEnv>(pub(super) MapView<K, 
 
 impl<K, V, C, E: Env> AsyncMapView<K, V, C, E> {
     pub(super) fn new(map: &Map<K, V, C, E>, raw: AsyncView<E>) -> Self {
-        AsyncMapView(MapView::new(Arc::clone(&map.name), raw))
+        AsyncMapView(MapView::new(Arc::clone(&map.context), raw))
     }
 
     /// Returns the name of the map.
@@ -93,11 +93,11 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMapView<K, V, C, E> {
 
     async fn end(&self, at_front: bool) -> Result<Option<(K, V)>> {
         let entry = self.0.raw().end(at_front).await?;
-        entry.map(|(key, value)| decode_entry::<K, V, C>(self.name(), &key, &value)).transpose()
+        entry.map(|(key, value)| decode_entry::<K, V, C>(&self.0.context, &key, &value)).transpose()
     }
 
     fn scan(&self, range: impl ByteRange) -> Scan<(K, V), E> {
-        self.0.raw().range(range).typed::<K, V, C>(Arc::clone(&self.0.name))
+        self.0.raw().range(range).typed::<K, V, C>(Arc::clone(&self.0.context))
     }
 }
 

@@ -9,18 +9,18 @@ use crate::blocking::OnCancel;
 use crate::env::Env;
 use crate::lsm::txn::TxnAttempt;
 use crate::lsm::{Lifetime, Transaction, TransactionOptions};
-use crate::typed::{Codec, Key, KeyWriter, RowWriter};
+use crate::typed::{Codec, Key, KeyWriter, MapContext, RowWriter};
 use std::sync::Arc;
 
 pub(super) struct AsyncRowWriter<'a, E: Env> {
     rows: &'a AsyncView<E>,
-    name: Arc<str>,
+    context: Arc<MapContext>,
     indexes: Option<SharedIndexes<E>>,
 }
 
 impl<K, V, C, E: Env> AsyncMapView<K, V, C, E> {
     pub(super) fn row_writer(&self, indexes: Option<SharedIndexes<E>>) -> AsyncRowWriter<'_, E> {
-        AsyncRowWriter { rows: self.0.raw(), name: Arc::clone(&self.0.name), indexes }
+        AsyncRowWriter { rows: self.0.raw(), context: Arc::clone(&self.0.context), indexes }
     }
 }
 
@@ -50,14 +50,14 @@ impl<E: Env> AsyncRowWriter<'_, E> {
         bytes: usize,
         mut write: impl FnMut(RowWriter<'_, E>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let AsyncRowWriter { rows: view, name, indexes } = self;
+        let AsyncRowWriter { rows: view, context, indexes } = self;
         let rows = Arc::clone(&view.source.keyspace);
         let writes = Arc::clone(&view.db.engine.writes);
         let mut body = move |transaction: &mut Transaction<E>| {
-            // The write counts as a handle of the map even after its future is dropped.
-            let _in_use = &name;
+            // The context makes the write count as a handle of the map even after its future is dropped.
+            let context = &*context;
             let indexes = indexes.as_deref().map(|indexes| &***indexes);
-            writes.rejecting_jobs(|| write(RowWriter { transaction: Some(transaction), rows: &rows, indexes }))
+            writes.rejecting_jobs(|| write(RowWriter { context, transaction: Some(transaction), rows: &rows, indexes }))
         };
 
         // As in `try_transact`, the last handle must not be dropped inside the queue.

@@ -8,7 +8,7 @@ use crate::env::{Env, StdEnv};
 use crate::lsm::Entry;
 use crate::lsm::db_iter::Bounds;
 use crate::planted;
-use crate::typed::{Codec, EncodeKey, Key, KeyWriter, decode_entry, decode_key};
+use crate::typed::{Codec, EncodeKey, Key, KeyWriter, MapContext, decode_entry, decode_key};
 use futures_core::Stream;
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,8 +17,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// Turns a row into an item. The first argument is the name of the map, for errors.
-pub(super) type DecodeRow<T> = fn(&str, ScanRow<'_>) -> Result<T>;
+/// Turns a row into an item.
+pub(super) type DecodeRow<T> = fn(&MapContext, ScanRow<'_>) -> Result<T>;
 
 /// A [`Stream`] of entries or keys, in key order. It is `Send + 'static`.
 ///
@@ -46,7 +46,7 @@ pub(super) type DecodeRow<T> = fn(&str, ScanRow<'_>) -> Result<T>;
 #[must_use = "streams do nothing unless polled"]
 pub struct Scan<T, E: Env = StdEnv> {
     rows: ChunkedScan<E>,
-    map: Arc<str>,
+    map: Arc<MapContext>,
     decode: DecodeRow<T>,
     /// Items that `next_page` has collected but not returned.
     page: VecDeque<T>,
@@ -86,7 +86,7 @@ impl<T, E: Env> Scan<T, E> {
         self.rows.expect_rows(rows);
     }
 
-    pub(super) fn of_map(self, map: Arc<str>) -> Self {
+    pub(super) fn of_map(self, map: Arc<MapContext>) -> Self {
         Scan { map, ..self }
     }
 
@@ -146,7 +146,7 @@ impl<E: Env> Scan<Entry, E> {
         }
     }
 
-    pub(super) fn typed<K: Key, V, C: Codec<V>>(self, map: Arc<str>) -> Scan<(K, V), E> {
+    pub(super) fn typed<K: Key, V, C: Codec<V>>(self, map: Arc<MapContext>) -> Scan<(K, V), E> {
         self.of_map(map).decode_with(|map, row| decode_entry::<K, V, C>(map, row.key, row.value()))
     }
 

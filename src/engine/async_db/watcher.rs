@@ -105,7 +105,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
     ///
     /// Cancelling it has no effect.
     pub async fn watch(&self, range: impl KeyRange<K>) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
-        self.raw().start_watch(range.encode_bounds(), EventDecoder::typed::<C>(&self.as_ref().name)).await
+        self.raw().start_watch(range.encode_bounds(), EventDecoder::typed::<C>(&self.as_ref().context)).await
     }
 
     /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
@@ -113,7 +113,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         &self,
         prefix: &(impl KeyPrefix<K> + ?Sized),
     ) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
-        self.raw().start_watch(prefix_range(prefix), EventDecoder::typed::<C>(&self.as_ref().name)).await
+        self.raw().start_watch(prefix_range(prefix), EventDecoder::typed::<C>(&self.as_ref().context)).await
     }
 }
 
@@ -122,7 +122,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
     ///
     /// Cancelling it has no effect.
     pub async fn watch(&self, range: impl KeyRange<K>) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
-        self.keyspace().start_watch(range.encode_bounds(), EventDecoder::typed::<C>(&self.as_ref().name)).await
+        self.keyspace().start_watch(range.encode_bounds(), EventDecoder::typed::<C>(&self.as_ref().context)).await
     }
 
     /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
@@ -130,6 +130,6 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
         &self,
         prefix: &(impl KeyPrefix<K> + ?Sized),
     ) -> Result<(AsyncSnapshot<E>, AsyncWatcher<K, V>)> {
-        self.keyspace().start_watch(prefix_range(prefix), EventDecoder::typed::<C>(&self.as_ref().name)).await
+        self.keyspace().start_watch(prefix_range(prefix), EventDecoder::typed::<C>(&self.as_ref().context)).await
     }
 }

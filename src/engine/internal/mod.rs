@@ -21,7 +21,7 @@ pub use crate::lsm::db_iter::bounds::Bounds;
 pub use crate::lsm::file_names::{INCOMPLETE, LOST_DIR, is_of_engine};
 pub use crate::lsm::gate::{unless_full, writes_marks};
 pub use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};
-pub use crate::typed::transfer::{MapFormats, MapImport};
+pub use crate::typed::transfer::{MapFormats, MapImport, StoredShapes};
 pub use methods::*;
 
 pub mod logging {

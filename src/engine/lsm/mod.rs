@@ -75,6 +75,7 @@ pub use self::parts::prefix_filter::PrefixFilter;
 pub use self::parts::timings::Latencies;
 pub use self::parts::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
+pub(crate) use self::versions::tree::MapHandles;
 pub(crate) use self::versions::tree::{CATALOG_KEYSPACE, is_internal_keyspace};
 #[doc(hidden)]
 pub use self::{

@@ -146,7 +146,7 @@ impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &Engine<E>, K, V, C
     /// After a crash or a failed write, the same call resumes the build.
     pub fn open(self) -> Result<IndexedMap<K, V, C, E>> {
         let (db, request) = self.into_request();
-        IndexSet::open(db, request).map(|(name, indexed)| MapView::new(name, indexed))
+        IndexSet::open(db, request).map(|(context, indexed)| MapView::new(context, indexed))
     }
 }
 
@@ -157,7 +157,7 @@ impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &ReadOnly<E>, K, V,
     /// Those of [`ReadOnly::map`], and [`NotFound`](crate::ErrorKind::NotFound) if an index is not built as declared.
     pub fn open(self) -> Result<MapView<K, V, C, Indexed<ReadOnly<E>>>> {
         let (db, request) = self.into_request();
-        IndexSet::open_read_only(db, request).map(|(name, indexed)| MapView::new(name, indexed))
+        IndexSet::open_read_only(db, request).map(|(context, indexed)| MapView::new(context, indexed))
     }
 }
 

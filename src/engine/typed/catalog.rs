@@ -7,12 +7,13 @@
 use super::codec::show_key;
 use super::format::decode_exact;
 use super::layout::ValueLayout;
-use super::record::{self, EncodedShapes, MapPhase, MapRecord};
-use super::shape::{self, Shape};
-use super::{Codec, Key, KeyWriter, MapDef, decode_entry};
-use crate::base::{Error, Result};
+use super::record::{self, MapPhase, MapRecord};
+use super::shape::{SAMPLE_ROWS, Shape, ShapeGuard, StoredShapes};
+use super::{Codec, Key, KeyWriter, MapContext, MapDef, decode_entry};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::lsm::{CATALOG_KEYSPACE, ReadOnly, Readable};
+use std::sync::Arc;
 
 /// A [`MapDef`] without its type parameters.
 pub(crate) struct MapTypes {
@@ -21,7 +22,7 @@ pub(crate) struct MapTypes {
     pub(super) keys: String,
     pub(super) values: ValueType,
     pub(super) show_key: fn(&[u8]) -> String,
-    check_entry: fn(&str, &[u8], &[u8]) -> Result<()>,
+    check_entry: fn(&MapContext, &[u8], &[u8]) -> Result<()>,
 }
 
 /// A value type with its codec.
@@ -29,7 +30,6 @@ pub(super) struct ValueType {
     pub(super) codec: String,
     pub(super) layout: Option<ValueLayout>,
     pub(super) shape: Option<&'static Shape>,
-    decodes: fn(&[u8]) -> bool,
 }
 
 /// Catalog entries that should be written.
@@ -45,12 +45,7 @@ pub(super) struct StoredMap<'a, R> {
 
 impl ValueType {
     pub(super) fn of<V, C: Codec<V>>(is_versioned: bool) -> ValueType {
-        ValueType {
-            codec: C::format_id(),
-            layout: ValueLayout::of::<V, C>(),
-            shape: C::value_shape(is_versioned),
-            decodes: |value| C::decode(value).is_ok(),
-        }
+        ValueType { codec: C::format_id(), layout: ValueLayout::of::<V, C>(), shape: C::value_shape(is_versioned) }
     }
 }
 
@@ -68,6 +63,11 @@ impl MapTypes {
 
     pub(super) fn version(&self) -> u32 {
         self.declared_version.unwrap_or(1)
+    }
+
+    /// Returns true if any other layout of `Postcard` values rules the type out.
+    pub(super) fn is_strict(&self) -> bool {
+        self.declared_version.is_some()
     }
 
     pub(super) fn new_record(&self) -> MapRecord {
@@ -95,7 +95,7 @@ impl MapTypes {
         )))
     }
 
-    /// Fails unless the map has this version and these types.
+    /// Fails unless the map has this version and these types, apart from their [shape](super::shape).
     pub(super) fn check(&self, map: &StoredMap<'_, impl Readable>, record: &MapRecord) -> Result<NewRecords> {
         let (stored, wanted) = (record.version, self.version());
         if stored != wanted {
@@ -107,7 +107,7 @@ impl MapTypes {
             )));
         }
         self.check_formats(record, &self.values.codec)?;
-        map.check_values(&self.values, stored, self.declared_version.is_some())
+        map.check_layout(&self.values)
     }
 
     /// A keyspace that was written as bytes can become a map, provided that its first and last entry decode.
@@ -115,7 +115,7 @@ impl MapTypes {
         let name = &self.name;
         for entry in [rows.iter().next(), rows.iter().next_back()].into_iter().flatten() {
             let entry = entry?;
-            (self.check_entry)(name, &entry.key, &entry.value).map_err(|error| {
+            (self.check_entry)(&MapContext::unguarded(name), &entry.key, &entry.value).map_err(|error| {
                 Error::invalid_argument(format_args!("keyspace {name:?} already holds data in another format: {error}"))
             })?;
         }
@@ -124,7 +124,7 @@ impl MapTypes {
 
     /// Returns the map's keyspace, whose reads fail once a refresh shows that another process has migrated or moved it.
     #[inline(never)]
-    pub(super) fn open_read_only<E: Env>(&self, db: &ReadOnly<E>) -> Result<ReadOnly<E>> {
+    pub(super) fn open_read_only<E: Env>(&self, db: &ReadOnly<E>) -> Result<(Arc<MapContext>, ReadOnly<E>)> {
         let rows = db.keyspace(&self.name)?;
         let (name, id) = (&*self.name, rows.keyspace_id());
         if let Ok(catalog) = &db.keyspace(CATALOG_KEYSPACE)
@@ -143,40 +143,38 @@ impl MapTypes {
                 owner != id || values == own_id || record.version == version && record.phase == MapPhase::Ready
             })
         };
-        Ok(rows.guarded(record::main_key(name).as_ref(), Box::new(accepts)))
+        let shape = self.values.shape.map(|shape| self.guard_read_only(db, &rows, shape)).transpose()?;
+        let context = Arc::new(MapContext { name: name.into(), shape });
+        Ok((context, rows.guarded(record::main_key(name).as_ref(), Box::new(accepts))))
+    }
+
+    fn guard_read_only<E: Env>(
+        &self,
+        db: &ReadOnly<E>,
+        rows: &ReadOnly<E>,
+        shape: &'static Shape,
+    ) -> Result<Arc<ShapeGuard>> {
+        let (db, name) = (db.clone(), self.name.clone());
+        let (id, version) = (rows.keyspace_id(), self.version());
+        let load = move || match db.keyspace(CATALOG_KEYSPACE) {
+            Ok(catalog) => record::read_shapes(&catalog, &name, id, version)?.decode(),
+            Err(error) if *error.kind() == ErrorKind::NotFound => StoredShapes::default().decode(),
+            Err(error) => Err(error),
+        };
+
+        let recorded = load()?;
+        let guard = ShapeGuard::new(&self.name, version, shape, self.is_strict()).reloading(Box::new(load));
+        guard.open(recorded, &|| Ok(rows.iter()), SAMPLE_ROWS as usize)?;
+        Ok(Arc::new(guard))
     }
 }
 
 impl<R: Readable> StoredMap<'_, R> {
-    /// Checks what the codec's ID leaves open about the values of `version`.
-    pub(super) fn check_values(&self, values: &ValueType, version: u32, is_strict: bool) -> Result<NewRecords> {
-        let mut new_records = self.check_shape(values, version, is_strict)?;
-        if let Some(layout) = &values.layout {
-            let key = record::layout_key(self.name);
-            if layout.check(self.name, record::read(self.catalog, &key, self.id)?, self.rows)? {
-                new_records.push((key, KeyWriter::of(&(self.id, layout.is_terminated))));
-            }
-        }
-        Ok(new_records)
-    }
-
-    pub(super) fn check_shape(&self, values: &ValueType, version: u32, is_strict: bool) -> Result<NewRecords> {
-        let Some(shape) = values.shape else { return Ok(Vec::new()) };
-        let key = record::shapes_key(self.name, version);
-        let mut recorded: EncodedShapes = record::read(self.catalog, &key, self.id)?.unwrap_or_default();
-        if recorded.0.contains(&shape.encoded) {
-            return Ok(Vec::new());
-        }
-
-        let check = shape::ShapeCheck { shape, is_strict, decodes: values.decodes, rows: &|| self.rows.iter() };
-        match check.admit(&mut recorded.0)? {
-            None if recorded.0.is_empty() => Ok(Vec::new()),
-            None => Ok(vec![(key, KeyWriter::of(&(self.id, recorded)))]),
-            Some(difference) => Err(Error::invalid_argument(format_args!(
-                "version {version} of map {:?} is recorded with another value type: {difference}; restore the original \
-                 type, and `migrate` from it to a new version, or use `reset_shape` if the record is wrong",
-                self.name
-            ))),
-        }
+    /// Checks what the ID of the `Plain` codec leaves open.
+    pub(super) fn check_layout(&self, values: &ValueType) -> Result<NewRecords> {
+        let Some(layout) = &values.layout else { return Ok(Vec::new()) };
+        let key = record::layout_key(self.name);
+        let is_new = layout.check(self.name, record::read(self.catalog, &key, self.id)?, self.rows)?;
+        Ok(Vec::from_iter(is_new.then(|| (key, KeyWriter::of(&(self.id, layout.is_terminated))))))
     }
 }

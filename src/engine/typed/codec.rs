@@ -1,5 +1,6 @@
 //! Value codecs, and the errors for entries that do not encode or decode.
 
+use super::MapContext;
 use super::format::decode_exact;
 use super::key::Key;
 use super::shape::Shape;
@@ -43,7 +44,7 @@ pub trait Codec<V>: 'static {
     /// Identifies the encoding. It is stored with the map, so it must not change when a type is renamed.
     fn format_id() -> String;
 
-    /// Appends the encoding of `value` to `out`. It must fail if [`decode`](Self::decode) would not restore the value.
+    /// Appends the encoding of `value` to `out`. It should fail if [`decode`](Self::decode) would not restore the value.
     ///
     /// # Errors
     /// An error fails the write with [`ErrorKind::InvalidArgument`].
@@ -55,7 +56,7 @@ pub trait Codec<V>: 'static {
     /// An error fails the read with [`ErrorKind::Decode`].
     fn decode(bytes: &[u8]) -> Result<V, CodecError>;
 
-    /// Returns the structure of `V`, if the catalog should record it. Only this crate can name the result.
+    /// Returns a way to find the structure of values, if the catalog should record it. Only this crate can name the result.
     #[doc(hidden)]
     fn value_shape(_is_versioned: bool) -> Option<&'static Shape> {
         None
@@ -123,7 +124,7 @@ pub(crate) fn encode_value<V, C>(map: &str, value: &(impl EncodeValue<V, C> + ?S
 }
 
 #[inline]
-pub(crate) fn decode_key<K: Key>(map: &str, key: &[u8]) -> Result<K> {
+pub(crate) fn decode_key<K: Key>(map: &MapContext, key: &[u8]) -> Result<K> {
     decode_exact(key).ok_or_else(|| {
         let message = format!(
             "key {} in map {map:?} is not a valid {}; read or delete it through the raw keyspace",
@@ -135,7 +136,8 @@ pub(crate) fn decode_key<K: Key>(map: &str, key: &[u8]) -> Result<K> {
 }
 
 #[inline]
-pub(crate) fn decode_value<K: Key, V, C: Codec<V>>(map: &str, key: &[u8], value: &[u8]) -> Result<V> {
+pub(crate) fn decode_value<K: Key, V, C: Codec<V>>(map: &MapContext, key: &[u8], value: &[u8]) -> Result<V> {
+    map.check_shape(show_key::<K>, key, value)?;
     C::decode(value).map_err(|cause| {
         let message = format!(
             "cannot decode the value of key {} in map {map:?}: {cause}; \
@@ -147,7 +149,7 @@ pub(crate) fn decode_value<K: Key, V, C: Codec<V>>(map: &str, key: &[u8], value:
 }
 
 #[inline]
-pub(crate) fn decode_entry<K: Key, V, C: Codec<V>>(map: &str, key: &[u8], value: &[u8]) -> Result<(K, V)> {
+pub(crate) fn decode_entry<K: Key, V, C: Codec<V>>(map: &MapContext, key: &[u8], value: &[u8]) -> Result<(K, V)> {
     Ok((decode_key(map, key)?, decode_value::<K, V, C>(map, key, value)?))
 }
 

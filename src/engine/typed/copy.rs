@@ -5,10 +5,10 @@
 use super::catalog::MapTypes;
 use super::open::{LockedMap, check_compatibility, check_definition};
 use super::record::{self, MapPhase, MapRecord};
-use super::{Codec, Key, KeyWriter, MapDef, decode_entry, encode_value};
+use super::{Codec, Key, KeyWriter, MapContext, MapDef, decode_entry, encode_value};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
-use crate::lsm::{Engine, KeyspaceOptions, WriteBatch};
+use crate::lsm::{Durability, Engine, KeyspaceOptions, WriteBatch, WriteOptions};
 
 type ConvertEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(KeyWriter, Vec<u8>)>;
 
@@ -41,8 +41,10 @@ impl<E: Env> Engine<E> {
         new: &MapTypes,
         mut convert: impl FnMut(K, V) -> (NewK, NewV),
     ) -> Result<bool> {
+        // The job checks the shape of each row.
+        let source = MapContext::unguarded(&old.name);
         copy(self, old, new, &mut |key, value| {
-            let (key, value) = decode_entry::<K, V, C>(&old.name, key, value)?;
+            let (key, value) = decode_entry::<K, V, C>(&source, key, value)?;
             let (key, value) = convert(key, value);
             Ok((KeyWriter::of(&key), encode_value::<NewV, NewC>(&new.name, &value)?))
         })
@@ -77,8 +79,10 @@ fn copy<E: Env>(db: &Engine<E>, old: &MapTypes, new: &MapTypes, convert: Convert
     target.make_exclusive("copy to")?;
     let moved_record = matches!(target.record.phase, MapPhase::MovedTo(_)).then(|| target.record_batch());
     let first = begin(&mut source, &mut target)?;
+    target.guard_rows(new.values.shape, true)?;
     let copied = source.run_job(&new_rows, &new.values.codec, first, &mut |row, output| {
         let (key, value) = convert(row.key, row.value)?;
+        target.record_shape(target.guard.as_deref(), &value, &|| Ok(new_rows.iter()))?;
         if output.insert(key.as_ref(), &value)?.is_none() {
             return Ok(());
         }
@@ -133,11 +137,11 @@ fn begin<E: Env>(source: &mut LockedMap<'_, E>, target: &mut LockedMap<'_, E>) -
     }
 
     target.rows.drop_indexes()?;
+    target.db.write_opt(target.forget_shape(new.version()), WriteOptions { durability: Some(Durability::Os) })?;
     target.record = MapRecord { phase, indexes: target.record.indexes.take(), ..new.new_record() };
     source.record.phase = MapPhase::MovingTo(new.name.clone());
     let mut first = source.record_batch();
     first.append(&target.record_batch());
-    target.replace_shapes(&mut first, &new.values, new.version());
     target.replace_layout(&mut first, &new.values);
     Ok(first)
 }

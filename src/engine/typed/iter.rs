@@ -1,6 +1,6 @@
 //! [`MapIter`]: decodes the entries of a scan.
 
-use super::{Codec, EncodeKey, Key, KeyWriter, decode_entry, decode_key};
+use super::{Codec, EncodeKey, Key, KeyWriter, MapContext, decode_entry, decode_key};
 use crate::base::Result;
 use crate::lsm::{Cursor, DbIterator};
 use std::iter::FusedIterator;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 #[must_use = "iterators do nothing unless consumed"]
 pub struct MapIter<T> {
     raw: DbIterator,
-    map: Arc<str>,
+    map: Arc<MapContext>,
     /// The outer error is a failed read, which ends the scan.
-    decode: fn(&str, &Cursor) -> Result<Result<T>>,
+    decode: fn(&MapContext, &Cursor) -> Result<Result<T>>,
 }
 
 impl<K: Key, V> MapIter<(K, V)> {
-    pub(super) fn new<C: Codec<V>>(map: Arc<str>, raw: DbIterator) -> Self {
+    pub(super) fn new<C: Codec<V>>(map: Arc<MapContext>, raw: DbIterator) -> Self {
         MapIter { raw, map, decode: |map, cursor| Ok(decode_entry::<K, V, C>(map, cursor.key(), cursor.value()?)) }
     }
 

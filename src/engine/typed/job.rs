@@ -7,6 +7,7 @@
 //! **Tripped by** `map_progress_committed_late` and `map_job_drops_expiry`.
 
 use super::KeyWriter;
+use super::context::check_row;
 use super::open::LockedMap;
 use super::record::{self, JobProgress};
 use crate::base::panics::catch_panic;
@@ -133,8 +134,12 @@ impl<E: Env> LockedMap<'_, E> {
                     output.lifetime = expiry.map_or(Lifetime::Forever, Lifetime::Until);
                     let value = cursor.value()?;
                     bytes_read += key.len() + value.len();
-                    let visited =
-                        catch_panic("a conversion or index function", || visit(JobRow { key, value }, output));
+                    let visited = catch_panic("a conversion or index function", || {
+                        if let Some(guard) = &self.guard {
+                            check_row(guard, &self.types.name, self.types.show_key, key, value)?;
+                        }
+                        visit(JobRow { key, value }, output)
+                    });
                     visited.flatten().map_err(|error| self.row_error(error, key))?;
                 }
             }

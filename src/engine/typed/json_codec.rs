@@ -1,28 +1,18 @@
 //! The [`Json`] codec.
 
 use super::codec::{Codec, CodecError};
-use super::round_trip::{SerdeFormat, Unchecked, encode_checked};
+use super::write_check::{Unchecked, encode_checked};
 
 /// Stores serde values as JSON. Needs the `serde-json` feature.
 ///
 /// Choose it if the value type will change: you can reorder or remove fields, and add `#[serde(default)]` ones.
 ///
-/// Finite floats are stored exactly. A write fails if the value [would not read back unchanged](super#checked-writes),
-/// for example because it contains NaN, infinity or `Some(None)`, or is nested 128 levels deep.
+/// Finite floats are stored exactly. A write fails if the value
+/// [would not decode, or JSON would change it](super#checked-writes), for example because it contains NaN, infinity or
+/// `Some(None)`, or is nested 128 levels deep.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Json;
-
-impl SerdeFormat for Json {
-    const IS_HUMAN_READABLE: bool = true;
-    const ADVICE: &str = "JSON cannot hold NaN, infinity, `Some(None)` or `Some(())`, and attributes such as `tag`, \
-        `untagged`, `flatten` and `skip_serializing_if` can lose data; change the value or its type, or use \
-        `Unchecked<Json>` to store it anyway";
-
-    fn feed<'de>(bytes: &'de [u8], seed: impl serde::de::DeserializeSeed<'de>) {
-        drop(seed.deserialize(&mut serde_json::Deserializer::from_slice(bytes)));
-    }
-}
 
 impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
     fn format_id() -> String {

@@ -8,7 +8,7 @@
 //! layout. **Checked by** `a_newtype_and_its_inner_type_do_not_share_a_map` and `maps_without_a_layout_stay_readable`.
 
 use super::format::decode_exact;
-use super::{Codec, Plain};
+use super::{Codec, Plain, Verified};
 use crate::base::{Error, Result};
 use crate::lsm::Readable;
 use std::any::{TypeId, type_name};
@@ -22,8 +22,8 @@ pub(super) struct ValueLayout {
 impl ValueLayout {
     /// Returns `None` if the format ID leaves no doubt.
     pub(super) fn of<V, C: Codec<V>>() -> Option<ValueLayout> {
-        let is_ambiguous =
-            TypeId::of::<C>() == TypeId::of::<Plain>() && matches!(&*C::format_id(), "plain string" | "plain bytes");
+        let is_plain = [TypeId::of::<Plain>(), TypeId::of::<Verified<Plain>>()].contains(&TypeId::of::<C>());
+        let is_ambiguous = is_plain && matches!(&*C::format_id(), "plain string" | "plain bytes");
         let is_terminated = ![type_name::<String>(), type_name::<Vec<u8>>()].contains(&type_name::<V>());
         is_ambiguous.then_some(ValueLayout { is_terminated, decodes: |value| C::decode(value).is_ok() })
     }

@@ -109,7 +109,7 @@ impl<E: Env> ReadOnly<E> {
     /// [`NotFound`](crate::ErrorKind::NotFound) if the map does not exist, and
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it was created with another key encoding or codec.
     pub fn map<K: Key, V, C: Codec<V>>(&self, definition: MapDef<'_, K, V, C>) -> Result<MapView<K, V, C, Self>> {
-        Ok(MapView::new(definition.name.into(), MapTypes::of(definition).open_read_only(self)?))
+        MapTypes::of(definition).open_read_only(self).map(|(context, rows)| MapView::new(context, rows))
     }
 }
 
@@ -118,7 +118,7 @@ impl<E: Env> ReadOnly<E> {
 impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        self.raw.put(KeyWriter::of(key), encode_value(&self.name, value)?)
+        self.raw.put(KeyWriter::of(key), self.context.encode(&self.raw, value)?)
     }
 
     /// Sets `key` to `value` until `ttl` has passed; see [`Engine::put_with_ttl`].
@@ -128,7 +128,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        self.raw.put_with_ttl(KeyWriter::of(key), encode_value(&self.name, value)?, ttl)
+        self.raw.put_with_ttl(KeyWriter::of(key), self.context.encode(&self.raw, value)?, ttl)
     }
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
@@ -137,7 +137,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        self.writer().put_if_absent(&KeyWriter::of(key), &encode_value(&self.name, value)?)
+        self.writer().put_if_absent(&KeyWriter::of(key), &encode_value(self.name(), value)?)
     }
 
     /// Atomically replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value.
@@ -154,7 +154,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
 
     /// Bulk-loads entries in strictly ascending key order, all or none; see [`Engine::ingest`].
     pub fn ingest(&self, entries: impl IntoIterator<Item = (impl EncodeKey<K>, V)>) -> Result<CommitInfo> {
-        let encode = |(key, value)| Ok((KeyWriter::of(&key), encode_value::<V, C>(&self.name, &value)?));
+        let encode = |(key, value)| Ok((KeyWriter::of(&key), self.context.encode::<V, C, E>(&self.raw, &value)?));
         self.raw.try_ingest(&mut entries.into_iter().map(encode))
     }
 
@@ -189,7 +189,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
     }
 
     fn writer(&self) -> RowWriter<'_, E> {
-        RowWriter { transaction: None, rows: &self.raw, indexes: None }
+        RowWriter { context: &self.context, transaction: None, rows: &self.raw, indexes: None }
     }
 }
 

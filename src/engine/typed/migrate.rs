@@ -7,14 +7,16 @@
 
 use super::catalog::{MapTypes, ValueType};
 use super::open::{LockedMap, MapRequest};
-use super::record::{self, MapPhase};
+use super::record::MapPhase;
+use super::shape::ShapeGuard;
 use super::{Codec, CodecError};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::{Error, ErrorKind, Result, logging};
 use crate::env::Env;
-use crate::lsm::WriteBatch;
 use crate::lsm::ttl::format::EXPIRY_BYTES;
+use crate::lsm::{DbIterator, Durability, WriteBatch, WriteOptions};
 use std::any::{TypeId, type_name};
+use std::sync::Arc;
 
 type RustType = (TypeId, &'static str);
 type ConvertValue<'a> = Box<dyn Fn(&[u8], &mut Vec<u8>) -> Result<()> + Send + 'a>;
@@ -135,8 +137,17 @@ impl<E: Env> LockedMap<'_, E> {
         let new_values = if to == types.version() { &types.values } else { &steps.get(types, to)?.values };
 
         types.check_formats(&self.record, &chain[0].values.codec)?;
-        self.stored().check_values(&chain[0].values, from, false)?;
+        self.stored().check_layout(&chain[0].values)?;
         self.make_exclusive("migrate")?;
+        let guard = |values: &ValueType, version, is_strict| {
+            values.shape.map(|shape| ShapeGuard::new(&types.name, version, shape, is_strict))
+        };
+        let old_guard = guard(&chain[0].values, from, false);
+        if let Some(guard) = &old_guard {
+            self.open_guard(guard, &|| self.rows_by_progress(false))?;
+        }
+        self.guard = old_guard.map(Arc::new);
+        let new_guard = guard(new_values, to, true);
         logging::info!(map = %types.name, from = %from, to = %to, "migrating a map");
 
         let mut converter = Converter { chain, output: Vec::new(), input: Vec::new() };
@@ -151,21 +162,36 @@ impl<E: Env> LockedMap<'_, E> {
             self.rows.drop_indexes()?;
             self.record.phase = MapPhase::MigratingTo(to);
             first = self.record_batch();
-            self.replace_shapes(&mut first, new_values, to);
-        } else {
-            self.stored().check_shape(new_values, to, true)?;
+            self.db.write_opt(self.forget_shape(to), WriteOptions { durability: Some(Durability::Os) })?;
+        }
+
+        let converted = || self.rows_by_progress(true);
+        if let Some(guard) = &new_guard {
+            self.open_guard(guard, &converted)?;
         }
         let mut last = self.run_job(self.rows, &new_values.codec, first, &mut |row, output| {
-            output.put(row.key, converter.convert(row.value)?)
+            let value = converter.convert(row.value)?;
+            self.record_shape(new_guard.as_ref(), value, &converted)?;
+            output.put(row.key, value)
         })?;
 
         self.record.phase = MapPhase::Ready;
         self.record.version = to;
         self.record.codec.clone_from(&new_values.codec);
         last.append(&self.record_batch());
-        last.delete_in(&self.catalog, record::shapes_key(&types.name, from));
+        last.append(&self.forget_shape(from));
         self.replace_layout(&mut last, new_values);
         self.commit(last)
+    }
+
+    /// Returns the rows that the migration has converted, or the others.
+    fn rows_by_progress(&self, is_converted: bool) -> Result<DbIterator> {
+        Ok(match (self.progress(self.rows)?, is_converted) {
+            (Some((_, last)), true) => self.rows.range(..=last),
+            (Some((_, last)), false) => self.rows.after(last),
+            (None, true) => self.rows.range(..Vec::<u8>::new()),
+            (None, false) => self.rows.iter(),
+        })
     }
 }
 

@@ -229,7 +229,10 @@ fn assert_golden(db: &DB, file: &str, keyspaces: &[&str]) {
 
 #[test]
 fn stored_maps_match_the_golden_files() {
-    assert_golden(&interrupted(), "map_migrating.txt", &["__aidb_maps", "map"]);
+    // Release 0.4.0 also wrote an empty list of shapes for codecs that have none.
+    let db = interrupted();
+    db.catalog().unwrap().put(super::record::legacy_shapes_key("map", 2), [0, 0, 0, 1]).unwrap();
+    assert_golden(&db, "map_migrating.txt", &["__aidb_maps", "map"]);
 
     let db = filled(2);
     db.indexed(V1).with(BY_VALUE).with(Index::new("odd", |value| Some(value % 2 == 1)).version(2)).open().unwrap();
@@ -240,6 +243,39 @@ fn stored_maps_match_the_golden_files() {
         let db = filled(2);
         let versioned = MapDef::<u32, Result<Option<Duration>, String>, crate::Postcard>::new("new").version(3);
         db.copy_map(V1, versioned, |key, value| (key, Ok(Some(Duration::from_secs(value.into()))))).unwrap();
-        assert_golden(&db, "map_versioned.txt", &["__aidb_maps", "map", "new"]);
+        assert_golden(&db, "map_shape.txt", &["__aidb_maps", "map", "new"]);
     }
+}
+
+#[cfg(feature = "postcard")]
+#[test]
+fn the_shape_that_release_0_4_0_recorded_is_still_checked() {
+    fn unescape(text: &str) -> Vec<u8> {
+        let mut chunks = text.split("\\x");
+        let first = chunks.next().unwrap().bytes();
+        first
+            .chain(chunks.flat_map(|chunk| {
+                [u8::from_str_radix(&chunk[..2], 16).unwrap()].into_iter().chain(chunk.bytes().skip(2))
+            }))
+            .collect()
+    }
+    fn definition<V: serde::Serialize + serde::de::DeserializeOwned>() -> MapDef<'static, u32, V, crate::Postcard> {
+        MapDef::new("new").version(3)
+    }
+
+    // The keyspaces get the IDs that the records name.
+    let db = filled(0);
+    let (catalog, rows) = (db.catalog().unwrap(), db.keyspace("new", KeyspaceOptions::default()).unwrap());
+    let golden = String::from_utf8(read_golden("map_versioned.txt")).unwrap();
+    for (key, value) in golden.lines().filter_map(|line| line.split_once(" = ")) {
+        let keyspace = if key.starts_with("\\x") { &rows } else { &catalog };
+        keyspace.put(unescape(key), unescape(value)).unwrap();
+    }
+
+    assert_fails(db.map(definition::<Result<Option<(i64, u32)>, String>>()), "has i64 in place of u64");
+    let seq = db.visible_seq();
+    let map = db.map(definition::<Result<Option<Duration>, String>>()).unwrap();
+    assert_eq!(map.get(&1).unwrap(), Some(Ok(Some(Duration::from_secs(1)))));
+    map.put(&2, &Err("unused so far".into())).unwrap();
+    assert_eq!(db.visible_seq().0, seq.0 + 1, "the old record has every part");
 }

@@ -6,17 +6,17 @@
 //! [`MapView`]. A [`MapBuilder`] migrates a map to another version, and declares its [indexes](Index).
 //!
 //! # Checked writes
-//! With the `Json` and `Postcard` codecs, a value that would not read back unchanged is rejected with
-//! [`InvalidArgument`](crate::ErrorKind::InvalidArgument) before anything is written. `Unchecked` turns this off.
+//! The `Json` and `Postcard` codecs reject a value with [`InvalidArgument`](crate::ErrorKind::InvalidArgument), before
+//! anything is written, if it would not decode or if the format would change it, as JSON does with NaN.
 //!
-//! The check knows a value only through serde, so it ignores fields that are never serialized. It cannot tell apart
-//! untagged variants that serialize identically if the enum is directly inside an `Option` or a `Box`, or under `tag` or
-//! `flatten`. It may deserialize and drop copies of a value, so use `Unchecked` if `Deserialize` or `Drop` has side
-//! effects. `docs/library/maps.md` has the details.
+//! What the type itself does to a value is up to the application: it may round, skip fields, or read one untagged
+//! variant as another. [`Verified`] rejects that too, and `Unchecked` turns the check off. The check may deserialize and
+//! drop copies of a value. `docs/library/maps.md` has the details.
 
 mod builder;
 mod catalog;
 mod codec;
+mod context;
 mod copy;
 #[doc(hidden)]
 pub mod format;
@@ -38,19 +38,22 @@ mod open;
 mod postcard_codec;
 mod range;
 mod record;
-#[cfg(any(feature = "serde-json", feature = "postcard"))]
-mod round_trip;
 mod row_writer;
 mod scoped;
 mod shape;
 #[cfg(test)]
 mod tests;
+#[cfg(any(feature = "serde-json", feature = "postcard"))]
+mod trace;
 pub(crate) mod transfer;
+mod verified;
 mod view;
 mod watch_event;
 #[cfg(test)]
 mod watch_tests;
 mod watcher;
+#[cfg(any(feature = "serde-json", feature = "postcard"))]
+mod write_check;
 
 pub use builder::MapBuilder;
 pub use codec::{Codec, CodecError, EncodeValue, Plain};
@@ -63,14 +66,16 @@ pub use map::{Map, MapDef};
 #[cfg(feature = "postcard")]
 pub use postcard_codec::Postcard;
 pub use range::KeyRange;
-#[cfg(any(feature = "serde-json", feature = "postcard"))]
-pub use round_trip::Unchecked;
+pub use verified::Verified;
 pub use view::MapView;
 pub use watch_event::{DeletedRange, WatchEvent};
 pub use watcher::Watcher;
+#[cfg(any(feature = "serde-json", feature = "postcard"))]
+pub use write_check::Unchecked;
 
 pub(crate) use catalog::MapTypes;
 pub(crate) use codec::{decode_entry, decode_key, decode_value, encode_value};
+pub(crate) use context::MapContext;
 pub(crate) use index::{IndexCursor, IndexSet, decode_indexed, entry_position};
 pub(crate) use open::MapRequest;
 pub(crate) use range::{between_prefixes, encode_prefix, encode_prefixes, prefix_range};

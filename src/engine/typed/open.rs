@@ -7,14 +7,16 @@
 //! **Checked by** `nothing_from_before_a_migration_reaches_the_map`.
 
 use super::catalog::{MapTypes, NewRecords, StoredMap, ValueType};
+use super::context::{guards, record_parts};
 use super::index::IndexSchema;
 use super::migrate::MigrationSteps;
-use super::record::{self, EncodedShapes, MapPhase, MapRecord};
-use super::{KeyWriter, MapView};
+use super::record::{self, MapPhase, MapRecord};
+use super::shape::{Rows, SAMPLE_ROWS, Shape, ShapeGraph, ShapeGuard};
+use super::{KeyWriter, MapContext, MapView};
 use crate::base::release::Release;
 use crate::base::{Error, Result};
 use crate::env::{Env, MutexGuard};
-use crate::lsm::{Engine, FormatFence, Keyspace, KeyspaceOptions, WriteBatch, is_internal_keyspace};
+use crate::lsm::{Engine, FormatFence, Keyspace, KeyspaceOptions, MapHandles, WriteBatch, is_internal_keyspace};
 use std::sync::{Arc, Weak};
 
 /// Everything that a program declares about a map.
@@ -28,14 +30,14 @@ pub(crate) struct MapRequest<'a> {
 
 /// An open map, without its types.
 pub(crate) struct OpenedMap<E: Env> {
-    pub(super) name: Arc<str>,
+    pub(super) context: Arc<MapContext>,
     pub(super) rows: Keyspace<E>,
     pub(super) indexes: Vec<Keyspace<E>>,
 }
 
 impl<E: Env> OpenedMap<E> {
     pub(crate) fn typed<K, V, C>(self) -> super::Map<K, V, C, E> {
-        MapView::new(self.name, self.rows)
+        MapView::new(self.context, self.rows)
     }
 }
 
@@ -82,7 +84,7 @@ impl MapRequest<'_> {
             )));
         }
         if self.resets_shape {
-            map.catalog.delete(record::shapes_key(&types.name, map.record.version))?;
+            db.write(map.forget_shape(map.record.version))?;
         }
         if !self.steps.is_empty() {
             map.check_declared_indexes(self)?;
@@ -94,9 +96,10 @@ impl MapRequest<'_> {
         map.register(new_records)?;
 
         let indexes = map.open_indexes(self)?;
-        let name = map.handles.as_ref().and_then(Weak::upgrade).unwrap_or_else(|| types.name.as_str().into());
-        *map.handles = Some(Arc::downgrade(&name));
-        Ok(OpenedMap { name, rows: rows.clone(), indexes })
+        let name = map.handles.name.as_ref().and_then(Weak::upgrade).unwrap_or_else(|| types.name.as_str().into());
+        map.handles.name = Some(Arc::downgrade(&name));
+        let context = Arc::new(MapContext { name, shape: map.guard.clone() });
+        Ok(OpenedMap { context, rows: rows.clone(), indexes })
     }
 
     /// Finds the mistakes that do not depend on the stored data, so that they also show on an empty database.
@@ -144,9 +147,11 @@ pub(super) struct LockedMap<'a, E: Env> {
     pub(super) types: &'a MapTypes,
     pub(super) record: MapRecord,
     is_recorded: bool,
+    /// Checks the stored rows against the type that is about to read them.
+    pub(super) guard: Option<Arc<ShapeGuard>>,
     /// Lifted before the lock is released.
     fence: Option<FormatFence<'a, E>>,
-    handles: MutexGuard<'a, E, Option<Weak<str>>>,
+    handles: MutexGuard<'a, E, MapHandles>,
 }
 
 impl<'a, E: Env> LockedMap<'a, E> {
@@ -156,7 +161,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
         let stored = types.read_record(&catalog, rows.id())?;
         let is_recorded = stored.is_some();
         let record = stored.unwrap_or_else(|| types.new_record());
-        Ok(LockedMap { db, rows, catalog, types, record, is_recorded, fence: None, handles })
+        Ok(LockedMap { db, rows, catalog, types, record, is_recorded, guard: None, fence: None, handles })
     }
 
     pub(super) fn stored(&self) -> StoredMap<'_, Keyspace<E>> {
@@ -167,11 +172,13 @@ impl<'a, E: Env> LockedMap<'a, E> {
         Ok(self.rows.iter().keys().next().transpose()?.is_none())
     }
 
-    pub(super) fn check_types(&self) -> Result<NewRecords> {
+    pub(super) fn check_types(&mut self) -> Result<NewRecords> {
         if !self.is_recorded {
             self.types.check_existing_data(self.rows)?;
         }
-        self.types.check(&self.stored(), &self.record)
+        let mut new_records = self.types.check(&self.stored(), &self.record)?;
+        new_records.extend(self.guard_rows(self.types.values.shape, self.types.is_strict())?);
+        Ok(new_records)
     }
 
     fn register(&self, new_records: NewRecords) -> Result<()> {
@@ -189,7 +196,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
 
     /// Fails if the map has live handles, and otherwise shuts out older snapshots, transactions and batches.
     pub(super) fn make_exclusive(&mut self, action: &str) -> Result<()> {
-        if self.handles.as_ref().is_some_and(|name| name.strong_count() > 0) {
+        if self.handles.name.as_ref().is_some_and(|name| name.strong_count() > 0) {
             return Err(Error::invalid_argument(format_args!(
                 "cannot {action} map {:?} while it is in use; drop its handles, iterators and watches first",
                 self.types.name
@@ -206,11 +213,51 @@ impl<'a, E: Env> LockedMap<'a, E> {
         batch
     }
 
-    /// Makes that of `values` the only shape of `version`.
-    pub(super) fn replace_shapes(&self, batch: &mut WriteBatch, values: &ValueType, version: u32) {
-        let shapes = EncodedShapes(values.shape.iter().map(|shape| shape.encoded.clone()).collect());
-        let key = record::shapes_key(self.rows.name(), version);
-        batch.put_in(&self.catalog, key, KeyWriter::of(&(self.rows.id(), shapes)));
+    /// Compares the stored values with `shape`, and checks the rows of later jobs against it. Returns a changed record.
+    pub(super) fn guard_rows(&mut self, shape: Option<&'static Shape>, is_strict: bool) -> Result<NewRecords> {
+        let version = self.record.version;
+        self.guard = None;
+        let Some(shape) = shape else { return Ok(Vec::new()) };
+        self.guard = guards(&self.handles).find(|guard| guard.is_for(shape, version, is_strict));
+        if self.guard.is_some() {
+            return Ok(Vec::new());
+        }
+
+        let guard = Arc::new(ShapeGuard::new(self.rows.name(), version, shape, is_strict));
+        let changed = self.open_guard(&guard, &|| Ok(self.rows.iter()))?;
+        if let Some(graph) = &changed {
+            for other in guards(&self.handles) {
+                other.reset(graph);
+            }
+        }
+        self.handles.guards.push(Arc::clone(&guard) as _);
+        self.guard = Some(guard);
+        Ok(Vec::from_iter(changed.map(|graph| record::shape_entry(self.rows.name(), self.rows.id(), version, &graph))))
+    }
+
+    pub(super) fn open_guard(&self, guard: &ShapeGuard, rows: Rows<'_>) -> Result<Option<ShapeGraph>> {
+        let stored = record::read_shapes(&self.catalog, self.rows.name(), self.rows.id(), guard.version)?;
+        guard.open(stored.decode()?, rows, self.db.env().limit("map.sample_rows", SAMPLE_ROWS) as usize)
+    }
+
+    /// Records any part of its type that `value`, which a job is about to write, is the first to use.
+    pub(super) fn record_shape(&self, guard: Option<&ShapeGuard>, value: &[u8], written: Rows<'_>) -> Result<()> {
+        let Some(guard) = guard else { return Ok(()) };
+        let Some(parts) = guard.unrecorded(value) else { return Ok(()) };
+        record_parts(guard, &parts, self.rows, written, &MapHandles::default())
+    }
+
+    /// Returns a batch that deletes the shape records of `version`, and drops the guards that rely on them.
+    pub(super) fn forget_shape(&mut self, version: u32) -> WriteBatch {
+        for guard in guards(&self.handles) {
+            guard.reset(&ShapeGraph::default());
+        }
+        self.handles.guards.clear();
+
+        let mut batch = WriteBatch::new();
+        batch.delete_in(&self.catalog, record::shape_key(self.rows.name(), version));
+        batch.delete_in(&self.catalog, record::legacy_shapes_key(self.rows.name(), version));
+        batch
     }
 
     pub(super) fn replace_layout(&self, batch: &mut WriteBatch, values: &ValueType) {

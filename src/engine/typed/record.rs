@@ -4,7 +4,8 @@
 //! |---|---|
 //! | name | key format ID, value format ID |
 //! | (name, `"layout"`) | see [`layout`](super::layout) |
-//! | (name, `"shapes v<version>"`, `"layout"`) | byte strings, each an encoded [`Shape`](super::shape::Shape) |
+//! | (name, `"shape v<version>"`, `"layout"`) | a byte string with the [shape](super::shape) of the values |
+//! | (name, `"shapes v<version>"`, `"layout"`) | byte strings, each a shape that release 0.4.0 has recorded |
 //! | (name, `"progress"`, `"layout"`) | the codec ID that an unfinished job writes, and the last key it has processed |
 //!
 //! IDs are never reused, so a record with another ID was left by a dropped keyspace and is ignored. Secondary keys end
@@ -21,6 +22,7 @@
 //! finished. Each index has records of its own, with the codec ID `index` or `unique index`.
 
 use super::format::decode_exact;
+use super::shape::{ShapeGraph, StoredShapes};
 use super::{EncodeKey, Key, KeyWriter};
 use crate::base::{Error, ErrorKind, Result};
 use crate::lsm::Readable;
@@ -126,7 +128,11 @@ pub(super) fn layout_key(name: &str) -> KeyWriter {
     KeyWriter::of::<(String, String)>(&(name, "layout"))
 }
 
-pub(super) fn shapes_key(name: &str, version: u32) -> KeyWriter {
+pub(super) fn shape_key(name: &str, version: u32) -> KeyWriter {
+    secondary_key(name, &format!("shape v{version}"))
+}
+
+pub(super) fn legacy_shapes_key(name: &str, version: u32) -> KeyWriter {
     secondary_key(name, &format!("shapes v{version}"))
 }
 
@@ -141,7 +147,17 @@ fn secondary_key(name: &str, kind: &str) -> KeyWriter {
 /// The content of a progress record: a codec ID and a key.
 pub(super) type JobProgress = (String, Vec<u8>);
 
-/// The content of a shapes record. It extends to the end of the record.
+pub(super) fn read_shapes(catalog: &impl Readable, name: &str, id: u32, version: u32) -> Result<StoredShapes> {
+    let graph = read(catalog, &shape_key(name, version), id)?;
+    let EncodedShapes(legacy) = read(catalog, &legacy_shapes_key(name, version), id)?.unwrap_or_default();
+    Ok(StoredShapes { graph, legacy })
+}
+
+pub(super) fn shape_entry(name: &str, id: u32, version: u32, graph: &ShapeGraph) -> (KeyWriter, KeyWriter) {
+    (shape_key(name, version), KeyWriter::of::<(u32, Vec<u8>)>(&(id, graph.encode())))
+}
+
+/// The content of a legacy shapes record. It extends to the end of the record.
 #[derive(Debug, Default)]
 pub(super) struct EncodedShapes(pub(super) Vec<Vec<u8>>);
 

@@ -1,7 +1,7 @@
 //! [`RowWriter`]: the writes that first read the old row, because of a condition, its expiry or an index.
 
 use super::index::IndexSet;
-use super::{Codec, Key, KeyWriter, decode_value, encode_value};
+use super::{Codec, Key, KeyWriter, MapContext, decode_value, encode_value};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::{Keyspace, Lifetime, Transaction};
@@ -10,6 +10,7 @@ use std::borrow::Cow;
 
 /// Writes one row, with its index entries.
 pub(crate) struct RowWriter<'a, E: Env> {
+    pub(crate) context: &'a MapContext,
     /// If `None`, the write runs in a transaction of its own.
     pub(crate) transaction: Option<&'a mut Transaction<E>>,
     pub(crate) rows: &'a Keyspace<E>,
@@ -47,13 +48,13 @@ impl<E: Env> RowWriter<'_, E> {
         key: &KeyWriter,
         update: &mut dyn FnMut(Option<V>) -> Option<V>,
     ) -> Result<Option<V>> {
-        let (rows, key) = (self.rows, key.as_ref());
+        let (context, key) = (self.context, key.as_ref());
         let mut updated = None;
         self.write(key, &mut |old| {
-            updated = update(old.map(|(value, _)| decode_value::<K, V, C>(rows.name(), key, value)).transpose()?);
+            updated = update(old.map(|(value, _)| decode_value::<K, V, C>(context, key, value)).transpose()?);
             let lifetime = old.map_or(Lifetime::Forever, |(_, lifetime)| lifetime);
             Ok(match &updated {
-                Some(value) => RowChange::Put(encode_value::<V, C>(rows.name(), value)?.into(), lifetime),
+                Some(value) => RowChange::Put(encode_value::<V, C>(context.name(), value)?.into(), lifetime),
                 None if old.is_some() => RowChange::Delete,
                 None => RowChange::Keep,
             })
@@ -64,7 +65,7 @@ impl<E: Env> RowWriter<'_, E> {
     /// Returns true if the row was written. After an error, the transaction has none of the writes.
     #[inline(never)]
     fn write(self, key: &[u8], decide: Decide<'_, '_>) -> Result<bool> {
-        let RowWriter { transaction, rows, indexes } = self;
+        let RowWriter { context, transaction, rows, indexes } = self;
         let mut body = |transaction: &mut Transaction<E>| {
             let old = transaction.get_with_lifetime(rows, key)?;
             let old = old.as_ref().map(|(value, lifetime)| (&**value, *lifetime));
@@ -79,7 +80,13 @@ impl<E: Env> RowWriter<'_, E> {
                 other => other,
             });
 
+            if let Some((value, _)) = new {
+                context.record_shape(rows, value)?;
+            }
             if let Some(indexes) = indexes {
+                if let Some((value, _)) = old {
+                    context.check_shape(indexes.schema.show_row_key, key, value)?;
+                }
                 indexes.replace_entries(transaction, key, old, new)?;
             }
             match new {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 impl<K, V, C, E: Env> Map<K, V, C, E> {
     fn within<S>(&self, scope: S) -> MapView<K, V, C, Scoped<'_, S, E>> {
-        MapView::new(Arc::clone(&self.name), Scoped { scope, keyspace: &self.raw })
+        MapView::new(Arc::clone(&self.context), Scoped { scope, keyspace: &self.raw })
     }
 }
 
@@ -65,7 +65,8 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
 
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        self.raw.scope.put_in(self.raw.keyspace, KeyWriter::of(key), encode_value(&self.name, value)?)
+        let value = self.context.encode(self.raw.keyspace, value)?;
+        self.raw.scope.put_in(self.raw.keyspace, KeyWriter::of(key), value)
     }
 
     /// Sets `key` to `value` until `ttl` after the commit.
@@ -75,7 +76,8 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        self.raw.scope.put_with_ttl_in(self.raw.keyspace, KeyWriter::of(key), encode_value(&self.name, value)?, ttl)
+        let value = self.context.encode(self.raw.keyspace, value)?;
+        self.raw.scope.put_with_ttl_in(self.raw.keyspace, KeyWriter::of(key), value, ttl)
     }
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
@@ -84,7 +86,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = encode_value(&self.name, value)?;
+        let value = encode_value(self.name(), value)?;
         self.writer().put_if_absent(&KeyWriter::of(key), &value)
     }
 
@@ -114,7 +116,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
     }
 
     fn writer(&mut self) -> RowWriter<'_, E> {
-        RowWriter { transaction: Some(self.raw.scope), rows: self.raw.keyspace, indexes: None }
+        RowWriter { context: &self.context, transaction: Some(self.raw.scope), rows: self.raw.keyspace, indexes: None }
     }
 }
 
@@ -123,7 +125,8 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
 impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut WriteBatch, E>> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        self.raw.scope.put_in(self.raw.keyspace, KeyWriter::of(key), encode_value(&self.name, value)?);
+        let value = self.context.encode(self.raw.keyspace, value)?;
+        self.raw.scope.put_in(self.raw.keyspace, KeyWriter::of(key), value);
         self.raw.scope.accepted()
     }
 
@@ -134,7 +137,8 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut WriteBatch
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        self.raw.scope.put_with_ttl_in(self.raw.keyspace, KeyWriter::of(key), encode_value(&self.name, value)?, ttl);
+        let value = self.context.encode(self.raw.keyspace, value)?;
+        self.raw.scope.put_with_ttl_in(self.raw.keyspace, KeyWriter::of(key), value, ttl);
         self.raw.scope.accepted()
     }
 

@@ -2,6 +2,7 @@
 
 use super::KeyWriter;
 use super::record::{self, EncodedShapes, MapRecord};
+pub use super::shape::StoredShapes;
 use crate::base::{Error, Result};
 use crate::env::StdEnv;
 use crate::lsm::{
@@ -19,8 +20,8 @@ pub struct MapFormats {
     pub values: String,
     /// Whether `Plain` strings are stored as newtypes, if that is recorded.
     pub is_terminated: Option<bool>,
-    /// The encoded shapes of the value type.
-    pub shapes: Vec<Vec<u8>>,
+    /// The recorded shape of `Postcard` values.
+    pub shapes: StoredShapes,
 }
 
 impl MapFormats {
@@ -30,8 +31,7 @@ impl MapFormats {
         let id = rows.keyspace_id();
         let Some(main) = MapRecord::read(&catalog, name, id)? else { return Ok(None) };
         let is_terminated = record::read(&catalog, &record::layout_key(name), id)?;
-        let EncodedShapes(shapes) =
-            record::read(&catalog, &record::shapes_key(name, main.version), id)?.unwrap_or_default();
+        let shapes = record::read_shapes(&catalog, name, id, main.version)?;
         Ok(Some(MapFormats { values: main.value_format_id(), keys: main.keys, is_terminated, shapes }))
     }
 
@@ -50,20 +50,25 @@ impl MapFormats {
         self.record().check_ready(name)
     }
 
-    /// Fails if this map could misread entries that were exported with the formats `source`.
-    pub fn check_accepts(&self, name: &str, source: &MapFormats) -> Result<()> {
+    /// Adds the shape of entries that were exported with the formats `source`, or fails if this map could misread them.
+    pub fn accept(&mut self, name: &str, source: &MapFormats) -> Result<()> {
         self.check_ready(name)?;
         let [own, other] = [self, source].map(|formats| MapRecord { indexes: None, ..formats.record() });
         let has_other_layout = self.is_terminated.unwrap_or(false) != source.is_terminated.unwrap_or(false);
-        let has_other_shape = !self.shapes.is_empty() && source.shapes.iter().any(|shape| !self.shapes.contains(shape));
+        let (shape, source_shape) = (self.shapes.decode()?.graph, source.shapes.decode()?.graph);
         let difference = if own != other {
             format!(
                 "`{}` keys and `{}` values, but the input has `{}` and `{}`",
                 self.keys, self.values, source.keys, source.values
             )
-        } else if has_other_layout || has_other_shape {
+        } else if has_other_layout || shape.conflicts_with(&source_shape) {
             "another value type than the input".into()
         } else {
+            if shape.is_empty() {
+                self.shapes = source.shapes.clone();
+            } else if shape != source_shape {
+                self.shapes.graph = Some(shape.union(&source_shape).encode());
+            }
             return Ok(());
         };
         Err(Error::invalid_argument(format_args!("map {name:?} has {difference}; import into a new map")))
@@ -104,11 +109,18 @@ impl MapImport {
                 if let Some(is_terminated) = formats.is_terminated {
                     batch.put_in(&catalog, record::layout_key(name), KeyWriter::of(&(id, is_terminated)));
                 }
-                if !formats.shapes.is_empty() {
-                    let shapes = EncodedShapes(formats.shapes.clone());
-                    batch.put_in(&catalog, record::shapes_key(name, main.version), KeyWriter::of(&(id, shapes)));
-                }
             }
+        }
+
+        if let Some(graph) = &formats.shapes.graph {
+            batch.put_in(
+                &catalog,
+                record::shape_key(name, main.version),
+                KeyWriter::of::<(u32, Vec<u8>)>(&(id, graph)),
+            );
+        } else if !formats.shapes.legacy.is_empty() {
+            let shapes = EncodedShapes(formats.shapes.legacy.clone());
+            batch.put_in(&catalog, record::legacy_shapes_key(name, main.version), KeyWriter::of(&(id, shapes)));
         }
         Ok(MapImport { clock_skew: db.clock_skew().unwrap_or(0), rows, batch })
     }

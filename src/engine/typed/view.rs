@@ -1,7 +1,8 @@
 //! [`MapView`], and the reads that all kinds of views share.
 
 use super::{
-    Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, MapIter, decode_value, encode_prefixes, prefix_range,
+    Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, MapContext, MapIter, decode_value, encode_prefixes,
+    prefix_range,
 };
 use crate::base::Result;
 use crate::lsm::{Readable, Value};
@@ -24,19 +25,19 @@ pub(super) type Types<K, V, C> = PhantomData<fn() -> (K, V, C)>;
 /// fails with [`Decode`](crate::ErrorKind::Decode) if an entry does not fit the types, and a write fails with
 /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the codec rejects the value.
 pub struct MapView<K, V, C, S> {
-    pub(crate) name: Arc<str>,
+    pub(crate) context: Arc<MapContext>,
     pub(super) raw: S,
     types: Types<K, V, C>,
 }
 
 impl<K, V, C, S> MapView<K, V, C, S> {
-    pub(crate) fn new(name: Arc<str>, raw: S) -> Self {
-        MapView { name, raw, types: PhantomData }
+    pub(crate) fn new(context: Arc<MapContext>, raw: S) -> Self {
+        MapView { context, raw, types: PhantomData }
     }
 
     /// Returns the name of the map.
     pub fn name(&self) -> &str {
-        &self.name
+        self.context.name()
     }
 
     /// Returns the untyped keyspace, for statistics, compaction and access to the encoded bytes.
@@ -48,7 +49,7 @@ impl<K, V, C, S> MapView<K, V, C, S> {
 impl<K: Key, V, C: Codec<V>, S> MapView<K, V, C, S> {
     #[inline]
     pub(crate) fn decode(&self, key: &KeyWriter, value: Option<Value>) -> Result<Option<V>> {
-        value.map(|value| decode_value::<K, V, C>(&self.name, key.as_ref(), &value)).transpose()
+        value.map(|value| decode_value::<K, V, C>(&self.context, key.as_ref(), &value)).transpose()
     }
 
     pub(crate) fn decode_all(&self, keys: &[KeyWriter], values: Vec<Option<Value>>) -> Result<Vec<Option<V>>> {
@@ -87,17 +88,17 @@ impl<K: Key, V, C: Codec<V>, S: Readable> MapView<K, V, C, S> {
 
     /// Iterates over the entries whose keys are in `range`.
     pub fn range(&self, range: impl KeyRange<K>) -> MapIter<(K, V)> {
-        MapIter::new::<C>(Arc::clone(&self.name), self.raw.range(range.encode_bounds()))
+        MapIter::new::<C>(Arc::clone(&self.context), self.raw.range(range.encode_bounds()))
     }
 
     /// Iterates over the entries whose keys start with `prefix`, such as `&(7,)` for `(u64, u64)` keys.
     pub fn prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> MapIter<(K, V)> {
-        MapIter::new::<C>(Arc::clone(&self.name), self.raw.range(prefix_range(prefix)))
+        MapIter::new::<C>(Arc::clone(&self.context), self.raw.range(prefix_range(prefix)))
     }
 
     /// Iterates over the entries whose keys start with a prefix in `range`, such as `(3,)..=(5,)` for `(u64, u64)` keys.
     pub fn prefix_range<P: KeyPrefix<K>>(&self, range: impl RangeBounds<P>) -> MapIter<(K, V)> {
-        MapIter::new::<C>(Arc::clone(&self.name), self.raw.range(encode_prefixes(&range).into_range()))
+        MapIter::new::<C>(Arc::clone(&self.context), self.raw.range(encode_prefixes(&range).into_range()))
     }
 
     /// Iterates over the entries whose keys are greater than `key`. Use it to continue after a page.
@@ -123,12 +124,12 @@ impl<K: Key, V, C: Codec<V>, S: Readable> MapView<K, V, C, S> {
 
 impl<K, V, C, S: Clone> Clone for MapView<K, V, C, S> {
     fn clone(&self) -> Self {
-        MapView::new(Arc::clone(&self.name), self.raw.clone())
+        MapView::new(Arc::clone(&self.context), self.raw.clone())
     }
 }
 
 impl<K, V, C, S> fmt::Debug for MapView<K, V, C, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Map").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Map").field("name", &self.context).finish_non_exhaustive()
     }
 }

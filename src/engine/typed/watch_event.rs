@@ -1,6 +1,6 @@
 //! [`WatchEvent`]: the changes that watchers yield, and how they are decoded.
 
-use super::{Codec, Key, KeyWriter, decode_key, decode_value};
+use super::{Codec, Key, KeyWriter, MapContext, decode_key, decode_value};
 use crate::base::Result;
 use crate::base::key::ValueKind;
 use crate::lsm::{CapturedOperation, Delivery, Value};
@@ -87,9 +87,9 @@ impl<K> fmt::Debug for DeletedRange<K> {
 /// Turns captured operations into events, on the watcher's thread.
 pub(crate) struct EventDecoder<K, V> {
     /// Shared with the map's handles, so that the watcher counts as one of them.
-    map: Arc<str>,
-    key: fn(&str, &[u8]) -> Result<K>,
-    value: fn(&str, &[u8], &[u8]) -> Result<V>,
+    map: Arc<MapContext>,
+    key: fn(&MapContext, &[u8]) -> Result<K>,
+    value: fn(&MapContext, &[u8], &[u8]) -> Result<V>,
     encode: fn(&K, &mut KeyWriter),
 }
 
@@ -105,7 +105,7 @@ impl EventDecoder<Vec<u8>, Value> {
 }
 
 impl<K: Key, V> EventDecoder<K, V> {
-    pub(crate) fn typed<C: Codec<V>>(map: &Arc<str>) -> Self {
+    pub(crate) fn typed<C: Codec<V>>(map: &Arc<MapContext>) -> Self {
         EventDecoder { map: Arc::clone(map), key: decode_key, value: decode_value::<K, V, C>, encode: K::encode_key }
     }
 }

@@ -109,12 +109,12 @@ impl<K, V, E: Env> fmt::Debug for Watcher<K, V, E> {
 impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
     /// Returns a snapshot, and a [`Watcher`] that yields every later change to the keys in `range`.
     pub fn watch(&self, range: impl KeyRange<K>) -> Started<K, V, E> {
-        Watcher::start(&self.raw, range.encode_bounds(), EventDecoder::typed::<C>(&self.name))
+        Watcher::start(&self.raw, range.encode_bounds(), EventDecoder::typed::<C>(&self.context))
     }
 
     /// Like [`watch`](Self::watch), for the keys that start with `prefix`.
     pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Started<K, V, E> {
-        Watcher::start(&self.raw, prefix_range(prefix), EventDecoder::typed::<C>(&self.name))
+        Watcher::start(&self.raw, prefix_range(prefix), EventDecoder::typed::<C>(&self.context))
     }
 }
 
@@ -122,12 +122,12 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
 impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
     /// Returns a snapshot, and a [`Watcher`] that yields every later change to the rows whose keys are in `range`.
     pub fn watch(&self, range: impl KeyRange<K>) -> Started<K, V, E> {
-        Watcher::start(&self.raw.rows, range.encode_bounds(), EventDecoder::typed::<C>(&self.name))
+        Watcher::start(&self.raw.rows, range.encode_bounds(), EventDecoder::typed::<C>(&self.context))
     }
 
     /// Like `watch`, for the keys that start with `prefix`.
     pub fn watch_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Started<K, V, E> {
-        Watcher::start(&self.raw.rows, prefix_range(prefix), EventDecoder::typed::<C>(&self.name))
+        Watcher::start(&self.raw.rows, prefix_range(prefix), EventDecoder::typed::<C>(&self.context))
     }
 }
 

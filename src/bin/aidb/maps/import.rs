@@ -97,7 +97,7 @@ fn read_entries(
             return visit(lines.as_ref().ok_or_else(no_header)?.read(fields)?);
         };
         lines.get_or_insert_with(|| LineFormat::new(&header));
-        known.get_or_insert_with(|| header.clone()).check_accepts(map, &header).map_err(error_text)
+        known.get_or_insert_with(|| header.clone()).accept(map, &header).map_err(error_text)
     })?;
     known.ok_or_else(no_header)
 }

@@ -16,7 +16,7 @@ use crate::output::{escape, unescape};
 use aidb::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use aidb::lsm::ttl::format::EXPIRY_BYTES;
 use aidb::typed::KeyWriter;
-use aidb_engine::internal::MapFormats;
+use aidb_engine::internal::{MapFormats, StoredShapes};
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
@@ -77,8 +77,10 @@ pub(super) fn write_header(formats: &MapFormats) -> String {
         format!("\"value_format\":{}", quote(&formats.values)),
     ];
     fields.extend(formats.is_terminated.map(|is_newtype| format!("\"newtype\":{is_newtype}")));
-    if !formats.shapes.is_empty() {
-        let shapes = Vec::from_iter(formats.shapes.iter().map(|shape| quote(&hex(shape))));
+    if let Some(graph) = &formats.shapes.graph {
+        fields.push(format!("\"shape\":{}", quote(&hex(graph))));
+    } else if !formats.shapes.legacy.is_empty() {
+        let shapes = Vec::from_iter(formats.shapes.legacy.iter().map(|shape| quote(&hex(shape))));
         fields.push(format!("\"shapes\":[{}]", shapes.join(",")));
     }
     format!("{{{}}}", fields.join(","))
@@ -89,10 +91,12 @@ pub(super) fn read_header(fields: &mut Fields<'_>) -> Result<Option<MapFormats>,
     let Some(keys) = fields.parse("key_format", "a string", unquote)? else { return Ok(None) };
     let values = fields.parse("value_format", "a string", unquote)?.ok_or("\"value_format\" is missing")?;
     let is_terminated = fields.parse("newtype", "true or false", |json| json.parse().ok())?;
-    let shapes =
+    let graph = fields.parse("shape", "as exported", unhex)?;
+    let legacy =
         fields.parse("shapes", "as exported", |json| json::parts(json, '[')?.into_iter().map(unhex).collect())?;
     fields.finish()?;
-    Ok(Some(MapFormats { keys, values, is_terminated, shapes: shapes.unwrap_or_default() }))
+    let shapes = StoredShapes { graph, legacy: legacy.unwrap_or_default() };
+    Ok(Some(MapFormats { keys, values, is_terminated, shapes }))
 }
 
 /// The keys or the values of a map.

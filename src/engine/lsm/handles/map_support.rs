@@ -11,10 +11,9 @@ use crate::lsm::core::state::State;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ttl::format;
-use crate::lsm::versions::tree::{CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX};
+use crate::lsm::versions::tree::{CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, MapHandles};
 use std::borrow::Cow;
 use std::ops::Bound;
-use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -82,8 +81,12 @@ impl<E: Env> Engine<E> {
 }
 
 impl<E: Env> Keyspace<E> {
-    pub(crate) fn lock_map_handles(&self) -> MutexGuard<'_, E, Option<Weak<str>>> {
+    pub(crate) fn lock_map_handles(&self) -> MutexGuard<'_, E, MapHandles> {
         self.tree().map_handles.lock()
+    }
+
+    pub(crate) fn check_not_dropped(&self) -> Result<()> {
+        self.tree().check_not_dropped()
     }
 
     /// Raises the fence, after the commits that are in progress.

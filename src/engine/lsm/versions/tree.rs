@@ -45,6 +45,15 @@ pub(in crate::lsm) struct CommitPosition {
     pub(in crate::lsm) seq: SeqNum,
 }
 
+/// What all typed handles of a keyspace share.
+#[derive(Default)]
+pub(crate) struct MapHandles {
+    /// The name that every live handle holds.
+    pub(crate) name: Option<Weak<str>>,
+    /// The shape guard of each value type with which the map has been opened.
+    pub(crate) guards: Vec<Arc<dyn std::any::Any + Send + Sync>>,
+}
+
 /// Per-keyspace state shared by readers and writers.
 pub(in crate::lsm) struct Tree<E: Env> {
     pub(in crate::lsm) id: u32,
@@ -59,8 +68,8 @@ pub(in crate::lsm) struct Tree<E: Env> {
     pub(in crate::lsm) dead: Arc<SkipRanges<E>>,
     /// The merge operator's name, which is recorded in the MANIFEST before the first merge.
     merged_by: OnceLock<Arc<str>>,
-    /// The name that all typed handles share. Opening a map holds this lock.
-    pub(in crate::lsm) map_handles: Mutex<E, Option<Weak<str>>>,
+    /// Opening a map holds this lock, and so does extending its recorded shape.
+    pub(in crate::lsm) map_handles: Mutex<E, MapHandles>,
     /// The sequence number since which the map has had its version and indexes, or `u64::MAX` while they change.
     pub(in crate::lsm) format_seq: AtomicU64,
     /// Whether the map has an index keyspace. Valid once the keyspace has a handle.
@@ -83,7 +92,7 @@ impl<E: Env> Tree<E> {
             options: RwLock::<E, _>::new(Arc::new(provisional_options(id, options))),
             super_version: SwapCell::new(super_version),
             dropped: AtomicBool::new(false),
-            map_handles: Mutex::<E, _>::new(None),
+            map_handles: Mutex::<E, _>::new(MapHandles::default()),
             format_seq: AtomicU64::new(0),
             has_indexes: AtomicBool::new(false),
             ingests: AtomicU64::new(0),

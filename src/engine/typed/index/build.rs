@@ -10,10 +10,10 @@ use crate::base::{Error, Result, logging};
 use crate::env::Env;
 use crate::lsm::{CATALOG_KEYSPACE, Engine, Keyspace, ReadOnly, Readable, WriteBatch, index_keyspace_name};
 use crate::planted;
-use crate::typed::KeyWriter;
 use crate::typed::job::JobRow;
 use crate::typed::open::{LockedMap, MapRequest, OpenedMap};
 use crate::typed::record::{self, JobProgress, MapRecord};
+use crate::typed::{KeyWriter, MapContext};
 use std::sync::Arc;
 
 /// The scratch index of a dry run. No declared index can have this name.
@@ -38,10 +38,10 @@ impl BuildState {
 }
 
 impl<E: Env> IndexSet<Keyspace<E>> {
-    pub(crate) fn open(db: &Engine<E>, request: MapRequest<'_>) -> Result<(Arc<str>, Indexed<Keyspace<E>>)> {
-        let OpenedMap { name, rows, indexes: keyspaces } = request.open(db)?;
+    pub(crate) fn open(db: &Engine<E>, request: MapRequest<'_>) -> Result<(Arc<MapContext>, Indexed<Keyspace<E>>)> {
+        let OpenedMap { context, rows, indexes: keyspaces } = request.open(db)?;
         let schema = request.indexes.expect("the builder is for an indexed map");
-        Ok((name, Indexed { rows: rows.clone(), set: Arc::new(IndexSet { schema, rows, keyspaces }) }))
+        Ok((context, Indexed { rows: rows.clone(), set: Arc::new(IndexSet { schema, rows, keyspaces }) }))
     }
 }
 
@@ -49,8 +49,8 @@ impl<E: Env> IndexSet<ReadOnly<E>> {
     pub(in crate::typed) fn open_read_only(
         db: &ReadOnly<E>,
         request: MapRequest<'_>,
-    ) -> Result<(Arc<str>, Indexed<ReadOnly<E>>)> {
-        let rows = request.types.open_read_only(db)?;
+    ) -> Result<(Arc<MapContext>, Indexed<ReadOnly<E>>)> {
+        let (context, rows) = request.types.open_read_only(db)?;
         let schema = request.indexes.expect("the builder is for an indexed map");
         let mut keyspaces = Vec::new();
         for spec in &schema.specs {
@@ -66,8 +66,7 @@ impl<E: Env> IndexSet<ReadOnly<E>> {
                 }
             }
         }
-        let name = request.types.name.into();
-        Ok((name, Indexed { rows: rows.clone(), set: Arc::new(IndexSet { schema, rows, keyspaces }) }))
+        Ok((context, Indexed { rows: rows.clone(), set: Arc::new(IndexSet { schema, rows, keyspaces }) }))
     }
 }
 

@@ -10,7 +10,7 @@ use crate::planted;
 use crate::typed::catalog::MapTypes;
 use crate::typed::record::MapRecord;
 use crate::typed::row_writer::RowState;
-use crate::typed::{Codec, Key, KeyWriter, decode_value};
+use crate::typed::{Codec, Key, KeyWriter, MapContext, decode_value};
 use std::any::TypeId;
 use std::cmp::Ordering;
 
@@ -37,13 +37,13 @@ impl IndexSpec {
 
 /// The position of an index in the schema, and a key in its keyspace.
 pub(super) type IndexEntry = (usize, KeyWriter);
-/// Appends the index keys for a map name, row key and value.
-type ExtractKeys = Box<dyn Fn(&str, &[u8], &[u8], &mut Vec<IndexEntry>) -> Result<()> + Send + Sync>;
+/// Appends the index keys for a row key and value.
+type ExtractKeys = Box<dyn Fn(&[u8], &[u8], &mut Vec<IndexEntry>) -> Result<()> + Send + Sync>;
 
 /// The declared indexes of a map.
 pub(crate) struct IndexSchema {
     pub(super) map: String,
-    pub(super) show_row_key: fn(&[u8]) -> String,
+    pub(in crate::typed) show_row_key: fn(&[u8]) -> String,
     pub(crate) specs: Vec<IndexSpec>,
     extract: ExtractKeys,
 }
@@ -61,8 +61,10 @@ impl IndexSchema {
         indexes: Vec<TypedIndex<V>>,
     ) -> Self {
         let specs = indexes.iter().map(|(spec, _)| *spec).collect();
-        let extract: ExtractKeys = Box::new(move |map, key, value, entries| {
-            let value = decode_value::<K, V, C>(map, key, value)?;
+        // A new value has no recorded shape yet, so the callers check those that are stored.
+        let map = MapContext::unguarded(&types.name);
+        let extract: ExtractKeys = Box::new(move |key, value, entries| {
+            let value = decode_value::<K, V, C>(&map, key, value)?;
             for (at, (_, keys)) in indexes.iter().enumerate() {
                 keys(&value, &mut |key| entries.push((at, key)));
             }
@@ -97,7 +99,7 @@ impl IndexSchema {
     /// Returns the entries of a row, sorted and distinct.
     pub(in crate::typed) fn entries(&self, key: &[u8], value: &[u8]) -> Result<Vec<IndexEntry>> {
         let mut entries = Vec::with_capacity(self.specs.len());
-        (self.extract)(&self.map, key, value, &mut entries)?;
+        (self.extract)(key, value, &mut entries)?;
         for (at, entry) in &mut entries {
             let spec = &self.specs[*at];
             if !spec.is_unique {

@@ -3,16 +3,16 @@
 use super::cursor::{IndexCursor, entry_position};
 use crate::base::Result;
 use crate::lsm::DbIterator;
-use crate::typed::{Codec, EncodeKey, Key, KeyWriter, decode_entry, decode_key};
+use crate::typed::{Codec, EncodeKey, Key, KeyWriter, MapContext, decode_entry, decode_key};
 use std::fmt;
 use std::iter::FusedIterator;
 use std::sync::Arc;
 
-/// Decodes an item from the map's name, an encoded (index key, row key), and the row's value.
-type DecodeItem<T> = fn(&str, &[u8], &[u8]) -> Result<T>;
+/// Decodes an item from the map's context, an encoded (index key, row key), and the row's value.
+type DecodeItem<T> = fn(&MapContext, &[u8], &[u8]) -> Result<T>;
 
 pub(crate) fn decode_indexed<I: Key, K: Key, V, C: Codec<V>>(
-    map: &str,
+    map: &MapContext,
     keys: &[u8],
     value: &[u8],
 ) -> Result<(I, K, V)> {
@@ -30,13 +30,13 @@ pub(crate) fn decode_indexed<I: Key, K: Key, V, C: Codec<V>>(
 #[must_use = "iterators do nothing unless consumed"]
 pub struct IndexIter<I, K, V, T = (K, V)> {
     cursor: IndexCursor,
-    map: Arc<str>,
+    map: Arc<MapContext>,
     decode: DecodeItem<T>,
     decode_all: DecodeItem<(I, K, V)>,
 }
 
 impl<I: Key, K: Key, V> IndexIter<I, K, V> {
-    pub(super) fn new<C: Codec<V>>(map: Arc<str>, cursor: IndexCursor) -> Self {
+    pub(super) fn new<C: Codec<V>>(map: Arc<MapContext>, cursor: IndexCursor) -> Self {
         let decode: DecodeItem<(K, V)> =
             |map, keys, value| decode_indexed::<I, K, V, C>(map, keys, value).map(|(_, key, value)| (key, value));
         IndexIter { cursor, map, decode, decode_all: decode_indexed::<I, K, V, C> }

@@ -58,7 +58,7 @@ impl<S: fmt::Debug, H> fmt::Debug for Indexed<S, H> {
 impl<K, V, C, E: Env> IndexedMap<K, V, C, E> {
     fn within<S>(&self, scope: S) -> ScopedMap<'_, K, V, C, S, E> {
         let rows = Scoped { scope, keyspace: &self.raw.rows };
-        MapView::new(Arc::clone(&self.name), Indexed { rows, set: Arc::clone(&self.raw.set) })
+        MapView::new(Arc::clone(&self.context), Indexed { rows, set: Arc::clone(&self.raw.set) })
     }
 }
 
@@ -103,7 +103,7 @@ impl<E: Env> Transaction<E> {
 impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        self.writer().put(&KeyWriter::of(key), &encode_value(&self.name, value)?, Lifetime::Forever)
+        self.writer().put(&KeyWriter::of(key), &encode_value(self.name(), value)?, Lifetime::Forever)
     }
 
     /// Sets `key` to `value` until `ttl` has passed. Its index entries expire at the same time.
@@ -113,7 +113,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        self.writer().put(&KeyWriter::of(key), &encode_value(&self.name, value)?, Lifetime::For(ttl))
+        self.writer().put(&KeyWriter::of(key), &encode_value(self.name(), value)?, Lifetime::For(ttl))
     }
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
@@ -122,7 +122,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        self.writer().put_if_absent(&KeyWriter::of(key), &encode_value(&self.name, value)?)
+        self.writer().put_if_absent(&KeyWriter::of(key), &encode_value(self.name(), value)?)
     }
 
     /// Replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value. `None`
@@ -152,7 +152,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
     }
 
     fn writer(&self) -> RowWriter<'_, E> {
-        RowWriter { transaction: None, rows: &self.raw.rows, indexes: Some(&self.raw.set) }
+        RowWriter { context: &self.context, transaction: None, rows: &self.raw.rows, indexes: Some(&self.raw.set) }
     }
 }
 
@@ -168,7 +168,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
 
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        let value = encode_value(&self.name, value)?;
+        let value = encode_value(self.name(), value)?;
         self.writer().put(&KeyWriter::of(key), &value, Lifetime::Forever)
     }
 
@@ -179,7 +179,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        let value = encode_value(&self.name, value)?;
+        let value = encode_value(self.name(), value)?;
         self.writer().put(&KeyWriter::of(key), &value, Lifetime::For(ttl))
     }
 
@@ -189,7 +189,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = encode_value(&self.name, value)?;
+        let value = encode_value(self.name(), value)?;
         self.writer().put_if_absent(&KeyWriter::of(key), &value)
     }
 
@@ -210,6 +210,6 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
 
     fn writer(&mut self) -> RowWriter<'_, E> {
         let Indexed { rows, set } = &mut self.raw;
-        RowWriter { transaction: Some(rows.scope), rows: rows.keyspace, indexes: Some(set) }
+        RowWriter { context: &self.context, transaction: Some(rows.scope), rows: rows.keyspace, indexes: Some(set) }
     }
 }

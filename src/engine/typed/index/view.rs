@@ -8,7 +8,7 @@ use crate::lsm::db_iter::Bounds;
 use crate::lsm::{DbIterator, Keyspace, ReadOnly, Scoped, Snapshot, Transaction};
 use crate::typed::view::Types;
 use crate::typed::{Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, MapView, Plain};
-use crate::typed::{between_prefixes, decode_entry, encode_prefix, encode_prefixes};
+use crate::typed::{MapContext, between_prefixes, decode_entry, encode_prefix, encode_prefixes};
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::RangeBounds;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// without the index.
 pub struct IndexView<'a, I, K, V, C = Plain> {
     source: &'a dyn IndexSource,
-    map: &'a Arc<str>,
+    map: &'a Arc<MapContext>,
     position: Result<usize>,
     types: Types<(I, K), V, C>,
 }
@@ -32,7 +32,7 @@ macro_rules! index_sources {
             /// Returns a view that finds rows by the keys of `index`.
             pub fn by<I: Key>(&self, index: Index<V, I>) -> IndexView<'_, I, K, V, C> {
                 let position = self.raw.schema().position(&index.spec());
-                IndexView { source: &self.raw, map: &self.name, position, types: PhantomData }
+                IndexView { source: &self.raw, map: &self.context, position, types: PhantomData }
             }
         }
     )*};

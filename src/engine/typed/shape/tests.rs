@@ -1,10 +1,12 @@
 //! Which changes of a `Postcard` type open a map, and which are refused.
 
-use crate::{DB, ErrorKind, MapDef, Postcard, Result, Unchecked};
-use serde::de::DeserializeOwned;
+use super::{SAMPLE_ROWS, Shape, StoredShapes};
+use crate::{DB, ErrorKind, Index, MapDef, Postcard, Result, Unchecked, WriteBatch};
+use proptest::prelude::*;
+use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::marker::PhantomData;
 use std::time::Duration;
 
 macro_rules! serde_types {
@@ -24,6 +26,68 @@ serde_types! {
     enum SwappedRoles { Admin, Guest, Owner(u32) }
     enum FewerRoles { Guest, Owner(u32) }
     enum Tree<T> { Node(Vec<Tree<T>>, T), Leaf }
+    #[serde(transparent)]
+    struct Wrapped(u32);
+    struct Account<T> { name: String, limit: Option<T> }
+}
+
+/// Two fields, with a handwritten visitor.
+#[derive(Debug, Serialize)]
+struct Money<T>(u64, T);
+
+/// A tag, and then an unsigned or a signed number as the tag says.
+#[derive(Debug, PartialEq)]
+struct Tagged(i64);
+
+struct Handwritten<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Handwritten<Money<T>> {
+    type Value = Money<T>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("an amount")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Money<T>, A::Error> {
+        fields.next_element()?.zip(fields.next_element()?).map(|(a, b)| Money(a, b)).ok_or(Error::custom("too short"))
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Money<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_struct("Money", &["cents", "rest"], Handwritten::<Self>(PhantomData))
+    }
+}
+
+impl<'de> Visitor<'de> for Handwritten<Tagged> {
+    type Value = Tagged;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a tagged number")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Tagged, A::Error> {
+        let number = match fields.next_element()? {
+            Some(true) => fields.next_element()?,
+            _ => fields.next_element::<u64>()?.map(|number| number as i64),
+        };
+        number.map(Tagged).ok_or(Error::custom("too short"))
+    }
+}
+
+impl<'de> Deserialize<'de> for Tagged {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_tuple(2, Handwritten::<Self>(PhantomData))
+    }
+}
+
+impl Serialize for Tagged {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match u64::try_from(self.0) {
+            Ok(number) => (false, number).serialize(serializer),
+            Err(_) => (true, self.0).serialize(serializer),
+        }
+    }
 }
 
 fn or_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
@@ -41,7 +105,7 @@ fn reopen<Old: Serialize + DeserializeOwned, New: Serialize + DeserializeOwned>(
     let db = open();
     [Definition::<New>::new("lenient"), Definition::new("strict").version(1)].map(|new| {
         let old = db.map(Definition::<Old>::new(new.name())).unwrap();
-        old.raw().put([1], postcard::to_stdvec(value).unwrap()).unwrap();
+        old.put(&1, value).unwrap();
         db.map(new).map(drop)
     })
 }
@@ -54,6 +118,10 @@ fn misreading_types_are_refused() {
         (reopen::<_, (u8, bool)>(&(true, 0u8)), "has u8 in place of bool"),
         (reopen::<_, (String, i64)>(&("Ada".to_owned(), 1000u64)), "has i64 in place of u64"),
         (reopen::<_, Swapped>(&point), "`x` has changed its position"),
+        (reopen::<_, (Money<u8>, i64)>(&(250u64, 1u8, 1000u64)), "has i64 in place of u64"),
+        (reopen::<_, Money<i64>>(&Money(250, 1000u64)), "has i64 in place of u64"),
+        (reopen::<_, (Wrapped, i64)>(&(Wrapped(1), 1000u64)), "has i64 in place of u64"),
+        (reopen::<_, (u8, u8)>(&Some(5u8)), "has u8 in place of option"),
         (reopen::<_, SwappedRoles>(&Role::Guest), "`Guest` has changed its position"),
         (reopen::<_, Tree<i16>>(&tree), "`value.Node` has i16"),
         (reopen::<_, BTreeMap<u8, Option<i8>>>(&BTreeMap::from([(1u8, Some(200u8))])), "has i8"),
@@ -75,6 +143,8 @@ fn harmless_changes_open() {
         reopen::<_, [u32; 2]>(&point),
         reopen::<_, MoreRoles>(&Role::Owner(7)),
         reopen::<_, Role>(&MoreRoles::Admin),
+        reopen::<_, FewerRoles>(&Role::Guest),
+        reopen::<_, Money<u32>>(&point),
         reopen::<_, Vec<u8>>(&"Ada".to_owned()),
         reopen::<_, Vec<(u8, Option<u8>)>>(&BTreeMap::from([(1u8, Some(200u8))])),
     ];
@@ -87,7 +157,7 @@ fn harmless_changes_open() {
         reopen::<_, Padded>(&point),
         reopen::<_, Id>(&Role::Admin),
         reopen::<_, Id>(&7u8),
-        reopen::<_, FewerRoles>(&Role::Guest),
+        reopen::<_, Option<String>>(&0u8),
         reopen::<_, Longer>(&point),
     ];
     for [lenient, strict] in tolerated {
@@ -122,39 +192,191 @@ fn a_map_from_an_earlier_release_adopts_a_type_that_reads_it() {
     db.map(Definition::<Point>::new("map")).unwrap_err();
 }
 
-#[test]
-fn an_unversioned_map_drops_no_placeholder() {
-    static DROPS: AtomicU32 = AtomicU32::new(0);
-    serde_types! { struct Guard(u8); }
-    impl Drop for Guard {
-        fn drop(&mut self) {
-            DROPS.fetch_add(1, Ordering::Relaxed);
-        }
-    }
+type Accounts<T> = MapDef<'static, u64, Account<T>, Postcard>;
+type Limits = MapDef<'static, u64, Option<i64>, Postcard>;
+const RARE_KEY: u64 = 2 * SAMPLE_ROWS;
 
-    let db = open();
-    db.map(Definition::<(Guard, u32)>::new("map")).unwrap();
-    assert_eq!(DROPS.load(Ordering::Relaxed), 0);
-    db.map(Definition::<(Guard, i32)>::new("map").version(1)).unwrap_err();
+/// Fills a map so that only `RARE_KEY`, which no sample reaches, has a limit.
+fn fill(db: &DB, definition: Accounts<u64>) {
+    let accounts = db.map(definition).unwrap();
+    let mut batch = WriteBatch::new();
+    for id in 0..2 * RARE_KEY {
+        batch
+            .map(&accounts)
+            .put(&id, &Account { name: "Ada".into(), limit: (id == RARE_KEY).then_some(1000) })
+            .unwrap();
+    }
+    db.write(batch).unwrap();
+}
+
+#[track_caller]
+fn assert_misread<T>(result: Result<T>, kind: ErrorKind) {
+    let error = result.map(drop).unwrap_err();
+    assert!(*error.kind() == kind && error.to_string().contains("`value.limit` has i64 in place of u64"), "{error}");
 }
 
 #[test]
-fn handwritten_code_sees_no_invented_data() {
-    static RESULTS: AtomicU32 = AtomicU32::new(0);
-    #[derive(Debug, Serialize)]
-    struct Email;
-    impl<'de> Deserialize<'de> for Email {
-        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Email, D::Error> {
-            let result = String::deserialize(deserializer);
-            RESULTS.fetch_add(1, Ordering::Relaxed);
-            result.map(|_| Email)
+fn a_part_outside_the_sample_is_checked_when_it_is_used() {
+    for version in [None, Some(1)] {
+        fn definition<T: Serialize + DeserializeOwned>(version: Option<u32>) -> Accounts<T> {
+            version.map_or(MapDef::new("map"), |version| MapDef::new("map").version(version))
+        }
+        let dir = tempfile::tempdir().unwrap();
+        fill(&DB::builder(&dir).open().unwrap(), definition(version));
+
+        let db = DB::builder(&dir).open().unwrap();
+        let signed = db.map(definition::<i64>(version)).unwrap();
+        assert_eq!(signed.get(&0).unwrap().unwrap().limit, None);
+        assert_misread(signed.get(&RARE_KEY), ErrorKind::Decode);
+        assert_misread(signed.update(&RARE_KEY, |account| account), ErrorKind::Decode);
+        assert_misread(signed.put(&0, &Account { name: "Bob".into(), limit: Some(-1) }), ErrorKind::InvalidArgument);
+        assert_eq!(signed.iter().filter(Result::is_err).count(), 1);
+        let reader = DB::builder(&dir).open_read_only().unwrap();
+        assert_misread(reader.map(definition::<i64>(version)).unwrap().get(&RARE_KEY), ErrorKind::Decode);
+        drop(signed);
+
+        let by_limit = Index::new("limit", |account: &Account<i64>| account.limit);
+        assert_misread(db.indexed(definition(version)).with(by_limit).open(), ErrorKind::Decode);
+        let migration = db.migrate(Limits::new("map").version(2)).from(1, |old: Account<i64>| old.limit);
+        assert_misread(migration.open(), ErrorKind::Decode);
+        let copied = db.copy_map(definition::<i64>(version), Limits::new("copy"), |id, old| (id, old.limit));
+        assert_misread(copied, ErrorKind::Decode);
+        assert_eq!(db.map(definition::<u64>(version)).unwrap().get(&RARE_KEY).unwrap().unwrap().limit, Some(1000));
+    }
+}
+
+#[test]
+fn other_handles_see_a_part_that_is_recorded_later() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = DB::builder(&dir).open().unwrap();
+    let unsigned = db.map(Accounts::<u64>::new("map")).unwrap();
+    unsigned.put(&0, &Account { name: "Ada".into(), limit: None }).unwrap();
+    let signed = db.map(Accounts::<i64>::new("map")).unwrap();
+    let reader = DB::builder(&dir).open_read_only().unwrap();
+    let remote = reader.map(Accounts::<i64>::new("map")).unwrap();
+
+    unsigned.put(&1, &Account { name: "Bob".into(), limit: Some(1000) }).unwrap();
+    reader.refresh().unwrap();
+    assert_misread(signed.get(&1), ErrorKind::Decode);
+    assert_misread(remote.get(&1), ErrorKind::Decode);
+
+    // Once no row has the old type, the new one takes over.
+    unsigned.delete(&1).unwrap();
+    signed.put(&2, &Account { name: "Eve".into(), limit: Some(-1) }).unwrap();
+    unsigned.get(&2).unwrap_err();
+}
+
+#[test]
+fn jobs_record_what_they_write() {
+    let db = open();
+    fill(&db, MapDef::new("map"));
+    let migration = db.migrate(Accounts::<u64>::new("map").version(2));
+    migration.from(1, |old: Account<u64>| old).open().unwrap();
+    let signed = |name| db.map(Accounts::<i64>::new(name).version(2))?.get(&RARE_KEY);
+    assert_misread(signed("map"), ErrorKind::Decode);
+
+    let [old, new] = ["map", "copy"].map(|name| Accounts::<u64>::new(name).version(2));
+    db.copy_map(old, new, |id, account| (id, account)).unwrap();
+    assert_misread(signed("copy"), ErrorKind::Decode);
+}
+
+#[test]
+fn a_map_without_a_record_is_scanned_once() {
+    let db = open();
+    let unrecorded = db.map(MapDef::<u64, Account<u64>, Unchecked<Postcard>>::new("map")).unwrap();
+    let account = |id| Account { name: "Ada".into(), limit: (id == RARE_KEY).then_some(1000) };
+    unrecorded.ingest((0..2 * RARE_KEY).map(|id| (id, account(id)))).unwrap();
+
+    db.map(Accounts::<u64>::new("map")).unwrap();
+    assert_misread(db.map(Accounts::<i64>::new("map")).unwrap().get(&RARE_KEY), ErrorKind::Decode);
+}
+
+#[test]
+fn a_type_may_choose_its_layout_by_the_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let definition = Definition::<(Tagged, Option<Tagged>)>::new("map").version(1);
+    for number in [2, -2, 4, -4] {
+        let db = DB::builder(&dir).open().unwrap();
+        let map = db.map(definition).unwrap();
+        for number in [number, -number] {
+            map.put(&1, &(Tagged(number), Some(Tagged(-number)))).unwrap();
+            assert_eq!(map.get(&1).unwrap(), Some((Tagged(number), Some(Tagged(-number)))));
         }
     }
-    serde_types! { struct User<T> { email: Email, pair: (Email, u8), age: T } }
+}
 
+#[test]
+fn a_known_shape_costs_no_catalog_write() {
     let db = open();
-    db.map(Definition::<User<u8>>::new("map")).unwrap();
-    let error = db.map(Definition::<User<i8>>::new("map").version(1)).unwrap_err();
-    assert!(error.to_string().contains("`value.age` has i8"), "{error}");
-    assert_eq!(RESULTS.load(Ordering::Relaxed), 0);
+    let trees = db.map(Definition::<Tree<u8>>::new("map")).unwrap();
+    let mut tree = Tree::Node(vec![Tree::Leaf], 0);
+    trees.put(&1, &tree).unwrap();
+
+    let seq = db.visible_seq();
+    for depth in 1..=20 {
+        tree = Tree::Node(vec![Tree::Leaf, tree], depth);
+        db.map(Definition::<Tree<u8>>::new("map")).unwrap().put(&1, &tree).unwrap();
+    }
+    assert_eq!(db.visible_seq().0, seq.0 + 20);
+}
+
+/// Encodes groups of (label, kind, content) as release 0.4.0 did.
+fn legacy(groups: &[&[(&str, &str, u32)]]) -> StoredShapes {
+    let mut out = crate::typed::KeyWriter::default();
+    for fields in groups {
+        out.write(crate::typed::KeyWriter::of(&(fields.len() as u32)).as_ref());
+        for field in *fields {
+            out.write(crate::typed::KeyWriter::of::<(String, String, u32)>(field).as_ref());
+        }
+    }
+    StoredShapes { graph: None, legacy: vec![out.as_ref().to_vec()] }
+}
+
+#[test]
+fn an_unknown_part_of_a_legacy_shape_hides_nothing_around_it() {
+    fn conflicts<V: Serialize + DeserializeOwned>(stored: &StoredShapes, value: V) -> bool {
+        let (parts, is_decoded) = (Shape::of::<V>().trace)(&postcard::to_stdvec(&value).unwrap());
+        assert!(is_decoded);
+        stored.decode().unwrap().graph.conflicts_with(&parts)
+    }
+    let stored = legacy(&[&[("", "u8", 0), (".price", "unknown", 0), (".x", "u32", 0), (".y", "u32", 0)]]);
+    assert!(stored.decode().unwrap().is_partial);
+    assert!(!conflicts(&stored, (1u8, Money(1, 1i8), Point { x: 1, y: 2 })));
+    assert!(conflicts(&stored, (1i8, Money(1, 1i8), Point { x: 1, y: 2 })));
+    assert!(conflicts(&stored, (1u8, Money(1, 1i8), Swapped { x: 1, y: 2 })));
+    assert!(conflicts(&stored, (1u8, Money(1, 1i8), 1u32, 2i32)));
+
+    let stored = legacy(&[&[("", "enum", 1)], &[(".Guest", "variant", 2), (".Admin", "variant", 2)], &[]]);
+    assert!(!stored.decode().unwrap().is_partial);
+    assert!(!conflicts(&stored, MoreRoles::Bot) && conflicts(&stored, SwappedRoles::Admin));
+}
+
+proptest! {
+    /// The walk imitates postcard, so it has to agree with the real decoder on every input.
+    #[test]
+    fn a_graph_covers_exactly_the_values_whose_parts_it_has(
+        first in proptest::collection::vec(0..3u8, 0..12),
+        second in proptest::collection::vec(prop_oneof![9 => 0..3u8, 1 => any::<u8>()], 0..12),
+    ) {
+        let trace = Shape::of::<Vec<Tree<Option<(i8, Role)>>>>().trace;
+        let ((graph, true), (parts, is_decoded)) = (trace(&first), trace(&second)) else { return Ok(()) };
+        let stored = StoredShapes { graph: Some(graph.encode()), legacy: Vec::new() }.decode().unwrap().graph;
+        prop_assert!(stored.covers(&first));
+        if is_decoded {
+            prop_assert_eq!(stored.covers(&second), !super::merge::Merge::of(&graph, &parts).adds_layouts);
+        }
+    }
+
+    #[test]
+    fn a_corrupt_record_is_an_error(position in 0..400usize, byte in any::<u8>()) {
+        let value = postcard::to_stdvec(&Tree::Node(vec![Tree::Leaf], Point { x: 1, y: 2 })).unwrap();
+        let (parts, _) = (Shape::of::<Tree<Point>>().trace)(&value);
+        let mut encoded = parts.encode();
+        let position = position % encoded.len();
+        encoded[position] = byte;
+        if let Ok(recorded) = (StoredShapes { graph: Some(encoded), legacy: Vec::new() }).decode() {
+            prop_assert!(recorded.graph.covers(&value) || recorded.graph != parts);
+            prop_assert!(!recorded.graph.union(&parts).conflicts_with(&parts));
+        }
+    }
 }

@@ -1,134 +1,210 @@
-//! Builds the shape of a type from one [probe](super::probe) for each of its parts, once per process.
+//! Builds the shape of one value, from what its type asks for while it is decoded.
 
-use super::probe::{self, Findings, PartKind, RunProbe};
-use super::{Shape, ShapeField};
-use crate::env::{Mutex, StdEnv};
-use crate::typed::{EncodeKey, KeyWriter};
+use super::Shape;
+use super::encoding::FieldKind;
+use super::graph::{Field, Group, Layout, Name, ShapeGraph};
+use crate::base::coding::Decoder;
+use crate::typed::trace::postcard::{Decode, Input, decode};
+use crate::typed::trace::{Names, NodeKind, Part, ReadObserver, Request, Role, VisitorInfo};
 use serde::de::DeserializeOwned;
 use std::any::TypeId;
 
-/// Parts beyond these limits are unknown.
-const DEPTH_MAX: usize = 128;
-const PROBES_MAX: usize = 20_000;
-/// The group of a single `u8`, which is the content of all strings.
-const BYTE_GROUP: usize = 1;
-
-/// A type, and whether tracing may drop its placeholders.
-type ShapeKey = (TypeId, bool);
-
-/// Never held while application code runs, so a simulated thread cannot be suspended with it.
-static SHAPES: Mutex<StdEnv, Vec<(ShapeKey, &'static Shape)>> = Mutex::<StdEnv, _>::new(Vec::new());
-
 impl Shape {
-    /// With `may_drop`, tracing can run the destructor of an application type on a placeholder.
-    pub(in crate::typed) fn of<V: DeserializeOwned>(may_drop: bool) -> &'static Shape {
-        cached(typeid::of::<V>(), may_drop, |probe| std::mem::forget(V::deserialize(probe)))
-    }
-}
-
-fn cached(id: TypeId, may_drop: bool, run: RunProbe) -> &'static Shape {
-    if let Some((_, shape)) = SHAPES.lock().iter().find(|(other, _)| *other == (id, may_drop)) {
-        return shape;
-    }
-
-    let byte = ShapeField { label: String::new(), kind: "u8".into(), content: 0 };
-    let mut tracer = ShapeTracer { run, may_drop, groups: vec![Vec::new(), vec![byte]], known: Vec::new(), probes: 0 };
-    let root = tracer.probe(&[]);
-    tracer.append(0, "", &[], root);
-
-    let mut encoded = KeyWriter::default();
-    for group in &tracer.groups {
-        (group.len() as u32).encode_key(&mut encoded);
-        for field in group {
-            field.label.encode_key(&mut encoded);
-            field.kind.encode_key(&mut encoded);
-            (field.content as u32).encode_key(&mut encoded);
-        }
-    }
-    let shape = &*Box::leak(Box::new(Shape { groups: tracer.groups, encoded: encoded.as_ref().to_vec() }));
-    SHAPES.lock().push(((id, may_drop), shape));
-    shape
-}
-
-struct ShapeTracer {
-    run: RunProbe,
-    may_drop: bool,
-    groups: Vec<Vec<ShapeField>>,
-    /// The content group of each option, list and enum so far, by the type of its visitor.
-    known: Vec<(TypeId, usize)>,
-    probes: usize,
-}
-
-/// A field, element or variant: its label, its path, and what is there.
-type Child = (String, Vec<usize>, Findings);
-
-impl ShapeTracer {
-    fn probe(&mut self, path: &[usize]) -> Findings {
-        self.probes += 1;
-        if self.probes > PROBES_MAX || path.len() > DEPTH_MAX {
-            Findings::default()
-        } else {
-            probe::run(self.run, path, self.may_drop)
-        }
-    }
-
-    /// Appends the fields of the part at `path` to `group`.
-    fn append(&mut self, group: usize, label: &str, path: &[usize], findings: Findings) {
-        let Some((part, visitor)) = findings.part else { return self.push(group, label, "unknown", 0) };
-        let kind = match part {
-            PartKind::Primitive(kind) => return self.push(group, label, kind, 0),
-            PartKind::Bytes(kind) => return self.push(group, label, kind, BYTE_GROUP),
-            PartKind::Tuple(_) | PartKind::Struct(_) => {
-                for (name, path, findings) in self.children(path, part) {
-                    self.append(group, &format!("{label}{name}"), &path, findings);
-                }
-                return;
-            }
-            PartKind::Container(kind, _) => kind,
-            PartKind::Enum(_) => "enum",
-        };
-        if let Some((_, content)) = self.known.iter().find(|(other, _)| *other == visitor) {
-            return self.push(group, label, kind, *content);
-        }
-
-        let content = self.push_with_content(group, label, kind);
-        self.known.push((visitor, content));
-        for (name, path, findings) in self.children(path, part) {
-            let group = if kind == "enum" { self.push_with_content(content, &name, "variant") } else { content };
-            self.append(group, "", &path, findings);
-        }
-    }
-
-    fn children(&mut self, path: &[usize], part: PartKind) -> Vec<Child> {
-        let (names, count) = match part {
-            PartKind::Struct(names) | PartKind::Enum(names) => (names, names.len()),
-            PartKind::Tuple(count) | PartKind::Container(_, count) => (&[][..], count),
-            PartKind::Primitive(_) | PartKind::Bytes(_) => (&[][..], 0),
-        };
-        let mut children: Vec<Child> = Vec::new();
-        for at in 0..count.min(PROBES_MAX) {
-            let path = [path, &[at]].concat();
-            let findings = self.probe(&path);
-            match (names.get(at), children.last_mut()) {
-                // Serde lists the aliases of a field or variant next to its name.
-                (Some(alias), Some((label, _, previous))) if previous.member == findings.member => {
-                    label.push('|');
-                    label.push_str(alias);
-                }
-                (name, _) => children.push((name.map_or(String::new(), |name| format!(".{name}")), path, findings)),
+    pub(in crate::typed) fn of<V: DeserializeOwned>() -> &'static Shape {
+        const {
+            &Shape {
+                id: typeid::of::<V>,
+                trace: |value| trace(value, |input, tracer| decode::<V>(input, tracer).map(drop)),
             }
         }
-        children
+    }
+}
+
+fn trace(value: &[u8], decode: Decode<()>) -> (ShapeGraph, bool) {
+    let input = Input::new(value);
+    let (decoded, mut builder) = input.observe(decode, || Builder {
+        input: &input,
+        graph: ShapeGraph::default(),
+        known: Vec::new(),
+        parts: Vec::new(),
+        layouts: Vec::new(),
+        depth: 0,
+        varying: Vec::new(),
+    });
+
+    builder.graph.groups[0].layouts_max = 1;
+    for group in builder.varying {
+        builder.graph.groups[group].layouts_max = 0;
+    }
+    (builder.graph, decoded.is_ok())
+}
+
+struct Builder<'a> {
+    input: &'a Input<'a>,
+    graph: ShapeGraph,
+    /// The content group of each option, list and enum so far, by its visitor. This ties up recursive types.
+    known: Vec<((TypeId, FieldKind), usize)>,
+    parts: Vec<OpenPart>,
+    /// The first `depth` are being filled in, each for a group. The rest keep their buffers for the next element.
+    layouts: Vec<(usize, Layout)>,
+    depth: usize,
+    /// The groups in which application code has chosen what to read after seeing data.
+    varying: Vec<usize>,
+}
+
+#[derive(Default)]
+struct OpenPart {
+    /// The names of the field that it is, and its position in the layout.
+    names: Names,
+    position: usize,
+    ends_layout: bool,
+    /// These describe its request.
+    visitor: Option<&'static VisitorInfo>,
+    members: Names,
+    content: usize,
+    offset: usize,
+}
+
+impl OpenPart {
+    fn is_handwritten(&self) -> bool {
+        self.visitor.is_some_and(|visitor| !visitor.is_from_serde)
     }
 
-    fn push(&mut self, group: usize, label: &str, kind: &str, content: usize) {
-        self.groups[group].push(ShapeField { label: label.into(), kind: kind.into(), content });
+    /// Returns the names of a field or variant.
+    fn member(&self, position: usize) -> Names {
+        match self.visitor.and_then(VisitorInfo::members) {
+            Some(members) => members.get(position).map_or(&[], |member| member.names),
+            None => self.members.get(position..).and_then(|rest| rest.get(..1)).unwrap_or(&[]),
+        }
+    }
+}
+
+impl Builder<'_> {
+    fn layout(&mut self) -> &mut Layout {
+        &mut self.layouts[self.depth - 1].1
     }
 
-    fn push_with_content(&mut self, group: usize, label: &str, kind: &str) -> usize {
-        let content = self.groups.len();
-        self.groups.push(Vec::new());
-        self.push(group, label, kind, content);
-        content
+    fn start_layout(&mut self, group: usize, variant: u32, variant_names: Names) {
+        if self.depth == self.layouts.len() {
+            self.layouts.push(Default::default());
+        }
+        self.layouts[self.depth].0 = group;
+        self.depth += 1;
+
+        let layout = self.layout();
+        layout.variant = variant;
+        layout.gap = None;
+        layout.fields.clear();
+        layout.names.clear();
+        layout.variant_names.clear();
+        layout.variant_names.extend(variant_names.iter().copied().map(Name::from));
+    }
+
+    fn end_layout(&mut self, is_ok: bool) {
+        self.depth -= 1;
+        let (group, layout) = &mut self.layouts[self.depth];
+        if !is_ok {
+            layout.gap = Some(layout.fields.len());
+        }
+
+        let known = self.graph.groups[*group].layouts_of(layout.variant);
+        let layouts = &mut self.graph.groups[*group].layouts;
+        // After an error, the other elements of a list already say what its layout is.
+        if known.is_empty() || is_ok && !layouts[known.clone()].contains(layout) {
+            layouts.insert(known.end, layout.clone());
+            if !known.is_empty() {
+                self.varying.push(*group);
+            }
+        }
+    }
+
+    fn note_varying(&mut self, group: usize) {
+        if !self.varying.contains(&group) {
+            self.varying.push(group);
+        }
+    }
+
+    fn content_group(&mut self, kind: FieldKind, request: &Request) -> usize {
+        let key = request.visitor.map_or((TypeId::of::<u8>(), FieldKind::List), |visitor| (visitor.id, kind));
+        if let Some((_, group)) = self.known.iter().find(|known| known.0 == key) {
+            return *group;
+        }
+
+        let variants = request.names.iter().copied().map(Name::from).collect();
+        let mut group = Group { layouts: Vec::new(), variants, layouts_max: 1 };
+        if request.visitor.is_none() {
+            group.layouts.push(Layout { fields: vec![Field { kind: FieldKind::U8, content: 0 }], ..Layout::default() });
+        }
+        self.known.push((key, self.graph.groups.len()));
+        self.graph.groups.push(group);
+        self.graph.groups.len() - 1
+    }
+
+    fn start_variant(&mut self, parent: &OpenPart) {
+        let variant = Decoder::new(&self.input.bytes[parent.offset..]).varint().unwrap_or(0) as u32;
+        let members = parent.visitor.and_then(VisitorInfo::members);
+        let variants = members.map_or(parent.members.len(), <[_]>::len);
+        self.graph.groups[parent.content].layouts_max = variants;
+        if parent.is_handwritten() || variant as usize >= variants {
+            self.note_varying(parent.content);
+        }
+        self.start_layout(parent.content, variant, parent.member(variant as usize));
+    }
+}
+
+impl ReadObserver for Builder<'_> {
+    fn enter(&mut self, part: &Part) -> bool {
+        let mut open = OpenPart::default();
+        let Some(parent) = self.parts.pop() else {
+            self.start_layout(0, 0, &[]);
+            self.parts.push(OpenPart { ends_layout: true, ..open });
+            return true;
+        };
+
+        match part.role {
+            Role::Variant(_) => self.start_variant(&parent),
+            Role::Value | Role::ValueAfterKey => {}
+            _ if parent.content != 0 => self.start_layout(parent.content, 0, &[]),
+            Role::Element(position) => open.names = parent.member(position),
+            Role::Content | Role::Key => {}
+        }
+        let is_later_field = parent.content == 0 && matches!(part.role, Role::Element(1..));
+        if parent.is_handwritten() && (is_later_field || part.role == Role::ValueAfterKey) {
+            self.note_varying(self.layouts[self.depth - 1].0);
+        }
+
+        open.position = self.layout().fields.len();
+        open.ends_layout = parent.content != 0 && part.role != Role::Key;
+        self.parts.extend([parent, open]);
+        true
+    }
+
+    fn request(&mut self, request: &Request) -> bool {
+        let mut content = 0;
+        if let Some(kind) = FieldKind::of(request.kind) {
+            if kind == FieldKind::Enum || kind.encoding() == super::Encoding::Count {
+                content = self.content_group(kind, request);
+            }
+            self.layout().fields.push(Field { kind, content });
+        }
+
+        if let Some(part) = self.parts.last_mut() {
+            part.visitor = request.visitor;
+            part.members = if request.kind == NodeKind::Tuple { &[] } else { request.names };
+            part.content = content;
+            part.offset = self.input.offset.get();
+        }
+        true
+    }
+
+    fn leave(&mut self, is_ok: bool) {
+        let Some(part) = self.parts.pop() else { return };
+        let layout = self.layout();
+        if layout.fields.len() > part.position {
+            layout.names.extend(part.names.iter().map(|name| (Name::from(*name), part.position)));
+        }
+        if part.ends_layout {
+            self.end_layout(is_ok);
+        }
     }
 }

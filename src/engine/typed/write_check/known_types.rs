@@ -1,8 +1,8 @@
 //! The standard and third-party types whose serde implementations the check relies on, by their type names.
 //!
-//! If the compiler or a crate changes a name, values of that type are decoded and compared, which costs only time.
+//! If the compiler or a crate changes a name, values of that type are decoded, which costs only time.
 
-pub(super) type Names = &'static [&'static str];
+use crate::typed::trace::Names;
 
 pub(super) const LISTS: Names = &["alloc::vec::Vec<", "alloc::collections::vec_deque::VecDeque<", "["];
 pub(super) const SETS: Names = &["alloc::collections::btree::set::BTreeSet<", "std::collections::hash::set::HashSet<"];
@@ -13,7 +13,7 @@ const POINTERS: Names = &["alloc::boxed::Box<", "alloc::sync::Arc<", "alloc::rc:
 
 const LOSSLESS: &[Names] = &[
     &["bool", "char", "u8", "u16", "u32", "u64", "u128", "usize", "i8", "i16", "i32", "i64", "i128", "isize"],
-    &["str", "alloc::string::String", "alloc::borrow::Cow<'_, str>", "std::path::PathBuf"],
+    &["str", "alloc::string::String", "alloc::vec::Vec<u8>", "alloc::borrow::Cow<'_, str>", "std::path::PathBuf"],
     &["bytes::bytes::Bytes", "serde_bytes::bytebuf::ByteBuf", "uuid::Uuid"],
     &["core::net::ip_addr::IpAddr", "core::net::ip_addr::Ipv4Addr", "core::net::ip_addr::Ipv6Addr"],
     &["core::time::Duration", "std::time::SystemTime", "time::date::Date", "time::offset_date_time::OffsetDateTime"],
@@ -22,7 +22,7 @@ const LOSSLESS: &[Names] = &[
 ];
 
 /// Returns true if every value of the type that can be encoded also reads back, and none is written as `null`.
-pub(in crate::typed) fn is_lossless(type_name: &str) -> bool {
+pub(super) fn is_lossless(type_name: &str) -> bool {
     let name = argument_of("core::num::nonzero::NonZero<", type_name).unwrap_or(type_name);
     LOSSLESS.iter().any(|names| names.contains(&name))
 }
@@ -39,10 +39,6 @@ fn argument_of<'a>(prefix: &str, type_name: &'a str) -> Option<&'a str> {
     type_name.strip_prefix(prefix)?.strip_suffix('>')
 }
 
-pub(in crate::typed) fn without_pointers(type_name: &str) -> &str {
+pub(super) fn without_pointers(type_name: &str) -> &str {
     POINTERS.iter().find_map(|pointer| argument_of(pointer, type_name)).map_or(type_name, without_pointers)
-}
-
-pub(in crate::typed) fn is_derived_visitor(type_name: &str) -> bool {
-    ["::_::<impl serde", "::Deserialize", ">::deserialize::__Visitor"].iter().all(|part| type_name.contains(part))
 }

@@ -1,0 +1,126 @@
+//! [`MapContext`]: what every handle, view, iterator and watch of a map needs to encode and decode its values.
+
+use super::record;
+use super::shape::{Rows, ShapeGraph, ShapeGuard};
+use super::{EncodeValue, encode_value};
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::Env;
+use crate::lsm::{Durability, Keyspace, MapHandles, WriteBatch, WriteOptions};
+use crate::planted;
+use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
+
+#[derive(Default)]
+pub(crate) struct MapContext {
+    /// Shared by all contexts of the map, so that its count tells whether the map is in use.
+    pub(super) name: Arc<str>,
+    pub(super) shape: Option<Arc<ShapeGuard>>,
+}
+
+// The guard's state is replaced as a whole, and no application code runs while it is locked.
+impl UnwindSafe for MapContext {}
+impl RefUnwindSafe for MapContext {}
+
+impl MapContext {
+    /// Returns a context for values that are not stored yet, or that the caller checks itself.
+    pub(super) fn unguarded(name: &str) -> MapContext {
+        MapContext { name: name.into(), shape: None }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Encodes a value that is about to be written to `rows`.
+    #[inline]
+    pub(crate) fn encode<V, C, E: Env>(
+        &self,
+        rows: &Keyspace<E>,
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<Vec<u8>> {
+        let value = encode_value(&self.name, value)?;
+        self.record_shape(rows, &value).map(|()| value)
+    }
+
+    /// Returns true if writing `value` needs a call of `record_shape`, which can block.
+    #[inline]
+    pub(crate) fn has_new_shape(&self, value: &[u8]) -> bool {
+        self.shape.as_ref().is_some_and(|guard| guard.unrecorded(value).is_some())
+    }
+
+    /// Records any part of its type that `value` is the first to use.
+    #[inline]
+    pub(super) fn record_shape<E: Env>(&self, rows: &Keyspace<E>, value: &[u8]) -> Result<()> {
+        let Some(guard) = &self.shape else { return Ok(()) };
+        let Some(parts) = guard.unrecorded(value) else { return Ok(()) };
+        record_parts(guard, &parts, rows, &|| Ok(rows.iter()), &rows.lock_map_handles())
+    }
+
+    /// Fails if the value type would take the stored `value` for something else.
+    #[inline]
+    pub(super) fn check_shape(&self, show_key: fn(&[u8]) -> String, key: &[u8], value: &[u8]) -> Result<()> {
+        self.shape.as_ref().map_or(Ok(()), |guard| check_row(guard, &self.name, show_key, key, value))
+    }
+}
+
+impl fmt::Debug for MapContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name.fmt(f)
+    }
+}
+
+#[inline]
+pub(super) fn check_row(
+    guard: &ShapeGuard,
+    map: &str,
+    show_key: fn(&[u8]) -> String,
+    key: &[u8],
+    value: &[u8],
+) -> Result<()> {
+    guard.check_read(value)?.map_err(|difference| misread(map, &show_key(key), key, &difference))
+}
+
+#[cold]
+fn misread(map: &str, shown_key: &str, key: &[u8], difference: &str) -> Error {
+    let message = format!(
+        "the value of key {shown_key} in map {map:?} was written with another type: {difference}; restore the original \
+         type, and `migrate` from it to a new version, or use `reset_shape` if the record is wrong"
+    );
+    Error::at_key(ErrorKind::Decode, message, key, None)
+}
+
+/// Adds `parts` to the catalog. Recovery restores a prefix of the commits, so a later row cannot outlive this write.
+#[cold]
+#[inline(never)]
+pub(super) fn record_parts<E: Env>(
+    guard: &ShapeGuard,
+    parts: &ShapeGraph,
+    map: &Keyspace<E>,
+    rows: Rows<'_>,
+    handles: &MapHandles,
+) -> Result<()> {
+    map.check_not_dropped()?;
+    let db = map.engine();
+    let catalog = db.catalog()?;
+    let recorded = record::read_shapes(&catalog, map.name(), map.id(), guard.version)?.decode()?;
+
+    let new = guard.record(parts, &recorded.graph, rows, &|graph| {
+        planted!(db.env(), "map_shape_not_extended" => if !recorded.graph.is_empty() { return Ok(()) });
+        let (key, value) = record::shape_entry(map.name(), map.id(), guard.version, graph);
+        let mut batch = WriteBatch::new();
+        batch.put_in(&catalog, key, value);
+        db.write_opt(batch, WriteOptions { durability: Some(Durability::Os) })?;
+        catalog.start_flush();
+        Ok(())
+    })?;
+    for other in guards(handles).filter(|other| !std::ptr::eq(&**other, guard)) {
+        other.reset(&new);
+    }
+    Ok(())
+}
+
+/// Returns the guard of each value type with which the map has been opened.
+pub(super) fn guards(handles: &MapHandles) -> impl Iterator<Item = Arc<ShapeGuard>> {
+    handles.guards.iter().filter_map(|guard| Arc::clone(guard).downcast().ok())
+}

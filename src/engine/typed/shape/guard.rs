@@ -1,0 +1,298 @@
+//! [`ShapeGuard`]: keeps one value type and the recorded shape of one map consistent.
+//!
+//! All handles with that type share it. Its lock is never held during I/O or application code, so a simulated thread
+//! cannot be suspended with it. The methods that return a new record run under the map's own lock.
+
+use super::Shape;
+use super::encoding::Encoding;
+use super::graph::{Miss, ShapeGraph};
+use super::merge::Merge;
+use crate::base::panics::catch_panic;
+use crate::base::{Error, Result};
+use crate::env::{RwLock, StdEnv};
+use crate::lsm::{DbIterator, Entry};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Release};
+
+/// A sample has this many rows from each end of the map, unless they have more data than the limit below.
+pub(in crate::typed) const SAMPLE_ROWS: u64 = 256;
+const SAMPLE_BYTES_MAX: usize = 1 << 20;
+
+/// Starts a scan of the rows that the record describes.
+pub(in crate::typed) type Rows<'a> = &'a dyn Fn() -> Result<DbIterator>;
+type Reload = Box<dyn Fn() -> Result<RecordedShape> + Send + Sync>;
+
+pub(in crate::typed) struct RecordedShape {
+    pub(in crate::typed) graph: ShapeGraph,
+    /// True if the rows may use parts that the graph lacks, because an earlier release or untyped code wrote them.
+    pub(super) is_partial: bool,
+}
+
+pub(crate) struct ShapeGuard {
+    map: String,
+    pub(in crate::typed) version: u32,
+    shape: &'static Shape,
+    /// Whether to refuse another layout even if it reads the stored values correctly. Programs without versions are
+    /// exempt, because they may convert a map themselves, through one handle for each type.
+    is_strict: bool,
+    /// Present if another process writes the record.
+    reload: Option<Reload>,
+    state: RwLock<StdEnv, GuardState>,
+    /// Set while the type has been compared with every recorded part.
+    skips_reads: AtomicBool,
+    /// Set while every part of the type is recorded.
+    skips_writes: AtomicBool,
+}
+
+#[derive(Default)]
+struct GuardState {
+    recorded: ShapeGraph,
+    /// The parts of the type that are known not to contradict `recorded`.
+    checked: ShapeGraph,
+    /// False if the catalog may lack some of `checked`.
+    is_saved: bool,
+}
+
+/// What a pass over some rows has found.
+#[derive(Default)]
+struct Survey {
+    /// The parts that agree with the record.
+    checked: ShapeGraph,
+    /// The parts that contradict the record, but read their rows correctly.
+    tolerated: ShapeGraph,
+    /// True if a row has been left out, or does not decode.
+    is_partial: bool,
+}
+
+impl ShapeGuard {
+    pub(in crate::typed) fn new(map: &str, version: u32, shape: &'static Shape, is_strict: bool) -> ShapeGuard {
+        ShapeGuard {
+            map: map.into(),
+            version,
+            shape,
+            is_strict,
+            reload: None,
+            state: RwLock::<StdEnv, _>::default(),
+            skips_reads: AtomicBool::new(false),
+            skips_writes: AtomicBool::new(false),
+        }
+    }
+
+    pub(in crate::typed) fn reloading(self, reload: Reload) -> ShapeGuard {
+        ShapeGuard { reload: Some(reload), ..self }
+    }
+
+    pub(in crate::typed) fn is_for(&self, shape: &Shape, version: u32, is_strict: bool) -> bool {
+        ((self.shape.id)(), self.version, self.is_strict) == ((shape.id)(), version, is_strict)
+    }
+
+    /// Compares the type with a sample of `sample_rows` from each end. Returns the record if it should change.
+    pub(in crate::typed) fn open(
+        &self,
+        recorded: RecordedShape,
+        rows: Rows<'_>,
+        sample_rows: usize,
+    ) -> Result<Option<ShapeGraph>> {
+        let old = recorded.graph;
+        let mut survey = Survey::default();
+        // One corrupt value must not lock the application out of the others.
+        let first = rows().ok().and_then(|mut rows| rows.next()?.ok());
+        if old.is_empty() && first.as_ref().is_some_and(|row| !self.trace_row(row).1) {
+            // A map without a record must not adopt a type that evidently did not write it.
+            return if self.is_strict { Err(self.refusal("its first value does not decode")) } else { Ok(None) };
+        }
+
+        for is_reversed in [false, true] {
+            if survey.checked.is_complete() {
+                break;
+            }
+            let Ok(mut rows) = rows() else { break };
+            let mut bytes = 0;
+            let mut next = || if is_reversed { rows.next_back() } else { rows.next() };
+            for row in std::iter::from_fn(|| next()?.ok()).take(sample_rows) {
+                bytes += row.value.len();
+                if bytes > SAMPLE_BYTES_MAX.max(row.value.len()) || !self.examine(&old, &row, &mut survey)? {
+                    break;
+                }
+            }
+        }
+
+        survey.is_partial = true;
+        if !survey.tolerated.is_empty() {
+            survey = self.scan(&old, rows, true)?;
+        } else if recorded.is_partial && self.reload.is_none() {
+            survey = self.scan(&old, rows, false)?;
+        }
+        let new = survey.record(&old);
+        let has_changed = new.encode() != old.encode();
+        self.set_state(GuardState { recorded: new.clone(), checked: survey.checked, is_saved: !has_changed });
+        Ok(has_changed.then_some(new))
+    }
+
+    /// Examines every row. Unless `must_finish`, a read error only ends the scan.
+    fn scan(&self, recorded: &ShapeGraph, rows: Rows<'_>, must_finish: bool) -> Result<Survey> {
+        let mut survey = Survey::default();
+        let mut rows = match rows() {
+            Err(_) if !must_finish => return Ok(Survey { is_partial: true, ..survey }),
+            rows => rows?.without_caching(),
+        };
+        loop {
+            match rows.next() {
+                Some(Ok(row)) if self.examine(recorded, &row, &mut survey)? => {}
+                Some(Err(error)) if must_finish => return Err(error),
+                Some(Err(_)) => return Ok(Survey { is_partial: true, ..survey }),
+                _ => return Ok(survey),
+            }
+        }
+    }
+
+    /// Adds a row to `survey`, and fails if it rules the type out. Returns false if no other row can add anything.
+    fn examine(&self, recorded: &ShapeGraph, row: &Entry, survey: &mut Survey) -> Result<bool> {
+        if !survey.checked.may_vary() && survey.checked.covers(&row.value) {
+            return Ok(!survey.checked.is_complete());
+        }
+
+        let (parts, is_decoded) = self.trace_row(row);
+        survey.is_partial |= !is_decoded;
+        let checked = survey.checked.union(&parts);
+        let merge = Merge::of(recorded, &checked);
+        match &merge.conflict {
+            Some(conflict) if self.is_strict || is_decoded && misreads(recorded, &parts, &merge, &row.value) => {
+                return Err(self.refusal(conflict));
+            }
+            _ if !is_decoded => {}
+            Some(_) => survey.tolerated = survey.tolerated.union(&parts),
+            None => survey.checked = checked.clone(),
+        }
+        Ok(!survey.checked.is_complete())
+    }
+
+    /// The application has not asked for this row, so a panic only means that it does not decode.
+    fn trace_row(&self, row: &Entry) -> (ShapeGraph, bool) {
+        catch_panic("a `Deserialize` implementation", || (self.shape.trace)(&row.value)).unwrap_or_default()
+    }
+
+    /// Fails with the difference if the type would take the stored `value` for something else.
+    #[inline]
+    pub(in crate::typed) fn check_read(&self, value: &[u8]) -> Result<Result<(), String>> {
+        if self.skips_reads.load(Acquire) || self.state.read().checked.covers(value) {
+            return Ok(Ok(()));
+        }
+        self.check_new_read(value)
+    }
+
+    #[cold]
+    fn check_new_read(&self, value: &[u8]) -> Result<Result<(), String>> {
+        let (parts, true) = (self.shape.trace)(value) else { return Ok(Ok(())) };
+        if !Merge::of(&self.state.read().checked, &parts).has_changed() {
+            return Ok(Ok(()));
+        }
+        let reloaded = self.reload.as_ref().map(|reload| reload()).transpose()?;
+
+        let mut state = self.state.write();
+        if let Some(RecordedShape { graph, .. }) = reloaded {
+            state.recorded = graph;
+        }
+        let checked = state.checked.union(&parts);
+        let merge = Merge::of(&state.recorded, &checked);
+        if let Some(conflict) = &merge.conflict {
+            let is_refused = self.is_strict || misreads(&state.recorded, &parts, &merge, value);
+            return Ok(if is_refused { Err(conflict.clone()) } else { Ok(()) });
+        }
+
+        let is_saved = state.is_saved && !merge.adds_layouts;
+        (state.checked, state.is_saved) = (checked, is_saved);
+        self.update_flags(&state);
+        Ok(Ok(()))
+    }
+
+    /// Returns the parts of a new `value`, unless they are known to be recorded.
+    #[inline]
+    pub(in crate::typed) fn unrecorded(&self, value: &[u8]) -> Option<ShapeGraph> {
+        if self.skips_writes.load(Acquire) { None } else { self.find_unrecorded(value) }
+    }
+
+    fn find_unrecorded(&self, value: &[u8]) -> Option<ShapeGraph> {
+        let state = self.state.read();
+        if state.is_saved && !state.checked.may_vary() && state.checked.covers(value) {
+            return None;
+        }
+        drop(state);
+
+        // Only `Unchecked` writes a value that does not decode.
+        let (parts, true) = (self.shape.trace)(value) else { return None };
+        let state = self.state.read();
+        (!state.is_saved || Merge::of(&state.checked, &parts).has_changed()).then_some(parts)
+    }
+
+    /// Adds `parts` to the record, passes that to `save` if it has changed, and returns it.
+    pub(in crate::typed) fn record(
+        &self,
+        parts: &ShapeGraph,
+        recorded: &ShapeGraph,
+        rows: Rows<'_>,
+        save: &dyn Fn(&ShapeGraph) -> Result<()>,
+    ) -> Result<ShapeGraph> {
+        let checked = self.state.read().checked.union(parts);
+        let merge = Merge::of(recorded, &checked);
+        let new = match merge.conflict {
+            None => merge.graph.into_owned(),
+            Some(_) => self.scan(recorded, rows, true)?.record(recorded).union(&checked),
+        };
+        if new.encode() != recorded.encode() {
+            save(&new)?;
+        }
+        self.set_state(GuardState { recorded: new.clone(), checked, is_saved: true });
+        Ok(new)
+    }
+
+    /// Starts over, because another type has changed the record.
+    pub(in crate::typed) fn reset(&self, recorded: &ShapeGraph) {
+        let mut state = self.state.write();
+        if state.recorded != *recorded {
+            *state = GuardState { recorded: recorded.clone(), ..GuardState::default() };
+            self.update_flags(&state);
+        }
+    }
+
+    fn set_state(&self, new: GuardState) {
+        let mut state = self.state.write();
+        *state = new;
+        self.update_flags(&state);
+    }
+
+    fn update_flags(&self, state: &GuardState) {
+        let GuardState { recorded, checked, is_saved } = state;
+        let has_all_recorded = self.reload.is_none() && !Merge::of(checked, recorded).adds_layouts;
+        self.skips_reads.store(checked.is_complete() || has_all_recorded, Release);
+        self.skips_writes.store(checked.is_complete() && *is_saved, Release);
+    }
+
+    fn refusal(&self, difference: &str) -> Error {
+        Error::invalid_argument(format_args!(
+            "version {} of map {:?} is recorded with another value type: {difference}; restore the original type, and \
+             `migrate` from it to a new version, or use `reset_shape` if the record is wrong",
+            self.version, self.map
+        ))
+    }
+}
+
+impl Survey {
+    /// Returns the record that describes the rows. If the type has read them all, the old one is no longer needed.
+    fn record(&self, old: &ShapeGraph) -> ShapeGraph {
+        let found = self.checked.union(&self.tolerated);
+        if self.is_partial { old.union(&found) } else { found }
+    }
+}
+
+/// Returns true if a type that contradicts the record, and reads `value` as `parts`, sees other data than was written.
+fn misreads(recorded: &ShapeGraph, parts: &ShapeGraph, merge: &Merge<'_>, value: &[u8]) -> bool {
+    match (recorded.encodings(value), parts.encodings(value)) {
+        // Something that does not keep the record has written the value as another type.
+        ((_, Err(Miss::Invalid | Miss::EndsEarly)), _) => false,
+        ((old, Ok(())), (new, Ok(()) | Err(Miss::EndsEarly))) => {
+            merge.is_reordered || !Encoding::agree(value, &old, &new, true)
+        }
+        _ => true,
+    }
+}

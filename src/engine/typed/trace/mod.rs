@@ -1,0 +1,139 @@
+//! Watches real values pass through serde, for the [write check](super::write_check) and for [shapes](super::shape).
+//!
+//! **Invariant:** application code gets only the data and errors that a plain write or read of the value would give it.
+//! It is never unwound, and never called from inside itself.
+//! **Checked by** `application_code_sees_only_real_values` and `application_code_is_not_reentered`.
+
+mod deserialize;
+mod inspect;
+#[cfg(feature = "postcard")]
+pub(super) mod postcard;
+mod serialize;
+mod visitors;
+
+pub(super) use deserialize::{Part, ReadObserver, Request, Role, Tracer};
+pub(super) use inspect::{Inspector, inspect};
+pub(super) use serialize::{Observed, WriteObserver};
+pub(super) use visitors::{Member, TypeTable, VisitorInfo, hash_bits};
+
+pub(super) type Names = &'static [&'static str];
+
+/// The types of serde's data model. An enum variant has the kind of its content.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum NodeKind {
+    Bool,
+    I8,
+    I16,
+    I32,
+    I64,
+    I128,
+    U8,
+    U16,
+    U32,
+    U64,
+    U128,
+    F32,
+    F64,
+    Char,
+    String,
+    Bytes,
+    None,
+    /// In a request, any option.
+    Some,
+    Unit,
+    Newtype,
+    Sequence,
+    Tuple,
+    /// Its children are keys and values in turn.
+    Map,
+    Struct,
+    /// Only in a request.
+    Enum,
+    /// Only in a request, which leaves the choice to the format.
+    Any,
+}
+
+/// What a node holds apart from its children.
+#[derive(Clone, Copy)]
+#[cfg_attr(
+    not(all(feature = "serde-json", feature = "postcard")),
+    expect(dead_code, reason = "each format needs some")
+)]
+pub(super) enum NodeData<'a> {
+    Empty,
+    /// Whether a 128-bit integer needs more than 64 bits.
+    IsWide(bool),
+    Float(f64),
+    Text(&'a str),
+    TypeName(&'static str),
+    Variant {
+        index: u32,
+        name: &'static str,
+    },
+}
+
+/// Passes the methods of `Serializer` to three macros, with the node that each of them starts.
+macro_rules! serializer_methods {
+    ($leaves:ident, $wrappers:ident, $containers:ident) => {
+        $leaves! {
+            serialize_bool(_value: bool) => Bool, NodeData::Empty;
+            serialize_i8(_value: i8) => I8, NodeData::Empty;
+            serialize_i16(_value: i16) => I16, NodeData::Empty;
+            serialize_i32(_value: i32) => I32, NodeData::Empty;
+            serialize_i64(_value: i64) => I64, NodeData::Empty;
+            serialize_i128(value: i128) => I128, NodeData::IsWide(value < i64::MIN.into() || value > u64::MAX.into());
+            serialize_u8(_value: u8) => U8, NodeData::Empty;
+            serialize_u16(_value: u16) => U16, NodeData::Empty;
+            serialize_u32(_value: u32) => U32, NodeData::Empty;
+            serialize_u64(_value: u64) => U64, NodeData::Empty;
+            serialize_u128(value: u128) => U128, NodeData::IsWide(value > u64::MAX.into());
+            serialize_f32(value: f32) => F32, NodeData::Float(value.into());
+            serialize_f64(value: f64) => F64, NodeData::Float(value);
+            serialize_char(_value: char) => Char, NodeData::Empty;
+            serialize_str(value: &str) => String, NodeData::Text(value);
+            serialize_bytes(_value: &[u8]) => Bytes, NodeData::Empty;
+            serialize_none() => None, NodeData::Empty;
+            serialize_unit() => Unit, NodeData::Empty;
+            serialize_unit_struct(_name: &'static str) => Unit, NodeData::Empty;
+            serialize_unit_variant(_enum: &'static str, index: u32, name: &'static str)
+                => Unit, NodeData::Variant { index, name };
+        }
+
+        $wrappers! {
+            serialize_some() => Some, NodeData::Empty;
+            serialize_newtype_struct(_name: &'static str) => Newtype, NodeData::Empty;
+            serialize_newtype_variant(_enum: &'static str, index: u32, name: &'static str)
+                => Newtype, NodeData::Variant { index, name };
+        }
+
+        $containers! {
+            serialize_seq(_len: Option<usize>) -> SerializeSeq => Sequence, NodeData::Empty;
+            serialize_map(_len: Option<usize>) -> SerializeMap => Map, NodeData::Empty;
+            serialize_tuple(_len: usize) -> SerializeTuple => Tuple, NodeData::Empty;
+            serialize_tuple_struct(name: &'static str, _len: usize)
+                -> SerializeTupleStruct => Tuple, NodeData::TypeName(name);
+            serialize_struct(name: &'static str, _len: usize) -> SerializeStruct => Struct, NodeData::TypeName(name);
+            serialize_tuple_variant(_enum: &'static str, index: u32, name: &'static str, _len: usize)
+                -> SerializeTupleVariant => Tuple, NodeData::Variant { index, name };
+            serialize_struct_variant(_enum: &'static str, index: u32, name: &'static str, _len: usize)
+                -> SerializeStructVariant => Struct, NodeData::Variant { index, name };
+        }
+    };
+}
+
+/// Passes the traits for the children of a node to a macro, with their methods and the field name of each child.
+macro_rules! child_methods {
+    ($children:ident) => {
+        $children! {
+            SerializeSeq: serialize_element() => "";
+            SerializeTuple: serialize_element() => "";
+            SerializeTupleStruct: serialize_field() => "";
+            SerializeTupleVariant: serialize_field() => "";
+            SerializeMap: serialize_key() => "", serialize_value() => "";
+            SerializeStruct with skip_field: serialize_field(field) => field;
+            SerializeStructVariant with skip_field: serialize_field(field) => field;
+        }
+    };
+}
+
+use {child_methods, serializer_methods};

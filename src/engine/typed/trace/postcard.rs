@@ -1,0 +1,76 @@
+//! Decodes a postcard value for an observer that needs to know the current byte offset.
+
+use super::{ReadObserver, Tracer};
+use crate::typed::CodecError;
+use serde::de::{DeserializeOwned, DeserializeSeed};
+use std::cell::Cell;
+
+pub(in crate::typed) type Decode<V> = for<'a> fn(&'a Input<'a>, &'a Tracer<dyn ReadObserver + 'a>) -> Decoded<V>;
+type Decoded<V> = Result<V, CodecError>;
+
+pub(in crate::typed) struct Input<'a> {
+    pub(in crate::typed) bytes: &'a [u8],
+    /// The number of bytes that the deserializer has consumed.
+    pub(in crate::typed) offset: Cell<usize>,
+}
+
+impl<'a> Input<'a> {
+    pub(in crate::typed) fn new(bytes: &'a [u8]) -> Self {
+        Input { bytes, offset: Cell::new(0) }
+    }
+
+    /// Runs `decode` with a new observer, until its outcome is that of a plain read.
+    pub(in crate::typed) fn observe<V, O: ReadObserver>(
+        &self,
+        decode: Decode<V>,
+        new: impl Fn() -> O,
+    ) -> (Decoded<V>, O) {
+        loop {
+            self.offset.set(0);
+            let tracer = Tracer::new(new());
+            let decoded = decode(self, &tracer);
+            if !tracer.has_learned.get() {
+                return (decoded, tracer.observer.into_inner());
+            }
+        }
+    }
+}
+
+#[inline(never)]
+pub(in crate::typed) fn decode<'a, V: DeserializeOwned>(
+    input: &'a Input<'a>,
+    tracer: &'a Tracer<dyn ReadObserver + 'a>,
+) -> Decoded<V> {
+    let value = tracer.root().deserialize(&mut postcard::Deserializer::from_flavor(input))?;
+    match input.bytes.len() - input.offset.get() {
+        0 => Ok(value),
+        rest => Err(format!("{rest} bytes are left over").into()),
+    }
+}
+
+impl<'a> postcard::de_flavors::Flavor<'a> for &'a Input<'a> {
+    type Remainder = ();
+    type Source = ();
+
+    #[inline]
+    fn pop(&mut self) -> postcard::Result<u8> {
+        self.try_take_n(1).map(|bytes| bytes[0])
+    }
+
+    #[inline]
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.bytes.len() - self.offset.get())
+    }
+
+    #[inline]
+    fn try_take_n(&mut self, len: usize) -> postcard::Result<&'a [u8]> {
+        let offset = self.offset.get();
+        let taken = self.bytes[offset..].get(..len).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        self.offset.set(offset + len);
+        Ok(taken)
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,85 @@
+//! The check that the serde codecs apply to every value before it is written, on the caller's thread.
+//!
+//! The check answers for the codec, and the application for its own conversions. It decodes the new bytes, and looks for
+//! the ways in which each format loses information: see [`json`] and [`postcard`]. It never compares the data of the
+//! value with that of the copy, so rounding and hash order cannot affect it. [`Verified`](super::Verified) does that.
+//!
+//! Decoding costs several times as much as encoding, and most types do not need it. The parts of a type with derived
+//! or [well-known](known_types) `Deserialize` implementations have a [`Schema`], and a value that matches the schema is
+//! known to pass. The schema never rejects a value. It starts empty, and [learns](learner) from the first value that
+//! uses each part of the type.
+//!
+//! **Invariant:** a value is rejected if and only if it would not decode, or the format would change it.
+//! **Checked by** `the_data_model_round_trips_or_is_rejected`, `attributes_round_trip_or_are_rejected` and
+//! `conversions_are_left_to_the_application`.
+
+#[cfg(feature = "serde-json")]
+mod json;
+mod known_types;
+mod learner;
+mod matcher;
+#[cfg(feature = "postcard")]
+mod postcard;
+mod schema;
+#[cfg(all(test, feature = "serde-json", feature = "postcard"))]
+mod tests;
+
+use super::trace::{ReadObserver, Tracer};
+use super::{Codec, CodecError};
+use learner::Learner;
+use matcher::Verdict;
+use schema::Schema;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::marker::PhantomData;
+
+/// The `Json` or `Postcard` codec without its [write check](super#checked-writes).
+///
+/// Write `MapDef<u64, User, Unchecked<Json>>` if the check is too slow for your type, or if decoding a value has side
+/// effects. A write can then replace a good value with one that reads back differently or not at all. The stored format
+/// is the same, so an existing map can be opened either way.
+#[derive(Clone, Copy, Debug)]
+pub struct Unchecked<C>(PhantomData<C>);
+
+/// What the check needs to know about a serde format.
+pub(super) trait SerdeFormat {
+    /// The answer of the format's [`Serializer::is_human_readable`](serde::Serializer::is_human_readable). If it
+    /// is true, the schema applies the rules of JSON.
+    const IS_HUMAN_READABLE: bool;
+
+    /// Appends the encoding of `value` to `out`, and decodes it to find out whether it passes.
+    fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError>;
+
+    /// Decodes `bytes` through `tracer`, and discards the result.
+    fn trace<'a, V: DeserializeOwned>(bytes: &'a [u8], tracer: &'a Tracer<dyn ReadObserver + 'a>);
+}
+
+/// Appends the encoding of `value` to `out`, and fails if it would not decode or the format would change it.
+#[inline]
+pub(super) fn encode_checked<V, F>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError>
+where
+    V: Serialize + DeserializeOwned,
+    F: SerdeFormat,
+    Unchecked<F>: Codec<V>,
+{
+    let schema = Schema::of(typeid::of::<V>(), F::IS_HUMAN_READABLE);
+    let verdict = schema.check::<F>(value);
+    if verdict == Verdict::Matches {
+        return Unchecked::<F>::encode(value, out);
+    }
+
+    let start = out.len();
+    F::encode_and_decode(value, out)?;
+    if verdict == Verdict::UsesNewPart {
+        F::trace::<V>(&out[start..], &Tracer::new(Learner::new(schema, F::IS_HUMAN_READABLE)));
+    }
+    if verdict == Verdict::OmitsNewField {
+        schema.allow_omissions::<F>(value);
+    }
+    Ok(())
+}
+
+#[cold]
+fn unreadable(cause: &CodecError, advice: &str) -> CodecError {
+    format!("it could not be read back: {cause}; {advice}").into()
+}
