@@ -4,6 +4,7 @@ use super::encoding::{Encoding, FieldKind};
 use std::borrow::Cow;
 
 const DEPTH_MAX: usize = 512;
+const VARINT_BYTES_MAX: usize = 19;
 
 pub(super) type Name = Cow<'static, str>;
 
@@ -92,9 +93,8 @@ impl ShapeGraph {
 
     /// Passes `visit` each field's encoding, and the number of bytes from its start to the end.
     fn walk(&self, input: &[u8], visit: impl FnMut(usize, Encoding)) -> Result<(), Miss> {
-        let mut walker = Walker { groups: &self.groups, input, visit };
-        walker.fields(self.groups[0].fields(0)?, 0)?;
-        if walker.input.is_empty() { Ok(()) } else { Err(Miss::Invalid) }
+        let mut walker = Walker { groups: &self.groups, visit };
+        if walker.repeat(1, self.groups[0].fields(0)?, input, 0)?.is_empty() { Ok(()) } else { Err(Miss::Invalid) }
     }
 }
 
@@ -107,8 +107,9 @@ impl Group {
 
     #[inline]
     fn fields(&self, variant: u32) -> Result<&[Field], Miss> {
-        match &self.layouts[self.layouts_of(variant)] {
-            [Layout { fields, gap: None, .. }] => Ok(fields),
+        match &self.layouts[self.layouts.partition_point(|layout| layout.variant < variant)..] {
+            [_, next, ..] if next.variant == variant => Err(Miss::Unknown),
+            [layout, ..] if layout.variant == variant && layout.gap.is_none() => Ok(&layout.fields),
             _ => Err(Miss::Unknown),
         }
     }
@@ -116,70 +117,70 @@ impl Group {
 
 struct Walker<'a, F> {
     groups: &'a [Group],
-    input: &'a [u8],
     visit: F,
 }
 
 impl<F: FnMut(usize, Encoding)> Walker<'_, F> {
-    fn fields(&mut self, fields: &[Field], depth: usize) -> Result<(), Miss> {
-        if depth > DEPTH_MAX {
-            return Err(Miss::Unknown);
-        }
-        for Field { kind, content } in fields {
-            if self.input.is_empty() {
-                return Err(Miss::EndsEarly);
-            }
-            (self.visit)(self.input.len(), kind.encoding());
-            let group = &self.groups[*content];
-            match kind {
-                FieldKind::Bool | FieldKind::U8 | FieldKind::I8 => self.skip(1)?,
-                FieldKind::F32 => self.skip(4)?,
-                FieldKind::F64 => self.skip(8)?,
-                FieldKind::Char | FieldKind::String => self.varint().and_then(|len| self.skip(len))?,
-                FieldKind::List | FieldKind::Option => match self.varint()? {
-                    0 => {}
-                    2.. if *kind == FieldKind::Option => return Err(Miss::Invalid),
-                    count => self.elements(count, group.fields(0)?, depth + 1)?,
-                },
-                FieldKind::Enum => {
-                    let variant = u32::try_from(self.varint()?).map_err(|_| Miss::Invalid)?;
-                    self.fields(group.fields(variant)?, depth + 1)?;
-                }
-                _ => drop(self.varint()?),
-            }
-        }
-        Ok(())
-    }
-
-    fn elements(&mut self, count: usize, fields: &[Field], depth: usize) -> Result<(), Miss> {
+    /// Reads `fields` from `input` `count` times, and returns the rest.
+    fn repeat<'v>(
+        &mut self,
+        count: usize,
+        fields: &[Field],
+        mut input: &'v [u8],
+        depth: usize,
+    ) -> Result<&'v [u8], Miss> {
         match fields {
-            [] => {}
-            [Field { kind: FieldKind::U8, .. }] => self.skip(count)?,
-            _ => {
-                for _ in 0..count {
-                    self.fields(fields, depth)?;
-                }
+            _ if depth > DEPTH_MAX => return Err(Miss::Unknown),
+            [] => return Ok(input),
+            [Field { kind: FieldKind::U8, .. }] if count > 1 => return skip(input, count),
+            _ => {}
+        }
+        for _ in 0..count {
+            for field in fields {
+                input = self.field(*field, input, depth)?;
             }
         }
-        Ok(())
+        Ok(input)
     }
 
-    #[inline]
-    fn skip(&mut self, len: usize) -> Result<(), Miss> {
-        self.input.split_off(..len).map(drop).ok_or(Miss::Invalid)
-    }
+    #[inline(always)]
+    fn field<'v>(&mut self, field: Field, input: &'v [u8], depth: usize) -> Result<&'v [u8], Miss> {
+        let [first, rest @ ..] = input else { return Err(Miss::EndsEarly) };
+        (self.visit)(input.len(), field.kind.encoding());
+        let (number, rest) = match field.kind {
+            FieldKind::Bool | FieldKind::U8 | FieldKind::I8 => return Ok(rest),
+            FieldKind::F32 => return skip(input, 4),
+            FieldKind::F64 => return skip(input, 8),
+            _ if *first < 0x80 => (usize::from(*first), rest),
+            _ => varint(input)?,
+        };
 
-    /// Only lengths and tags are of interest, so the high bits of a wider number are lost.
-    #[inline]
-    fn varint(&mut self) -> Result<usize, Miss> {
-        let mut number = 0;
-        for shift in (0..u128::BITS).step_by(7) {
-            let byte = *self.input.split_off_first().ok_or(Miss::Invalid)?;
-            number |= usize::from(byte & 0x7f).unbounded_shl(shift);
-            if byte < 0x80 {
-                return Ok(number);
-            }
+        let (count, variant) = match field.kind {
+            _ if field.content == 0 => return Ok(rest),
+            FieldKind::Char | FieldKind::String => return skip(rest, number),
+            FieldKind::Enum => (1, u32::try_from(number).map_err(|_| Miss::Invalid)?),
+            _ if number == 0 => return Ok(rest),
+            FieldKind::Option if number > 1 => return Err(Miss::Invalid),
+            _ => (number, 0),
+        };
+        self.repeat(count, self.groups[field.content].fields(variant)?, rest, depth + 1)
+    }
+}
+
+#[inline]
+fn skip(input: &[u8], len: usize) -> Result<&[u8], Miss> {
+    input.get(len..).ok_or(Miss::Invalid)
+}
+
+/// Only lengths and tags are of interest, so the high bits of a wider number are lost.
+#[inline]
+fn varint(input: &[u8]) -> Result<(usize, &[u8]), Miss> {
+    let mut number = 0;
+    for (at, byte) in input.iter().enumerate().take(VARINT_BYTES_MAX) {
+        number |= usize::from(byte & 0x7f).unbounded_shl(7 * at as u32);
+        if *byte < 0x80 {
+            return Ok((number, &input[at + 1..]));
         }
-        Err(Miss::Invalid)
     }
+    Err(Miss::Invalid)
 }

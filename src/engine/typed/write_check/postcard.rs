@@ -87,7 +87,8 @@ impl ByteMap {
 
     /// Returns a name that both sides use, but for different bytes.
     fn moved_name(&self, read: &ByteMap) -> Option<&'static str> {
-        if self.ends == read.ends {
+        let is_same = |(a, b): (&(usize, &str), &(usize, &str))| a.0 == b.0 && (std::ptr::eq(a.1, b.1) || a.1 == b.1);
+        if self.ends.len() == read.ends.len() && self.ends.iter().zip(&read.ends).all(is_same) {
             return None;
         }
 
@@ -141,8 +142,10 @@ impl WriteObserver for Writer<'_> {
             *open = name;
         }
         if let Some(kind) = FieldKind::of(kind) {
-            self.map.encodings.resize(offset, Encoding::Byte);
-            self.map.encodings.push(kind.encoding());
+            if self.map.encodings.len() <= offset {
+                self.map.encodings.resize(2 * offset + 64, Encoding::Byte);
+            }
+            self.map.encodings[offset] = kind.encoding();
         }
     }
 
