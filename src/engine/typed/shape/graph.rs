@@ -68,6 +68,7 @@ impl ShapeGraph {
     /// Returns true if no value of the type can use another part.
     pub(super) fn is_complete(&self) -> bool {
         self.groups.iter().all(|group| group.layouts_max > 0 && group.layouts.len() == group.layouts_max)
+            && !self.has_gaps()
     }
 
     /// Returns true if application code chooses a layout, so that only decoding shows which one a value has.
@@ -77,6 +78,14 @@ impl ShapeGraph {
 
     pub(super) fn has_gaps(&self) -> bool {
         self.groups.iter().flat_map(|group| &group.layouts).any(|layout| layout.gap.is_some())
+    }
+
+    /// Makes each layout end where its unknown fields would start.
+    pub(super) fn without_gaps(mut self) -> ShapeGraph {
+        for layout in self.groups.iter_mut().flat_map(|group| &mut group.layouts) {
+            layout.fields.truncate(layout.gap.take().unwrap_or(usize::MAX));
+        }
+        self
     }
 
     /// Returns true if `value` uses only parts that the graph has.

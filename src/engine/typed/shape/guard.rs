@@ -287,7 +287,7 @@ impl Survey {
 
 /// Returns true if a type that contradicts the record, and reads `value` as `parts`, sees other data than was written.
 fn misreads(recorded: &ShapeGraph, parts: &ShapeGraph, merge: &Merge<'_>, value: &[u8]) -> bool {
-    match (recorded.encodings(value), parts.encodings(value)) {
+    match (recorded.encodings(value), parts.clone().without_gaps().encodings(value)) {
         // Something that does not keep the record has written the value as another type.
         ((_, Err(Miss::Invalid | Miss::EndsEarly)), _) => false,
         ((old, Ok(())), (new, Ok(()) | Err(Miss::EndsEarly))) => {

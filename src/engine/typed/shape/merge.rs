@@ -88,7 +88,13 @@ impl<'a> Merge<'a> {
         }
 
         for layout in layouts {
-            match find(&self.graph.groups[group], layout) {
+            let old = &self.graph.groups[group];
+            match find(old, layout) {
+                Some(at) if old.layouts_of(layout.variant).len() == 1 && fills_gap(&old.layouts[at], layout) => {
+                    let partial = self.graph.to_mut().groups[group].layouts.remove(at);
+                    self.contents(&partial, layout);
+                    self.add(group, new, layout);
+                }
                 Some(at) => self.extend(group, at, layout),
                 None => self.add(group, new, layout),
             }
@@ -163,6 +169,10 @@ impl<'a> Merge<'a> {
         self.conflict.get_or_insert(description);
         self.is_reordered |= is_reordered;
     }
+}
+
+fn fills_gap(old: &Layout, new: &Layout) -> bool {
+    old.gap.is_some() && new.gap.is_none()
 }
 
 /// Compares two layouts of the same variant, without their contents.

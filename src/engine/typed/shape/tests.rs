@@ -306,6 +306,33 @@ fn a_type_may_choose_its_layout_by_the_data() {
 }
 
 #[test]
+fn short_and_unreadable_rows_do_not_lock_out_the_type_that_is_recorded() {
+    fn or_origin<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Point, D::Error> {
+        Ok(Point::deserialize(deserializer).unwrap_or(Point { x: 0, y: 0 }))
+    }
+    serde_types! {
+        struct Placed { tags: BTreeMap<String, u8>, id: u32, #[serde(deserialize_with = "or_origin")] at: Point }
+    }
+    let db = open();
+    let placed = db.map(Definition::<Placed>::new("map")).unwrap();
+    placed.raw().put([1], [0, 7]).unwrap();
+    placed.raw().put([2], [1, 1, 0xff, 5, 7, 1, 2]).unwrap();
+    placed.put(&3, &Placed { tags: [("a".into(), 1)].into(), id: 7, at: Point { x: 1, y: 2 } }).unwrap();
+
+    let versioned = db.map(Definition::<Placed>::new("map").version(1)).unwrap();
+    assert_eq!(Vec::from_iter(versioned.iter().map(|row| Some(row.ok()?.1.at.y))), [Some(0), None, Some(2)]);
+    db.map(Definition::<(BTreeMap<String, u8>, u32, u32, i32)>::new("map")).unwrap_err();
+}
+
+#[test]
+fn standard_types_do_not_choose_their_layout_by_the_data() {
+    type Standard = (Duration, [u8; 2], BTreeMap<u8, (i8, i8)>, std::ops::Range<u8>, Option<Box<Point>>);
+    let value: Standard = (Duration::ZERO, [1, 2], [(1, (2, 3))].into(), 1..2, Some(Point { x: 1, y: 2 }.into()));
+    let (parts, _) = (Shape::of::<Standard>().trace)(&postcard::to_stdvec(&value).unwrap());
+    assert!(parts.is_complete() && !parts.may_vary(), "{parts:?}");
+}
+
+#[test]
 fn a_known_shape_costs_no_catalog_write() {
     let db = open();
     let trees = db.map(Definition::<Tree<u8>>::new("map")).unwrap();

@@ -57,6 +57,8 @@ struct OpenPart {
     /// The names of the field that it is, and its position in the layout.
     names: Names,
     position: usize,
+    /// The number of layouts that are open, including its own.
+    depth: usize,
     ends_layout: bool,
     /// These describe its request.
     visitor: Option<&'static VisitorInfo>,
@@ -100,17 +102,18 @@ impl Builder<'_> {
         layout.variant_names.extend(variant_names.iter().copied().map(Name::from));
     }
 
-    fn end_layout(&mut self, is_ok: bool) {
+    fn end_layout(&mut self) {
         self.depth -= 1;
         let (group, layout) = &mut self.layouts[self.depth];
-        if !is_ok {
-            layout.gap = Some(layout.fields.len());
+        if let Some(gap) = layout.gap {
+            layout.fields.truncate(gap);
+            layout.names.retain(|name| name.1 < gap);
         }
 
         let known = self.graph.groups[*group].layouts_of(layout.variant);
         let layouts = &mut self.graph.groups[*group].layouts;
         // After an error, the other elements of a list already say what its layout is.
-        if known.is_empty() || is_ok && !layouts[known.clone()].contains(layout) {
+        if known.is_empty() || layout.gap.is_none() && !layouts[known.clone()].contains(layout) {
             layouts.insert(known.end, layout.clone());
             if !known.is_empty() {
                 self.varying.push(*group);
@@ -157,7 +160,7 @@ impl ReadObserver for Builder<'_> {
         let mut open = OpenPart::default();
         let Some(parent) = self.parts.pop() else {
             self.start_layout(0, 0, &[]);
-            self.parts.push(OpenPart { ends_layout: true, ..open });
+            self.parts.push(OpenPart { depth: 1, ends_layout: true, ..open });
             return true;
         };
 
@@ -174,7 +177,8 @@ impl ReadObserver for Builder<'_> {
         }
 
         open.position = self.layout().fields.len();
-        open.ends_layout = parent.content != 0 && part.role != Role::Key;
+        open.depth = self.depth;
+        open.ends_layout = self.depth > parent.depth && part.role != Role::Key;
         self.parts.extend([parent, open]);
         true
     }
@@ -199,12 +203,22 @@ impl ReadObserver for Builder<'_> {
 
     fn leave(&mut self, is_ok: bool) {
         let Some(part) = self.parts.pop() else { return };
+        // This ends a map entry whose value was never read.
+        while self.depth > part.depth {
+            self.layout().gap = Some(0);
+            self.end_layout();
+        }
+
         let layout = self.layout();
+        // The rest of the layout is unknown, even if the type carries on with a default.
+        if !is_ok {
+            layout.gap.get_or_insert(layout.fields.len());
+        }
         if layout.fields.len() > part.position {
             layout.names.extend(part.names.iter().map(|name| (Name::from(*name), part.position)));
         }
         if part.ends_layout {
-            self.end_layout(is_ok);
+            self.end_layout();
         }
     }
 }
