@@ -59,8 +59,11 @@ pub(super) struct Process {
     pub(super) node: Arc<Node<SimEnv>>,
     pub(super) transport: Arc<CheckedTransport>,
     pub(super) groups: Vec<LocalGroup>,
-    /// The threads to join before the node closes, or `None` once it is closing.
-    sessions: RefCell<Option<Vec<SimJoin>>>,
+    /// The threads to join before the node closes.
+    sessions: RefCell<Vec<SimJoin>>,
+    /// The number of sessions that are being spawned, which may already run although they are not listed yet.
+    unlisted_sessions: Cell<u32>,
+    is_closing: Cell<bool>,
 }
 
 pub(super) struct LocalGroup {
@@ -89,9 +92,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
     process.record(started.map_err(|error| Error::io("start threads of", &disk(0), error)));
     process.serve(net);
 
-    for session in process.sessions.take().unwrap_or_default() {
-        session.join();
-    }
+    process.end_sessions();
     for group in shared.groups() {
         process.record(process.inspect(group));
     }
@@ -132,7 +133,9 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Pr
         node,
         transport,
         groups,
-        sessions: Some(Vec::new()).into(),
+        sessions: RefCell::default(),
+        unlisted_sessions: Cell::new(0),
+        is_closing: Cell::new(false),
     })
 }
 
@@ -175,13 +178,26 @@ impl Process {
     /// Runs `work` on a new thread, unless the node is closing.
     pub(super) fn spawn(self: &Rc<Self>, work: impl FnOnce(&Process) -> Result<()> + 'static) {
         let process = self.clone();
+        self.unlisted_sessions.update(|count| count + 1);
         let session = self.env.spawn_local("session", move || {
-            if process.sessions.borrow().is_some() {
+            if !process.is_closing.get() {
                 process.record(work(&process));
             }
         });
-        if let Some(sessions) = &mut *self.sessions.borrow_mut() {
-            sessions.push(session);
+        self.sessions.borrow_mut().push(session);
+        self.unlisted_sessions.update(|count| count - 1);
+    }
+
+    /// Waits for every session that has started its work, and keeps later ones from starting theirs.
+    fn end_sessions(&self) {
+        self.is_closing.set(true);
+
+        // Raft's threads spawn sessions too, and the scheduler can suspend them before they get the handle.
+        while self.unlisted_sessions.get() > 0 {
+            self.env.sleep(POLL_INTERVAL);
+        }
+        for session in self.sessions.take() {
+            session.join();
         }
     }
 
