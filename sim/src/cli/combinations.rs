@@ -5,6 +5,7 @@ use crate::profile::Profile;
 use crate::profile::table::BLOCK_SEEDS;
 use crate::profile::table::report::Occurrences;
 use clap::Args;
+use std::collections::BTreeSet;
 
 /// List the pairs and triples of features, options and faults that no seed in a range generates
 ///
@@ -28,8 +29,15 @@ pub(super) struct Command {
 impl Command {
     pub(super) fn run(self) -> Result<bool, String> {
         let seeds = self.seeds.clone().map_or(0..BLOCK_SEEDS, |seeds| seeds.0);
-        let occurrences = Occurrences::of(self.profile, seeds)
+        let table = self
+            .profile
+            .table()
             .ok_or_else(|| format!("profile {} has no table of its own; use engine, txn, aof or node", self.profile))?;
+        let occurrences = Occurrences::of(&table, seeds, |seed| {
+            let mut case = self.profile.case(seed, &BTreeSet::new());
+            case.workload.remove(0..case.workload.steps());
+            serde_json::to_value(case).expect("a case can be serialized")
+        });
 
         let has_all_pairs = self.report(&occurrences, 2, "pairs");
         if !self.pairs {

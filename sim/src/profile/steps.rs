@@ -130,7 +130,7 @@ macro_rules! accessors {
         }
     };
 }
-pub(super) use accessors;
+pub(crate) use accessors;
 
 /// Returns the operations of all clients, in order.
 pub(super) fn ops_mut<Op, End>(steps: &mut [Step<Op, End>]) -> impl Iterator<Item = &mut Op> {

@@ -44,7 +44,7 @@ use shared::Shared;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-pub(super) const TABLE: Table = Table {
+pub(crate) const TABLE: Table = Table {
     name: "aof",
     rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::AOF].concat(),
     is_mixed: |seed| is_mixed(seed, 0),

@@ -13,7 +13,6 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `case.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload and a network |
 //! | `shared.rs` | state that survives the nodes |
 //! | `process.rs` | one process of a node |
@@ -23,7 +22,6 @@
 //!
 //! **Limits:** no at-rest corruption is injected. Like the cluster itself, this profile runs only on Linux.
 
-pub mod case;
 #[cfg(target_os = "linux")]
 mod client;
 #[cfg(target_os = "linux")]
@@ -32,10 +30,10 @@ mod generate;
 #[cfg(target_os = "linux")]
 mod process;
 pub(crate) mod raft;
-pub(super) mod requests;
-
 #[cfg(target_os = "linux")]
 mod shared;
+
+pub use crate::compat::cluster::case;
 
 use super::{Run, Workload, replicated};
 use crate::case::Case;
@@ -102,7 +100,7 @@ pub(super) const BY_SERVERS: [&str; 6] = [
 pub(super) const RENEWED: &str = "raft.replica_renewed";
 
 /// Returns the declared coverage points.
-pub(super) fn marks() -> Vec<&'static str> {
+pub(crate) fn marks() -> Vec<&'static str> {
     #[cfg(target_os = "linux")]
     return aidb::raft::MARKS.iter().copied().filter(|mark| *mark != RENEWED).collect();
     #[cfg(not(target_os = "linux"))]
@@ -118,7 +116,7 @@ pub(super) fn all_planted_bugs() -> Vec<(&'static str, &'static str)> {
 }
 
 /// Returns the planted bugs that this profile must detect.
-pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
+pub(crate) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
     let mut bugs = all_planted_bugs();
     bugs.retain(|(bug, _)| {
         raft::PLANTED.contains(bug) || !(BUGS_COVERED_BY_TESTS.contains(bug) || BY_SERVERS.contains(bug))

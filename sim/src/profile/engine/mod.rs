@@ -51,7 +51,7 @@ mod watches;
 pub use crate::check::value;
 pub(super) use trials::may_lack_space;
 
-pub(super) use typed::MAP_PLANTED_BUGS;
+pub(crate) use typed::MAP_PLANTED_BUGS;
 
 use super::database::DatabaseState;
 use super::focus::{Focus, focus, is_mixed, one_of, world};
@@ -62,7 +62,7 @@ use crate::{Rate, roll};
 use std::collections::BTreeSet;
 
 /// Coverage points of library features that no server uses.
-pub(super) const LIBRARY_MARKS: &[&str] =
+pub(crate) const LIBRARY_MARKS: &[&str] =
     &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered", "map.job_resumed"];
 
 /// The plan and mutable state that a run's fibers share.
@@ -101,7 +101,7 @@ enum EngineFocus {
 const FOCUSES: [EngineFocus; 3] =
     [EngineFocus::StackedIngests, EngineFocus::WatchedIngests, EngineFocus::ProcessCrashes];
 
-pub(super) const TABLE: Table = Table {
+pub(crate) const TABLE: Table = Table {
     name: "engine",
     rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::ENGINE_OPTIONS, rows::ENGINE].concat(),
     is_mixed: |seed| is_mixed(seed, FOCUSES.len()) && !typed::has_turn(seed),

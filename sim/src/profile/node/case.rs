@@ -470,7 +470,7 @@ pub struct Workload {
 
 impl Workload {
     /// Returns a workload without flags, faults and steps.
-    pub(in crate::profile) fn plain(topology: Topology) -> Workload {
+    pub(crate) fn plain(topology: Topology) -> Workload {
         Workload {
             topology,
             has_names: false,

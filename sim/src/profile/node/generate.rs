@@ -123,7 +123,7 @@ const TARGET_STATES: [(TargetState, u64); 4] = [
     (TargetState::Healthy, 4),
 ];
 
-pub(in crate::profile) const TABLE: Table =
+pub(crate) const TABLE: Table =
     Table { name: "node", rows: || [rows::FAULTS, rows::NODE, &settings::rows()].concat(), is_mixed };
 
 /// Returns whether `seed` runs standalone servers under all its faults, without a focus or scenario.

@@ -102,53 +102,35 @@ mod staging;
 mod standby;
 mod supervisor;
 
+pub use crate::compat::node::{case, run};
 #[doc(hidden)]
 pub use crate::runtime::server_program::Program;
 
 #[cfg(feature = "cli")]
-pub(super) use generate::TABLE;
+pub(crate) use generate::TABLE;
 
-use super::{Profile, Run, Workload, cluster};
-use crate::case::Case;
+use super::{Profile, Run, cluster};
+use crate::WorldConfig;
 use crate::runtime::exemptions::RuleCounts;
 use std::collections::BTreeSet;
 
-/// Builds the case of `seed`.
-pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
-    case_of(Profile::Node, seed, planted)
-}
-
-pub(super) fn case_of(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> Case {
+/// Generates the world and the workload of `seed`.
+pub(crate) fn generate(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, case::Workload) {
     let (world, mut workload) = generate::case(profile, seed, planted);
     name_index::stage(&mut workload, seed);
-    Case { profile: profile.name().to_owned(), ..Case::new(world, Workload::Node(workload)) }
+    (world, workload)
 }
 
-/// Runs a case.
-///
-/// # Panics
-/// The case belongs to another profile, or this program lacks the server; see
-/// [`Profile::can_run`](super::Profile::can_run).
-pub fn run(case: &Case) -> Run {
-    run_counting(case).0
-}
-
-/// Like [`run`], but also returns how often each rule was applied.
-pub(super) fn run_counting(case: &Case) -> (Run, RuleCounts) {
-    match &case.workload {
-        Workload::Node(workload) => drive::run(&case.world, workload),
-        Workload::Redis(workload) => drive::run(&case.world, &super::redis::requests::of(workload)),
-        Workload::Replica(workload) => drive::run(&case.world, &super::replica::requests::of(workload)),
-        Workload::Cluster(workload) => drive::run(&case.world, &cluster::requests::of(workload)),
-        _ => panic!("unexpected workload for profile {}", case.profile),
-    }
+/// Runs `workload` in `world`, and also returns how often each rule was applied.
+pub(crate) fn run_workload(world: &WorldConfig, workload: &case::Workload) -> (Run, RuleCounts) {
+    drive::run(world, workload)
 }
 
 /// Planted Raft bugs that are visible in client replies.
 const CLIENT_VISIBLE_RAFT_BUGS: [&str; 2] = ["raft_ack_before_sync", "raft_reply_before_commit"];
 
 /// Returns the bugs that can be planted.
-pub(super) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)> {
+pub(crate) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)> {
     use aidb::{command, persistence, replication, repository};
 
     let mut single = [command::PLANTED_BUGS, persistence::PLANTED_BUGS].concat();
@@ -175,6 +157,6 @@ pub(super) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)
 }
 
 /// Returns the declared coverage points.
-pub(super) fn marks() -> Vec<&'static str> {
+pub(crate) fn marks() -> Vec<&'static str> {
     Program::installed().map_or(Vec::new(), |program| [program.marks, &[cluster::RENEWED]].concat())
 }

@@ -29,7 +29,7 @@ const CACHED_BLOCKS_MAX: usize = 256;
 pub(super) type Row = (&'static str, &'static [u64]);
 
 /// The part of the table that one profile uses.
-pub(super) struct Table {
+pub(crate) struct Table {
     pub(super) name: &'static str,
     pub(super) rows: fn() -> Vec<Row>,
     /// Returns whether all rows take effect in a seed.

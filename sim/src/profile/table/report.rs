@@ -3,10 +3,8 @@
 //! Only mixed seeds count. An option, fault or setting counts only if the generated case really has it, which catches
 //! a generator that ignores or overrides a row.
 
-use super::{Row, distinct_values};
-use crate::profile::{Profile, aof, engine, node, txn};
+use super::{Row, Table, distinct_values};
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The seeds in which each value of each row occurs.
@@ -20,15 +18,8 @@ struct Occurrence {
 }
 
 impl Occurrences {
-    /// Generates the cases. Returns `None` if the profile has no table of its own.
-    pub(crate) fn of(profile: Profile, seeds: Range<u64>) -> Option<Occurrences> {
-        let table = match profile {
-            Profile::Engine => engine::TABLE,
-            Profile::Txn => txn::TABLE,
-            Profile::Aof => aof::TABLE,
-            Profile::Node => node::TABLE,
-            _ => return None,
-        };
+    /// Looks for the values of `table` in `seeds`. `case_of` returns the case of a seed, as its file would store it.
+    pub(crate) fn of(table: &Table, seeds: Range<u64>, case_of: impl Fn(u64) -> Value) -> Occurrences {
         let rows = (table.rows)();
         let seeds: Vec<u64> = seeds.filter(|seed| (table.is_mixed)(*seed)).collect();
         let mut all = Vec::new();
@@ -39,16 +30,14 @@ impl Occurrences {
 
         for (at, seed) in seeds.into_iter().enumerate() {
             let values = table.combination(seed).values;
-            let mut case = profile.case(seed, &BTreeSet::new());
-            case.workload.remove(0..case.workload.steps());
-            let case = serde_json::to_value(case).expect("a case can be serialized");
+            let case = case_of(seed);
             for Occurrence { row, value, seed_bits, .. } in &mut all {
                 if values[*row] == *value && agrees(&case, rows[*row], *value) {
                     seed_bits[at / 128] |= 1 << (at % 128);
                 }
             }
         }
-        Some(Occurrences(all))
+        Occurrences(all)
     }
 
     /// Calls `visit` for each combination of `size` values, with their labels and whether it occurred.

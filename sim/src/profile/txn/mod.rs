@@ -57,7 +57,7 @@ struct Own {
     counted: CounterHistory,
 }
 
-pub(super) const TABLE: Table = Table {
+pub(crate) const TABLE: Table = Table {
     name: "txn",
     rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::ENGINE_OPTIONS, rows::TXN].concat(),
     is_mixed: |seed| is_mixed(seed, 0),

@@ -40,7 +40,7 @@ const TYPED_ONE_IN: u64 = 6;
 const EVOLVING_ONE_IN: u64 = 4;
 
 /// The bugs in migrations and indexes that the simulator can switch on: name and effect.
-pub(in crate::profile) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
+pub(crate) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
     ("index_allows_duplicate", "a write takes a unique key from another row"),
     ("index_build_not_resumed", "an interrupted index build counts as finished"),
     ("index_keeps_old_entry", "a write leaves the row's previous index entries in place"),

@@ -5,7 +5,7 @@ use crate::profile::engine::case::End;
 use crate::profile::node::case as node;
 use crate::profile::steps;
 
-pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
+pub(in crate::compat) fn of(workload: &Workload) -> node::Workload {
     let memtable = node::Flag { node: None, text: format!("memtable-bytes {}", workload.memtable_bytes.max(64 << 10)) };
     let node_flags = (1..).zip(workload.nodes).flat_map(|(number, settings)| {
         flags(settings).into_iter().map(move |text| node::Flag { node: Some(number), text })

@@ -1,5 +1,6 @@
-//! Profile `redis`: the single-server subset of the [`node`](super::node) profile. Cases from release 0.1.0 use their
-//! own workload format.
+//! Profile `replica`: the master-replica subset of the [`node`](crate::profile::node) profile.
+//!
+//! Cases from release 0.1.0 use their own workload format.
 
 pub mod case;
 pub(super) mod requests;
@@ -12,5 +13,5 @@ use std::collections::BTreeSet;
 
 /// Builds the case for `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
-    Profile::Redis.case(seed, planted)
+    Profile::Replica.case(seed, planted)
 }

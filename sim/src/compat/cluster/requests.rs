@@ -8,7 +8,7 @@ use crate::profile::steps;
 const MEMTABLE_BYTES_MIN: usize = 64 << 10;
 const LOG_BYTES_MIN: u64 = 1 << 20;
 
-pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
+pub(in crate::compat) fn of(workload: &Workload) -> node::Workload {
     let flags = [
         format!("memtable-bytes {}", workload.memtable_bytes.max(MEMTABLE_BYTES_MIN)),
         format!("cluster-log-bytes {}", workload.log_bytes.max(LOG_BYTES_MIN)),

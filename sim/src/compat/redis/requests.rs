@@ -8,7 +8,7 @@ const MEMTABLE_BYTES_MIN: usize = 64 << 10;
 /// How long a blocked client waits before disconnecting.
 const TIMEOUT_MS: u32 = 1000;
 
-pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
+pub(in crate::compat) fn of(workload: &Workload) -> node::Workload {
     let step = |step: &Step| match step {
         Step::Client { id, client, op } => node::Step::Client { id: *id, client: *client, op: operation(op) },
         Step::Reopen(end) => node::Step::Reopen(*end),
