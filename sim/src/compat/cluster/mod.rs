@@ -1,4 +1,5 @@
 //! The released form of the `cluster` profile.
 
 pub mod case;
+pub(crate) mod replicated;
 pub(super) mod requests;

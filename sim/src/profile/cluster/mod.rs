@@ -63,7 +63,7 @@ pub fn run(case: &Case) -> Run {
     }
     #[cfg(target_os = "linux")]
     if workload.is_of_map() {
-        return replicated::run(&case.world, workload);
+        return replicated::run(&case.world, &crate::compat::cluster::replicated::decode(workload));
     }
     #[cfg(target_os = "linux")]
     if workload.is_of_raft() {

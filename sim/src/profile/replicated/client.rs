@@ -1,8 +1,8 @@
 //! [`MapClient`]: issues a step's calls and checks their outcomes against the model.
 
-use super::Action;
 use super::drive::MapRun;
 use super::waits::await_within;
+use super::workload::MapAction;
 use crate::base::chooser::Salted;
 use crate::check::replicated::{Finding, Lifetime, MapMoment, ModelKey};
 use crate::host::world;
@@ -174,24 +174,24 @@ impl StepChoices {
 
 impl MapClient {
     /// Runs a step. An error tells the process to exit.
-    pub(super) fn step(&self, id: StepId, action: Action) -> Result<()> {
+    pub(super) fn step(&self, id: StepId, action: MapAction) -> Result<()> {
         let env = self.node.env();
         env.tell(|| format!("step {id} begins: {action:?}"));
         let choices = &mut StepChoices { id, random: Salted::new(roll(self.run.seed, "step", id.into())), values: 0 };
 
         let outcome = match action {
-            Action::Put => self.put(choices),
-            Action::PutExpiring => self.put_expiring(choices),
-            Action::Delete => self.delete(choices),
-            Action::Read => self.read(choices),
-            Action::Transact => self.transact(choices),
-            Action::Command => self.command(choices),
-            Action::Register => self.register(choices),
-            Action::Lock => self.lock(choices),
-            Action::Watch => self.watch(choices.random.below(6), choices.one_of(&[false, false, true])),
-            Action::Cache => self.inspect_cache().map(drop),
-            Action::HandOver => self.db().transfer_leadership(),
-            Action::Abandon => self.abandon(choices),
+            MapAction::Put => self.put(choices),
+            MapAction::PutExpiring => self.put_expiring(choices),
+            MapAction::Delete => self.delete(choices),
+            MapAction::Read => self.read(choices),
+            MapAction::Transact => self.transact(choices),
+            MapAction::Command => self.command(choices),
+            MapAction::Register => self.register(choices),
+            MapAction::Lock => self.lock(choices),
+            MapAction::Watch => self.watch(choices.random.below(6), choices.one_of(&[false, false, true])),
+            MapAction::Cache => self.inspect_cache().map(drop),
+            MapAction::HandOver => self.db().transfer_leadership(),
+            MapAction::Abandon => self.abandon(choices),
         };
         if let Err(error) = &outcome {
             env.tell(|| format!("step {id} failed: {error}"));

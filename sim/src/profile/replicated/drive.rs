@@ -1,14 +1,12 @@
 //! Drives a replicated-map run: the node process and the state that survives its crashes.
 
-use super::Action;
 use super::client::{MapClient, NodeHandles, PREFIXES, copy_key, remove_keys};
 use super::waits::close_during_waits;
+use super::workload::{MapStep, MapWorkload};
 use super::{lock_liveness, wrong_clock};
 use crate::api::test::run_until_done;
 use crate::check::replicated::{Finding, MapHistory};
 use crate::host::world;
-use crate::profile::cluster::case::{Step, Workload};
-use crate::profile::steps::StepId;
 use crate::profile::{Counts, Run};
 use crate::{SimEnv, SimNode, WorldConfig, roll};
 use aidb::env::{Env, EnvJoin};
@@ -28,19 +26,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SHORT_RETENTION: Duration = Duration::from_secs(2);
 const LONG_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-/// The ID, delay and action for a step that has not started yet.
-type PendingStep = (StepId, Duration, Action);
-
 /// Run state that survives node crashes. It is never borrowed across an environment call.
 pub(super) struct MapRun {
     pub(super) seed: u64,
-    pub(super) workload: Workload,
+    pub(super) workload: MapWorkload,
     /// How long the map retains sessions and `call_once` keys.
     pub(super) call_retention: Duration,
     pub(super) history: RefCell<MapHistory>,
     /// The first violation found in a log entry, stored here because the observer cannot end the run itself.
     finding: RefCell<Option<Finding>>,
-    pending_steps: RefCell<BTreeMap<u8, VecDeque<PendingStep>>>,
+    pending_steps: RefCell<BTreeMap<u8, VecDeque<MapStep>>>,
     steps_started: Cell<u64>,
     /// Whether further log entries belong to another cluster.
     is_over: Cell<bool>,
@@ -49,13 +44,10 @@ pub(super) struct MapRun {
 }
 
 impl MapRun {
-    fn new(seed: u64, workload: &Workload) -> MapRun {
-        let mut pending_steps: BTreeMap<u8, VecDeque<PendingStep>> = BTreeMap::new();
+    fn new(seed: u64, workload: &MapWorkload) -> MapRun {
+        let mut pending_steps: BTreeMap<u8, VecDeque<MapStep>> = BTreeMap::new();
         for step in &workload.steps {
-            if let Step::Client { id, client, op } = step {
-                let pause = Duration::from_millis(op.pause_ms.into());
-                pending_steps.entry(*client).or_default().push_back((*id, pause, Action::of(op)));
-            }
+            pending_steps.entry(step.client).or_default().push_back(*step);
         }
 
         MapRun {
@@ -79,7 +71,7 @@ impl MapRun {
         }
     }
 
-    fn next_step(&self, client: u8) -> Option<PendingStep> {
+    fn next_step(&self, client: u8) -> Option<MapStep> {
         let step = self.pending_steps.borrow_mut().get_mut(&client)?.pop_front()?;
         self.steps_started.set(self.steps_started.get() + 1);
         Some(step)
@@ -97,7 +89,7 @@ impl MapRun {
 }
 
 /// Runs `workload` in `config`.
-pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run {
+pub(crate) fn run(config: &WorldConfig, workload: &MapWorkload) -> Run {
     let run = Rc::new(MapRun::new(config.seed, workload));
     let observed = run.clone();
     let observer = move |event: &dyn Any| {
@@ -139,7 +131,7 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
         .command("copy", copy_key)
         .command("remove", remove_keys)
         .remember(run.call_retention)
-        .timeout(Duration::from_millis(workload.patience_ms.into()))
+        .timeout(Duration::from_millis(workload.timeout_ms.into()))
         .log_bytes(workload.log_bytes);
     let options = Options { memtable_bytes: workload.memtable_bytes, ..Options::default() };
     run.history.borrow_mut().note_restart(node.number());
@@ -176,10 +168,10 @@ fn run_clients(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> R
         let exit_error = exit_error.clone();
         threads.push(node.env().spawn_local(format!("client {number}"), move || {
             while exit_error.borrow().is_none()
-                && let Some((id, pause, action)) = client.run.next_step(number)
+                && let Some(step) = client.run.next_step(number)
             {
-                client.node.env().sleep(pause);
-                if let Err(error) = client.step(id, action) {
+                client.node.env().sleep(Duration::from_millis(step.pause_ms.into()));
+                if let Err(error) = client.step(step.id, step.action) {
                     exit_error.replace(Some(error));
                 }
             }
