@@ -14,3 +14,17 @@ mod workload;
 
 pub use profile::Profile;
 pub use workload::Workload;
+
+use crate::profile::steps::Step;
+
+/// Converts the operation of each client step, and keeps the IDs, clients and barriers.
+fn convert_ops<Old: Clone, New, End: Clone>(
+    steps: &[Step<Old, End>],
+    convert: impl Fn(Old) -> New,
+) -> Vec<Step<New, End>> {
+    let step = |step| match step {
+        Step::Client { id, client, op } => Step::Client { id, client, op: convert(op) },
+        Step::Reopen(end) => Step::Reopen(end),
+    };
+    steps.iter().cloned().map(step).collect()
+}

@@ -71,11 +71,7 @@ pub trait Work: Clone + 'static {
 
     /// Returns the number of clients.
     fn clients(&self) -> u8 {
-        let clients = self.steps().iter().filter_map(|step| match step {
-            Step::Client { client, .. } => Some(client + 1),
-            Step::Reopen(_) => None,
-        });
-        clients.max().unwrap_or(0)
+        client_count(self.steps())
     }
 
     /// Moves the steps of client `from` to client `to`.
@@ -132,6 +128,15 @@ macro_rules! accessors {
 }
 pub(crate) use accessors;
 
+/// Returns the number of clients, including those below the highest one that have no steps.
+pub(super) fn client_count<Op, End>(steps: &[Step<Op, End>]) -> u8 {
+    let clients = steps.iter().filter_map(|step| match step {
+        Step::Client { client, .. } => Some(client + 1),
+        Step::Reopen(_) => None,
+    });
+    clients.max().unwrap_or(0)
+}
+
 /// Returns the operations of all clients, in order.
 pub(super) fn ops_mut<Op, End>(steps: &mut [Step<Op, End>]) -> impl Iterator<Item = &mut Op> {
     steps.iter_mut().filter_map(|step| if let Step::Client { op, .. } = step { Some(op) } else { None })
@@ -175,11 +180,16 @@ pub struct Segment<Op, End> {
 
 /// Splits a workload at its barriers. There is always at least one segment, and each has an entry for every client.
 pub fn segments<W: Work>(workload: &W) -> Vec<Segment<W::Op, W::End>> {
-    let clients = usize::from(workload.clients());
-    let empty = || Segment { clients: vec![Vec::new(); clients], end: W::End::default() };
+    split(workload.steps())
+}
+
+/// Like [`segments`], for a list of steps.
+pub(super) fn split<Op: Clone, End: Ending>(steps: &[Step<Op, End>]) -> Vec<Segment<Op, End>> {
+    let clients = usize::from(client_count(steps));
+    let empty = || Segment { clients: vec![Vec::new(); clients], end: End::default() };
     let mut finished = Vec::new();
     let mut current = empty();
-    for step in workload.steps() {
+    for step in steps {
         match step {
             Step::Client { id, client, op } => current.clients[usize::from(*client)].push((*id, op.clone())),
             Step::Reopen(end) => {

@@ -1,6 +1,7 @@
-//! The cluster workload as plain, shrinkable data.
+//! The cluster workload as a case file stores it, and the ways to shrink it.
 
 use crate::check::linear::Call;
+use crate::profile::cluster::workload::ClusterShape;
 use crate::profile::engine::case::End;
 use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};
@@ -90,18 +91,41 @@ pub struct Workload {
 }
 
 impl Workload {
+    pub(super) fn new(shape: ClusterShape, new_disk_percent: u8, patience_ms: u32, steps: Vec<Step>) -> Workload {
+        let ClusterShape { nodes, groups, memtable_bytes, ballast_bytes, log_bytes, downtime_ms_max } = shape;
+        Workload {
+            nodes,
+            groups,
+            memtable_bytes,
+            ballast_bytes,
+            log_bytes,
+            new_disk_percent,
+            patience_ms,
+            away_ms_max: downtime_ms_max,
+            steps,
+            changes: Vec::new(),
+            saves: Vec::new(),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    pub(super) fn shape(&self) -> ClusterShape {
+        let Workload { nodes, groups, memtable_bytes, ballast_bytes, log_bytes, away_ms_max, .. } = *self;
+        ClusterShape { nodes, groups, memtable_bytes, ballast_bytes, log_bytes, downtime_ms_max: away_ms_max }
+    }
+
     /// Returns whether the workload tests a replicated map.
-    pub(crate) fn is_of_map(&self) -> bool {
+    pub(in crate::compat) fn is_of_map(&self) -> bool {
         self.groups == 0
     }
 
     /// Returns whether the workload belongs to the `raft` part of the profile.
-    pub(crate) fn is_of_raft(&self) -> bool {
+    pub(in crate::compat) fn is_of_raft(&self) -> bool {
         self.patience_ms == 0 && !self.is_of_map()
     }
 
     /// Returns whether the workload has membership changes or backups, which require complete servers.
-    pub(crate) fn needs_server(&self) -> bool {
+    pub(in crate::compat) fn needs_server(&self) -> bool {
         !self.changes.is_empty() || !self.saves.is_empty()
     }
 }

@@ -90,7 +90,7 @@ fn encode(workload: &MapWorkload) -> Workload {
 }
 
 #[cfg(target_os = "linux")]
-pub(crate) fn decode(workload: &Workload) -> MapWorkload {
+pub(super) fn decode(workload: &Workload) -> MapWorkload {
     let step = |step: &Step| {
         let Step::Client { id, client, op } = step else { return None };
         let (_, action) = ACTIONS[usize::from(op.key) % ACTIONS.len()];

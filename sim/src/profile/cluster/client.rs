@@ -1,8 +1,8 @@
 //! A client of the cluster: it finds the leader, sends its commands, and gets a reply or times out.
 
-use super::case::Op;
 use super::process::{Request, Response, encode};
 use super::shared::Shared;
+use super::workload::ClusterOp;
 use crate::SimEnv;
 use crate::check::linear::{Call, Operation};
 use crate::check::redis::reply::Reply;
@@ -27,16 +27,15 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(env: &SimEnv, shared: &Rc<Shared>, address: u8) -> Client {
-        let nodes = shared.workload.nodes;
+        let nodes = shared.shape.nodes;
         let net = SimNet::new(address, nodes);
         let node = 1 + address % nodes;
         Client { env: env.clone(), shared: shared.clone(), net, node }
     }
 
-    /// Runs a step.
-    pub(super) fn step(&mut self, id: StepId, op: &Op) {
+    /// Runs a step, waiting up to `timeout` for each reply.
+    pub(super) fn step(&mut self, id: StepId, op: &ClusterOp, timeout: Duration) {
         self.env.sleep(Duration::from_millis(op.pause_ms.into()));
-        let timeout = Duration::from_millis(self.shared.workload.patience_ms.into());
         self.ask(id, op.key, &op.calls, LEADER_SEARCH_TIMEOUT, timeout);
     }
 

@@ -1,16 +1,16 @@
 //! Drives a cluster run: starts and restarts nodes while clients send commands, then stops the faults and compares all
 //! nodes.
 
-use super::case::{Op, Workload};
 use super::client::Client;
 use super::generate::has_small_chunks;
 use super::process::{self, Request, encode};
 use super::shared::Shared;
+use super::workload::{ClusterOp, ClusterWorkload};
 use crate::check::linear::Call;
 use crate::check::{errors, linear};
 use crate::host::world;
 use crate::profile::Run;
-use crate::profile::steps::StepId;
+use crate::profile::steps::{StepId, split};
 use crate::runtime::net::SimNet;
 use crate::{SimEnv, SimJoin, Violation, WorldConfig, roll};
 use aidb::cluster::Node;
@@ -33,12 +33,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KILLS_MAX: u32 = 6;
 
 /// Runs `workload` in `world`.
-pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
-    let shared = Shared::new(workload, world.seed);
+pub(crate) fn run(world: &WorldConfig, workload: &ClusterWorkload) -> Run {
+    let shared = Shared::new(workload.shape, world.seed);
     let process_shared = shared.clone();
+    let workload = workload.clone();
     let seed = world.seed;
     let mut outcome = crate::run(world, |harness| {
-        harness.run_process(move |env| drive_cluster(&env, &process_shared, seed));
+        harness.run_process(move |env| drive_cluster(&env, &process_shared, &workload, seed));
     });
     shared.with(|state| {
         if outcome.violation.is_none() {
@@ -58,9 +59,9 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
 }
 
 /// The driver fiber, which starts the nodes, runs the clients and shuts the cluster down.
-fn drive_cluster(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
-    let nodes = 1..=shared.workload.nodes;
-    let net = SimNet::new(DRIVER_ADDRESS, shared.workload.nodes);
+fn drive_cluster(env: &SimEnv, shared: &Rc<Shared>, workload: &ClusterWorkload, seed: u64) {
+    let nodes = 1..=shared.shape.nodes;
+    let net = SimNet::new(DRIVER_ADDRESS, shared.shape.nodes);
     if has_small_chunks(seed) {
         interrupt_snapshots(shared.clone(), seed);
     }
@@ -68,17 +69,21 @@ fn drive_cluster(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
     let supervisor = |node| {
         let supervisor_env = env.clone();
         let shared = shared.clone();
-        env.spawn_local(format!("keeper of node {node}"), move || supervise(&supervisor_env, &shared, node))
+        let new_disk_percent = workload.new_disk_percent;
+        let work = move || supervise(&supervisor_env, &shared, node, new_disk_percent);
+        env.spawn_local(format!("keeper of node {node}"), work)
     };
     let supervisors: Vec<SimJoin> = nodes.map(supervisor).collect();
 
-    for (index, segment) in shared.segments.iter().enumerate() {
-        let client = |(address, steps): (u8, &Vec<(StepId, Op)>)| {
+    let timeout = Duration::from_millis(workload.timeout_ms.into());
+    let segments = split(&workload.steps);
+    for (index, segment) in segments.iter().enumerate() {
+        let client = |(address, steps): (u8, &Vec<(StepId, ClusterOp)>)| {
             let mut client = Client::new(env, shared, address);
             let steps = steps.clone();
             let work = move || {
                 for (id, op) in &steps {
-                    client.step(*id, op);
+                    client.step(*id, op, timeout);
                 }
             };
             env.spawn_local(format!("client {address}"), work)
@@ -88,7 +93,7 @@ fn drive_cluster(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
             client.join();
         }
 
-        if index + 1 == shared.segments.len() {
+        if index + 1 == segments.len() {
             break;
         }
         if segment.end.close {
@@ -109,7 +114,7 @@ fn drive_cluster(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
 
 /// Splits snapshots into small chunks, and sometimes kills a node between two of them.
 fn interrupt_snapshots(shared: Rc<Shared>, seed: u64) {
-    let nodes = shared.workload.nodes;
+    let nodes = shared.shape.nodes;
     let chunks = Cell::new(0);
     let kills = Cell::new(0);
     for node in 1..=nodes {
@@ -133,13 +138,13 @@ fn interrupt_snapshots(shared: Rc<Shared>, seed: u64) {
 }
 
 /// Runs a node, restarting it whenever it exits, until the run is over.
-fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
+fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8, new_disk_percent: u8) {
     for starts in 0.. {
         while shared.with(|state| state.dead.contains(&node)) {
             env.sleep(POLL_INTERVAL);
         }
         let process_shared = shared.clone();
-        let dir = shared.dir(node, starts << 8 | u64::from(node));
+        let dir = shared.dir(node, starts << 8 | u64::from(node), new_disk_percent);
         env.run_node(node, move |env| process::run(&env, &process_shared, node, &dir));
         if shared.with(|state| state.is_over) {
             return;
@@ -150,14 +155,14 @@ fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
 
 /// Asks every node to shut down cleanly.
 fn close(net: &SimNet, shared: &Rc<Shared>) {
-    for node in 1..=shared.workload.nodes {
+    for node in 1..=shared.shape.nodes {
         net.post(node, encode(&Request::Close));
     }
 }
 
 /// Stops the faults for a majority first, which must make progress alone, and then for the remaining nodes.
 fn heal(env: &SimEnv, shared: &Rc<Shared>) {
-    let nodes = shared.workload.nodes;
+    let nodes = shared.shape.nodes;
     let mut dead = env.end_faults(nodes);
     shared.with(|state| state.is_healing = true);
     if shared.with(|state| state.sound.len()) < nodes.into() {
@@ -208,12 +213,12 @@ fn await_convergence(env: &SimEnv, shared: &Rc<Shared>) {
         let running = running(shared);
         let member_progress =
             |member| running.iter().find(|(number, _)| *number == member).map(|(_, node)| node.progress(group));
-        (1..=shared.workload.nodes).map(member_progress).collect()
+        (1..=shared.shape.nodes).map(member_progress).collect()
     };
     let has_converged = |all: &Vec<Option<(u64, u64)>>| {
         all.iter().all(|at| *at == all[0] && at.is_some_and(|(applied, last)| applied == last))
     };
-    let all = || (0..shared.workload.groups.into()).map(progress).collect::<Vec<_>>();
+    let all = || (0..shared.shape.groups.into()).map(progress).collect::<Vec<_>>();
     while !all().iter().all(has_converged) {
         if deadline.since(env.now()).is_zero() {
             let what = format!(
@@ -242,6 +247,6 @@ fn describe_replicas(shared: &Rc<Shared>) -> String {
         format!("\n  group {}, replica {replica}: term {term}, leader {leader:?}, entry {applied} of {last}", group + 1)
     };
     let running = running(shared);
-    let groups = 0..usize::from(shared.workload.groups);
+    let groups = 0..usize::from(shared.shape.groups);
     groups.flat_map(|group| running.iter().map(move |(_, node)| line(group, node))).collect()
 }

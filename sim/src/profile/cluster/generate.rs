@@ -1,9 +1,10 @@
 //! Builds a cluster from a seed: few keys, so that clients conflict, and a network with a random subset of faults.
 
-use super::case::{Op, Step, Workload};
+use super::workload::{ClusterOp, ClusterShape, ClusterWorkload};
 use crate::base::chooser::Salted;
 use crate::check::linear::Call;
 use crate::profile::engine::case::End;
+use crate::profile::steps::Step;
 use crate::{FaultConfig, Rate, WorldConfig, roll};
 use std::collections::BTreeSet;
 
@@ -31,8 +32,12 @@ const MIXES: [&[(CallKind, u64)]; 4] = {
     ]
 };
 
-/// Builds the workload for `seed`.
-pub(super) fn workload(seed: u64) -> Workload {
+/// Generates the world and the workload of `seed`.
+pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, ClusterWorkload) {
+    (world(seed, planted), workload(seed))
+}
+
+fn workload(seed: u64) -> ClusterWorkload {
     let mut random = Salted::new(seed ^ 0x0063_6c75_7374_6572);
     let keys = [1, 1, 2, 4][random.below(4) as usize];
     let clients = [1, 2, 3, 5][random.below(4) as usize];
@@ -61,22 +66,21 @@ pub(super) fn workload(seed: u64) -> Workload {
         let calls = (0..batch_len).map(call).collect();
         let key = random.below(keys) as u8;
         let pause_ms = random.below(pause_ms_max) as u32;
-        steps.push(Step::Client { id, client, op: Op { pause_ms, key, calls } });
+        steps.push(Step::Client { id, client, op: ClusterOp { pause_ms, key, calls } });
     }
 
-    Workload {
-        nodes: if random.below(8) == 0 { 5 } else { 3 },
-        memtable_bytes: [4 << 10, 16 << 10, 1 << 20][random.below(3) as usize],
-        patience_ms: [300, 1500, 5000][random.below(3) as usize],
-        away_ms_max: [20, 500, 4000][random.below(3) as usize],
-        groups: [1, 2, 5][random.below(3) as usize],
-        ballast_bytes: [0, 0, 4000, 16_000][random.below(4) as usize],
-        log_bytes: [128 << 10, 1 << 20][random.below(2) as usize],
-        new_disk_percent: [0, 10, 50][random.below(3) as usize],
-        steps,
-        changes: Vec::new(),
-        saves: Vec::new(),
-    }
+    let nodes = if random.below(8) == 0 { 5 } else { 3 };
+    let memtable_bytes = random.pick(&[4 << 10, 16 << 10, 1 << 20]);
+    let timeout_ms = random.pick(&[300, 1500, 5000]);
+    let shape = ClusterShape {
+        nodes,
+        memtable_bytes,
+        downtime_ms_max: random.pick(&[20, 500, 4000]),
+        groups: random.pick(&[1, 2, 5]),
+        ballast_bytes: random.pick(&[0, 0, 4000, 16_000]),
+        log_bytes: random.pick(&[128 << 10, 1 << 20]),
+    };
+    ClusterWorkload { shape, new_disk_percent: random.pick(&[0, 10, 50]), timeout_ms, steps }
 }
 
 /// Returns whether `seed` uses small snapshot chunks.
@@ -85,7 +89,7 @@ pub(super) fn has_small_chunks(seed: u64) -> bool {
 }
 
 /// Builds the world configuration for `seed`, with the `planted` bugs enabled.
-pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
+fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
     let mut faults = FaultConfig::survivable_by_nodes(seed);
     // Snapshot chunks are a small share of all frames, so few would be duplicated otherwise.
     if has_small_chunks(seed) && faults.frame_twice != Rate(0) {

@@ -13,6 +13,7 @@
 //!
 //! | file | holds |
 //! |---|---|
+//! | `workload.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload and a network |
 //! | `shared.rs` | state that survives the nodes |
 //! | `process.rs` | one process of a node |
@@ -32,48 +33,14 @@ mod process;
 pub(crate) mod raft;
 #[cfg(target_os = "linux")]
 mod shared;
+pub(crate) mod workload;
 
-pub use crate::compat::cluster::case;
+pub use crate::compat::cluster::{case, run};
+#[cfg(target_os = "linux")]
+pub(crate) use drive::run as run_workload;
+pub(crate) use generate::generate;
 
-use super::{Run, Workload, replicated};
-use crate::case::Case;
-use std::collections::BTreeSet;
-
-/// Builds the case for `seed`.
-pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
-    if seed >= replicated::FIRST_SEED || planted.iter().any(|bug| replicated::PLANTED.contains(&bug.as_str())) {
-        return replicated::case(seed, planted);
-    }
-    if raft::SEEDS.contains(&seed) || planted.iter().any(|bug| raft::PLANTED.contains(&bug.as_str())) {
-        return raft::case(seed, planted);
-    }
-    Case::new(generate::world(seed, planted), Workload::Cluster(generate::workload(seed)))
-}
-
-/// Runs a case.
-///
-/// # Panics
-/// The case belongs to another profile, or this system does not support clusters.
-pub fn run(case: &Case) -> Run {
-    let Workload::Cluster(workload) = &case.workload else {
-        panic!("unexpected workload for profile {}", case.profile)
-    };
-    if workload.needs_server() {
-        return super::node::run(case);
-    }
-    #[cfg(target_os = "linux")]
-    if workload.is_of_map() {
-        return replicated::run(&case.world, &crate::compat::cluster::replicated::decode(workload));
-    }
-    #[cfg(target_os = "linux")]
-    if workload.is_of_raft() {
-        return raft::run(&case.world, workload);
-    }
-    #[cfg(target_os = "linux")]
-    return drive::run(&case.world, workload);
-    #[cfg(not(target_os = "linux"))]
-    panic!("cannot run {} nodes: clusters require Linux", workload.nodes);
-}
+use super::replicated;
 
 /// Planted bugs that are left to `aidb`'s own tests, because they require a failing device, a precisely timed crash
 /// during a snapshot or membership change, a delayed rejection, or a lost replica that votes again.

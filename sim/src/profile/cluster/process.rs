@@ -4,8 +4,8 @@
 //! request.
 #![expect(clippy::disallowed_types, reason = "a checker's lock must not be a scheduling point")]
 
-use super::case::Workload;
 use super::shared::{Shared, disk};
+use super::workload::ClusterShape;
 use crate::SimEnv;
 use crate::check::confirmed::{Acknowledged, LastWrite};
 use crate::check::linear::Call;
@@ -104,7 +104,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) {
 const WORKERS: usize = 2;
 
 fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<NodeProcess> {
-    let Workload { nodes, groups, memtable_bytes, log_bytes, .. } = shared.workload;
+    let ClusterShape { nodes, groups, memtable_bytes, log_bytes, .. } = shared.shape;
     let groups = usize::from(groups);
     let net = SimNet::new(number, nodes);
     let options = Options { memtable_bytes, block_cache_bytes: 64 << 10, background_threads: 1, ..Options::default() };
@@ -127,7 +127,7 @@ impl NodeProcess {
             if !self.node.is_new() {
                 self.shared.with(|state| state.sound.insert(self.number));
             }
-            if frame.from != self.number && frame.from <= self.shared.workload.nodes {
+            if frame.from != self.number && frame.from <= self.shared.shape.nodes {
                 if !self.node.receive(&frame.bytes) {
                     self.env.violation("strange-frame", format!("node {} failed to decode a frame", self.number));
                 }
@@ -232,7 +232,7 @@ impl NodeProcess {
     /// the batch had no effect.
     fn execute(&self, group: usize, key: &str, calls: &[Call]) -> Option<String> {
         let mut words: Vec<Vec<String>> = calls.iter().map(|call| call.words(key)).collect();
-        let padding_bytes = self.shared.workload.ballast_bytes as usize;
+        let padding_bytes = self.shared.shape.ballast_bytes as usize;
         if padding_bytes > 0 && calls.iter().any(|call| !matches!(call, Call::Get)) {
             // Each new TTL deletes an expiry index key, which exposes a replica that wrongly keeps deleted keys.
             words.push(vec!["setex".into(), format!("{key}ballast"), "900000".into(), "x".repeat(padding_bytes)]);
@@ -289,7 +289,7 @@ impl PendingReply {
             arrived: acknowledged.tick(),
             last: opened.node.progress(group).1,
             disks_lost: acknowledged.disks_lost(),
-            voters: (1..=opened.shared.workload.nodes).collect(),
+            voters: (1..=opened.shared.shape.nodes).collect(),
             acknowledged,
         }
     }

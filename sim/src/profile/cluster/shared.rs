@@ -2,7 +2,7 @@
 //!
 //! The state is confined to the world's OS thread and is never borrowed across an environment call.
 
-use super::case::{Op, Workload};
+use super::workload::ClusterShape;
 use crate::check::confirmed::Acknowledged;
 use crate::check::errors::Complaint;
 use crate::check::evidence::Time;
@@ -10,8 +10,6 @@ use crate::check::linear::Operation;
 use crate::check::promise::Lost;
 use crate::check::replicas::Replicas;
 use crate::profile::Counts;
-use crate::profile::engine::case::End;
-use crate::profile::steps::{Segment, segments};
 use crate::runtime::env::tell;
 use crate::{SimEnv, roll};
 use aidb::Error;
@@ -29,10 +27,9 @@ pub(super) fn disk(lost: u64) -> PathBuf {
     PathBuf::from(format!("/disk{lost}"))
 }
 
-/// The plan and mutable state that a run's fibers share.
+/// The settings and mutable state that a run's fibers share.
 pub(super) struct Shared {
-    pub(super) workload: Workload,
-    pub(super) segments: Vec<Segment<Op, End>>,
+    pub(super) shape: ClusterShape,
     seed: u64,
     /// Tracks each node's Raft promises, including those on lost disks.
     pub(super) promises: Arc<Lost>,
@@ -64,12 +61,10 @@ pub(super) struct State {
 }
 
 impl Shared {
-    pub(super) fn new(workload: &Workload, seed: u64) -> Rc<Shared> {
-        let segments = segments(workload);
-        let workload = workload.clone();
-        let promises = Arc::new(Lost::new(workload.nodes.into(), workload.groups.into()));
-        let acknowledged = Arc::new(Acknowledged::new(workload.nodes.into(), workload.groups.into()));
-        Rc::new(Shared { workload, segments, seed, promises, acknowledged, state: RefCell::default() })
+    pub(super) fn new(shape: ClusterShape, seed: u64) -> Rc<Shared> {
+        let promises = Arc::new(Lost::new(shape.nodes.into(), shape.groups.into()));
+        let acknowledged = Arc::new(Acknowledged::new(shape.nodes.into(), shape.groups.into()));
+        Rc::new(Shared { shape, seed, promises, acknowledged, state: RefCell::default() })
     }
 
     /// Runs `body` on the state.
@@ -79,7 +74,7 @@ impl Shared {
 
     /// Returns the node that a client asks after `node`.
     pub(super) fn next_node(&self, node: u8) -> u8 {
-        node % self.workload.nodes + 1
+        node % self.shape.nodes + 1
     }
 
     /// Advances the logical clock and returns the new timestamp.
@@ -94,10 +89,10 @@ impl Shared {
     /// replaced disk.
     ///
     /// A disk is replaced only if all other nodes are intact, because otherwise no node could tell which data was lost.
-    pub(super) fn dir(&self, node: u8, starts: u64) -> PathBuf {
-        let is_selected = roll(self.seed, "new disk", starts) % 100 < u64::from(self.workload.new_disk_percent);
+    pub(super) fn dir(&self, node: u8, starts: u64, new_disk_percent: u8) -> PathBuf {
+        let is_selected = roll(self.seed, "new disk", starts) % 100 < u64::from(new_disk_percent);
         self.with(|state| {
-            let are_peers_intact = (1..=self.workload.nodes).all(|peer| peer == node || state.sound.contains(&peer));
+            let are_peers_intact = (1..=self.shape.nodes).all(|peer| peer == node || state.sound.contains(&peer));
             let is_lost = is_selected && are_peers_intact && !state.is_healing;
             if is_lost {
                 state.sound.remove(&node);
@@ -110,7 +105,7 @@ impl Shared {
 
     /// Returns a node's downtime before it restarts, derived deterministically from `starts`.
     pub(super) fn away(&self, starts: u64) -> Duration {
-        let max = u64::from(self.workload.away_ms_max).max(1);
+        let max = u64::from(self.shape.downtime_ms_max).max(1);
         Duration::from_millis(roll(self.seed, "away", starts) % max)
     }
 

@@ -3,10 +3,9 @@
 use super::observe::{ArmedCrash, Stage};
 use super::process::Request;
 use super::shared::{INITIAL_NODES, Shared};
-use super::{ACTIONS, Action};
+use super::workload::{RaftAction, RaftOp};
 use crate::SimEnv;
 use crate::base::chooser::Salted;
-use crate::profile::cluster::case::Op;
 use crate::profile::cluster::drive::DRIVER_ADDRESS;
 use crate::profile::steps::StepId;
 use crate::runtime::net::SimNet;
@@ -35,48 +34,47 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(env: &SimEnv, shared: &Rc<Shared>, number: usize) -> Client {
-        let net = SimNet::new(DRIVER_ADDRESS, shared.cluster.workload.nodes);
+        let net = SimNet::new(DRIVER_ADDRESS, shared.cluster.shape.nodes);
         let group = number % shared.groups().len();
         Client { env: env.clone(), shared: shared.clone(), net, group, random: Salted::new(shared.seed) }
     }
 
-    pub(super) fn step(&mut self, id: StepId, op: &Op) {
+    pub(super) fn step(&mut self, id: StepId, RaftOp { pause_ms, action }: RaftOp) {
         let shared = self.shared.clone();
         let group = self.group;
-        let (action, _) = ACTIONS[usize::from(op.key) % ACTIONS.len()];
         self.random = Salted::new(crate::roll(shared.seed, "step", id.into()));
-        self.env.sleep(Duration::from_millis(op.pause_ms.into()));
+        self.env.sleep(Duration::from_millis(pause_ms.into()));
         self.wait(POLLS_MAX, &|| !shared.leaders(group).is_empty());
         self.env.tell(|| format!("step {id}, group {group}: {action:?}"));
 
         let members = shared.group(group, |group| group.placement.nodes());
         let member = self.random.pick(&members);
         match action {
-            Action::Write => self.write(group, shared.cluster.workload.ballast_bytes),
-            Action::Read => self.read(group),
-            Action::Inspect => Request::Inspect { group }.send(self.net, member),
-            Action::Reconfigure => {
+            RaftAction::Write => self.write(group, shared.cluster.shape.ballast_bytes),
+            RaftAction::Read => self.read(group),
+            RaftAction::Inspect => Request::Inspect { group }.send(self.net, member),
+            RaftAction::Reconfigure => {
                 self.retarget();
                 self.wait(POLLS_MAX, &|| shared.group(group, |group| group.placement.is_settled));
             }
-            Action::Retarget => {
+            RaftAction::Retarget => {
                 self.retarget();
                 let polls = self.random.below(10) as u32;
                 self.wait(polls, &|| false);
             }
-            Action::TransferLeader if self.random.one_in(3) => Request::TakeLead { group }.send(self.net, member),
-            Action::TransferLeader => self.send_to_leaders(group, Request::TransferLeader { group }),
-            Action::Lag => self.lag(member),
-            Action::Interrupt => self.interrupt(),
-            Action::Resync => {
+            RaftAction::TransferLeader if self.random.one_in(3) => Request::TakeLead { group }.send(self.net, member),
+            RaftAction::TransferLeader => self.send_to_leaders(group, Request::TransferLeader { group }),
+            RaftAction::Lag => self.lag(member),
+            RaftAction::Interrupt => self.interrupt(),
+            RaftAction::Resync => {
                 let request = Request::Resync { group, is_unreadable: self.random.one_in(4) };
                 for node in if self.random.one_in(3) { members } else { vec![member] } {
                     request.send(self.net, node);
                 }
             }
-            Action::Crash => self.arm_crash(member),
-            Action::Restart => Request::Close.send(self.net, member),
-            Action::Wipe => match shared.discarding(group) {
+            RaftAction::Crash => self.arm_crash(member),
+            RaftAction::Restart => Request::Close.send(self.net, member),
+            RaftAction::Wipe => match shared.discarding(group) {
                 Some(node) => Request::Discard { group }.send(self.net, node),
                 None => self.replace(member),
             },
@@ -90,7 +88,7 @@ impl Client {
                 return true;
             }
             if self.random.one_in(4) {
-                self.write(self.group, self.shared.cluster.workload.ballast_bytes);
+                self.write(self.group, self.shared.cluster.shape.ballast_bytes);
             }
 
             // A deposed leader may also consider itself settled, so only a confirmed request settles a placement.

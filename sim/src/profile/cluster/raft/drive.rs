@@ -4,12 +4,12 @@
 use super::client::Client;
 use super::process::{self, Request};
 use super::shared::Shared;
+use super::workload::RaftWorkload;
 use super::{data, observe, slow_link};
 use crate::base::chooser::Salted;
 use crate::check::errors;
 use crate::host::world;
 use crate::profile::Run;
-use crate::profile::cluster::case::Workload;
 use crate::profile::cluster::drive::DRIVER_ADDRESS;
 use crate::runtime::net::SimNet;
 use crate::{SimEnv, SimJoin, WorldConfig, roll};
@@ -25,7 +25,7 @@ const RECOVERY_POLLS: u32 = 400;
 const SEGMENT_DIVISOR: u64 = 8;
 
 /// Runs `workload` in `world`.
-pub(in crate::profile::cluster) fn run(world: &WorldConfig, workload: &Workload) -> Run {
+pub(crate) fn run(world: &WorldConfig, workload: &RaftWorkload) -> Run {
     let shared = Shared::new(workload, world.seed);
     let driver_shared = shared.clone();
     let mut outcome = crate::run(world, |harness| {
@@ -50,15 +50,15 @@ fn drive(env: &SimEnv, shared: &Rc<Shared>) {
         let shared = shared.clone();
         env.spawn_local(format!("supervisor of node {node}"), move || supervise(&supervisor_env, &shared, node))
     };
-    let supervisors: Vec<SimJoin> = (1..=shared.cluster.workload.nodes).map(supervisor).collect();
+    let supervisors: Vec<SimJoin> = (1..=shared.cluster.shape.nodes).map(supervisor).collect();
 
-    for (index, segment) in shared.cluster.segments.iter().enumerate() {
+    for (index, segment) in shared.segments.iter().enumerate() {
         let mut clients = Vec::new();
         for (number, steps) in segment.clients.iter().cloned().enumerate() {
             let mut client = Client::new(env, shared, number);
             clients.push(env.spawn_local(format!("client {number}"), move || {
-                for (id, op) in &steps {
-                    client.step(*id, op);
+                for (id, op) in steps {
+                    client.step(id, op);
                 }
             }));
         }
@@ -66,7 +66,7 @@ fn drive(env: &SimEnv, shared: &Rc<Shared>) {
             client.join();
         }
 
-        if index + 1 < shared.cluster.segments.len() {
+        if index + 1 < shared.segments.len() {
             env.crash_nodes(None, segment.end.power_loss.then(|| env.loss(index as u64)));
         }
     }
@@ -88,14 +88,14 @@ fn set_limits(shared: &Shared) {
         ("cluster.part_bytes", shared.keys as u64 * data::ENTRY_BYTES / chunks),
         ("cluster.parts_at_once", random.pick(&[chunks / 2, 2 * chunks])),
     ];
-    for node in 1..=shared.cluster.workload.nodes {
+    for node in 1..=shared.cluster.shape.nodes {
         world().machines.borrow_mut().get(node).limits.extend(limits);
     }
 }
 
 /// Runs a node while it is in service, and restarts it whenever it exits.
 fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
-    let net = SimNet::new(DRIVER_ADDRESS, shared.cluster.workload.nodes);
+    let net = SimNet::new(DRIVER_ADDRESS, shared.cluster.shape.nodes);
     while !shared.cluster.with(|state| state.is_over) {
         if !shared.nodes().contains(&node) {
             env.sleep(POLL_INTERVAL);
@@ -117,7 +117,7 @@ fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
 }
 
 pub(super) fn heal(env: &SimEnv, shared: &Rc<Shared>) {
-    env.end_faults(shared.cluster.workload.nodes);
+    env.end_faults(shared.cluster.shape.nodes);
     env.end_left();
     shared.with(|state| state.crashes.clear());
 
@@ -151,7 +151,7 @@ fn restore_last_copy(shared: &Shared, group: usize) {
     }
     members.retain(|node| Some(*node) != shared.discarding(group));
     if let [last] = members[..] {
-        Request::Close.send(SimNet::new(DRIVER_ADDRESS, shared.cluster.workload.nodes), last);
+        Request::Close.send(SimNet::new(DRIVER_ADDRESS, shared.cluster.shape.nodes), last);
     }
 }
 

@@ -78,7 +78,7 @@ pub(super) struct LocalGroup {
 
 /// Runs node `number` until it is closed or cannot continue.
 pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
-    let net = SimNet::new(number, shared.cluster.workload.nodes);
+    let net = SimNet::new(number, shared.cluster.shape.nodes);
     let process = match open(env, shared, number, net) {
         Ok(process) => Rc::new(process),
         Err(error) => return shared.cluster.record_error(format!("opening node {number}"), &error),
@@ -105,14 +105,14 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
 }
 
 fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Process> {
-    let workload = &shared.cluster.workload;
-    let memtable_bytes = workload.memtable_bytes;
+    let shape = shared.cluster.shape;
+    let memtable_bytes = shape.memtable_bytes;
     let options = Options { memtable_bytes, block_cache_bytes: 64 << 10, background_threads: 1, ..Options::default() };
     let config = NodeConfig {
         number: NodeId(number.into()),
         nodes: if number <= INITIAL_NODES { INITIAL_NODES.into() } else { 0 },
         lanes: if roll(shared.seed, "workers", 0).is_multiple_of(4) { 2 } else { 1 },
-        log_bytes: workload.log_bytes,
+        log_bytes: shape.log_bytes,
     };
     let transport = Arc::new(CheckedTransport::new(env, &shared.cluster, net, &disk(0)));
     let throttled = Arc::new(ThrottledTransport { node: number, net, checker: transport.clone() });
@@ -152,7 +152,7 @@ impl Process {
             }
             let Some(frame) = frame else { continue };
 
-            if frame.from > self.shared.cluster.workload.nodes {
+            if frame.from > self.shared.cluster.shape.nodes {
                 match serde_json::from_slice(&frame.bytes).expect("clients send valid frames") {
                     Request::Close => return,
                     request => self.spawn(move |process| process.execute(request)),

@@ -4,11 +4,14 @@ use super::observe::{ArmedCrash, Stage};
 use super::placement::Placement;
 use super::process::Process;
 use super::slow_link::SlowLink;
+use super::workload::{RaftOp, RaftWorkload};
 use crate::check::promise::Durable;
 use crate::check::replicas::Replicas;
 use crate::check::versions::Versions;
-use crate::profile::cluster::case::Workload;
 use crate::profile::cluster::shared::{self as cluster, disk};
+use crate::profile::cluster::workload::ClusterShape;
+use crate::profile::engine::case::End;
+use crate::profile::steps::{Segment, split};
 use crate::runtime::scheduler::NODES_MAX;
 use crate::{SimEnv, roll};
 use aidb::raft::format::State as LogState;
@@ -20,8 +23,10 @@ use std::rc::{Rc, Weak};
 pub(super) const INITIAL_NODES: u8 = 3;
 
 pub(super) struct Shared {
-    /// The checkers and counters of the whole profile. Its workload's node count includes the spare node.
+    /// The checkers and counters of the whole profile. Its node count includes the spare node.
     pub(super) cluster: Rc<cluster::Shared>,
+    pub(super) segments: Vec<Segment<RaftOp, End>>,
+    has_spare_node: bool,
     pub(super) seed: u64,
     /// The number of keys in each group.
     pub(super) keys: usize,
@@ -69,9 +74,10 @@ impl Group {
 }
 
 impl Shared {
-    pub(super) fn new(workload: &Workload, seed: u64) -> Rc<Shared> {
-        let nodes = workload.nodes.clamp(INITIAL_NODES, NODES_MAX as u8 - 1);
-        let spare = (workload.new_disk_percent > 0).then_some(nodes + 1);
+    pub(super) fn new(workload: &RaftWorkload, seed: u64) -> Rc<Shared> {
+        let RaftWorkload { shape, has_spare_node, ref steps } = *workload;
+        let nodes = shape.nodes.clamp(INITIAL_NODES, NODES_MAX as u8 - 1);
+        let spare = has_spare_node.then_some(nodes + 1);
         let keys = [4, 12, 12, 12, 40, 40, 40, 200][roll(seed, "keys", 0) as usize % 8];
         let group = |_| Group {
             placement: Placement::new((1..=INITIAL_NODES).collect()),
@@ -82,7 +88,7 @@ impl Shared {
         };
 
         let state = State {
-            groups: (0..workload.groups).map(group).collect(),
+            groups: (0..shape.groups).map(group).collect(),
             nodes: (1..=nodes).collect(),
             spare,
             is_replacing: false,
@@ -92,8 +98,8 @@ impl Shared {
             crashes: Vec::new(),
             processes: Default::default(),
         };
-        let cluster = cluster::Shared::new(&Workload { nodes: spare.unwrap_or(nodes), ..workload.clone() }, seed);
-        Rc::new(Shared { cluster, seed, keys, state: RefCell::new(state) })
+        let cluster = cluster::Shared::new(ClusterShape { nodes: spare.unwrap_or(nodes), ..shape }, seed);
+        Rc::new(Shared { cluster, segments: split(steps), has_spare_node, seed, keys, state: RefCell::new(state) })
     }
 
     pub(super) fn with<R>(&self, body: impl FnOnce(&mut State) -> R) -> R {
@@ -109,7 +115,7 @@ impl Shared {
     }
 
     pub(super) fn groups(&self) -> std::ops::Range<usize> {
-        0..self.cluster.workload.groups.into()
+        0..self.cluster.shape.groups.into()
     }
 
     pub(super) fn nodes(&self) -> Vec<u8> {
@@ -130,7 +136,7 @@ impl Shared {
     /// Returns the only node that may discard the group's data. There is none if nodes are wiped, because the two
     /// faults together could destroy the last copy.
     pub(super) fn discarding(&self, group: usize) -> Option<u8> {
-        (self.cluster.workload.new_disk_percent == 0).then_some(1 + group as u8 % INITIAL_NODES)
+        (!self.has_spare_node).then_some(1 + group as u8 % INITIAL_NODES)
     }
 
     /// Returns the group's state in the part of a node's log that survives a power loss.

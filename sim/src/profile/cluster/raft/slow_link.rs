@@ -179,7 +179,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>) {
     if !random.one_in(SEEDS_ONE_IN) {
         return;
     }
-    let net = SimNet::new(DRIVER_ADDRESS, shared.cluster.workload.nodes);
+    let net = SimNet::new(DRIVER_ADDRESS, shared.cluster.shape.nodes);
     let (leader, follower) = stabilize(env, shared, net);
     let write = |salt, ballast_bytes| Request::Write { group: GROUP, salt, ballast_bytes }.send(net, leader);
     let generation = || shared.process(follower).map(|process| process.node.store(GROUP).generation());
