@@ -6,6 +6,7 @@
 //! generated, and decodes a case once, before it runs. `profile` re-exports these items at their released paths.
 
 pub(crate) mod cluster;
+pub(crate) mod engine;
 pub(crate) mod node;
 mod profile;
 pub mod redis;

@@ -2,8 +2,8 @@
 //!
 //! Called by their clients, and by their processes when they open and close the database.
 
-use super::engine::case::COLD_DIR;
 use super::engine::value::{KeyId, Keys, Stamp, StepId, decode};
+use super::engine::workload::COLD_DIR;
 use super::shared::{Shared, State, Subject, is_permanent};
 use crate::check::durability::{self, Content, Recovered};
 use crate::check::history::{Commit, Ending, History, Promise, Sight, Stop, Time, View};

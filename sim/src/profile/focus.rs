@@ -2,7 +2,7 @@
 //!
 //! Each focus gets one seed in ten. Four are common to the profiles that use this file, and a profile may add its own.
 
-use super::steps::Work;
+use super::steps::{Ending, Step, add_reopens};
 use super::table::Combination;
 use crate::{FaultConfig, Rate, Schedule, WorldConfig, roll};
 use std::collections::BTreeSet;
@@ -62,12 +62,12 @@ pub(super) fn is_mixed(seed: u64, own: usize) -> bool {
 }
 
 /// Picks a focus for `seed` from the common ones and the profile's `own`. A common focus is applied to the world and
-/// workload here.
-pub(super) fn focus<W: Work, Own: Copy>(
+/// steps here.
+pub(super) fn focus<Op, Own: Copy>(
     seed: u64,
     own: &[Own],
     world: &mut WorldConfig,
-    workload: &mut W,
+    steps: &mut Vec<Step<Op, impl Ending>>,
 ) -> Focus<Own> {
     let mut shares = vec![Focus::DamageAtRest, Focus::PowerLosses, Focus::Threads, Focus::FailingDisk];
     shares.extend(own.iter().copied().map(Focus::Own));
@@ -85,7 +85,7 @@ pub(super) fn focus<W: Work, Own: Copy>(
                 CorruptionKind::MisdirectedWrite => faults.misdirected = rate,
                 CorruptionKind::LostWrite => faults.lost_write = rate,
             }
-            workload.reopen_often(seed);
+            add_reopens(steps, seed);
         }
         Focus::PowerLosses => {
             faults.crash = one_of(seed, [10, 25]);

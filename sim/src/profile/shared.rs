@@ -6,7 +6,7 @@
 //! all subjects share: the plan, progress and recorded errors.
 
 use super::Counts;
-use super::steps::{Ending, Segment, StepId, Work, segments};
+use super::steps::{Ending, Segment, Step, StepId, split};
 use crate::check::errors::Complaint;
 use crate::check::evidence::{Stop, Time};
 use crate::runtime::env::tell;
@@ -22,15 +22,14 @@ const STEPS_AFTER_WRITE_FAILURE: u32 = 2;
 /// How many times to try an operation that fails with transient errors.
 pub(super) const ATTEMPTS: u32 = 6;
 
-/// The shutdown type in `S`'s workload.
-pub(super) type End<S> = <<S as Subject>::Workload as Work>::End;
-/// The client operation type in `S`'s workload.
-pub(super) type Op<S> = <<S as Subject>::Workload as Work>::Op;
-
 /// The system under test, with its profile-specific run state.
 pub(super) trait Subject: Sized + 'static {
     /// The workload type.
-    type Workload: Work;
+    type Workload: Clone;
+    /// A client operation.
+    type Op: Clone + std::fmt::Debug;
+    /// How a process ends.
+    type End: Ending;
     /// The record of client calls and their results.
     type History;
     /// Profile-specific constant data.
@@ -42,6 +41,9 @@ pub(super) trait Subject: Sized + 'static {
     const NAME: &'static str;
     /// Maximum number of times that one process opens the subject.
     const OPENINGS_MAX: u32;
+
+    /// Returns the steps of `workload`.
+    fn steps(workload: &Self::Workload) -> &[Step<Self::Op, Self::End>];
 
     /// Returns the initial state for running `workload`.
     fn begin(workload: &Self::Workload) -> (Self::Fixed, Self::History, Self::Own);
@@ -63,7 +65,7 @@ pub(super) trait Subject: Sized + 'static {
     fn finish(env: &SimEnv, shared: &Shared<Self>);
 
     /// Called between two processes if the first one finished its segment.
-    fn between(_harness: &mut Harness, _shared: &Shared<Self>, _end: End<Self>) {}
+    fn between(_harness: &mut Harness, _shared: &Shared<Self>, _end: Self::End) {}
 
     /// Runs before the last incarnation, when the faults have stopped.
     fn before_last() {}
@@ -91,7 +93,7 @@ pub(super) trait Subject: Sized + 'static {
 /// Data that stays constant during a run.
 pub(super) struct Plan<S: Subject> {
     pub(super) workload: S::Workload,
-    pub(super) segments: Vec<Segment<Op<S>, End<S>>>,
+    pub(super) segments: Vec<Segment<S::Op, S::End>>,
     pub(super) fixed: S::Fixed,
 }
 
@@ -132,7 +134,7 @@ impl<S: Subject> Clone for Shared<S> {
 impl<S: Subject> Shared<S> {
     pub(super) fn new(workload: &S::Workload) -> Shared<S> {
         let (fixed, history, own) = S::begin(workload);
-        let plan = Plan { workload: workload.clone(), segments: segments(workload), fixed };
+        let plan = Plan { workload: workload.clone(), segments: split(S::steps(workload)), fixed };
         let state = State {
             history,
             stop: None,
@@ -221,7 +223,7 @@ impl<S: Subject> Shared<S> {
         &self,
         env: &SimEnv,
         client: impl Fn() -> C,
-        step: fn(&mut C, StepId, &Op<S>),
+        step: fn(&mut C, StepId, &S::Op),
     ) {
         let spawn = |number| {
             let shared = self.clone();
@@ -236,7 +238,7 @@ impl<S: Subject> Shared<S> {
     }
 
     /// Runs `client`'s remaining steps in the current segment.
-    fn each_step(&self, client: usize, mut step: impl FnMut(StepId, &Op<S>)) {
+    fn each_step(&self, client: usize, mut step: impl FnMut(StepId, &S::Op)) {
         let mut steps_since_failure = 0;
         loop {
             let next = self.with(|state| {

@@ -4,8 +4,8 @@
 //! must reach before any continues. After a crash each client continues after its interrupted step, so every step runs
 //! at most once and every written value is unique.
 //!
-//! A profile defines its operations and the ways its process can exit, and implements [`Work`]. This module counts
-//! steps, removes them, and splits them into *segments*, the steps between two barriers.
+//! A profile defines its operations and the ways its process can exit, and the form that its cases store implements
+//! [`Work`]. This module counts steps, removes them, and splits them into *segments*, the steps between two barriers.
 
 pub use crate::check::value::StepId;
 
@@ -102,12 +102,7 @@ pub trait Work: Clone + 'static {
 
     /// Adds a few closes and reopens, chosen by `seed`.
     fn reopen_often(&mut self, seed: u64) {
-        let mut random = Salted::new(seed ^ 0x7265_6f70_656e);
-        let steps = self.steps_mut();
-        for _ in 0..2 + random.below(5) {
-            let at = random.below(steps.len() as u64 + 1) as usize;
-            steps.insert(at, Step::Reopen(Self::End::default()));
-        }
+        add_reopens(self.steps_mut(), seed);
     }
 }
 
@@ -137,8 +132,17 @@ pub(super) fn client_count<Op, End>(steps: &[Step<Op, End>]) -> u8 {
     clients.max().unwrap_or(0)
 }
 
+/// Inserts a few clean closes, at positions chosen by `seed`.
+pub(super) fn add_reopens<Op, End: Ending>(steps: &mut Vec<Step<Op, End>>, seed: u64) {
+    let mut random = Salted::new(seed ^ 0x7265_6f70_656e);
+    for _ in 0..2 + random.below(5) {
+        let at = random.below(steps.len() as u64 + 1) as usize;
+        steps.insert(at, Step::Reopen(End::default()));
+    }
+}
+
 /// Returns the operations of all clients, in order.
-pub(super) fn ops_mut<Op, End>(steps: &mut [Step<Op, End>]) -> impl Iterator<Item = &mut Op> {
+pub(crate) fn ops_mut<Op, End>(steps: &mut [Step<Op, End>]) -> impl Iterator<Item = &mut Op> {
     steps.iter_mut().filter_map(|step| if let Step::Client { op, .. } = step { Some(op) } else { None })
 }
 

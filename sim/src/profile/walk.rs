@@ -4,8 +4,8 @@
 //! positions are valid, and that an iterator stops after an error.
 
 use super::database::Database;
-use super::engine::case::{Scan, Walk};
 use super::engine::value::{KeyId, Keys, Stamp, StepId};
+use super::engine::workload::{Scan, Walk};
 use super::shared::Shared;
 use crate::SimEnv;
 use crate::check::history::Sight;

@@ -56,7 +56,8 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(&combination, planted);
     let mut workload = generate::workload(&combination, 100);
 
-    focus::<_, ()>(seed, &[], &mut world, &mut workload);
+    let own_focuses: [(); 0] = [];
+    focus(seed, &own_focuses, &mut world, &mut workload.steps);
     // Cap stalls at 1,000 background intervals, or the background thread's wakeups would dominate the run.
     world.faults.stall_ns_max = world.faults.stall_ns_max.min(workload.options.background_us * 1_000_000);
     Case::new(world, Workload::Aof(workload))

@@ -1,6 +1,6 @@
 //! The process under test: opens the log, checks recovery, serves the clients, and exits cleanly or uncleanly.
 
-use super::case::{End, Follower, Workload};
+use super::case::{End, Follower, Op, Step, Workload};
 use super::client::Client;
 use super::reader::{self, Reading};
 use super::shared::{Own, Shared, State, latest, retained};
@@ -29,12 +29,18 @@ pub(super) fn config(shared: &Shared) -> AofConfig {
 
 impl common::Subject for Subject {
     type Workload = Workload;
+    type Op = Op;
+    type End = End;
     type History = History;
     type Fixed = ();
     type Own = Own;
 
     const NAME: &'static str = "log";
     const OPENINGS_MAX: u32 = 3;
+
+    fn steps(workload: &Workload) -> &[Step] {
+        &workload.steps
+    }
 
     fn begin(workload: &Workload) -> ((), History, Own) {
         ((), History::new(), Own::new(&workload.options))

@@ -3,7 +3,7 @@
 use super::workload::{ClusterOp, ClusterShape, ClusterWorkload};
 use crate::base::chooser::Salted;
 use crate::check::linear::Call;
-use crate::profile::engine::case::End;
+use crate::profile::engine::workload::End;
 use crate::profile::steps::Step;
 use crate::{FaultConfig, Rate, WorldConfig, roll};
 use std::collections::BTreeSet;

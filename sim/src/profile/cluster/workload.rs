@@ -1,7 +1,7 @@
 //! The workload of a cluster with fixed membership as plain data, and the settings that it shares with `raft`.
 
 use crate::check::linear::Call;
-use crate::profile::engine::case::End;
+use crate::profile::engine::workload::End;
 use crate::profile::steps::Step;
 
 /// The sizes of a cluster and of its nodes.

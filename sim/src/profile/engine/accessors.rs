@@ -3,27 +3,18 @@
 //! **Invariant:** after a recovery, all ways to read agree with the full scan that the durability oracle checks.
 
 use super::Shared;
-use super::case::{Op, Workload};
-use super::generate::scatter_as;
 use super::mirrored_db::Opened;
-use super::mode::StepMode;
 use super::repair::values_can_vanish;
 use crate::SimEnv;
-use crate::base::chooser::Salted;
 use crate::host::block_on;
 use aidb::{AsyncKeyspace, DbIterator, Engine, Entry, Keyspace, ReadOnly, Readable, Result, TransactionOptions, Value};
 use std::collections::BTreeMap;
 
 pub(super) type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Adds the step that turns these checks on.
-pub(super) fn enable(workload: &mut Workload, seed: u64) {
-    scatter_as(StepMode::Accessors, workload, &mut Salted::new(seed), [Op::Verify]);
-}
-
 pub(super) fn check_recovered(shared: &Shared, opened: &Opened) {
     let workload = &shared.plan().workload;
-    if !StepMode::Accessors.occurs_in(workload) {
+    if !workload.checks_accessors {
         return;
     }
 

@@ -6,7 +6,6 @@
 //! **Invariant:** every result and report matches the model, and a corrupt blob costs exactly the keys that are listed.
 
 use super::accessors::{Expected, Model};
-use super::mode::StepMode;
 use super::trials::may_lack_space;
 use super::{Shared, merge_trial, serde_trial};
 use crate::base::chooser::Salted;
@@ -29,7 +28,7 @@ const TTL: Duration = Duration::from_secs(1 << 30);
 
 pub(super) fn run(env: &SimEnv, shared: &Shared) {
     let workload = &shared.plan().workload;
-    if !StepMode::Accessors.occurs_in(workload) || shared.failed() || may_lack_space(env) {
+    if !workload.checks_accessors || shared.failed() || may_lack_space(env) {
         return;
     }
 

@@ -4,8 +4,8 @@
 //! after an error, and leaves the rest to the checkers.
 
 use super::async_client::{AsyncStep, HeldSnapshot};
-use super::case::{Level, Op, Scan, Write};
 use super::mirrored_db::{Change, Opened};
+use super::workload::{EngineOp, Level, Op, Scan, Write};
 use super::{Shared, backups, read_only};
 use crate::SimEnv;
 use crate::check::history::{Promise, Sight};
@@ -31,17 +31,17 @@ impl Client {
         Client { env, opened, shared, snapshot: None, async_snapshot: None }
     }
 
-    pub(super) fn step(&mut self, id: StepId, op: &Op) {
+    pub(super) fn step(&mut self, id: StepId, op: &EngineOp) {
         let shared = &self.shared;
         let engine = &self.opened.engine;
         shared.check_expiry_clock(engine);
-        if let Some(step) = AsyncStep::new(shared, &self.opened, id)
-            && step.run(op, &mut self.async_snapshot)
+        if let Some(step) = AsyncStep::new(shared, &self.opened, id, op.api)
+            && step.run(&op.call, &mut self.async_snapshot)
         {
             return;
         }
 
-        match op {
+        match &op.call {
             Op::Write { writes, level } => self.write(id, writes, *level),
             Op::Get { key, snapshot } => self.get(id, &[*key], false, *snapshot),
             Op::GetMany { keys, snapshot } => self.get(id, keys, true, *snapshot),

@@ -3,13 +3,11 @@
 //! Every seed disables some kinds of operations completely and weighs the others at random. A run of only writes and
 //! flushes goes deeper than an even mix of everything.
 
-use super::case::{End, EngineOptions, Level, Op, Scan, Step, Walk, Workload, Write};
 use super::mirrored_db::CHUNK_BYTES;
-use super::mode::StepMode;
+use super::workload::{End, EngineOp, EngineOptions, EngineWorkload, Level, Op, Scan, Step, Walk, Write};
 use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
 use crate::profile::steps;
-use crate::profile::steps::Work;
 use crate::profile::table::Combination;
 
 /// A value size that exceeds the WAL buffer.
@@ -107,7 +105,7 @@ struct Mix {
 }
 
 /// Builds the workload for `seed`.
-pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
+pub(super) fn workload(combination: &Combination, steps_max: u64) -> EngineWorkload {
     let mut random = Salted::new(combination.seed ^ 0x776f_726b_6c6f_6164);
     let key_shape = KeyShape::generate(&mut random);
     let keys = combination.get("keys");
@@ -117,9 +115,17 @@ pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
     let count = 10 + random.below(steps_max);
     let reopen_one_in = combination.get("reopen_one_in");
     let readers = if clients > 1 { random.below(clients) } else { 0 };
-    let op = |random: &mut Salted, client| op(random, &mix, client < readers);
+    let op = |random: &mut Salted, client| EngineOp::from(op(random, &mix, client < readers));
     let steps = steps::generate(&mut random, 0..count as u32, clients, reopen_one_in, End::generate, op);
-    let mut workload = Workload { options, key_shape, keys: keys as KeyId, steps };
+    let mut workload = EngineWorkload {
+        options,
+        key_shape,
+        keys: keys as KeyId,
+        steps,
+        has_disk_limit: false,
+        checks_accessors: false,
+        map: None,
+    };
     make_chunks(&mut workload, combination);
     make_merges(&mut workload, combination);
     delete_ranges(&mut workload.steps, &mix, combination);
@@ -128,13 +134,13 @@ pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
 }
 
 /// Turns some writes into runs of chunks with adjacent keys.
-fn make_chunks(workload: &mut Workload, combination: &Combination) {
+fn make_chunks(workload: &mut EngineWorkload, combination: &Combination) {
     let mut random = Salted::new(combination.seed ^ 0x63_6875_6e6b);
     if !combination.has("chunks") {
         return;
     }
 
-    for op in steps::ops_mut(&mut workload.steps) {
+    for op in calls_mut(&mut workload.steps) {
         if let Op::Write { writes, .. } = op
             && random.one_in(3)
         {
@@ -144,16 +150,21 @@ fn make_chunks(workload: &mut Workload, combination: &Combination) {
     }
 }
 
+/// Returns the calls of all clients, in order.
+fn calls_mut(steps: &mut [Step]) -> impl Iterator<Item = &mut Op> {
+    steps::ops_mut(steps).map(|op| &mut op.call)
+}
+
 /// Returns the writes of all batches, in order.
 fn writes_mut(steps: &mut [Step]) -> impl Iterator<Item = &mut Write> {
-    steps::ops_mut(steps).filter_map(|op| if let Op::Write { writes, .. } = op { Some(writes) } else { None }).flatten()
+    calls_mut(steps).filter_map(|op| if let Op::Write { writes, .. } = op { Some(writes) } else { None }).flatten()
 }
 
 /// In half of the workloads, turns gets and scans into multi-gets.
 fn make_multi_gets(steps: &mut [Step], mix: &Mix, combination: &Combination) {
     let mut random = Salted::new(combination.seed ^ 0x6d61_6e79);
     let percent = combination.get("multi_get_percent");
-    for op in steps::ops_mut(steps) {
+    for op in calls_mut(steps) {
         if let Op::Get { snapshot, .. } | Op::Scan { snapshot, .. } = *op
             && random.below(100) < percent
         {
@@ -165,7 +176,7 @@ fn make_multi_gets(steps: &mut [Step], mix: &Mix, combination: &Combination) {
 }
 
 /// Turns some puts into merges, in half of the workloads.
-fn make_merges(workload: &mut Workload, combination: &Combination) {
+fn make_merges(workload: &mut EngineWorkload, combination: &Combination) {
     let mut random = Salted::new(combination.seed ^ 0x006d_6572_6765);
     let percent = combination.get("merge_percent");
     for write in writes_mut(&mut workload.steps) {
@@ -210,7 +221,7 @@ fn range(random: &mut Salted, mix: &Mix) -> Write {
 
 /// Adds a few ingests and range compactions to half of the workloads, and many of one kind to some. If `stacked` is
 /// set, adds many overlapping ingests to fill several levels, and compacts level 0 after every flush.
-pub(super) fn make_ingests(workload: &mut Workload, combination: &Combination, stacked: bool) {
+pub(super) fn make_ingests(workload: &mut EngineWorkload, combination: &Combination, stacked: bool) {
     let mut random = Salted::new(combination.seed ^ 0x696e_6765_7374);
     if !combination.has("ingests") && !stacked {
         return;
@@ -224,7 +235,7 @@ pub(super) fn make_ingests(workload: &mut Workload, combination: &Combination, s
         options.l0_compaction_files = 1;
         options.tiered = 0;
         options.twin_memtable_bytes = 0;
-        for op in steps::ops_mut(&mut workload.steps).filter(|op| **op == Op::Compact) {
+        for op in calls_mut(&mut workload.steps).filter(|op| **op == Op::Compact) {
             *op = Op::Flush;
         }
     }
@@ -250,12 +261,12 @@ pub(super) fn make_ingests(workload: &mut Workload, combination: &Combination, s
 }
 
 /// Makes one client ingest repeatedly while two others alternate between taking a snapshot and scanning it.
-pub(super) fn watch_ingests(workload: &mut Workload) {
+pub(super) fn watch_ingests(workload: &mut EngineWorkload) {
     let keys = workload.keys;
     // Ingests require a single keyspace.
     workload.options.twin_memtable_bytes = 0;
     for step in &mut workload.steps {
-        let Step::Client { id, client, op } = step else { continue };
+        let Step::Client { id, client, op: EngineOp { call: op, .. } } = step else { continue };
         *client = (*id % 3) as u8;
         let is_even_round = *id / 3 % 2 == 0;
         match (*client, is_even_round) {
@@ -271,33 +282,28 @@ pub(super) fn watch_ingests(workload: &mut Workload) {
     }
 }
 
-/// Inserts each of `ops` as a new step, at a random position and for a random client.
-fn scatter(workload: &mut Workload, random: &mut Salted, ops: impl IntoIterator<Item = Op>) {
-    scatter_as(StepMode::Blocking, workload, random, ops);
-}
-
-/// Like [`scatter`], for steps of the given `mode`.
-pub(super) fn scatter_as(
-    mode: StepMode,
-    workload: &mut Workload,
+/// Inserts each of `ops` as a new step, at a random position and for a random client. Returns the first one's ID.
+pub(crate) fn scatter(
+    workload: &mut EngineWorkload,
     random: &mut Salted,
-    ops: impl IntoIterator<Item = Op>,
-) {
+    ops: impl IntoIterator<Item = impl Into<EngineOp>>,
+) -> StepId {
     let clients = workload.clients();
     let ids = workload.steps.iter().map(|step| match step {
-        Step::Client { id, .. } => StepMode::untagged(*id) + 1,
+        Step::Client { id, .. } => id + 1,
         Step::Reopen(_) => 0,
     });
-    let first: StepId = ids.max().unwrap_or(0);
+    let first = ids.max().unwrap_or(0);
     for (id, op) in (first..).zip(ops) {
         let at = random.below(workload.steps.len() as u64 + 1) as usize;
         let client = random.below(clients.max(1).into()) as u8;
-        workload.steps.insert(at, Step::Client { id: mode.tag(id), client, op });
+        workload.steps.insert(at, Step::Client { id, client, op: op.into() });
     }
+    first
 }
 
 /// Adds a few checkpoints, backups and read-only views to half of the workloads, and many of one kind to some.
-pub(super) fn make_copies(workload: &mut Workload, combination: &Combination) {
+pub(super) fn make_copies(workload: &mut EngineWorkload, combination: &Combination) {
     let mut random = Salted::new(combination.seed ^ 0x636f_7069_6573);
     if !combination.has("copies") {
         return;
@@ -315,7 +321,7 @@ pub(super) fn make_copies(workload: &mut Workload, combination: &Combination) {
 }
 
 /// Adds verifications to half of the workloads, to catch files left by failed work before the next open removes them.
-pub(super) fn verify_often(workload: &mut Workload, combination: &Combination) {
+pub(super) fn verify_often(workload: &mut EngineWorkload, combination: &Combination) {
     let mut random = Salted::new(combination.seed ^ 0x7665_7269_6679);
     if random.one_in(2) {
         let count = 4 + random.below(12);
@@ -325,7 +331,7 @@ pub(super) fn verify_often(workload: &mut Workload, combination: &Combination) {
 
 /// In half of the workloads, keeps all data in the last log segment as consecutive synced commits, so that corruption
 /// hits there.
-pub(super) fn stay_in_log(workload: &mut Workload, combination: &Combination) {
+pub(super) fn stay_in_log(workload: &mut EngineWorkload, combination: &Combination) {
     let mut random = Salted::new(combination.seed ^ 0x7374_6179);
     if random.below(2) == 0 {
         return;
@@ -333,11 +339,13 @@ pub(super) fn stay_in_log(workload: &mut Workload, combination: &Combination) {
 
     workload.options.memtable_bytes = 64 << 10;
     workload.options.wal_segment_bytes = 64 << 10;
-    workload.steps.retain(|step| !matches!(step, Step::Reopen(_) | Step::Client { op: Op::Flush | Op::Compact, .. }));
+    workload
+        .steps
+        .retain(|step| matches!(step, Step::Client { op, .. } if !matches!(op.call, Op::Flush | Op::Compact)));
     for step in &mut workload.steps {
         if let Step::Client { client, op, .. } = step {
             *client = 0;
-            if let Op::Write { level, .. } = op {
+            if let Op::Write { level, .. } = &mut op.call {
                 *level = Level::Sync;
             }
         }
@@ -346,10 +354,10 @@ pub(super) fn stay_in_log(workload: &mut Workload, combination: &Combination) {
 }
 
 /// Makes clients write to the OS without syncing, while the WAL rolls through small segments.
-pub(super) fn use_unsynced_writes(workload: &mut Workload) {
+pub(super) fn use_unsynced_writes(workload: &mut EngineWorkload) {
     workload.options.wal_segment_bytes = 8 << 10;
-    for step in &mut workload.steps {
-        if let Step::Client { op: Op::Write { level, .. }, .. } = step {
+    for op in calls_mut(&mut workload.steps) {
+        if let Op::Write { level, .. } = op {
             *level = Level::Os;
         }
     }
@@ -360,7 +368,7 @@ pub(super) fn use_unsynced_writes(workload: &mut Workload) {
 ///
 /// Returns whether TTLs were added. The timing of expiry and compaction depends on more than the
 /// workload, so two runs with different options may give different answers.
-pub(super) fn add_expiry_or_filter(workload: &mut Workload, combination: &Combination) -> bool {
+pub(super) fn add_expiry_or_filter(workload: &mut EngineWorkload, combination: &Combination) -> bool {
     let mut random = Salted::new(combination.seed ^ 0x6661_6465);
     let expire = combination.has("ttl");
     let filter = combination.get("mirror_or_filter") == 3;
@@ -383,8 +391,8 @@ pub(super) fn add_expiry_or_filter(workload: &mut Workload, combination: &Combin
 }
 
 /// Turns some steps into snapshots and compactions, and all other reads into reads through the snapshots.
-fn read_through_snapshots(workload: &mut Workload, random: &mut Salted) {
-    for op in steps::ops_mut(&mut workload.steps) {
+fn read_through_snapshots(workload: &mut EngineWorkload, random: &mut Salted) {
+    for op in calls_mut(&mut workload.steps) {
         match random.choose(&REWRITES) {
             Rewrite::Compact => *op = Op::Compact,
             Rewrite::Snapshot => *op = Op::Snapshot,

@@ -5,9 +5,8 @@
 //! times.
 
 use super::async_client::AsyncHandles;
-use super::case::{EngineOptions, Workload};
-use super::mode::StepMode;
 use super::prefixes;
+use super::workload::{Api, EngineOptions, EngineWorkload};
 use crate::SimEnv;
 use crate::check::events::Told;
 use crate::check::format_markers;
@@ -51,7 +50,7 @@ pub(super) enum Change<'a> {
 
 impl Opened {
     /// Opens the database. Some options vary with `opening`, the number of earlier recoveries.
-    pub(super) fn open(env: &SimEnv, workload: &Workload, opening: u64) -> aidb::Result<Opened> {
+    pub(super) fn open(env: &SimEnv, workload: &EngineWorkload, opening: u64) -> aidb::Result<Opened> {
         let options = &workload.options;
         let event_log = options.listener.then(Told::default);
         let listener = event_log.as_ref().map(Told::listener);
@@ -64,7 +63,7 @@ impl Opened {
                 builder = builder.prefix_filter(keyspace, filter);
             }
         }
-        if !StepMode::Async.occurs_in(workload) && !StepMode::Cancelled.occurs_in(workload) {
+        if workload.ops().all(|op| op.api == Api::Blocking) {
             return Ok(Opened { event_log, ..Opened::with_twin(builder.open_in(env.clone())?, options)? });
         }
 

@@ -5,9 +5,9 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `case.rs` | the workload as plain data |
+//! | `workload.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload |
-//! | `mode.rs`, `prefixes.rs` | how a step is executed; prefix filters |
+//! | `prefixes.rs` | prefix filters |
 //! | `process.rs` | the process under test |
 //! | `client.rs` | one client |
 //! | `async_client/` | its steps through `AsyncDb`, with cancellation |
@@ -21,20 +21,18 @@
 //! | `accessors.rs`, `api_trial.rs` | every read call after a recovery; the calls and options that steps cannot express |
 //! | `merge_trial.rs`, `serde_trial.rs` | the built-in merge operators; the write check of typed maps |
 //! | `operator_trial.rs` | interrupted repairs and quarantines, and wrong cold directories |
-//! | `meta.rs` | one log under many options |
+//! | `answers.rs` | the runs that [`meta`] compares |
 
 mod accessors;
+pub(crate) mod answers;
 mod api_trial;
 mod async_client;
 mod background_jobs;
 mod backups;
-pub mod case;
 mod client;
-pub(super) mod generate;
+pub(crate) mod generate;
 mod merge_trial;
-pub mod meta;
 mod mirrored_db;
-mod mode;
 mod operator_trial;
 mod prefixes;
 mod process;
@@ -45,10 +43,12 @@ mod serde_trial;
 mod trials;
 mod typed;
 mod watches;
+pub(crate) mod workload;
 
 /// Keeps the module path used by earlier releases.
 #[doc(hidden)]
 pub use crate::check::value;
+pub use crate::compat::engine::{case, meta, run};
 pub(super) use trials::may_lack_space;
 
 pub(crate) use typed::MAP_PLANTED_BUGS;
@@ -56,14 +56,17 @@ pub(crate) use typed::MAP_PLANTED_BUGS;
 use super::database::DatabaseState;
 use super::focus::{Focus, focus, is_mixed, one_of, world};
 use super::table::{Table, rows};
-use super::{Run, Workload, drive, shared as common};
-use crate::case::Case;
-use crate::{Rate, roll};
+use super::{Run, drive, shared as common};
+use crate::{Rate, WorldConfig, roll};
 use std::collections::BTreeSet;
+use workload::EngineWorkload;
 
 /// Coverage points of library features that no server uses.
 pub(crate) const LIBRARY_MARKS: &[&str] =
     &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered", "map.job_resumed"];
+
+/// The smallest memtable size that allows sliced compaction. Workloads with this size run under a disk limit.
+const SLICED_MEMTABLE_BYTES_MIN: usize = 32 << 10;
 
 /// The plan and mutable state that a run's fibers share.
 type Shared = common::Shared<Subject>;
@@ -104,15 +107,15 @@ const FOCUSES: [EngineFocus; 3] =
 pub(crate) const TABLE: Table = Table {
     name: "engine",
     rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::ENGINE_OPTIONS, rows::ENGINE].concat(),
-    is_mixed: |seed| is_mixed(seed, FOCUSES.len()) && !typed::has_turn(seed),
+    is_mixed: |seed| is_mixed(seed, FOCUSES.len()) && typed::options_of(seed).is_none(),
 };
 
-/// Builds the case for `seed`.
-pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
+/// Generates the world and the workload of `seed`.
+pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, EngineWorkload) {
     let combination = TABLE.combination(seed);
     let mut world = world(&combination, planted);
     let mut workload = generate::workload(&combination, 120);
-    match focus(seed, &FOCUSES, &mut world, &mut workload) {
+    match focus(seed, &FOCUSES, &mut world, &mut workload.steps) {
         Focus::DamageAtRest => generate::stay_in_log(&mut workload, &combination),
         Focus::Own(EngineFocus::StackedIngests) => generate::make_ingests(&mut workload, &combination, true),
         Focus::Own(EngineFocus::WatchedIngests) => generate::watch_ingests(&mut workload),
@@ -139,22 +142,15 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     }
     prefixes::add_scans(&mut workload, &combination);
     async_client::convert_clients(&mut workload, &combination);
-    if combination.has("accessors") {
-        accessors::enable(&mut workload, seed);
-    }
-    if typed::has_turn(seed) {
-        typed::enable(&mut workload, seed);
-    }
-    Case::new(world, Workload::Engine(workload))
+    workload.checks_accessors = combination.has("accessors");
+    workload.map = typed::options_of(seed);
+    workload.has_disk_limit = workload.options.memtable_bytes == SLICED_MEMTABLE_BYTES_MIN;
+    (world, workload)
 }
 
-/// Runs a case.
-pub fn run(case: &Case) -> Run {
-    let Workload::Engine(workload) = &case.workload else { panic!("unexpected workload for profile {}", case.profile) };
-    if let Some(run) = typed::run(&case.world, workload) {
-        return run;
-    }
-    drive::run::<Subject>(&case.world, workload)
+/// Runs `workload` in `world`.
+pub(crate) fn run_workload(world: &WorldConfig, workload: &EngineWorkload) -> Run {
+    if workload.map.is_some() { typed::run(world, workload) } else { drive::run::<Subject>(world, workload) }
 }
 
 /// Marker type for the engine as the system under test.

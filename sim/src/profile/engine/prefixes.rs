@@ -2,9 +2,8 @@
 //!
 //! The versioned model checks these scans like any other read, because a filter must never change a result.
 
-use super::case::{Op, Scan, Workload};
-use super::generate::{scatter_as, walk};
-use super::mode::StepMode;
+use super::generate::{scatter, walk};
+use super::workload::{EngineOp, EngineWorkload, Op, Scan};
 use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape};
 use crate::profile::table::Combination;
@@ -12,7 +11,7 @@ use aidb::PrefixFilter;
 
 /// Enables prefix filters in a third of the workloads, with narrow scans and with flushes that give them tables to
 /// skip.
-pub(super) fn add_scans(workload: &mut Workload, combination: &Combination) {
+pub(super) fn add_scans(workload: &mut EngineWorkload, combination: &Combination) {
     let mut random = Salted::new(combination.seed ^ 0x7072_6566_6978);
     if !combination.has("prefix_filters") {
         return;
@@ -35,13 +34,14 @@ pub(super) fn add_scans(workload: &mut Workload, combination: &Combination) {
         };
         ops.push(Op::Scan { scan, snapshot: random.one_in(4) });
     }
-    scatter_as(StepMode::PrefixFiltered, workload, &mut random, ops);
+    let ops = ops.into_iter().map(|call| EngineOp { needs_prefix_filters: true, ..call.into() });
+    scatter(workload, &mut random, ops);
 }
 
 /// Returns the prefix filter for the given `opening`. It rotates, so that the database accumulates tables built with
 /// different filters or without one.
-pub(super) fn filter(workload: &Workload, opening: u64) -> Option<PrefixFilter> {
-    if !StepMode::PrefixFiltered.occurs_in(workload) {
+pub(super) fn filter(workload: &EngineWorkload, opening: u64) -> Option<PrefixFilter> {
+    if !workload.ops().any(|op| op.needs_prefix_filters) {
         return None;
     }
 

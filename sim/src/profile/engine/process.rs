@@ -2,11 +2,11 @@
 //!
 //! `serve_once` handles one open of the database, and `finish` handles the final, fault-free one. Both run on fibers.
 
-use super::case::Workload;
 use super::client::Client;
 use super::mirrored_db::{CHUNK_BYTES, Change, Opened};
+use super::workload::{End, EngineOp, EngineWorkload, Step};
 use super::{
-    Own, Shared, State, Subject, accessors, api_trial, async_client, background_jobs, backups, common, meta,
+    Own, Shared, State, Subject, accessors, answers, api_trial, async_client, background_jobs, backups, common,
     operator_trial, race_windows, trials, watches,
 };
 use crate::check::durability::Content;
@@ -22,7 +22,9 @@ use std::time::Duration;
 const LISTENER_TIMEOUT_MS: u32 = 10_000;
 
 impl common::Subject for Subject {
-    type Workload = Workload;
+    type Workload = EngineWorkload;
+    type Op = EngineOp;
+    type End = End;
     type History = History;
     type Fixed = Keys;
     type Own = Own;
@@ -30,7 +32,11 @@ impl common::Subject for Subject {
     const NAME: &'static str = "database";
     const OPENINGS_MAX: u32 = 4;
 
-    fn begin(workload: &Workload) -> (Keys, History, Own) {
+    fn steps(workload: &EngineWorkload) -> &[Step] {
+        &workload.steps
+    }
+
+    fn begin(workload: &EngineWorkload) -> (Keys, History, Own) {
         let mut history = History::default();
         history.fading.filtered = workload.options.filter;
         (workload.keys(), history, Own::default())
@@ -74,7 +80,7 @@ impl common::Subject for Subject {
         }
         let engine = opened.engine.clone();
         shared.finish(&engine, opened.batch([Change::Delete(shared.keys().bytes(0))]));
-        shared.with(|state| meta::note(state, || "the end".into()));
+        shared.with(|state| answers::note(state, || "the end".into()));
         drop(engine);
         shut_down(env, shared, opened, true);
         // Metamorphic runs skip the tests in `trials.rs`, because shrinking the operation log cannot minimize their
@@ -143,9 +149,6 @@ fn shut_down(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
     shared.fail("events", "the listener was not notified that the engine closed".into());
 }
 
-/// A case with this memtable size runs under a disk limit. It is the smallest size that allows sliced compaction.
-const LIMITED_MEMTABLE_BYTES: usize = 32 << 10;
-
 /// Opens the database. Errors are recorded, and transient ones retried.
 fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
     let opening = shared.with(|state| state.counts.recoveries);
@@ -155,7 +158,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
         opened.engine.separate_chunks(CHUNK_BYTES as usize);
     }
     // Leveled and sliced compaction must each continue from the other's tables.
-    if shared.plan().workload.options.memtable_bytes == LIMITED_MEMTABLE_BYTES && opening % 4 != 2 {
+    if shared.plan().workload.has_disk_limit && opening % 4 != 2 {
         opened.engine.set_disk_limit(aidb::lsm::DiskLimit::new(aidb::lsm::DiskLimit::BYTES_MIN));
     }
     Some(opened)
@@ -171,7 +174,7 @@ fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
         return false;
     }
     let visible = opened.engine.visible_seq().0;
-    shared.with(|state| meta::note(state, || format!("opened at {visible} with {content:?}")));
+    shared.with(|state| answers::note(state, || format!("opened at {visible} with {content:?}")));
     shared.verify_recovery(content, visible, |_, _| Ok(()))
 }
 

@@ -10,13 +10,12 @@
 //! `salvage_forgets_moved_tables`, `salvage_takes_named_tables_only`.
 
 use super::Shared;
-use super::case::Op;
+use super::workload::{EngineOp, EngineWorkload, Op};
 use crate::check::durability::Content;
 use crate::check::format_markers;
 use crate::check::text::Text;
 use crate::check::value::StepId;
 use crate::profile::shared::ATTEMPTS;
-use crate::profile::steps::Step;
 use crate::{Fault, SimEnv};
 use aidb::base::hash::hash64;
 use aidb::env::{Disk, Env, read_file, write_file_atomic};
@@ -115,12 +114,12 @@ fn failed_reads(env: &SimEnv) -> usize {
 }
 
 /// Returns whether values can expire or be filtered out, which would invalidate a before-and-after comparison.
-pub(super) fn values_can_vanish(workload: &super::case::Workload) -> bool {
-    let expires = |step: &super::case::Step| match step {
-        Step::Client { op: Op::Write { writes, .. }, .. } => writes.iter().any(|write| write.ttl_us.is_some()),
+pub(super) fn values_can_vanish(workload: &EngineWorkload) -> bool {
+    let expires = |op: &EngineOp| match &op.call {
+        Op::Write { writes, .. } => writes.iter().any(|write| write.ttl_us.is_some()),
         _ => false,
     };
-    workload.options.filter || workload.steps.iter().any(expires)
+    workload.options.filter || workload.ops().any(expires)
 }
 
 fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Result<()> {

@@ -9,7 +9,7 @@
 //! - A close trims the log if every commit is in a table.
 
 use super::Shared;
-use super::case::EngineOptions;
+use super::workload::EngineOptions;
 use crate::base::chooser::Salted;
 use crate::profile::database::state_hash;
 use crate::{Fault, SimEnv};

@@ -16,7 +16,7 @@ use crate::check::history::{Commit, Ending, Sight, Time};
 use crate::check::locks::{Answer, Fault, Mode};
 use crate::check::txn_history::{Txn, TxnEnd};
 use crate::check::value::{KeyId, Stamp, StepId, VALUE_BYTES_MIN, encode};
-use crate::profile::engine::case::{Level, Scan, Walk};
+use crate::profile::engine::workload::{Level, Scan, Walk};
 use crate::profile::walk::{Walker, bounds};
 use aidb::ErrorKind;
 use aidb::env::Env;

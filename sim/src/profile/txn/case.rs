@@ -2,7 +2,7 @@
 
 use super::counter::Way;
 use crate::check::value::{KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
-use crate::profile::engine::case::{End, EngineOptions, Level, Scan, Walk, Write};
+use crate::profile::engine::workload::{End, EngineOptions, Level, Scan, Walk, Write};
 use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};
 

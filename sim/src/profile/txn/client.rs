@@ -7,7 +7,7 @@ use super::{Shared, counter};
 use crate::SimEnv;
 use crate::check::history::Promise;
 use crate::check::value::{KeyId, Stamp, StepId, encode};
-use crate::profile::engine::case::{Level, Write};
+use crate::profile::engine::workload::{Level, Write};
 use crate::profile::walk::Walker;
 use aidb::env::Env;
 use aidb::lsm::{WriteBatch, WriteOptions};

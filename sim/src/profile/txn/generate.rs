@@ -4,8 +4,8 @@ use super::case::{Act, Close, Lock, Manner, Op, Step, Workload};
 use super::counter::Way;
 use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape, VALUE_BYTES_MIN};
-use crate::profile::engine::case::{End, Level, Scan, Write};
 use crate::profile::engine::generate::{durability_weights, options, walk};
+use crate::profile::engine::workload::{End, Level, Scan, Write};
 use crate::profile::steps;
 use crate::profile::table::Combination;
 

@@ -69,7 +69,7 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let mut world = world(&combination, planted);
     let mut workload = generate::workload(&combination, 60);
     let own_focuses: [(); 0] = [];
-    focus(seed, &own_focuses, &mut world, &mut workload);
+    focus(seed, &own_focuses, &mut world, &mut workload.steps);
     Case::new(world, Workload::Txn(workload))
 }
 

@@ -1,6 +1,6 @@
 //! The process under test: opens the database, checks recovery, serves clients and closes.
 
-use super::case::Workload;
+use super::case::{Op, Step, Workload};
 use super::client::Client;
 use super::opened::Opened;
 use super::{Own, Shared, State, Subject, common, counter};
@@ -10,18 +10,25 @@ use crate::check::locks::Locks;
 use crate::check::value::Keys;
 use crate::check::{bank, cycles, serial};
 use crate::profile::database::{Database, DatabaseState, state_hash};
+use crate::profile::engine::workload::End;
 use crate::{Harness, SimEnv, Violation};
 use aidb::lsm::{TransactionOptions, WriteBatch};
 use std::time::Duration;
 
 impl common::Subject for Subject {
     type Workload = Workload;
+    type Op = Op;
+    type End = End;
     type History = History;
     type Fixed = Keys;
     type Own = Own;
 
     const NAME: &'static str = "database";
     const OPENINGS_MAX: u32 = 4;
+
+    fn steps(workload: &Workload) -> &[Step] {
+        &workload.steps
+    }
 
     fn begin(workload: &Workload) -> (Keys, History, Own) {
         (workload.keys(), History::default(), Own::default())

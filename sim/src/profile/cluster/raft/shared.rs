@@ -10,7 +10,7 @@ use crate::check::replicas::Replicas;
 use crate::check::versions::Versions;
 use crate::profile::cluster::shared::{self as cluster, disk};
 use crate::profile::cluster::workload::ClusterShape;
-use crate::profile::engine::case::End;
+use crate::profile::engine::workload::End;
 use crate::profile::steps::{Segment, split};
 use crate::runtime::scheduler::NODES_MAX;
 use crate::{SimEnv, roll};

@@ -1,7 +1,7 @@
 //! The membership and snapshot workload as plain data.
 
 use crate::profile::cluster::workload::ClusterShape;
-use crate::profile::engine::case::End;
+use crate::profile::engine::workload::End;
 use crate::profile::steps::Step;
 
 pub(crate) struct RaftWorkload {

@@ -1,6 +1,6 @@
 //! Runs steps through [`AsyncDb`], alongside clients that use the blocking API on the same database.
 //!
-//! Each client fiber polls its own futures. A [cancelled](StepMode::Cancelled) step drops its future at a
+//! Each client fiber polls its own futures. A [cancelled](Api::Cancelled) step drops its future at a
 //! random await point. Reads and writes enter the same history as blocking ones, so the versioned model and the
 //! durability checker apply unchanged.
 //!
@@ -12,9 +12,8 @@ mod write;
 pub(super) use write::{cancel_close, close};
 
 use super::Shared;
-use super::case::{Op, Step, Workload};
 use super::mirrored_db::Opened;
-use super::mode::StepMode;
+use super::workload::{Api, EngineWorkload, Op, Step};
 use crate::SimEnv;
 use crate::base::chooser::Salted;
 use crate::check::history::Promise;
@@ -30,7 +29,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 /// Moves some or all clients to the async API in a quarter of the workloads, and cancels some of their steps.
-pub(super) fn convert_clients(workload: &mut Workload, combination: &Combination) {
+pub(super) fn convert_clients(workload: &mut EngineWorkload, combination: &Combination) {
     let mut random = Salted::new(combination.seed ^ 0x0061_7379_6e63);
     if !combination.has("async_clients") {
         return;
@@ -39,11 +38,11 @@ pub(super) fn convert_clients(workload: &mut Workload, combination: &Combination
     let blocking_client = random.pick(&[1, u8::MAX]);
     let cancelled_percent = random.pick(&[0, 10, 50]);
     for step in &mut workload.steps {
-        let Step::Client { id, client, .. } = step else { continue };
-        let keeps_filters_on = StepMode::of(*id) == StepMode::PrefixFiltered && random.one_in(2);
+        let Step::Client { client, op, .. } = step else { continue };
+        let keeps_filters_on = op.needs_prefix_filters && random.one_in(2);
         if *client != blocking_client && !keeps_filters_on {
-            let mode = if random.below(100) < cancelled_percent { StepMode::Cancelled } else { StepMode::Async };
-            *id = mode.tag(*id);
+            op.api = if random.below(100) < cancelled_percent { Api::Cancelled } else { Api::Async };
+            op.needs_prefix_filters = false;
         }
     }
 }
@@ -64,17 +63,17 @@ pub(super) struct AsyncStep<'a> {
     opened: &'a Opened,
     handles: &'a AsyncHandles,
     id: StepId,
+    api: Api,
     /// Seeded from the step ID, so that shrinking a case does not change the step's choices.
     random: Salted,
 }
 
 impl<'a> AsyncStep<'a> {
-    /// Returns `None` if step `id` uses the blocking API.
-    pub(super) fn new(shared: &'a Shared, opened: &'a Opened, id: StepId) -> Option<AsyncStep<'a>> {
+    /// Returns `None` if the step uses the blocking API.
+    pub(super) fn new(shared: &'a Shared, opened: &'a Opened, id: StepId, api: Api) -> Option<AsyncStep<'a>> {
         let handles = opened.async_handles.as_ref()?;
         let random = Salted::new(u64::from(id) << 16 | u64::from(shared.keys().count()));
-        let is_async = matches!(StepMode::of(id), StepMode::Async | StepMode::Cancelled);
-        is_async.then_some(AsyncStep { shared, opened, handles, id, random })
+        (api != Api::Blocking).then_some(AsyncStep { shared, opened, handles, id, api, random })
     }
 
     /// Runs `op`, or returns `false` if the caller should run it through the blocking API.
@@ -103,7 +102,7 @@ impl<'a> AsyncStep<'a> {
 
     /// Chooses how many times to poll the next future before dropping it. `None` lets it complete.
     fn polls_max(&mut self) -> Option<u32> {
-        (StepMode::of(self.id) == StepMode::Cancelled).then(|| self.random.pick(&[0, 1, 1, 1, 1, 2, 2, 3]))
+        (self.api == Api::Cancelled).then(|| self.random.pick(&[0, 1, 1, 1, 1, 2, 2, 3]))
     }
 
     /// Drives `future` until it completes, or drops it and returns `None` after `polls_max` polls.

@@ -12,10 +12,9 @@ use crate::check::history::{Ending, Promise};
 use crate::check::value::{StepId, VALUE_BYTES_MIN};
 use crate::host::block_on;
 use crate::profile::engine::Shared;
-use crate::profile::engine::case::{Level, Write};
 use crate::profile::engine::client::{changes_of, note_ttls_committed, note_ttls_started, sights_of};
 use crate::profile::engine::mirrored_db::{Change, Opened};
-use crate::profile::engine::mode::StepMode;
+use crate::profile::engine::workload::{Api, Level, Write};
 use crate::runtime::env::is_damaged;
 use crate::{Fault, FaultEvent, SimEnv};
 use aidb::env::Env;
@@ -23,8 +22,8 @@ use aidb::{AsyncKeyspace, ErrorKind, Transaction, WriteBatch, WriteOptions};
 
 /// Limit on commits with unknown outcomes, because the durability checker tries every ordering of them.
 const UNKNOWN_COMMITS_MAX: usize = 3;
-/// The first step ID for writes issued just before a close. It is higher than any workload step ID.
-const FIRST_CLOSING_ID: StepId = 900_000;
+/// The first step ID for writes issued just before a close. No workload's steps come near it.
+const FIRST_CLOSING_ID: StepId = 3_900_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WriteCall {
@@ -166,7 +165,7 @@ impl<'a> AsyncStep<'a> {
     /// Returns the step that closes the database, or `None` if there are no async handles.
     fn closing(shared: &'a Shared, opened: &'a Opened) -> Option<AsyncStep<'a>> {
         let opening = shared.with(|state| state.counts.recoveries) as StepId;
-        AsyncStep::new(shared, opened, StepMode::Cancelled.tag(FIRST_CLOSING_ID + opening))
+        AsyncStep::new(shared, opened, FIRST_CLOSING_ID + opening, Api::Cancelled)
     }
 }
 

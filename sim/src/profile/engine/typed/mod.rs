@@ -11,12 +11,9 @@ mod client;
 mod evolution;
 mod schema;
 
-use super::case::{Op, Workload};
-use super::generate::scatter_as;
-use super::mode::StepMode;
 use super::repair::{has_injected_corruption, values_can_vanish};
 use super::trials::may_lack_space;
-use crate::base::chooser::Salted;
+use super::workload::{End, EngineOp, EngineWorkload, MapCodec, MapOptions, Step};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::value::Keys;
@@ -34,7 +31,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 const MAP_NAME: &str = "typed";
-const MODES: [StepMode; 3] = [StepMode::PlainMap, StepMode::JsonMap, StepMode::PostcardMap];
+const CODECS: [MapCodec; 3] = [MapCodec::Plain, MapCodec::Json, MapCodec::Postcard];
 const TYPED_ONE_IN: u64 = 6;
 /// The share of the typed runs that include an [`Evolution`].
 const EVOLVING_ONE_IN: u64 = 4;
@@ -52,23 +49,21 @@ pub(crate) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
 
 type Shared = shared::Shared<TypedMap>;
 
-/// Returns whether `seed` uses a typed map.
-pub(super) fn has_turn(seed: u64) -> bool {
-    seed % TYPED_ONE_IN == TYPED_ONE_IN - 1
+/// Returns the options of the typed map, if `seed` uses one.
+pub(super) fn options_of(seed: u64) -> Option<MapOptions> {
+    let turn = seed / TYPED_ONE_IN;
+    let codec = CODECS[(turn % CODECS.len() as u64) as usize];
+    let evolves = turn % EVOLVING_ONE_IN == EVOLVING_ONE_IN - 1;
+    (seed % TYPED_ONE_IN == TYPED_ONE_IN - 1).then_some(MapOptions { codec, evolves })
 }
 
-/// Adds the step that selects a codec.
-pub(super) fn enable(workload: &mut Workload, seed: u64) {
-    let mode = MODES[(seed / TYPED_ONE_IN % MODES.len() as u64) as usize];
-    scatter_as(mode, workload, &mut Salted::new(seed), [Op::Verify]);
-    if seed / TYPED_ONE_IN % EVOLVING_ONE_IN == EVOLVING_ONE_IN - 1 {
-        scatter_as(StepMode::Evolving, workload, &mut Salted::new(seed), [Op::Verify]);
-    }
+/// Runs a workload that uses a typed map.
+pub(super) fn run(world: &WorldConfig, workload: &EngineWorkload) -> Run {
+    drive::run::<TypedMap>(world, workload)
 }
 
-/// Runs the workload if it selects a codec.
-pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Option<Run> {
-    MODES.iter().any(|mode| mode.occurs_in(workload)).then(|| drive::run::<TypedMap>(world, workload))
+fn map_options(shared: &Shared) -> MapOptions {
+    shared.plan().workload.map.expect("the workload uses a typed map")
 }
 
 /// Marker type for a typed map as the system under test.
@@ -81,7 +76,9 @@ struct TypedState {
 }
 
 impl Subject for TypedMap {
-    type Workload = Workload;
+    type Workload = EngineWorkload;
+    type Op = EngineOp;
+    type End = End;
     type History = History;
     type Fixed = Keys;
     type Own = TypedState;
@@ -89,7 +86,11 @@ impl Subject for TypedMap {
     const NAME: &'static str = "typed map";
     const OPENINGS_MAX: u32 = 4;
 
-    fn begin(workload: &Workload) -> (Keys, History, TypedState) {
+    fn steps(workload: &EngineWorkload) -> &[Step] {
+        &workload.steps
+    }
+
+    fn begin(workload: &EngineWorkload) -> (Keys, History, TypedState) {
         (workload.keys(), History::default(), TypedState::default())
     }
 
@@ -106,7 +107,7 @@ impl Subject for TypedMap {
         shared.run_clients(
             env,
             || (Rc::clone(&opened.client), None),
-            |(client, held), id, op| client.step(id, op, held),
+            |(client, held), id, op| client.step(id, &op.call, held),
         );
         shared.failed() || shared.end_opening(|close| opened.shut_down(shared, close))
     }
@@ -149,7 +150,7 @@ impl Database for TypedMap {
 /// Starts the next releases of the evolving application, under the run's faults.
 fn evolve(env: &SimEnv, shared: &Shared) {
     let workload = &shared.plan().workload;
-    if !StepMode::Evolving.occurs_in(workload) {
+    if !map_options(shared).evolves {
         return;
     }
     let batch_bytes = 1 << (env.rand_u64() % 8);
@@ -203,10 +204,10 @@ impl OpenMap {
             }
         }
 
-        let client = match MODES.iter().find(|mode| mode.occurs_in(&shared.plan().workload)) {
-            Some(StepMode::JsonMap) => TypedClient::<Json>::open(shared, &db, &engine),
-            Some(StepMode::PostcardMap) => TypedClient::<Postcard>::open(shared, &db, &engine),
-            _ => TypedClient::<Plain>::open(shared, &db, &engine),
+        let client = match map_options(shared).codec {
+            MapCodec::Json => TypedClient::<Json>::open(shared, &db, &engine),
+            MapCodec::Postcard => TypedClient::<Postcard>::open(shared, &db, &engine),
+            MapCodec::Plain => TypedClient::<Plain>::open(shared, &db, &engine),
         }?;
         Ok(OpenMap { db, engine, client })
     }

@@ -17,25 +17,13 @@
 //! Source: Chen, Cheung, Yiu: Metamorphic Testing (1998); Pebble's `metamorphic` package (options, operation logs).
 
 use super::case::{EngineOptions, Op, Step, Workload};
-use super::{Shared, State, generate};
+use super::encoding::{decode, encode};
 use crate::base::chooser::Salted;
-use crate::check::history::Ending;
-use crate::check::value::VALUE_BYTES_MIN;
-use crate::profile::drive;
+use crate::profile::engine::answers::{Answers, generate_log, random_options, run_log};
 use crate::profile::steps::Work;
-use crate::profile::table::Combination;
 use crate::shrinker::parts;
-use crate::{Violation, WorldConfig};
 use std::collections::BTreeSet;
 use std::fmt;
-
-/// The baseline memtable size, large enough to hold all data.
-const BASELINE_MEMTABLE_BYTES: usize = 1 << 20;
-/// The minimum memtable size for the second keyspace under random options.
-const TWIN_BYTES_MIN: usize = 4 << 10;
-
-/// A run's results in order, and the checker violation, if any.
-type Answers = (Vec<String>, Option<Violation>);
 
 /// An operation log whose results differ between two sets of options.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,112 +40,22 @@ pub struct Difference {
     pub answers: (String, String),
 }
 
-/// Returns the baseline options, which minimize background work: all data fits in the memtable, and compression and
-/// filters are off.
-///
-/// A second keyspace changes sequence numbers, so `twin` decides whether there is one.
-fn baseline(twin: bool) -> EngineOptions {
-    EngineOptions {
-        memtable_bytes: BASELINE_MEMTABLE_BYTES,
-        immutable_memtables_max: 2,
-        block_bytes: 4 << 10,
-        block_cache_bytes: 1 << 20,
-        l0_compaction_files: 64,
-        l0_stall_files: 1024,
-        level_bytes_base: 256 << 20,
-        level_size_multiplier: 10,
-        levels_max: 7,
-        table_bytes: 64 << 20,
-        wal_segment_bytes: 1 << 20,
-        manifest_bytes_max: 4 << 20,
-        background_threads: 1,
-        wal_bytes_max: 1 << 30,
-        twin_memtable_bytes: if twin { BASELINE_MEMTABLE_BYTES } else { 0 },
-        ..EngineOptions::default()
-    }
-}
-
 /// Runs the log for `seed` with the baseline options and with `sets` random option sets, and returns the first
 /// difference.
 pub fn check(seed: u64, sets: u64, planted: &BTreeSet<String>) -> Option<Difference> {
-    let log = log(seed);
+    let log = encode(generate_log(seed), seed);
     let baseline = answers(seed, planted, &log);
     let mut random = Salted::new(seed ^ 0x6d65_7461);
     (0..sets).find_map(|_| {
-        let generated = generate::options(&Combination::random((super::TABLE.rows)(), random.bits()));
-        let twin_memtable_bytes = match log.options.twin_memtable_bytes {
-            0 => 0,
-            _ => generated.twin_memtable_bytes.max(TWIN_BYTES_MIN),
-        };
-        let options = EngineOptions { twin_memtable_bytes, ..generated };
+        let options = random_options(&mut random, &log.options);
         let other = answers(seed, planted, &log.with(|variant| variant.options = options.clone()));
         let answers = first_difference(&baseline, &other)?;
         Some(Difference { seed, planted: planted.clone(), log: log.clone(), options, answers })
     })
 }
 
-/// Builds the operation log for `seed`: the profile's usual workload, but with one client and only clean closes.
-fn log(seed: u64) -> Workload {
-    let combination = super::TABLE.combination(seed);
-    let mut log = generate::workload(&combination, 120);
-    generate::make_ingests(&mut log, &combination, false);
-    log.options = baseline(seed % 2 == 1);
-    for step in &mut log.steps {
-        match step {
-            Step::Client { client, op, .. } => {
-                *client = 0;
-                // Keep each ingest small enough for one table under any options, because each table consumes a sequence
-                // number.
-                if let Op::Ingest { key, until, bytes, .. } = op {
-                    *until = (*until).min(*key + 20);
-                    *bytes = VALUE_BYTES_MIN;
-                }
-            }
-            Step::Reopen(end) => {
-                end.close = true;
-                end.power_loss = false;
-            }
-        }
-    }
-    log
-}
-
-fn answers(seed: u64, planted: &BTreeSet<String>, workload: &Workload) -> Answers {
-    let world = WorldConfig { planted: planted.clone(), ..WorldConfig::calm(seed) };
-    let shared = Shared::new(workload);
-    shared.with(|state| state.own.answers = Some(Vec::new()));
-    let run = drive::run_with(&world, &shared);
-    (shared.with(|state| state.own.answers.take()).unwrap_or_default(), run.outcome.violation)
-}
-
-/// In a metamorphic run, records the results since the last open, followed by `trailer`.
-pub(super) fn note(state: &mut State, trailer: impl FnOnce() -> String) {
-    let Some(answers) = &mut state.own.answers else { return };
-    let history = &state.history;
-    for commit in &history.commits {
-        let reported = match commit.ending {
-            Ending::Acknowledged { first, last, .. } => format!("got sequence numbers {first} to {last}"),
-            Ending::Refused | Ending::Unknown => "failed".into(),
-        };
-        answers.push(format!("step {} {reported}", commit.step));
-    }
-
-    for view in &history.views {
-        let at = view.seq.map_or(String::new(), |seq| format!(" at sequence number {seq}"));
-        answers.push(format!("step {} read{at}: {}", view.step, sights(view)));
-    }
-    answers.push(trailer());
-}
-
-fn sights(view: &crate::check::history::View) -> String {
-    let sight = |sight: &crate::check::history::Sight| {
-        let found = sight
-            .found
-            .iter()
-            .map(|(key, stamp)| format!(" {key} = {} of step {} on {:x}", stamp.bytes, stamp.step, stamp.under));
-        format!("keys {}..{}:{}", sight.start, sight.end, found.collect::<Vec<_>>().join(","))
-    };
-    view.sights.iter().map(sight).collect::<Vec<_>>().join("; ")
+fn answers(seed: u64, planted: &BTreeSet<String>, log: &Workload) -> Answers {
+    run_log(seed, planted, &decode(log))
 }
 
 fn first_difference(baseline: &Answers, other: &Answers) -> Option<(String, String)> {

@@ -1,15 +1,99 @@
-//! The engine workload as plain, shrinkable data: options, keys and a flat list of steps.
+//! The engine workload as plain data: options, keys and a flat list of steps.
+//!
+//! The public types here are also part of the released case format, so they cannot change. Extend [`EngineWorkload`]
+//! and [`EngineOp`] instead.
 
 use crate::base::chooser::Salted;
 use crate::check::history::Promise;
-use crate::check::value::{Filter, KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
-use crate::profile::steps::{self, Ending, Work};
+use crate::check::value::{Filter, KeyId, KeyShape, Keys};
+use crate::profile::steps::{self, Ending};
 use aidb::lsm::merge::Append;
 use aidb::lsm::{ColdStorage, CompactionFilter, CompactionStyle, Compression, Durability, MemtableKind, Options};
 use aidb::{KeyRing, KeyspaceOptions};
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+
+#[derive(Clone)]
+pub(crate) struct EngineWorkload {
+    pub(crate) options: EngineOptions,
+    pub(crate) key_shape: KeyShape,
+    /// The number of keys.
+    pub(crate) keys: KeyId,
+    pub(crate) steps: Vec<Step>,
+    /// Whether most opens set a disk limit, under which the engine compacts in slices.
+    pub(crate) has_disk_limit: bool,
+    /// Whether the run checks all accessors after each recovery, and ends with the trial in `api_trial.rs`.
+    pub(crate) checks_accessors: bool,
+    /// If set, all steps use a typed map instead of raw keys.
+    pub(crate) map: Option<MapOptions>,
+}
+
+impl EngineWorkload {
+    pub(super) fn keys(&self) -> Keys {
+        Keys::new(self.key_shape, self.keys)
+    }
+
+    pub(super) fn clients(&self) -> u8 {
+        steps::client_count(&self.steps)
+    }
+
+    /// Returns the operations of all clients, in order.
+    pub(super) fn ops(&self) -> impl Iterator<Item = &EngineOp> {
+        self.steps.iter().filter_map(|step| if let Step::Client { op, .. } = step { Some(op) } else { None })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MapOptions {
+    pub(crate) codec: MapCodec,
+    /// Whether the run also migrates and indexes a map in a second database.
+    pub(crate) evolves: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MapCodec {
+    Plain,
+    Json,
+    Postcard,
+}
+
+pub(crate) type Step = steps::Step<EngineOp, End>;
+
+/// A client operation, and how it is executed.
+#[derive(Clone)]
+pub(crate) struct EngineOp {
+    pub(crate) call: Op,
+    pub(crate) api: Api,
+    /// The database is opened with prefix filters if any step needs them.
+    pub(crate) needs_prefix_filters: bool,
+}
+
+impl From<Op> for EngineOp {
+    fn from(call: Op) -> EngineOp {
+        EngineOp { call, api: Api::Blocking, needs_prefix_filters: false }
+    }
+}
+
+/// Omits the usual API, because a trace prints every step.
+impl fmt::Debug for EngineOp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.api {
+            Api::Blocking => self.call.fmt(f),
+            api => write!(f, "{:?} ({api:?})", self.call),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Api {
+    Blocking,
+    /// Calls `AsyncDb`.
+    Async,
+    /// Calls `AsyncDb`, and may drop the future before it completes.
+    Cancelled,
+}
 
 /// The case-file representation of [`Durability`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -187,9 +271,6 @@ pub enum Op {
         us: u32,
     },
 }
-
-/// A workload step.
-pub type Step = steps::Step<Op, End>;
 
 /// How a process ends if no fault kills it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -392,108 +473,5 @@ impl EngineOptions {
             option(|options| options.twin_memtable_bytes = 0),
             option(|options| options.memory_bytes = 0),
         ]
-    }
-}
-
-/// A complete workload for this profile.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Workload {
-    /// The engine's options.
-    pub options: EngineOptions,
-    /// The key format.
-    pub key_shape: KeyShape,
-    /// The number of keys.
-    pub keys: KeyId,
-    /// The steps.
-    pub steps: Vec<Step>,
-}
-
-impl Workload {
-    /// Builds the keys.
-    pub fn keys(&self) -> Keys {
-        Keys::new(self.key_shape, self.keys)
-    }
-}
-
-impl Work for Workload {
-    steps::accessors!(Op, End);
-
-    fn smaller(&self, at: usize) -> Vec<Workload> {
-        let mut candidates =
-            vec![self.with_op(at, smallest_values), self.with_op(at, simplify), self.with_op(at, put_only)];
-        if let Step::Client { op: Op::Write { writes, .. }, .. } = &self.steps[at]
-            && writes.len() > 1
-        {
-            let without = |write| {
-                self.with_op(at, |op| {
-                    if let Op::Write { writes, .. } = op {
-                        writes.remove(write);
-                    }
-                })
-            };
-            candidates.extend((0..writes.len()).map(without));
-        }
-        candidates
-    }
-
-    fn plainer(&self) -> Vec<Workload> {
-        let options =
-            self.options.plainer().into_iter().map(|options| self.with(|workload| workload.options = options));
-        let mut values = self.clone();
-        for op in steps::ops_mut(&mut values.steps) {
-            smallest_values(op);
-        }
-        [values]
-            .into_iter()
-            .chain(options)
-            .chain([self.with(|workload| workload.key_shape = KeyShape::Short)])
-            .collect()
-    }
-
-    fn subject(&self) -> String {
-        format!("{} keys", self.keys)
-    }
-}
-
-fn smallest_values(op: &mut Op) {
-    match op {
-        Op::Write { writes, .. } => {
-            for write in writes {
-                write.bytes = write.bytes.map(|_| VALUE_BYTES_MIN);
-            }
-        }
-        Op::Ingest { bytes, .. } => *bytes = VALUE_BYTES_MIN,
-        _ => {}
-    }
-}
-
-fn put_only(op: &mut Op) {
-    if let Op::Write { writes, .. } = op {
-        for write in writes.iter_mut() {
-            write.merge = false;
-            write.ttl_us = None;
-        }
-    }
-}
-
-fn simplify(op: &mut Op) {
-    match op {
-        Op::Write { writes, .. } => {
-            for write in writes.iter_mut() {
-                write.until = None;
-            }
-        }
-        Op::Scan { scan, .. } => {
-            scan.pause_us = 0;
-            scan.prefix = None;
-            scan.limit = u16::MAX;
-            if scan.walk == Walk::Inward {
-                scan.walk = Walk::Forward;
-            }
-        }
-        Op::GetMany { keys, .. } => keys.truncate(2),
-        Op::Sleep { us } => *us = 1,
-        Op::Ingest { key, until, .. } => *until = *key + 1,
-        _ => {}
     }
 }
