@@ -11,6 +11,7 @@ pub(crate) mod node;
 mod profile;
 pub mod redis;
 pub mod replica;
+pub(crate) mod txn;
 mod workload;
 
 pub use profile::Profile;

@@ -7,8 +7,8 @@
 //! **Every conflict has a cause:** either a commit since the transaction began wrote a key that it accessed without a
 //! lock, or a writer that ignores locks changed a key that it locked and read.
 
-use super::case::{Act, Lock, Manner, is_account};
 use super::opened::Opened;
+use super::workload::{Act, Lock, Manner, is_account};
 use super::{Shared, State};
 use crate::SimEnv;
 use crate::check::bank;

@@ -1,8 +1,8 @@
 //! A client: runs its steps against the open engine and records its calls and their results.
 
 use super::attempt::{Aborted, Attempt, whole};
-use super::case::{Act, Close, Manner, Op, is_account};
 use super::opened::Opened;
+use super::workload::{Act, Close, Manner, Op, is_account};
 use super::{Shared, counter};
 use crate::SimEnv;
 use crate::check::history::Promise;

@@ -1,7 +1,7 @@
 //! Builds a workload from a seed: few keys and many clients, so that transactions conflict.
 
-use super::case::{Act, Close, Lock, Manner, Op, Step, Workload};
 use super::counter::Way;
+use super::workload::{Act, Close, Lock, Manner, Op, Step, TxnWorkload};
 use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape, VALUE_BYTES_MIN};
 use crate::profile::engine::generate::{durability_weights, options, walk};
@@ -83,7 +83,7 @@ struct Mix {
 }
 
 /// Builds the workload for `seed`, with at least 10 and fewer than `10 + steps_max` steps.
-pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
+pub(super) fn workload(combination: &Combination, steps_max: u64) -> TxnWorkload {
     let mut random = Salted::new(combination.seed ^ 0x74_7861_6374);
     let key_shape = KeyShape::generate(&mut random);
     let keys = combination.get("keys");
@@ -97,7 +97,7 @@ pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
             op(random, &mix)
         });
     add_counter_increments(combination, &mut steps);
-    Workload { options, key_shape, keys: keys as KeyId, steps }
+    TxnWorkload { options, key_shape, keys: keys as KeyId, steps }
 }
 
 /// For a quarter of the seeds, replaces some operations with counter increments.

@@ -7,7 +7,7 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `case.rs` | the workload as plain data |
+//! | `workload.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload |
 //! | `opened.rs` | the engine and its keyspaces |
 //! | `process.rs` | the process under test |
@@ -17,24 +17,27 @@
 //! | `starvation.rs` | slow transactions beside a busy writer |
 
 mod attempt;
-pub mod case;
 mod client;
 pub mod counter;
 mod generate;
 mod opened;
 mod process;
 mod starvation;
+pub(crate) mod workload;
+
+pub use crate::compat::txn::{case, run};
 
 use super::database::DatabaseState;
 use super::focus::{focus, is_mixed, world};
 use super::table::{Table, rows};
-use super::{Run, Workload, drive, shared as common};
-use crate::case::Case;
+use super::{Run, drive, shared as common};
+use crate::WorldConfig;
 use crate::check::bank::Amounts;
 use crate::check::locks::Locks;
 use crate::check::txn_history::Txn;
 use counter::CounterHistory;
 use std::collections::BTreeSet;
+use workload::TxnWorkload;
 
 /// The plan and mutable state that a run's fibers share.
 type Shared = common::Shared<Subject>;
@@ -63,20 +66,19 @@ pub(crate) const TABLE: Table = Table {
     is_mixed: |seed| is_mixed(seed, 0),
 };
 
-/// Builds the case for `seed`.
-pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
+/// Generates the world and the workload of `seed`.
+pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, TxnWorkload) {
     let combination = TABLE.combination(seed);
     let mut world = world(&combination, planted);
     let mut workload = generate::workload(&combination, 60);
     let own_focuses: [(); 0] = [];
     focus(seed, &own_focuses, &mut world, &mut workload.steps);
-    Case::new(world, Workload::Txn(workload))
+    (world, workload)
 }
 
-/// Runs a case.
-pub fn run(case: &Case) -> Run {
-    let Workload::Txn(workload) = &case.workload else { panic!("unexpected workload for profile {}", case.profile) };
-    drive::run::<Subject>(&case.world, workload)
+/// Runs `workload` in `world`.
+pub(crate) fn run_workload(world: &WorldConfig, workload: &TxnWorkload) -> Run {
+    drive::run::<Subject>(world, workload)
 }
 
 /// Marker type for the transactional engine as the system under test.

@@ -1,7 +1,7 @@
 //! The engine under test and, in some cases, a second keyspace with the second half of the keys.
 
 use super::Shared;
-use super::case::Workload;
+use super::workload::TxnWorkload;
 use crate::SimEnv;
 use crate::check::value::{KeyId, Keys};
 use crate::profile::database::DIR;
@@ -19,7 +19,7 @@ pub(super) struct Opened {
 }
 
 impl Opened {
-    pub(super) fn open(env: &SimEnv, workload: &Workload) -> aidb::Result<Opened> {
+    pub(super) fn open(env: &SimEnv, workload: &TxnWorkload) -> aidb::Result<Opened> {
         let engine = Engine::open_in(env.clone(), DIR, workload.options.opened(0, env.incarnation()))?;
         let second = workload.options.twin().map(|options| engine.keyspace("second", options)).transpose()?;
         Ok(Opened { engine, second, border: workload.border(), counter: None })

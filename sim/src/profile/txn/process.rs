@@ -1,8 +1,8 @@
 //! The process under test: opens the database, checks recovery, serves clients and closes.
 
-use super::case::{Op, Step, Workload};
 use super::client::Client;
 use super::opened::Opened;
+use super::workload::{Op, Step, TxnWorkload};
 use super::{Own, Shared, State, Subject, common, counter};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
@@ -16,7 +16,7 @@ use aidb::lsm::{TransactionOptions, WriteBatch};
 use std::time::Duration;
 
 impl common::Subject for Subject {
-    type Workload = Workload;
+    type Workload = TxnWorkload;
     type Op = Op;
     type End = End;
     type History = History;
@@ -26,11 +26,11 @@ impl common::Subject for Subject {
     const NAME: &'static str = "database";
     const OPENINGS_MAX: u32 = 4;
 
-    fn steps(workload: &Workload) -> &[Step] {
+    fn steps(workload: &TxnWorkload) -> &[Step] {
         &workload.steps
     }
 
-    fn begin(workload: &Workload) -> (Keys, History, Own) {
+    fn begin(workload: &TxnWorkload) -> (Keys, History, Own) {
         (workload.keys(), History::default(), Own::default())
     }
 

@@ -1,9 +1,12 @@
-//! The client workload as plain, shrinkable data: transactions and a few other operations.
+//! The client workload as plain data: transactions and a few other operations.
+//!
+//! The public types here are also part of the released case format, so they cannot change. Extend [`TxnWorkload`]
+//! instead.
 
 use super::counter::Way;
-use crate::check::value::{KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
-use crate::profile::engine::workload::{End, EngineOptions, Level, Scan, Walk, Write};
-use crate::profile::steps::{self, Work};
+use crate::check::value::{KeyId, KeyShape, Keys};
+use crate::profile::engine::workload::{End, EngineOptions, Level, Scan, Write};
+use crate::profile::steps;
 use serde::{Deserialize, Serialize};
 
 /// Returns whether `key` is an account, whose balance counts towards the constant total. Other keys are called plain.
@@ -164,100 +167,31 @@ pub enum Op {
     },
 }
 
-/// A workload step.
-pub type Step = steps::Step<Op, End>;
+pub(crate) type Step = steps::Step<Op, End>;
 
-/// A complete workload for this profile.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Workload {
+#[derive(Clone)]
+pub(crate) struct TxnWorkload {
     /// The engine's options. If there is a second keyspace, it has the second half of the keys.
-    pub options: EngineOptions,
-    /// The key format.
-    pub key_shape: KeyShape,
+    pub(crate) options: EngineOptions,
+    pub(crate) key_shape: KeyShape,
     /// The number of keys.
-    pub keys: KeyId,
-    /// The steps.
-    pub steps: Vec<Step>,
+    pub(crate) keys: KeyId,
+    pub(crate) steps: Vec<Step>,
 }
 
-impl Workload {
+impl TxnWorkload {
     /// Builds the keys.
-    pub fn keys(&self) -> Keys {
+    pub(crate) fn keys(&self) -> Keys {
         Keys::new(self.key_shape, self.keys)
     }
 
     /// Returns whether a client increments the counter.
-    pub fn counts(&self) -> bool {
+    pub(crate) fn counts(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, Step::Client { op: Op::Count { .. }, .. }))
     }
 
     /// Returns the first key in the second keyspace, or the key count if there is only one keyspace.
-    pub fn border(&self) -> KeyId {
+    pub(crate) fn border(&self) -> KeyId {
         if self.options.twin_memtable_bytes == 0 { self.keys } else { self.keys / 2 }
-    }
-}
-
-impl Work for Workload {
-    steps::accessors!(Op, End);
-
-    fn smaller(&self, at: usize) -> Vec<Workload> {
-        let parts = match &self.steps[at] {
-            Step::Client { op: Op::Transaction { acts, .. }, .. } => acts.len(),
-            Step::Client { op: Op::Write { writes, .. }, .. } if writes.len() > 1 => writes.len(),
-            _ => 0,
-        };
-        let without = |part| {
-            self.with_op(at, |op| match op {
-                Op::Transaction { acts, .. } => {
-                    acts.remove(part);
-                }
-                Op::Write { writes, .. } => {
-                    writes.remove(part);
-                }
-                _ => {}
-            })
-        };
-        [self.with_op(at, simplify)].into_iter().chain((0..parts).map(without)).collect()
-    }
-
-    fn plainer(&self) -> Vec<Workload> {
-        let options =
-            self.options.plainer().into_iter().map(|options| self.with(|workload| workload.options = options));
-        options.chain([self.with(|workload| workload.key_shape = KeyShape::Short)]).collect()
-    }
-
-    fn subject(&self) -> String {
-        let second = if self.border() < self.keys { " in two keyspaces" } else { "" };
-        format!("{} keys{second}", self.keys)
-    }
-}
-
-fn simplify(op: &mut Op) {
-    match op {
-        Op::Transaction { acts, tries, .. } => {
-            *tries = 0;
-            for act in acts {
-                match act {
-                    Act::Get { lock, .. } => *lock = Lock::None,
-                    Act::Put { bytes, .. } => *bytes = VALUE_BYTES_MIN,
-                    Act::Scan(scan) => {
-                        scan.pause_us = 0;
-                        scan.prefix = None;
-                        scan.limit = u16::MAX;
-                        scan.walk = Walk::Forward;
-                    }
-                    Act::Collect { back, .. } | Act::Settle { back, .. } => *back = false,
-                    Act::Sleep { us } => *us = 1,
-                    _ => {}
-                }
-            }
-        }
-        Op::Sleep { us } => *us = 1,
-        Op::Write { writes, .. } => {
-            for write in writes {
-                write.bytes = write.bytes.map(|_| VALUE_BYTES_MIN);
-            }
-        }
-        _ => {}
     }
 }
