@@ -5,6 +5,7 @@
 //! that older cases never use. Only this module knows those encodings: it encodes a workload that a seed has
 //! generated, and decodes a case once, before it runs. `profile` re-exports these items at their released paths.
 
+pub(crate) mod aof;
 pub(crate) mod cluster;
 pub(crate) mod engine;
 pub(crate) mod node;

@@ -3,10 +3,10 @@
 //! Each client runs on its own fiber and checks reads, IDs, fencing tokens and rejections immediately. Recovery is left
 //! to the checkers.
 
-use super::case::{LogPosition, Op, Wait, retention};
 use super::process::{self, DIR};
 use super::reader::{self, Reading};
 use super::shared::{AppendPosition, Shared};
+use super::workload::{LogPosition, Op, Wait, retention};
 use crate::SimEnv;
 use crate::check::aof_record::{Stamp, StepId, encode};
 use aidb::aof::{Aof, CursorStart};

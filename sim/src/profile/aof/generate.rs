@@ -2,7 +2,9 @@
 //!
 //! Every seed disables some kinds of operations completely and weighs the others at random.
 
-use super::case::{AofOptions, Bound, End, Follower, LogPosition, ManifestOutcome, Op, Strategy, Wait, Workload};
+use super::workload::{
+    AofOptions, AofWorkload, Bound, End, Follower, LogPosition, ManifestOutcome, Op, Strategy, Wait,
+};
 use crate::base::chooser::Salted;
 use crate::check::aof_record::RECORD_BYTES_MIN;
 use crate::profile::steps;
@@ -126,7 +128,7 @@ struct Mix {
 }
 
 /// Builds the workload for `seed`.
-pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
+pub(super) fn workload(combination: &Combination, steps_max: u64) -> AofWorkload {
     let mut random = Salted::new(combination.seed ^ 0x616f_665f_6c6f_6164);
     let options = options(&mut random, combination);
     let mix = mix(&mut random, combination, options.segment_bytes);
@@ -144,7 +146,7 @@ pub(super) fn workload(combination: &Combination, steps_max: u64) -> Workload {
         pause_us: if random.below(2) == 0 { 0 } else { 1 << random.below(16) },
     });
     let followers = followers.collect();
-    Workload { options, followers, steps }
+    AofWorkload { options, followers, steps }
 }
 
 fn end(random: &mut Salted, tamper_one_in: u64) -> End {

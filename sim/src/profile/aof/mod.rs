@@ -7,7 +7,7 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `case.rs` | the workload as plain data |
+//! | `workload.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload |
 //! | `process.rs` | the process under test |
 //! | `client.rs` | one client |
@@ -20,7 +20,6 @@
 
 mod accessors;
 mod api_trial;
-pub mod case;
 mod client;
 mod corruption;
 mod generate;
@@ -28,21 +27,22 @@ mod leftover_files;
 mod process;
 mod reader;
 mod shared;
+pub(crate) mod workload;
 
 /// Keeps the module path used by earlier releases.
 #[doc(hidden)]
 pub use crate::check::aof_record as record;
+pub use crate::compat::aof::{case, run};
 
 use super::focus::{focus, is_mixed, world};
 use super::table::{Table, rows};
-use super::{Run, Workload, drive};
-use crate::case::Case;
-use crate::{Fault, FaultEvent, Harness};
+use super::{Run, drive};
+use crate::{Fault, FaultEvent, Harness, WorldConfig};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
-use case::ManifestOutcome;
 use shared::Shared;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use workload::{AofWorkload, ManifestOutcome};
 
 pub(crate) const TABLE: Table = Table {
     name: "aof",
@@ -50,8 +50,8 @@ pub(crate) const TABLE: Table = Table {
     is_mixed: |seed| is_mixed(seed, 0),
 };
 
-/// Builds the case for `seed`.
-pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
+/// Generates the world and the workload of `seed`.
+pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, AofWorkload) {
     let combination = TABLE.combination(seed);
     let mut world = world(&combination, planted);
     let mut workload = generate::workload(&combination, 100);
@@ -60,13 +60,12 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     focus(seed, &own_focuses, &mut world, &mut workload.steps);
     // Cap stalls at 1,000 background intervals, or the background thread's wakeups would dominate the run.
     world.faults.stall_ns_max = world.faults.stall_ns_max.min(workload.options.background_us * 1_000_000);
-    Case::new(world, Workload::Aof(workload))
+    (world, workload)
 }
 
-/// Runs a case.
-pub fn run(case: &Case) -> Run {
-    let Workload::Aof(workload) = &case.workload else { panic!("unexpected workload for profile {}", case.profile) };
-    drive::run::<Subject>(&case.world, workload)
+/// Runs `workload` in `world`.
+pub(crate) fn run_workload(world: &WorldConfig, workload: &AofWorkload) -> Run {
+    drive::run::<Subject>(world, workload)
 }
 
 /// Marker type for the log as the system under test.

@@ -1,9 +1,9 @@
 //! The process under test: opens the log, checks recovery, serves the clients, and exits cleanly or uncleanly.
 
-use super::case::{End, Follower, Op, Step, Workload};
 use super::client::Client;
 use super::reader::{self, Reading};
 use super::shared::{Own, Shared, State, latest, retained};
+use super::workload::{AofWorkload, End, Follower, Op, Step};
 use super::{Subject, accessors, api_trial, corruption, leftover_files};
 use crate::check::aof_history::{History, Stop, Time};
 use crate::check::aof_record::Stamp;
@@ -28,7 +28,7 @@ pub(super) fn config(shared: &Shared) -> AofConfig {
 }
 
 impl common::Subject for Subject {
-    type Workload = Workload;
+    type Workload = AofWorkload;
     type Op = Op;
     type End = End;
     type History = History;
@@ -38,11 +38,11 @@ impl common::Subject for Subject {
     const NAME: &'static str = "log";
     const OPENINGS_MAX: u32 = 3;
 
-    fn steps(workload: &Workload) -> &[Step] {
+    fn steps(workload: &AofWorkload) -> &[Step] {
         &workload.steps
     }
 
-    fn begin(workload: &Workload) -> ((), History, Own) {
+    fn begin(workload: &AofWorkload) -> ((), History, Own) {
         ((), History::new(), Own::new(&workload.options))
     }
 

@@ -6,10 +6,10 @@
 //! error a cursor returns no more records. A follower that ends without an error has returned the last record of the
 //! closed log.
 
-use super::case::{Bound, LogPosition};
 use super::client::position;
 use super::process::{self, DIR};
 use super::shared::Shared;
+use super::workload::{Bound, LogPosition};
 use crate::SimEnv;
 use crate::check::aof_history::Got;
 use crate::check::aof_record::StepId;

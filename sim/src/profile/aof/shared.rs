@@ -1,7 +1,7 @@
 //! Run state specific to the log profile: appends, durability guarantees and retention.
 
 use super::Subject;
-use super::case::AofOptions;
+use super::workload::AofOptions;
 use crate::check::aof_history::{Got, History, Known, Open};
 use crate::check::aof_record::{Stamp, StepId};
 use crate::profile::shared;

@@ -1,16 +1,15 @@
-//! The log workload as plain, shrinkable data: options, followers (readers that tail the log) and a flat list of steps.
+//! The log workload as plain data: options, followers (readers that tail the log) and a flat list of steps.
+//!
+//! The public types here are also part of the released case format, so they cannot change. Extend [`AofWorkload`]
+//! instead.
 
 use crate::SimArchive;
-use crate::profile::steps::{self, Ending, Work};
+use crate::profile::steps::{self, Ending};
 use aidb::aof::{AofConfig, ArchiveConfig, FlushStrategy, Retention};
 use aidb::log::KeyRing;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Aliases for the names used in the first release.
-#[doc(hidden)]
-pub use self::{LogPosition as Place, ManifestOutcome as ManifestFate};
 
 /// The case-file representation of [`FlushStrategy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,8 +164,7 @@ pub enum Op {
     },
 }
 
-/// A workload step.
-pub type Step = steps::Step<Op, End>;
+pub(crate) type Step = steps::Step<Op, End>;
 
 /// What happens to the manifest between two processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -288,75 +286,10 @@ pub fn retention(age_us: Option<u64>, bytes: Option<u64>) -> Retention {
     Retention { age: age_us.map(Duration::from_micros), bytes }
 }
 
-/// A complete workload for this profile.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Workload {
-    /// The log's options.
-    pub options: AofOptions,
+#[derive(Clone)]
+pub(crate) struct AofWorkload {
+    pub(crate) options: AofOptions,
     /// Readers that tail the log whenever it is open.
-    pub followers: Vec<Follower>,
-    /// The steps.
-    pub steps: Vec<Step>,
-}
-
-impl Work for Workload {
-    steps::accessors!(Op, End);
-
-    fn smaller(&self, at: usize) -> Vec<Workload> {
-        let mut candidates = vec![self.with_op(at, simplify)];
-        if let Step::Client { op: Op::Append { records, .. }, .. } = &self.steps[at]
-            && records.len() > 1
-        {
-            candidates.push(self.with_op(at, |op| {
-                if let Op::Append { records, .. } = op {
-                    records.truncate(1);
-                }
-            }));
-        }
-        candidates
-    }
-
-    fn plainer(&self) -> Vec<Workload> {
-        let option = |change: fn(&mut AofOptions)| self.with(|workload| change(&mut workload.options));
-        vec![
-            self.with(|workload| workload.followers.clear()),
-            self.with(|workload| {
-                workload.followers.pop();
-            }),
-            option(|options| options.key = 0),
-            option(|options| options.compression_level = None),
-            option(|options| options.archive = false),
-            option(|options| options.preallocate = false),
-            option(|options| options.spare_segments = 1),
-            option(|options| options.strategy = Strategy::Batched(1 << 20)),
-            option(|options| options.buffer_bytes = 1 << 20),
-            option(|options| options.pending_bytes_max = 64 << 20),
-            option(|options| options.unarchived_segments_max = 0),
-            option(|options| (options.retention_age_us, options.retention_bytes) = (None, None)),
-            option(|options| options.cache_bytes = 1 << 20),
-            option(|options| (options.open_segments_max, options.readers_max) = (64, 64)),
-            option(|options| options.background_us = 100_000),
-        ]
-    }
-
-    fn subject(&self) -> String {
-        format!("segments of {} bytes", self.options.segment_bytes)
-    }
-}
-
-fn simplify(op: &mut Op) {
-    match op {
-        Op::Append { records, .. } => {
-            for bytes in records.iter_mut() {
-                *bytes = crate::check::aof_record::RECORD_BYTES_MIN;
-            }
-        }
-        Op::Scan { until, seek, pause_us, .. } => {
-            *until = Bound::None;
-            *seek = None;
-            *pause_us = 0;
-        }
-        Op::Sleep { us } | Op::WaitDurable { us } => *us = 1,
-        _ => {}
-    }
+    pub(crate) followers: Vec<Follower>,
+    pub(crate) steps: Vec<Step>,
 }
