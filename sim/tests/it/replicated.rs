@@ -13,6 +13,7 @@ mod deadlines;
 mod disks;
 mod examples;
 mod leases;
+mod planted;
 mod profile;
 mod scenarios;
 
@@ -254,12 +255,6 @@ fn open_map(node: &SimNode, cluster: Cluster) -> Result<Map> {
     Replicated::open_in(node.env(), "/db", cluster.log_bytes(1 << 20), options)
 }
 
-/// Asserts that `run` detects the planted `bug` with a report that contains `finding`.
-fn finds(bug: &str, finding: &str, run: fn(aidb_sim::Test)) {
-    let report = said(|| run(aidb_sim::test(0..200).plant(bug).shrink_runs(0)));
-    assert!(report.contains(finding), "{bug}: {report}");
-}
-
 /// Takes a snapshot, retrying until the node is available.
 fn current_view(db: &Map) -> Result<View> {
     let is_final = |view: &Result<View>| !view.as_ref().is_err_and(aidb::Error::is_retryable);
@@ -418,22 +413,4 @@ fn calls_are_linearizable_and_take_effect_once() {
 #[ignore = "long: run with --ignored"]
 fn calls_stay_linearizable_during_membership_changes() {
     aidb_sim::test(seeds(0..scaled(2, 200))).nodes(NODES + 1).run(program, check);
-}
-
-#[test]
-#[ignore = "needs an optimised simulator"]
-fn the_checkers_find_each_planted_bug() {
-    // A call that runs again takes effect twice, unless its second run is rejected.
-    let findings = ["was rejected but took effect", "took effect twice", "is not linearizable", "took effect"];
-    for ((bug, _), finding) in aidb::replicated::PLANTED_BUGS.iter().zip(findings) {
-        let report = said(|| aidb_sim::test(0..5000).plant(*bug).shrink_runs(0).nodes(NODES).run(program, check));
-        println!("{bug}: {}", report.lines().take(2).collect::<String>());
-        assert!(report.contains(finding), "{bug}: {report}");
-    }
-}
-
-#[test]
-#[ignore = "long: run with --ignored"]
-fn deposed_leader_command_writes_nothing() {
-    finds("replicated_writes_under_later_lead", "call", |test| test.nodes(NODES).run(program, check));
 }

@@ -1,7 +1,7 @@
 //! Deadlines on nodes that are paused at random points, as a suspended virtual machine is.
 
 use super::scenarios::SECOND;
-use super::{Map, NODES, finds, open_map};
+use super::{Map, NODES, open_map};
 use aidb::Result;
 use aidb::env::Env;
 use aidb::replicated::{Cluster, Data};
@@ -56,7 +56,7 @@ fn program(node: &SimNode, _: &()) -> Result<()> {
     db.close()
 }
 
-fn run_with_pauses(test: Test) {
+pub(super) fn run_with_pauses(test: Test) {
     let faults = |_| FaultConfig { pause: Rate::one_in(1), pause_ns_max: 600_000_000, ..FaultConfig::default() };
     test.faults(faults).nodes(NODES).run(program, |_, _| Ok(()));
 }
@@ -64,10 +64,4 @@ fn run_with_pauses(test: Test) {
 #[test]
 fn a_pause_does_not_postpone_a_deadline() {
     run_with_pauses(aidb_sim::test(0..scaled(10, 200)));
-}
-
-#[test]
-#[ignore = "long: run with --ignored"]
-fn a_timer_from_a_stale_clock_is_found() {
-    finds("replicated_timer_from_stale_clock", "a call overran its deadline", run_with_pauses);
 }

@@ -23,7 +23,7 @@ fn value(key: u64) -> Vec<u8> {
     (0..1000).flat_map(|at| roll(key, "", at).to_le_bytes()).collect()
 }
 
-fn options() -> Options {
+pub(super) fn options() -> Options {
     Options { memtable_bytes: 64 << 10, block_cache_bytes: 0, scrub_every: Some(2 * SECOND), ..Options::default() }
 }
 
@@ -41,7 +41,7 @@ fn is_healed(env: &SimEnv, node: u8, db: &Map) -> bool {
 }
 
 /// A three-node cluster controlled by a single thread.
-struct Fixture {
+pub(super) struct Fixture {
     env: SimEnv,
     configs: BTreeMap<u8, (SimEnv, Cluster)>,
     options: Options,
@@ -131,9 +131,13 @@ fn assert_keys_on_all<'a>(nodes: impl IntoIterator<Item = &'a Map>) -> Result<()
 }
 
 /// A test body. It receives a populated cluster and the node numbers, with the leader first.
-type Scenario = fn(&mut Fixture, [u8; 3]) -> Result<()>;
+pub(super) type Scenario = fn(&mut Fixture, [u8; 3]) -> Result<()>;
 
-fn run_scenario_with(test: Test, options: Options, scenario: Scenario) {
+pub(super) fn run_scenario_with(
+    test: Test,
+    options: Options,
+    scenario: impl Fn(&mut Fixture, [u8; 3]) -> Result<()> + 'static,
+) {
     let test = test.faults(|_| FaultConfig { capacity_bytes: Some(8 << 20), ..FaultConfig::default() });
     let record_config = |node: &SimNode, clusters: &RefCell<BTreeMap<u8, Cluster>>| {
         clusters.borrow_mut().insert(node.number(), cluster(node));
@@ -182,7 +186,7 @@ fn corrupt_blob_file_is_repaired() {
 }
 
 /// Slow syncs keep the resync running during the writes, because it needs many more syncs than a write does.
-fn two_corrupt_nodes(fixture: &mut Fixture, [leader, first, second]: [u8; 3]) -> Result<()> {
+pub(super) fn two_corrupt_nodes(fixture: &mut Fixture, [leader, first, second]: [u8; 3]) -> Result<()> {
     for (node, harm) in [(first, Harm::Cut), (second, Harm::BadSector)] {
         fixture.harm(node, TABLE, harm);
         fixture.env.delay_syncs(node, SECOND / 5, 9 * SECOND);
@@ -199,7 +203,7 @@ fn two_corrupt_nodes_keep_logging_during_resync() {
     run_scenario(two_corrupt_nodes);
 }
 
-fn healthy_node_lags(fixture: &mut Fixture, [leader, other, lagging]: [u8; 3]) -> Result<()> {
+pub(super) fn healthy_node_lags(fixture: &mut Fixture, [leader, other, lagging]: [u8; 3]) -> Result<()> {
     fixture.nodes.remove(&lagging);
     fixture.nodes[&leader].put("last", "write")?;
     fixture.nodes.clear();
@@ -237,7 +241,7 @@ fn corrupt_nodes_retain_logs_for_lagging_peer() {
 }
 
 /// Both peers of the lagging node spend time as followers before they lose their tables.
-fn peers_restart_before_corruption(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
+pub(super) fn peers_restart_before_corruption(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
     let [leader, other, lagging] = nodes;
     fixture.nodes.remove(&lagging);
     for key in 0..KEYS {
@@ -284,7 +288,7 @@ fn a_node_without_tables_sends_its_log_to_a_lagging_peer() {
     run_scenario_with(with_old_followers(0..scaled(1, 10)), options(), only_an_empty_node_has_the_log);
 }
 
-fn all_nodes_corrupt(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
+pub(super) fn all_nodes_corrupt(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
     for node in nodes {
         assert!(fixture.env.harm_text(node, &value(1)[4000..4016], 0), "no table contains the key");
     }
@@ -336,7 +340,7 @@ fn quarantine_then_undo_corruption(fixture: &mut Fixture, nodes: &[u8]) -> Resul
     fixture.await_repair()
 }
 
-fn all_nodes_quarantined(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
+pub(super) fn all_nodes_quarantined(fixture: &mut Fixture, nodes: [u8; 3]) -> Result<()> {
     quarantine_then_undo_corruption(fixture, &nodes)
 }
 
@@ -352,7 +356,7 @@ fn repair_manually(fixture: &Fixture, node: u8, dir: &str) -> Result<bool> {
 }
 
 /// Every engine fails to open, and the first one that the operator repairs also has a corrupt table.
-fn all_need_manual_repair(fixture: &mut Fixture, nodes @ [lossy, intact, _]: [u8; 3]) -> Result<()> {
+pub(super) fn all_need_manual_repair(fixture: &mut Fixture, nodes @ [lossy, intact, _]: [u8; 3]) -> Result<()> {
     fixture.nodes.clear();
     fixture.harm(lossy, TABLE, Harm::Flip);
     for node in nodes {
@@ -412,7 +416,7 @@ fn recoveries_at_several_nodes_say_how_to_undo_them() {
 }
 
 /// The third node has missed entries that are no longer in any log, so it cannot act as a repair source.
-fn only_peer_is_behind(fixture: &mut Fixture, [leader, other, behind]: [u8; 3]) -> Result<()> {
+pub(super) fn only_peer_is_behind(fixture: &mut Fixture, [leader, other, behind]: [u8; 3]) -> Result<()> {
     fixture.nodes.remove(&behind);
     for round in 0..8 {
         for key in 0..KEYS {
@@ -460,7 +464,7 @@ fn one_survivor_bootstraps_a_new_cluster() {
     });
 }
 
-fn old_majority_returns(fixture: &mut Fixture, [survivor, first, second]: [u8; 3]) -> Result<()> {
+pub(super) fn old_majority_returns(fixture: &mut Fixture, [survivor, first, second]: [u8; 3]) -> Result<()> {
     fixture.nodes.clear();
     fixture.recover(survivor, &[])?;
     for node in [first, second] {
@@ -550,7 +554,7 @@ fn a_further_directory_fills_the_damage_of_the_survivor() {
 }
 
 /// The errors stop within the grace period, so they must not trigger a resync.
-fn transient_read_errors(fixture: &mut Fixture, [_, node, _]: [u8; 3]) -> Result<()> {
+pub(super) fn transient_read_errors(fixture: &mut Fixture, [_, node, _]: [u8; 3]) -> Result<()> {
     let tables = |fixture: &Fixture| {
         let files = fixture.configs[&node].0.disk().list("/db/node".as_ref()).unwrap();
         files
@@ -681,23 +685,11 @@ fn slow_leader_steps_down_and_peers_report_stall() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn the_scenarios_find_each_planted_bug() {
-    for (bug, scenario, finding) in [
-        ("repair_drops_table_early", all_nodes_corrupt as Scenario, "a corrupt replica was deleted"),
-        ("repair_discards_last_copy", all_nodes_corrupt, "a corrupt replica was deleted"),
-        ("repair_stops_logging", two_corrupt_nodes, "a quorum must keep logging"),
-        ("repair_keeps_last_entries", healthy_node_lags, "all nodes are repaired"),
-        ("repair_follower_truncates", peers_restart_before_corruption, "all nodes are repaired"),
-        ("repair_forgets_set_aside", all_nodes_quarantined, "all nodes are repaired"),
-        ("repair_trusts_lossy_tables", all_need_manual_repair, "a node served incomplete tables"),
-        ("repair_copies_at_once", transient_read_errors, "intact tables were replaced"),
-        ("recovery_spares_former_nodes", old_majority_returns, "the old cluster acknowledged"),
-        ("repair_counts_empty_peer", only_peer_is_behind, "all nodes are repaired"),
-    ] {
-        // Try several seeds, because in some the scrub clears the corruption marker before the resync finishes.
-        let report = said(|| run_scenario_with(aidb_sim::test(0..8).plant(bug), options(), scenario));
-        assert!(report.contains(finding), "{bug}: {report}");
-    }
+fn the_scenarios_find_a_dropped_table_and_a_missing_relay() {
+    // Try several seeds, because in some the scrub clears the corruption marker before the resync finishes.
+    let test = aidb_sim::test(0..8).plant("repair_drops_table_early");
+    let report = said(|| run_scenario_with(test, options(), all_nodes_corrupt));
+    assert!(report.contains("a corrupt replica was deleted"), "{report}");
 
     let without_relay = || with_old_followers(0..8).plant("repair_keeps_last_entries");
     let report = said(|| run_scenario_with(without_relay(), options(), only_an_empty_node_has_the_log));
