@@ -2,27 +2,40 @@
 //! bytes that it is missing.
 
 use aidb::base::checksum::crc32;
-use aidb::base::coding::Decoder;
 use aidb::log::test_env::TestEnv;
 use aidb::log::{Append, FrameKind, Log, LogOptions};
 use aidb::replication::{DiskBacklog, History, ReplicationId, Stream, StreamPosition};
+use arbitrary::{Arbitrary, Unstructured};
 use std::path::Path;
 use std::sync::Arc;
 
 const ID: ReplicationId = ReplicationId([1; 20]);
 
-/// Reads `input` as the offset of the data, u64, and then as frames: a byte that is 0 for a `Meta` frame, and a slice
-/// with the payload.
+#[derive(Arbitrary)]
+struct StoredBacklog<'a> {
+    /// The replication offset of the data.
+    offset: u64,
+    frames: Vec<StoredFrame<'a>>,
+}
+
+#[derive(Arbitrary)]
+struct StoredFrame<'a> {
+    is_meta: bool,
+    payload: &'a [u8],
+}
+
+/// Writes the frames in `input` to a log, and resumes a replica from it.
 pub fn backlog(input: &[u8]) {
+    let Ok(StoredBacklog { offset, frames }) = Unstructured::new(input).arbitrary() else { return };
+    // Offsets in the protocol are signed.
+    let offset = offset & u64::MAX >> 1;
+
     let env = TestEnv::in_memory();
     let dir = Path::new("/backlog");
-    let mut decoder = Decoder::new(input);
-    // Offsets in the protocol are signed.
-    let Some(offset) = decoder.u64().map(|offset| offset & u64::MAX >> 1) else { return };
     let options = LogOptions { segment_bytes: 8192, ..LogOptions::default() };
     let (log, _) = Log::open(env.clone(), dir, options, &mut |_| Ok(())).expect("a new log");
-    while let Some((kind, payload)) = decoder.u8().zip(decoder.slice()).filter(|(_, payload)| !payload.is_empty()) {
-        let kind = if kind == 0 { FrameKind::Meta } else { FrameKind::Data };
+    for StoredFrame { is_meta, payload } in frames.into_iter().filter(|frame| !frame.payload.is_empty()) {
+        let kind = if is_meta { FrameKind::Meta } else { FrameKind::Data };
         let tag = crc32(&[], &[&ID.0]);
         log.append(&Append { kind, count: 0, first_id: Some(0), tag, parts: &[payload] }).expect("memory takes all");
     }

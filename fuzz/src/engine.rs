@@ -6,29 +6,145 @@
 //! prefix. While the engine runs, every read must match the newest state.
 //!
 //! Used by the target `engine_ops`, and by `sim/tests/it/fuzz_seeds.rs` for its seeds.
-//!
-//! | bytes | meaning |
-//! |---|---|
-//! | 0 | seed of the world |
-//! | 1 | options: memtable, block, level sizes, compression, threads |
-//! | 2 | rates: crashes in a run; failing writes and syncs; short reads |
-//! | 3..5 | when the first power loss happens, and its kind |
-//! | 5.. | operations, one byte each, followed by its arguments; see [`Client::step`] |
 
 use aidb::lsm::{Compression, Durability, Engine, Options, WriteBatch, WriteOptions};
 use aidb::{DB, PrefixFilter};
 use aidb_sim::{Exit, Fault, FaultConfig, FaultEvent, Loss, LossMode, Rate, SimEnv, WorldConfig, run};
+use arbitrary::{Arbitrary, Unstructured};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-const HEAD_BYTES: usize = 5;
 const OPERATIONS_MAX: usize = 400;
 const STARTS_MAX: u64 = 12;
 const KEYS: u8 = 40;
+const LOSS_MODES: [LossMode; 4] = [LossMode::All, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage];
 const DIR: &str = "/db";
 
 type State = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// The start of an input. The rest is a sequence of [`Operation`]s.
+#[derive(Arbitrary)]
+struct Setup {
+    seed: u8,
+    options: OptionChoices,
+    faults: FaultChoices,
+    power_loss: FirstPowerLoss,
+}
+
+#[derive(Arbitrary)]
+struct OptionChoices {
+    large_memtable: bool,
+    large_blocks: bool,
+    lz4: bool,
+    no_filters: bool,
+    eager_compaction: bool,
+    large_levels: bool,
+    two_levels: bool,
+    two_threads: bool,
+}
+
+#[derive(Arbitrary)]
+struct FaultChoices {
+    crashes: bool,
+    crashes_always_lose_power: bool,
+    failed_writes: bool,
+    failed_syncs: bool,
+    full_disk: bool,
+    short_reads: bool,
+    spurious_wakeups: bool,
+    buggify: bool,
+}
+
+#[derive(Arbitrary)]
+struct FirstPowerLoss {
+    /// The power fails at twice this number of disk operations.
+    half_io: u8,
+    is_after: bool,
+    #[arbitrary(with = |input: &mut Unstructured<'_>| input.choose(&LOSS_MODES).copied())]
+    mode: LossMode,
+    salt: u8,
+}
+
+/// Half of all operations commit a batch.
+#[derive(Arbitrary)]
+enum Operation {
+    Commit(Level, #[arbitrary(with = batch)] Vec<Change>),
+    Call(Call),
+}
+
+#[derive(Arbitrary)]
+enum Call {
+    Get(Key),
+    /// Scans the range between two keys from both ends. The bits of `turns` choose the end for each step.
+    Scan {
+        bounds: [Key; 2],
+        turns: u8,
+    },
+    /// Takes a snapshot, writes, and then reads the snapshot.
+    Snapshot {
+        changes: [Change; 3],
+        compacts: bool,
+    },
+    Flush,
+    Compact,
+    Persist(Level),
+    Close,
+}
+
+#[derive(Arbitrary, Clone, Copy)]
+enum Level {
+    Buffered,
+    Os,
+    Sync,
+}
+
+impl Level {
+    fn durability(self) -> Durability {
+        match self {
+            Level::Buffered => Durability::Buffered,
+            Level::Os => Durability::Os,
+            Level::Sync => Durability::Sync,
+        }
+    }
+}
+
+#[derive(Arbitrary)]
+struct Change {
+    key: Key,
+    #[arbitrary(with = |input: &mut Unstructured<'_>| input.ratio(1u8, 4))]
+    is_delete: bool,
+    /// The byte that fills the value, which also determines its length.
+    fill: u8,
+}
+
+#[derive(Arbitrary, Clone, Copy)]
+struct Key(u8);
+
+impl Key {
+    fn bytes(self) -> Vec<u8> {
+        let number = self.0 % KEYS;
+        // Some keys are prefixes of others.
+        [&b"key"[..], &vec![b'a' + number % 8; usize::from(number / 8)]].concat()
+    }
+}
+
+/// Generates a single change more often than several.
+fn batch(input: &mut Unstructured<'_>) -> arbitrary::Result<Vec<Change>> {
+    let count = if input.ratio(5u8, 8)? { 1 } else { input.int_in_range(2u8..=9)? };
+    (0..count).map(|_| input.arbitrary()).collect()
+}
+
+/// Uses all of `input`, whereas an arbitrary `Vec` would end after each operation with a chance of one half.
+fn decode(input: &[u8]) -> arbitrary::Result<(Setup, Vec<Operation>)> {
+    let mut input = Unstructured::new(input);
+    let setup = input.arbitrary()?;
+    let mut operations = Vec::new();
+    while !input.is_empty() && operations.len() < OPERATIONS_MAX {
+        operations.push(input.arbitrary()?);
+    }
+    Ok((setup, operations))
+}
 
 /// The possible contents of the database.
 #[derive(Default)]
@@ -41,9 +157,8 @@ struct Model {
     oldest_allowed: [usize; 2],
     /// Whether power was lost since the last open.
     power_lost: bool,
-    /// The client's position in the input.
-    at: usize,
-    operations: usize,
+    /// How many operations the client has started.
+    started: usize,
     finished: bool,
 }
 
@@ -76,8 +191,8 @@ impl Model {
             let range = format!("states {oldest}..{}", self.states.len());
             return Err(format!("recovered {what} of {} keys; allowed were {range}", found.len()));
         }
-        let Model { at, operations, finished, .. } = *self;
-        *self = Model { states: vec![found], at, operations, finished, ..Model::default() };
+        let Model { started, finished, .. } = *self;
+        *self = Model { states: vec![found], started, finished, ..Model::default() };
         Ok(())
     }
 }
@@ -95,10 +210,10 @@ pub fn operations(input: &[u8]) {
 /// # Panics
 /// If the engine violates a guarantee, panics, or fails to reopen.
 pub fn operations_with(input: &[u8], bug: Option<&str>) {
-    let Some((head, rest)) = input.split_first_chunk::<HEAD_BYTES>() else { return };
-    let config = WorldConfig { planted: bug.map(str::to_owned).into_iter().collect(), ..world(head) };
-    let program: Rc<[u8]> = rest.into();
-    let options = options(head[1]);
+    let Ok((setup, program)) = decode(input) else { return };
+    let config = WorldConfig { planted: bug.map(str::to_owned).into_iter().collect(), ..world(&setup) };
+    let program: Rc<[Operation]> = program.into();
+    let options = options(&setup.options);
     let model = Rc::new(RefCell::new(Model { states: vec![State::new()], ..Model::default() }));
     let outcome = run(&config, |harness| {
         let mut starts = 0;
@@ -132,44 +247,42 @@ pub fn operations_with(input: &[u8], bug: Option<&str>) {
     }
 }
 
-fn world(head: &[u8; HEAD_BYTES]) -> WorldConfig {
-    let [seed, _, rates, io, loss] = *head;
-    let modes = [LossMode::All, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage];
-    let salted = Loss { mode: modes[usize::from(loss % 4)], salt: u64::from(loss >> 3) };
-    let some = |bit: u8, one_in: u32| if rates & bit != 0 { Rate::one_in(one_in) } else { Rate(0) };
+fn world(Setup { seed, faults, power_loss, .. }: &Setup) -> WorldConfig {
+    let rate = |is_on: bool, one_in: u32| if is_on { Rate::one_in(one_in) } else { Rate(0) };
     let faults = FaultConfig {
-        crash: some(1, 60),
+        crash: rate(faults.crashes, 60),
         crashes_max: 4,
-        crash_power_percent: if rates & 2 != 0 { 100 } else { 40 },
-        write_fail: some(4, 150),
-        sync_fail: some(8, 100),
-        no_space: some(16, 200),
+        crash_power_percent: if faults.crashes_always_lose_power { 100 } else { 40 },
+        write_fail: rate(faults.failed_writes, 150),
+        sync_fail: rate(faults.failed_syncs, 100),
+        no_space: rate(faults.full_disk, 200),
         no_space_ios_max: 20,
-        read_short: some(32, 10),
-        spurious_wakeup: some(64, 20),
-        buggify: rates & 128 != 0,
+        read_short: rate(faults.short_reads, 10),
+        spurious_wakeup: rate(faults.spurious_wakeups, 20),
+        buggify: faults.buggify,
         ..FaultConfig::default()
     };
-    let also = vec![FaultEvent::power_loss(u64::from(io) * 2, loss & 4 != 0, salted)];
-    WorldConfig { seed: u64::from(seed), faults, also, steps_max: 5_000_000, ..WorldConfig::default() }
+
+    let FirstPowerLoss { half_io, is_after, mode, salt } = *power_loss;
+    let also = vec![FaultEvent::power_loss(u64::from(half_io) * 2, is_after, Loss { mode, salt: salt.into() })];
+    WorldConfig { seed: u64::from(*seed), faults, also, steps_max: 5_000_000, ..WorldConfig::default() }
 }
 
-fn options(byte: u8) -> Options {
-    let pick = |bit: u8, off, on| if byte & bit != 0 { on } else { off };
+fn options(choices: &OptionChoices) -> Options {
     Options {
-        memtable_bytes: pick(1, 4 << 10, 8 << 10),
-        block_bytes: pick(2, 256, 1024),
-        compression: if byte & 4 != 0 { Compression::Lz4 } else { Compression::Snappy },
-        filter_bits_per_key: pick(8, 10, 0) as u8,
-        l0_compaction_files: pick(16, 2, 1),
+        memtable_bytes: if choices.large_memtable { 8 << 10 } else { 4 << 10 },
+        block_bytes: if choices.large_blocks { 1024 } else { 256 },
+        compression: if choices.lz4 { Compression::Lz4 } else { Compression::Snappy },
+        filter_bits_per_key: if choices.no_filters { 0 } else { 10 },
+        l0_compaction_files: if choices.eager_compaction { 1 } else { 2 },
         l0_stall_files: 6,
-        level_bytes_base: pick(32, 4 << 10, 16 << 10) as u64,
+        level_bytes_base: if choices.large_levels { 16 << 10 } else { 4 << 10 },
         level_size_multiplier: 2,
-        levels_max: pick(64, 3, 2),
+        levels_max: if choices.two_levels { 2 } else { 3 },
         table_bytes: 4 << 10,
         wal_segment_bytes: 8 << 10,
         manifest_bytes_max: 1 << 10,
-        background_threads: pick(128, 1, 2),
+        background_threads: if choices.two_threads { 2 } else { 1 },
         block_cache_bytes: 16 << 10,
         ..Options::default()
     }
@@ -179,7 +292,7 @@ fn options(byte: u8) -> Options {
 struct Client {
     env: SimEnv,
     model: Rc<RefCell<Model>>,
-    program: Rc<[u8]>,
+    program: Rc<[Operation]>,
     /// Whether there are no faults left, so that every call must succeed.
     calm: bool,
 }
@@ -198,15 +311,10 @@ impl Client {
         let Some(found) = self.answer(self.read_all(&db))? else { return Ok(()) };
         self.model.borrow_mut().recovered(found)?;
         loop {
-            let done = {
-                let model = self.model.borrow();
-                model.at >= self.program.len() || model.operations >= OPERATIONS_MAX
-            };
-            if done {
-                return self.end(&db);
-            }
-            self.model.borrow_mut().operations += 1;
-            if self.step(&db)?.is_none() {
+            let started = self.model.borrow().started;
+            let Some(operation) = self.program.get(started) else { return self.end(&db) };
+            self.model.borrow_mut().started += 1;
+            if self.step(&db, operation)?.is_none() {
                 // Either a failed write poisoned the engine, or the input requests a close. In both cases reopen it.
                 return Ok(());
             }
@@ -223,54 +331,34 @@ impl Client {
         }
     }
 
-    fn byte(&self) -> u8 {
-        let mut model = self.model.borrow_mut();
-        model.at += 1;
-        self.program.get(model.at - 1).copied().unwrap_or(0)
-    }
-
-    fn key(&self) -> Vec<u8> {
-        let number = self.byte() % KEYS;
-        // Some keys are prefixes of others.
-        [&b"key"[..], &vec![b'a' + number % 8; usize::from(number / 8)]].concat()
-    }
-
-    /// Runs the next operation. `None` ends the incarnation.
-    fn step(&self, db: &Engine<SimEnv>) -> Result<Option<()>, String> {
-        let byte = self.byte();
-        let durability = [Durability::Buffered, Durability::Os, Durability::Sync][usize::from(byte >> 4) % 3];
-        match byte % 16 {
-            0..=4 => self.write(db, 1, durability),
-            5..=7 => {
-                let count = self.byte() % 8 + 2;
-                self.write(db, count, durability)
-            }
-            8 | 9 => self.get(db),
-            10 => self.scan(db),
-            11 => self.snapshot(db),
-            12 => self.answer(db.flush()),
-            13 => self.answer(db.force_compaction()),
-            14 => {
-                let Some(()) = self.answer(db.persist(durability))? else { return Ok(None) };
-                self.model.borrow_mut().promise(durability);
+    /// Runs an operation. `None` ends the incarnation.
+    fn step(&self, db: &Engine<SimEnv>, operation: &Operation) -> Result<Option<()>, String> {
+        match operation {
+            Operation::Commit(level, changes) => self.write(db, changes, level.durability()),
+            Operation::Call(Call::Get(key)) => self.get(db, key.bytes()),
+            Operation::Call(Call::Scan { bounds, turns }) => self.scan(db, *bounds, *turns),
+            Operation::Call(Call::Snapshot { changes, compacts }) => self.snapshot(db, changes, *compacts),
+            Operation::Call(Call::Flush) => self.answer(db.flush()),
+            Operation::Call(Call::Compact) => self.answer(db.force_compaction()),
+            Operation::Call(Call::Persist(level)) => {
+                let Some(()) = self.answer(db.persist(level.durability()))? else { return Ok(None) };
+                self.model.borrow_mut().promise(level.durability());
                 Ok(Some(()))
             }
-            _ => self.close(db),
+            Operation::Call(Call::Close) => self.close(db),
         }
     }
 
-    /// Commits a batch of `count` operations.
-    fn write(&self, db: &Engine<SimEnv>, count: u8, durability: Durability) -> Result<Option<()>, String> {
+    fn write(&self, db: &Engine<SimEnv>, changes: &[Change], durability: Durability) -> Result<Option<()>, String> {
         let mut batch = WriteBatch::new();
         let mut next = self.model.borrow().newest().clone();
-        for _ in 0..count {
-            let key = self.key();
-            let kind = self.byte();
-            if kind.is_multiple_of(4) {
+        for &Change { key, is_delete, fill } in changes {
+            let key = key.bytes();
+            if is_delete {
                 batch.delete(&key);
                 next.remove(&key);
             } else {
-                let value = vec![kind; usize::from(kind / 4) * 12];
+                let value = vec![fill; usize::from(fill / 4) * 12];
                 batch.put(&key, &value);
                 next.insert(key, value);
             }
@@ -282,8 +370,7 @@ impl Client {
         Ok(Some(()))
     }
 
-    fn get(&self, db: &Engine<SimEnv>) -> Result<Option<()>, String> {
-        let key = self.key();
+    fn get(&self, db: &Engine<SimEnv>, key: Vec<u8>) -> Result<Option<()>, String> {
         let Some(value) = self.answer(db.get(&key))? else { return Ok(None) };
         let model = self.model.borrow();
         let expected = model.newest().get(&key);
@@ -293,16 +380,14 @@ impl Client {
         Ok(Some(()))
     }
 
-    /// Scans a range from both ends at once.
-    fn scan(&self, db: &Engine<SimEnv>) -> Result<Option<()>, String> {
-        let (a, b) = (self.key(), self.key());
+    fn scan(&self, db: &Engine<SimEnv>, bounds: [Key; 2], mut turns: u8) -> Result<Option<()>, String> {
+        let [a, b] = bounds.map(Key::bytes);
         let (low, high) = (a.clone().min(b.clone()), a.max(b));
         let mut entries = db.scan(&low, &high);
         let expected: Vec<_> =
             self.model.borrow().newest().range(low..high).map(|(k, v)| (k.clone(), v.clone())).collect();
         let mut front = 0;
         let mut back = expected.len();
-        let mut turns = self.byte();
         while front <= back {
             turns = turns.rotate_left(1);
             let from_front = turns & 1 == 0;
@@ -326,12 +411,11 @@ impl Client {
         Ok(Some(()))
     }
 
-    /// Takes a snapshot, writes, and then reads the snapshot.
-    fn snapshot(&self, db: &Engine<SimEnv>) -> Result<Option<()>, String> {
+    fn snapshot(&self, db: &Engine<SimEnv>, changes: &[Change], compacts: bool) -> Result<Option<()>, String> {
         let snapshot = db.snapshot();
         let expected = self.model.borrow().newest().clone();
-        let Some(()) = self.write(db, 3, Durability::Os)? else { return Ok(None) };
-        if self.byte().is_multiple_of(2) {
+        let Some(()) = self.write(db, changes, Durability::Os)? else { return Ok(None) };
+        if compacts {
             let Some(()) = self.answer(db.force_compaction())? else { return Ok(None) };
         }
         let entries: aidb::Result<State> =

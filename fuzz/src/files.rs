@@ -9,6 +9,7 @@ use aidb::lsm::crypt::format::KeyHeader;
 use aidb::lsm::ops::repair::repair_in;
 use aidb::lsm::ttl::format as ttl;
 use aidb::{Durability, Engine, KeyRing, Options, RepairOptions};
+use arbitrary::{Arbitrary, Unstructured};
 use std::path::{Path, PathBuf};
 
 /// Decodes `input` as a checksummed `COLD` file, a key header, a value with a TTL, a frame's records, and a key file.
@@ -36,15 +37,33 @@ fn value(key: u8) -> Vec<u8> {
     vec![key; 12 * usize::from(key)]
 }
 
+#[derive(Arbitrary)]
+struct CorruptEngine {
+    is_encrypted: bool,
+    corruptions: Vec<FileCorruption>,
+}
+
+/// The file and the offset wrap around.
+#[derive(Arbitrary)]
+struct FileCorruption {
+    file: u8,
+    offset: u16,
+    kind: CorruptionKind,
+}
+
+#[derive(Arbitrary)]
+enum CorruptionKind {
+    Flip { bits: u8, further_bytes: u8 },
+    Truncate,
+    Remove,
+}
+
 /// Corrupts a closed engine, then reads it, repairs it, and reads it again. Reads must never return wrong data.
-///
-/// The first byte of `input` enables encryption. Each following group of five bytes selects a file, an offset, a mask
-/// of bits to flip, and whether to truncate or remove the file.
 pub fn damaged(input: &[u8]) {
-    let Some((flags, changes)) = input.split_first() else { return };
+    let Ok(CorruptEngine { is_encrypted, corruptions }) = Unstructured::new(input).arbitrary() else { return };
     let env = TestEnv::in_memory();
     let dir = Path::new("/db");
-    let encryption = (flags & 1 == 1).then(super::object::ring);
+    let encryption = is_encrypted.then(super::object::ring);
     let options =
         Options { encryption, separated_value_bytes_min: Some(128), durability: Durability::Os, ..Options::default() };
     let options = Options {
@@ -62,8 +81,8 @@ pub fn damaged(input: &[u8]) {
         }
     }
     db.close().expect("memory takes all");
-    for change in changes.as_chunks().0.iter().take(8) {
-        damage(&env, dir, *change);
+    for corruption in corruptions.into_iter().take(8) {
+        damage(&env, dir, corruption);
     }
     if let Ok(view) = Engine::open_read_only_in(env.clone(), dir, options.clone()) {
         for entry in view.iter().map_while(Result::ok) {
@@ -78,7 +97,7 @@ pub fn damaged(input: &[u8]) {
     }
 }
 
-fn damage(env: &TestEnv, dir: &Path, [file, high, low, bits, how]: [u8; 5]) {
+fn damage(env: &TestEnv, dir: &Path, FileCorruption { file, offset, kind }: FileCorruption) {
     let list = |dir: PathBuf| {
         let entries = env.disk().list(&dir).expect("memory is readable").into_iter();
         entries.filter(|entry| !entry.is_dir).map(move |entry| dir.join(entry.name))
@@ -87,15 +106,15 @@ fn damage(env: &TestEnv, dir: &Path, [file, high, low, bits, how]: [u8; 5]) {
     let paths: Vec<PathBuf> = list(dir.to_path_buf()).chain(list(dir.join("wal"))).filter(is_read).collect();
     let Some(path) = paths.get(usize::from(file) % paths.len().max(1)) else { return };
     let mut bytes = env.get(path).expect("it was listed");
-    let at = (usize::from(high) << 8 | usize::from(low)) % bytes.len().max(1);
-    match how {
-        0xff => return env.disk().remove(path).expect("it was listed"),
-        0xf0.. => bytes.truncate(at),
-        _ => {
-            for byte in bytes.iter_mut().skip(at).take(1 + usize::from(how)) {
+    let at = usize::from(offset) % bytes.len().max(1);
+    match kind {
+        CorruptionKind::Flip { bits, further_bytes } => {
+            for byte in bytes.iter_mut().skip(at).take(1 + usize::from(further_bytes)) {
                 *byte ^= bits;
             }
         }
+        CorruptionKind::Truncate => bytes.truncate(at),
+        CorruptionKind::Remove => return env.disk().remove(path).expect("it was listed"),
     }
     env.put(path, bytes);
 }

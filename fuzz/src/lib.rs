@@ -5,6 +5,7 @@
 //! A function returns if its properties hold, and panics otherwise. `fuzz/run NAME` fuzzes a target.
 //!
 //! The features mirror those of `aidb`, so that a target builds only the part that it needs.
+#![allow(clippy::disallowed_macros, reason = "`derive(Arbitrary)` uses a thread-local")]
 
 #[cfg(feature = "server")]
 pub mod acl;

@@ -1,12 +1,12 @@
 //! Feeds decoded Raft messages, entries and snapshot chunks to a node, which must keep running or stop with an error.
 
 use aidb::Options;
-use aidb::base::coding::Decoder;
 use aidb::cluster;
 use aidb::env::{Mutex, Net, NodeId, StdEnv};
 use aidb::log::test_env::TestEnv;
 use aidb::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
 use aidb::raft::{Entry, EntryId, GroupId, Node, NodeConfig, StateMachine};
+use arbitrary::{Arbitrary, Unstructured};
 use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;
@@ -36,11 +36,11 @@ fn open_store(env: &TestEnv) -> cluster::Node<TestEnv> {
 
 /// Feeds the slices of `input` to the store as snapshot chunks, and installs the snapshot if all are accepted.
 pub fn snapshot_part(input: &[u8]) {
+    let Ok(parts) = Unstructured::new(input).arbitrary::<Vec<&[u8]>>() else { return };
     let node = open_store(&TestEnv::in_memory());
-    let mut decoder = Decoder::new(input);
     let store: &dyn StateMachine = &**node.store(0);
     let generation = store.new_life();
-    let mut parts = std::iter::from_fn(|| decoder.slice()).chain([&[1][..]]);
+    let mut parts = parts.into_iter().chain([&[1][..]]);
     let end =
         parts.find_map(|part| store.restore(generation, part).map(|next| next.is_none().then_some(())).transpose());
     if end.expect("a part without writes is the last").is_ok() && store.applied(generation).is_ok() {
@@ -52,37 +52,63 @@ pub fn snapshot_part(input: &[u8]) {
     }
 }
 
-/// Decodes a message from node 2, 3 or 4: one byte per number, slices for the context and data, and a counted list of
-/// entries, each with a term and a slice.
-fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
-    let [kind, from, refuses, numbers @ ..]: [u8; 10] = decoder.take(10)?.try_into().ok()?;
-    let [term, index, log_term, commit, commit_term, refusal_hint, snapshot_min] = numbers.map(u64::from);
-    let context = Bytes::copy_from_slice(decoder.slice()?);
-    let data = Bytes::copy_from_slice(decoder.slice()?);
-    let entries = (1..=u64::from(decoder.u8()?)).map(|number| {
-        let mark = EntryId { index: index + number, term: decoder.u8()?.into() };
-        Some(Entry { mark, data: Bytes::copy_from_slice(decoder.slice()?) })
-    });
-    Some(Message {
-        kind: MessageKind::ALL[usize::from(kind) % MessageKind::ALL.len()],
-        from: NodeId(2 + u64::from(from % 3)),
-        to: CONFIG.number,
-        refuses: refuses & 1 == 1,
-        entries: entries.collect::<Option<_>>()?,
-        term,
-        index,
-        log_term,
-        commit,
-        commit_term,
-        refusal_hint,
-        snapshot_min,
-        context,
-        data,
-    })
+/// A message from a peer. Its numbers are small, so that they often match the node's own.
+#[derive(Arbitrary)]
+struct PeerMessage<'a> {
+    #[arbitrary(with = |input: &mut Unstructured<'_>| input.choose(&MessageKind::ALL).copied())]
+    kind: MessageKind,
+    /// Node 4 is not an initial member.
+    #[arbitrary(with = |input: &mut Unstructured<'_>| input.int_in_range(2..=4))]
+    from: u8,
+    refuses: bool,
+    term: u8,
+    index: u8,
+    log_term: u8,
+    commit: u8,
+    commit_term: u8,
+    refusal_hint: u8,
+    snapshot_min: u8,
+    context: &'a [u8],
+    data: &'a [u8],
+    /// The entries after `index`.
+    entries: Vec<PeerEntry<'a>>,
+}
+
+#[derive(Arbitrary)]
+struct PeerEntry<'a> {
+    term: u8,
+    data: &'a [u8],
+}
+
+impl PeerMessage<'_> {
+    fn message(&self) -> Message {
+        let index = u64::from(self.index);
+        let entry = |(index, entry): (u64, &PeerEntry<'_>)| Entry {
+            mark: EntryId { index, term: entry.term.into() },
+            data: Bytes::copy_from_slice(entry.data),
+        };
+        Message {
+            kind: self.kind,
+            from: NodeId(self.from.into()),
+            to: CONFIG.number,
+            refuses: self.refuses,
+            entries: (index + 1..).zip(&self.entries).map(entry).collect(),
+            term: self.term.into(),
+            index,
+            log_term: self.log_term.into(),
+            commit: self.commit.into(),
+            commit_term: self.commit_term.into(),
+            refusal_hint: self.refusal_hint.into(),
+            snapshot_min: self.snapshot_min.into(),
+            context: Bytes::copy_from_slice(self.context),
+            data: Bytes::copy_from_slice(self.data),
+        }
+    }
 }
 
 /// Delivers the messages in `input`, one per tick, to node 1 of a new three-node cluster.
 pub fn node(input: &[u8]) {
+    let Ok(messages) = Unstructured::new(input).arbitrary::<Vec<PeerMessage<'_>>>() else { return };
     let env = TestEnv::in_memory();
     let dir = Path::new("/raft");
     let sent = Arc::new(Sent::default());
@@ -103,8 +129,11 @@ pub fn node(input: &[u8]) {
         let answer = Message::new(MessageKind::RecoveryReply, question.to, question.from, question.term);
         assert!(deliver(&Message { context: question.context, ..answer }));
     }
-    let mut decoder = Decoder::new(input);
-    while take_message(&mut decoder).is_some_and(|message| deliver(&message)) {
+
+    for message in messages {
+        if !deliver(&message.message()) {
+            break;
+        }
         env.advance(TICK.as_nanos() as u64);
         let (applied, last) = node.progress(GROUP);
         assert!(applied <= last, "applied index {applied} is past the last log index {last}");

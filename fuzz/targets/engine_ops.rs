@@ -3,6 +3,7 @@
 //! The address sanitizer does not fully support fibers. It would keep a shadow stack for each, and report a leak for a
 //! fiber that is killed in the middle of a destructor.
 #![no_main]
+#![allow(clippy::disallowed_macros, reason = "`derive(Arbitrary)` uses a thread-local")]
 
 #[path = "../src/engine.rs"]
 mod engine;

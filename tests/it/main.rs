@@ -2,6 +2,7 @@
 //! killed, and the `aidb` CLI. On-disk formats and released names are tested here too, because every extra test binary
 //! adds build time.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "some helpers serve only the cluster tests"))]
+#![allow(clippy::disallowed_macros, reason = "the fuzz targets derive `Arbitrary`, which uses a thread-local")]
 
 mod acl;
 #[cfg(target_os = "linux")]

@@ -21,7 +21,7 @@ fn seed_corpus_passes() {
 }
 
 fn random_input(seed: u64) -> Vec<u8> {
-    (0..300).map(|at| aidb_sim::roll(seed, "engine_ops", at) as u8).collect()
+    (0..900).map(|at| aidb_sim::roll(seed, "engine_ops", at) as u8).collect()
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Simulation tests: scripted scenarios and random runs for each component, the regression corpus, and the `sim` CLI.
 //!
 //! They share one binary, so that it is only linked once and short tests can run in parallel with long ones.
+#![allow(clippy::disallowed_macros, reason = "the fuzz target derives `Arbitrary`, which uses a thread-local")]
 
 mod aof;
 mod aof_scenarios;
