@@ -9,7 +9,7 @@
 //!
 //! **Invariant:** a read never silently takes a stored value for something else, and a type that reads all values
 //! correctly opens an unversioned map. **Checked by** `misreading_types_are_refused`, `harmless_changes_open` and
-//! `a_part_outside_the_sample_is_checked_when_it_is_used`.
+//! `a_part_outside_the_sample_is_checked_when_it_is_used`. **Tripped by** `map_shape_not_extended`.
 
 mod encoding;
 mod graph;

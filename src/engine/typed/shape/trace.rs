@@ -5,7 +5,7 @@ use super::encoding::FieldKind;
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
 use crate::base::coding::Decoder;
 use crate::typed::trace::postcard::{Decode, Input, decode};
-use crate::typed::trace::{Names, NodeKind, Part, ReadObserver, Request, Role, VisitorInfo};
+use crate::typed::trace::{Names, NodeKind, ReadObserver, Request, Role, ValuePart, VisitorInfo};
 use serde::de::DeserializeOwned;
 use std::any::TypeId;
 
@@ -156,7 +156,7 @@ impl Builder<'_> {
 }
 
 impl ReadObserver for Builder<'_> {
-    fn enter(&mut self, part: &Part) -> bool {
+    fn enter(&mut self, part: &ValuePart) -> bool {
         let mut open = OpenPart::default();
         let Some(parent) = self.parts.pop() else {
             self.start_layout(0, 0, &[]);

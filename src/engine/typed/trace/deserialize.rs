@@ -13,7 +13,7 @@ use std::marker::PhantomData;
 
 pub(in crate::typed) trait ReadObserver {
     /// Starts a part. Returns false to skip its events, including `leave`.
-    fn enter(&mut self, part: &Part) -> bool;
+    fn enter(&mut self, part: &ValuePart) -> bool;
 
     /// Comes before the deserializer sees the request. Returns false to skip the parts inside.
     fn request(&mut self, request: &Request) -> bool;
@@ -22,7 +22,7 @@ pub(in crate::typed) trait ReadObserver {
 }
 
 /// The whole value, or something inside it.
-pub(in crate::typed) struct Part {
+pub(in crate::typed) struct ValuePart {
     pub(in crate::typed) role: Role,
     /// The ID and name of its type. Missing for a variant, and where a visitor deserializes it without a seed.
     pub(in crate::typed) value_type: Option<(TypeId, &'static str)>,
@@ -81,7 +81,7 @@ impl<'a> Tracer<dyn ReadObserver + 'a> {
     }
 
     fn enter(&self, role: Role, value_type: Option<(TypeId, &'static str)>) -> bool {
-        self.observer.borrow_mut().enter(&Part { role, value_type })
+        self.observer.borrow_mut().enter(&ValuePart { role, value_type })
     }
 
     fn request(&self, request: &Request) -> bool {

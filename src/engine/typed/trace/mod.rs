@@ -11,7 +11,7 @@ pub(super) mod postcard;
 mod serialize;
 mod visitors;
 
-pub(super) use deserialize::{Part, ReadObserver, Request, Role, Tracer};
+pub(super) use deserialize::{ReadObserver, Request, Role, Tracer, ValuePart};
 pub(super) use inspect::{Inspector, inspect};
 pub(super) use serialize::{Observed, WriteObserver};
 pub(super) use visitors::{Member, TypeTable, VisitorInfo, hash_bits};

@@ -6,7 +6,7 @@
 
 use super::known_types::{self, LISTS, MAPS, SETS, TUPLES, is_one_of};
 use super::schema::{Schema, SchemaKind, SchemaShape};
-use crate::typed::trace::{NodeKind, Part, ReadObserver, Request, Role, VisitorInfo};
+use crate::typed::trace::{NodeKind, ReadObserver, Request, Role, ValuePart, VisitorInfo};
 use std::iter::repeat_n;
 
 pub(super) struct Learner {
@@ -63,7 +63,7 @@ impl Learner {
 }
 
 impl ReadObserver for Learner {
-    fn enter(&mut self, part: &Part) -> bool {
+    fn enter(&mut self, part: &ValuePart) -> bool {
         let is_variant = matches!(part.role, Role::Variant(_));
         let (schema, parent_name) = match self.open.last() {
             None => (self.root, ""),

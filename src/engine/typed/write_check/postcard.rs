@@ -8,7 +8,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::typed::postcard_codec::push_bytes;
 use crate::typed::shape::{Encoding, FieldKind, positions_conflict};
 use crate::typed::trace::postcard::{Input, decode};
-use crate::typed::trace::{Member, NodeData, NodeKind, Observed, Part, ReadObserver, Request, Role};
+use crate::typed::trace::{Member, NodeData, NodeKind, Observed, ReadObserver, Request, Role, ValuePart};
 use crate::typed::trace::{Tracer, VisitorInfo, WriteObserver};
 use crate::typed::{CodecError, Postcard};
 use serde::Serialize;
@@ -208,7 +208,7 @@ impl<'a> Reader<'a> {
 }
 
 impl ReadObserver for Reader<'_> {
-    fn enter(&mut self, part: &Part) -> bool {
+    fn enter(&mut self, part: &ValuePart) -> bool {
         let mut member = None;
         if let (Role::Element(position) | Role::Variant(Some(position)), Some(parent)) = (part.role, self.open.last()) {
             member = parent.visitor.and_then(|visitor| visitor.members()?.get(position));

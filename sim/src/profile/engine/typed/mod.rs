@@ -6,6 +6,7 @@
 //! - Keys and values read back exactly, and keys sort like the tuples that they encode.
 //! - A lossy value is rejected, and leaves the rest of its batch or transaction intact.
 //! - A map that holds data cannot be opened with other types, whether after a crash or a repair.
+//! - A type that would misread a rare variant of a `Postcard` value never returns it.
 
 mod client;
 mod evolution;
@@ -27,6 +28,7 @@ use aidb::lsm::repair_in;
 use aidb::{AsyncDb, DB, Engine, ErrorKind, Json, MapDef, Options, Plain, Postcard, RepairOptions, Result};
 use client::{MapClient, TypedClient};
 use evolution::Evolution;
+use schema::UnsignedRecord;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -36,7 +38,7 @@ const TYPED_ONE_IN: u64 = 6;
 /// The share of the typed runs that include an [`Evolution`].
 const EVOLVING_ONE_IN: u64 = 4;
 
-/// The bugs in migrations and indexes that the simulator can switch on: name and effect.
+/// The bugs in migrations, indexes and shapes that the simulator can switch on: name and effect.
 pub(crate) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
     ("index_allows_duplicate", "a write takes a unique key from another row"),
     ("index_build_not_resumed", "an interrupted index build counts as finished"),
@@ -44,6 +46,7 @@ pub(crate) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
     ("index_keeps_old_expiry", "an index entry keeps its expiry when the row gets a new one"),
     ("map_job_drops_expiry", "migrations, copies and index builds write entries without their expiry"),
     ("map_progress_committed_late", "a migration commits its progress separately from the rows"),
+    ("map_shape_not_extended", "a value that uses a new part of its type is written without recording that"),
     ("map_update_drops_expiry", "`update` removes the expiry"),
 ];
 
@@ -183,6 +186,26 @@ fn recover(env: &SimEnv, shared: &Shared) -> Option<OpenMap> {
     None
 }
 
+/// Reads the map with a type that has another kind of number in one variant.
+fn check_misreading_type(env: &SimEnv, shared: &Shared, engine: &Engine<SimEnv>) -> Result<()> {
+    // A small sample leaves the check to the reads.
+    let sample_rows = shared.with(|state| u64::from(state.counts.recoveries)) % 3;
+    world().machines.borrow_mut().get(env.process().node).limits.insert("map.sample_rows", sample_rows);
+
+    let map = match engine.map(MapDef::<schema::MapKey, UnsignedRecord, Postcard>::new(MAP_NAME)) {
+        Err(error) if *error.kind() == ErrorKind::InvalidArgument => return Ok(()),
+        map => map?,
+    };
+    for row in map.iter() {
+        match row {
+            Ok((_, record)) => shared.expect("a changed type misreads a value", record.is_misread(), false),
+            Err(error) if *error.kind() == ErrorKind::Decode => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
 struct OpenMap {
     db: AsyncDb<SimEnv>,
     engine: Engine<SimEnv>,
@@ -202,6 +225,10 @@ impl OpenMap {
                 Err(error) if *error.kind() == ErrorKind::InvalidArgument => {}
                 Err(error) => return Err(error),
             }
+        }
+
+        if is_registered && !has_injected_corruption() && map_options(shared).codec == MapCodec::Postcard {
+            check_misreading_type(env, shared, &engine)?;
         }
 
         let client = match map_options(shared).codec {

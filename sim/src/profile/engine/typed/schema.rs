@@ -47,20 +47,20 @@ impl Schema for Plain {
 
 /// A value that uses most of serde's data model.
 #[derive(PartialEq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct Record<Number = i64> {
     payload: Vec<u8>,
     ratio: f64,
-    shape: Shape,
+    shape: Shape<Number>,
     nested: Option<Option<()>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     note: Option<char>,
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
-enum Shape {
+enum Shape<Number> {
     Unit,
     Newtype(BTreeMap<String, u64>),
-    Tuple(i64, (bool, f32)),
+    Tuple(Number, (bool, f32)),
     Struct { name: String, wide: u128 },
 }
 
@@ -74,6 +74,15 @@ impl Record {
             _ => Shape::Struct { name: "\"\0\n".to_owned(), wide: u128::MAX },
         };
         Record { payload, ratio: len as f64 / 100.0 * 1.19, shape, nested: None, note: Some('é') }
+    }
+}
+
+/// A type that decodes every [`Record`] from postcard, but misreads one variant.
+pub(super) type UnsignedRecord = Record<u64>;
+
+impl UnsignedRecord {
+    pub(super) fn is_misread(&self) -> bool {
+        matches!(self.shape, Shape::Tuple(..))
     }
 }
 
