@@ -144,14 +144,15 @@ fn run_driver(env: &SimEnv, shared: &Shared) {
     operator.audit();
     operator.check_client_memory();
     let has_source = operator.has_source();
-    shared.with(|state| state.is_over = !has_source);
     add_exemption(Cause::Crash, Nodes::All, Lasts::ToTheEnd);
     operator.check_heaps();
     if has_source {
         shared.with(|state| state.has_foreign_data = true);
         Client::new(env, shared, u8::MAX).follow_source();
-        shared.with(|state| state.is_over = true);
+    } else {
+        operator.audit_password_change();
     }
+    shared.with(|state| state.is_over = true);
     env.crash_nodes(None, None);
 }
 

@@ -6,6 +6,7 @@ const RULES: &[&str] = &[
     "DUMP and RESTORE change nothing",
     "FLUSHALL saves before its reply",
     "PUBLISH counts every receiver",
+    "a changed password replaces a saved one",
     "a cluster has the version of its oldest node",
     "a cluster's replica follows its leaders",
     "a cluster's replica receives only committed writes",

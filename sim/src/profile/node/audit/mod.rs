@@ -11,12 +11,14 @@
 //! | `limits.rs` | each limit rejects work while it is exceeded, and only then |
 //! | `administration.rs` | settings, users and scripts read back as they were written |
 //! | `transactions.rs` | a running transaction keeps its permissions and scripts |
+//! | `passwords.rs` | a changed `requirepass` replaces the password in saved or shared users |
 //! | `probe.rs` | the connection that audits use |
 
 mod administration;
 mod connections;
 mod counters;
 mod limits;
+mod passwords;
 mod probe;
 mod status;
 mod transactions;
@@ -77,11 +79,16 @@ pub(super) struct Audit<'c> {
 }
 
 impl Client {
+    /// Returns whether all nodes are alive and have working disks.
+    fn can_audit(&self) -> bool {
+        let lacks_node = self.shared.topology().is_cluster() && self.shared.workload().last_blow.is_some();
+        !lacks_node && !is_exempt(DISK, Nodes::All, since(now_ns()))
+    }
+
     /// Runs a random subset of the audits.
     pub(super) fn audit(&mut self) {
         let topology = self.shared.topology();
-        let lacks_node = topology.is_cluster() && self.shared.workload().last_blow.is_some();
-        if lacks_node || is_exempt(DISK, Nodes::All, since(now_ns())) {
+        if !self.can_audit() {
             return;
         }
 
