@@ -495,6 +495,7 @@ mod tests {
             backlog.append(ID, offset, b"SET").unwrap();
             assert_eq!((backlog.start(), read(&backlog, offset).as_deref()), (offset, Some("SET")));
             assert!(backlog.log.segments().iter().all(|segment| segment.key_id == key));
+            backlog.log.close().unwrap();
         }
     }
 

@@ -140,20 +140,21 @@ impl Cluster {
         let _ = unblock("password", record).await;
     }
 
-    /// Applies this node's changed password to the cluster's `users`, unless the cluster has already got it.
-    fn apply_unshared_password(&self, users: &mut UserSet) {
-        let passwords = self.parts.users.passwords.lock();
-        if passwords.is_unshared {
-            passwords.history.apply_to_shared(users);
-        }
+    /// Applies this node's changed password to the cluster's `users`. Returns whether that has changed them.
+    ///
+    /// Once a revision of the users needs no change, the cluster has the password, and later revisions are left alone
+    /// because their passwords are newer.
+    fn apply_unshared_password(&self, users: &mut UserSet) -> bool {
+        let mut passwords = self.parts.users.passwords.lock();
+        passwords.is_unshared = passwords.is_unshared && passwords.history.apply_to_shared(users);
+        passwords.is_unshared
     }
 
     fn share_password(self: &Arc<Self>) -> Result<(), ReplyError> {
-        let history = self.parts.users.passwords.lock().history.clone();
         self.compare_and_set(RequestKind::Users, &[], |metadata| {
             let Some(shared) = &metadata.users else { return Ok(None) };
             let mut users = parse_shared(self.parts.users.commands, &shared.lines).map_err(ReplyError::because)?;
-            if !history.apply_to_shared(&mut users) {
+            if !self.apply_unshared_password(&mut users) {
                 return Ok(None);
             }
             tracing::info!("the password has changed since the last start: replacing the previous one on all nodes");
