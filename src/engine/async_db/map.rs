@@ -5,8 +5,8 @@ use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncView};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Lifetime};
+use crate::typed::prefix_range;
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, Plain};
-use crate::typed::{encode_value, prefix_range};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -45,11 +45,11 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<()> {
-        let (key, value) = (KeyWriter::of(key), encode_value(self.name(), value)?);
-        if self.0.blocking.context.has_new_shape(&value) {
+        let (key, value) = (KeyWriter::of(key), self.0.blocking.context.prepare(value)?);
+        if value.has_new_shape() {
             return Box::pin(self.row_writer(None).put(key, value, Lifetime::Forever)).await;
         }
-        self.raw().put(key, value).await
+        self.raw().put(key, value.bytes).await
     }
 
     /// Sets `key` to `value` until `ttl` has passed. If [cancelled](super#cancellation), it may still be applied.
@@ -59,11 +59,11 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        let (key, value) = (KeyWriter::of(key), encode_value(self.name(), value)?);
-        if self.0.blocking.context.has_new_shape(&value) {
+        let (key, value) = (KeyWriter::of(key), self.0.blocking.context.prepare(value)?);
+        if value.has_new_shape() {
             return Box::pin(self.row_writer(None).put(key, value, Lifetime::For(ttl))).await;
         }
-        self.raw().put_with_ttl(key, value, ttl).await
+        self.raw().put_with_ttl(key, value.bytes, ttl).await
     }
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
@@ -74,7 +74,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = encode_value(self.name(), value)?;
+        let value = self.0.blocking.context.prepare(value)?;
         self.row_writer(None).put_if_absent(KeyWriter::of(key), value).await
     }
 

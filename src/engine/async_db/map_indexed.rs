@@ -5,9 +5,7 @@ use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncSnapshot, AsyncView};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::Lifetime;
-use crate::typed::{
-    Codec, EncodeKey, EncodeValue, IndexReport, IndexedMap, Key, KeyWriter, MapView, Plain, encode_value,
-};
+use crate::typed::{Codec, EncodeKey, EncodeValue, IndexReport, IndexedMap, Key, KeyWriter, MapView, Plain};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -50,7 +48,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<()> {
-        let value = encode_value(self.name(), value)?;
+        let value = self.0.blocking.context.prepare(value)?;
         self.row_writer(self.maintained()).put(KeyWriter::of(key), value, Lifetime::Forever).await
     }
 
@@ -61,7 +59,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        let value = encode_value(self.name(), value)?;
+        let value = self.0.blocking.context.prepare(value)?;
         self.row_writer(self.maintained()).put(KeyWriter::of(key), value, Lifetime::For(ttl)).await
     }
 
@@ -71,7 +69,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = encode_value(self.name(), value)?;
+        let value = self.0.blocking.context.prepare(value)?;
         self.row_writer(self.maintained()).put_if_absent(KeyWriter::of(key), value).await
     }
 

@@ -18,6 +18,19 @@ pub(crate) struct MapContext {
     pub(super) shape: Option<Arc<ShapeGuard>>,
 }
 
+/// An encoded value, which may be written once its shape has been recorded.
+#[derive(Clone)]
+pub(crate) struct PreparedValue {
+    pub(crate) bytes: Vec<u8>,
+    new_parts: Option<Box<ShapeGraph>>,
+}
+
+impl PreparedValue {
+    pub(crate) fn has_new_shape(&self) -> bool {
+        self.new_parts.is_some()
+    }
+}
+
 // The guard's state is replaced as a whole, and no application code runs while it is locked.
 impl UnwindSafe for MapContext {}
 impl RefUnwindSafe for MapContext {}
@@ -39,22 +52,23 @@ impl MapContext {
         rows: &Keyspace<E>,
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<Vec<u8>> {
-        let value = encode_value(&self.name, value)?;
-        self.record_shape(rows, &value).map(|()| value)
+        let value = self.prepare(value)?;
+        self.record_shape(rows, &value).map(|()| value.bytes)
     }
 
-    /// Returns true if writing `value` needs a call of `record_shape`, which can block.
+    /// Does the part of [`encode`](Self::encode) that runs application code and never blocks.
     #[inline]
-    pub(crate) fn has_new_shape(&self, value: &[u8]) -> bool {
-        self.shape.as_ref().is_some_and(|guard| guard.unrecorded(value).is_some())
+    pub(crate) fn prepare<V, C>(&self, value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<PreparedValue> {
+        let bytes = encode_value(&self.name, value)?;
+        let new_parts = self.shape.as_ref().and_then(|guard| guard.unrecorded(&bytes)).map(Box::new);
+        Ok(PreparedValue { bytes, new_parts })
     }
 
     /// Records any part of its type that `value` is the first to use.
     #[inline]
-    pub(super) fn record_shape<E: Env>(&self, rows: &Keyspace<E>, value: &[u8]) -> Result<()> {
-        let Some(guard) = &self.shape else { return Ok(()) };
-        let Some(parts) = guard.unrecorded(value) else { return Ok(()) };
-        record_parts(guard, &parts, rows, &|| Ok(rows.iter()), &rows.lock_map_handles())
+    pub(super) fn record_shape<E: Env>(&self, rows: &Keyspace<E>, value: &PreparedValue) -> Result<()> {
+        let (Some(guard), Some(parts)) = (&self.shape, &value.new_parts) else { return Ok(()) };
+        record_parts(guard, parts, rows, &|| Ok(rows.iter()), &rows.lock_map_handles())
     }
 
     /// Fails if the value type would take the stored `value` for something else.
@@ -105,19 +119,16 @@ pub(super) fn record_parts<E: Env>(
     let catalog = db.catalog()?;
     let recorded = record::read_shapes(&catalog, map.name(), map.id(), guard.version)?.decode()?;
 
-    let new = guard.record(parts, &recorded.graph, rows, &|graph| {
+    guard.record(parts, &recorded, rows, &Vec::from_iter(guards(handles)), &|graph| {
         planted!(db.env(), "map_shape_not_extended" => if !recorded.graph.is_empty() { return Ok(()) });
-        let (key, value) = record::shape_entry(map.name(), map.id(), guard.version, graph);
         let mut batch = WriteBatch::new();
-        batch.put_in(&catalog, key, value);
+        for (key, value) in record::shape_entries(map.name(), map.id(), guard.version, graph) {
+            batch.put_in(&catalog, key, value);
+        }
         db.write_opt(batch, WriteOptions { durability: Some(Durability::Os) })?;
         catalog.start_flush();
         Ok(())
-    })?;
-    for other in guards(handles).filter(|other| !std::ptr::eq(&**other, guard)) {
-        other.reset(&new);
-    }
-    Ok(())
+    })
 }
 
 /// Returns the guard of each value type with which the map has been opened.

@@ -2,7 +2,7 @@
 
 use super::view::Types;
 use super::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, MapView, Plain};
-use super::{MapRequest, MapTypes, RowWriter, encode_value, prefix_range};
+use super::{MapRequest, MapTypes, RowWriter, prefix_range};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Engine, Keyspace, ReadOnly};
@@ -137,7 +137,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        self.writer().put_if_absent(&KeyWriter::of(key), &encode_value(self.name(), value)?)
+        self.writer().put_if_absent(&KeyWriter::of(key), &self.context.prepare(value)?)
     }
 
     /// Atomically replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value.

@@ -74,8 +74,9 @@ pub use watcher::Watcher;
 pub use write_check::Unchecked;
 
 pub(crate) use catalog::MapTypes;
-pub(crate) use codec::{decode_entry, decode_key, decode_value, encode_value};
-pub(crate) use context::MapContext;
+use codec::encode_value;
+pub(crate) use codec::{decode_entry, decode_key, decode_value};
+pub(crate) use context::{MapContext, PreparedValue};
 pub(crate) use index::{IndexCursor, IndexSet, decode_indexed, entry_position};
 pub(crate) use open::MapRequest;
 pub(crate) use range::{between_prefixes, encode_prefix, encode_prefixes, prefix_range};

@@ -232,7 +232,8 @@ impl<'a, E: Env> LockedMap<'a, E> {
         }
         self.handles.guards.push(Arc::clone(&guard) as _);
         self.guard = Some(guard);
-        Ok(Vec::from_iter(changed.map(|graph| record::shape_entry(self.rows.name(), self.rows.id(), version, &graph))))
+        let entries = |graph| record::shape_entries(self.rows.name(), self.rows.id(), version, &graph);
+        Ok(changed.into_iter().flat_map(entries).collect())
     }
 
     pub(super) fn open_guard(&self, guard: &ShapeGuard, rows: Rows<'_>) -> Result<Option<ShapeGraph>> {

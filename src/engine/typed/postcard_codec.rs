@@ -50,7 +50,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
     }
 
     fn value_shape(is_versioned: bool) -> Option<&'static Shape> {
-        is_versioned.then(Shape::of::<V>)
+        is_versioned.then(Shape::keeping_copies::<V>)
     }
 }
 

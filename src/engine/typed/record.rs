@@ -153,8 +153,10 @@ pub(super) fn read_shapes(catalog: &impl Readable, name: &str, id: u32, version:
     Ok(StoredShapes { graph, legacy })
 }
 
-pub(super) fn shape_entry(name: &str, id: u32, version: u32, graph: &ShapeGraph) -> (KeyWriter, KeyWriter) {
-    (shape_key(name, version), KeyWriter::of::<(u32, Vec<u8>)>(&(id, graph.encode())))
+/// Returns the records that store `graph`, and leave no legacy shapes.
+pub(super) fn shape_entries(name: &str, id: u32, version: u32, graph: &ShapeGraph) -> [(KeyWriter, KeyWriter); 2] {
+    let graph = KeyWriter::of::<(u32, Vec<u8>)>(&(id, graph.encode()));
+    [(shape_key(name, version), graph), (legacy_shapes_key(name, version), KeyWriter::of(&id))]
 }
 
 /// The content of a legacy shapes record. It extends to the end of the record.

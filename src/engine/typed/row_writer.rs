@@ -1,7 +1,7 @@
 //! [`RowWriter`]: the writes that first read the old row, because of a condition, its expiry or an index.
 
 use super::index::IndexSet;
-use super::{Codec, Key, KeyWriter, MapContext, decode_value, encode_value};
+use super::{Codec, Key, KeyWriter, MapContext, PreparedValue, decode_value};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::{Keyspace, Lifetime, Transaction};
@@ -23,23 +23,23 @@ pub(super) type RowState<'a> = Option<(&'a [u8], Lifetime)>;
 enum RowChange<'a> {
     Keep,
     Delete,
-    Put(Cow<'a, [u8]>, Lifetime),
+    Put(Cow<'a, PreparedValue>, Lifetime),
 }
 
 type Decide<'a, 'v> = &'a mut dyn FnMut(RowState<'_>) -> Result<RowChange<'v>>;
 
 impl<E: Env> RowWriter<'_, E> {
-    pub(crate) fn put(self, key: &KeyWriter, value: &[u8], lifetime: Lifetime) -> Result<()> {
-        self.write(key.as_ref(), &mut |_| Ok(RowChange::Put(value.into(), lifetime))).map(drop)
+    pub(crate) fn put(self, key: &KeyWriter, value: &PreparedValue, lifetime: Lifetime) -> Result<()> {
+        self.write(key.as_ref(), &mut |_| Ok(RowChange::Put(Cow::Borrowed(value), lifetime))).map(drop)
     }
 
     pub(crate) fn delete(self, key: &KeyWriter) -> Result<()> {
         self.write(key.as_ref(), &mut |_| Ok(RowChange::Delete)).map(drop)
     }
 
-    pub(crate) fn put_if_absent(self, key: &KeyWriter, value: &[u8]) -> Result<bool> {
+    pub(crate) fn put_if_absent(self, key: &KeyWriter, value: &PreparedValue) -> Result<bool> {
         self.write(key.as_ref(), &mut |old| {
-            Ok(if old.is_some() { RowChange::Keep } else { RowChange::Put(value.into(), Lifetime::Forever) })
+            Ok(if old.is_some() { RowChange::Keep } else { RowChange::Put(Cow::Borrowed(value), Lifetime::Forever) })
         })
     }
 
@@ -54,7 +54,7 @@ impl<E: Env> RowWriter<'_, E> {
             updated = update(old.map(|(value, _)| decode_value::<K, V, C>(context, key, value)).transpose()?);
             let lifetime = old.map_or(Lifetime::Forever, |(_, lifetime)| lifetime);
             Ok(match &updated {
-                Some(value) => RowChange::Put(encode_value::<V, C>(context.name(), value)?.into(), lifetime),
+                Some(value) => RowChange::Put(Cow::Owned(context.prepare::<V, C>(value)?), lifetime),
                 None if old.is_some() => RowChange::Delete,
                 None => RowChange::Keep,
             })
@@ -73,16 +73,16 @@ impl<E: Env> RowWriter<'_, E> {
             let new = match &change {
                 RowChange::Keep => return Ok(false),
                 RowChange::Delete => None,
-                RowChange::Put(value, lifetime) => Some((&**value, *lifetime)),
+                RowChange::Put(value, lifetime) => {
+                    context.record_shape(rows, value)?;
+                    Some((&*value.bytes, *lifetime))
+                }
             };
             planted!(rows.engine().env(), "map_update_drops_expiry" => let new = match new {
                 Some((value, Lifetime::Until(_))) => Some((value, Lifetime::Forever)),
                 other => other,
             });
 
-            if let Some((value, _)) = new {
-                context.record_shape(rows, value)?;
-            }
             if let Some(indexes) = indexes {
                 if let Some((value, _)) = old {
                     context.check_shape(indexes.schema.show_row_key, key, value)?;

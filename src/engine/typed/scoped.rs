@@ -1,7 +1,7 @@
 //! Typed maps inside snapshots, transactions and batches.
 
 use super::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, MapView};
-use super::{RowWriter, encode_value, prefix_range};
+use super::{RowWriter, prefix_range};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::{Scoped, Snapshot, Transaction, WriteBatch};
@@ -86,7 +86,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = encode_value(self.name(), value)?;
+        let value = self.context.prepare(value)?;
         self.writer().put_if_absent(&KeyWriter::of(key), &value)
     }
 

@@ -67,7 +67,7 @@ impl MapFormats {
             if shape.is_empty() {
                 self.shapes = source.shapes.clone();
             } else if shape != source_shape {
-                self.shapes.graph = Some(shape.union(&source_shape).encode());
+                self.shapes = StoredShapes { graph: Some(shape.union(&source_shape).encode()), legacy: Vec::new() };
             }
             return Ok(());
         };
@@ -112,15 +112,13 @@ impl MapImport {
             }
         }
 
-        if let Some(graph) = &formats.shapes.graph {
-            batch.put_in(
-                &catalog,
-                record::shape_key(name, main.version),
-                KeyWriter::of::<(u32, Vec<u8>)>(&(id, graph)),
-            );
-        } else if !formats.shapes.legacy.is_empty() {
+        if !formats.shapes.legacy.is_empty() {
             let shapes = EncodedShapes(formats.shapes.legacy.clone());
             batch.put_in(&catalog, record::legacy_shapes_key(name, main.version), KeyWriter::of(&(id, shapes)));
+        } else if formats.shapes.graph.is_some() {
+            for (key, value) in record::shape_entries(name, id, main.version, &formats.shapes.decode()?.graph) {
+                batch.put_in(&catalog, key, value);
+            }
         }
         Ok(MapImport { clock_skew: db.clock_skew().unwrap_or(0), rows, batch })
     }

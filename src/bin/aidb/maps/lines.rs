@@ -77,11 +77,11 @@ pub(super) fn write_header(formats: &MapFormats) -> String {
         format!("\"value_format\":{}", quote(&formats.values)),
     ];
     fields.extend(formats.is_terminated.map(|is_newtype| format!("\"newtype\":{is_newtype}")));
-    if let Some(graph) = &formats.shapes.graph {
-        fields.push(format!("\"shape\":{}", quote(&hex(graph))));
-    } else if !formats.shapes.legacy.is_empty() {
+    if !formats.shapes.legacy.is_empty() {
         let shapes = Vec::from_iter(formats.shapes.legacy.iter().map(|shape| quote(&hex(shape))));
         fields.push(format!("\"shapes\":[{}]", shapes.join(",")));
+    } else if let Some(graph) = &formats.shapes.graph {
+        fields.push(format!("\"shape\":{}", quote(&hex(graph))));
     }
     format!("{{{}}}", fields.join(","))
 }

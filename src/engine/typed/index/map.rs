@@ -4,7 +4,7 @@ use super::{IndexReport, IndexSet};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::{ByteRange, DbIterator, Keyspace, Lifetime, Readable, Scoped, Sealed, Snapshot, Transaction, Value};
-use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyWriter, MapView, Plain, RowWriter, encode_value};
+use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyWriter, MapView, Plain, RowWriter};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,7 +103,7 @@ impl<E: Env> Transaction<E> {
 impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        self.writer().put(&KeyWriter::of(key), &encode_value(self.name(), value)?, Lifetime::Forever)
+        self.writer().put(&KeyWriter::of(key), &self.context.prepare(value)?, Lifetime::Forever)
     }
 
     /// Sets `key` to `value` until `ttl` has passed. Its index entries expire at the same time.
@@ -113,7 +113,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        self.writer().put(&KeyWriter::of(key), &encode_value(self.name(), value)?, Lifetime::For(ttl))
+        self.writer().put(&KeyWriter::of(key), &self.context.prepare(value)?, Lifetime::For(ttl))
     }
 
     /// Sets `key` to `value` unless it has a value. Returns true if it was set.
@@ -122,7 +122,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        self.writer().put_if_absent(&KeyWriter::of(key), &encode_value(self.name(), value)?)
+        self.writer().put_if_absent(&KeyWriter::of(key), &self.context.prepare(value)?)
     }
 
     /// Replaces the value of `key` with the result of `update`, keeps its expiry, and returns the new value. `None`
@@ -168,7 +168,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
 
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
-        let value = encode_value(self.name(), value)?;
+        let value = self.context.prepare(value)?;
         self.writer().put(&KeyWriter::of(key), &value, Lifetime::Forever)
     }
 
@@ -179,7 +179,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
-        let value = encode_value(self.name(), value)?;
+        let value = self.context.prepare(value)?;
         self.writer().put(&KeyWriter::of(key), &value, Lifetime::For(ttl))
     }
 
@@ -189,7 +189,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
         key: &(impl EncodeKey<K> + ?Sized),
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<bool> {
-        let value = encode_value(self.name(), value)?;
+        let value = self.context.prepare(value)?;
         self.writer().put_if_absent(&KeyWriter::of(key), &value)
     }
 

@@ -12,6 +12,8 @@ pub(super) type Name = Cow<'static, str>;
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::typed) struct ShapeGraph {
     pub(super) groups: Vec<Group>,
+    /// True if a part is read by code that is neither derived nor standard.
+    pub(super) runs_application_code: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -56,7 +58,7 @@ pub(super) enum Miss {
 
 impl Default for ShapeGraph {
     fn default() -> ShapeGraph {
-        ShapeGraph { groups: vec![Group::default()] }
+        ShapeGraph { groups: vec![Group::default()], runs_application_code: false }
     }
 }
 

@@ -11,12 +11,16 @@ use crate::base::panics::catch_panic;
 use crate::base::{Error, Result};
 use crate::env::{RwLock, StdEnv};
 use crate::lsm::{DbIterator, Entry};
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 /// A sample has this many rows from each end of the map, unless they have more data than the limit below.
 pub(in crate::typed) const SAMPLE_ROWS: u64 = 256;
 const SAMPLE_BYTES_MAX: usize = 1 << 20;
+
+/// A guard that may not drop its copies stops tracing once it has kept this much, with each copy counted as at least 1 KiB.
+const KEPT_BYTES_MAX: usize = 4 << 20;
 
 /// Starts a scan of the rows that the record describes.
 pub(in crate::typed) type Rows<'a> = &'a dyn Fn() -> Result<DbIterator>;
@@ -42,6 +46,7 @@ pub(crate) struct ShapeGuard {
     skips_reads: AtomicBool,
     /// Set while every part of the type is recorded.
     skips_writes: AtomicBool,
+    kept_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -75,6 +80,7 @@ impl ShapeGuard {
             state: RwLock::<StdEnv, _>::default(),
             skips_reads: AtomicBool::new(false),
             skips_writes: AtomicBool::new(false),
+            kept_bytes: AtomicUsize::new(0),
         }
     }
 
@@ -83,7 +89,12 @@ impl ShapeGuard {
     }
 
     pub(in crate::typed) fn is_for(&self, shape: &Shape, version: u32, is_strict: bool) -> bool {
-        ((self.shape.id)(), self.version, self.is_strict) == ((shape.id)(), version, is_strict)
+        self.has_type(shape)
+            && (self.version, self.is_strict, self.shape.keeps_copies) == (version, is_strict, shape.keeps_copies)
+    }
+
+    fn has_type(&self, shape: &Shape) -> bool {
+        (self.shape.id)() == (shape.id)()
     }
 
     /// Compares the type with a sample of `sample_rows` from each end. Returns the record if it should change.
@@ -94,6 +105,12 @@ impl ShapeGuard {
         sample_rows: usize,
     ) -> Result<Option<ShapeGraph>> {
         let old = recorded.graph;
+        if old.runs_application_code && !self.is_strict {
+            // That code may need a lock that the caller holds, or state that does not exist yet.
+            self.set_state(GuardState { recorded: old, checked: ShapeGraph::default(), is_saved: true });
+            return Ok(None);
+        }
+
         let mut survey = Survey::default();
         // One corrupt value must not lock the application out of the others.
         let first = rows().ok().and_then(|mut rows| rows.next()?.ok());
@@ -167,9 +184,17 @@ impl ShapeGuard {
         Ok(!survey.checked.is_complete())
     }
 
+    fn trace(&self, value: &[u8]) -> (ShapeGraph, bool) {
+        let keep = |kept| (kept < KEPT_BYTES_MAX).then(|| kept + value.len().max(1 << 10));
+        if self.shape.keeps_copies && self.kept_bytes.fetch_update(Relaxed, Relaxed, keep).is_err() {
+            return (ShapeGraph::default(), false);
+        }
+        (self.shape.trace)(value)
+    }
+
     /// The application has not asked for this row, so a panic only means that it does not decode.
     fn trace_row(&self, row: &Entry) -> (ShapeGraph, bool) {
-        catch_panic("a `Deserialize` implementation", || (self.shape.trace)(&row.value)).unwrap_or_default()
+        catch_panic("a `Deserialize` implementation", || self.trace(&row.value)).unwrap_or_default()
     }
 
     /// Fails with the difference if the type would take the stored `value` for something else.
@@ -183,7 +208,7 @@ impl ShapeGuard {
 
     #[cold]
     fn check_new_read(&self, value: &[u8]) -> Result<Result<(), String>> {
-        let (parts, true) = (self.shape.trace)(value) else { return Ok(Ok(())) };
+        let (parts, true) = self.trace(value) else { return Ok(Ok(())) };
         if !Merge::of(&self.state.read().checked, &parts).has_changed() {
             return Ok(Ok(()));
         }
@@ -200,7 +225,7 @@ impl ShapeGuard {
             return Ok(if is_refused { Err(conflict.clone()) } else { Ok(()) });
         }
 
-        let is_saved = state.is_saved && !merge.adds_layouts;
+        let is_saved = state.is_saved && !merge.has_changed();
         (state.checked, state.is_saved) = (checked, is_saved);
         self.update_flags(&state);
         Ok(Ok(()))
@@ -220,30 +245,39 @@ impl ShapeGuard {
         drop(state);
 
         // Only `Unchecked` writes a value that does not decode.
-        let (parts, true) = (self.shape.trace)(value) else { return None };
+        let (parts, true) = self.trace(value) else { return None };
         let state = self.state.read();
         (!state.is_saved || Merge::of(&state.checked, &parts).has_changed()).then_some(parts)
     }
 
-    /// Adds `parts` to the record, passes that to `save` if it has changed, and returns it.
+    /// Adds `parts` to the record, passes that to `save` if it has changed, and tells the map's other `guards`.
     pub(in crate::typed) fn record(
         &self,
         parts: &ShapeGraph,
-        recorded: &ShapeGraph,
+        RecordedShape { graph: recorded, is_partial }: &RecordedShape,
         rows: Rows<'_>,
+        guards: &[Arc<ShapeGuard>],
         save: &dyn Fn(&ShapeGraph) -> Result<()>,
-    ) -> Result<ShapeGraph> {
+    ) -> Result<()> {
         let checked = self.state.read().checked.union(parts);
         let merge = Merge::of(recorded, &checked);
-        let new = match merge.conflict {
-            None => merge.graph.into_owned(),
-            Some(_) => self.scan(recorded, rows, true)?.record(recorded).union(&checked),
+        // A scan misses rows that another type has yet to commit, so a strict guard relies on one only to find out
+        // whether its own type has written the other layout.
+        let may_be_own = checked.may_vary() && guards.iter().all(|guard| guard.has_type(self.shape));
+        let new = match &merge.conflict {
+            Some(conflict) if self.is_strict && !may_be_own => return Err(self.refusal(conflict)),
+            None if !(*is_partial && checked.may_vary()) => merge.graph.into_owned(),
+            _ => self.scan(recorded, rows, true)?.record(recorded).union(&checked),
         };
         if new.encode() != recorded.encode() {
             save(&new)?;
         }
-        self.set_state(GuardState { recorded: new.clone(), checked, is_saved: true });
-        Ok(new)
+
+        for other in guards.iter().filter(|other| !std::ptr::eq(&***other, self)) {
+            other.reset(&new);
+        }
+        self.set_state(GuardState { recorded: new, checked, is_saved: true });
+        Ok(())
     }
 
     /// Starts over, because another type has changed the record.

@@ -45,6 +45,9 @@ impl<'a> Merge<'a> {
         let graph = Cow::Borrowed(old);
         let mut merge = Merge { graph, adds_layouts: false, conflict: None, is_reordered: false, new, visited, path };
         merge.groups(0, 0);
+        if new.runs_application_code && !old.runs_application_code {
+            merge.graph.to_mut().runs_application_code = true;
+        }
         merge
     }
 
@@ -229,7 +232,9 @@ fn pairs<'a>(old: &'a Layout, new: &'a Layout) -> impl Iterator<Item = (Field, u
 
 /// Returns the old content groups, each with the position of the new field that has its counterpart.
 fn paired_contents(old: &Layout, new: &Layout) -> Vec<(usize, usize)> {
-    let alike = pairs(old, new).filter(|(field, at)| field.content != 0 && field.kind.is_like(new.fields[*at].kind));
+    let alike = pairs(old, new).filter(|(field, at)| {
+        field.content != 0 && field.kind.encoding() == new.fields[*at].kind.encoding() && new.fields[*at].content != 0
+    });
     alike.map(|(field, at)| (field.content, at)).collect()
 }
 

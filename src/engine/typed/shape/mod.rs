@@ -6,6 +6,7 @@
 //!
 //! A map's [`ShapeGuard`] records each new part before the first row that uses it is written. It compares the type with
 //! the record on a sample of rows when the map is opened, and on any other part when a row that uses it is first read.
+//! Without a declared version there is no sample if the record says that decoding would run application code.
 //!
 //! **Invariant:** a read never silently takes a stored value for something else, and a type that reads all values
 //! correctly opens an unversioned map. **Checked by** `misreading_types_are_refused`, `harmless_changes_open` and
@@ -36,6 +37,8 @@ use std::any::TypeId;
 #[derive(Debug)]
 pub struct Shape {
     id: fn() -> TypeId,
+    /// True if tracing leaks each copy that it decodes, instead of dropping it.
+    keeps_copies: bool,
     /// Decodes a value. Returns the parts that it uses, and whether it decoded.
     trace: fn(&[u8]) -> (ShapeGraph, bool),
 }

@@ -1,6 +1,7 @@
 //! The stored forms of a shape, which use the [key encoding](crate::typed::format).
 //!
-//! A list is a `u32` count and then its items. A graph is a list of groups:
+//! A list is a `u32` count and then its items. A graph is a `bool`, which is true if the type runs application
+//! code, and then a list of groups:
 //!
 //! | Item | Content |
 //! |---|---|
@@ -8,8 +9,9 @@
 //! | layout | variant as `u32`; list of its names; list of fields; list of (name, `u32` position); optional `u32` gap |
 //! | field | the name of its kind; its content group as `u32` |
 //!
-//! Release 0.4.0 stored up to 16 shapes of whole types in another record, which is read until a graph has been stored.
-//! Each is a sequence of groups, and a group is a list of (label, kind, `u32` content). A label has the name of each
+//! Release 0.4.0 stored up to 16 shapes of whole types in another record. Storing a graph empties that record, so if
+//! it has shapes, 0.4.0 was the last to open the map, and it takes precedence.
+//! Each of its shapes is a sequence of groups, and a group is a list of (label, kind, `u32` content). A label has the name of each
 //! enclosing field after a `.`, and its aliases after a `|`. An enum's group has fields of the kind `variant`, and the
 //! kind `unknown` stands for any number of fields.
 
@@ -36,7 +38,7 @@ impl StoredShapes {
             let message = "the catalog has an invalid shape record; open the map once with `reset_shape`";
             Error::new(ErrorKind::Decode, message.into())
         };
-        if let Some(encoded) = &self.graph {
+        if let (Some(encoded), []) = (&self.graph, &self.legacy[..]) {
             return Ok(RecordedShape { graph: decode_graph(encoded).ok_or_else(invalid)?, is_partial: false });
         }
 
@@ -50,7 +52,7 @@ impl StoredShapes {
 
 impl ShapeGraph {
     pub(in crate::typed) fn encode(&self) -> Vec<u8> {
-        let mut out = KeyWriter::default();
+        let mut out = KeyWriter::of(&self.runs_application_code);
         put_list(&mut out, &self.groups, |out, group| {
             put_list(out, &group.variants, put_name);
             put_list(out, &group.layouts, |out, layout| {
@@ -122,8 +124,9 @@ fn decode_graph(mut input: &[u8]) -> Option<ShapeGraph> {
     };
     let group =
         |input: &mut &[u8]| Some(Group { variants: list(input, name)?, layouts: list(input, layout)?, layouts_max: 0 });
+    let runs_application_code = bool::decode_key(&mut input)?;
     let groups = list(&mut input, group)?;
-    if input.is_empty() { ShapeGraph { groups }.validated() } else { None }
+    if input.is_empty() { ShapeGraph { groups, runs_application_code }.validated() } else { None }
 }
 
 fn decode_legacy(mut input: &[u8]) -> Option<ShapeGraph> {
@@ -145,7 +148,9 @@ fn decode_legacy(mut input: &[u8]) -> Option<ShapeGraph> {
         }
         groups.push(group);
     }
-    ShapeGraph { groups }.validated()
+    // Only application code has left gaps.
+    let runs_application_code = legacy.iter().flatten().any(|field| field.1 == "unknown");
+    ShapeGraph { groups, runs_application_code }.validated()
 }
 
 /// Everything from the first to the last unknown field becomes one gap.

@@ -7,6 +7,7 @@ use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 macro_rules! serde_types {
@@ -100,13 +101,17 @@ fn open() -> DB {
     DB::builder_in_memory().open().unwrap()
 }
 
-/// Stores `value`, and opens the map as `New`: first without a version, then with one.
+/// Stores `value`, and opens and reads the map as `New`: first without a version, then with one.
 fn reopen<Old: Serialize + DeserializeOwned, New: Serialize + DeserializeOwned>(value: &Old) -> [Result<()>; 2] {
     let db = open();
     [Definition::<New>::new("lenient"), Definition::new("strict").version(1)].map(|new| {
         let old = db.map(Definition::<Old>::new(new.name())).unwrap();
         old.put(&1, value).unwrap();
-        db.map(new).map(drop)
+        let map = db.map(new)?;
+        match map.get(&1) {
+            Err(error) if error.to_string().contains("written with another type") => Err(error),
+            _ => Ok(()),
+        }
     })
 }
 
@@ -118,6 +123,7 @@ fn misreading_types_are_refused() {
         (reopen::<_, (u8, bool)>(&(true, 0u8)), "has u8 in place of bool"),
         (reopen::<_, (String, i64)>(&("Ada".to_owned(), 1000u64)), "has i64 in place of u64"),
         (reopen::<_, Swapped>(&point), "`x` has changed its position"),
+        (reopen::<_, Vec<Swapped>>(&Some(Point { x: 1, y: 2 })), "has list in place of option"),
         (reopen::<_, (Money<u8>, i64)>(&(250u64, 1u8, 1000u64)), "has i64 in place of u64"),
         (reopen::<_, Money<i64>>(&Money(250, 1000u64)), "has i64 in place of u64"),
         (reopen::<_, (Wrapped, i64)>(&(Wrapped(1), 1000u64)), "has i64 in place of u64"),
@@ -129,7 +135,7 @@ fn misreading_types_are_refused() {
     ];
     for (results, message) in cases {
         for error in results.map(|result| result.expect_err(message)) {
-            assert!(*error.kind() == ErrorKind::InvalidArgument && error.to_string().contains(message), "{error}");
+            assert!(error.to_string().contains(message), "{error}");
         }
     }
 }
@@ -267,6 +273,68 @@ fn other_handles_see_a_part_that_is_recorded_later() {
 }
 
 #[test]
+fn a_versioned_map_refuses_another_type_even_before_the_first_one_commits() {
+    let db = open();
+    let unsigned = db.map(Accounts::<u64>::new("map").version(1)).unwrap();
+    let signed = db.map(Accounts::<i64>::new("map").version(1)).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.map(&unsigned).put(&1, &Account { name: "Ada".into(), limit: Some(6) }).unwrap();
+
+    assert_misread(signed.put(&2, &Account { name: "Bob".into(), limit: Some(-1) }), ErrorKind::InvalidArgument);
+    db.write(batch).unwrap();
+    assert_misread(signed.get(&1), ErrorKind::Decode);
+}
+
+#[test]
+fn opening_an_unversioned_map_runs_no_application_code() {
+    static CALLS: AtomicU32 = AtomicU32::new(0);
+    fn counted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+        CALLS.fetch_add(1, Relaxed);
+        u64::deserialize(deserializer)
+    }
+    serde_types! { struct Counted(#[serde(deserialize_with = "counted")] u64); }
+
+    let dir = tempfile::tempdir().unwrap();
+    let definition = Accounts::<Counted>::new("map");
+    let account = Account { name: "Ada".into(), limit: Some(Counted(7)) };
+    DB::builder(&dir).open().unwrap().map(definition).unwrap().put(&1, &account).unwrap();
+
+    CALLS.store(0, Relaxed);
+    let db = DB::builder(&dir).open().unwrap();
+    db.map(definition).unwrap();
+    assert_eq!(CALLS.load(Relaxed), 0);
+    assert_misread(db.map(Accounts::<i64>::new("map")).unwrap().get(&1), ErrorKind::Decode);
+}
+
+#[test]
+fn an_unchecked_map_drops_no_copy() {
+    static DROPS: AtomicU32 = AtomicU32::new(0);
+    serde_types! { struct Guard(u64); }
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            DROPS.fetch_add(1, Relaxed);
+        }
+    }
+
+    let db = open();
+    let account = Account { name: "Ada".into(), limit: Some(Guard(7)) };
+    let accounts = db.map(MapDef::<u64, Account<Guard>, Unchecked<Postcard>>::new("map").version(1)).unwrap();
+    accounts.put(&1, &account).unwrap();
+    assert_eq!(DROPS.load(Relaxed), 0);
+    assert_misread(db.map(Accounts::<i64>::new("map").version(1)), ErrorKind::InvalidArgument);
+}
+
+#[test]
+fn tracing_a_deep_value_stops_at_a_fixed_depth() {
+    serde_types! { enum Chain { Link(Box<Chain>), End(u8) } }
+    for (depth, layouts) in [(100, 2), (300, 1)] {
+        let value = [vec![0; depth], vec![1, 7]].concat();
+        let (parts, is_decoded) = (Shape::of::<Chain>().trace)(&value);
+        assert!(is_decoded && parts.groups[1].layouts.len() == layouts, "{parts:?}");
+    }
+}
+
+#[test]
 fn jobs_record_what_they_write() {
     let db = open();
     fill(&db, MapDef::new("map"));
@@ -321,7 +389,7 @@ fn short_and_unreadable_rows_do_not_lock_out_the_type_that_is_recorded() {
 
     let versioned = db.map(Definition::<Placed>::new("map").version(1)).unwrap();
     assert_eq!(Vec::from_iter(versioned.iter().map(|row| Some(row.ok()?.1.at.y))), [Some(0), None, Some(2)]);
-    db.map(Definition::<(BTreeMap<String, u8>, u32, u32, i32)>::new("map")).unwrap_err();
+    db.map(Definition::<(BTreeMap<String, u8>, u32, u32, i32)>::new("map")).unwrap().get(&3).unwrap_err();
 }
 
 #[test]
@@ -329,7 +397,7 @@ fn standard_types_do_not_choose_their_layout_by_the_data() {
     type Standard = (Duration, [u8; 2], BTreeMap<u8, (i8, i8)>, std::ops::Range<u8>, Option<Box<Point>>);
     let value: Standard = (Duration::ZERO, [1, 2], [(1, (2, 3))].into(), 1..2, Some(Point { x: 1, y: 2 }.into()));
     let (parts, _) = (Shape::of::<Standard>().trace)(&postcard::to_stdvec(&value).unwrap());
-    assert!(parts.is_complete() && !parts.may_vary(), "{parts:?}");
+    assert!(parts.is_complete() && !parts.may_vary() && !parts.runs_application_code, "{parts:?}");
 }
 
 #[test]
@@ -375,6 +443,8 @@ fn an_unknown_part_of_a_legacy_shape_hides_nothing_around_it() {
 
     let stored = legacy(&[&[("", "enum", 1)], &[(".Guest", "variant", 2), (".Admin", "variant", 2)], &[]]);
     assert!(!stored.decode().unwrap().is_partial);
+    let stale = Some((Shape::of::<SwappedRoles>().trace)(&[0]).0.encode());
+    let stored = StoredShapes { graph: stale, ..stored };
     assert!(!conflicts(&stored, MoreRoles::Bot) && conflicts(&stored, SwappedRoles::Admin));
 }
 

@@ -4,17 +4,45 @@ use super::Shape;
 use super::encoding::FieldKind;
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
 use crate::base::coding::Decoder;
+use crate::env::{Mutex, StdEnv};
+use crate::typed::trace::known_types;
 use crate::typed::trace::postcard::{Decode, Input, decode};
 use crate::typed::trace::{Names, NodeKind, ReadObserver, Request, Role, ValuePart, VisitorInfo};
 use serde::de::DeserializeOwned;
 use std::any::TypeId;
+
+/// Options, lists and enums inside more than this many others are not traced, because tracing needs extra stack space.
+const DEPTH_MAX: usize = 128;
+
+/// The copies that must never be dropped. They stay reachable, so that a leak detector does not report them.
+static KEPT_COPIES: Mutex<StdEnv, Vec<usize>> = Mutex::<StdEnv, _>::new(Vec::new());
 
 impl Shape {
     pub(in crate::typed) fn of<V: DeserializeOwned>() -> &'static Shape {
         const {
             &Shape {
                 id: typeid::of::<V>,
+                keeps_copies: false,
                 trace: |value| trace(value, |input, tracer| decode::<V>(input, tracer).map(drop)),
+            }
+        }
+    }
+
+    /// For a type whose `Drop` may have side effects.
+    pub(in crate::typed) fn keeping_copies<V: DeserializeOwned>() -> &'static Shape {
+        fn keep<V>(copy: V) {
+            let address = Box::into_raw(Box::new(copy)).expose_provenance();
+            KEPT_COPIES.lock().push(address);
+        }
+        const {
+            &Shape {
+                id: typeid::of::<V>,
+                keeps_copies: std::mem::needs_drop::<V>(),
+                trace: |value| {
+                    trace(value, |input, tracer| {
+                        decode::<V>(input, tracer).map(if std::mem::needs_drop::<V>() { keep } else { drop })
+                    })
+                },
             }
         }
     }
@@ -57,6 +85,8 @@ struct OpenPart {
     /// The names of the field that it is, and its position in the layout.
     names: Names,
     position: usize,
+    /// Without any `Box` or `Arc` around it. Empty for a variant.
+    type_name: &'static str,
     /// The number of layouts that are open, including its own.
     depth: usize,
     ends_layout: bool,
@@ -70,6 +100,12 @@ struct OpenPart {
 impl OpenPart {
     fn is_handwritten(&self) -> bool {
         self.visitor.is_some_and(|visitor| !visitor.is_from_serde)
+    }
+
+    fn runs_application_code(&self, request: &Request) -> bool {
+        let name = self.type_name;
+        let is_derived = request.visitor.is_some_and(|visitor| visitor.is_derived_impl && visitor.value_name == name);
+        !is_derived && !name.is_empty() && !known_types::is_standard(name)
     }
 
     /// Returns the names of a field or variant.
@@ -157,7 +193,10 @@ impl Builder<'_> {
 
 impl ReadObserver for Builder<'_> {
     fn enter(&mut self, part: &ValuePart) -> bool {
-        let mut open = OpenPart::default();
+        let outer = self.parts.last().map_or("", |parent| parent.type_name);
+        let type_name =
+            part.value_type.map_or_else(|| known_types::option_content(outer).unwrap_or(""), |(_, name)| name);
+        let mut open = OpenPart { type_name: known_types::without_pointers(type_name), ..OpenPart::default() };
         let Some(parent) = self.parts.pop() else {
             self.start_layout(0, 0, &[]);
             self.parts.push(OpenPart { depth: 1, ends_layout: true, ..open });
@@ -193,12 +232,13 @@ impl ReadObserver for Builder<'_> {
         }
 
         if let Some(part) = self.parts.last_mut() {
+            self.graph.runs_application_code = self.graph.runs_application_code || part.runs_application_code(request);
             part.visitor = request.visitor;
             part.members = if request.kind == NodeKind::Tuple { &[] } else { request.names };
             part.content = content;
             part.offset = self.input.offset.get();
         }
-        true
+        content == 0 || self.depth <= DEPTH_MAX
     }
 
     fn leave(&mut self, is_ok: bool) {

@@ -6,6 +6,7 @@
 
 mod deserialize;
 mod inspect;
+pub(super) mod known_types;
 #[cfg(feature = "postcard")]
 pub(super) mod postcard;
 mod serialize;

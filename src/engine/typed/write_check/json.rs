@@ -52,6 +52,8 @@ struct Hazards {
     fields: SmallVec<[&'static str; 8]>,
     /// The number of `Some`s directly around the next node.
     options: u32,
+    /// True if the next node is the text of a `RawValue`.
+    is_raw: bool,
 }
 
 impl Hazards {
@@ -106,7 +108,10 @@ impl WriteObserver for Hazards {
     #[inline]
     fn node(&mut self, kind: NodeKind, data: NodeData<'_>) {
         let options = std::mem::take(&mut self.options);
+        let is_raw = std::mem::take(&mut self.is_raw);
         match (kind, data) {
+            (_, NodeData::TypeName("$serde_json::private::RawValue")) => (self.options, self.is_raw) = (options, true),
+            (_, NodeData::Text("null")) if is_raw && options > 0 => self.count(Hazard::SomeNull(options)),
             (_, NodeData::Variant { .. }) => {}
             (NodeKind::Some, _) => self.options = options + 1,
             (NodeKind::Newtype, _) => self.options = options,

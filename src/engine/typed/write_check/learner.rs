@@ -4,8 +4,8 @@
 //! handwritten `Deserialize`, `deserialize_with`, `from`, and `transparent`, which looks the same. So do `flatten`, `tag`
 //! and `untagged`, which read from a private buffer.
 
-use super::known_types::{self, LISTS, MAPS, SETS, TUPLES, is_one_of};
 use super::schema::{Schema, SchemaKind, SchemaShape};
+use crate::typed::trace::known_types::{self, LISTS, MAPS, SETS, TUPLES, is_one_of};
 use crate::typed::trace::{NodeKind, ReadObserver, Request, Role, ValuePart, VisitorInfo};
 use std::iter::repeat_n;
 

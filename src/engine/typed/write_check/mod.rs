@@ -5,7 +5,7 @@
 //! value with that of the copy, so rounding and hash order cannot affect it. [`Verified`](super::Verified) does that.
 //!
 //! Decoding costs several times as much as encoding, and most types do not need it. The parts of a type with derived
-//! or [well-known](known_types) `Deserialize` implementations have a [`Schema`], and a value that matches the schema is
+//! or [well-known](super::trace::known_types) `Deserialize` implementations have a [`Schema`], and a value that matches the schema is
 //! known to pass. The schema never rejects a value. It starts empty, and [learns](learner) from the first value that
 //! uses each part of the type.
 //!
@@ -15,7 +15,6 @@
 
 #[cfg(feature = "serde-json")]
 mod json;
-mod known_types;
 mod learner;
 mod matcher;
 #[cfg(feature = "postcard")]
@@ -35,7 +34,7 @@ use std::marker::PhantomData;
 
 /// The `Json` or `Postcard` codec without its [write check](super#checked-writes).
 ///
-/// Write `MapDef<u64, User, Unchecked<Json>>` if the check is too slow for your type, or if decoding a value has side
+/// Write `MapDef<u64, User, Unchecked<Json>>` if the check is too slow for your type, or if dropping a value has side
 /// effects. A write can then replace a good value with one that reads back differently or not at all. The stored format
 /// is the same, so an existing map can be opened either way.
 #[derive(Clone, Copy, Debug)]

@@ -61,21 +61,22 @@ impl ByteMap {
     }
 
     fn compare(&self, read: &ByteMap, bytes: &[u8], encode_copy: EncodeCopy<'_>) -> Result<(), CodecError> {
-        let changed = |problem: String| Err(format!("{problem}; {ADVICE}").into());
-        if let Some(name) = self.moved_name(read) {
-            return changed(format!("`{name}` would be read from other bytes than it was written to"));
-        }
-
+        let moved = self.moved_name(read);
         let has_same_numbers = Encoding::agree(bytes, &self.encodings, &read.encodings, false);
         let renamed = self.renamed_variants(read);
-        if has_same_numbers && renamed.is_empty() {
+        if moved.is_none() && has_same_numbers && renamed.is_empty() {
             return Ok(());
         }
 
         // A type may use other names for reading, or put a number together from its bytes. Its copy shows that.
         let mut copy_bytes = Vec::new();
         let copy = encode_copy(&mut copy_bytes)?;
-        if !has_same_numbers && copy_bytes != bytes {
+        let is_restored = copy_bytes == bytes && copy.ends == self.ends;
+        let changed = |problem: String| Err(format!("{problem}; {ADVICE}").into());
+        if let (Some(name), false) = (moved, is_restored) {
+            return changed(format!("`{name}` would be read from other bytes than it was written to"));
+        }
+        if !has_same_numbers && !is_restored {
             return changed("a number would be read as another type than it was written as".into());
         }
         let count = |map: &ByteMap, name| map.variants.iter().filter(|variant| variant.1 == name).count();

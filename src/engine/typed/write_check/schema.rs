@@ -3,7 +3,7 @@
 //! There is one schema per type and format, which all threads share and the [learner](super::learner) fills in. Each
 //! fact is set once and holds for every value, and a missing fact only causes a decode, so readers need no lock.
 
-use super::known_types::{self, JSON_TREES, LISTS, MAPS, SETS, TUPLES, is_one_of};
+use crate::typed::trace::known_types::{self, JSON_TREES, LISTS, MAPS, SETS, TUPLES, is_one_of};
 use crate::typed::trace::{Names, NodeKind, TypeTable, hash_bits};
 use std::any::TypeId;
 use std::sync::OnceLock;

@@ -138,6 +138,7 @@ serde_types! {
     struct ReadOnly { a: u8, #[serde(skip_serializing)] b: u8 }
     #[serde(rename_all = "camelCase", deny_unknown_fields)]
     struct Aliased { #[serde(alias = "a")] first_field: u8, second_field: u8 }
+    struct Crossed { #[serde(rename(serialize = "b"))] a: u8, #[serde(rename(serialize = "a"))] b: u8 }
     struct Slipped { #[serde(skip_deserializing)] a: u8, b: u8, #[serde(skip_serializing)] c: u8 }
     struct Tail { a: u8, #[serde(default, skip_serializing_if = "Option::is_none")] note: Option<u8> }
     enum Hidden { #[serde(alias = "Z")] A, #[serde(skip)] B, C, D }
@@ -392,6 +393,7 @@ fn a_format_may_lose_only_what_the_type_restores() {
     assert_verdicts(&Restored { ratio: f64::NAN, patch: Some(None) }, [true, false]);
     assert_verdicts(&Restored { ratio: f64::INFINITY, patch: None }, [false, false]);
     assert_verdicts(&Number::Wide(u128::MAX), [false, false]);
+    assert_verdicts(&Crossed { a: 1, b: 2 }, [true, true]);
     assert_verdicts(&Slipped { a: 1, b: 2, c: 3 }, [false, false]);
     assert_verdicts(&(Cached { id: 1, cache: 2 }, BinaryHeap::from_iter(0..100)), [true, true]);
 }

@@ -1,14 +1,16 @@
-//! The standard and third-party types whose serde implementations the check relies on, by their type names.
+//! The standard and third-party types whose serde implementations the checks rely on, by their type names.
 //!
 //! If the compiler or a crate changes a name, values of that type are decoded, which costs only time.
 
-use crate::typed::trace::Names;
+use super::Names;
 
-pub(super) const LISTS: Names = &["alloc::vec::Vec<", "alloc::collections::vec_deque::VecDeque<", "["];
-pub(super) const SETS: Names = &["alloc::collections::btree::set::BTreeSet<", "std::collections::hash::set::HashSet<"];
-pub(super) const MAPS: Names = &["alloc::collections::btree::map::BTreeMap<", "std::collections::hash::map::HashMap<"];
-pub(super) const TUPLES: Names = &["(", "["];
-pub(super) const JSON_TREES: Names = &["serde_json::value::Value", "serde_json::map::Map<"];
+pub(in crate::typed) const LISTS: Names = &["alloc::vec::Vec<", "alloc::collections::vec_deque::VecDeque<", "["];
+pub(in crate::typed) const SETS: Names =
+    &["alloc::collections::btree::set::BTreeSet<", "std::collections::hash::set::HashSet<"];
+pub(in crate::typed) const MAPS: Names =
+    &["alloc::collections::btree::map::BTreeMap<", "std::collections::hash::map::HashMap<"];
+pub(in crate::typed) const TUPLES: Names = &["(", "["];
+pub(in crate::typed) const JSON_TREES: Names = &["serde_json::value::Value", "serde_json::map::Map<"];
 const POINTERS: Names = &["alloc::boxed::Box<", "alloc::sync::Arc<", "alloc::rc::Rc<"];
 
 const LOSSLESS: &[Names] = &[
@@ -22,16 +24,24 @@ const LOSSLESS: &[Names] = &[
 ];
 
 /// Returns true if every value of the type that can be encoded also reads back, and none is written as `null`.
-pub(super) fn is_lossless(type_name: &str) -> bool {
+pub(in crate::typed) fn is_lossless(type_name: &str) -> bool {
     let name = argument_of("core::num::nonzero::NonZero<", type_name).unwrap_or(type_name);
     LOSSLESS.iter().any(|names| names.contains(&name))
 }
 
-pub(super) fn option_content(type_name: &str) -> Option<&str> {
+/// Returns true if the type itself is read by serde or a well-known crate, whatever its arguments are.
+#[cfg(feature = "postcard")]
+pub(in crate::typed) fn is_standard(type_name: &str) -> bool {
+    is_one_of(type_name, &["(", "[", "core::", "alloc::", "std::"])
+        || ["f32", "f64"].contains(&type_name)
+        || is_lossless(type_name)
+}
+
+pub(in crate::typed) fn option_content(type_name: &str) -> Option<&str> {
     argument_of("core::option::Option<", type_name)
 }
 
-pub(super) fn is_one_of(type_name: &str, prefixes: Names) -> bool {
+pub(in crate::typed) fn is_one_of(type_name: &str, prefixes: Names) -> bool {
     prefixes.iter().any(|prefix| type_name.starts_with(prefix))
 }
 
@@ -39,6 +49,6 @@ fn argument_of<'a>(prefix: &str, type_name: &'a str) -> Option<&'a str> {
     type_name.strip_prefix(prefix)?.strip_suffix('>')
 }
 
-pub(super) fn without_pointers(type_name: &str) -> &str {
+pub(in crate::typed) fn without_pointers(type_name: &str) -> &str {
     POINTERS.iter().find_map(|pointer| argument_of(pointer, type_name)).map_or(type_name, without_pointers)
 }
