@@ -94,6 +94,7 @@ aidb_engine::expose! {
         ) -> Result<Option<u64>>;
         fn followed(self: &Self) -> Result<Followed>;
         fn note_followed(self: &Self, term: u64, restore: Option<u64>) -> Result<()>;
+        fn last_order(self: &Self) -> Result<u64>;
         fn library_changes(self: &Self) -> u64;
         fn release_unused_stream(self: &Self);
         fn drop_old_backlog_keys(self: &Self);

@@ -1,6 +1,6 @@
 //! Moves data out of a single-group cluster under load, as the manual describes, and chooses that cluster's leader.
 //!
-//! One test needs `redis-server`.
+//! Also checks that a standby cluster keeps its data when its master loses it. One test needs `redis-server`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
 use std::net::SocketAddr;
@@ -139,6 +139,41 @@ fn one_group_grows_to_32() {
 fn a_standby_takes_over() {
     let dir = tempfile::tempdir().expect("a directory");
     move_to(&[Process::start(dir.path(), &[]).address]);
+}
+
+/// A leader that never saw the master empty cannot tell that it has lost its data, so it relies on the other leaders.
+#[test]
+fn one_refusal_protects_every_group() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let master = Process::start(dirs[0].path(), &[]);
+    let port = master.address.port().to_string();
+    let standby = Cluster::start();
+    standby.settle();
+    let follow = || standby.node(0).connect().ask(&format!("REPLICAOF 127.0.0.1 {port}"), "+OK\r\n");
+    let error = |node: usize| field(standby.addresses[node], "INFO replication", "master_link_error");
+    let await_refusal = |node| until(|| error(node).contains("lost its data").then_some(()));
+    // The third node leads the slot of this key.
+    let has_key = || standby.node(2).connect().line_after("EXISTS a") == ":1\r\n";
+
+    master.connect().ask("SET a 1", "+OK\r\n");
+    follow();
+    until(|| has_key().then_some(()));
+    for node in &standby.addresses {
+        until(|| (field(*node, "INFO replication", "master_link_status") == "up").then_some(()));
+    }
+
+    standby.node(2).connect().ask("CONFIG SET masteruser late masterauth secret", "+OK\r\n");
+    master.kill();
+    let master = Process::start(dirs[1].path(), &["--port", &port]);
+    await_refusal(0);
+    master.connect().ask("SET b 1", "+OK\r\n");
+    master.connect().ask("ACL SETUSER late on >secret +@all ~* &*", "+OK\r\n");
+    await_refusal(2);
+    assert!(has_key());
+
+    follow();
+    until(|| (standby.node(2).connect().line_after("EXISTS a") == ":0\r\n").then_some(()));
+    until(|| (standby.node(0).connect().line_after("EXISTS b") == ":1\r\n").then_some(()));
 }
 
 #[test]

@@ -5,7 +5,7 @@
 
 use super::batch::observed::{self, Observer, Occasion};
 use super::replication::cluster_stream::{ClusterStream, CurrentTermFn};
-use super::replication::followed::Followed;
+use super::replication::followed::{Followed, last_order};
 use super::replication::logged::Logged;
 use super::replication::stream_records;
 use super::upkeep::check;
@@ -289,6 +289,11 @@ impl<E: Env> Databases<E> {
     /// Returns what a cluster group knows about the dataset that it replicates.
     pub(crate) fn followed(&self) -> Result<Followed> {
         Followed::read(&*self.store)
+    }
+
+    /// Returns the number of the last directive that a cluster group has applied, or 0.
+    pub(crate) fn last_order(&self) -> Result<u64> {
+        last_order(&*self.store)
     }
 
     /// Uses up a cluster group's consent, and records the master's `restore` ID if it is known, unless `term` is over.

@@ -8,16 +8,21 @@
 //! so the next leader can resume. A node that gains groups opens another link, so that their full resync does not stall
 //! the other groups. Links are merged once they have caught up.
 //!
+//! When the [guard](super::guard) refuses a replaced master for any group, the number of that group's order is recorded
+//! in the metadata, and no group accepts a full resync until the next order. Each leader also writes a *fence* into its
+//! groups: the same order with the next number. Release 0.4.0 has no guard, but it opens no link for a group that is
+//! ahead of the order in the metadata. The refusal is a separate setting so that it cannot overwrite a concurrent order.
+//!
 //! **Invariants**
 //! - One link at a time writes to a group: each link begins a new replication *term* in its databases, which then
 //!   reject writes from earlier links.
 //! - A group never returns to an earlier order, also under a leader whose metadata is behind.
 //!
-//! **Checked by** `the_latest_directive_wins`, `load_writes_nothing_for_a_later_leader` and
-//! `redis_migrates_into_a_sharded_cluster_while_a_leader_dies`.
+//! **Checked by** `the_latest_directive_wins`, `load_writes_nothing_for_a_later_leader`,
+//! `one_refusal_protects_every_group` and `redis_migrates_into_a_sharded_cluster_while_a_leader_dies`.
 //!
 //! **Limits:** orders are numbered by the nodes' clocks. If two are issued at the same instant, groups may follow
-//! different ones until the next order.
+//! different ones until the next order. A leader that runs 0.4.0 writes no fence.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,13 +36,15 @@ use crate::base::ErrorKind;
 use crate::env::{Env, Mono};
 use crate::server::cluster::Cluster;
 use crate::server::config::value::{Master, SettingValue};
-use crate::server::error::ReplyError;
+use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{Task, sleep, unblock};
 use crate::server::replication::Replication;
 use aidb_command::internal::DatabasesExt;
 
 /// The metadata setting that stores the `REPLICAOF` order: its number, followed by the master's host and port, if any.
 const SETTING: &str = "replicaof";
+/// The metadata setting that stores the number of the last order under which a group has refused the master.
+const REFUSED_SETTING: &str = "replicaof-refused";
 /// The intervals for checking group leadership, with and without a master.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL_IDLE: Duration = Duration::from_millis(50);
@@ -45,6 +52,32 @@ const CHECK_INTERVAL_IDLE: Duration = Duration::from_millis(50);
 const SETTLE_DELAY: Duration = Duration::from_millis(100);
 /// Maximum unapplied bytes per link for links to merge. The master's backlog must cover this much.
 const MERGE_BYTES_MAX: u64 = 64 << 10;
+
+/// The number of an order under which a group has refused the master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RefusedOrder(pub(super) u64);
+
+impl RefusedOrder {
+    fn parse(text: &str) -> Option<RefusedOrder> {
+        text.parse().ok().map(RefusedOrder)
+    }
+
+    /// Returns the cluster's last refusal. Fails if this node's metadata may be stale.
+    pub(super) fn read(cluster: &Cluster) -> Result<Option<RefusedOrder>, ServerError> {
+        let Some(text) = cluster.shared_setting(REFUSED_SETTING)? else { return Ok(None) };
+        RefusedOrder::parse(&text).map(Some).ok_or_else(|| failure!("the cluster's {REFUSED_SETTING} is malformed"))
+    }
+
+    /// Returns the order number that keeps release 0.4.0 from linking a group.
+    fn fence(self) -> u64 {
+        self.0.saturating_add(1)
+    }
+
+    /// Returns whether the refusal binds a group whose last order is `number`.
+    pub(super) fn covers(self, number: u64) -> bool {
+        number <= self.fence()
+    }
+}
 
 /// A replication link whose task is aborted on drop.
 struct RunningLink {
@@ -159,6 +192,16 @@ impl Replication {
         cluster.share_setting(SETTING, Some(&order))
     }
 
+    /// Records a refusal for all groups, unless its order has been superseded. Blocks until all running nodes know it.
+    pub(super) fn share_refusal(&self, refused: RefusedOrder) -> Result<(), ReplyError> {
+        match &self.cluster {
+            Some(cluster) if self.replica.current().0 == refused.0 => {
+                cluster.share_setting(REFUSED_SETTING, Some(&refused.0.to_string()))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Applies the `REPLICAOF` order in new metadata to the groups that this node leads.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
     pub(crate) fn apply_order(&self, settings: &BTreeMap<String, String>) {
@@ -166,12 +209,19 @@ impl Replication {
         let (number, master) = order.split_once(' ').unwrap_or((order, ""));
         let number = number.parse().unwrap_or(0);
         let master = SettingValue::parse(master).unwrap_or(None);
+        let refused = settings.get(REFUSED_SETTING).and_then(|text| RefusedOrder::parse(text));
+        let fence = refused.filter(|refused| refused.0 == number).map(RefusedOrder::fence);
+        self.guard.fence.fetch_max(fence.unwrap_or(0), Ordering::Relaxed);
+        let number = fence.unwrap_or(number);
+
         let before = self.replica.current().1;
         if self.replica.begin(number, master.clone(), self.env.now()) {
             if master != before {
                 log_master(master.as_ref());
             }
-            self.guard.clear_refusal();
+            if fence.is_none() {
+                self.guard.clear_refusal();
+            }
             self.obey(cluster, number, master.as_ref());
         }
     }
@@ -181,15 +231,15 @@ impl Replication {
         let mut accepted = Vec::new();
         let mut is_complete = true;
         let mut became_replica = false;
+        let is_fence = number == self.guard.fence.load(Ordering::Relaxed);
         for (group, databases) in self.backend.groups().iter().enumerate() {
             let Some(lead) = cluster.lead(group) else { continue };
             let term = databases.term();
             let was_replica = databases.follows();
+            let withholds_consent = || is_fence || self.replica.is_linked(LinkMember { group, term });
             // Recheck leadership to confirm that it did not change while `term` was being read.
             let result = match cluster.lead(group) == Some(lead) {
-                true => {
-                    databases.obey_order(term, number, master, &|| self.replica.is_linked(LinkMember { group, term }))
-                }
+                true => databases.obey_order(term, number, master, &withholds_consent),
                 false => Ok(None),
             };
 

@@ -12,7 +12,7 @@
 //! | has corrupt files | refuses a resync that would flush its data first |
 //!
 //! A node cannot see the keys of groups that it does not lead, so a cluster with several groups always counts as having
-//! keys.
+//! keys. Once any group has refused a replaced master, [all groups do](super::cluster) until the next `REPLICAOF`.
 //!
 //! **Invariant:** only an operator can roll a replica back to a backup. **Tripped by**
 //! `replica_follows_restored_master` and `standby_forgets_its_source`.
@@ -22,6 +22,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use super::cluster::RefusedOrder;
 use crate::base::ErrorKind;
 use crate::command::replica::{AnnouncedCopy, Target};
 use crate::env::{Disk, Env, read_file, write_file_atomic};
@@ -58,6 +59,10 @@ pub(crate) struct CopyGuard {
     has_new_address: AtomicBool,
     /// Why the last full resync was refused.
     refusal: Mutex<Option<&'static str>>,
+    /// A refusal that a link has yet to record in the cluster's metadata.
+    unshared: Mutex<Option<RefusedOrder>>,
+    /// The number of the cluster's latest [fence](super::cluster), which is no operator's consent.
+    pub(super) fence: AtomicU64,
 }
 
 /// A full resync that the guard has accepted.
@@ -109,6 +114,16 @@ impl CopyGuard {
     /// Returns why the last full resync was refused, if it waits for an operator.
     pub(crate) fn refusal(&self) -> Option<&'static str> {
         *self.refusal.lock()
+    }
+
+    /// Takes the refusal that the rest of the cluster has yet to learn of.
+    pub(super) fn take_unshared(&self) -> Option<RefusedOrder> {
+        self.unshared.lock().take()
+    }
+
+    fn note_unshared(&self, order: u64) {
+        let mut unshared = self.unshared.lock();
+        *unshared = (*unshared).max(Some(RefusedOrder(order)));
     }
 
     fn refuse(&self, text: &'static str) -> ServerError {
@@ -168,12 +183,23 @@ impl Replication {
         let has_keys = !self.backend.has_one_group() || !self.is_empty();
         let mut refuses_empty = false;
         let guarded = if has_keys { targets } else { &[] };
+        let refused = self.cluster.as_deref().map(RefusedOrder::read).transpose()?.flatten();
         for target in guarded {
+            // Read the order before the consent, so that a refusal never counts against a later `REPLICAOF`.
+            let order = self.cluster.as_ref().map(|_| target.databases.last_order()).transpose()?;
+            if refused.zip(order).is_some_and(|(refused, order)| refused.covers(order)) {
+                return Err(self.guard.refuse(MASTER_IS_RESTORED));
+            }
+
             let followed = self.followed(target, master)?;
             let continuity = self.continuity(target, &announced)?;
             let refusal = refusal(followed, master.restore, continuity);
             planted!(self.env, "replica_follows_restored_master" => let refusal = None);
             if let Some(text) = refusal {
+                // An unreadable answer says nothing about the data, and may be readable at the next attempt.
+                if let Some(order) = order.filter(|_| master.restore != UNKNOWN_RESTORE) {
+                    self.guard.note_unshared(order);
+                }
                 return Err(self.guard.refuse(text));
             }
             refuses_empty |= master.restore == 0 && !followed.has_consent && continuity == Continuity::OtherStream;
@@ -206,8 +232,12 @@ impl Replication {
     /// Refuses a master that has come back empty, also once it has keys again. Returns the reason.
     pub(super) fn refuse_empty_copy(&self, targets: &[Target<'_, HostEnv>]) -> ServerError {
         for target in targets {
-            if let Err(error) = target.databases.note_followed(target.term, Some(UNKNOWN_RESTORE)) {
-                return error.into();
+            let databases = target.databases;
+            let order = databases.last_order();
+            match databases.note_followed(target.term, Some(UNKNOWN_RESTORE)).and(order) {
+                Ok(order) if databases.term() == target.term => self.guard.note_unshared(order),
+                Ok(_) => {}
+                Err(error) => return error.into(),
             }
         }
         self.guard.refuse(MASTER_IS_RESTORED)

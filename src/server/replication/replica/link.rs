@@ -85,6 +85,8 @@ pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkS
         let Err(why) = Link { replication, status, master }.run().await.map_err(String::from);
         let state = status.state();
         status.set_state(LinkState::Down);
+        // Report a refusal only once it protects every group. If that fails, the next attempt refuses again.
+        let why = share_refusal(replication).await.err().unwrap_or(why);
         let previous_error = std::mem::replace(&mut status.phase.lock().error, why.to_string());
         let lacks_space = status.lacks_space.swap(false, Ordering::Relaxed);
         match state {
@@ -115,6 +117,15 @@ pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkS
         }
         delay = (delay * 2).min(BACKOFF_MAX);
     }
+}
+
+/// Records a new refusal, if there is one, in the cluster's metadata.
+async fn share_refusal(replication: &Arc<Replication>) -> Result<(), String> {
+    let Some(refused) = replication.guard.take_unshared() else { return Ok(()) };
+    let replication = replication.clone();
+    let shared = unblock("link", move || replication.share_refusal(refused)).await;
+    let shared = shared.map_err(|_| "this node cannot tell the others to keep their data".to_owned())?;
+    shared.map_err(|error| format!("this node cannot tell the others to keep their data: {}", error.reason()))
 }
 
 /// Waits before retrying a full resync that ran out of space.

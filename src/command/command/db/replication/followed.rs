@@ -53,7 +53,7 @@ impl Followed {
 }
 
 /// Returns the number of the last `REPLICAOF` that a group has applied, or 0.
-pub(super) fn last_order(store: &dyn Store) -> Result<u64> {
+pub(in crate::command::db) fn last_order(store: &dyn Store) -> Result<u64> {
     Ok(store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0))
 }
 
