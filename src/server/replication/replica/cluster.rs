@@ -11,7 +11,7 @@
 //! When the [guard](super::guard) refuses a replaced master for any group, the number of that group's order is recorded
 //! in the metadata, and no group accepts a full resync until the next order. Each leader also writes a *fence* into its
 //! groups: the same order with the next number. Release 0.4.0 has no guard, but it opens no link for a group that is
-//! ahead of the order in the metadata. The refusal is a separate setting so that it cannot overwrite a concurrent order.
+//! ahead of the order in the metadata. The refusal has its own setting so that it cannot overwrite a concurrent order.
 //!
 //! **Invariants**
 //! - One link at a time writes to a group: each link begins a new replication *term* in its databases, which then
