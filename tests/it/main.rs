@@ -30,6 +30,7 @@ mod http;
 mod kill9;
 mod large_keys;
 mod live_migration;
+mod load_sources;
 #[cfg(target_os = "linux")]
 mod machines;
 #[cfg(target_os = "linux")]

@@ -154,7 +154,7 @@ impl<E: Env> Replay for Replayer<'_, E> {
         let original = match resolve_command(&self.commands, args) {
             Ok(original) => original,
             Err(_) if self.databases.module_settings().skips(args)? => return Ok(()),
-            Err(unknown) => return Err(unknown),
+            Err(unknown) => return Err(format!("{unknown}; if another server logged it, run BGREWRITEAOF there")),
         };
         let rewritten = propagation::request(original.name, args, self.now_ms);
         let rewritten: Option<Vec<&[u8]>> = rewritten.as_ref().map(|args| args.iter().map(|arg| &arg[..]).collect());

@@ -7,7 +7,8 @@
 //! | neither | empty |
 //!
 //! Loading **fails** on corruption, a command that cannot be applied, a bad manifest or a missing file. The error gives
-//! the file and offset, and nothing is modified. A transaction is applied only once it has been read in full.
+//! the file, the offset and a remedy, and nothing is modified. A transaction is applied only once it has been read in
+//! full.
 //!
 //! A torn tail (an incomplete command or transaction, or zeros) is **tolerated** in the last file that has data: it is
 //! skipped, and [`CommandLog`](super::CommandLog) truncates it. So is a corrupt tail below the operator's limit. A base
@@ -17,7 +18,7 @@
 
 use super::manifest::{Manifest, Part};
 use super::read::{Malformed, Reader, Step};
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, read_file};
 use crate::persistence::rdb::format::{MAGIC, VALKEY};
 use crate::planted;
@@ -163,7 +164,11 @@ impl Files {
         let files = Files { manifest, is_legacy };
         for part in files.paths(paths) {
             if len(disk, &part)?.is_none() {
-                let what = format_args!("the manifest lists {}, which is missing", part.display());
+                let what = format_args!(
+                    "the manifest lists {}, which is missing; restore it from a backup, or give up its data: remove \
+                     its line from the manifest",
+                    part.display()
+                );
                 return Err(Error::persistence(&path, 0, what));
             }
         }
@@ -208,9 +213,10 @@ impl Files {
         let mut loaded = Loaded::default();
         for (number, path) in parts.iter().enumerate() {
             let is_rewritten = number == 0 && self.has_rewritten_base(paths);
-            let bytes =
-                len(disk, path)?.ok_or_else(|| Error::persistence(path, 0, "the file was removed meanwhile"))?;
-            if bytes == 0 && is_rewritten && path.extension().is_some_and(|extension| extension == "rdb") {
+            let is_snapshot = is_rewritten && path.extension().is_some_and(|extension| extension == "rdb");
+            let removed = "the file was removed meanwhile: stop the server that uses it, and try again";
+            let bytes = len(disk, path)?.ok_or_else(|| Error::persistence(path, 0, removed))?;
+            if bytes == 0 && is_snapshot {
                 return Err(Error::persistence(path, 0, "the snapshot is empty: restore it from a backup"));
             }
 
@@ -222,10 +228,12 @@ impl Files {
                 return Err(tail.error(path, ""));
             });
 
-            let remedy = format!(
-                "restore a backup, or give up the rest of this file: copy it, then truncate it to {} bytes",
-                tail.start
-            );
+            // Truncation would leave an empty snapshot, which does not load either.
+            if is_snapshot && tail.start == 0 {
+                return Err(Error::persistence(path, 0, "the snapshot has no valid header: restore it from a backup"));
+            }
+
+            let remedy = truncation_remedy(tail.start);
             if is_rewritten {
                 return Err(tail.error(path, format_args!(", but a base file is written in full; {remedy}")));
             }
@@ -250,6 +258,19 @@ impl Files {
         let is_rewritten = |name: &str| name != paths.file_name && (name.ends_with(".rdb") || !increments.is_empty());
         base.as_ref().is_some_and(|base| is_rewritten(&base.name))
     }
+}
+
+/// Returns the remedy for a file of which only the first `valid_bytes` can be loaded.
+fn truncation_remedy(valid_bytes: u64) -> String {
+    format!("restore a backup, or give up the rest of this file: copy it, then truncate it to {valid_bytes} bytes")
+}
+
+/// Adds a remedy to an error in a snapshot, no part of which can be loaded by itself.
+fn with_snapshot_remedy(error: Error) -> Error {
+    let ErrorKind::Persistence { file, offset } = error.kind() else { return error };
+    let message = error.to_string();
+    let Some(cause) = message.strip_prefix(&Error::persistence(file, *offset, "").to_string()) else { return error };
+    Error::persistence(file, *offset, format_args!("{cause}; if the snapshot is corrupt, restore it from a backup"))
 }
 
 /// Fails if the directory contains log files but no manifest, because a new or upgraded log would overwrite them.
@@ -352,6 +373,15 @@ struct Transaction {
     commands: Vec<(u64, Vec<Vec<u8>>)>,
 }
 
+impl Transaction {
+    /// Returns the offset of a queued command that differs from `EXEC` in one byte, as no real command does.
+    fn corrupt_exec(&self) -> Option<u64> {
+        let differences = |name: &[u8]| name.iter().zip(b"EXEC").filter(|(a, b)| !a.eq_ignore_ascii_case(b)).count();
+        let is_corrupt = |args: &[Vec<u8>]| matches!(args, [name] if name.len() == 4 && differences(name) == 1);
+        self.commands.iter().find(|(_, args)| is_corrupt(args)).map(|(offset, _)| *offset)
+    }
+}
+
 /// Loads one file up to its torn or corrupt tail, which it returns.
 fn load_file<D: Disk>(
     disk: &D,
@@ -362,9 +392,10 @@ fn load_file<D: Disk>(
 ) -> Result<Option<Tail>> {
     let from = match begins_with_snapshot(disk, path, bytes)? {
         true if *commands > 0 => {
-            return Err(Error::persistence(path, 0, "unexpected snapshot after commands"));
+            let what = format_args!("unexpected snapshot after commands; {}", truncation_remedy(0));
+            return Err(Error::persistence(path, 0, what));
         }
-        true => replay.snapshot(path)?,
+        true => replay.snapshot(path).map_err(with_snapshot_remedy)?,
         false => 0,
     };
     let mut reader = Reader::open(disk, path, from)?;
@@ -380,8 +411,17 @@ fn load_file<D: Disk>(
             Ok(Step::Torn | Step::End) => Some(TailKind::Truncated),
             Err(malformed) => Some(TailKind::Corrupt(malformed)),
         };
+
+        // A transaction is kept or given up as a whole.
+        let start = txn.as_ref().map_or(offset, |txn| txn.start_offset);
+        let refusal = |at: u64, what: &str| {
+            Error::persistence(path, at, format_args!("{what}; if the file is corrupt, {}", truncation_remedy(start)))
+        };
         if let Some(kind) = tail {
-            let start = txn.map_or(offset, |txn| txn.start_offset);
+            // Without its `EXEC`, a transaction takes in all later commands, which would pass for a torn tail.
+            if let Some(at) = txn.as_ref().and_then(Transaction::corrupt_exec) {
+                return Err(refusal(at, "unknown command in place of EXEC"));
+            }
             return Ok(Some(Tail { start, unparsed_bytes: bytes.saturating_sub(offset), kind }));
         }
 
@@ -389,14 +429,14 @@ fn load_file<D: Disk>(
         let is_command = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         let mut execute = |offset: u64, args: &[&[u8]]| {
             *commands += 1;
-            replay.command(args).map_err(|what| Error::persistence(path, offset, what))
+            replay.command(args).map_err(|what| refusal(offset, &what))
         };
 
         match &mut txn {
             None if is_command("multi") => txn = Some(Transaction { start_offset: offset, commands: Vec::new() }),
             None => execute(offset, &args)?,
             Some(_) if is_command("multi") => {
-                return Err(Error::persistence(path, offset, "MULTI within a transaction"));
+                return Err(refusal(offset, "MULTI within a transaction"));
             }
             Some(_) if is_command("exec") => {
                 for (offset, args) in txn.take().into_iter().flat_map(|txn| txn.commands) {

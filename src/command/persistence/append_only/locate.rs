@@ -70,6 +70,65 @@ pub fn locate_log(env: &impl Env, path: &Path) -> Result<Option<LogPaths>> {
     Ok(Some(paths))
 }
 
+/// Like [`locate_log`], for a symbolic link to the file `target`. If that is one of several parts of a log that have
+/// data, returns the whole log.
+///
+/// # Errors
+/// Same as [`locate_log`]. Also fails if `target` is such a part, but no manifest lists it.
+pub fn locate_linked_log(env: &impl Env, link: &Path, target: &Path) -> Result<Option<LogPaths>> {
+    let disk = env.disk();
+    let dir = target.parent().unwrap_or(target);
+    let name = target.file_name().unwrap_or_default().to_string_lossy();
+    let at_link = locate_log(env, link);
+
+    // The files of a log may each be linked into one directory, which is then a log of its own.
+    if let Ok(Some(paths)) = &at_link
+        && exists(disk, &paths.manifest())?
+    {
+        return at_link;
+    }
+    if name.ends_with(MANIFEST_SUFFIX) {
+        return locate_log(env, target);
+    }
+
+    let log = log_of_part(&name).unwrap_or(&name);
+    if exists(disk, &dir.join(format!("{log}{MANIFEST_SUFFIX}")))? {
+        let paths = multi_part_log(env, dir, log)?;
+        let parts = Files::find(env, &paths)?.paths(&paths);
+        if parts.iter().any(|part| part == target) {
+            for part in &parts {
+                if part != target && has_data(disk, part)? {
+                    return Ok(Some(paths));
+                }
+            }
+            return at_link;
+        }
+    }
+
+    if let Some(other) = other_part_with_data(disk, dir, &name)? {
+        let what = format_args!("this is only one part of an AOF, which also has {other}: specify its directory");
+        return Err(Error::persistence(target, 0, what));
+    }
+    at_link
+}
+
+/// Returns a warning if `file` is a symbolic link, for callers that cannot resolve it.
+///
+/// [`Disk`] cannot read links, but it lists one with the length of the link itself. A link that happens to be as long
+/// as its target goes unnoticed.
+pub fn warning_about_link(disk: &impl Disk, file: &Path) -> Option<String> {
+    let file = disk.absolute(file);
+    let name = file.file_name()?;
+    let entry = disk.list(file.parent()?).ok()?.into_iter().find(|entry| entry.name == name)?;
+    (entry.bytes != len(disk, &file).ok()??).then(|| {
+        format!(
+            "{} is a symbolic link, so writes are missing if its target is one part of an AOF or lies next to a newer \
+             one: to have that checked, specify the target instead, and start with an empty data directory",
+            file.display()
+        )
+    })
+}
+
 /// Lists the logs in a server's data directory and its subdirectories. Each is named by its manifest, by its only file,
 /// or by one of its parts if the manifest is lost.
 ///

@@ -48,10 +48,14 @@ impl Manifest {
     /// # Errors
     /// [`Persistence`](crate::ErrorKind::Persistence) with the offset of the malformed line.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Manifest> {
+        const REMEDY: &str = "restore it from a backup, or rewrite it with the line `file NAME seq N type b` for the \
+                              base, then `file NAME seq N type i` for each incremental file in order";
+
         let mut manifest = Manifest::default();
         let mut offset = 0;
         for line in bytes.split_inclusive(|&byte| byte == b'\n') {
-            let malformed = |what: &str| Error::persistence(path, offset as u64, format_args!("bad manifest: {what}"));
+            let malformed =
+                |what: &str| Error::persistence(path, offset as u64, format_args!("bad manifest: {what}; {REMEDY}"));
             if line.len() > LINE_BYTES_MAX {
                 return Err(malformed("line exceeds 1,024 bytes"));
             }
@@ -64,7 +68,7 @@ impl Manifest {
         }
 
         if manifest == Manifest::default() {
-            return Err(Error::persistence(path, 0, "bad manifest: no files listed"));
+            return Err(Error::persistence(path, 0, format_args!("bad manifest: no files listed; {REMEDY}")));
         }
         Ok(manifest)
     }

@@ -7,6 +7,7 @@
 //! | `read` | reads a file's commands, and distinguishes a torn tail from corruption |
 //! | `load` | finds the files and loads them |
 //! | `locate` | finds the log that a path names, and any others next to it |
+//! | `snapshots` | finds the other RDB files in a data directory |
 //! | `append` | appends whole commands to a file |
 //! | `base` | writes a snapshot as commands |
 //! | `log` | the server's multi-part log, and rewriting it |
@@ -22,6 +23,7 @@ mod log;
 #[doc(hidden)]
 pub mod manifest;
 mod read;
+pub(crate) mod snapshots;
 #[cfg(test)]
 mod tests;
 mod writer;

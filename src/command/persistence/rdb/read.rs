@@ -58,11 +58,31 @@ pub fn read_opened<F: DiskFile>(
     let read_at = |bytes: &mut [u8], at: u64| file.read_at(bytes, at);
     let mut input = Input::new(path, 0, end, &read_at);
     read_whole(&mut input, content, progress)?;
+    reject_commands(&mut input)
+}
 
-    // Redis ignores whatever follows the checksum, but commands there are the newest writes of an AOF.
-    let offset = input.offset();
-    if input.left() >= 2 && matches!(input.array()?, [b'*', b'1'..=b'9'] | [b'#', b'T']) {
-        return Err(input.wrong(offset, "commands follow the snapshot: load this file as an AOF, named appendonly.aof"));
+/// Fails if the rest of the input has commands. Redis ignores whatever follows the checksum, but commands there are the
+/// newest writes of an AOF.
+fn reject_commands(input: &mut Input<'_>) -> Result<()> {
+    let end = input.offset();
+    let mut recent = [0; 4];
+    while input.left() > 0 {
+        recent = [recent[1], recent[2], recent[3], input.byte()?];
+        match recent {
+            [.., b'*', b'1'..=b'9'] | [.., b'#', b'T'] if input.offset() == end + 2 => {
+                let what = "commands follow the snapshot: load this file as an AOF, named appendonly.aof";
+                return Err(input.wrong(end, what));
+            }
+            // Zeros may have replaced the start of a command, so look for any argument.
+            [b'\r', b'\n', b'$', b'0'..=b'9'] => {
+                let what = format_args!(
+                    "zeros or corrupt bytes follow the snapshot, and then commands; restore a backup, or give up the \
+                     commands: copy the file, then truncate it to {end} bytes"
+                );
+                return Err(input.wrong(end, what));
+            }
+            _ => {}
+        }
     }
     Ok(())
 }

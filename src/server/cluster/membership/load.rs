@@ -18,7 +18,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aidb_command::internal::{TailPolicy, exists, list, locate_log, logs_in, replay_log, warning_about_other_logs};
+use aidb_command::internal::{
+    TailPolicy, exists, is_superseded, list, locate_log, logs_in, replay_log, snapshots_in, warning_about_link,
+    warning_about_other_logs,
+};
 
 use super::settings::{applicant, guard_of};
 use crate::base::{Error, ErrorKind, Result};
@@ -286,7 +289,15 @@ fn open_file(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     if let Some(warning) = warning_about_other_logs(HostEnv.disk(), path, &config.value(setting::APPENDDIRNAME)) {
         tracing::warn!("cluster-load: {warning}");
     }
+    warn_of_link(path);
     log.map_or_else(|| Ok(LoadSource::File(path.to_path_buf())), |paths| replay_aof(config, &paths))
+}
+
+/// Warns if `file` is a symbolic link, because the files next to its target have not been checked.
+fn warn_of_link(file: &Path) {
+    if let Some(warning) = warning_about_link(HostEnv.disk(), file) {
+        tracing::warn!("cluster-load: {warning}");
+    }
 }
 
 /// Opens the only RDB file or AOF in a server's data directory.
@@ -312,6 +323,23 @@ fn open_memory_engine_files(config: &Config, dir: &Path) -> Result<LoadSource, S
     }
     if exists(disk, &dump)? {
         sources.push(dump.clone());
+    }
+
+    // Another RDB file may be a second server's, or the same server's after a change of `dbfilename`.
+    let mut others = snapshots_in(disk, dir)?;
+    others.retain(|other| *other != dump && *other != single_file);
+    if sources.is_empty() {
+        sources = others;
+    } else if let [only] = &sources[..] {
+        let needs_choice = *only == dump && !config.has(setting::DBFILENAME.parameter);
+        for other in &others {
+            if needs_choice && !is_superseded(disk, other, &dump) {
+                let (dump, other) = (dump.display(), other.display());
+                return Err(failure!("{other} may have newer writes than {dump}: specify which one to load"));
+            }
+            tracing::warn!("cluster-load: ignoring {}: specify that file to load it instead", other.display());
+        }
+        warn_of_link(only);
     }
 
     let name = dir.display();
