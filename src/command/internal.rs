@@ -28,9 +28,7 @@ pub use crate::command::repair::{
 };
 pub use crate::command::replica::copy::load_copy_unless_empty;
 pub use crate::persistence::append_only::load::TailPolicy;
-pub use crate::persistence::append_only::locate::{
-    exists, list, locate_linked_log, locate_log, logs_in, warning_about_link, warning_about_other_logs,
-};
+pub use crate::persistence::append_only::locate::{exists, list, locate_log, logs_in, warning_about_other_logs};
 pub use crate::persistence::append_only::snapshots::{is_superseded, snapshots_in};
 pub use crate::repository::key_rotation::{
     RESTORED_USERS_FILE, Uncovered, is_sealed, rekey_server_files, uncovered_files,

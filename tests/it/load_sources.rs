@@ -9,7 +9,7 @@ use aidb::command::{Context, Databases, MemoryStore, Replayer, dump};
 use aidb::env::{Env, StdEnv};
 use aidb::persistence::append_only::LogPaths;
 use aidb_command::internal::{
-    TailPolicy, is_superseded, locate_linked_log, replay_log, snapshots_in, warning_about_link,
+    TailPolicy, is_superseded, locate_log, replay_log, snapshots_in, warning_about_other_logs,
 };
 
 use crate::support::request;
@@ -52,7 +52,7 @@ fn a_link_to_one_part_stands_for_the_whole_log() {
             let links = tempfile::tempdir().expect("a directory");
             let link = links.path().join(name);
             std::os::unix::fs::symlink(target, &link).expect("a link");
-            locate_linked_log(&StdEnv, &link, target).map(|log| log.map(|log| log.file_name)).map_err(drop)
+            locate_log(&StdEnv, &link).map(|log| log.map(|log| log.file_name)).map_err(drop)
         };
 
         let whole_log = Some("a".to_owned());
@@ -66,15 +66,18 @@ fn a_link_to_one_part_stands_for_the_whole_log() {
 }
 
 #[test]
-fn only_a_link_gets_the_warning_about_links() {
+fn a_link_gets_the_warning_about_the_logs_next_to_its_target() {
     let dir = tempfile::tempdir().expect("a directory");
-    let link = dir.path().join("latest.rdb");
+    let links = tempfile::tempdir().expect("a directory");
+    let link = links.path().join("latest.rdb");
     let target = dir.path().join("dump.rdb");
     fs::write(&target, EMPTY_SNAPSHOT).expect("written");
-    std::os::unix::fs::symlink("dump.rdb", &link).expect("a link");
+    std::os::unix::fs::symlink(&target, &link).expect("a link");
 
-    assert!(warning_about_link(StdEnv.disk(), &link).is_some());
-    assert_eq!(warning_about_link(StdEnv.disk(), &target), None);
+    let warning = || warning_about_other_logs(StdEnv.disk(), &link, "appendonlydir");
+    assert_eq!(warning(), None);
+    fs::write(dir.path().join("orders.aof"), encode("SET a 1")).expect("written");
+    assert!(warning().is_some_and(|warning| warning.contains("orders.aof")));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use aidb::replication::position::{HISTORY_KEY, POSITION_KEY};
 use aidb::repository::INCOMPLETE;
 use aidb::repository::restore::restore_mark;
 use aidb::{DB, Options, Release, WriteBatch};
-use aidb_command::internal::{check_repair_finished, locate_linked_log, locate_log, warning_about_other_logs};
+use aidb_command::internal::{check_repair_finished, locate_log, warning_about_other_logs};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -267,34 +267,16 @@ fn import_log(options: &Import, paths: &LogPaths) -> Result<(), String> {
     report_modules(settings)
 }
 
-/// Returns the file that `path` leads to, if it is a symbolic link to one.
-fn link_target(path: &Path) -> Result<Option<PathBuf>, String> {
-    if !path.is_symlink() || !path.is_file() {
-        return Ok(None);
-    }
-    match path.canonicalize() {
-        Ok(target) => Ok(Some(target)),
-        // A link such as `/dev/stdin` may lead to a file that has no name any more.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(format!("cannot resolve {}: {error}; specify its target", path.display())),
-    }
-}
-
 /// Imports an RDB file or AOF into the server's data.
 pub(crate) fn import(options: &Import) -> Result<(), String> {
     crate::output::show_warnings();
     crate::permissions::restrict();
     let file = &options.file;
-    let target = link_target(file)?;
-    let log = match &target {
-        Some(target) => locate_linked_log(&StdEnv, file, target),
-        None => locate_log(&StdEnv, file),
-    };
-    let log = log.map_err(|error| error.to_string())?;
-    for file in std::iter::once(file).chain(&target).filter(|file| file.is_file()) {
-        if let Some(warning) = warning_about_other_logs(StdEnv.disk(), file, "appendonlydir") {
-            tracing::warn!("{warning}");
-        }
+    let log = locate_log(&StdEnv, file).map_err(|error| error.to_string())?;
+    if file.is_file()
+        && let Some(warning) = warning_about_other_logs(StdEnv.disk(), file, "appendonlydir")
+    {
+        tracing::warn!("{warning}");
     }
 
     if let Some(paths) = log {

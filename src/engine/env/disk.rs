@@ -55,6 +55,14 @@ pub trait Disk: Send + Sync + 'static {
         path.to_path_buf()
     }
 
+    /// Returns the path that `path` finally leads to, if it is a symbolic link to something that exists.
+    ///
+    /// # Errors
+    /// Fails if `path` is a link that cannot be followed.
+    fn link_target(&self, _path: &Path) -> io::Result<Option<PathBuf>> {
+        Ok(None)
+    }
+
     /// Opens `path`.
     ///
     /// # Errors

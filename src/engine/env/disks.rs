@@ -39,6 +39,10 @@ impl Disk for StdDisk {
         SystemDisk.absolute(path)
     }
 
+    fn link_target(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        if memory::holds(path) { Ok(None) } else { SystemDisk.link_target(path) }
+    }
+
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<StdFile> {
         let file = match memory::holds(path) {
             true => Backing::Memory(memory::open(path, mode)?),

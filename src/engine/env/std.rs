@@ -225,6 +225,17 @@ impl Disk for SystemDisk {
         resolved.unwrap_or_else(|| path.to_path_buf())
     }
 
+    fn link_target(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        if !path.is_symlink() {
+            return Ok(None);
+        }
+        match path.canonicalize() {
+            // A link such as `/dev/stdin` may lead to a file that has no name any more.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            target => target.map(Some),
+        }
+    }
+
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<SystemFile> {
         let file = if mode == OpenMode::Read {
             POOL.open(path).map(Handle::Pooled)

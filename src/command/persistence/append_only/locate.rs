@@ -14,12 +14,21 @@ use std::path::{Path, PathBuf};
 const MANIFEST_SUFFIX: &str = ".manifest";
 
 /// Returns the log at `path`, which is a directory with a manifest, a manifest, or a single `.aof` file from before
-/// Redis 7. Returns `None` for anything else, such as an RDB file.
+/// Redis 7. Returns `None` for anything else, such as an RDB file. A symbolic link to one part of a log stands for all
+/// of it.
 ///
 /// # Errors
 /// Fails on an I/O error, if the directory has several logs, if the log lacks files, or if `path` is only one file of
 /// a multi-part log.
 pub fn locate_log(env: &impl Env, path: &Path) -> Result<Option<LogPaths>> {
+    let disk = env.disk();
+    match disk.link_target(path).map_err(|error| Error::io("resolve", path, error))? {
+        Some(target) if list(disk, path)?.is_none() => locate_linked_log(env, path, &target),
+        _ => locate_named_log(env, path),
+    }
+}
+
+fn locate_named_log(env: &impl Env, path: &Path) -> Result<Option<LogPaths>> {
     let disk = env.disk();
     let path = disk.absolute(path);
     if let Some(entries) = list(disk, &path)? {
@@ -71,15 +80,12 @@ pub fn locate_log(env: &impl Env, path: &Path) -> Result<Option<LogPaths>> {
 }
 
 /// Like [`locate_log`], for a symbolic link to the file `target`. If that is one of several parts of a log that have
-/// data, returns the whole log.
-///
-/// # Errors
-/// Same as [`locate_log`]. Also fails if `target` is such a part, but no manifest lists it.
-pub fn locate_linked_log(env: &impl Env, link: &Path, target: &Path) -> Result<Option<LogPaths>> {
+/// data, returns the whole log, and fails if no manifest lists it.
+fn locate_linked_log(env: &impl Env, link: &Path, target: &Path) -> Result<Option<LogPaths>> {
     let disk = env.disk();
     let dir = target.parent().unwrap_or(target);
     let name = target.file_name().unwrap_or_default().to_string_lossy();
-    let at_link = locate_log(env, link);
+    let at_link = locate_named_log(env, link);
 
     // The files of a log may each be linked into one directory, which is then a log of its own.
     if let Ok(Some(paths)) = &at_link
@@ -88,7 +94,7 @@ pub fn locate_linked_log(env: &impl Env, link: &Path, target: &Path) -> Result<O
         return at_link;
     }
     if name.ends_with(MANIFEST_SUFFIX) {
-        return locate_log(env, target);
+        return locate_named_log(env, target);
     }
 
     let log = log_of_part(&name).unwrap_or(&name);
@@ -110,23 +116,6 @@ pub fn locate_linked_log(env: &impl Env, link: &Path, target: &Path) -> Result<O
         return Err(Error::persistence(target, 0, what));
     }
     at_link
-}
-
-/// Returns a warning if `file` is a symbolic link, for callers that cannot resolve it.
-///
-/// [`Disk`] cannot read links, but it lists one with the length of the link itself. A link that happens to be as long
-/// as its target goes unnoticed.
-pub fn warning_about_link(disk: &impl Disk, file: &Path) -> Option<String> {
-    let file = disk.absolute(file);
-    let name = file.file_name()?;
-    let entry = disk.list(file.parent()?).ok()?.into_iter().find(|entry| entry.name == name)?;
-    (entry.bytes != len(disk, &file).ok()??).then(|| {
-        format!(
-            "{} is a symbolic link, so writes are missing if its target is one part of an AOF or lies next to a newer \
-             one: to have that checked, specify the target instead, and start with an empty data directory",
-            file.display()
-        )
-    })
 }
 
 /// Lists the logs in a server's data directory and its subdirectories. Each is named by its manifest, by its only file,
@@ -155,8 +144,14 @@ pub fn logs_in(disk: &impl Disk, data_dir: &Path, dir_name: &str) -> Result<Vec<
     Ok(logs)
 }
 
-/// Returns a warning about the logs next to `file`, which is about to be loaded without them.
+/// Returns a warning about the logs next to `file` or its link target, which is about to be loaded without them.
 pub fn warning_about_other_logs(disk: &impl Disk, file: &Path, dir_name: &str) -> Option<String> {
+    // `locate_log` reports a link that cannot be followed.
+    let target = disk.link_target(file).ok().flatten();
+    warning_about_neighbors(disk, file, dir_name).or_else(|| warning_about_neighbors(disk, &target?, dir_name))
+}
+
+fn warning_about_neighbors(disk: &impl Disk, file: &Path, dir_name: &str) -> Option<String> {
     let file = disk.absolute(file);
     let dir = file.parent()?;
     let name = file.file_name()?.to_string_lossy();

@@ -19,8 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aidb_command::internal::{
-    TailPolicy, exists, is_superseded, list, locate_log, logs_in, replay_log, snapshots_in, warning_about_link,
-    warning_about_other_logs,
+    TailPolicy, exists, is_superseded, list, locate_log, logs_in, replay_log, snapshots_in, warning_about_other_logs,
 };
 
 use super::settings::{applicant, guard_of};
@@ -289,15 +288,7 @@ fn open_file(config: &Config, path: &Path) -> Result<LoadSource, ServerError> {
     if let Some(warning) = warning_about_other_logs(HostEnv.disk(), path, &config.value(setting::APPENDDIRNAME)) {
         tracing::warn!("cluster-load: {warning}");
     }
-    warn_of_link(path);
     log.map_or_else(|| Ok(LoadSource::File(path.to_path_buf())), |paths| replay_aof(config, &paths))
-}
-
-/// Warns if `file` is a symbolic link, because the files next to its target have not been checked.
-fn warn_of_link(file: &Path) {
-    if let Some(warning) = warning_about_link(HostEnv.disk(), file) {
-        tracing::warn!("cluster-load: {warning}");
-    }
 }
 
 /// Opens the only RDB file or AOF in a server's data directory.
@@ -339,12 +330,14 @@ fn open_memory_engine_files(config: &Config, dir: &Path) -> Result<LoadSource, S
             }
             tracing::warn!("cluster-load: ignoring {}: specify that file to load it instead", other.display());
         }
-        warn_of_link(only);
     }
 
     let name = dir.display();
     match &sources[..] {
         [] => Err(failure!("{name} has no data: expected a stopped server's data directory, an RDB file, or an AOF")),
+        [only] if (*only == dump || *only == single_file) && disk.link_target(only)?.is_some() => {
+            open_file(config, only)
+        }
         [only] if *only == dump => Ok(LoadSource::File(dump)),
         [only] if *only == single_file => {
             replay_aof(config, &LogPaths { data_dir: disk.absolute(dir), dir_name: String::new(), file_name })
