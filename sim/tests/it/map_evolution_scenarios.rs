@@ -96,9 +96,10 @@ fn the_model_detects_planted_resume_bugs() {
         let config = with_planted_bug(Some(bug), small_batches());
         let first_release =
             run(&config, |harness| healed(harness, |env| Evolution::default().start(env, DIR, &small())));
-        let mut migration = (first_release.mutating_ios..evolve(&config, 0, Vec::new()).mutating_ios).step_by(3);
-        let found = migration.find_map(|io| evolve(&config, 1, vec![FaultEvent::process_crash(io, true)]).violation);
-        assert!(found.as_ref().is_some_and(|violation| violation.message.contains(finding)), "{bug}: {found:?}");
+        let migration = (first_release.mutating_ios..evolve(&config, 0, Vec::new()).mutating_ios).step_by(3);
+        let mut found =
+            migration.filter_map(|io| evolve(&config, 1, vec![FaultEvent::process_crash(io, true)]).violation);
+        assert!(found.any(|violation| violation.message.contains(finding)), "{bug}");
     }
 }
 

@@ -1,11 +1,12 @@
 //! Stores values whose serde attributes hide their structure from the write check.
 //!
-//! **Invariant:** a value that would read back unchanged is accepted, and any other leaves the map as it was.
+//! **Invariant:** `Json` accepts a value if and only if it decodes and JSON loses none of it, and `Verified<Json>` if
+//! and only if it reads back equal. A rejected value leaves the map as it was.
 
 use super::Shared;
 use crate::SimEnv;
 use crate::base::chooser::Salted;
-use aidb::{Engine, Json, MapDef, Options, Result};
+use aidb::{Engine, Json, MapDef, Options, Result, Verified};
 use serde::{Deserialize, Serialize, Serializer};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use std::net::Ipv4Addr;
 
 const PUTS: u32 = 16;
 const DOCUMENTS: MapDef<u8, Document, Json> = MapDef::new("documents");
+const VERIFIED_DOCUMENTS: MapDef<u8, Document, Verified<Json>> = MapDef::new("documents");
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Document {
@@ -84,6 +86,18 @@ impl PartialEq for Nonce {
     }
 }
 
+impl Document {
+    fn is_lost_in_json(&self) -> bool {
+        match self {
+            Document::Aliased { new: Some(Wrapped(None)), .. } => true,
+            Document::Ratio(Some(ratio)) => !ratio.is_finite(),
+            Document::Sealed(_, document) => document.is_lost_in_json(),
+            Document::List(documents) => documents.iter().any(Document::is_lost_in_json),
+            _ => false,
+        }
+    }
+}
+
 fn document(random: &mut Salted) -> Document {
     let text = random.pick(&["", "name", "title", "Ada"]).to_owned();
     let number = random.bits();
@@ -108,18 +122,23 @@ fn document(random: &mut Salted) -> Document {
 pub(super) fn run(env: &SimEnv, shared: &Shared, options: &Options, random: &mut Salted) -> Result<()> {
     let engine = Engine::open_in(env.clone(), "/documents", options.clone())?;
     let map = engine.map(DOCUMENTS)?;
+    let verified = engine.map(VERIFIED_DOCUMENTS)?;
     let mut stored = None;
     for _ in 0..PUTS {
         let document = document(random);
-        let copy = serde_json::to_vec(&document).and_then(|bytes| serde_json::from_slice::<Document>(&bytes));
-        let reads_back = copy.is_ok_and(|copy| copy == document);
+        let copy = || serde_json::from_slice::<Document>(&serde_json::to_vec(&document).ok()?).ok();
 
-        let put = map.put(&7, &document);
-        shared.expect(&format!("storing {document:?} ({put:?})"), put.is_ok(), reads_back);
-        if reads_back {
-            stored = Some(document);
+        for is_verified in [true, false] {
+            let (put, is_valid) = match is_verified {
+                true => (verified.put(&7, &document), copy().as_ref() == Some(&document)),
+                false => (map.put(&7, &document), copy().is_some() && !document.is_lost_in_json()),
+            };
+            shared.expect(&format!("storing {document:?} ({put:?})"), put.is_ok(), is_valid);
+            if is_valid {
+                stored = copy();
+            }
+            shared.expect("the stored document", &map.get(&7)?, &stored);
         }
-        shared.expect("the stored document", &map.get(&7)?, &stored);
     }
 
     engine.force_compaction()?;

@@ -93,7 +93,6 @@ fn put_list<T>(out: &mut KeyWriter, items: &[T], put: impl Fn(&mut KeyWriter, &T
     }
 }
 
-#[expect(clippy::ptr_arg, reason = "`put_list` passes a reference to each item")]
 fn put_name(out: &mut KeyWriter, name: &Name) {
     EncodeKey::<String>::encode_key(&**name, out);
 }
