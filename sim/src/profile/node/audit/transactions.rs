@@ -20,6 +20,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const POLLS_MAX: u32 = 40;
 
 pub(super) fn check(audit: &mut Audit<'_>) -> AuditResult {
+    let first = audit.random.below(CHANGES.len() as u64) as usize;
+    for change in CHANGES.iter().cycle().skip(first).take(CHANGES.len()) {
+        check_change(audit, change)?;
+    }
+    Ok(())
+}
+
+fn check_change(audit: &mut Audit<'_>, change: &str) -> AuditResult {
     if !audit.client.route_one(audit.node, command(format!("exists {KEY}"))).is_done() {
         return Ok(());
     }
@@ -38,7 +46,6 @@ pub(super) fn check(audit: &mut Audit<'_>) -> AuditResult {
     }
 
     teller.send("exec");
-    let change = audit.random.pick(&CHANGES);
     for _ in 0..POLLS_MAX {
         if operator.text("client list")?.contains(" name=midway ") {
             operator.run(change)?;
