@@ -5,7 +5,10 @@ use crate::backups::tool;
 use crate::cluster::{free_addresses, refusal, text, until};
 use crate::support::{Process, command, image};
 use aidb::log::format::SegmentHeader;
+use sha2::{Digest, Sha256};
 use std::fs;
+use std::io::BufRead;
+use std::process::Command;
 
 const OK: &str = "+OK\r\n";
 const MARKER: &str = "bookkeeper";
@@ -55,6 +58,16 @@ impl Site {
         let server = self.start(flags);
         let accepts = |password: &&str| server.connect().line_after(&format!("AUTH {password}")) == OK;
         Vec::from_iter(["leaked", "fresh"].into_iter().filter(accepts)).join(" ")
+    }
+
+    /// Starts a server and waits until it logs `warning`.
+    fn start_with_warning(&self, flags: &str, warning: &str) -> Process {
+        let log = fs::File::create(self.path("log")).unwrap();
+        let (server, output) =
+            Process::run_logging_to(&mut command(self.path("data").as_ref(), &words(flags)), log.into());
+        std::thread::spawn(move || output.lines().for_each(drop));
+        until(|| fs::read_to_string(self.path("log")).unwrap().contains(warning).then_some(()));
+        server
     }
 
     fn refusal(&self, flags: &str) -> String {
@@ -135,6 +148,72 @@ fn a_password_that_changes_in_an_overridden_source_stops_the_start() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("AIKV_REQUIREPASS has a new password, but --requirepass"));
     site.edit("settings", "unused", "fresh");
     assert!(site.refusal(flags).contains("settings:1 has a new password, but --requirepass"));
+}
+
+#[test]
+fn servers_that_share_a_directory_keep_their_own_histories() {
+    let site = Site::new();
+    let flags = |name: &str, password: &str| {
+        format!("--engine memory --dbfilename {name}.rdb --aclfile {} --requirepass {password}", site.path(name))
+    };
+    for name in ["a", "b"] {
+        site.write(name, "user default on >leaked ~* &* +@all\n");
+        site.run(&flags(name, "leaked"), "AUTH leaked;SET a 1");
+    }
+
+    for (name, password) in [("a", "fresh"), ("b", "leaked"), ("a", "fresh"), ("b", "fresh")] {
+        assert_eq!(site.accepted(&flags(name, password)), password, "{name}");
+    }
+    for name in ["a", "b"] {
+        let renamed = flags(name, "fresh").replace(".rdb", "-renamed.rdb");
+        assert_eq!(site.accepted(&renamed), "fresh", "{name}");
+    }
+}
+
+#[test]
+fn a_history_of_release_0_4_applies_only_to_the_servers_that_used_it() {
+    let site = Site::new();
+    fs::create_dir(site.path("data")).unwrap();
+    let record = ["fresh", "leaked"].map(|password| Sha256::digest(Sha256::digest(password)).to_vec());
+    fs::write(site.path("data/password-history"), record.concat()).unwrap();
+
+    let external = &format!("--requirepass-file {}", site.write("password", "fresh"));
+    for _ in 0..2 {
+        for (name, more, expected) in [("a", "", "leaked"), ("b", external, "fresh"), ("c", external, "fresh")] {
+            let users = site.write(name, "user default on >leaked ~* &* +@all\n");
+            let flags = format!("--engine memory --dbfilename {name}.rdb --aclfile {users} {more}");
+            assert_eq!(site.accepted(&flags), expected, "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_replaced_password_that_a_downgrade_would_accept_is_reported() {
+    let site = Site::new();
+    let flags =
+        format!("--compatible-with 0.4.0 --aclfile {}", site.write("users", "user default on >leaked ~* +@all"));
+    site.run(&format!("{flags} --requirepass leaked"), "AUTH leaked;SET a 1");
+    site.start_with_warning(&format!("{flags} --requirepass fresh"), "a downgrade would accept it again: run ACL SAVE");
+}
+
+#[test]
+fn a_restored_cluster_takes_the_rules_only_if_they_have_changed_since_the_backup() {
+    for (change, configured) in [("SET a 1", "fresh"), ("ACL SETUSER default resetpass >fresh", "leaked")] {
+        let site = Site::new();
+        let users = site.write("users", "user default on >leaked ~* &* +@all\n");
+        let target = site.path("backups");
+        site.run(&format!("--backup-target {target} --aclfile {users}"), &format!("AUTH leaked;{change};BACKUP"));
+        fs::remove_dir_all(site.path("data")).unwrap();
+        site.edit("users", "leaked", configured);
+
+        let flags = &format!("{} --cluster-load {target} --aclfile {users}", node_flags(1));
+        if configured == "leaked" {
+            // Like a node that joins, this one has no history and gets its users from the metadata.
+            site.start_with_warning(flags, "users and the cluster's default user have different passwords");
+        }
+        site.run(flags, "AUTH fresh;SET b 1");
+        assert_eq!(site.accepted(flags), "fresh");
+    }
 }
 
 #[test]
@@ -246,6 +325,10 @@ fn restored_users_follow_the_encryption_key() {
         assert_eq!(site.accepted(&format!("{flags} {more}")), "fresh");
         assert_eq!(site.files_without_key(2).len(), plain_files, "{more}");
     }
+
+    let compact = ["compact", &site.path("data"), "--key-file", &site.path("keys")];
+    let output = Command::new(env!("CARGO_BIN_EXE_aidb")).args(compact).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("restored-users is not encrypted yet"));
 }
 
 #[test]

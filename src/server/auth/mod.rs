@@ -11,6 +11,7 @@
 //! | `principal` | a session's authenticated user and its permission checks |
 //! | `file` | the ACL file |
 //! | `password_history` | the file that tells which password the operator has just changed |
+//! | `history_location` | which of those files is this server's, if servers share a directory |
 //! | `log` | `ACL LOG` |
 //!
 //! **Invariants**, each with the planted bugs that break it:
@@ -28,6 +29,7 @@
 //! Source: `acl.c` of Redis 7.4.
 
 pub(super) mod file;
+mod history_location;
 pub(crate) mod log;
 pub(crate) mod password_history;
 mod principal;

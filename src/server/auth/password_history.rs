@@ -8,6 +8,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use super::history_location::{Location, locate, owner_of, relocate, stores_rules};
 use crate::env::{Disk, Env, read_file, write_file_atomic};
 use crate::log::KeyRing;
 use crate::log::sealed::format::{seal, unseal};
@@ -18,14 +19,15 @@ use crate::server::host::HostEnv;
 use crate::server::user::history::{Configured, Conflict, PasswordHistory, Previous};
 use crate::server::user::set::{UserSet, with_default};
 use crate::server::user::{DEFAULT, User};
-use aidb_command::internal::PASSWORD_HISTORY_FILE;
-use aidb_command::internal::saved_history_format::PasswordRecord;
+use aidb_command::internal::saved_history_format::{Owner, PasswordRecord};
 
 /// A server's password history and its file. The default value records nothing.
 #[derive(Default)]
 pub(crate) struct HistoryFile {
     pub(crate) history: PasswordHistory,
     path: PathBuf,
+    /// This server's identity at startup, which the next start is the most likely to have as well.
+    owner: Option<Owner>,
     keys: Option<KeyRing>,
     /// Why the previous record is unreadable, if it is.
     read_error: Option<ServerError>,
@@ -56,15 +58,27 @@ pub(crate) fn contents(config: &Config, keys: Option<&KeyRing>, record: Vec<u8>)
     if config.engine == EngineKind::Aidb { seal(&HostEnv, keys, record) } else { record }
 }
 
+/// Warns that the stored rules still have a replaced password, if a downgrade would accept it again.
+fn warn_of_downgrade(config: &Config) {
+    let may_downgrade = config.value(setting::COMPATIBLE_WITH).is_some_and(|release| release <= crate::Release::V0_4_0);
+    if may_downgrade && !config.is_in_cluster() && !config.is_external(setting::REQUIREPASS.parameter) {
+        let command = if super::file::path_of(config).is_some() { "ACL SAVE" } else { "CONFIG REWRITE" };
+        tracing::warn!(
+            "the default user's stored rules still have the password that requirepass has replaced, and a downgrade \
+             would accept it again: run {command}"
+        );
+    }
+}
+
 impl HistoryFile {
     /// Reads the file, and returns the `listed` users with a `default` user that has the current password.
     pub(crate) fn open(config: &Config, keys: Option<KeyRing>, listed: UserSet) -> (HistoryFile, UserSet) {
-        let path = config.data_dir.join(PASSWORD_HISTORY_FILE);
+        let owner = owner_of(config);
+        let Location { path, inherited } = locate(config, owner);
         let read = || match read_file(HostEnv.disk(), &path) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                if let Some(record) =
-                    config.sources.saved_history.as_ref().and_then(|saved| PasswordRecord::decode(&saved.0))
-                {
+                let saved = config.sources.saved_history.as_ref().and_then(|saved| PasswordRecord::decode(&saved.0));
+                if let Some(record) = saved.or(inherited) {
                     return Ok(Previous::Recorded(record));
                 }
                 let is_restored = !config.requirepass.is_empty() && config.has_file(SETTINGS_FILE);
@@ -72,7 +86,8 @@ impl HistoryFile {
             }
             bytes => {
                 let record = PasswordRecord::decode(&unseal(keys.as_ref(), &path, &bytes?)?);
-                record.map(Previous::Recorded).ok_or_else(|| failure!("it is corrupt"))
+                let record = record.ok_or_else(|| failure!("it is corrupt"))?;
+                Ok(Previous::Recorded(PasswordRecord { owner: None, ..record }))
             }
         };
         let (previous, read_error) = match read() {
@@ -80,15 +95,18 @@ impl HistoryFile {
             Err(why) => (Previous::Unreadable, Some(why)),
         };
 
-        let stores_rules = config.sources.origin.is_some() || !config.value(setting::ACLFILE).is_empty();
         let is_needed = config.is_in_cluster()
             || matches!(previous, Previous::Recorded(_) | Previous::Unreadable)
             || listed.contains_key(DEFAULT)
-            || stores_rules && !config.requirepass.is_empty()
+            || stores_rules(config) && !config.requirepass.is_empty()
             || config.overridden_passwords().next().is_some();
 
         let mut users = with_default(listed, config.requirepass.reveal());
+        let stored = users[DEFAULT].clone();
         let mut history = resume(previous, config, &mut users);
+        if users[DEFAULT] != stored {
+            warn_of_downgrade(config);
+        }
         if config.value(setting::CLUSTER_IGNORE_USERS)
             && config.is_in_cluster()
             && !config.is_external(setting::REQUIREPASS.parameter)
@@ -96,7 +114,10 @@ impl HistoryFile {
             history.keep_previous();
         }
         let is_unshared = config.is_in_cluster() && history.has_changed();
-        (HistoryFile { history, path, keys, read_error, is_needed, is_unshared, written: None }, users)
+        (
+            HistoryFile { history, path, owner: Some(owner), keys, read_error, is_needed, is_unshared, written: None },
+            users,
+        )
     }
 
     /// Checks the `default` user that the server starts with, which `is_shared` if it comes from a cluster.
@@ -166,8 +187,13 @@ impl HistoryFile {
             return;
         }
 
+        if let Some(path) = self.owner.and_then(|owner| relocate(config, owner, &self.path)) {
+            self.path = path;
+        }
+
         let disk = HostEnv.disk();
-        let bytes = contents(config, self.keys.as_ref(), record.encode());
+        let owned = PasswordRecord { owner: self.owner, ..record.clone() };
+        let bytes = contents(config, self.keys.as_ref(), owned.encode());
         let written = match read_file(disk, &self.path) {
             Ok(stored) if stored == bytes => Ok(()),
             _ => disk.create_dir_all(&config.data_dir).and_then(|()| write_file_atomic(disk, &self.path, &bytes)),

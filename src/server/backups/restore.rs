@@ -22,6 +22,7 @@ use crate::repository::{INCOMPLETE, OpenBackup, Repository};
 use crate::server::auth;
 use crate::server::cluster::Cluster;
 use crate::server::config::external::keys;
+use crate::server::config::password_sources::SavedHistory;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
@@ -187,6 +188,10 @@ fn restore_if_empty(
     let is_unprotected = was_open && !auth::file::lists_default(commands, config)?;
     if is_unprotected && restricts_default_user(&auth::file::parse(commands, users, BACKUP_USERS, config)?) {
         files.push((RESTORED_USERS_FILE, restored_users_file(config, users)?));
+    }
+    // The history file may belong to another server in the same directory.
+    if config.sources.saved_history.is_none() {
+        config.sources.saved_history = history.clone().map(SavedHistory);
     }
     if let Some(history) = history
         && (!config.has_file(PASSWORD_HISTORY_FILE) || config.has_file(INCOMPLETE))

@@ -84,6 +84,8 @@ pub(crate) struct Cluster {
     pub(super) users_lines: Mutex<Vec<u8>>,
     /// Configured users whose passwords were overridden by the cluster's at startup.
     pub(super) overridden_users: OnceLock<UserSet>,
+    /// The users in this node's settings at startup.
+    pub(super) configured_users: Arc<UserSet>,
     /// The state that the databases of all groups share.
     pub(super) common: Arc<Common>,
     /// Checksums of this node's settings as of the last tick.
@@ -253,6 +255,7 @@ impl Cluster {
             node_listener: Mutex::new(node_listener),
             last_leader: Mutex::new(None),
             last_lead: Mutex::new((LeaderTerm::default(), Instant::now())),
+            configured_users: parts.users.all(),
             parts,
             events: OnceLock::new(),
             runtime: Host::current(),
@@ -293,7 +296,7 @@ impl Cluster {
         self.warn_of_protected_mode();
         self.links.spawn("status", self.clone().log_changes());
         self.links.spawn("lease", self.clone().keep_lease());
-        self.links.spawn("password", self.clone().share_changed_password());
+        self.links.spawn("password", self.clone().reconcile_password());
         self.links.spawn("name", self.clone().follow_own_name(self.parts.settings.get()));
         Ok(())
     }

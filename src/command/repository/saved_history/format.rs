@@ -6,15 +6,18 @@
 //! | 32 each | digests of the retired passwords |
 //! | 32 each | fingerprints of the `initial`, then the `later`, then the `overridden` passwords |
 //! | 4 each | the lengths of those three lists |
+//! | 9 or 0 | the [`Owner`], which backups and settings files leave out |
 //! | 8 | the start of the SHA-256 of all earlier bytes |
 //!
 //! A digest is the SHA-256 of a password's hash, because the hash itself is enough to join a cluster. A fingerprint is
 //! the SHA-256 of a digest. No password is treated as an empty one.
 //!
 //! Releases up to 0.4.0 write only the first two fields, so their files are a multiple of 32 bytes long. They can read
-//! this format, because they ignore the last 20 bytes and take the fingerprints for digests that match no password.
+//! this format, because they ignore an incomplete last entry and take the fingerprints for digests that match no
+//! password.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use sha2::{Digest as _, Sha256};
 
@@ -23,8 +26,8 @@ use crate::base::coding::{Decoder, put_u32};
 type Hash = [u8; 32];
 
 const CHECKSUM_BYTES: usize = 8;
-const TRAILER_BYTES: usize = 3 * 4 + CHECKSUM_BYTES;
-const _: () = assert!(TRAILER_BYTES < size_of::<Hash>());
+const LENGTHS_BYTES: usize = 3 * 4;
+const _: () = assert!(LENGTHS_BYTES + size_of::<Owner>() + CHECKSUM_BYTES < size_of::<Hash>());
 
 fn hash(bytes: &[u8]) -> Hash {
     Sha256::digest(bytes).into()
@@ -48,6 +51,33 @@ impl Digest {
     }
 }
 
+/// Identifies the server that wrote a record by three properties. Each is stored as the start of its SHA-256.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Owner([[u8; 3]; 3]);
+
+impl Owner {
+    pub fn of(properties: [&[u8]; 3]) -> Owner {
+        Owner(properties.map(|property| {
+            let [first, second, third, ..] = hash(property);
+            [first, second, third]
+        }))
+    }
+
+    /// Returns the number of properties that differ.
+    pub fn distance(self, other: Owner) -> usize {
+        self.0.iter().zip(&other.0).filter(|(own, other)| own != other).count()
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for byte in self.0.as_flattened() {
+            write!(f, "{byte:02x}")?;
+        }
+        Ok(())
+    }
+}
+
 /// What one run of a server knew about the `default` user's passwords.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PasswordRecord {
@@ -61,6 +91,8 @@ pub struct PasswordRecord {
     pub later: Vec<Fingerprint>,
     /// The passwords in settings that another source overrode.
     pub overridden: Vec<Fingerprint>,
+    /// `None` if the record comes from a backup, a settings file or a release up to 0.4.0.
+    pub owner: Option<Owner>,
 }
 
 impl PasswordRecord {
@@ -84,6 +116,7 @@ impl PasswordRecord {
         for list in lists {
             put_u32(&mut bytes, list.len() as u32);
         }
+        bytes.extend(self.owner.iter().flat_map(|owner| owner.0.as_flattened()));
 
         let checksum = hash(&bytes);
         bytes.extend(&checksum[..CHECKSUM_BYTES]);
@@ -94,11 +127,19 @@ impl PasswordRecord {
     pub fn decode(bytes: &[u8]) -> Option<PasswordRecord> {
         let (mut entries, trailer) = bytes.as_chunks::<32>();
         let mut lists: [Vec<Fingerprint>; 3] = Default::default();
+        let mut owner = None;
         if !trailer.is_empty() {
             let (checked, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-            if trailer.len() != TRAILER_BYTES || !hash(checked).starts_with(checksum) {
+            if !hash(checked).starts_with(checksum) {
                 return None;
             }
+
+            let owner_bytes = trailer.get(LENGTHS_BYTES..trailer.len().checked_sub(CHECKSUM_BYTES)?)?;
+            owner = match owner_bytes.as_chunks() {
+                ([], []) => None,
+                (properties, []) => Some(Owner(properties.try_into().ok()?)),
+                _ => return None,
+            };
 
             let mut decoder = Decoder::new(trailer);
             let lengths = [decoder.u32()?, decoder.u32()?, decoder.u32()?];
@@ -112,6 +153,6 @@ impl PasswordRecord {
         let (configured, retired) = entries.split_first()?;
         let retired = retired.iter().copied().map(Digest).collect();
         let [initial, later, overridden] = lists;
-        Some(PasswordRecord { configured: Digest(*configured), retired, initial, later, overridden })
+        Some(PasswordRecord { configured: Digest(*configured), retired, initial, later, overridden, owner })
     }
 }

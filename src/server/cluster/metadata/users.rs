@@ -5,7 +5,8 @@
 //! so changes are atomic.
 //!
 //! The `default` user's password is the exception: a node that starts with a changed one applies it to the whole
-//! cluster, and to its own copy of the users until it has done so.
+//! cluster, and to its own copy of the users until it has done so. A node without a history cannot tell whether its
+//! password is newer than the cluster's, so it only warns if they differ.
 //!
 //! **Invariant:** a restart never reverts to users that this node has replaced. Because a node accepts clients before
 //! it has replayed the metadata, it caches the latest users in the `USERS` file and reads that first. The file holds
@@ -29,7 +30,7 @@ use crate::command::store::Store;
 use crate::log::sealed::format::{seal, unseal};
 use crate::membership::changes::{CONFLICT, Unchanged};
 use crate::membership::node_dir::NodeFile;
-use crate::server::auth::password_history;
+use crate::server::auth::{self, password_history};
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::config::{Config, setting};
@@ -87,16 +88,21 @@ impl Cluster {
 
         self.apply_unshared_password(&mut users);
         tracing::info!("the cluster's users override requirepass and the users in this node's settings");
-        let mut overridden = UserSet::clone(&self.parts.users.all());
-        overridden.retain(|_, configured| lacks_password_of(&users, configured));
-        let _ = self.overridden_users.set(overridden);
+        self.note_overridden_users(&users);
         self.users_revision.store(cached.revision, Ordering::Relaxed);
         Ok(Some(users))
     }
 
+    /// Records which configured passwords the cluster's `users` override at startup. Later calls have no effect.
+    fn note_overridden_users(&self, users: &UserSet) {
+        let mut overridden = UserSet::clone(&self.configured_users);
+        overridden.retain(|_, configured| lacks_password_of(users, configured));
+        let _ = self.overridden_users.set(overridden);
+    }
+
     /// Merges a backup's users, if any, over the configured ones and stores them in the initial metadata. A
-    /// passwordless `default` user inherits the configured credentials, and a `requirepass` that has changed since
-    /// the backup replaces the backup's password.
+    /// passwordless `default` user inherits the configured credentials, and a password that has changed since the
+    /// backup, in `requirepass` or in the rules, replaces the backup's.
     pub(crate) fn restore_users(&self, initial: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         let Some(lines) = store.get(FIRST_USERS)?.filter(|lines| !lines.is_empty()) else { return Ok(()) };
         let context = RuleContext { commands: self.parts.users.commands, all_channels: false };
@@ -109,7 +115,10 @@ impl Cluster {
 
         let record = split_history(&lines).0.and_then(|bytes| PasswordRecord::decode(&bytes));
         let previous = record.map_or(Previous::Restored, Previous::Recorded);
-        password_history::resume(previous, &self.parts.settings.get(), &mut users);
+        let config = self.parts.settings.get();
+        let mut own = UserSet::from([(DEFAULT.to_vec(), configured)]);
+        password_history::resume(previous.clone(), &config, &mut own).apply_to_restored(&mut users);
+        password_history::resume(previous, &config, &mut users);
 
         let lines = format_lines(&users);
         self.admit_rules(initial, &lines).map_err(|why| failure!("the users of the backup: {}", why.reason()))?;
@@ -117,8 +126,42 @@ impl Cluster {
         Ok(())
     }
 
+    /// Gives the cluster this node's password if that has changed, and otherwise warns if the two differ.
+    pub(crate) async fn reconcile_password(self: Arc<Self>) {
+        self.clone().share_changed_password().await;
+
+        // Without a lease, this node's users may be stale.
+        while self.known_metadata().is_none() || self.lease_state() != LeaseState::Held {
+            sleep(RETRY_DELAY).await;
+        }
+        if self.has_shared_users() {
+            let users = self.parts.users.all();
+            self.note_overridden_users(&users);
+            self.warn_of_ignored_password(&users);
+        }
+    }
+
+    fn warn_of_ignored_password(&self, users: &UserSet) {
+        let configured = &self.configured_users[DEFAULT];
+        if !configured.is_on || !lacks_password_of(users, configured) {
+            return;
+        }
+
+        let config = self.parts.settings.get();
+        let source = match auth::file::path_of(&config) {
+            _ if configured.requires(config.requirepass.reveal()) => config.requirepass_source(),
+            Some(file) => format!("the default user in {}", file.display()),
+            None => "the default user in the settings".to_owned(),
+        };
+        tracing::warn!(
+            "{source} and the cluster's default user have different passwords, and the cluster's stays in effect: to \
+             replace it, log in with it and run `ACL SETUSER default resetpass >PASSWORD`; to keep it, update this \
+             node's settings"
+        );
+    }
+
     /// Replicates a password that has changed since the last startup, then records it in the password history.
-    pub(crate) async fn share_changed_password(self: Arc<Self>) {
+    async fn share_changed_password(self: Arc<Self>) {
         // The history is locked during disk I/O, so only blocking threads may use it.
         let cluster = self.clone();
         let is_unshared = unblock("password", move || cluster.parts.users.passwords.lock().is_unshared);

@@ -269,14 +269,30 @@ impl PasswordHistory {
     /// Applies this node's changed password to a cluster's users. Returns whether that has changed them.
     pub(crate) fn apply_to_shared(&self, users: &mut UserSet) -> bool {
         let Some(previous) = self.previous() else { return false };
-        let shared = digests_of(&users[DEFAULT]);
         if self.before_change().is_some() {
             // The cluster may have got passwords while this node was down.
+            let shared = digests_of(&users[DEFAULT]);
             let replaced = self.replaced_among(&shared, self.is_external || !previous.initial.is_empty());
             let is_old = |password| replaced.contains(&password) || self.record.retired.contains(&password);
             return replace(users, is_old, self.password.as_slice());
         }
 
+        self.apply_edited(users)
+    }
+
+    /// Applies a password that was changed in this node's rules since a backup to that backup's `users`. The history
+    /// must continue the backup's record.
+    pub(crate) fn apply_to_restored(&self, users: &mut UserSet) {
+        // A changed `requirepass` is not an edit, because it leaves the user's additional passwords alone.
+        if self.edited().iter().any(|password| Some(*password) != self.password) {
+            self.apply_edited(users);
+        }
+    }
+
+    /// Replaces the passwords that `users` got from earlier rules with the edited ones. Returns whether it had any.
+    fn apply_edited(&self, users: &mut UserSet) -> bool {
+        let Some(previous) = self.previous() else { return false };
+        let shared = digests_of(&users[DEFAULT]);
         let own = Vec::from_iter(self.own.iter().map(Digest::of));
         let was_own = |password: Digest| previous.initial.contains(&password.fingerprint());
         let follows_rules = shared.iter().any(|password| was_own(*password) || own.contains(password));
