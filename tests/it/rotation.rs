@@ -168,6 +168,10 @@ fn servers_that_share_a_directory_keep_their_own_histories() {
         let renamed = flags(name, "fresh").replace(".rdb", "-renamed.rdb");
         assert_eq!(site.accepted(&renamed), "fresh", "{name}");
     }
+
+    site.write("moved", "user default on >leaked ~* &* +@all\n");
+    let refusal = site.refusal(&flags("moved", "fresh"));
+    assert!(refusal.contains("has retired that user's password"), "{refusal}");
 }
 
 #[test]

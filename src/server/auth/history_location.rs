@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use crate::env::{Disk, Env, read_file};
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::host::HostEnv;
-use crate::server::user::hash;
+use crate::server::user::{Hash, hash};
 use aidb_command::internal::saved_history_format::{Digest, Owner, PasswordRecord};
 use aidb_command::internal::{PASSWORD_HISTORY_FILE, is_sealed};
 
@@ -78,6 +78,16 @@ pub(super) fn relocate(config: &Config, owner: Owner, path: &Path) -> Option<Pat
     is_taken.then(|| own_path(config, owner))
 }
 
+/// Returns whether a record in the directory has retired one of `passwords`.
+///
+/// For a server without a record, that one may be its own from before a change of its address and files.
+pub(super) fn has_retired(config: &Config, passwords: &[Hash]) -> bool {
+    let has_retired = |record: PasswordRecord| {
+        record.owner.is_some() && passwords.iter().any(|password| record.retired.contains(&Digest::of(password)))
+    };
+    may_share_dir(config) && histories(config).iter().filter_map(|path| read(path)).any(has_retired)
+}
+
 fn may_share_dir(config: &Config) -> bool {
     config.engine == EngineKind::Memory && !config.is_in_cluster()
 }
@@ -86,22 +96,23 @@ fn own_path(config: &Config, owner: Owner) -> PathBuf {
     config.data_dir.join(format!("{PASSWORD_HISTORY_FILE}-{owner}"))
 }
 
-/// Returns the file whose owner is closest to `owner`, if it is close enough.
-fn find_own(config: &Config, owner: Owner) -> Option<PathBuf> {
+fn histories(config: &Config) -> Vec<PathBuf> {
     let is_history = |name: &str| {
         let suffix = name.strip_prefix(PASSWORD_HISTORY_FILE);
         suffix.is_some_and(|suffix| suffix.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit()))
     };
     let entries = HostEnv.disk().list(&config.data_dir).unwrap_or_default();
     let histories = entries.iter().filter(|entry| is_history(&entry.name.to_string_lossy()));
+    histories.map(|entry| config.data_dir.join(&entry.name)).collect()
+}
 
+/// Returns the file whose owner is closest to `owner`, if it is close enough.
+fn find_own(config: &Config, owner: Owner) -> Option<PathBuf> {
     // A corrupt file is recognized by its name, so that the start reports it.
     let named = own_path(config, owner);
-    let ranked = histories.filter_map(|entry| {
-        let path = config.data_dir.join(&entry.name);
-        Some((distance(&path, owner).or((path == named).then_some(0))?, path))
-    });
-    ranked.min().filter(|(distance, _)| *distance <= DISTANCE_MAX).map(|(_, path)| path)
+    let rank = |path: PathBuf| Some((distance(&path, owner).or((path == named).then_some(0))?, path));
+    let closest = histories(config).into_iter().filter_map(rank).min();
+    closest.filter(|(distance, _)| *distance <= DISTANCE_MAX).map(|(_, path)| path)
 }
 
 fn distance(path: &Path, owner: Owner) -> Option<usize> {

@@ -8,7 +8,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use super::history_location::{Location, locate, owner_of, relocate, stores_rules};
+use super::history_location::{Location, has_retired, locate, owner_of, relocate, stores_rules};
 use crate::env::{Disk, Env, read_file, write_file_atomic};
 use crate::log::KeyRing;
 use crate::log::sealed::format::{seal, unseal};
@@ -80,6 +80,15 @@ impl HistoryFile {
                 let saved = config.sources.saved_history.as_ref().and_then(|saved| PasswordRecord::decode(&saved.0));
                 if let Some(record) = saved.or(inherited) {
                     return Ok(Previous::Recorded(record));
+                }
+                if let Some(user) = listed.get(DEFAULT)
+                    && !config.requirepass.is_empty()
+                    && !user.requires(config.requirepass.reveal())
+                    && has_retired(config, &user.passwords)
+                {
+                    return Err(failure!(
+                        "it is missing, and another history in its directory has retired that user's password"
+                    ));
                 }
                 let is_restored = !config.requirepass.is_empty() && config.has_file(SETTINGS_FILE);
                 Ok(if is_restored { Previous::Restored } else { Previous::Unrecorded })

@@ -197,7 +197,9 @@ impl Replication {
             planted!(self.env, "replica_follows_restored_master" => let refusal = None);
             if let Some(text) = refusal {
                 // An unreadable answer says nothing about the data, and may be readable at the next attempt.
-                if let Some(order) = order.filter(|_| master.restore != UNKNOWN_RESTORE) {
+                if let Some(order) = order
+                    && master.restore != UNKNOWN_RESTORE
+                {
                     self.guard.note_unshared(order);
                 }
                 return Err(self.guard.refuse(text));

@@ -189,7 +189,7 @@ fn recover(env: &SimEnv, shared: &Shared) -> Option<OpenMap> {
 /// Reads the map with a type that has another kind of number in one variant.
 fn check_misreading_type(env: &SimEnv, shared: &Shared, engine: &Engine<SimEnv>) -> Result<()> {
     // A small sample leaves the check to the reads.
-    let sample_rows = shared.with(|state| u64::from(state.counts.recoveries)) % 3;
+    let sample_rows = shared.with(|state| state.counts.recoveries) % 3;
     world().machines.borrow_mut().get(env.process().node).limits.insert("map.sample_rows", sample_rows);
 
     let map = match engine.map(MapDef::<schema::MapKey, UnsignedRecord, Postcard>::new(MAP_NAME)) {
