@@ -15,7 +15,9 @@ mod visitors;
 pub(super) use deserialize::{ReadObserver, Request, Role, Tracer, ValuePart};
 pub(super) use inspect::{Inspector, inspect};
 pub(super) use serialize::{Observed, WriteObserver};
-pub(super) use visitors::{Member, TypeTable, VisitorInfo, hash_bits};
+#[cfg(feature = "postcard")]
+pub(super) use visitors::Member;
+pub(super) use visitors::{TypeTable, VisitorInfo, hash_bits};
 
 pub(super) type Names = &'static [&'static str];
 
@@ -56,10 +58,7 @@ pub(super) enum NodeKind {
 
 /// What a node holds apart from its children.
 #[derive(Clone, Copy)]
-#[cfg_attr(
-    not(all(feature = "serde-json", feature = "postcard")),
-    expect(dead_code, reason = "each format needs some")
-)]
+#[cfg_attr(not(feature = "serde-json"), expect(dead_code, reason = "only JSON looks at the data"))]
 pub(super) enum NodeData<'a> {
     Empty,
     /// Whether a 128-bit integer needs more than 64 bits.

@@ -24,6 +24,7 @@ pub(in crate::typed) struct VisitorInfo {
     /// True if it is derived as part of an `impl Deserialize`, so that no application code runs around it.
     pub(in crate::typed) is_derived_impl: bool,
     /// True if it is derived, or part of serde itself.
+    #[cfg_attr(not(feature = "postcard"), expect(dead_code, reason = "only shapes need it"))]
     pub(in crate::typed) is_from_serde: bool,
     members: OnceLock<Vec<Member>>,
 }

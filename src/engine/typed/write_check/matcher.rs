@@ -138,7 +138,8 @@ impl<F: SerdeFormat> Matcher<'_, F> {
             self.remaining = self.repeated;
         }
         let schema = self.remaining.split_off_first().ok_or(Verdict::Differs)?;
-        if !is_element && !(schema.has_name(field) && schema.has_type::<T>()) {
+        let is_expected = is_element || schema.has_name(field) && schema.has_type::<T>();
+        if !is_expected {
             let is_new = schema.has_name(field) && schema.kind().is_none();
             return Err(if is_new { Verdict::UsesNewPart } else { Verdict::Differs });
         }

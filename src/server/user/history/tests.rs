@@ -57,7 +57,11 @@ impl Server {
 fn after(is_external: bool, starts: &str) -> Result<String, Conflict> {
     let mut server = Server { is_external, ..Server::default() };
     let starts = starts.split(' ').map(|start| start.split_once(':').unwrap());
-    starts.fold(Ok(String::new()), |_, (requirepass, rules)| server.start(requirepass, rules))
+    let mut outcome = Ok(String::new());
+    for (requirepass, rules) in starts {
+        outcome = server.start(requirepass, rules);
+    }
+    outcome
 }
 
 #[test]
