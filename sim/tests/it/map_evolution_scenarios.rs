@@ -96,7 +96,7 @@ fn the_model_detects_planted_resume_bugs() {
         let config = with_planted_bug(Some(bug), small_batches());
         let first_release =
             run(&config, |harness| healed(harness, |env| Evolution::default().start(env, DIR, &small())));
-        let migration = (first_release.mutating_ios..evolve(&config, 0, Vec::new()).mutating_ios).step_by(3);
+        let migration = first_release.mutating_ios..evolve(&config, 0, Vec::new()).mutating_ios;
         let mut found =
             migration.filter_map(|io| evolve(&config, 1, vec![FaultEvent::process_crash(io, true)]).violation);
         assert!(found.any(|violation| violation.message.contains(finding)), "{bug}");
