@@ -160,7 +160,12 @@ impl HistoryFile {
                  unreadable: {why}; put back its key if that was removed, or start with the same password in both"
             )),
             (_, Some(why)) => {
-                tracing::warn!(%path, error = %why, "cannot read the password history; starting a new one");
+                tracing::warn!(
+                    target: "aidb::server::storage::password_history",
+                    %path,
+                    error = %why,
+                    "cannot read the password history; starting a new one"
+                );
                 Ok(())
             }
             (_, None) => Ok(()),
@@ -212,6 +217,7 @@ impl HistoryFile {
         match written {
             Ok(()) => self.written = Some(record.clone()),
             Err(error) => tracing::warn!(
+                target: "aidb::server::storage::password_history",
                 path = %self.path.display(),
                 %error,
                 "cannot write the password history; the next start may miss a password change"

@@ -196,13 +196,19 @@ impl Cluster {
     fn share_password(self: &Arc<Self>) -> Result<(), ReplyError> {
         self.compare_and_set(RequestKind::Users, &[], |metadata| {
             let Some(shared) = &metadata.users else { return Ok(None) };
-            let mut users = parse_shared(self.parts.users.commands, &shared.lines).map_err(ReplyError::because)?;
-            if !self.apply_unshared_password(&mut users) {
-                return Ok(None);
-            }
+            let Some(lines) = self.with_unshared_password(&shared.lines)? else { return Ok(None) };
             tracing::info!("the password has changed since the last start: replacing the previous one on all nodes");
-            Ok(Some(encode_users(&SharedUsers { revision: shared.revision, lines: format_lines(&users) })))
+            Ok(Some(encode_users(&SharedUsers { revision: shared.revision, lines })))
         })
+    }
+
+    /// Returns the cluster's users with this node's changed password, unless they already have it.
+    fn with_unshared_password(&self, lines: &[u8]) -> Result<Option<Vec<u8>>, ReplyError> {
+        if !self.parts.users.passwords.lock().is_unshared {
+            return Ok(None);
+        }
+        let mut users = parse_shared(self.parts.users.commands, lines).map_err(ReplyError::because)?;
+        Ok(self.apply_unshared_password(&mut users).then(|| format_lines(&users)))
     }
 
     /// Returns whether the cluster's users still override a password configured on this node.
@@ -230,7 +236,10 @@ impl Cluster {
     ) -> Result<(), ReplyError> {
         self.compare_and_set(RequestKind::Users, settings, |metadata| {
             let before = metadata.users.as_ref().map(|users| &users.lines[..]);
-            let next = SharedUsers { revision: revision_of(metadata), lines: change(before)? };
+            // This node already enforces its changed password, so the command must build on it. Otherwise that change
+            // could commit later, and undo a newer one.
+            let own = before.map(|lines| self.with_unshared_password(lines)).transpose()?.flatten();
+            let next = SharedUsers { revision: revision_of(metadata), lines: change(own.as_deref().or(before))? };
             self.admit_rules(metadata, &next.lines)?;
             Ok((before != Some(&next.lines)).then(|| encode_users(&next)))
         })
