@@ -1,7 +1,7 @@
 //! The [`Json`] codec.
 
 use super::codec::{Codec, CodecError};
-use super::write_check::{Unchecked, encode_checked};
+use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 
 /// Stores serde values as JSON. Needs the `serde-json` feature.
 ///
@@ -34,7 +34,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<J
     }
 
     fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        Ok(serde_json::to_writer(out, value)?)
+        Json::write(value, out)
     }
 
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {

@@ -2,7 +2,7 @@
 
 use super::codec::{Codec, CodecError};
 use super::shape::Shape;
-use super::write_check::{Unchecked, encode_checked};
+use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 
 /// Stores serde values in the compact postcard format. Needs the `postcard` feature.
 ///
@@ -39,7 +39,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
     }
 
     fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        Ok(postcard::serialize_with_flavor(value, Append(out))?)
+        Postcard::write(value, out)
     }
 
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {
@@ -55,7 +55,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
 }
 
 /// Appends to a buffer, faster than `postcard::to_io` does.
-struct Append<'a>(&'a mut Vec<u8>);
+pub(super) struct Append<'a>(pub(super) &'a mut Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for Append<'_> {
     type Output = ();

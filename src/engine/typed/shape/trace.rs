@@ -195,7 +195,7 @@ impl ReadObserver for Builder<'_> {
     fn enter(&mut self, part: &ValuePart) -> bool {
         let outer = self.parts.last().map_or("", |parent| parent.type_name);
         let type_name =
-            part.value_type.map_or_else(|| known_types::option_content(outer).unwrap_or(""), |(_, name)| name);
+            part.value_type.map_or_else(|| known_types::option_content(outer).unwrap_or(""), |(_, name, _)| name);
         let mut open = OpenPart { type_name: known_types::without_pointers(type_name), ..OpenPart::default() };
         let Some(parent) = self.parts.pop() else {
             self.start_layout(0, 0, &[]);

@@ -3,7 +3,7 @@
 //! The observer is a trait object, so that a type's `Deserialize` is compiled only once more for all observers.
 
 use super::visitors::identify;
-use super::{Names, NodeKind, VisitorInfo};
+use super::{DecodeScalar, Names, NodeKind, VisitorInfo, scalar};
 use serde::de::value::StrDeserializer;
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor};
 use std::any::{TypeId, type_name};
@@ -24,9 +24,11 @@ pub(in crate::typed) trait ReadObserver {
 /// The whole value, or something inside it.
 pub(in crate::typed) struct ValuePart {
     pub(in crate::typed) role: Role,
-    /// The ID and name of its type. Missing for a variant, and where a visitor deserializes it without a seed.
-    pub(in crate::typed) value_type: Option<(TypeId, &'static str)>,
+    /// The ID, name and scalar decoder of its type. Missing for a variant, and for the content of an option.
+    pub(in crate::typed) value_type: Option<ValueType>,
 }
+
+type ValueType = (TypeId, &'static str, DecodeScalar);
 
 #[derive(Clone, Copy, PartialEq)]
 pub(in crate::typed) enum Role {
@@ -80,7 +82,7 @@ impl<'a> Tracer<dyn ReadObserver + 'a> {
         TracedSeed(PhantomData, Role::Content, self)
     }
 
-    fn enter(&self, role: Role, value_type: Option<(TypeId, &'static str)>) -> bool {
+    fn enter(&self, role: Role, value_type: Option<ValueType>) -> bool {
         self.observer.borrow_mut().enter(&ValuePart { role, value_type })
     }
 
@@ -101,7 +103,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for TracedSeed<'_, S> {
 
     fn deserialize<D: Deserializer<'de>>(self, real: D) -> Result<S::Value, D::Error> {
         let TracedSeed(seed, role, tracer) = self;
-        if !tracer.enter(role, Some((typeid::of::<S::Value>(), type_name::<S::Value>()))) {
+        if !tracer.enter(role, Some((typeid::of::<S::Value>(), type_name::<S::Value>(), scalar::decode::<S>))) {
             return seed.deserialize(real);
         }
         if typeid::of::<S>() == typeid::of::<PhantomData<Vec<u8>>>() {

@@ -9,11 +9,13 @@ mod inspect;
 pub(super) mod known_types;
 #[cfg(feature = "postcard")]
 pub(super) mod postcard;
+mod scalar;
 mod serialize;
 mod visitors;
 
 pub(super) use deserialize::{ReadObserver, Request, Role, Tracer, ValuePart};
 pub(super) use inspect::{Inspector, inspect};
+pub(super) use scalar::{DecodeScalar, Scalar, ScalarInput};
 pub(super) use serialize::{Observed, WriteObserver};
 #[cfg(feature = "postcard")]
 pub(super) use visitors::Member;
@@ -63,8 +65,11 @@ pub(super) enum NodeData<'a> {
     Empty,
     /// Whether a 128-bit integer needs more than 64 bits.
     IsWide(bool),
+    /// An integer of up to 64 bits, sign-extended if it is signed.
+    Integer(u64),
     Float(f64),
     Text(&'a str),
+    Bytes(&'a [u8]),
     TypeName(&'static str),
     Variant {
         index: u32,
@@ -77,21 +82,21 @@ macro_rules! serializer_methods {
     ($leaves:ident, $wrappers:ident, $containers:ident) => {
         $leaves! {
             serialize_bool(_value: bool) => Bool, NodeData::Empty;
-            serialize_i8(_value: i8) => I8, NodeData::Empty;
-            serialize_i16(_value: i16) => I16, NodeData::Empty;
-            serialize_i32(_value: i32) => I32, NodeData::Empty;
-            serialize_i64(_value: i64) => I64, NodeData::Empty;
+            serialize_i8(value: i8) => I8, NodeData::Integer(value as u64);
+            serialize_i16(value: i16) => I16, NodeData::Integer(value as u64);
+            serialize_i32(value: i32) => I32, NodeData::Integer(value as u64);
+            serialize_i64(value: i64) => I64, NodeData::Integer(value as u64);
             serialize_i128(value: i128) => I128, NodeData::IsWide(value < i64::MIN.into() || value > u64::MAX.into());
-            serialize_u8(_value: u8) => U8, NodeData::Empty;
-            serialize_u16(_value: u16) => U16, NodeData::Empty;
-            serialize_u32(_value: u32) => U32, NodeData::Empty;
-            serialize_u64(_value: u64) => U64, NodeData::Empty;
+            serialize_u8(value: u8) => U8, NodeData::Integer(value.into());
+            serialize_u16(value: u16) => U16, NodeData::Integer(value.into());
+            serialize_u32(value: u32) => U32, NodeData::Integer(value.into());
+            serialize_u64(value: u64) => U64, NodeData::Integer(value);
             serialize_u128(value: u128) => U128, NodeData::IsWide(value > u64::MAX.into());
             serialize_f32(value: f32) => F32, NodeData::Float(value.into());
             serialize_f64(value: f64) => F64, NodeData::Float(value);
             serialize_char(_value: char) => Char, NodeData::Empty;
             serialize_str(value: &str) => String, NodeData::Text(value);
-            serialize_bytes(_value: &[u8]) => Bytes, NodeData::Empty;
+            serialize_bytes(value: &[u8]) => Bytes, NodeData::Bytes(value);
             serialize_none() => None, NodeData::Empty;
             serialize_unit() => Unit, NodeData::Empty;
             serialize_unit_struct(_name: &'static str) => Unit, NodeData::Empty;

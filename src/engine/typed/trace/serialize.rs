@@ -7,13 +7,19 @@ use serde::ser::{self, Serialize, Serializer};
 use std::cell::RefCell;
 
 pub(in crate::typed) trait WriteObserver {
-    /// Starts a value. `field` is empty unless it belongs to a struct.
-    fn enter(&mut self, field: &'static str);
+    /// Starts a value of type `T`. `field` is empty unless it belongs to a struct.
+    fn enter<T: ?Sized>(&mut self, field: &'static str);
 
     /// Comes before the serializer sees the node.
     fn node(&mut self, kind: NodeKind, data: NodeData<'_>);
 
-    fn leave(&mut self, field: &'static str);
+    #[inline]
+    fn leave(&mut self, _field: &'static str) {}
+
+    /// Returns true if the next node needs its text even if that has to be formatted first.
+    fn needs_text(&self) -> bool {
+        false
+    }
 }
 
 pub(in crate::typed) struct Observed<'a, T: ?Sized, O> {
@@ -29,8 +35,9 @@ impl<'a, T: ?Sized, O> Observed<'a, T, O> {
 }
 
 impl<T: Serialize + ?Sized, O: WriteObserver> Serialize for Observed<'_, T, O> {
+    #[inline]
     fn serialize<S: Serializer>(&self, real: S) -> Result<S::Ok, S::Error> {
-        self.observer.borrow_mut().enter(self.field);
+        self.observer.borrow_mut().enter::<T>(self.field);
         let written = if typeid::of::<T>() == typeid::of::<Vec<u8>>() {
             self.observer.borrow_mut().node(NodeKind::Bytes, NodeData::Empty);
             self.value.serialize(real)
@@ -47,6 +54,7 @@ struct Tee<'a, S, O>(S, &'a RefCell<O>);
 
 macro_rules! leaves {
     ($($method:ident($($argument:ident: $type:ty),*) => $kind:ident, $data:expr;)*) => {$(
+        #[cfg_attr(not(debug_assertions), inline(always))]
         fn $method(self, $($argument: $type),*) -> Result<S::Ok, S::Error> {
             self.1.borrow_mut().node(NodeKind::$kind, $data);
             self.0.$method($($argument),*)
@@ -67,6 +75,7 @@ macro_rules! containers {
     ($($method:ident($($argument:ident: $type:ty),*) -> $state:ident => $kind:ident, $data:expr;)*) => {$(
         type $state = Tee<'a, S::$state, O>;
 
+        #[cfg_attr(not(debug_assertions), inline(always))]
         fn $method(self, $($argument: $type),*) -> Result<Self::$state, S::Error> {
             self.1.borrow_mut().node(NodeKind::$kind, $data);
             Ok(Tee(self.0.$method($($argument),*)?, self.1))
@@ -81,6 +90,9 @@ impl<'a, S: Serializer, O: WriteObserver> Serializer for Tee<'a, S, O> {
     serializer_methods!(leaves, wrappers, containers);
 
     fn collect_str<T: std::fmt::Display + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
+        if self.1.borrow().needs_text() {
+            return self.serialize_str(&value.to_string());
+        }
         self.1.borrow_mut().node(NodeKind::String, NodeData::Empty);
         self.0.collect_str(value)
     }
@@ -97,6 +109,7 @@ macro_rules! children {
             type Error = S::Error;
 
             $(
+                #[inline]
                 fn $method<T>(&mut self, $($argument: &'static str,)? value: &T) -> Result<(), S::Error>
                 where
                     T: Serialize + ?Sized,

@@ -80,13 +80,16 @@ impl VisitorInfo {
     }
 }
 
-/// Looks up a name in the identifier enum that serde derives, which runs no application code.
-pub(super) fn identify<'de, S: DeserializeSeed<'de>>(name: &str) -> Option<u64> {
+/// Returns another `S` if it is the seed that serde uses for a plain `Deserialize` type.
+pub(super) fn stateless_seed<'de, S: DeserializeSeed<'de>>() -> Option<S> {
     #[expect(unsafe_code, reason = "serde passes a seed by value, and does not promise that it is `'static`")]
     // SAFETY: `S` is a `PhantomData`, which has no bytes and no invariant.
-    let seed: S =
-        (typeid::of::<S>() == typeid::of::<PhantomData<S::Value>>()).then(|| unsafe { std::mem::zeroed() })?;
-    let identifier = seed.deserialize(StrDeserializer::<Error>::new(name)).ok()?;
+    (typeid::of::<S>() == typeid::of::<PhantomData<S::Value>>()).then(|| unsafe { std::mem::zeroed() })
+}
+
+/// Looks up a name in the identifier enum that serde derives, which runs no application code.
+pub(super) fn identify<'de, S: DeserializeSeed<'de>>(name: &str) -> Option<u64> {
+    let identifier = stateless_seed::<S>()?.deserialize(StrDeserializer::<Error>::new(name)).ok()?;
     Some(hash_bits(std::mem::discriminant(&identifier)))
 }
 

@@ -17,6 +17,10 @@ const ADVICE: &str = "change the value or its type, or use `Unchecked<Json>` to 
 impl SerdeFormat for Json {
     const IS_HUMAN_READABLE: bool = true;
 
+    fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        Ok(serde_json::to_writer(out, value)?)
+    }
+
     fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let start = out.len();
         let written = Hazards::of(value, out)?;
@@ -59,7 +63,7 @@ struct Hazards {
 impl Hazards {
     fn of(value: &impl Serialize, out: &mut Vec<u8>) -> Result<Hazards, CodecError> {
         let hazards = RefCell::default();
-        serde_json::to_writer(out, &Observed::new(value, &hazards))?;
+        Json::write(&Observed::new(value, &hazards), out)?;
         Ok(hazards.into_inner())
     }
 
@@ -99,7 +103,7 @@ fn describe((field, hazard): (&str, Hazard)) -> String {
 
 impl WriteObserver for Hazards {
     #[inline]
-    fn enter(&mut self, field: &'static str) {
+    fn enter<T: ?Sized>(&mut self, field: &'static str) {
         if !field.is_empty() {
             self.fields.push(field);
         }

@@ -4,10 +4,12 @@
 //! handwritten `Deserialize`, `deserialize_with`, `from`, and `transparent`, which looks the same. So do `flatten`, `tag`
 //! and `untagged`, which read from a private buffer.
 
+use super::scalar::ScalarSchema;
 use super::schema::{Schema, SchemaKind, SchemaShape};
 use crate::typed::trace::known_types::{self, LISTS, MAPS, SETS, TUPLES, is_one_of};
-use crate::typed::trace::{NodeKind, ReadObserver, Request, Role, ValuePart, VisitorInfo};
+use crate::typed::trace::{DecodeScalar, NodeKind, ReadObserver, Request, Role, ValuePart, VisitorInfo};
 use std::iter::repeat_n;
+use std::sync::OnceLock;
 
 pub(super) struct Learner {
     root: &'static Schema,
@@ -23,6 +25,12 @@ struct OpenPart {
     is_variant: bool,
     /// A derived struct or enum, whose members are known only once it has asked for one.
     pending: Option<(NodeKind, &'static VisitorInfo)>,
+    /// Missing for a variant, and for the content of an option.
+    decode: Option<DecodeScalar>,
+    /// The number of options that it has asked for, and what it has asked for inside them.
+    options: u8,
+    content: Option<NodeKind>,
+    is_opaque: bool,
 }
 
 impl Learner {
@@ -70,13 +78,14 @@ impl ReadObserver for Learner {
             Some(parent) => match self.child(parent, part.role) {
                 Some(child) => (child, parent.type_name),
                 // The events of a variant cannot be skipped. They add nothing to its enum's schema, which is opaque.
-                None if is_variant => (parent.schema, ""),
+                // Nor does the content of an opaque option, which is followed in case it is a scalar.
+                None if part.value_type.is_none() => (parent.schema, ""),
                 None => return false,
             },
         };
 
         let type_name = match part.value_type {
-            Some((id, name)) => {
+            Some((id, name, _)) => {
                 schema.record_type(id);
                 name
             }
@@ -86,7 +95,9 @@ impl ReadObserver for Learner {
         if !is_variant && (schema.always_matches() || schema.classify(type_name, self.is_human_readable)) {
             return false;
         }
-        self.open.push(OpenPart { schema, type_name, is_variant, pending: None });
+        let decode = part.value_type.map(|(_, _, decode)| decode);
+        let (pending, options, content, is_opaque) = Default::default();
+        self.open.push(OpenPart { schema, type_name, is_variant, pending, decode, options, content, is_opaque });
         true
     }
 
@@ -114,8 +125,13 @@ impl ReadObserver for Learner {
                 part.schema.shape.get_or_init(|| *shape);
             }
         }
+        part.is_opaque = children.is_none();
+        match request.kind {
+            NodeKind::Some => part.options = 1,
+            kind => part.content = Some(kind),
+        }
         self.open.push(part);
-        children.is_some()
+        children.is_some() || request.kind == NodeKind::Some
     }
 
     fn leave(&mut self, is_ok: bool) {
@@ -125,5 +141,19 @@ impl ReadObserver for Learner {
             part.schema.record(SchemaKind::Opaque);
         }
         part.schema.summarize(part.type_name, self.is_human_readable);
+
+        if !is_ok || !part.is_opaque || part.is_variant {
+            return;
+        }
+        if let Some(decode) = part.decode {
+            let new = || ScalarSchema { decode, is_option: part.options > 0, content: OnceLock::new() };
+            let scalar = part.schema.scalar.get_or_init(new);
+            // Nested options that end in `None` count as something other than a scalar.
+            if let Some(kind) = part.content.or((part.options > 1).then_some(NodeKind::None)) {
+                scalar.content.get_or_init(|| (kind, part.options));
+            }
+        } else if let Some(option) = self.open.last_mut() {
+            (option.options, option.content, option.is_opaque) = (part.options.saturating_add(1), part.content, true);
+        }
     }
 }

@@ -2,13 +2,16 @@
 //!
 //! Every field and variant must have the name, position and type that the deserializer expects. For JSON, floats must
 //! also be finite, the nesting shallow, and the content of `Some` not written as `null`. Opaque parts are not entered,
-//! so a `Mutex` or a handwritten `Serialize` inside them is not touched here.
+//! so a `Mutex` or a handwritten `Serialize` inside them is not touched here. Those that are one
+//! [scalar](super::scalar) match, and are checked while the value is encoded.
 
 use super::SerdeFormat;
+use super::scalar::{ScalarSchema, ScalarTypes};
 use super::schema::{Schema, SchemaKind};
 use crate::typed::trace::{Inspector, NodeData, NodeKind, inspect};
 use serde::Serialize;
 use std::any::TypeId;
+use std::cell::RefCell;
 use std::marker::PhantomData;
 
 /// `serde_json` parses 127 levels. A visited node adds at most two, and the unvisited ones below it 25 in all.
@@ -33,24 +36,41 @@ fn require(condition: bool) -> Matched {
 }
 
 impl Schema {
+    /// A match leaves the parts to the caller whose types it adds to `scalars`.
     #[inline]
-    pub(super) fn check<F: SerdeFormat>(&self, value: &impl Serialize) -> Verdict {
+    pub(super) fn check<F: SerdeFormat>(
+        &'static self,
+        value: &impl Serialize,
+        scalars: &RefCell<ScalarTypes>,
+    ) -> Verdict {
         if self.always_matches() {
             return Verdict::Matches;
         }
-        self.visit::<F, _>(value, Context::default()).err().unwrap_or(Verdict::Matches)
+        self.visit::<F, _>(value, Context::default(), scalars).err().unwrap_or(Verdict::Matches)
     }
 
     /// Remembers the fields that `value` omits. It must have passed the check.
-    pub(super) fn allow_omissions<F: SerdeFormat>(&self, value: &impl Serialize) {
-        let _ = self.visit::<F, _>(value, Context { has_passed: true, ..Context::default() });
+    pub(super) fn allow_omissions<F: SerdeFormat>(&'static self, value: &impl Serialize) {
+        let _ = self.visit::<F, _>(value, Context { has_passed: true, ..Context::default() }, &RefCell::default());
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
-    fn visit<F: SerdeFormat, T: Serialize + ?Sized>(&self, value: &T, context: Context) -> Matched {
+    fn visit<F: SerdeFormat, T: Serialize + ?Sized>(
+        &'static self,
+        value: &T,
+        context: Context,
+        scalars: &RefCell<ScalarTypes>,
+    ) -> Matched {
         require(self.kind().ok_or(Verdict::UsesNewPart)? != SchemaKind::Opaque)?;
-        let mut matcher =
-            Matcher { schema: self, remaining: &[], repeated: &[], context, result: Ok(()), format: PhantomData::<F> };
+        let mut matcher = Matcher {
+            schema: self,
+            remaining: &[],
+            repeated: &[],
+            context,
+            scalars,
+            result: Ok(()),
+            format: PhantomData::<F>,
+        };
         let is_serialized = inspect(value, &mut matcher).is_ok();
         matcher.result?;
         require(is_serialized && matcher.remaining.is_empty())
@@ -58,7 +78,7 @@ impl Schema {
 }
 
 #[cfg_attr(not(debug_assertions), inline(always))]
-fn is_lossless_primitive<F: SerdeFormat, T: ?Sized>() -> bool {
+pub(super) fn is_lossless_primitive<F: SerdeFormat, T: ?Sized>() -> bool {
     macro_rules! is {
         ($($type:ty),+) => { $(typeid::of::<T>() == TypeId::of::<$type>())||+ };
     }
@@ -92,12 +112,13 @@ impl Context {
 }
 
 struct Matcher<'a, F> {
-    schema: &'a Schema,
+    schema: &'static Schema,
     /// The children that must still follow.
-    remaining: &'a [Schema],
+    remaining: &'static [Schema],
     /// The children that may then follow any number of times.
-    repeated: &'a [Schema],
+    repeated: &'static [Schema],
     context: Context,
+    scalars: &'a RefCell<ScalarTypes>,
     result: Matched,
     format: PhantomData<F>,
 }
@@ -150,7 +171,20 @@ impl<F: SerdeFormat> Matcher<'_, F> {
         if !is_in_tree && (is_lossless_primitive::<F, T>() || schema.always_matches()) {
             return Ok(());
         }
-        schema.visit::<F, T>(value, self.context)
+        match schema.scalar.get() {
+            Some(scalar) if scalar.may_be_scalar::<F>() => self.match_scalar(typeid::of::<T>(), scalar),
+            _ => schema.visit::<F, T>(value, self.context, self.scalars),
+        }
+    }
+
+    #[inline]
+    fn match_scalar(&mut self, id: TypeId, scalar: &'static ScalarSchema) -> Matched {
+        require(!(scalar.is_option && self.context.is_inside_some))?;
+        let mut scalars = self.scalars.borrow_mut();
+        if !scalars.iter().any(|(other, _)| *other == id) {
+            scalars.push((id, scalar));
+        }
+        Ok(())
     }
 
     #[inline]

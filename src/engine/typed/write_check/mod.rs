@@ -7,7 +7,7 @@
 //! Decoding costs several times as much as encoding, and most types do not need it. The parts of a type with derived
 //! or [well-known](super::trace::known_types) `Deserialize` implementations have a [`Schema`], and a value that matches the schema is
 //! known to pass. The schema never rejects a value. It starts empty, and [learns](learner) from the first value that
-//! uses each part of the type.
+//! uses each part of the type. Of a part that is one [scalar], only that scalar is decoded.
 //!
 //! **Invariant:** a value is rejected if and only if it would not decode, or the format would change it.
 //! **Checked by** `the_data_model_round_trips_or_is_rejected`, `attributes_round_trip_or_are_rejected` and
@@ -19,17 +19,20 @@ mod learner;
 mod matcher;
 #[cfg(feature = "postcard")]
 mod postcard;
+mod scalar;
 mod schema;
 #[cfg(all(test, feature = "serde-json", feature = "postcard"))]
 mod tests;
 
-use super::trace::{ReadObserver, Tracer};
-use super::{Codec, CodecError};
+use super::CodecError;
+use super::trace::{Observed, ReadObserver, Tracer};
 use learner::Learner;
 use matcher::Verdict;
+use scalar::{ScalarTypes, Scalars};
 use schema::Schema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::cell::RefCell;
 use std::marker::PhantomData;
 
 /// The `Json` or `Postcard` codec without its [write check](super#checked-writes).
@@ -46,6 +49,9 @@ pub(super) trait SerdeFormat {
     /// is true, the schema applies the rules of JSON.
     const IS_HUMAN_READABLE: bool;
 
+    /// Appends the encoding of `value` to `out`.
+    fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), CodecError>;
+
     /// Appends the encoding of `value` to `out`, and decodes it to find out whether it passes.
     fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError>;
 
@@ -59,15 +65,25 @@ pub(super) fn encode_checked<V, F>(value: &V, out: &mut Vec<u8>) -> Result<(), C
 where
     V: Serialize + DeserializeOwned,
     F: SerdeFormat,
-    Unchecked<F>: Codec<V>,
 {
     let schema = Schema::of(typeid::of::<V>(), F::IS_HUMAN_READABLE);
-    let verdict = schema.check::<F>(value);
+    let types = RefCell::default();
+    let mut verdict = schema.check::<F>(value, &types);
+    let start = out.len();
     if verdict == Verdict::Matches {
-        return Unchecked::<F>::encode(value, out);
+        let types = types.borrow();
+        if types.is_empty() {
+            return F::write(value, out);
+        }
+        if encode_and_decode_scalars::<F>(value, &types, out)? {
+            return Ok(());
+        }
+        out.truncate(start);
+        if types.iter().any(|(_, scalar)| scalar.content.get().is_none()) {
+            verdict = Verdict::UsesNewPart;
+        }
     }
 
-    let start = out.len();
     F::encode_and_decode(value, out)?;
     if verdict == Verdict::UsesNewPart {
         F::trace::<V>(&out[start..], &Tracer::new(Learner::new(schema, F::IS_HUMAN_READABLE)));
@@ -76,6 +92,18 @@ where
         schema.allow_omissions::<F>(value);
     }
     Ok(())
+}
+
+/// Appends the encoding of `value` to `out`. Returns true if its parts of the given `types` are certain to decode.
+#[inline(never)]
+fn encode_and_decode_scalars<F: SerdeFormat>(
+    value: &impl Serialize,
+    types: &ScalarTypes,
+    out: &mut Vec<u8>,
+) -> Result<bool, CodecError> {
+    let scalars = RefCell::new(Scalars::<F>::new(types));
+    F::write(&Observed::new(value, &scalars), out)?;
+    Ok(scalars.borrow().decode())
 }
 
 #[cold]

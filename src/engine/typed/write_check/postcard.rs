@@ -5,7 +5,7 @@
 
 use super::{SerdeFormat, unreadable};
 use crate::base::sorted_map::SortedMap;
-use crate::typed::postcard_codec::push_bytes;
+use crate::typed::postcard_codec::{self, push_bytes};
 use crate::typed::shape::{Encoding, FieldKind, positions_conflict};
 use crate::typed::trace::postcard::{Input, decode};
 use crate::typed::trace::{Member, NodeData, NodeKind, Observed, ReadObserver, Request, Role, ValuePart};
@@ -21,6 +21,10 @@ const ADVICE: &str = "postcard does not support `tag`, `untagged`, `flatten`, `s
 
 impl SerdeFormat for Postcard {
     const IS_HUMAN_READABLE: bool = false;
+
+    fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        Ok(postcard::serialize_with_flavor(value, postcard_codec::Append(out))?)
+    }
 
     fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let start = out.len();
@@ -128,7 +132,7 @@ struct Writer<'a> {
 
 impl WriteObserver for Writer<'_> {
     #[inline]
-    fn enter(&mut self, _: &'static str) {
+    fn enter<T: ?Sized>(&mut self, _: &'static str) {
         self.open.push("");
     }
 

@@ -3,6 +3,7 @@
 //! There is one schema per type and format, which all threads share and the [learner](super::learner) fills in. Each
 //! fact is set once and holds for every value, and a missing fact only causes a decode, so readers need no lock.
 
+use super::scalar::ScalarSchema;
 use crate::typed::trace::known_types::{self, JSON_TREES, LISTS, MAPS, SETS, TUPLES, is_one_of};
 use crate::typed::trace::{Names, NodeKind, TypeTable, hash_bits};
 use std::any::TypeId;
@@ -47,6 +48,8 @@ pub(super) struct Schema {
     names: Names,
     /// Missing until a value has used this part of the type.
     pub(super) shape: OnceLock<SchemaShape>,
+    /// Set if the type is opaque, or an option of an opaque type.
+    pub(super) scalar: OnceLock<ScalarSchema>,
     /// Set once a value that omitted this field has been decoded from JSON.
     pub(super) may_be_omitted: OnceLock<()>,
     /// A hash of the type, or zero. Every field of every value is tested against it, with a single load.

@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_types, reason = "applications store hash tables and locks")]
 
 use super::*;
-use crate::typed::{Json, Postcard, Verified};
+use crate::typed::{Codec, Json, Postcard, Verified};
 use crate::{DB, MapDef};
 use proptest::collection::{btree_map, hash_map, hash_set, vec};
 use proptest::option;
@@ -21,7 +21,7 @@ fn rejection<C: Codec<V>, V>(value: &V) -> Option<String> {
 }
 
 fn verdict<F: SerdeFormat, V: Serialize>(value: &V) -> Verdict {
-    Schema::of(typeid::of::<V>(), F::IS_HUMAN_READABLE).check::<F>(value)
+    Schema::of(typeid::of::<V>(), F::IS_HUMAN_READABLE).check::<F>(value, &RefCell::default())
 }
 
 /// Asserts that `Json` and `Postcard` accept `value` as `expected`, whether or not their schema has seen it.
@@ -621,4 +621,137 @@ fn concurrent_writers_learn_one_schema_per_codec() {
             scope.spawn(move || assert_eq!(check(Raced::List(vec![value.clone(); 1000])), *expected));
         }
     });
+}
+
+#[test]
+fn only_the_scalar_of_an_opaque_part_is_decoded() {
+    /// Decoding a row would allocate its name.
+    #[derive(Serialize, Deserialize)]
+    struct Row<T> {
+        name: String,
+        id: T,
+    }
+    #[derive(Deserialize)]
+    #[serde(transparent)]
+    struct Displayed(std::net::Ipv4Addr);
+    impl Serialize for Displayed {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_str(&self.0)
+        }
+    }
+    fn assert_not_decoded<C: Codec<Vec<Row<T>>>, T>(id: impl Fn(usize) -> T) {
+        let rows = |len| Vec::from_iter((0..len).map(|at| Row { name: "Ada".into(), id: id(at) }));
+        let (first, rows, mut out) = (rows(1), rows(1000), Vec::with_capacity(1 << 20));
+        assert_eq!([rejection::<C, _>(&first), rejection::<C, _>(&rows)], [None, None]);
+        let allocations = allocation_counter::measure(|| C::encode(&rows, &mut out).unwrap());
+        assert!(allocations.count_total < 100, "{}: {allocations:?}", type_name::<T>());
+    }
+    macro_rules! both_codecs {
+        ($($id:expr),*) => {$(assert_not_decoded::<Json, _>($id); assert_not_decoded::<Postcard, _>($id);)*};
+    }
+    both_codecs!(Id, |at| Id(-(at as i32)), |at| Wrapper(Id(at)), |at| (Mutex::new(at), [Magnitude(1)]));
+    both_codecs!(|at| (at % 2 == 1).then_some(Id(at)), |at| Id((at % 2 == 1).then_some(at)));
+
+    // Formatting allocates once for each row, and decoding would do so again.
+    let rows = Vec::from_iter((0..100).map(|_| Row { name: "Ada".into(), id: Displayed([1; 4].into()) }));
+    assert_eq!(rejection::<Json, _>(&rows), None);
+    assert!(allocation_counter::measure(|| drop(rejection::<Json, _>(&rows))).count_total < 150);
+    assert_eq!(verdict::<Json, _>(&rows), Verdict::Matches);
+}
+
+#[test]
+fn a_scalar_is_encoded_once_and_decoded_after_all_locks_are_released() {
+    static LOCK: Mutex<()> = Mutex::new(());
+    /// Counts its writes, and rejects the fourth.
+    struct Ticket(Cell<u8>);
+    impl Serialize for Ticket {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            advance(&self.0, serializer)
+        }
+    }
+    impl<'de> Deserialize<'de> for Ticket {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Ticket, D::Error> {
+            let _lock = LOCK.try_lock().unwrap();
+            let number = u8::deserialize(deserializer).unwrap();
+            if number < 3 { Ok(Ticket(number.into())) } else { Err(serde::de::Error::custom("used up")) }
+        }
+    }
+    #[derive(Deserialize)]
+    struct Locked(Ticket);
+    impl Serialize for Locked {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            let _lock = LOCK.try_lock().unwrap();
+            serializer.serialize_newtype_struct("Locked", &self.0)
+        }
+    }
+
+    let (value, mut out) = (Locked(Ticket(0.into())), Vec::new());
+    for _ in 0..3 {
+        Postcard::encode(&value, &mut out).unwrap();
+    }
+    assert_eq!((out, verdict::<Postcard, _>(&value)), (vec![0, 1, 2], Verdict::Matches));
+    assert!(rejection::<Postcard, _>(&value).unwrap().contains("could not be read back"));
+}
+
+#[test]
+fn a_scalar_reaches_its_type_as_it_does_in_a_read() {
+    static VISITS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    /// Notes which visitor method it gets. `KIND` selects its request.
+    #[derive(Serialize, PartialEq, Eq, PartialOrd, Ord)]
+    #[serde(transparent)]
+    struct Spy<T, const KIND: u8>(Option<T>);
+    struct Recorder;
+    macro_rules! visits {
+        ($($method:ident $type:ty),*) => {$(
+            fn $method<E>(self, value: $type) -> Result<(), E> {
+                VISITS.lock().unwrap().push(format!("{} {value:?}", stringify!($method)));
+                Ok(())
+            }
+        )*};
+    }
+    impl<'de> serde::de::Visitor<'de> for Recorder {
+        type Value = ();
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("a scalar")
+        }
+        visits!(visit_i16 i16, visit_i64 i64, visit_u64 u64, visit_str &str, visit_borrowed_str &'de str);
+        visits!(visit_bytes &[u8], visit_borrowed_bytes &'de [u8]);
+    }
+    struct Content<const KIND: u8>;
+    impl<'de, const KIND: u8> Deserialize<'de> for Content<KIND> {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            let visited = match KIND {
+                0 => deserializer.deserialize_i16(Recorder),
+                1 => deserializer.deserialize_u64(Recorder),
+                2 => deserializer.deserialize_string(Recorder),
+                3 => deserializer.deserialize_str(Recorder),
+                4 => deserializer.deserialize_bytes(Recorder),
+                _ => deserializer.deserialize_byte_buf(Recorder),
+            };
+            visited.map(|()| Content)
+        }
+    }
+    impl<'de, T, const KIND: u8> Deserialize<'de> for Spy<T, KIND> {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            Option::<Content<KIND>>::deserialize(deserializer).map(|_| Spy(None))
+        }
+    }
+    fn compare<C: Codec<V> + SerdeFormat, V: Serialize>(value: &V) {
+        let mut bytes = Vec::new();
+        assert_eq!((rejection::<C, V>(value), verdict::<C, V>(value)), (None, Verdict::Matches));
+        VISITS.lock().unwrap().clear();
+        C::encode(value, &mut bytes).unwrap();
+        let checked = std::mem::take(&mut *VISITS.lock().unwrap());
+        assert!(C::decode(&bytes).is_ok());
+        assert_eq!(checked, *VISITS.lock().unwrap());
+    }
+
+    let texts = || ["", "größe\u{7f}/", "\"", "\\", "\u{1f}"].map(|text| Spy::<_, 2>(Some(text.to_owned())));
+    let signed = || [i16::MIN, -1, 0, 1].map(|number| Spy::<_, 0>(Some(number)));
+    let keys = (BTreeMap::from(signed().map(|key| (key, ()))), BTreeMap::from(texts().map(|key| (key, ()))));
+    let value =
+        (texts(), texts().map(|text| Spy::<_, 3>(text.0)), signed(), [Some(u64::MAX), None].map(Spy::<_, 1>), keys);
+    compare::<Json, _>(&value);
+    compare::<Postcard, _>(&value);
+    compare::<Postcard, _>(&(Spy::<_, 4>(Some(c"a".to_owned())), Spy::<_, 5>(Some(c"b".to_owned()))));
 }
