@@ -144,7 +144,7 @@ impl MapTypes {
             })
         };
         let shape = self.values.shape.map(|shape| self.guard_read_only(db, &rows, shape)).transpose()?;
-        let context = Arc::new(MapContext { name: name.into(), shape });
+        let context = Arc::new(MapContext { name: name.into(), shape, record_rows: None });
         Ok((context, rows.guarded(record::main_key(name).as_ref(), Box::new(accepts))))
     }
 
@@ -164,7 +164,7 @@ impl MapTypes {
 
         let recorded = load()?;
         let guard = ShapeGuard::new(&self.name, version, shape, self.is_strict()).reloading(Box::new(load));
-        guard.open(recorded, &|| Ok(rows.iter()), SAMPLE_ROWS as usize)?;
+        guard.open(recorded, &|| Ok(rows.iter()), SAMPLE_ROWS as usize, false)?;
         Ok(Arc::new(guard))
     }
 }

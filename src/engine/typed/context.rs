@@ -1,7 +1,7 @@
 //! [`MapContext`]: what every handle, view, iterator and watch of a map needs to encode and decode its values.
 
 use super::record;
-use super::shape::{Rows, ShapeGraph, ShapeGuard};
+use super::shape::{RecordedShape, Rows, SAMPLE_ROWS, ShapeGraph, ShapeGuard};
 use super::{EncodeValue, encode_value};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
@@ -9,14 +9,19 @@ use crate::lsm::{Durability, Keyspace, MapHandles, WriteBatch, WriteOptions};
 use crate::planted;
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 #[derive(Default)]
 pub(crate) struct MapContext {
     /// Shared by all contexts of the map, so that its count tells whether the map is in use.
     pub(super) name: Arc<str>,
     pub(super) shape: Option<Arc<ShapeGuard>>,
+    /// Present if the guard was pending. It is weak because iterators and watches do not keep the database open.
+    pub(super) record_rows: Option<Weak<RecordRows>>,
 }
+
+/// Calls [`record_pending`].
+pub(super) type RecordRows = dyn Fn() + Send + Sync + UnwindSafe + RefUnwindSafe;
 
 /// An encoded value, which may be written once its shape has been recorded.
 #[derive(Clone)]
@@ -38,7 +43,7 @@ impl RefUnwindSafe for MapContext {}
 impl MapContext {
     /// Returns a context for values that are not stored yet, or that the caller checks itself.
     pub(super) fn unguarded(name: &str) -> MapContext {
-        MapContext { name: name.into(), shape: None }
+        MapContext { name: name.into(), ..MapContext::default() }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -74,7 +79,13 @@ impl MapContext {
     /// Fails if the value type would take the stored `value` for something else.
     #[inline]
     pub(super) fn check_shape(&self, show_key: fn(&[u8]) -> String, key: &[u8], value: &[u8]) -> Result<()> {
-        self.shape.as_ref().map_or(Ok(()), |guard| check_row(guard, &self.name, show_key, key, value))
+        let Some(guard) = &self.shape else { return Ok(()) };
+        if guard.is_pending()
+            && let Some(record_rows) = self.record_rows.as_ref().and_then(Weak::upgrade)
+        {
+            record_rows();
+        }
+        check_row(guard, &self.name, show_key, key, value)
     }
 }
 
@@ -115,20 +126,52 @@ pub(super) fn record_parts<E: Env>(
     handles: &MapHandles,
 ) -> Result<()> {
     map.check_not_dropped()?;
-    let db = map.engine();
-    let catalog = db.catalog()?;
-    let recorded = record::read_shapes(&catalog, map.name(), map.id(), guard.version)?.decode()?;
+    record_pending(map, handles);
+    let recorded = read_shape(guard, map)?;
 
     guard.record(parts, &recorded, rows, &Vec::from_iter(guards(handles)), &|graph| {
-        planted!(db.env(), "map_shape_not_extended" => if !recorded.graph.is_empty() { return Ok(()) });
-        let mut batch = WriteBatch::new();
-        for (key, value) in record::shape_entries(map.name(), map.id(), guard.version, graph) {
-            batch.put_in(&catalog, key, value);
-        }
-        db.write_opt(batch, WriteOptions { durability: Some(Durability::Os) })?;
-        catalog.start_flush();
-        Ok(())
+        planted!(map.engine().env(), "map_shape_not_extended" => if !recorded.graph.is_empty() { return Ok(()) });
+        save_shape(guard, map, graph)
     })
+}
+
+/// Records the rows for the guards that have put that off, in the order in which they have opened the map.
+#[cold]
+pub(super) fn record_pending<E: Env>(map: &Keyspace<E>, handles: &MapHandles) {
+    for guard in guards(handles).filter(|guard| guard.take_pending()) {
+        // A type that is refused here fails at each row that it would misread.
+        let Ok(Some(graph)) = open_guard(&guard, map, &|| Ok(map.iter()), true) else { continue };
+        for other in guards(handles) {
+            other.reset(&graph);
+        }
+        // Reads must work even on a full disk. The next write saves the record.
+        let _ = save_shape(&guard, map, &graph);
+    }
+}
+
+pub(super) fn open_guard<E: Env>(
+    guard: &ShapeGuard,
+    map: &Keyspace<E>,
+    rows: Rows<'_>,
+    may_decode: bool,
+) -> Result<Option<ShapeGraph>> {
+    let recorded = read_shape(guard, map)?;
+    guard.open(recorded, rows, map.env().limit("map.sample_rows", SAMPLE_ROWS) as usize, may_decode)
+}
+
+pub(super) fn read_shape<E: Env>(guard: &ShapeGuard, map: &Keyspace<E>) -> Result<RecordedShape> {
+    record::read_shapes(&map.engine().catalog()?, map.name(), map.id(), guard.version)?.decode()
+}
+
+fn save_shape<E: Env>(guard: &ShapeGuard, map: &Keyspace<E>, graph: &ShapeGraph) -> Result<()> {
+    let catalog = map.engine().catalog()?;
+    let mut batch = WriteBatch::new();
+    for (key, value) in record::shape_entries(map.name(), map.id(), guard.version, graph) {
+        batch.put_in(&catalog, key, value);
+    }
+    map.engine().write_opt(batch, WriteOptions { durability: Some(Durability::Os) })?;
+    catalog.start_flush();
+    Ok(())
 }
 
 /// Returns the guard of each value type with which the map has been opened.

@@ -71,7 +71,7 @@ fn copy<E: Env>(db: &Engine<E>, old: &MapTypes, new: &MapTypes, convert: Convert
         _ => source.record.check_ready(name)?,
     }
     check_compatibility(db, name, "`copy_map`")?;
-    source.check_types()?;
+    source.check_types(true)?;
     source.make_exclusive("copy")?;
 
     let new_rows = db.keyspace(&new.name, KeyspaceOptions::default())?;
@@ -79,7 +79,7 @@ fn copy<E: Env>(db: &Engine<E>, old: &MapTypes, new: &MapTypes, convert: Convert
     target.make_exclusive("copy to")?;
     let moved_record = matches!(target.record.phase, MapPhase::MovedTo(_)).then(|| target.record_batch());
     let first = begin(&mut source, &mut target)?;
-    target.guard_rows(new.values.shape, true)?;
+    target.guard_rows(new.values.shape, true, true)?;
     let copied = source.run_job(&new_rows, &new.values.codec, first, &mut |row, output| {
         let (key, value) = convert(row.key, row.value)?;
         target.record_shape(target.guard.as_deref(), &value, &|| Ok(new_rows.iter()))?;
@@ -126,7 +126,7 @@ fn begin<E: Env>(source: &mut LockedMap<'_, E>, target: &mut LockedMap<'_, E>) -
     let (old, new) = (source.types, target.types);
     let phase = MapPhase::CopyingFrom(old.name.clone());
     if target.record.phase == phase && source.record.phase != MapPhase::Ready {
-        target.check_types()?;
+        target.check_types(true)?;
         return Ok(WriteBatch::new());
     }
     if !target.is_empty()? || target.progress(target.rows)?.is_some() {

@@ -6,6 +6,7 @@
 //! **Checked by** `a_failing_migration_changes_nothing`.
 
 use super::catalog::{MapTypes, ValueType};
+use super::context::open_guard;
 use super::open::{LockedMap, MapRequest};
 use super::record::MapPhase;
 use super::shape::ShapeGuard;
@@ -144,7 +145,7 @@ impl<E: Env> LockedMap<'_, E> {
         };
         let old_guard = guard(&chain[0].values, from, false);
         if let Some(guard) = &old_guard {
-            self.open_guard(guard, &|| self.rows_by_progress(false))?;
+            open_guard(guard, self.rows, &|| self.rows_by_progress(false), true)?;
         }
         self.guard = old_guard.map(Arc::new);
         let new_guard = guard(new_values, to, true);
@@ -167,7 +168,7 @@ impl<E: Env> LockedMap<'_, E> {
 
         let converted = || self.rows_by_progress(true);
         if let Some(guard) = &new_guard {
-            self.open_guard(guard, &converted)?;
+            open_guard(guard, self.rows, &converted, true)?;
         }
         let mut last = self.run_job(self.rows, &new_values.codec, first, &mut |row, output| {
             let value = converter.convert(row.value)?;

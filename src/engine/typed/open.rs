@@ -7,16 +7,17 @@
 //! **Checked by** `nothing_from_before_a_migration_reaches_the_map`.
 
 use super::catalog::{MapTypes, NewRecords, StoredMap, ValueType};
-use super::context::{guards, record_parts};
+use super::context::{RecordRows, guards, open_guard, read_shape, record_parts, record_pending};
 use super::index::IndexSchema;
 use super::migrate::MigrationSteps;
 use super::record::{self, MapPhase, MapRecord};
-use super::shape::{Rows, SAMPLE_ROWS, Shape, ShapeGraph, ShapeGuard};
+use super::shape::{Rows, Shape, ShapeGraph, ShapeGuard};
 use super::{KeyWriter, MapContext, MapView};
 use crate::base::release::Release;
 use crate::base::{Error, Result};
 use crate::env::{Env, MutexGuard};
 use crate::lsm::{Engine, FormatFence, Keyspace, KeyspaceOptions, MapHandles, WriteBatch, is_internal_keyspace};
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 
 /// Everything that a program declares about a map.
@@ -33,11 +34,14 @@ pub(crate) struct OpenedMap<E: Env> {
     pub(super) context: Arc<MapContext>,
     pub(super) rows: Keyspace<E>,
     pub(super) indexes: Vec<Keyspace<E>>,
+    record_rows: Option<Arc<RecordRows>>,
 }
 
 impl<E: Env> OpenedMap<E> {
     pub(crate) fn typed<K, V, C>(self) -> super::Map<K, V, C, E> {
-        MapView::new(self.context, self.rows)
+        let mut map = MapView::new(self.context, self.rows);
+        map.record_rows = self.record_rows;
+        map
     }
 }
 
@@ -91,15 +95,21 @@ impl MapRequest<'_> {
             map.migrate(self)?;
         }
         map.record.check_ready(&types.name)?;
-        let new_records = map.check_types()?;
+        // An index decodes rows anyway, and a reset asks for them to be recorded.
+        let new_records = map.check_types(self.indexes.is_some() || self.resets_shape)?;
         map.check_declared_indexes(self)?;
         map.register(new_records)?;
 
         let indexes = map.open_indexes(self)?;
         let name = map.handles.name.as_ref().and_then(Weak::upgrade).unwrap_or_else(|| types.name.as_str().into());
         map.handles.name = Some(Arc::downgrade(&name));
-        let context = Arc::new(MapContext { name, shape: map.guard.clone() });
-        Ok(OpenedMap { context, rows: rows.clone(), indexes })
+        let record_rows = map.guard.as_ref().filter(|guard| guard.is_pending()).map(|_| {
+            let rows = AssertUnwindSafe(rows.clone());
+            Arc::new(move || record_pending(&rows, &rows.lock_map_handles())) as Arc<RecordRows>
+        });
+        let context =
+            MapContext { name, shape: map.guard.clone(), record_rows: record_rows.as_ref().map(Arc::downgrade) };
+        Ok(OpenedMap { context: Arc::new(context), rows: rows.clone(), indexes, record_rows })
     }
 
     /// Finds the mistakes that do not depend on the stored data, so that they also show on an empty database.
@@ -172,12 +182,13 @@ impl<'a, E: Env> LockedMap<'a, E> {
         Ok(self.rows.iter().keys().next().transpose()?.is_none())
     }
 
-    pub(super) fn check_types(&mut self) -> Result<NewRecords> {
+    /// Unless `may_decode`, this keeps out of application code [where it can](ShapeGuard::open).
+    pub(super) fn check_types(&mut self, may_decode: bool) -> Result<NewRecords> {
         if !self.is_recorded {
             self.types.check_existing_data(self.rows)?;
         }
         let mut new_records = self.types.check(&self.stored(), &self.record)?;
-        new_records.extend(self.guard_rows(self.types.values.shape, self.types.is_strict())?);
+        new_records.extend(self.guard_rows(self.types.values.shape, self.types.is_strict(), may_decode)?);
         Ok(new_records)
     }
 
@@ -214,17 +225,32 @@ impl<'a, E: Env> LockedMap<'a, E> {
     }
 
     /// Compares the stored values with `shape`, and checks the rows of later jobs against it. Returns a changed record.
-    pub(super) fn guard_rows(&mut self, shape: Option<&'static Shape>, is_strict: bool) -> Result<NewRecords> {
+    pub(super) fn guard_rows(
+        &mut self,
+        shape: Option<&'static Shape>,
+        is_strict: bool,
+        may_decode: bool,
+    ) -> Result<NewRecords> {
         let version = self.record.version;
         self.guard = None;
         let Some(shape) = shape else { return Ok(Vec::new()) };
+        if may_decode {
+            record_pending(self.rows, &self.handles);
+        }
         self.guard = guards(&self.handles).find(|guard| guard.is_for(shape, version, is_strict));
         if self.guard.is_some() {
             return Ok(Vec::new());
         }
 
         let guard = Arc::new(ShapeGuard::new(self.rows.name(), version, shape, is_strict));
-        let changed = self.open_guard(&guard, &|| Ok(self.rows.iter()))?;
+        let must_wait = !is_strict && guards(&self.handles).any(|other| other.is_pending());
+        let recorded = must_wait.then(|| read_shape(&guard, self.rows)).transpose()?;
+        let changed = if let Some(recorded) = recorded.filter(|recorded| recorded.is_partial) {
+            // The rows belong to the type that has opened the map first.
+            guard.postpone(recorded)
+        } else {
+            open_guard(&guard, self.rows, &|| Ok(self.rows.iter()), may_decode)?
+        };
         if let Some(graph) = &changed {
             for other in guards(&self.handles) {
                 other.reset(graph);
@@ -234,11 +260,6 @@ impl<'a, E: Env> LockedMap<'a, E> {
         self.guard = Some(guard);
         let entries = |graph| record::shape_entries(self.rows.name(), self.rows.id(), version, &graph);
         Ok(changed.into_iter().flat_map(entries).collect())
-    }
-
-    pub(super) fn open_guard(&self, guard: &ShapeGuard, rows: Rows<'_>) -> Result<Option<ShapeGraph>> {
-        let stored = record::read_shapes(&self.catalog, self.rows.name(), self.rows.id(), guard.version)?;
-        guard.open(stored.decode()?, rows, self.db.env().limit("map.sample_rows", SAMPLE_ROWS) as usize)
     }
 
     /// Records any part of its type that `value`, which a job is about to write, is the first to use.

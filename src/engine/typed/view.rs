@@ -1,5 +1,6 @@
 //! [`MapView`], and the reads that all kinds of views share.
 
+use super::context::RecordRows;
 use super::{
     Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, MapContext, MapIter, decode_value, encode_prefixes,
     prefix_range,
@@ -27,12 +28,14 @@ pub(super) type Types<K, V, C> = PhantomData<fn() -> (K, V, C)>;
 pub struct MapView<K, V, C, S> {
     pub(crate) context: Arc<MapContext>,
     pub(super) raw: S,
+    /// Keeps the function alive that the context refers to.
+    pub(super) record_rows: Option<Arc<RecordRows>>,
     types: Types<K, V, C>,
 }
 
 impl<K, V, C, S> MapView<K, V, C, S> {
     pub(crate) fn new(context: Arc<MapContext>, raw: S) -> Self {
-        MapView { context, raw, types: PhantomData }
+        MapView { context, raw, record_rows: None, types: PhantomData }
     }
 
     /// Returns the name of the map.
@@ -124,7 +127,7 @@ impl<K: Key, V, C: Codec<V>, S: Readable> MapView<K, V, C, S> {
 
 impl<K, V, C, S: Clone> Clone for MapView<K, V, C, S> {
     fn clone(&self) -> Self {
-        MapView::new(Arc::clone(&self.context), self.raw.clone())
+        MapView { record_rows: self.record_rows.clone(), ..MapView::new(Arc::clone(&self.context), self.raw.clone()) }
     }
 }
 

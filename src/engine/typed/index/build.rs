@@ -39,7 +39,7 @@ impl BuildState {
 
 impl<E: Env> IndexSet<Keyspace<E>> {
     pub(crate) fn open(db: &Engine<E>, request: MapRequest<'_>) -> Result<(Arc<MapContext>, Indexed<Keyspace<E>>)> {
-        let OpenedMap { context, rows, indexes: keyspaces } = request.open(db)?;
+        let OpenedMap { context, rows, indexes: keyspaces, .. } = request.open(db)?;
         let schema = request.indexes.expect("the builder is for an indexed map");
         Ok((context, Indexed { rows: rows.clone(), set: Arc::new(IndexSet { schema, rows, keyspaces }) }))
     }

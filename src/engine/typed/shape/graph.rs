@@ -12,8 +12,9 @@ pub(super) type Name = Cow<'static, str>;
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::typed) struct ShapeGraph {
     pub(super) groups: Vec<Group>,
-    /// True if a part is read by code that is neither derived nor standard.
-    pub(super) runs_application_code: bool,
+    /// The unqualified names of the types that are read by code that is neither derived nor standard. An empty name
+    /// stands for any others.
+    pub(super) application_types: Vec<Name>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -58,13 +59,17 @@ pub(super) enum Miss {
 
 impl Default for ShapeGraph {
     fn default() -> ShapeGraph {
-        ShapeGraph { groups: vec![Group::default()], runs_application_code: false }
+        ShapeGraph { groups: vec![Group::default()], application_types: Vec::new() }
     }
 }
 
 impl ShapeGraph {
     pub(in crate::typed) fn is_empty(&self) -> bool {
         self.groups[0].layouts.is_empty()
+    }
+
+    pub(super) fn runs_application_code(&self) -> bool {
+        !self.application_types.is_empty()
     }
 
     /// Returns true if no value of the type can use another part.
@@ -102,6 +107,12 @@ impl ShapeGraph {
         (encodings, walked)
     }
 
+    /// Returns what follows `fields` in `input`.
+    #[cfg(feature = "postcard")]
+    pub(super) fn skip<'v>(&self, fields: &[Field], input: &'v [u8]) -> Option<&'v [u8]> {
+        Walker { groups: &self.groups, visit: |_, _| {} }.repeat(1, fields, input, 0).ok()
+    }
+
     /// Passes `visit` each field's encoding, and the number of bytes from its start to the end.
     fn walk(&self, input: &[u8], visit: impl FnMut(usize, Encoding)) -> Result<(), Miss> {
         let mut walker = Walker { groups: &self.groups, visit };
@@ -116,13 +127,18 @@ impl Group {
         start..start + self.layouts[start..].iter().take_while(|layout| layout.variant == variant).count()
     }
 
+    /// Returns the layout of `variant`, if it has exactly one.
+    #[inline]
+    pub(super) fn layout(&self, variant: u32) -> Option<&Layout> {
+        match &self.layouts[self.layouts.partition_point(|layout| layout.variant < variant)..] {
+            [_, next, ..] if next.variant == variant => None,
+            layouts => layouts.first().filter(|layout| layout.variant == variant),
+        }
+    }
+
     #[inline]
     fn fields(&self, variant: u32) -> Result<&[Field], Miss> {
-        match &self.layouts[self.layouts.partition_point(|layout| layout.variant < variant)..] {
-            [_, next, ..] if next.variant == variant => Err(Miss::Unknown),
-            [layout, ..] if layout.variant == variant && layout.gap.is_none() => Ok(&layout.fields),
-            _ => Err(Miss::Unknown),
-        }
+        self.layout(variant).filter(|layout| layout.gap.is_none()).map(|layout| &*layout.fields).ok_or(Miss::Unknown)
     }
 }
 

@@ -3,21 +3,23 @@
 //! All handles with that type share it. Its lock is never held during I/O or application code, so a simulated thread
 //! cannot be suspended with it. The methods that return a new record run under the map's own lock.
 
-use super::Shape;
 use super::encoding::Encoding;
 use super::graph::{Miss, ShapeGraph};
 use super::merge::Merge;
+use super::{Shape, Trace};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, Result};
 use crate::env::{RwLock, StdEnv};
 use crate::lsm::{DbIterator, Entry};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 /// A sample has this many rows from each end of the map, unless they have more data than the limit below.
 pub(in crate::typed) const SAMPLE_ROWS: u64 = 256;
 const SAMPLE_BYTES_MAX: usize = 1 << 20;
+/// A row that cannot be decoded without application code takes several passes, so the sample ends after a few.
+const STOPPED_ROWS_MAX: usize = 8;
 
 /// A guard that may not drop its copies stops tracing once it has kept this much, with each copy counted as at least 1 KiB.
 const KEPT_BYTES_MAX: usize = 4 << 20;
@@ -29,7 +31,7 @@ type Reload = Box<dyn Fn() -> Result<RecordedShape> + Send + Sync>;
 pub(in crate::typed) struct RecordedShape {
     pub(in crate::typed) graph: ShapeGraph,
     /// True if the rows may use parts that the graph lacks, because an earlier release or untyped code wrote them.
-    pub(super) is_partial: bool,
+    pub(in crate::typed) is_partial: bool,
 }
 
 pub(crate) struct ShapeGuard {
@@ -46,6 +48,8 @@ pub(crate) struct ShapeGuard {
     skips_reads: AtomicBool,
     /// Set while every part of the type is recorded.
     skips_writes: AtomicBool,
+    /// Set while the rows have yet to be recorded, because that would have run application code during `open`.
+    is_pending: AtomicBool,
     kept_bytes: AtomicUsize,
 }
 
@@ -61,6 +65,9 @@ struct GuardState {
 /// What a pass over some rows has found.
 #[derive(Default)]
 struct Survey {
+    /// Present if application code must not run.
+    guide: Option<ShapeGraph>,
+    stopped_rows: usize,
     /// The parts that agree with the record.
     checked: ShapeGraph,
     /// The parts that contradict the record, but read their rows correctly.
@@ -80,6 +87,7 @@ impl ShapeGuard {
             state: RwLock::<StdEnv, _>::default(),
             skips_reads: AtomicBool::new(false),
             skips_writes: AtomicBool::new(false),
+            is_pending: AtomicBool::new(false),
             kept_bytes: AtomicUsize::new(0),
         }
     }
@@ -98,25 +106,35 @@ impl ShapeGuard {
     }
 
     /// Compares the type with a sample of `sample_rows` from each end. Returns the record if it should change.
+    ///
+    /// Unless `may_decode`, it keeps out of application code, which may need a lock that the caller holds, or state that
+    /// does not exist yet.
     pub(in crate::typed) fn open(
         &self,
         recorded: RecordedShape,
         rows: Rows<'_>,
         sample_rows: usize,
+        may_decode: bool,
     ) -> Result<Option<ShapeGraph>> {
-        let old = recorded.graph;
-        if old.runs_application_code && !self.is_strict {
-            // That code may need a lock that the caller holds, or state that does not exist yet.
-            self.set_state(GuardState { recorded: old, checked: ShapeGraph::default(), is_saved: true });
-            return Ok(None);
+        let old = &recorded.graph;
+        if !may_decode && old.runs_application_code() && !self.is_strict {
+            return Ok(self.postpone(recorded));
         }
+        let needs_guide = !may_decode && (old.is_empty() || old.runs_application_code());
+        let mut survey = Survey { guide: needs_guide.then(|| old.clone()), ..Survey::default() };
 
-        let mut survey = Survey::default();
         // One corrupt value must not lock the application out of the others.
         let first = rows().ok().and_then(|mut rows| rows.next()?.ok());
-        if old.is_empty() && first.as_ref().is_some_and(|row| !self.trace_row(row).1) {
-            // A map without a record must not adopt a type that evidently did not write it.
-            return if self.is_strict { Err(self.refusal("its first value does not decode")) } else { Ok(None) };
+        if let Some(row) = first.filter(|_| old.is_empty()) {
+            // A map without a record must not adopt a type that evidently did not write it. A versioned one is refused
+            // for that right away, which takes a full decode.
+            match self.trace_row(&row, survey.guide.as_ref().filter(|_| !self.is_strict)) {
+                Trace { is_stopped: true, .. } => return Ok(self.postpone(recorded)),
+                Trace { is_decoded: true, parts, .. } => survey.checked = parts,
+                _ if self.is_strict => return Err(self.refusal("its first value does not decode")),
+                _ => return Ok(None),
+            }
+            survey.guide = needs_guide.then(|| survey.checked.clone());
         }
 
         for is_reversed in [false, true] {
@@ -128,27 +146,48 @@ impl ShapeGuard {
             let mut next = || if is_reversed { rows.next_back() } else { rows.next() };
             for row in std::iter::from_fn(|| next()?.ok()).take(sample_rows) {
                 bytes += row.value.len();
-                if bytes > SAMPLE_BYTES_MAX.max(row.value.len()) || !self.examine(&old, &row, &mut survey)? {
+                if bytes > SAMPLE_BYTES_MAX.max(row.value.len()) || !self.examine(old, &row, &mut survey)? {
                     break;
                 }
             }
         }
 
         survey.is_partial = true;
-        if !survey.tolerated.is_empty() {
-            survey = self.scan(&old, rows, true)?;
-        } else if recorded.is_partial && self.reload.is_none() {
-            survey = self.scan(&old, rows, false)?;
+        let must_finish = !survey.tolerated.is_empty();
+        if survey.stopped_rows == 0 && (must_finish || recorded.is_partial && self.reload.is_none()) {
+            survey = self.scan(old, rows, must_finish, survey)?;
         }
-        let new = survey.record(&old);
+        if survey.stopped_rows > 0 {
+            return Ok(self.postpone(recorded));
+        }
+
+        let new = survey.record(old);
         let has_changed = new.encode() != old.encode();
         self.set_state(GuardState { recorded: new.clone(), checked: survey.checked, is_saved: !has_changed });
         Ok(has_changed.then_some(new))
     }
 
-    /// Examines every row. Unless `must_finish`, a read error only ends the scan.
-    fn scan(&self, recorded: &ShapeGraph, rows: Rows<'_>, must_finish: bool) -> Result<Survey> {
-        let mut survey = Survey::default();
+    /// Leaves the comparison to the reads and writes. Returns no new record.
+    pub(in crate::typed) fn postpone(&self, recorded: RecordedShape) -> Option<ShapeGraph> {
+        self.is_pending.store(recorded.is_partial && self.reload.is_none(), Release);
+        self.set_state(GuardState { recorded: recorded.graph, checked: ShapeGraph::default(), is_saved: true });
+        None
+    }
+
+    /// Returns true if the first read or write has to call [`open`](Self::open) again, to record the rows.
+    #[inline]
+    pub(in crate::typed) fn is_pending(&self) -> bool {
+        self.is_pending.load(Acquire)
+    }
+
+    /// Like [`is_pending`](Self::is_pending), but only once.
+    pub(in crate::typed) fn take_pending(&self) -> bool {
+        self.is_pending.swap(false, AcqRel)
+    }
+
+    /// Adds every row to `survey`. Unless `must_finish`, a read error only ends the scan.
+    fn scan(&self, recorded: &ShapeGraph, rows: Rows<'_>, must_finish: bool, mut survey: Survey) -> Result<Survey> {
+        survey.is_partial = false;
         let mut rows = match rows() {
             Err(_) if !must_finish => return Ok(Survey { is_partial: true, ..survey }),
             rows => rows?.without_caching(),
@@ -169,7 +208,8 @@ impl ShapeGuard {
             return Ok(!survey.checked.is_complete());
         }
 
-        let (parts, is_decoded) = self.trace_row(row);
+        let Trace { parts, is_decoded, is_stopped } = self.trace_row(row, survey.guide.as_ref());
+        survey.stopped_rows += usize::from(is_stopped);
         survey.is_partial |= !is_decoded;
         let checked = survey.checked.union(&parts);
         let merge = Merge::of(recorded, &checked);
@@ -181,20 +221,20 @@ impl ShapeGuard {
             Some(_) => survey.tolerated = survey.tolerated.union(&parts),
             None => survey.checked = checked.clone(),
         }
-        Ok(!survey.checked.is_complete())
+        Ok(!survey.checked.is_complete() && survey.stopped_rows < STOPPED_ROWS_MAX)
     }
 
-    fn trace(&self, value: &[u8]) -> (ShapeGraph, bool) {
+    fn trace(&self, value: &[u8], guide: Option<&ShapeGraph>) -> Trace {
         let keep = |kept| (kept < KEPT_BYTES_MAX).then(|| kept + value.len().max(1 << 10));
         if self.shape.keeps_copies && self.kept_bytes.fetch_update(Relaxed, Relaxed, keep).is_err() {
-            return (ShapeGraph::default(), false);
+            return Trace::default();
         }
-        (self.shape.trace)(value)
+        (self.shape.trace)(value, guide)
     }
 
     /// The application has not asked for this row, so a panic only means that it does not decode.
-    fn trace_row(&self, row: &Entry) -> (ShapeGraph, bool) {
-        catch_panic("a `Deserialize` implementation", || self.trace(&row.value)).unwrap_or_default()
+    fn trace_row(&self, row: &Entry, guide: Option<&ShapeGraph>) -> Trace {
+        catch_panic("a `Deserialize` implementation", || self.trace(&row.value, guide)).unwrap_or_default()
     }
 
     /// Fails with the difference if the type would take the stored `value` for something else.
@@ -208,7 +248,7 @@ impl ShapeGuard {
 
     #[cold]
     fn check_new_read(&self, value: &[u8]) -> Result<Result<(), String>> {
-        let (parts, true) = self.trace(value) else { return Ok(Ok(())) };
+        let Trace { parts, is_decoded: true, .. } = self.trace(value, None) else { return Ok(Ok(())) };
         if !Merge::of(&self.state.read().checked, &parts).has_changed() {
             return Ok(Ok(()));
         }
@@ -245,7 +285,7 @@ impl ShapeGuard {
         drop(state);
 
         // Only `Unchecked` writes a value that does not decode.
-        let (parts, true) = self.trace(value) else { return None };
+        let Trace { parts, is_decoded: true, .. } = self.trace(value, None) else { return None };
         let state = self.state.read();
         (!state.is_saved || Merge::of(&state.checked, &parts).has_changed()).then_some(parts)
     }
@@ -267,7 +307,7 @@ impl ShapeGuard {
         let new = match &merge.conflict {
             Some(conflict) if self.is_strict && !may_be_own => return Err(self.refusal(conflict)),
             None if !(*is_partial && checked.may_vary()) => merge.graph.into_owned(),
-            _ => self.scan(recorded, rows, true)?.record(recorded).union(&checked),
+            _ => self.scan(recorded, rows, true, Survey::default())?.record(recorded).union(&checked),
         };
         if new.encode() != recorded.encode() {
             save(&new)?;

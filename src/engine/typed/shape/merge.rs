@@ -45,8 +45,8 @@ impl<'a> Merge<'a> {
         let graph = Cow::Borrowed(old);
         let mut merge = Merge { graph, adds_layouts: false, conflict: None, is_reordered: false, new, visited, path };
         merge.groups(0, 0);
-        if new.runs_application_code && !old.runs_application_code {
-            merge.graph.to_mut().runs_application_code = true;
+        for name in missing_from(&old.application_types, &new.application_types) {
+            merge.graph.to_mut().application_types.push(name);
         }
         merge
     }

@@ -6,7 +6,10 @@
 //!
 //! A map's [`ShapeGuard`] records each new part before the first row that uses it is written. It compares the type with
 //! the record on a sample of rows when the map is opened, and on any other part when a row that uses it is first read.
-//! Without a declared version there is no sample if the record says that decoding would run application code.
+//!
+//! The caller of `open` may hold a lock that application code needs. If the record allows for such code, the sample of
+//! a versioned map goes around it, and an unversioned map has none. Recording the rows of an earlier release then waits
+//! for the first read or write.
 //!
 //! **Invariant:** a read never silently takes a stored value for something else, and a type that reads all values
 //! correctly opens an unversioned map. **Checked by** `misreading_types_are_refused`, `harmless_changes_open` and
@@ -16,6 +19,8 @@ mod encoding;
 mod graph;
 mod guard;
 mod merge;
+#[cfg(all(test, feature = "postcard"))]
+mod open_tests;
 mod stored;
 #[cfg(all(test, feature = "postcard"))]
 mod tests;
@@ -26,7 +31,7 @@ mod trace;
 pub(super) use encoding::{Encoding, FieldKind};
 pub(super) use graph::ShapeGraph;
 pub(crate) use guard::ShapeGuard;
-pub(super) use guard::{Rows, SAMPLE_ROWS};
+pub(super) use guard::{RecordedShape, Rows, SAMPLE_ROWS};
 #[cfg(feature = "postcard")]
 pub(super) use merge::positions_conflict;
 pub use stored::StoredShapes;
@@ -39,6 +44,15 @@ pub struct Shape {
     id: fn() -> TypeId,
     /// True if tracing leaks each copy that it decodes, instead of dropping it.
     keeps_copies: bool,
-    /// Decodes a value. Returns the parts that it uses, and whether it decoded.
-    trace: fn(&[u8]) -> (ShapeGraph, bool),
+    /// Decodes a value. Given a guide, it enters only the types that this shows to be derived.
+    trace: fn(&[u8], Option<&ShapeGraph>) -> Trace,
+}
+
+#[derive(Default)]
+struct Trace {
+    /// The parts that the value uses.
+    parts: ShapeGraph,
+    is_decoded: bool,
+    /// True if the guide has kept it out of a part.
+    is_stopped: bool,
 }

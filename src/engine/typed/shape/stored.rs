@@ -1,7 +1,7 @@
 //! The stored forms of a shape, which use the [key encoding](crate::typed::format).
 //!
 //! A list is a `u32` count and then its items. A graph is a `bool`, which is true if the type runs application
-//! code, and then a list of groups:
+//! code, a list of groups, and in that case a list of the names of the types with such code:
 //!
 //! | Item | Content |
 //! |---|---|
@@ -52,7 +52,7 @@ impl StoredShapes {
 
 impl ShapeGraph {
     pub(in crate::typed) fn encode(&self) -> Vec<u8> {
-        let mut out = KeyWriter::of(&self.runs_application_code);
+        let mut out = KeyWriter::of(&self.runs_application_code());
         put_list(&mut out, &self.groups, |out, group| {
             put_list(out, &group.variants, put_name);
             put_list(out, &group.layouts, |out, layout| {
@@ -69,6 +69,9 @@ impl ShapeGraph {
                 EncodeKey::<Option<u32>>::encode_key(&layout.gap.map(|gap| gap as u32), out);
             });
         });
+        if self.runs_application_code() {
+            put_list(&mut out, &self.application_types, put_name);
+        }
         out.as_ref().to_vec()
     }
 
@@ -125,7 +128,8 @@ fn decode_graph(mut input: &[u8]) -> Option<ShapeGraph> {
         |input: &mut &[u8]| Some(Group { variants: list(input, name)?, layouts: list(input, layout)?, layouts_max: 0 });
     let runs_application_code = bool::decode_key(&mut input)?;
     let groups = list(&mut input, group)?;
-    if input.is_empty() { ShapeGraph { groups, runs_application_code }.validated() } else { None }
+    let application_types = if runs_application_code { list(&mut input, name)? } else { Vec::new() };
+    if input.is_empty() { ShapeGraph { groups, application_types }.validated() } else { None }
 }
 
 fn decode_legacy(mut input: &[u8]) -> Option<ShapeGraph> {
@@ -147,9 +151,8 @@ fn decode_legacy(mut input: &[u8]) -> Option<ShapeGraph> {
         }
         groups.push(group);
     }
-    // Only application code has left gaps.
-    let runs_application_code = legacy.iter().flatten().any(|field| field.1 == "unknown");
-    ShapeGraph { groups, runs_application_code }.validated()
+    // A handwritten type that reads a string was recorded like a string.
+    ShapeGraph { groups, application_types: vec!["".into()] }.validated()
 }
 
 /// Everything from the first to the last unknown field becomes one gap.

@@ -1,6 +1,6 @@
 //! Which changes of a `Postcard` type open a map, and which are refused.
 
-use super::{SAMPLE_ROWS, Shape, StoredShapes};
+use super::{SAMPLE_ROWS, Shape, ShapeGraph, StoredShapes};
 use crate::{DB, ErrorKind, Index, MapDef, Postcard, Result, Unchecked, WriteBatch};
 use proptest::prelude::*;
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
@@ -99,6 +99,11 @@ type Definition<V> = MapDef<'static, u8, V, Postcard>;
 
 fn open() -> DB {
     DB::builder_in_memory().open().unwrap()
+}
+
+fn trace<V: DeserializeOwned>(value: &[u8]) -> (ShapeGraph, bool) {
+    let trace = (Shape::of::<V>().trace)(value, None);
+    (trace.parts, trace.is_decoded)
 }
 
 /// Stores `value`, and opens and reads the map as `New`: first without a version, then with one.
@@ -329,7 +334,7 @@ fn tracing_a_deep_value_stops_at_a_fixed_depth() {
     serde_types! { enum Chain { Link(Box<Chain>), End(u8) } }
     for (depth, layouts) in [(100, 2), (300, 1)] {
         let value = [vec![0; depth], vec![1, 7]].concat();
-        let (parts, is_decoded) = (Shape::of::<Chain>().trace)(&value);
+        let (parts, is_decoded) = trace::<Chain>(&value);
         assert!(is_decoded && parts.groups[1].layouts.len() == layouts, "{parts:?}");
     }
 }
@@ -396,8 +401,8 @@ fn short_and_unreadable_rows_do_not_lock_out_the_type_that_is_recorded() {
 fn standard_types_do_not_choose_their_layout_by_the_data() {
     type Standard = (Duration, [u8; 2], BTreeMap<u8, (i8, i8)>, std::ops::Range<u8>, Option<Box<Point>>);
     let value: Standard = (Duration::ZERO, [1, 2], [(1, (2, 3))].into(), 1..2, Some(Point { x: 1, y: 2 }.into()));
-    let (parts, _) = (Shape::of::<Standard>().trace)(&postcard::to_stdvec(&value).unwrap());
-    assert!(parts.is_complete() && !parts.may_vary() && !parts.runs_application_code, "{parts:?}");
+    let (parts, _) = trace::<Standard>(&postcard::to_stdvec(&value).unwrap());
+    assert!(parts.is_complete() && !parts.may_vary() && !parts.runs_application_code(), "{parts:?}");
 }
 
 #[test]
@@ -416,7 +421,7 @@ fn a_known_shape_costs_no_catalog_write() {
 }
 
 /// Encodes groups of (label, kind, content) as release 0.4.0 did.
-fn legacy(groups: &[&[(&str, &str, u32)]]) -> StoredShapes {
+pub(super) fn legacy(groups: &[&[(&str, &str, u32)]]) -> StoredShapes {
     let mut out = crate::typed::KeyWriter::default();
     for fields in groups {
         out.write(crate::typed::KeyWriter::of(&(fields.len() as u32)).as_ref());
@@ -430,7 +435,7 @@ fn legacy(groups: &[&[(&str, &str, u32)]]) -> StoredShapes {
 #[test]
 fn an_unknown_part_of_a_legacy_shape_hides_nothing_around_it() {
     fn conflicts<V: Serialize + DeserializeOwned>(stored: &StoredShapes, value: V) -> bool {
-        let (parts, is_decoded) = (Shape::of::<V>().trace)(&postcard::to_stdvec(&value).unwrap());
+        let (parts, is_decoded) = trace::<V>(&postcard::to_stdvec(&value).unwrap());
         assert!(is_decoded);
         stored.decode().unwrap().graph.conflicts_with(&parts)
     }
@@ -443,7 +448,7 @@ fn an_unknown_part_of_a_legacy_shape_hides_nothing_around_it() {
 
     let stored = legacy(&[&[("", "enum", 1)], &[(".Guest", "variant", 2), (".Admin", "variant", 2)], &[]]);
     assert!(!stored.decode().unwrap().is_partial);
-    let stale = Some((Shape::of::<SwappedRoles>().trace)(&[0]).0.encode());
+    let stale = Some(trace::<SwappedRoles>(&[0]).0.encode());
     let stored = StoredShapes { graph: stale, ..stored };
     assert!(!conflicts(&stored, MoreRoles::Bot) && conflicts(&stored, SwappedRoles::Admin));
 }
@@ -455,7 +460,7 @@ proptest! {
         first in proptest::collection::vec(0..3u8, 0..12),
         second in proptest::collection::vec(prop_oneof![9 => 0..3u8, 1 => any::<u8>()], 0..12),
     ) {
-        let trace = Shape::of::<Vec<Tree<Option<(i8, Role)>>>>().trace;
+        let trace = trace::<Vec<Tree<Option<(i8, Role)>>>>;
         let ((graph, true), (parts, is_decoded)) = (trace(&first), trace(&second)) else { return Ok(()) };
         let stored = StoredShapes { graph: Some(graph.encode()), legacy: Vec::new() }.decode().unwrap().graph;
         prop_assert!(stored.covers(&first));
@@ -467,7 +472,7 @@ proptest! {
     #[test]
     fn a_corrupt_record_is_an_error(position in 0..400usize, byte in any::<u8>()) {
         let value = postcard::to_stdvec(&Tree::Node(vec![Tree::Leaf], Point { x: 1, y: 2 })).unwrap();
-        let (parts, _) = (Shape::of::<Tree<Point>>().trace)(&value);
+        let (parts, _) = trace::<Tree<Point>>(&value);
         let mut encoded = parts.encode();
         let position = position % encoded.len();
         encoded[position] = byte;

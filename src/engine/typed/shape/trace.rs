@@ -1,15 +1,22 @@
 //! Builds the shape of one value, from what its type asks for while it is decoded.
+//!
+//! A trace with a guide must not run application code. Whether a type is derived shows only after it has been entered,
+//! when it is too late to leave, so the trace fails at each type for which the guide has no field or variant names. It
+//! then starts over without the field that has failed, whose length it takes from the guide.
 
-use super::Shape;
 use super::encoding::FieldKind;
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
+use super::{Shape, Trace};
 use crate::base::coding::Decoder;
 use crate::env::{Mutex, StdEnv};
 use crate::typed::trace::known_types;
 use crate::typed::trace::postcard::{Decode, Input, decode};
-use crate::typed::trace::{Names, NodeKind, ReadObserver, Request, Role, ValuePart, VisitorInfo};
+use crate::typed::trace::{
+    Names, NodeKind, ReadObserver, Request, Role, Tracer, ValuePart, VisitorInfo, without_arguments,
+};
 use serde::de::DeserializeOwned;
 use std::any::TypeId;
+use std::mem::needs_drop;
 
 /// Options, lists and enums inside more than this many others are not traced, because tracing needs extra stack space.
 const DEPTH_MAX: usize = 128;
@@ -23,7 +30,7 @@ impl Shape {
             &Shape {
                 id: typeid::of::<V>,
                 keeps_copies: false,
-                trace: |value| trace(value, |input, tracer| decode::<V>(input, tracer).map(drop)),
+                trace: |value, guide| trace(value, guide, false, |input, tracer| decode::<V>(input, tracer).map(drop)),
             }
         }
     }
@@ -37,10 +44,10 @@ impl Shape {
         const {
             &Shape {
                 id: typeid::of::<V>,
-                keeps_copies: std::mem::needs_drop::<V>(),
-                trace: |value| {
-                    trace(value, |input, tracer| {
-                        decode::<V>(input, tracer).map(if std::mem::needs_drop::<V>() { keep } else { drop })
+                keeps_copies: needs_drop::<V>(),
+                trace: |value, guide| {
+                    trace(value, guide, needs_drop::<V>(), |input, tracer| {
+                        decode::<V>(input, tracer).map(if needs_drop::<V>() { keep } else { drop })
                     })
                 },
             }
@@ -48,24 +55,41 @@ impl Shape {
     }
 }
 
-fn trace(value: &[u8], decode: Decode<()>) -> (ShapeGraph, bool) {
+fn trace(value: &[u8], guide: Option<&ShapeGraph>, keeps_copies: bool, decode: Decode<()>) -> Trace {
     let input = Input::new(value);
-    let (decoded, mut builder) = input.observe(decode, || Builder {
-        input: &input,
-        graph: ShapeGraph::default(),
-        known: Vec::new(),
-        parts: Vec::new(),
-        layouts: Vec::new(),
-        depth: 0,
-        varying: Vec::new(),
-    });
+    let mut skipped = Vec::new();
+    loop {
+        let new = || Builder {
+            input: &input,
+            graph: ShapeGraph::default(),
+            known: Vec::new(),
+            parts: Vec::new(),
+            layouts: Vec::new(),
+            depth: 0,
+            varying: Vec::new(),
+            guide,
+            keeps_copies,
+            skipped: &skipped,
+            failed_field: None,
+            is_stopped: !skipped.is_empty(),
+        };
+        let (decoded, builder) = input.observe(decode, || Tracer { may_skip: guide.is_some(), ..Tracer::new(new()) });
+        let Builder { graph: mut parts, varying, failed_field, is_stopped, .. } = builder;
 
-    builder.graph.groups[0].layouts_max = 1;
-    for group in builder.varying {
-        builder.graph.groups[group].layouts_max = 0;
+        parts.groups[0].layouts_max = 1;
+        for group in varying {
+            parts.groups[group].layouts_max = 0;
+        }
+        let may_go_on = is_stopped && guide.is_some_and(|guide| !guide.conflicts_with(&parts));
+        match failed_field.filter(|field| may_go_on && !skipped.contains(field)) {
+            Some(field) => skipped.push(field),
+            None => return Trace { parts, is_decoded: decoded.is_ok(), is_stopped },
+        }
     }
-    (builder.graph, decoded.is_ok())
 }
+
+/// A field of a derived struct, by its visitor and position.
+type FieldId = (TypeId, usize);
 
 struct Builder<'a> {
     input: &'a Input<'a>,
@@ -73,11 +97,19 @@ struct Builder<'a> {
     /// The content group of each option, list and enum so far, by its visitor. This ties up recursive types.
     known: Vec<((TypeId, FieldKind), usize)>,
     parts: Vec<OpenPart>,
-    /// The first `depth` are being filled in, each for a group. The rest keep their buffers for the next element.
-    layouts: Vec<(usize, Layout)>,
+    /// The first `depth` are being filled in, each for a group and with its counterpart in the guide. The rest keep
+    /// their buffers for the next element.
+    layouts: Vec<(usize, Layout, Option<&'a Layout>)>,
     depth: usize,
     /// The groups in which application code has chosen what to read after seeing data.
     varying: Vec<usize>,
+    guide: Option<&'a ShapeGraph>,
+    keeps_copies: bool,
+    /// The fields in which earlier passes have ended.
+    skipped: &'a [FieldId],
+    /// The innermost field in which this pass has ended, and that is not the last of its struct.
+    failed_field: Option<FieldId>,
+    is_stopped: bool,
 }
 
 #[derive(Default)]
@@ -85,6 +117,9 @@ struct OpenPart {
     /// The names of the field that it is, and its position in the layout.
     names: Names,
     position: usize,
+    /// Set if it is a field of a derived struct, and others follow.
+    field: Option<FieldId>,
+    is_in_application_code: bool,
     /// Without any `Box` or `Arc` around it. Empty for a variant.
     type_name: &'static str,
     /// The number of layouts that are open, including its own.
@@ -108,6 +143,11 @@ impl OpenPart {
         !is_derived && !name.is_empty() && !known_types::is_standard(name)
     }
 
+    /// Returns a name of its type that survives a move to another module.
+    fn short_type_name(&self) -> &'static str {
+        without_arguments(self.type_name).rsplit("::").next().unwrap_or("")
+    }
+
     /// Returns the names of a field or variant.
     fn member(&self, position: usize) -> Names {
         match self.visitor.and_then(VisitorInfo::members) {
@@ -126,7 +166,15 @@ impl Builder<'_> {
         if self.depth == self.layouts.len() {
             self.layouts.push(Default::default());
         }
+        let guide_group = match self.layouts[..self.depth].last() {
+            None => Some(0),
+            Some((_, outer, guide)) => {
+                let field = outer.fields.len().checked_sub(1).and_then(|at| known_fields((*guide)?).get(at));
+                field.map(|field| field.content).filter(|content| *content != 0)
+            }
+        };
         self.layouts[self.depth].0 = group;
+        self.layouts[self.depth].2 = self.guide.and_then(|guide| guide.groups[guide_group?].layout(variant));
         self.depth += 1;
 
         let layout = self.layout();
@@ -140,7 +188,7 @@ impl Builder<'_> {
 
     fn end_layout(&mut self) {
         self.depth -= 1;
-        let (group, layout) = &mut self.layouts[self.depth];
+        let (group, layout, _) = &mut self.layouts[self.depth];
         if let Some(gap) = layout.gap {
             layout.fields.truncate(gap);
             layout.names.retain(|name| name.1 < gap);
@@ -189,6 +237,43 @@ impl Builder<'_> {
         }
         self.start_layout(parent.content, variant, parent.member(variant as usize));
     }
+
+    /// Returns true if the guide has an enum or a struct where the innermost part starts.
+    fn has_members_in_guide(&self) -> bool {
+        let (_, layout, Some(guide)) = &self.layouts[self.depth - 1] else { return false };
+        if layout.fields.iter().zip(&guide.fields).any(|(ours, theirs)| !ours.kind.is_like(theirs.kind)) {
+            return false;
+        }
+        let position = layout.fields.len();
+        let outer = self.parts.iter().filter(|part| (part.depth, part.position) == (self.depth, position));
+        let is_inner = |name: &str| !outer.clone().any(|part| part.names.contains(&name));
+        known_fields(guide).get(position).is_some_and(|field| {
+            field.kind == FieldKind::Enum || guide.names.iter().any(|(name, at)| *at == position && is_inner(name))
+        })
+    }
+
+    /// Takes a field of the current struct from the guide instead of the input, if the guide shows where it ends.
+    fn copy_field(&mut self, position: usize) -> Option<()> {
+        let (_, layout, guide) = &self.layouts[self.depth - 1];
+        let (guide, start, next) = ((*guide)?, layout.fields.len(), self.parts.last()?.member(position + 1));
+        let mut ends =
+            guide.names.iter().filter(|(name, at)| *at > start && next.contains(&&**name)).map(|name| name.1);
+        let end = ends.next().filter(|end| ends.all(|other| other == *end))?;
+        let fields = known_fields(guide).get(start..=end)?.split_last()?.1;
+
+        let rest = self.guide?.skip(fields, &self.input.bytes[self.input.offset.get()..])?;
+        self.input.offset.set(self.input.bytes.len() - rest.len());
+        let unknown = self.graph.groups.len();
+        self.graph.groups.push(Group::default());
+        let copy = |field: &Field| Field { content: if field.content == 0 { 0 } else { unknown }, ..*field };
+        self.layout().fields.extend(fields.iter().map(copy));
+        Some(())
+    }
+}
+
+/// Returns the fields whose positions are known.
+fn known_fields(layout: &Layout) -> &[Field] {
+    layout.fields.get(..layout.gap.unwrap_or(usize::MAX)).unwrap_or(&layout.fields)
 }
 
 impl ReadObserver for Builder<'_> {
@@ -207,7 +292,11 @@ impl ReadObserver for Builder<'_> {
             Role::Variant(_) => self.start_variant(&parent),
             Role::Value | Role::ValueAfterKey => {}
             _ if parent.content != 0 => self.start_layout(parent.content, 0, &[]),
-            Role::Element(position) => open.names = parent.member(position),
+            Role::Element(position) => {
+                open.names = parent.member(position);
+                let is_followed = self.guide.is_some() && !parent.member(position + 1).is_empty();
+                open.field = parent.visitor.filter(|_| is_followed).map(|visitor| (visitor.id, position));
+            }
             Role::Content | Role::Key => {}
         }
         let is_later_field = parent.content == 0 && matches!(part.role, Role::Element(1..));
@@ -217,6 +306,7 @@ impl ReadObserver for Builder<'_> {
 
         open.position = self.layout().fields.len();
         open.depth = self.depth;
+        open.is_in_application_code = parent.is_in_application_code;
         open.ends_layout = self.depth > parent.depth && part.role != Role::Key;
         self.parts.extend([parent, open]);
         true
@@ -232,13 +322,21 @@ impl ReadObserver for Builder<'_> {
         }
 
         if let Some(part) = self.parts.last_mut() {
-            self.graph.runs_application_code = self.graph.runs_application_code || part.runs_application_code(request);
+            if part.runs_application_code(request) {
+                part.is_in_application_code = true;
+                let name = Name::from(part.short_type_name());
+                if !self.graph.application_types.contains(&name) {
+                    self.graph.application_types.push(name);
+                }
+            }
             part.visitor = request.visitor;
             part.members = if request.kind == NodeKind::Tuple { &[] } else { request.names };
             part.content = content;
             part.offset = self.input.offset.get();
         }
-        content == 0 || self.depth <= DEPTH_MAX
+        // With a guide, the parts inside must get the chance to stop.
+        let may_stop = self.guide.is_some() && self.parts.last().is_some_and(|part| !part.is_in_application_code);
+        content == 0 || self.depth <= DEPTH_MAX || may_stop
     }
 
     fn leave(&mut self, is_ok: bool) {
@@ -247,6 +345,10 @@ impl ReadObserver for Builder<'_> {
         while self.depth > part.depth {
             self.layout().gap = Some(0);
             self.end_layout();
+        }
+
+        if !is_ok && !part.is_in_application_code {
+            self.failed_field = self.failed_field.or(part.field);
         }
 
         let layout = self.layout();
@@ -260,5 +362,24 @@ impl ReadObserver for Builder<'_> {
         if part.ends_layout {
             self.end_layout();
         }
+    }
+
+    fn stops(&mut self) -> bool {
+        let (Some(guide), Some(part)) = (self.guide, self.parts.last()) else { return false };
+        if part.is_in_application_code || known_types::is_standard(part.type_name) {
+            return false;
+        }
+        // A later stop would drop this part.
+        let must_be_kept = self.keeps_copies && self.parts.len() > 1;
+        let is_handwritten = guide.application_types.iter().any(|name| name == part.short_type_name());
+        let stops = self.depth > DEPTH_MAX || must_be_kept || is_handwritten || !self.has_members_in_guide();
+        self.is_stopped |= stops;
+        stops
+    }
+
+    fn skips_field(&mut self, position: usize) -> bool {
+        let parent = self.parts.last().filter(|parent| !parent.is_in_application_code);
+        let field = parent.and_then(|parent| Some((parent.visitor?.id, position)));
+        field.is_some_and(|field| self.skipped.contains(&field)) && self.copy_field(position).is_some()
     }
 }

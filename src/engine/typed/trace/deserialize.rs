@@ -19,6 +19,17 @@ pub(in crate::typed) trait ReadObserver {
     fn request(&mut self, request: &Request) -> bool;
 
     fn leave(&mut self, is_ok: bool);
+
+    /// Returns true if the part that has just started must fail before its type sees it. Only derived and standard code
+    /// may be on the stack then.
+    fn stops(&mut self) -> bool {
+        false
+    }
+
+    /// Returns true if the observer has moved the input past the field at `position` of the current struct.
+    fn skips_field(&mut self, _position: usize) -> bool {
+        false
+    }
 }
 
 /// The whole value, or something inside it.
@@ -66,6 +77,8 @@ impl Request {
 pub(in crate::typed) struct Tracer<O: ?Sized> {
     /// Set if a struct was read by name to learn its aliases. The outcome may then differ from that of a plain read.
     pub(in crate::typed) has_learned: Cell<bool>,
+    /// Whether the observer may skip fields.
+    pub(in crate::typed) may_skip: bool,
     pub(in crate::typed) observer: RefCell<O>,
 }
 
@@ -73,7 +86,7 @@ type Shared<'a> = &'a Tracer<dyn ReadObserver + 'a>;
 
 impl<O> Tracer<O> {
     pub(in crate::typed) fn new(observer: O) -> Self {
-        Tracer { has_learned: Cell::new(false), observer: RefCell::new(observer) }
+        Tracer { has_learned: Cell::new(false), may_skip: false, observer: RefCell::new(observer) }
     }
 }
 
@@ -88,6 +101,11 @@ impl<'a> Tracer<dyn ReadObserver + 'a> {
 
     fn request(&self, request: &Request) -> bool {
         self.observer.borrow_mut().request(request)
+    }
+
+    fn read<T, E: Error>(&self, read: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+        let stops = self.observer.borrow_mut().stops();
+        self.leave(if stops { Err(E::custom("stopped")) } else { read() })
     }
 
     fn leave<T, E>(&self, result: Result<T, E>) -> Result<T, E> {
@@ -110,7 +128,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for TracedSeed<'_, S> {
             tracer.request(&Request::leaf(NodeKind::Bytes));
             return tracer.leave(seed.deserialize(real));
         }
-        tracer.leave(seed.deserialize(Traced(real, tracer)))
+        tracer.read(|| seed.deserialize(Traced(real, tracer)))
     }
 }
 
@@ -240,7 +258,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Scoped<'_, V> {
         if !tracer.enter(Role::Content, None) {
             return self.0.visit_some(real);
         }
-        tracer.leave(self.0.visit_some(Traced(real, tracer)))
+        tracer.read(|| self.0.visit_some(Traced(real, tracer)))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, real: D) -> Result<V::Value, D::Error> {
@@ -252,11 +270,12 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Scoped<'_, V> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, real: A) -> Result<V::Value, A::Error> {
         let Scoped(visitor, scope) = self;
-        if scope.has_members() && scope.info.members().is_none() {
-            scope.tracer.has_learned.set(true);
-            return visitor.visit_map(FieldsAsMap(Scoped(real, scope)));
+        match scope.info.members() {
+            None if scope.has_members() => scope.tracer.has_learned.set(true),
+            Some([_, ..]) if scope.tracer.may_skip => {}
+            _ => return visitor.visit_seq(Scoped(real, scope)),
         }
-        visitor.visit_seq(Scoped(real, scope))
+        visitor.visit_map(FieldsAsMap { fields: Scoped(real, scope), has_skipped: false })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, real: A) -> Result<V::Value, A::Error> {
@@ -341,20 +360,32 @@ impl<'de, D: Deserializer<'de>> SeqAccess<'de> for NewtypeAsSequence<D> {
     }
 }
 
-/// A derived struct reveals which names are aliases only when it reads a map, so this names the fields of a sequence.
-struct FieldsAsMap<'a, A>(Scoped<'a, A>);
+/// Names the fields of a sequence. Only when it reads a map does a derived struct reveal its aliases, or do without a field.
+struct FieldsAsMap<'a, A> {
+    fields: Scoped<'a, A>,
+    has_skipped: bool,
+}
 
 impl<'de, A: SeqAccess<'de>> MapAccess<'de> for FieldsAsMap<'_, A> {
     type Error = A::Error;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        let Scope { info, names, position, .. } = self.0.1;
-        info.learn_members(names, identify::<S>);
-        let field = info.members().and_then(|members| members.get(position));
+        let scope = &mut self.fields.1;
+        scope.info.learn_members(scope.names, identify::<S>);
+        while scope.tracer.observer.borrow_mut().skips_field(scope.position) {
+            scope.position += 1;
+            self.has_skipped = true;
+        }
+
+        let field = scope.info.members().and_then(|members| members.get(scope.position));
+        if field.is_none() && self.has_skipped {
+            // Otherwise the struct would be completed with defaults.
+            return Err(Error::custom("stopped"));
+        }
         field.map(|field| seed.deserialize(StrDeserializer::new(field.names[0]))).transpose()
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        self.0.next_element_seed(seed)?.ok_or_else(|| Error::custom("a field is missing"))
+        self.fields.next_element_seed(seed)?.ok_or_else(|| Error::custom("a field is missing"))
     }
 }

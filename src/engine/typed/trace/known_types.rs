@@ -29,10 +29,14 @@ pub(in crate::typed) fn is_lossless(type_name: &str) -> bool {
     LOSSLESS.iter().any(|names| names.contains(&name))
 }
 
-/// Returns true if the type itself is read by serde or a well-known crate, whatever its arguments are.
+/// Returns true if the type itself is read by serde or a well-known crate, whatever its arguments are. That excludes
+/// types such as `Mutex<T>`, which hand their deserializer to `T` unannounced.
 #[cfg(feature = "postcard")]
 pub(in crate::typed) fn is_standard(type_name: &str) -> bool {
-    is_one_of(type_name, &["(", "[", "core::", "alloc::", "std::"])
+    const OTHERS: Names =
+        &["core::option::", "core::result::", "core::ops::", "core::marker::", "alloc::collections::"];
+    [LISTS, SETS, MAPS, TUPLES, OTHERS].into_iter().any(|names| is_one_of(type_name, names))
+        || is_one_of(type_name, &["core::", "alloc::", "std::"]) && !type_name.contains('<')
         || ["f32", "f64"].contains(&type_name)
         || is_lossless(type_name)
 }

@@ -18,7 +18,7 @@ pub(super) use inspect::{Inspector, inspect};
 pub(super) use scalar::{DecodeScalar, Scalar, ScalarInput};
 pub(super) use serialize::{Observed, WriteObserver};
 #[cfg(feature = "postcard")]
-pub(super) use visitors::Member;
+pub(super) use visitors::{Member, without_arguments};
 pub(super) use visitors::{TypeTable, VisitorInfo, hash_bits};
 
 pub(super) type Names = &'static [&'static str];

@@ -19,15 +19,15 @@ impl<'a> Input<'a> {
         Input { bytes, offset: Cell::new(0) }
     }
 
-    /// Runs `decode` with a new observer, until its outcome is that of a plain read.
+    /// Runs `decode` with a new tracer, until its outcome is that of a plain read.
     pub(in crate::typed) fn observe<V, O: ReadObserver>(
         &self,
         decode: Decode<V>,
-        new: impl Fn() -> O,
+        new: impl Fn() -> Tracer<O>,
     ) -> (Decoded<V>, O) {
         loop {
             self.offset.set(0);
-            let tracer = Tracer::new(new());
+            let tracer = new();
             let decoded = decode(self, &tracer);
             if !tracer.has_learned.get() {
                 return (decoded, tracer.observer.into_inner());

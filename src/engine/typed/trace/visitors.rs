@@ -93,7 +93,7 @@ pub(super) fn identify<'de, S: DeserializeSeed<'de>>(name: &str) -> Option<u64> 
     Some(hash_bits(std::mem::discriminant(&identifier)))
 }
 
-fn without_arguments(type_name: &str) -> &str {
+pub(in crate::typed) fn without_arguments(type_name: &str) -> &str {
     let mut depth = 0;
     let start = type_name.rfind(|character| {
         depth += i32::from(character == '>') - i32::from(character == '<');
