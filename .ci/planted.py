@@ -114,6 +114,7 @@ def next_groups(searches: list[Search]) -> list[list[Search]]:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("simulator", type=Path, help="the sim-node binary")
+    parser.add_argument("bugs", nargs="*", metavar="BUG", help="only these bugs (default: all)")
     parser.add_argument("--shard", default="1/1", metavar="I/N", help="only the Ith of N parts")
     parser.add_argument("--seeds", type=int, help=f"limit per bug (default: {SEEDS_MAX}, or {NODE_SEEDS_MAX} for node)")
     parser.add_argument("--record", action="store_true", help=f"save the successful seeds in {RECORDED_SEEDS.name}")
@@ -128,8 +129,8 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-def list_bugs(simulator: Path) -> dict[str, list[str]]:
-    """Returns the profiles of each bug. Bugs with a saved server case are left to the kept-cases steps."""
+def list_bugs(simulator: Path, named: list[str]) -> dict[str, list[str]]:
+    """Returns the profiles of each bug. Unless named, one with a saved server case is left to the kept-cases steps."""
     bugs: dict[str, list[str]] = {}
     for profile in PROFILES:
         listing = subprocess.check_output([simulator, "mutants", "--list", "--profile", profile], text=True)
@@ -138,7 +139,7 @@ def list_bugs(simulator: Path) -> dict[str, list[str]]:
 
     for case in ROOT.glob("corpus/sim/node/*.simcase"):
         covered = json.loads(case.read_text()).get("bites", [])
-        if len(covered) == 1:
+        if len(covered) == 1 and covered[0] not in named:
             bugs.pop(covered[0], None)
     return bugs
 
@@ -150,7 +151,9 @@ def main() -> int:
         state = ROOT / "target/ci" / f"planted-{hashlib.file_digest(binary, 'sha256').hexdigest()[:16]}"
     state.mkdir(parents=True, exist_ok=True)
 
-    bugs = list_bugs(simulator)
+    bugs = list_bugs(simulator, arguments.bugs)
+    if unknown := [bug for bug in arguments.bugs if bug not in bugs]:
+        sys.exit(f"FAILED: there is no planted bug '{unknown[0]}'; see `sim mutants --list`")
     recorded = {bug: seed for bug, seed in json.loads(RECORDED_SEEDS.read_text()).items() if bug in bugs}
 
     def load(bug: str) -> Search:
@@ -172,7 +175,7 @@ def main() -> int:
             temporary.write_text(json.dumps(asdict(search)))
             temporary.replace(state / search.bug)
 
-    searches = [load(bug) for bug in bugs][arguments.shard]
+    searches = [load(bug) for bug in arguments.bugs or bugs][arguments.shard]
     if not searches:
         sys.exit("FAILED: this shard has no planted bugs")
 

@@ -35,8 +35,6 @@ pub static STOPPED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 pub struct Description {
     /// The profiles that together cover everything.
     pub profiles: Vec<String>,
-    /// Pairs of a planted bug and a profile that can find it, with the cheaper profiles first.
-    pub bugs: Vec<(String, String)>,
     /// The checker rules that a long search must apply.
     pub rules: Vec<String>,
     /// Each instrumented function's relative address and number of edges.
@@ -201,10 +199,6 @@ impl Drop for Process {
 pub fn exceeds_memory_limit(status: &str) -> bool {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     line.and_then(|line| line.split_whitespace().next()?.parse().ok()) > Some(RESIDENT_KIB_MAX)
-}
-
-pub fn thread_cpu_time() -> Duration {
-    read_clock(libc::CLOCK_THREAD_CPUTIME_ID).expect("every thread has a CPU clock")
 }
 
 fn read_clock(clock: libc::clockid_t) -> Option<Duration> {

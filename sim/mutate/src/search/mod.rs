@@ -5,26 +5,25 @@
 //! | `corpus.rs`, `journal.rs` | the kept cases, in memory and on disk |
 //! | `scheduler.rs` | the choice of the next case |
 //! | `sweep.rs` | the search itself, and its violations |
-//! | `planted.rs` | the time to find planted bugs, with and without guidance |
 //!
 //! libFuzzer is not used, because it would count the edges of the checkers, ignore which faults preceded an edge, and
 //! exit at the first violation or hang. Its cost model also does not suit runs that last from milliseconds to minutes.
 
 mod corpus;
 mod journal;
-mod planted;
 mod scheduler;
 mod sweep;
 
 use crate::coverage::{Instrumented, PROBES};
 use crate::store::Store;
 use crate::{recipe, seconds};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use corpus::Corpus;
 use journal::Journal;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process;
 use std::time::Duration;
 
 #[derive(Args)]
@@ -49,8 +48,27 @@ enum Command {
         #[arg(long, short)]
         output: Option<PathBuf>,
     },
-    /// Compare the CPU time to find planted bugs with and without guidance; repeat it to resume
-    Planted(planted::PlantedOptions),
+    /// Check that the simulator finds the planted bugs, by running .ci/planted.py
+    #[command(hide = true)]
+    Planted {
+        /// The bugs to find [default: all]
+        bugs: Vec<String>,
+        #[command(flatten)]
+        _ignored: IgnoredOptions,
+    },
+}
+
+/// Options that `cargo explore planted` accepts for compatibility.
+#[derive(Args)]
+struct IgnoredOptions {
+    #[arg(long, hide = true)]
+    hardest: Option<String>,
+    #[arg(long, hide = true)]
+    seconds: Option<String>,
+    #[arg(long, hide = true)]
+    seed: Option<String>,
+    #[arg(long, short, hide = true)]
+    jobs: Option<String>,
 }
 
 /// Runs the command, and returns whether it found nothing wrong.
@@ -60,10 +78,7 @@ pub fn execute(root: &Path, store: &Store, options: SearchOptions) -> Result<boo
             let _lock = store.lock()?;
             return sweep::run(root, store, &options.sweep);
         }
-        Some(Command::Planted(options)) => {
-            let _lock = store.lock()?;
-            planted::run(root, store, &options)?;
-        }
+        Some(Command::Planted { bugs, .. }) => return find_planted(root, &bugs),
         Some(Command::Report) => {
             let built = Instrumented::load(store)?;
             let corpus = Journal::open(store, &built)?.1.corpus;
@@ -73,6 +88,18 @@ pub fn execute(root: &Path, store: &Store, options: SearchOptions) -> Result<boo
         Some(Command::Minimize { seconds, output }) => minimize(root, store, seconds, output)?,
     }
     Ok(true)
+}
+
+fn find_planted(root: &Path, bugs: &[String]) -> Result<bool> {
+    println!("`cargo explore planted` runs .ci/planted.py, which uses plain seeds and ignores this command's options");
+    let succeeds = |command: &mut process::Command| {
+        let status = command.current_dir(root).status();
+        status.map(|status| status.success()).with_context(|| format!("cannot run {command:?}"))
+    };
+
+    let build = ["build", "--profile=sim", "--package=aidb-sim-node", "--target-dir=target"];
+    ensure!(succeeds(process::Command::new("cargo").args(build))?, "the simulator does not build");
+    succeeds(process::Command::new(root.join(".ci/planted.py")).arg("target/sim/sim-node").args(bugs))
 }
 
 fn minimize(root: &Path, store: &Store, budget: Duration, output: Option<PathBuf>) -> Result<()> {
