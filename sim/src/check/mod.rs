@@ -47,8 +47,8 @@
 //! | replicas | `replicas.rs` | `two-leaders`, `replicas-apart` |
 //! | versions | `versions.rs`, `profile/cluster/raft/inspect.rs` | `not-linearizable`, `replicas-apart`, `unbounded` |
 //! | snapshot chunks | `snapshot_chunks.rs` | `part-out-of-turn` |
-//! | liveness | `profile/cluster/drive.rs` | `no-progress` |
-//! | database self-checks | `profile/cluster/process.rs` | `databases-apart` |
+//! | liveness | `profile/cluster/raft/recovery.rs` | `no-progress` |
+//! | database self-checks | `profile/cluster/raft/commands.rs` | `databases-apart` |
 //!
 //! The `node` profile's checkers are listed in `server/mod.rs` and `profile/node/mod.rs`, and their exemptions come
 //! from `sim/src/runtime/exemptions.rs`. The quiescence, error and assertion checks apply to all profiles.

@@ -1,7 +1,7 @@
 //! The cluster workload as a case file stores it, and the ways to shrink it.
 
 use crate::check::linear::Call;
-use crate::profile::cluster::workload::ClusterShape;
+use crate::profile::cluster::raft::workload::ClusterShape;
 use crate::profile::engine::case::End;
 use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};

@@ -4,11 +4,10 @@
 //! |---|---|---|---|
 //! | complete servers | none since release 0.1.0 | `changes` or `saves` | `requests.rs` |
 //! | a replicated map | from [`replicated::FIRST_SEED`] | `groups` of 0 | `replicated.rs` |
-//! | membership changes and snapshots | [`raft::SEEDS`] | `patience_ms` of 0 | `raft.rs` |
-//! | fixed membership | all others | none of these | `fixed.rs` |
+//! | Raft with changing membership | [`raft::SEEDS`] | `patience_ms` of 0 | `raft.rs` |
+//! | Raft with fixed membership | all others | none of these | `raft.rs` |
 
 pub mod case;
-mod fixed;
 pub(crate) mod raft;
 pub(crate) mod replicated;
 pub(super) mod requests;
@@ -23,10 +22,8 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let has_any = |bugs: &[&str]| bugs.iter().any(|bug| planted.contains(*bug));
     if seed >= replicated::FIRST_SEED || has_any(profile::replicated::PLANTED) {
         replicated::case(seed, planted)
-    } else if raft::SEEDS.contains(&seed) || has_any(profile::cluster::raft::PLANTED) {
-        raft::case(seed, planted)
     } else {
-        fixed::case(seed, planted)
+        raft::case(seed, planted, raft::SEEDS.contains(&seed) || has_any(profile::cluster::raft::PLANTED))
     }
 }
 
@@ -45,10 +42,8 @@ pub fn run(case: &Case) -> Run {
     #[cfg(target_os = "linux")]
     if workload.is_of_map() {
         profile::replicated::run(&case.world, &replicated::decode(workload))
-    } else if workload.is_of_raft() {
-        profile::cluster::raft::run(&case.world, &raft::decode(workload))
     } else {
-        profile::cluster::run_workload(&case.world, &fixed::decode(workload))
+        profile::cluster::raft::run(&case.world, &raft::decode(workload))
     }
     #[cfg(not(target_os = "linux"))]
     panic!("cannot run {} nodes: clusters require Linux", workload.nodes)

@@ -1,44 +1,15 @@
 //! Profile `cluster`: tests the production replication code on nodes with separate disks, over a network that drops,
 //! duplicates, delays and blocks frames.
 //!
-//! External clients send commands to the leader while nodes crash or lose power, individually or together, and restart.
-//! Some nodes pause for seconds or lose their disks. Faults stop when the clients finish. In half of the runs a random
-//! majority recovers first and must make every key readable and writable within ten simulated seconds. Once all nodes
-//! are back, they must converge within the same limit.
-//!
-//! Seeds starting at [`FIRST_SEED`](replicated::FIRST_SEED) test a [replicated map](replicated).
-//!
-//! The seeds from 900,000,000,000,000 up to those test membership changes and snapshots, and `sweep` calls them `raft`.
+//! The seeds run the workload in `raft`. Those from 900,000,000,000,000 reconfigure the groups, and `sweep` calls them
+//! `raft`. Seeds starting at [`FIRST_SEED`](replicated::FIRST_SEED) test a [replicated map](replicated) instead.
 //! Backups are server operations, so the [`node`](super::node) profile generates them.
-//!
-//! | file | holds |
-//! |---|---|
-//! | `workload.rs` | the workload as plain data |
-//! | `generate.rs` | from a seed to a workload and a network |
-//! | `shared.rs` | state that survives the nodes |
-//! | `process.rs` | one process of a node |
-//! | `client.rs` | one client |
-//! | `drive.rs` | the run |
-//! | `raft/` | the membership and snapshot workload |
 //!
 //! **Limits:** no at-rest corruption is injected. Like the cluster itself, this profile runs only on Linux.
 
-#[cfg(target_os = "linux")]
-mod client;
-#[cfg(target_os = "linux")]
-mod drive;
-mod generate;
-#[cfg(target_os = "linux")]
-mod process;
 pub(crate) mod raft;
-#[cfg(target_os = "linux")]
-mod shared;
-pub(crate) mod workload;
 
 pub use crate::compat::cluster::{case, run};
-#[cfg(target_os = "linux")]
-pub(crate) use drive::run as run_workload;
-pub(crate) use generate::generate;
 
 use super::replicated;
 

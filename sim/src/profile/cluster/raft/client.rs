@@ -1,12 +1,12 @@
 //! A client, which executes steps on one group from outside the nodes. It keeps writing whenever it has to wait.
 
+use super::command_client::{CommandClient, LEADER_SEARCH_TIMEOUT};
 use super::observe::{ArmedCrash, Stage};
 use super::process::Request;
-use super::shared::{INITIAL_NODES, Shared};
-use super::workload::{RaftAction, RaftOp};
+use super::shared::{DRIVER_ADDRESS, Shared};
+use super::workload::{Membership, RaftAction, RaftOp};
 use crate::SimEnv;
 use crate::base::chooser::Salted;
-use crate::profile::cluster::drive::DRIVER_ADDRESS;
 use crate::profile::steps::StepId;
 use crate::runtime::net::SimNet;
 use aidb::env::Env;
@@ -23,6 +23,8 @@ const INTERRUPT_POLLS: u32 = 6;
 const LAG_WRITES: u32 = 5;
 const LAG_WRITE_INTERVAL: Duration = Duration::from_millis(180);
 const LAG_WRITE_BYTES: u32 = 6000;
+/// How long to wait for the reply to a batch if the membership changes.
+const REPLY_TIMEOUT_MS: u32 = 500;
 
 pub(super) struct Client {
     env: SimEnv,
@@ -30,13 +32,15 @@ pub(super) struct Client {
     net: SimNet,
     group: usize,
     random: Salted,
+    commands: CommandClient,
 }
 
 impl Client {
     pub(super) fn new(env: &SimEnv, shared: &Rc<Shared>, number: usize) -> Client {
-        let net = SimNet::new(DRIVER_ADDRESS, shared.cluster.shape.nodes);
+        let net = shared.net(DRIVER_ADDRESS);
         let group = number % shared.groups().len();
-        Client { env: env.clone(), shared: shared.clone(), net, group, random: Salted::new(shared.seed) }
+        let commands = CommandClient::new(env, shared, DRIVER_ADDRESS + 1 + number as u8);
+        Client { env: env.clone(), shared: shared.clone(), net, group, random: Salted::new(shared.seed), commands }
     }
 
     pub(super) fn step(&mut self, id: StepId, RaftOp { pause_ms, action }: RaftOp) {
@@ -44,13 +48,22 @@ impl Client {
         let group = self.group;
         self.random = Salted::new(crate::roll(shared.seed, "step", id.into()));
         self.env.sleep(Duration::from_millis(pause_ms.into()));
-        self.wait(POLLS_MAX, &|| !shared.leaders(group).is_empty());
+        if !matches!(action, RaftAction::Batch { .. }) {
+            self.wait(POLLS_MAX, &|| !shared.leaders(group).is_empty());
+        }
         self.env.tell(|| format!("step {id}, group {group}: {action:?}"));
 
         let members = shared.group(group, |group| group.placement.nodes());
         let member = self.random.pick(&members);
         match action {
-            RaftAction::Write => self.write(group, shared.cluster.shape.ballast_bytes),
+            RaftAction::Batch { key, calls } => {
+                let timeout_ms = match shared.membership {
+                    Membership::Fixed { timeout_ms, .. } => timeout_ms,
+                    Membership::Changing { .. } => REPLY_TIMEOUT_MS,
+                };
+                self.commands.ask(id, key, &calls, LEADER_SEARCH_TIMEOUT, Duration::from_millis(timeout_ms.into()));
+            }
+            RaftAction::Write => self.write(group, shared.shape.ballast_bytes),
             RaftAction::Read => self.read(group),
             RaftAction::Inspect => Request::Inspect { group }.send(self.net, member),
             RaftAction::Reconfigure => {
@@ -88,7 +101,7 @@ impl Client {
                 return true;
             }
             if self.random.one_in(4) {
-                self.write(self.group, self.shared.cluster.shape.ballast_bytes);
+                self.write(self.group, self.shared.shape.ballast_bytes);
             }
 
             // A deposed leader may also consider itself settled, so only a confirmed request settles a placement.
@@ -126,7 +139,8 @@ impl Client {
         let shared = &self.shared;
         let has_joined = |node| shared.process(node).is_some_and(|process| !process.node.is_new());
         let has_changed = shared.with(|state| state.groups.iter().any(|group| group.placement.revision > 1));
-        (has_changed || (1..=INITIAL_NODES).all(has_joined)) && !shared.with(|state| state.is_replacing)
+        let have_joined = has_changed || (1..=shared.initial_nodes).all(has_joined);
+        have_joined && !shared.is_fixed() && !shared.with(|state| state.is_replacing)
     }
 
     fn retarget(&mut self) {

@@ -29,6 +29,17 @@ pub(super) fn version_of(store: &dyn Store) -> Result<Version> {
     Ok(store.get(VERSION_KEY)?.map_or(0, |stored| decode(&stored)))
 }
 
+/// Returns the entries that sort before the version key, which belong to the databases.
+pub(super) fn database_entries(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let mut entries = Vec::new();
+    let mut walk = store.walk(&[0], VERSION_KEY, false)?;
+    while let Some(key) = walk.key().map(<[u8]>::to_vec) {
+        entries.push((key, walk.value()?.to_vec()));
+        walk.next()?;
+    }
+    Ok(entries)
+}
+
 /// Makes random changes to `content`, and returns the batch that makes the same ones to a store.
 pub(super) fn change(random: &mut Salted, version: Version, content: &mut [Version], ballast_bytes: u32) -> WriteBatch {
     let mut batch = WriteBatch::new();

@@ -1,26 +1,22 @@
-//! Drives a run: keeps the nodes running while clients execute their steps, then stops the faults and requires every
-//! group to reach its target, accept a write and converge.
+//! Drives a run: keeps the nodes running while clients execute their steps, and then runs the final checks.
 
 use super::client::Client;
+use super::generate::interrupts_snapshots;
 use super::process::{self, Request};
-use super::shared::Shared;
-use super::workload::RaftWorkload;
-use super::{data, observe, slow_link};
+use super::shared::{DRIVER_ADDRESS, Shared};
+use super::workload::{Membership, RaftWorkload};
+use super::{data, observe, recovery, slow_link};
 use crate::base::chooser::Salted;
-use crate::check::errors;
+use crate::check::{errors, linear};
 use crate::host::world;
 use crate::profile::Run;
-use crate::profile::cluster::drive::DRIVER_ADDRESS;
-use crate::runtime::net::SimNet;
-use crate::{SimEnv, SimJoin, WorldConfig, roll};
-use aidb::env::{Env, EnvJoin};
+use crate::{SimEnv, SimJoin, Violation, WorldConfig, roll};
+use aidb::env::{Env, EnvJoin, NodeId};
 use std::any::Any;
 use std::rc::Rc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How many polls a group has to recover after the last fault, which comes to 20 seconds.
-const RECOVERY_POLLS: u32 = 400;
 /// Shrinks log segments from 64 KiB to 8 KiB.
 const SEGMENT_DIVISOR: u64 = 8;
 
@@ -31,9 +27,18 @@ pub(crate) fn run(world: &WorldConfig, workload: &RaftWorkload) -> Run {
     let mut outcome = crate::run(world, |harness| {
         harness.run_process(move |env| drive(&env, &driver_shared));
     });
-    shared.cluster.with(|state| {
+    shared.with(|state| {
         if outcome.violation.is_none() {
             outcome.violation = errors::check(&state.complaints, &outcome, false);
+        }
+        for (key, history) in &state.histories {
+            match linear::verdict(history) {
+                Ok(is_checked) => state.counts.unjudged += if is_checked { 0 } else { history.len() as u64 },
+                Err(why) => {
+                    let message = format!("key {key}: {why}");
+                    outcome.violation.get_or_insert(Violation { kind: "not-linearizable".into(), message });
+                }
+            }
         }
         Run { outcome, counts: state.counts, unavailable: false }
     })
@@ -50,7 +55,7 @@ fn drive(env: &SimEnv, shared: &Rc<Shared>) {
         let shared = shared.clone();
         env.spawn_local(format!("supervisor of node {node}"), move || supervise(&supervisor_env, &shared, node))
     };
-    let supervisors: Vec<SimJoin> = (1..=shared.cluster.shape.nodes).map(supervisor).collect();
+    let supervisors: Vec<SimJoin> = (1..=shared.shape.nodes).map(supervisor).collect();
 
     for (index, segment) in shared.segments.iter().enumerate() {
         let mut clients = Vec::new();
@@ -66,14 +71,22 @@ fn drive(env: &SimEnv, shared: &Rc<Shared>) {
             client.join();
         }
 
-        if index + 1 < shared.segments.len() {
-            env.crash_nodes(None, segment.end.power_loss.then(|| env.loss(index as u64)));
+        if index + 1 == shared.segments.len() {
+            break;
+        }
+        if segment.end.close {
+            for node in shared.nodes() {
+                Request::Close.send(shared.net(DRIVER_ADDRESS), node);
+            }
+        } else {
+            let loss = env.loss(roll(shared.seed, "reopen", index as u64));
+            env.crash_nodes(None, segment.end.power_loss.then_some(loss));
         }
     }
 
-    heal(env, shared);
+    recovery::heal(env, shared);
     slow_link::run(env, shared);
-    shared.cluster.with(|state| state.is_over = true);
+    shared.with(|state| state.is_over = true);
     for supervisor in supervisors {
         supervisor.join();
     }
@@ -83,25 +96,32 @@ fn drive(env: &SimEnv, shared: &Rc<Shared>) {
 fn set_limits(shared: &Shared) {
     let mut random = Salted::new(roll(shared.seed, "chunks", 0));
     let chunks = random.pick(&[2, 4, 4, 16]);
-    let limits = [
-        ("raft.segment_divisor", SEGMENT_DIVISOR),
-        ("cluster.part_bytes", shared.keys as u64 * data::ENTRY_BYTES / chunks),
-        ("cluster.parts_at_once", random.pick(&[chunks / 2, 2 * chunks])),
-    ];
-    for node in 1..=shared.cluster.shape.nodes {
-        world().machines.borrow_mut().get(node).limits.extend(limits);
+    let limits = match shared.membership {
+        Membership::Changing { .. } => vec![
+            ("raft.segment_divisor", SEGMENT_DIVISOR),
+            ("cluster.part_bytes", shared.keys as u64 * data::ENTRY_BYTES / chunks),
+            ("cluster.parts_at_once", random.pick(&[chunks / 2, 2 * chunks])),
+        ],
+        Membership::Fixed { .. } if interrupts_snapshots(shared.seed) => {
+            vec![("cluster.part_bytes", 100), ("cluster.parts_at_once", 1)]
+        }
+        Membership::Fixed { .. } => Vec::new(),
+    };
+    for node in 1..=shared.shape.nodes {
+        world().machines.borrow_mut().get(node).limits.extend(limits.iter().copied());
     }
 }
 
 /// Runs a node while it is in service, and restarts it whenever it exits.
 fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
-    let net = SimNet::new(DRIVER_ADDRESS, shared.cluster.shape.nodes);
-    while !shared.cluster.with(|state| state.is_over) {
-        if !shared.nodes().contains(&node) {
+    let net = shared.net(DRIVER_ADDRESS);
+    while !shared.with(|state| state.is_over) {
+        if shared.with(|state| !state.nodes.contains(&node) || state.dead.contains(&node)) {
             env.sleep(POLL_INTERVAL);
             continue;
         }
 
+        maybe_lose_disk(env, shared, node);
         let process_shared = shared.clone();
         env.run_node(node, move |env| process::run(&env, &process_shared, node));
         shared.with(|state| state.processes[usize::from(node)] = Default::default());
@@ -112,74 +132,21 @@ fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
                 Request::PeerExited(node).send(net, peer);
             }
         }
-        env.sleep(shared.cluster.away(env.bits()));
+        env.sleep(Duration::from_millis(env.below(u64::from(shared.shape.downtime_ms_max).max(1))));
     }
 }
 
-pub(super) fn heal(env: &SimEnv, shared: &Rc<Shared>) {
-    env.end_faults(shared.cluster.shape.nodes);
-    env.end_left();
-    shared.with(|state| state.crashes.clear());
-
-    for group in shared.groups() {
-        let before = shared.group(group, |group| group.versions.committed());
-        let has_recovered =
-            || shared.group(group, |group| group.placement.is_settled && group.versions.committed() > before);
-        if !Client::new(env, shared, group).wait(RECOVERY_POLLS, &has_recovered) {
-            report_stuck(env, shared, group, "reach its target and commit a write");
+/// Sometimes gives a node that is about to start an empty disk. This requires all other nodes to be intact, because
+/// otherwise no node could tell which data was lost.
+fn maybe_lose_disk(env: &SimEnv, shared: &Shared, node: u8) {
+    let Membership::Fixed { new_disk_percent, .. } = shared.membership else { return };
+    let is_selected = env.below(100) < new_disk_percent.into();
+    shared.with(|state| {
+        let are_peers_intact = state.nodes.iter().all(|peer| *peer == node || state.intact.contains(peer));
+        if is_selected && are_peers_intact && !state.is_healing {
+            state.intact.remove(&node);
+            shared.acknowledged.lose_disk(node);
+            shared.promises.lose(NodeId(node.into()));
         }
-        restore_last_copy(shared, group);
-    }
-
-    let mut polls = 0;
-    while let Some(group) = shared.groups().find(|group| !has_converged(shared, *group)) {
-        polls += 1;
-        if polls > RECOVERY_POLLS {
-            report_stuck(env, shared, group, "converge");
-        }
-        env.sleep(POLL_INTERVAL);
-    }
-}
-
-/// Makes a replica readable again, by restarting it, if the only other one may have discarded its data. No repair is
-/// possible from that state, which is why a server discards data only beside a healthy majority.
-fn restore_last_copy(shared: &Shared, group: usize) {
-    let (mut members, without_copy) =
-        shared.group(group, |group| (group.placement.nodes(), group.without_copy.clone()));
-    if members.len() != 2 || !members.iter().all(|node| without_copy.contains(node)) {
-        return;
-    }
-    members.retain(|node| Some(*node) != shared.discarding(group));
-    if let [last] = members[..] {
-        Request::Close.send(SimNet::new(DRIVER_ADDRESS, shared.cluster.shape.nodes), last);
-    }
-}
-
-/// Returns whether all members have applied the leader's whole log, and all released replicas are gone.
-pub(super) fn has_converged(shared: &Shared, group: usize) -> bool {
-    let Some(leader) = shared.leaders(group).pop().and_then(|leader| shared.process(leader)) else { return false };
-    let (_, last) = leader.node.progress(group);
-    let placement = shared.group(group, |group| group.placement.clone());
-    shared.nodes().into_iter().all(|number| {
-        let Some(process) = shared.process(number) else { return false };
-        let is_current = process.node.progress(group) == (last, last) && !process.node.is_recovering(group);
-        process.node.replica(group) == placement.replica(number) && (is_current || !placement.nodes().contains(&number))
-    })
-}
-
-pub(super) fn report_stuck(env: &SimEnv, shared: &Shared, group: usize, goal: &str) -> ! {
-    let target = shared.group(group, |group| group.placement.target());
-    let mut message = format!("group {group} does not {goal} after the last fault\n  {target:?}");
-    for process in shared.nodes().into_iter().filter_map(|node| shared.process(node)) {
-        let node = &process.node;
-        let (applied, last) = node.progress(group);
-        message += &format!(
-            "\n  replica {}: term {}, leader {:?}, entry {applied} of {last}, {:?}",
-            node.replica(group),
-            node.term(group),
-            node.leader(group),
-            node.members(group),
-        );
-    }
-    env.violation("no-progress", message)
+    });
 }

@@ -2,7 +2,7 @@
 //!
 //! **Invariants:**
 //! - A view holds exactly one committed version, even if its generation is replaced while it is taken or read.
-//! - The applied index determines the term, the membership and the version, and never decreases within a process.
+//! - The applied index determines the term, the membership and the data, and never decreases within a process.
 //! - A replica switches to a generation only once its log durably names it, and keeps no keys of earlier ones.
 //!
 //! **Tripped by** `raft_part_begins_late`, `raft_old_life_applied` and `raft_tombstone_not_synced`.
@@ -114,7 +114,8 @@ impl Process {
         }
 
         let version = version.to_le_bytes();
-        let state = std::iter::once((record, &version[..]));
+        let entries = if self.shared.has_databases { data::database_entries(&**data)? } else { Vec::new() };
+        let state = entries.iter().map(|(key, value)| (&key[..], &value[..])).chain([(record, &version[..])]);
         enforce("replicas-apart", self.shared.replicas(group, |replicas| replicas.holds(node, applied, state)));
         Ok(())
     }

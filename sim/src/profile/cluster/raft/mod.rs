@@ -1,8 +1,11 @@
-//! The `raft` part of the `cluster` profile: constant membership changes and snapshots, without a server or commands.
+//! The Raft workload: tests the production replication code on nodes with separate disks, without a server.
 //!
-//! Clients write directly to the groups' stores while they move replicas between nodes, transfer leadership, make
-//! followers lag behind a tiny log, request resyncs, and crash or replace nodes. Every state that a node exposes is
-//! compared with the model in `check::versions`, including during a snapshot install.
+//! Clients write directly to the groups' stores, and send batches of commands to the leaders. Meanwhile they transfer
+//! leadership, make followers lag, and crash or restart nodes. Every state that a node exposes is compared with the
+//! model in `check::versions`, including during a snapshot install, and the batches must be linearizable.
+//!
+//! Runs that reconfigure also move replicas between nodes behind a tiny log, request resyncs and replace nodes. Runs
+//! with fixed membership have longer faults instead, and their nodes may lose their disks.
 //!
 //! Steps are valid in any order, because they choose their nodes when they run.
 //!
@@ -11,10 +14,13 @@
 //! | `workload.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload and a network |
 //! | `drive.rs` | the run |
-//! | `client.rs` | executes steps from outside the nodes |
+//! | `recovery.rs` | the liveness checks after the last fault |
+//! | `client.rs`, `command_client.rs` | execute steps from outside the nodes |
 //! | `placement.rs` | target memberships, in place of the cluster metadata |
 //! | `shared.rs` | state that survives the nodes |
 //! | `process.rs` | one process of a node |
+//! | `commands.rs` | runs batches of commands on a node |
+//! | `transport.rs` | checks the messages that a node sends |
 //! | `data.rs` | generates writes and verifies scans |
 //! | `inspect.rs` | checks a replica's applied state |
 //! | `observe.rs` | checks events as they happen, and crashes nodes at them |
@@ -25,6 +31,10 @@
 
 #[cfg(target_os = "linux")]
 mod client;
+#[cfg(target_os = "linux")]
+mod command_client;
+#[cfg(target_os = "linux")]
+mod commands;
 #[cfg(target_os = "linux")]
 mod data;
 #[cfg(target_os = "linux")]
@@ -39,16 +49,20 @@ mod placement;
 #[cfg(target_os = "linux")]
 mod process;
 #[cfg(target_os = "linux")]
+mod recovery;
+#[cfg(target_os = "linux")]
 mod shared;
 #[cfg(target_os = "linux")]
 mod slow_link;
+#[cfg(target_os = "linux")]
+mod transport;
 pub(crate) mod workload;
 
 #[cfg(target_os = "linux")]
 pub(crate) use drive::run;
 pub(crate) use generate::generate;
 
-/// The planted bugs that the rest of `cluster` cannot reach. If any is enabled, every seed runs this part.
+/// The planted bugs that need membership changes or a tiny log. If any is enabled, every seed reconfigures.
 pub(crate) const PLANTED: &[&str] = &[
     "raft_change_before_known",
     "raft_chunk_resent_early",
@@ -57,5 +71,6 @@ pub(crate) const PLANTED: &[&str] = &[
     "raft_life_named_early",
     "raft_member_commit_not_synced",
     "raft_replica_number_reused",
+    "raft_snapshot_keeps_unfinished",
     "raft_tombstone_not_synced",
 ];

@@ -1,22 +1,25 @@
 //! A node process. Its main thread receives frames and follows the placements, and each request gets its own thread.
 
+use super::commands::open_databases;
 use super::data;
 use super::observe::Confirmed;
-use super::shared::{INITIAL_NODES, Shared, enforce};
+use super::shared::{Shared, enforce};
 use super::slow_link::ThrottledTransport;
+use super::transport::CheckedTransport;
 use crate::base::chooser::Salted;
+use crate::check::linear::Call;
 use crate::check::versions::Version;
-use crate::profile::cluster::process::{CheckedTransport, encode};
-use crate::profile::cluster::shared::disk;
 use crate::runtime::net::SimNet;
 use crate::{SimEnv, SimJoin, roll};
 use aidb::cluster::Node;
+use aidb::command::Databases;
 use aidb::command::store::Store;
 use aidb::env::{Env, EnvJoin, Mutex, NodeId};
 use aidb::lsm::{Options, WriteBatch};
 use aidb::raft::{Confirmation, Generation, LeaderTerm, NodeConfig};
 use aidb::{Error, Result};
 use aidb_cluster::internal;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -30,9 +33,12 @@ const DELAYED_FRAMES_MAX: usize = 3;
 /// The time that a replica gets to discard its data, which it does on a tick.
 const DISCARD_TIME: Duration = Duration::from_millis(200);
 
-/// A message to a node that does not come from a peer. There are no responses, because the node checks the outcome.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+/// A message to a node that does not come from a peer. Only a batch gets a response, because the node checks the
+/// outcomes of the others itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
+    Batch { client: u8, number: u64, key: u8, calls: Vec<Call> },
+    CheckDatabases,
     Write { group: usize, salt: u64, ballast_bytes: u32 },
     Read { group: usize, salt: u64 },
     Inspect { group: usize },
@@ -45,10 +51,15 @@ pub(super) enum Request {
 }
 
 impl Request {
-    pub(super) fn send(self, net: SimNet, node: u8) {
+    pub(super) fn send(&self, net: SimNet, node: u8) {
         SimEnv::RUNNING.tell(|| format!("to node {node}: {self:?}"));
-        net.post(node, encode(&self));
+        net.post(node, encode(self));
     }
+}
+
+/// Encodes a request or response.
+pub(super) fn encode(what: &impl Serialize) -> Bytes {
+    serde_json::to_vec(what).expect("messages are serializable").into()
 }
 
 /// State shared by a node's threads.
@@ -59,6 +70,8 @@ pub(super) struct Process {
     pub(super) node: Arc<Node<SimEnv>>,
     pub(super) transport: Arc<CheckedTransport>,
     pub(super) groups: Vec<LocalGroup>,
+    /// The databases of each group, if the workload has any.
+    pub(super) databases: Vec<Arc<Databases<SimEnv>>>,
     /// The threads to join before the node closes.
     sessions: RefCell<Vec<SimJoin>>,
     /// The number of sessions that are being spawned, which may already run although they are not listed yet.
@@ -78,25 +91,31 @@ pub(super) struct LocalGroup {
 
 /// Runs node `number` until it is closed or cannot continue.
 pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
-    let net = SimNet::new(number, shared.cluster.shape.nodes);
+    let net = shared.net(number);
     let process = match open(env, shared, number, net) {
         Ok(process) => Rc::new(process),
-        Err(error) => return shared.cluster.record_error(format!("opening node {number}"), &error),
+        Err(error) => return shared.record_error(format!("opening node {number}"), &error),
     };
     shared.with(|state| state.processes[usize::from(number)] = Rc::downgrade(&process));
-    shared.cluster.with(|state| state.counts.recoveries += 1);
+    shared.with(|state| state.counts.recoveries += 1);
     process.record(process.inspect_recovery());
 
     process.follow_placements();
-    let started = process.node.start(Vec::new(), || ());
-    process.record(started.map_err(|error| Error::io("start threads of", &disk(0), error)));
+    let has_databases = shared.has_databases;
+    let on_leader_change = move || {
+        if has_databases {
+            net.post(number, encode(&Request::CheckDatabases));
+        }
+    };
+    let started = process.node.start(process.databases.clone(), on_leader_change);
+    process.record(started.map_err(|error| Error::io("start threads of", &shared.dir(number), error)));
     process.serve(net);
 
     process.end_sessions();
     for group in shared.groups() {
         process.record(process.inspect(group));
     }
-    if shared.cluster.with(|state| state.is_over) {
+    if shared.with(|state| state.is_over) {
         // All nodes are closing, so none could take over leadership.
         internal::halt(&process.node);
     }
@@ -105,18 +124,20 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8) {
 }
 
 fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Process> {
-    let shape = shared.cluster.shape;
+    let shape = shared.shape;
     let memtable_bytes = shape.memtable_bytes;
     let options = Options { memtable_bytes, block_cache_bytes: 64 << 10, background_threads: 1, ..Options::default() };
     let config = NodeConfig {
         number: NodeId(number.into()),
-        nodes: if number <= INITIAL_NODES { INITIAL_NODES.into() } else { 0 },
-        lanes: if roll(shared.seed, "workers", 0).is_multiple_of(4) { 2 } else { 1 },
+        nodes: if number <= shared.initial_nodes { shared.initial_nodes.into() } else { 0 },
+        lanes: if shared.is_fixed() || roll(shared.seed, "workers", 0).is_multiple_of(4) { 2 } else { 1 },
         log_bytes: shape.log_bytes,
     };
-    let transport = Arc::new(CheckedTransport::new(env, &shared.cluster, net, &disk(0)));
+    let transport = Arc::new(CheckedTransport::new(shared, number));
     let throttled = Arc::new(ThrottledTransport { node: number, net, checker: transport.clone() });
-    let node = Arc::new(Node::open(env.clone(), &disk(0), options, shared.groups().len(), config, throttled)?);
+    let node =
+        Arc::new(Node::open(env.clone(), &shared.dir(number), options, shared.groups().len(), config, throttled)?);
+    let databases = if shared.has_databases { open_databases(&node)? } else { Vec::new() };
 
     let group = |group| LocalGroup {
         lock: Mutex::<SimEnv, _>::new(()),
@@ -133,6 +154,7 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Pr
         node,
         transport,
         groups,
+        databases,
         sessions: RefCell::default(),
         unlisted_sessions: Cell::new(0),
         is_closing: Cell::new(false),
@@ -142,9 +164,12 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, net: SimNet) -> Result<Pr
 impl Process {
     fn serve(self: &Rc<Self>, net: SimNet) {
         let mut delayed = Vec::new();
-        while !self.node.has_ended() && !self.shared.cluster.with(|state| state.is_over) {
+        while !self.node.has_ended() && !self.shared.with(|state| state.is_over) {
             let frame = net.wait(Some(POLL_INTERVAL));
             self.follow_placements();
+            if !self.node.is_new() {
+                self.shared.with(|state| state.intact.insert(self.number));
+            }
             for frame in self.shared.with(|state| state.slow_link.take_arrived(self.number)) {
                 // The slow link does not reorder frames.
                 delayed.clear();
@@ -152,7 +177,7 @@ impl Process {
             }
             let Some(frame) = frame else { continue };
 
-            if frame.from > self.shared.cluster.shape.nodes {
+            if frame.from == self.number || frame.from > self.shared.shape.nodes {
                 match serde_json::from_slice(&frame.bytes).expect("clients send valid frames") {
                     Request::Close => return,
                     request => self.spawn(move |process| process.execute(request)),
@@ -203,7 +228,7 @@ impl Process {
 
     fn record(&self, outcome: Result<()>) {
         if let Err(error) = outcome {
-            self.shared.cluster.record_error(format!("node {}", self.number), &error);
+            self.shared.record_error(format!("node {}", self.number), &error);
         }
     }
 
@@ -244,6 +269,8 @@ impl Process {
 
     fn execute(&self, request: Request) -> Result<()> {
         match request {
+            Request::Batch { client, number, key, calls } => self.answer(client, number, key, &calls),
+            Request::CheckDatabases => self.check_databases()?,
             Request::Write { group, salt, ballast_bytes } => {
                 self.as_leader(group, &|lead| self.write(group, lead, salt, ballast_bytes))?;
             }
@@ -274,32 +301,42 @@ impl Process {
         Ok(())
     }
 
-    /// If this node leads, runs `work` and requests confirmation of the version that it returns.
-    fn as_leader(&self, group: usize, work: &dyn Fn(LeaderTerm) -> Result<Version>) -> Result<()> {
-        let Some((lead, pin)) = self.node.pin_lead(group) else { return Ok(()) };
+    /// If this node leads, starts a request. The second value delays leadership transfers until it is dropped.
+    pub(super) fn admit(&self, group: usize) -> Option<(Confirmed, impl Send + use<>)> {
+        let (lead, pin) = self.node.pin_lead(group)?;
         enforce("two-leaders", self.shared.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
-        let arrived = self.shared.cluster.acknowledged.tick();
+        let arrived = self.shared.acknowledged.tick();
         let committed = self.shared.group(group, |group| group.versions.committed());
         let members = self.node.members(group);
         let settled = self.node.settled(group).then_some(self.groups[group].revision.get());
+        Some((Confirmed { group, lead, version: committed, write: None, arrived, committed, members, settled }, pin))
+    }
 
+    /// Asks a quorum to confirm `request`, checks the confirmation, and passes the outcome to `then`.
+    pub(super) fn confirm(&self, request: Confirmed, then: impl FnOnce(Confirmation) + Send + 'static) {
+        let Confirmed { group, lead, .. } = request;
+        // The callback must be `Send`, so it reaches the checkers as an event.
+        let on_confirmed = move |outcome| {
+            if outcome == Confirmation::Reached {
+                SimEnv::RUNNING.observe(&request);
+            }
+            then(outcome);
+        };
+        self.node.ask(group, lead, Box::new(on_confirmed));
+    }
+
+    /// If this node leads, runs `work` and requests confirmation of the version that it returns.
+    fn as_leader(&self, group: usize, work: &dyn Fn(LeaderTerm) -> Result<Version>) -> Result<()> {
+        let Some((mut request, pin)) = self.admit(group) else { return Ok(()) };
         let guard = self.groups[group].lock.lock();
-        let version = match work(lead) {
+        request.version = match work(request.lead) {
             Ok(version) => version,
-            Err(_) if !self.node.holds(group, lead) => return Ok(()),
+            Err(_) if !self.node.holds(group, request.lead) => return Ok(()),
             Err(error) => return Err(error),
         };
         drop(guard);
 
-        // The callback must be `Send`, so it reaches the checkers as an event.
-        let confirmed = Confirmed { group, lead, version, arrived, committed, members, settled };
-        let on_confirmed = move |outcome| {
-            drop(pin);
-            if outcome == Confirmation::Reached {
-                SimEnv::RUNNING.observe(&confirmed);
-            }
-        };
-        self.node.ask(group, lead, Box::new(on_confirmed));
+        self.confirm(request, move |_| drop(pin));
         Ok(())
     }
 

@@ -4,35 +4,54 @@ use super::observe::{ArmedCrash, Stage};
 use super::placement::Placement;
 use super::process::Process;
 use super::slow_link::SlowLink;
-use super::workload::{RaftOp, RaftWorkload};
-use crate::check::promise::Durable;
+use super::workload::{ClusterShape, Membership, RaftAction, RaftOp, RaftWorkload};
+use crate::check::confirmed::Acknowledged;
+use crate::check::errors::Complaint;
+use crate::check::linear::Operation;
+use crate::check::promise::{Durable, Lost};
 use crate::check::replicas::Replicas;
 use crate::check::versions::Versions;
-use crate::profile::cluster::shared::{self as cluster, disk};
-use crate::profile::cluster::workload::ClusterShape;
+use crate::profile::Counts;
 use crate::profile::engine::workload::End;
-use crate::profile::steps::{Segment, split};
+use crate::profile::steps::{Segment, Step, split};
+use crate::runtime::env::tell;
+use crate::runtime::net::SimNet;
 use crate::runtime::scheduler::NODES_MAX;
 use crate::{SimEnv, roll};
+use aidb::Error;
 use aidb::raft::format::State as LogState;
 use aidb::raft::{GroupId, Members};
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
-/// The nodes up to this one are the initial voters, and the others join.
-pub(super) const INITIAL_NODES: u8 = 3;
+/// The number of initial voters if the membership changes.
+const INITIAL_NODES: u8 = 3;
+/// The driver fiber's network address. Clients use the addresses above it.
+pub(super) const DRIVER_ADDRESS: u8 = 100;
 
 pub(super) struct Shared {
-    /// The checkers and counters of the whole profile. Its node count includes the spare node.
-    pub(super) cluster: Rc<cluster::Shared>,
+    /// Its node count includes the spare node.
+    pub(super) shape: ClusterShape,
+    pub(super) membership: Membership,
+    /// The nodes up to this one are the initial voters, and the others join.
+    pub(super) initial_nodes: u8,
     pub(super) segments: Vec<Segment<RaftOp, End>>,
-    has_spare_node: bool,
+    /// Whether the nodes open databases, which only batches of commands need.
+    pub(super) has_databases: bool,
     pub(super) seed: u64,
     /// The number of keys in each group.
     pub(super) keys: usize,
+    /// Tracks each node's Raft promises, including those on lost disks.
+    pub(super) promises: Arc<Lost>,
+    /// Tracks when each node last acknowledged a leader, and provides the run's logical clock.
+    pub(super) acknowledged: Arc<Acknowledged>,
     state: RefCell<State>,
 }
 
+#[derive(Default)]
 pub(super) struct State {
     pub(super) groups: Vec<Group>,
     /// The nodes that are in service.
@@ -48,13 +67,27 @@ pub(super) struct State {
     /// The default link connects no nodes.
     pub(super) slow_link: SlowLink,
     pub(super) crashes: Vec<(Stage, ArmedCrash)>,
+    pub(super) chunk_kills: u32,
     /// The process on each node. A fiber on another node must not hold one across an environment call.
     pub(super) processes: [Weak<Process>; NODES_MAX + 1],
+    /// The batches of commands on each key.
+    pub(super) histories: BTreeMap<u8, Vec<Operation>>,
+    pub(super) complaints: Vec<Complaint>,
+    pub(super) counts: Counts,
+    /// The nodes that have joined and are not recovering from a lost disk.
+    pub(super) intact: BTreeSet<u8>,
+    /// Set once the faults have stopped.
+    pub(super) is_healing: bool,
+    /// The nodes that are being kept down.
+    pub(super) dead: Vec<u8>,
+    /// Set at the end of the run, so that the nodes close and are no longer restarted.
+    pub(super) is_over: bool,
 }
 
 pub(super) struct Group {
     pub(super) placement: Placement,
     pub(super) versions: Versions,
+    replicas: Replicas,
     /// The index of the latest membership change that any replica has applied.
     pub(super) changed_at: u64,
     is_joint: bool,
@@ -75,31 +108,60 @@ impl Group {
 
 impl Shared {
     pub(super) fn new(workload: &RaftWorkload, seed: u64) -> Rc<Shared> {
-        let RaftWorkload { shape, has_spare_node, ref steps } = *workload;
-        let nodes = shape.nodes.clamp(INITIAL_NODES, NODES_MAX as u8 - 1);
-        let spare = has_spare_node.then_some(nodes + 1);
+        let RaftWorkload { shape, membership, ref steps } = *workload;
+        let (initial_nodes, nodes, spare) = match membership {
+            Membership::Fixed { .. } => (shape.nodes, shape.nodes, None),
+            Membership::Changing { has_spare_node } => {
+                let nodes = shape.nodes.clamp(INITIAL_NODES, NODES_MAX as u8 - 1);
+                (INITIAL_NODES, nodes, has_spare_node.then_some(nodes + 1))
+            }
+        };
+        let shape = ClusterShape { nodes: spare.unwrap_or(nodes), ..shape };
+
         let keys = [4, 12, 12, 12, 40, 40, 40, 200][roll(seed, "keys", 0) as usize % 8];
         let group = |_| Group {
-            placement: Placement::new((1..=INITIAL_NODES).collect()),
+            placement: Placement::new((1..=initial_nodes).collect()),
             versions: Versions::new(keys),
+            replicas: Replicas::default(),
             changed_at: 0,
             is_joint: false,
             without_copy: Vec::new(),
         };
+        let groups = (0..shape.groups).map(group).collect();
 
-        let state = State {
-            groups: (0..shape.groups).map(group).collect(),
-            nodes: (1..=nodes).collect(),
-            spare,
-            is_replacing: false,
-            lagging: None,
-            lags_at: None,
-            slow_link: SlowLink::default(),
-            crashes: Vec::new(),
-            processes: Default::default(),
-        };
-        let cluster = cluster::Shared::new(ClusterShape { nodes: spare.unwrap_or(nodes), ..shape }, seed);
-        Rc::new(Shared { cluster, segments: split(steps), has_spare_node, seed, keys, state: RefCell::new(state) })
+        let is_batch =
+            |step: &_| matches!(step, Step::Client { op: RaftOp { action: RaftAction::Batch { .. }, .. }, .. });
+        Rc::new(Shared {
+            shape,
+            membership,
+            initial_nodes,
+            segments: split(steps),
+            has_databases: matches!(membership, Membership::Fixed { .. }) || steps.iter().any(is_batch),
+            seed,
+            keys,
+            promises: Arc::new(Lost::new(shape.nodes.into(), shape.groups.into())),
+            acknowledged: Arc::new(Acknowledged::new(shape.nodes.into(), shape.groups.into())),
+            state: RefCell::new(State { groups, nodes: (1..=nodes).collect(), spare, ..State::default() }),
+        })
+    }
+
+    pub(super) fn is_fixed(&self) -> bool {
+        matches!(self.membership, Membership::Fixed { .. })
+    }
+
+    pub(super) fn net(&self, address: u8) -> SimNet {
+        SimNet::new(address, self.shape.nodes)
+    }
+
+    /// Returns a node's data directory, which changes whenever the node loses its disk.
+    pub(super) fn dir(&self, node: u8) -> PathBuf {
+        format!("/disk{}", self.acknowledged.disks_lost()[usize::from(node) - 1]).into()
+    }
+
+    /// Records an error, to be matched against the injected faults when the run ends.
+    pub(super) fn record_error(&self, what: String, error: &Error) {
+        tell(|| format!("{what}: {error}"));
+        self.with(|state| state.complaints.push(Complaint::new(what, error)));
     }
 
     pub(super) fn with<R>(&self, body: impl FnOnce(&mut State) -> R) -> R {
@@ -111,11 +173,11 @@ impl Shared {
     }
 
     pub(super) fn replicas<R>(&self, group: usize, body: impl FnOnce(&mut Replicas) -> R) -> R {
-        self.cluster.with(|state| body(state.replicas.entry(group).or_default()))
+        self.group(group, |group| body(&mut group.replicas))
     }
 
     pub(super) fn groups(&self) -> std::ops::Range<usize> {
-        0..self.cluster.shape.groups.into()
+        0..self.shape.groups.into()
     }
 
     pub(super) fn nodes(&self) -> Vec<u8> {
@@ -133,10 +195,11 @@ impl Shared {
         nodes
     }
 
-    /// Returns the only node that may discard the group's data. There is none if nodes are wiped, because the two
+    /// Returns the only node that may discard the group's data. There is none if disks are lost, because the two
     /// faults together could destroy the last copy.
     pub(super) fn discarding(&self, group: usize) -> Option<u8> {
-        (!self.has_spare_node).then_some(1 + group as u8 % INITIAL_NODES)
+        matches!(self.membership, Membership::Changing { has_spare_node: false })
+            .then_some(1 + group as u8 % INITIAL_NODES)
     }
 
     /// Returns the group's state in the part of a node's log that survives a power loss.
@@ -144,7 +207,7 @@ impl Shared {
         let read = |files: &[&[u8]]| Durable::read(files.iter().copied());
         let durable = match self.process(node) {
             Some(process) => process.transport.durable(),
-            None => SimEnv::RUNNING.durable_log_of(node, &disk(0).join("raft"), read),
+            None => SimEnv::RUNNING.durable_log_of(node, &self.dir(node).join("raft"), read),
         };
         durable.state(GroupId::at(group))
     }

@@ -8,12 +8,11 @@
 //! `raft_chunk_resent_early` and `raft_entries_resent_early`.
 
 use super::client::Client;
-use super::drive::{has_converged, heal, report_stuck};
 use super::process::Request;
-use super::shared::Shared;
+use super::recovery::{await_recovery, has_converged, report_stuck};
+use super::shared::{DRIVER_ADDRESS, Shared};
+use super::transport::CheckedTransport;
 use crate::base::chooser::Salted;
-use crate::profile::cluster::drive::DRIVER_ADDRESS;
-use crate::profile::cluster::process::CheckedTransport;
 use crate::runtime::net::SimNet;
 use crate::{SimEnv, roll};
 use aidb::env::{Env, Net, NodeId};
@@ -173,13 +172,13 @@ impl Net for ThrottledTransport {
     }
 }
 
-/// In some seeds, makes a follower need entries, a snapshot or a repair, and slows its link down.
+/// In some seeds with a tiny log, makes a follower need entries, a snapshot or a repair, and slows its link down.
 pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>) {
     let mut random = Salted::new(roll(shared.seed, "slow link", 0));
-    if !random.one_in(SEEDS_ONE_IN) {
+    if shared.is_fixed() || !random.one_in(SEEDS_ONE_IN) {
         return;
     }
-    let net = SimNet::new(DRIVER_ADDRESS, shared.cluster.shape.nodes);
+    let net = shared.net(DRIVER_ADDRESS);
     let (leader, follower) = stabilize(env, shared, net);
     let write = |salt, ballast_bytes| Request::Write { group: GROUP, salt, ballast_bytes }.send(net, leader);
     let generation = || shared.process(follower).map(|process| process.node.store(GROUP).generation());
@@ -240,7 +239,7 @@ fn stabilize(env: &SimEnv, shared: &Rc<Shared>, net: SimNet) -> (u8, u8) {
     }
     env.sleep(40 * TICK);
     shared.group(GROUP, |group| group.placement.set(&nodes, &[]));
-    heal(env, shared);
+    await_recovery(env, shared);
 
     for _ in 0..SPARE_TICKS {
         if shared.leaders(GROUP) == [nodes[0]] && has_converged(shared, GROUP) {

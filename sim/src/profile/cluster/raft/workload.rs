@@ -1,26 +1,62 @@
-//! The membership and snapshot workload as plain data.
+//! The Raft workload as plain data.
 
-use crate::profile::cluster::workload::ClusterShape;
+use crate::check::linear::Call;
 use crate::profile::engine::workload::End;
 use crate::profile::steps::Step;
 
+/// The sizes of a cluster and of its nodes.
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterShape {
+    pub(crate) nodes: u8,
+    pub(crate) groups: u8,
+    /// The size of each group's memtable.
+    pub(crate) memtable_bytes: usize,
+    /// Padding added to each write to make the log grow.
+    pub(crate) ballast_bytes: u32,
+    /// A node's log size limit, small enough that the log is truncated and a lagging node needs a snapshot.
+    pub(crate) log_bytes: u64,
+    /// The longest time that a crashed node stays down.
+    pub(crate) downtime_ms_max: u32,
+}
+
 pub(crate) struct RaftWorkload {
     pub(crate) shape: ClusterShape,
-    /// Whether a spare node exists, with which [`RaftAction::Wipe`] replaces another.
-    pub(crate) has_spare_node: bool,
-    /// The client determines a step's group, and the step ID seeds all other choices.
+    pub(crate) membership: Membership,
+    /// The client determines a step's group, and the step ID seeds the choices that the action does not name.
     pub(crate) steps: Vec<Step<RaftOp, End>>,
 }
 
-/// A delay followed by an action.
+/// Whether steps may reconfigure the groups, and the settings that depend on it.
 #[derive(Clone, Copy)]
+pub(crate) enum Membership {
+    /// Every node is a voter throughout.
+    Fixed {
+        /// The chance that a node starts with an empty disk, if all other nodes have their data.
+        new_disk_percent: u8,
+        /// How long clients wait for the reply to a batch.
+        timeout_ms: u32,
+    },
+    /// The first three nodes are the initial voters, and the others join.
+    Changing {
+        /// Whether a spare node exists, with which [`RaftAction::Wipe`] replaces another.
+        has_spare_node: bool,
+    },
+}
+
+/// A delay followed by an action.
+#[derive(Clone)]
 pub(crate) struct RaftOp {
     pub(crate) pause_ms: u32,
     pub(crate) action: RaftAction,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RaftAction {
+    /// Sends commands on one key to the leader, and waits for the replies. Keys belong to the groups round-robin.
+    Batch {
+        key: u8,
+        calls: Vec<Call>,
+    },
     /// Puts and deletes keys and ranges on every node that claims to lead.
     Write,
     /// Scans the data on those nodes, including pending writes.

@@ -1,8 +1,8 @@
-//! A client of the cluster: it finds the leader, sends its commands, and gets a reply or times out.
+//! [`CommandClient`]: finds a group's leader, sends it a batch of commands, and records the reply or a timeout.
 
-use super::process::{Request, Response, encode};
+use super::commands::Response;
+use super::process::Request;
 use super::shared::Shared;
-use super::workload::ClusterOp;
 use crate::SimEnv;
 use crate::check::linear::{Call, Operation};
 use crate::check::redis::reply::Reply;
@@ -13,40 +13,40 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// How long a client searches for the leader before it skips a step.
-const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before trying another node.
 const RETRY_DELAY: Duration = Duration::from_millis(40);
 
-pub(super) struct Client {
+pub(super) struct CommandClient {
     env: SimEnv,
     shared: Rc<Shared>,
+    address: u8,
     net: SimNet,
     /// The node to try next.
     node: u8,
 }
 
-impl Client {
-    pub(super) fn new(env: &SimEnv, shared: &Rc<Shared>, address: u8) -> Client {
-        let nodes = shared.shape.nodes;
-        let net = SimNet::new(address, nodes);
-        let node = 1 + address % nodes;
-        Client { env: env.clone(), shared: shared.clone(), net, node }
+impl CommandClient {
+    pub(super) fn new(env: &SimEnv, shared: &Rc<Shared>, address: u8) -> CommandClient {
+        let node = 1 + address % shared.shape.nodes;
+        CommandClient { env: env.clone(), shared: shared.clone(), address, net: shared.net(address), node }
     }
 
-    /// Runs a step, waiting up to `timeout` for each reply.
-    pub(super) fn step(&mut self, id: StepId, op: &ClusterOp, timeout: Duration) {
-        self.env.sleep(Duration::from_millis(op.pause_ms.into()));
-        self.ask(id, op.key, &op.calls, LEADER_SEARCH_TIMEOUT, timeout);
+    fn try_next_node(&mut self) {
+        self.node = self.node % self.shared.shape.nodes + 1;
     }
 
     /// Sends `calls`, following redirects for up to `search`. Returns whether all of them are known to have executed.
     pub(super) fn ask(&mut self, step: StepId, key: u8, calls: &[Call], search: Duration, timeout: Duration) -> bool {
-        let called = self.shared.tick();
+        let called = self.shared.acknowledged.tick();
         let deadline = self.env.now().after(search);
         while !deadline.since(self.env.now()).is_zero() {
             let response = self.request(key, calls, timeout);
             if let Some(Response::Elsewhere(leader)) = response {
-                self.node = leader.map_or_else(|| self.shared.next_node(self.node), |leader| leader as u8);
+                match leader {
+                    Some(leader) => self.node = leader as u8,
+                    None => self.try_next_node(),
+                }
                 self.env.sleep(RETRY_DELAY);
                 continue;
             }
@@ -54,17 +54,14 @@ impl Client {
             let (executed, answer) = match response {
                 Some(Response::Done(replies)) => {
                     let (executed, replies) = drop_storage_errors(calls, &replies);
-                    (executed, Some((self.shared.tick(), replies)))
+                    (executed, Some((self.shared.acknowledged.tick(), replies)))
                 }
                 _ => (calls.to_vec(), None),
             };
             let is_done = answer.is_some() && executed == calls;
             self.env.tell(|| format!("step {step}: {executed:?} on key {key}: {answer:?}"));
             let operation = Operation { step, calls: executed, called, answer };
-            self.shared.with(|state| {
-                state.counts.operations += 1;
-                state.histories.entry(key).or_default().push(operation);
-            });
+            self.shared.with(|state| state.histories.entry(key).or_default().push(operation));
             return is_done;
         }
         false
@@ -72,14 +69,14 @@ impl Client {
 
     /// Sends a request to the current node. Returns `None` on timeout.
     fn request(&mut self, key: u8, calls: &[Call], timeout: Duration) -> Option<Response> {
-        let request_id = self.shared.tick();
-        let request = Request::Batch { number: request_id, key, calls: calls.to_vec() };
-        self.net.post(self.node, encode(&request));
+        let request_id = self.shared.acknowledged.tick();
+        Request::Batch { client: self.address, number: request_id, key, calls: calls.to_vec() }
+            .send(self.net, self.node);
         let deadline = self.env.now().after(timeout);
         loop {
             let remaining = deadline.since(self.env.now());
             let Some(frame) = self.net.wait(Some(remaining)) else {
-                self.node = self.shared.next_node(self.node);
+                self.try_next_node();
                 return None;
             };
             let (number, response): (u64, Response) =
