@@ -65,7 +65,7 @@ impl MapContext {
     #[inline]
     pub(crate) fn prepare<V, C>(&self, value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<PreparedValue> {
         let bytes = encode_value(&self.name, value)?;
-        let new_parts = self.shape.as_ref().and_then(|guard| guard.unrecorded(&bytes)).map(Box::new);
+        let new_parts = self.shape.as_ref().map_or(Ok(None), |guard| guard.unrecorded(&bytes))?.map(Box::new);
         Ok(PreparedValue { bytes, new_parts })
     }
 

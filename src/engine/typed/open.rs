@@ -265,7 +265,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
     /// Records any part of its type that `value`, which a job is about to write, is the first to use.
     pub(super) fn record_shape(&self, guard: Option<&ShapeGuard>, value: &[u8], written: Rows<'_>) -> Result<()> {
         let Some(guard) = guard else { return Ok(()) };
-        let Some(parts) = guard.unrecorded(value) else { return Ok(()) };
+        let Some(parts) = guard.unrecorded(value)? else { return Ok(()) };
         record_parts(guard, &parts, self.rows, written, &MapHandles::default())
     }
 

@@ -1,9 +1,9 @@
 //! [`ShapeGraph`]: the parts of a type that values have used, and how to read a value by them alone.
 
 use super::encoding::{Encoding, FieldKind};
+use smallvec::SmallVec;
 use std::borrow::Cow;
 
-const DEPTH_MAX: usize = 512;
 const VARINT_BYTES_MAX: usize = 19;
 
 pub(super) type Name = Cow<'static, str>;
@@ -107,16 +107,42 @@ impl ShapeGraph {
         (encodings, walked)
     }
 
-    /// Returns what follows `fields` in `input`.
-    #[cfg(feature = "postcard")]
-    pub(super) fn skip<'v>(&self, fields: &[Field], input: &'v [u8]) -> Option<&'v [u8]> {
-        Walker { groups: &self.groups, visit: |_, _| {} }.repeat(1, fields, input, 0).ok()
-    }
-
     /// Passes `visit` each field's encoding, and the number of bytes from its start to the end.
     fn walk(&self, input: &[u8], visit: impl FnMut(usize, Encoding)) -> Result<(), Miss> {
-        let mut walker = Walker { groups: &self.groups, visit };
-        if walker.repeat(1, self.groups[0].fields(0)?, input, 0)?.is_empty() { Ok(()) } else { Err(Miss::Invalid) }
+        if self.skip(self.groups[0].fields(0)?, input, visit)?.is_empty() { Ok(()) } else { Err(Miss::Invalid) }
+    }
+
+    /// Reads `fields` from `input`, and returns the rest. It does not recurse, so a value can have any depth.
+    pub(super) fn skip<'v>(
+        &self,
+        fields: &[Field],
+        mut input: &'v [u8],
+        mut visit: impl FnMut(usize, Encoding),
+    ) -> Result<&'v [u8], Miss> {
+        // The fields that are left of the current element, those of each element, and how many more elements follow.
+        let (mut remaining, mut element, mut repeats) = (fields, fields, 0);
+        let mut outer = SmallVec::<[_; 8]>::new();
+        loop {
+            while let Some(field) = remaining.split_off_first() {
+                let len = input.len();
+                let (count, variant) = field.read(&mut input)?;
+                visit(len, field.kind.encoding());
+                if count == 0 {
+                    continue;
+                }
+                match self.groups[field.content].fields(variant)? {
+                    [] => {}
+                    [Field { kind: FieldKind::U8, .. }] if count > 1 => skip_bytes(&mut input, count)?,
+                    content => {
+                        outer.push((remaining, element, repeats));
+                        (remaining, element, repeats) = (content, content, count - 1);
+                    }
+                }
+            }
+            let next = if repeats > 0 { Some((element, element, repeats - 1)) } else { outer.pop() };
+            let Some(next) = next else { return Ok(input) };
+            (remaining, element, repeats) = next;
+        }
     }
 }
 
@@ -142,61 +168,33 @@ impl Group {
     }
 }
 
-struct Walker<'a, F> {
-    groups: &'a [Group],
-    visit: F,
-}
-
-impl<F: FnMut(usize, Encoding)> Walker<'_, F> {
-    /// Reads `fields` from `input` `count` times, and returns the rest.
-    fn repeat<'v>(
-        &mut self,
-        count: usize,
-        fields: &[Field],
-        mut input: &'v [u8],
-        depth: usize,
-    ) -> Result<&'v [u8], Miss> {
-        match fields {
-            _ if depth > DEPTH_MAX => return Err(Miss::Unknown),
-            [] => return Ok(input),
-            [Field { kind: FieldKind::U8, .. }] if count > 1 => return skip(input, count),
-            _ => {}
-        }
-        for _ in 0..count {
-            for field in fields {
-                input = self.field(*field, input, depth)?;
-            }
-        }
-        Ok(input)
-    }
-
+impl Field {
+    /// Reads the field without its content. Returns how often that follows, and its variant.
     #[inline(always)]
-    fn field<'v>(&mut self, field: Field, input: &'v [u8], depth: usize) -> Result<&'v [u8], Miss> {
-        let [first, rest @ ..] = input else { return Err(Miss::EndsEarly) };
-        (self.visit)(input.len(), field.kind.encoding());
-        let (number, rest) = match field.kind {
-            FieldKind::Bool | FieldKind::U8 | FieldKind::I8 => return Ok(rest),
-            FieldKind::F32 => return skip(input, 4),
-            FieldKind::F64 => return skip(input, 8),
+    fn read(self, input: &mut &[u8]) -> Result<(usize, u32), Miss> {
+        let [first, rest @ ..] = *input else { return Err(Miss::EndsEarly) };
+        let number;
+        (number, *input) = match self.kind {
+            FieldKind::F32 => return skip_bytes(input, 4).map(|()| (0, 0)),
+            FieldKind::F64 => return skip_bytes(input, 8).map(|()| (0, 0)),
+            FieldKind::Bool | FieldKind::U8 | FieldKind::I8 => (0, rest),
             _ if *first < 0x80 => (usize::from(*first), rest),
             _ => varint(input)?,
         };
 
-        let (count, variant) = match field.kind {
-            _ if field.content == 0 => return Ok(rest),
-            FieldKind::Char | FieldKind::String => return skip(rest, number),
-            FieldKind::Enum => (1, u32::try_from(number).map_err(|_| Miss::Invalid)?),
-            _ if number == 0 => return Ok(rest),
-            FieldKind::Option if number > 1 => return Err(Miss::Invalid),
-            _ => (number, 0),
-        };
-        self.repeat(count, self.groups[field.content].fields(variant)?, rest, depth + 1)
+        match self.kind {
+            _ if self.content == 0 => Ok((0, 0)),
+            FieldKind::Char | FieldKind::String => skip_bytes(input, number).map(|()| (0, 0)),
+            FieldKind::Enum => Ok((1, u32::try_from(number).map_err(|_| Miss::Invalid)?)),
+            FieldKind::Option if number > 1 => Err(Miss::Invalid),
+            _ => Ok((number, 0)),
+        }
     }
 }
 
 #[inline]
-fn skip(input: &[u8], len: usize) -> Result<&[u8], Miss> {
-    input.get(len..).ok_or(Miss::Invalid)
+fn skip_bytes(input: &mut &[u8], len: usize) -> Result<(), Miss> {
+    input.split_off(..len).map(drop).ok_or(Miss::Invalid)
 }
 
 /// Only lengths and tags are of interest, so the high bits of a wider number are lost.

@@ -6,9 +6,9 @@
 use super::encoding::Encoding;
 use super::graph::{Miss, ShapeGraph};
 use super::merge::Merge;
-use super::{Shape, Trace};
+use super::{DEPTH_MAX, Shape, Trace, TraceLimits};
 use crate::base::panics::catch_panic;
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{RwLock, StdEnv};
 use crate::lsm::{DbIterator, Entry};
 use std::sync::Arc;
@@ -208,7 +208,7 @@ impl ShapeGuard {
             return Ok(!survey.checked.is_complete());
         }
 
-        let Trace { parts, is_decoded, is_stopped } = self.trace_row(row, survey.guide.as_ref());
+        let Trace { parts, is_decoded, is_stopped, .. } = self.trace_row(row, survey.guide.as_ref());
         survey.stopped_rows += usize::from(is_stopped);
         survey.is_partial |= !is_decoded;
         let checked = survey.checked.union(&parts);
@@ -224,17 +224,28 @@ impl ShapeGuard {
         Ok(!survey.checked.is_complete() && survey.stopped_rows < STOPPED_ROWS_MAX)
     }
 
-    fn trace(&self, value: &[u8], guide: Option<&ShapeGraph>) -> Trace {
+    fn trace(&self, value: &[u8], guide: Option<&ShapeGraph>) -> Result<Trace, String> {
         let keep = |kept| (kept < KEPT_BYTES_MAX).then(|| kept + value.len().max(1 << 10));
         if self.shape.keeps_copies && self.kept_bytes.fetch_update(Relaxed, Relaxed, keep).is_err() {
-            return Trace::default();
+            return Ok(Trace::default());
         }
-        (self.shape.trace)(value, guide)
+        let trace = (self.shape.trace)(value, TraceLimits { guide, depth_max: DEPTH_MAX });
+        // The levels of a recursive type are alike, so the deep ones seldom add anything.
+        if trace.is_too_deep && trace.is_decoded && !self.state.read().checked.union(&trace.parts).covers(value) {
+            return self.shape.trace_deep(value).map_err(|cause| {
+                format!(
+                    "cannot check the shape of a value of map {:?} with more than {DEPTH_MAX} levels: {cause}",
+                    self.map
+                )
+            });
+        }
+        Ok(trace)
     }
 
     /// The application has not asked for this row, so a panic only means that it does not decode.
     fn trace_row(&self, row: &Entry, guide: Option<&ShapeGraph>) -> Trace {
-        catch_panic("a `Deserialize` implementation", || self.trace(&row.value, guide)).unwrap_or_default()
+        catch_panic("a `Deserialize` implementation", || self.trace(&row.value, guide).unwrap_or_default())
+            .unwrap_or_default()
     }
 
     /// Fails with the difference if the type would take the stored `value` for something else.
@@ -248,7 +259,8 @@ impl ShapeGuard {
 
     #[cold]
     fn check_new_read(&self, value: &[u8]) -> Result<Result<(), String>> {
-        let Trace { parts, is_decoded: true, .. } = self.trace(value, None) else { return Ok(Ok(())) };
+        let trace = self.trace(value, None).map_err(|message| Error::new(ErrorKind::Decode, message))?;
+        let Trace { parts, is_decoded: true, .. } = trace else { return Ok(Ok(())) };
         if !Merge::of(&self.state.read().checked, &parts).has_changed() {
             return Ok(Ok(()));
         }
@@ -273,21 +285,22 @@ impl ShapeGuard {
 
     /// Returns the parts of a new `value`, unless they are known to be recorded.
     #[inline]
-    pub(in crate::typed) fn unrecorded(&self, value: &[u8]) -> Option<ShapeGraph> {
-        if self.skips_writes.load(Acquire) { None } else { self.find_unrecorded(value) }
+    pub(in crate::typed) fn unrecorded(&self, value: &[u8]) -> Result<Option<ShapeGraph>> {
+        if self.skips_writes.load(Acquire) { Ok(None) } else { self.find_unrecorded(value) }
     }
 
-    fn find_unrecorded(&self, value: &[u8]) -> Option<ShapeGraph> {
+    fn find_unrecorded(&self, value: &[u8]) -> Result<Option<ShapeGraph>> {
         let state = self.state.read();
         if state.is_saved && !state.checked.may_vary() && state.checked.covers(value) {
-            return None;
+            return Ok(None);
         }
         drop(state);
 
         // Only `Unchecked` writes a value that does not decode.
-        let Trace { parts, is_decoded: true, .. } = self.trace(value, None) else { return None };
+        let trace = self.trace(value, None).map_err(|message| Error::new(ErrorKind::InvalidArgument, message))?;
+        let Trace { parts, is_decoded: true, .. } = trace else { return Ok(None) };
         let state = self.state.read();
-        (!state.is_saved || Merge::of(&state.checked, &parts).has_changed()).then_some(parts)
+        Ok((!state.is_saved || Merge::of(&state.checked, &parts).has_changed()).then_some(parts))
     }
 
     /// Adds `parts` to the record, passes that to `save` if it has changed, and tells the map's other `guards`.

@@ -38,14 +38,27 @@ pub use stored::StoredShapes;
 
 use std::any::TypeId;
 
+/// The depth to which values are traced on the caller's thread, because tracing needs more stack space than decoding.
+const DEPTH_MAX: usize = 128;
+/// The stack size for tracing a deeper value. Only the part that is used takes up memory.
+const STACK_BYTES_PER_LEVEL: usize = 32 << 10;
+
 /// Finds the structure of the values of one type. Applications cannot name it.
 #[derive(Debug)]
 pub struct Shape {
     id: fn() -> TypeId,
     /// True if tracing leaks each copy that it decodes, instead of dropping it.
     keeps_copies: bool,
-    /// Decodes a value. Given a guide, it enters only the types that this shows to be derived.
-    trace: fn(&[u8], Option<&ShapeGraph>) -> Trace,
+    /// Decodes a value.
+    trace: fn(&[u8], TraceLimits<'_>) -> Trace,
+}
+
+#[cfg_attr(not(feature = "postcard"), expect(dead_code))]
+struct TraceLimits<'a> {
+    /// If present, only the types that it shows to be derived are entered.
+    guide: Option<&'a ShapeGraph>,
+    /// Options, lists and enums inside more than this many others are not traced.
+    depth_max: usize,
 }
 
 #[derive(Default)]
@@ -55,4 +68,25 @@ struct Trace {
     is_decoded: bool,
     /// True if the guide has kept it out of a part.
     is_stopped: bool,
+    /// True if the depth limit has left out a part.
+    is_too_deep: bool,
+}
+
+impl Shape {
+    /// Traces a value to any depth, on a thread with a stack of the size that this needs.
+    fn trace_deep(&self, value: &[u8]) -> Result<Trace, String> {
+        // Each level takes up at least one byte.
+        let mut depth_max = value.len().clamp(1 << 10, 1 << 13);
+        loop {
+            let thread = std::thread::Builder::new().name("aidb-shape".into());
+            let thread = thread.stack_size(depth_max.saturating_mul(STACK_BYTES_PER_LEVEL));
+            let trace = || (self.trace)(value, TraceLimits { guide: None, depth_max });
+            match std::thread::scope(|scope| thread.spawn_scoped(scope, trace).map(|thread| thread.join())) {
+                Ok(Ok(trace)) if trace.is_too_deep => depth_max = depth_max.saturating_mul(4),
+                Ok(Ok(trace)) if trace.is_decoded => return Ok(trace),
+                Ok(_) => return Err("it does not decode on another thread".into()),
+                Err(cause) => return Err(format!("cannot start a thread for it: {cause}")),
+            }
+        }
+    }
 }

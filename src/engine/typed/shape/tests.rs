@@ -1,6 +1,6 @@
 //! Which changes of a `Postcard` type open a map, and which are refused.
 
-use super::{SAMPLE_ROWS, Shape, ShapeGraph, StoredShapes};
+use super::{DEPTH_MAX, SAMPLE_ROWS, Shape, ShapeGraph, StoredShapes, TraceLimits};
 use crate::{DB, ErrorKind, Index, MapDef, Postcard, Result, Unchecked, WriteBatch};
 use proptest::prelude::*;
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
@@ -102,7 +102,7 @@ fn open() -> DB {
 }
 
 fn trace<V: DeserializeOwned>(value: &[u8]) -> (ShapeGraph, bool) {
-    let trace = (Shape::of::<V>().trace)(value, None);
+    let trace = (Shape::of::<V>().trace)(value, TraceLimits { guide: None, depth_max: DEPTH_MAX });
     (trace.parts, trace.is_decoded)
 }
 
@@ -337,6 +337,24 @@ fn tracing_a_deep_value_stops_at_a_fixed_depth() {
         let (parts, is_decoded) = trace::<Chain>(&value);
         assert!(is_decoded && parts.groups[1].layouts.len() == layouts, "{parts:?}");
     }
+}
+
+#[test]
+fn a_part_that_only_deep_levels_use_is_checked() {
+    serde_types! { enum Chain<T> { Link(Box<Chain<T>>), End(T) } }
+    for depth in [200, 600] {
+        let chain = (0..depth).fold(Chain::End(1000u64), |chain, _| Chain::Link(chain.into()));
+        for result in reopen::<_, Chain<u64>>(&chain) {
+            result.unwrap();
+        }
+        for error in reopen::<_, Chain<i64>>(&chain).map(Result::unwrap_err) {
+            assert!(error.to_string().contains("has i64 in place of u64"), "{error}");
+        }
+    }
+
+    let value = [vec![0; 20_000], vec![1, 7]].concat();
+    let parts = Shape::of::<Chain<u64>>().trace_deep(&value).unwrap().parts;
+    assert!(parts.is_complete() && parts.covers(&value));
 }
 
 #[test]

@@ -6,7 +6,7 @@
 
 use super::encoding::FieldKind;
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
-use super::{Shape, Trace};
+use super::{Shape, Trace, TraceLimits};
 use crate::base::coding::Decoder;
 use crate::env::{Mutex, StdEnv};
 use crate::typed::trace::known_types;
@@ -18,9 +18,6 @@ use serde::de::DeserializeOwned;
 use std::any::TypeId;
 use std::mem::needs_drop;
 
-/// Options, lists and enums inside more than this many others are not traced, because tracing needs extra stack space.
-const DEPTH_MAX: usize = 128;
-
 /// The copies that must never be dropped. They stay reachable, so that a leak detector does not report them.
 static KEPT_COPIES: Mutex<StdEnv, Vec<usize>> = Mutex::<StdEnv, _>::new(Vec::new());
 
@@ -30,7 +27,9 @@ impl Shape {
             &Shape {
                 id: typeid::of::<V>,
                 keeps_copies: false,
-                trace: |value, guide| trace(value, guide, false, |input, tracer| decode::<V>(input, tracer).map(drop)),
+                trace: |value, limits| {
+                    trace(value, limits, false, |input, tracer| decode::<V>(input, tracer).map(drop))
+                },
             }
         }
     }
@@ -45,8 +44,8 @@ impl Shape {
             &Shape {
                 id: typeid::of::<V>,
                 keeps_copies: needs_drop::<V>(),
-                trace: |value, guide| {
-                    trace(value, guide, needs_drop::<V>(), |input, tracer| {
+                trace: |value, limits| {
+                    trace(value, limits, needs_drop::<V>(), |input, tracer| {
                         decode::<V>(input, tracer).map(if needs_drop::<V>() { keep } else { drop })
                     })
                 },
@@ -55,7 +54,8 @@ impl Shape {
     }
 }
 
-fn trace(value: &[u8], guide: Option<&ShapeGraph>, keeps_copies: bool, decode: Decode<()>) -> Trace {
+fn trace(value: &[u8], limits: TraceLimits<'_>, keeps_copies: bool, decode: Decode<()>) -> Trace {
+    let TraceLimits { guide, depth_max } = limits;
     let input = Input::new(value);
     let mut skipped = Vec::new();
     loop {
@@ -68,13 +68,15 @@ fn trace(value: &[u8], guide: Option<&ShapeGraph>, keeps_copies: bool, decode: D
             depth: 0,
             varying: Vec::new(),
             guide,
+            depth_max,
+            is_too_deep: false,
             keeps_copies,
             skipped: &skipped,
             failed_field: None,
             is_stopped: !skipped.is_empty(),
         };
         let (decoded, builder) = input.observe(decode, || Tracer { may_skip: guide.is_some(), ..Tracer::new(new()) });
-        let Builder { graph: mut parts, varying, failed_field, is_stopped, .. } = builder;
+        let Builder { graph: mut parts, varying, failed_field, is_stopped, is_too_deep, .. } = builder;
 
         parts.groups[0].layouts_max = 1;
         for group in varying {
@@ -83,7 +85,7 @@ fn trace(value: &[u8], guide: Option<&ShapeGraph>, keeps_copies: bool, decode: D
         let may_go_on = is_stopped && guide.is_some_and(|guide| !guide.conflicts_with(&parts));
         match failed_field.filter(|field| may_go_on && !skipped.contains(field)) {
             Some(field) => skipped.push(field),
-            None => return Trace { parts, is_decoded: decoded.is_ok(), is_stopped },
+            None => return Trace { parts, is_decoded: decoded.is_ok(), is_stopped, is_too_deep },
         }
     }
 }
@@ -104,6 +106,8 @@ struct Builder<'a> {
     /// The groups in which application code has chosen what to read after seeing data.
     varying: Vec<usize>,
     guide: Option<&'a ShapeGraph>,
+    depth_max: usize,
+    is_too_deep: bool,
     keeps_copies: bool,
     /// The fields in which earlier passes have ended.
     skipped: &'a [FieldId],
@@ -261,7 +265,7 @@ impl Builder<'_> {
         let end = ends.next().filter(|end| ends.all(|other| other == *end))?;
         let fields = known_fields(guide).get(start..=end)?.split_last()?.1;
 
-        let rest = self.guide?.skip(fields, &self.input.bytes[self.input.offset.get()..])?;
+        let rest = self.guide?.skip(fields, &self.input.bytes[self.input.offset.get()..], |_, _| {}).ok()?;
         self.input.offset.set(self.input.bytes.len() - rest.len());
         let unknown = self.graph.groups.len();
         self.graph.groups.push(Group::default());
@@ -336,7 +340,9 @@ impl ReadObserver for Builder<'_> {
         }
         // With a guide, the parts inside must get the chance to stop.
         let may_stop = self.guide.is_some() && self.parts.last().is_some_and(|part| !part.is_in_application_code);
-        content == 0 || self.depth <= DEPTH_MAX || may_stop
+        let is_traced = content == 0 || self.depth <= self.depth_max || may_stop;
+        self.is_too_deep |= !is_traced;
+        is_traced
     }
 
     fn leave(&mut self, is_ok: bool) {
@@ -372,7 +378,7 @@ impl ReadObserver for Builder<'_> {
         // A later stop would drop this part.
         let must_be_kept = self.keeps_copies && self.parts.len() > 1;
         let is_handwritten = guide.application_types.iter().any(|name| name == part.short_type_name());
-        let stops = self.depth > DEPTH_MAX || must_be_kept || is_handwritten || !self.has_members_in_guide();
+        let stops = self.depth > self.depth_max || must_be_kept || is_handwritten || !self.has_members_in_guide();
         self.is_stopped |= stops;
         stops
     }
