@@ -4,6 +4,9 @@ use super::encoding::{Encoding, FieldKind};
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
+/// The limits of the search in [`ShapeGraph::may_cover`].
+const DEPTH_MAX: usize = 128;
+const STEPS_PER_BYTE_MAX: usize = 256;
 const VARINT_BYTES_MAX: usize = 19;
 
 pub(super) type Name = Cow<'static, str>;
@@ -100,6 +103,55 @@ impl ShapeGraph {
         self.walk(value, |_, _| {}).is_ok()
     }
 
+    /// Like [`covers`](Self::covers), but allows a short value, and any choice between several layouts.
+    pub(super) fn may_cover(&self, value: &[u8]) -> bool {
+        let mut steps = STEPS_PER_BYTE_MAX.saturating_mul(value.len() + 1);
+        match self.walk(value, |_, _| {}) {
+            Err(Miss::Unknown) => {
+                self.rests(0, 0, &[value], 0, &mut steps).is_none_or(|rests| rests.contains(&&[][..]))
+            }
+            walked => walked != Err(Miss::Invalid),
+        }
+    }
+
+    /// Returns what can be left of `inputs` after a layout of `variant`, or `None` if a gap allows for anything.
+    fn rests<'v>(
+        &self,
+        group: usize,
+        variant: u32,
+        inputs: &[&'v [u8]],
+        depth: usize,
+        steps: &mut usize,
+    ) -> Option<Vec<&'v [u8]>> {
+        let mut all = Vec::new();
+        if inputs.is_empty() || depth > DEPTH_MAX || *steps == 0 {
+            return Some(all);
+        }
+        *steps -= 1;
+
+        let group = &self.groups[group];
+        for layout in &group.layouts[group.layouts_of(variant)] {
+            let mut rests = inputs.to_vec();
+            for field in layout.known_fields() {
+                for mut input in std::mem::take(&mut rests) {
+                    let Ok((count, variant)) = field.read(&mut input) else { continue };
+                    let mut inner = vec![input];
+                    for _ in 0..count.min(input.len() + 1) {
+                        inner = self.rests(field.content, variant, &inner, depth + 1, steps)?;
+                    }
+                    rests.extend(inner);
+                }
+            }
+            if layout.gap.is_some() && !rests.is_empty() {
+                return None;
+            }
+            all.extend(rests);
+        }
+        all.sort_unstable_by_key(|rest| rest.len());
+        all.dedup_by_key(|rest| rest.len());
+        Some(all)
+    }
+
     /// Returns the encoding that starts at each offset of `value`, as far as the graph describes it.
     pub(super) fn encodings(&self, value: &[u8]) -> (Vec<Encoding>, Result<(), Miss>) {
         let mut encodings = vec![Encoding::Byte; value.len()];
@@ -165,6 +217,13 @@ impl Group {
     #[inline]
     fn fields(&self, variant: u32) -> Result<&[Field], Miss> {
         self.layout(variant).filter(|layout| layout.gap.is_none()).map(|layout| &*layout.fields).ok_or(Miss::Unknown)
+    }
+}
+
+impl Layout {
+    /// Returns the fields whose positions are known.
+    pub(super) fn known_fields(&self) -> &[Field] {
+        self.fields.get(..self.gap.unwrap_or(usize::MAX)).unwrap_or(&self.fields)
     }
 }
 

@@ -12,8 +12,8 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{RwLock, StdEnv};
 use crate::lsm::{DbIterator, Entry};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 
 /// A sample has this many rows from each end of the map, unless they have more data than the limit below.
 pub(in crate::typed) const SAMPLE_ROWS: u64 = 256;
@@ -21,7 +21,8 @@ const SAMPLE_BYTES_MAX: usize = 1 << 20;
 /// A row that cannot be decoded without application code takes several passes, so the sample ends after a few.
 const STOPPED_ROWS_MAX: usize = 8;
 
-/// A guard that may not drop its copies stops tracing once it has kept this much, with each copy counted as at least 1 KiB.
+/// A guard that may not drop its copies decodes only values with new parts once it has kept this much. Each copy counts
+/// as at least 1 KiB.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
 /// Starts a scan of the rows that the record describes.
@@ -50,7 +51,14 @@ pub(crate) struct ShapeGuard {
     skips_writes: AtomicBool,
     /// Set while the rows have yet to be recorded, because that would have run application code during `open`.
     is_pending: AtomicBool,
-    kept_bytes: AtomicUsize,
+    kept: RwLock<StdEnv, KeptCopies>,
+}
+
+#[derive(Default)]
+struct KeptCopies {
+    bytes: usize,
+    /// The parts that they use.
+    parts: ShapeGraph,
 }
 
 #[derive(Default)]
@@ -88,7 +96,7 @@ impl ShapeGuard {
             skips_reads: AtomicBool::new(false),
             skips_writes: AtomicBool::new(false),
             is_pending: AtomicBool::new(false),
-            kept_bytes: AtomicUsize::new(0),
+            kept: RwLock::<StdEnv, _>::default(),
         }
     }
 
@@ -224,11 +232,26 @@ impl ShapeGuard {
         Ok(!survey.checked.is_complete() && survey.stopped_rows < STOPPED_ROWS_MAX)
     }
 
+    /// Returns the parts that `value` uses, or more of them once the guard is out of copies.
     fn trace(&self, value: &[u8], guide: Option<&ShapeGraph>) -> Result<Trace, String> {
-        let keep = |kept| (kept < KEPT_BYTES_MAX).then(|| kept + value.len().max(1 << 10));
-        if self.shape.keeps_copies && self.kept_bytes.fetch_update(Relaxed, Relaxed, keep).is_err() {
-            return Ok(Trace::default());
+        if !self.shape.keeps_copies {
+            return self.decode(value, guide);
         }
+        let kept = self.kept.read();
+        if kept.bytes >= KEPT_BYTES_MAX && kept.parts.may_cover(value) {
+            return Ok(Trace { parts: kept.parts.clone(), is_decoded: true, ..Trace::default() });
+        }
+        drop(kept);
+
+        let trace = self.decode(value, guide)?;
+        if trace.is_decoded {
+            let mut kept = self.kept.write();
+            *kept = KeptCopies { bytes: kept.bytes + value.len().max(1 << 10), parts: kept.parts.union(&trace.parts) };
+        }
+        Ok(trace)
+    }
+
+    fn decode(&self, value: &[u8], guide: Option<&ShapeGraph>) -> Result<Trace, String> {
         let trace = (self.shape.trace)(value, TraceLimits { guide, depth_max: DEPTH_MAX });
         // The levels of a recursive type are alike, so the deep ones seldom add anything.
         if trace.is_too_deep && trace.is_decoded && !self.state.read().checked.union(&trace.parts).covers(value) {
@@ -291,7 +314,8 @@ impl ShapeGuard {
 
     fn find_unrecorded(&self, value: &[u8]) -> Result<Option<ShapeGraph>> {
         let state = self.state.read();
-        if state.is_saved && !state.checked.may_vary() && state.checked.covers(value) {
+        let trusts_walk = !state.checked.may_vary() || self.kept.read().bytes >= KEPT_BYTES_MAX;
+        if state.is_saved && trusts_walk && state.checked.covers(value) {
             return Ok(None);
         }
         drop(state);

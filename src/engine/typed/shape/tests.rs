@@ -330,6 +330,29 @@ fn an_unchecked_map_drops_no_copy() {
 }
 
 #[test]
+fn an_unchecked_map_records_new_parts_after_it_has_kept_many_copies() {
+    static DECODES: AtomicU32 = AtomicU32::new(0);
+    fn counted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tagged, D::Error> {
+        DECODES.fetch_add(1, Relaxed);
+        Tagged::deserialize(deserializer)
+    }
+    serde_types! { struct Varying(#[serde(deserialize_with = "counted")] Tagged); }
+    type Rows<T> = MapDef<'static, u8, (Vec<Varying>, Account<T>), Unchecked<Postcard>>;
+
+    let db = open();
+    let map = db.map(Rows::<u64>::new("map").version(1)).unwrap();
+    let row = |name: String, limit| (vec![Varying(Tagged(1)), Varying(Tagged(-1))], Account { name, limit });
+    map.put(&1, &row("a".repeat(5 << 20), None)).unwrap();
+    DECODES.store(0, Relaxed);
+    map.put(&1, &row("Ada".into(), None)).unwrap();
+    assert_eq!(DECODES.load(Relaxed), 0, "a value without new parts is not copied");
+
+    map.put(&2, &row("Bob".into(), Some(1000))).unwrap();
+    assert_misread(db.map(Rows::<i64>::new("map").version(1)).unwrap().get(&2), ErrorKind::Decode);
+    assert_eq!(map.get(&2).unwrap().unwrap().1.limit, Some(1000));
+}
+
+#[test]
 fn tracing_a_deep_value_stops_at_a_fixed_depth() {
     serde_types! { enum Chain { Link(Box<Chain>), End(u8) } }
     for (depth, layouts) in [(100, 2), (300, 1)] {
@@ -481,9 +504,10 @@ proptest! {
         let trace = trace::<Vec<Tree<Option<(i8, Role)>>>>;
         let ((graph, true), (parts, is_decoded)) = (trace(&first), trace(&second)) else { return Ok(()) };
         let stored = StoredShapes { graph: Some(graph.encode()), legacy: Vec::new() }.decode().unwrap().graph;
-        prop_assert!(stored.covers(&first));
+        prop_assert!(stored.covers(&first) && stored.may_cover(&first));
         if is_decoded {
             prop_assert_eq!(stored.covers(&second), !super::merge::Merge::of(&graph, &parts).adds_layouts);
+            prop_assert_eq!(stored.may_cover(&second), stored.covers(&second));
         }
     }
 

@@ -173,7 +173,7 @@ impl Builder<'_> {
         let guide_group = match self.layouts[..self.depth].last() {
             None => Some(0),
             Some((_, outer, guide)) => {
-                let field = outer.fields.len().checked_sub(1).and_then(|at| known_fields((*guide)?).get(at));
+                let field = outer.fields.len().checked_sub(1).and_then(|at| (*guide)?.known_fields().get(at));
                 field.map(|field| field.content).filter(|content| *content != 0)
             }
         };
@@ -251,7 +251,7 @@ impl Builder<'_> {
         let position = layout.fields.len();
         let outer = self.parts.iter().filter(|part| (part.depth, part.position) == (self.depth, position));
         let is_inner = |name: &str| !outer.clone().any(|part| part.names.contains(&name));
-        known_fields(guide).get(position).is_some_and(|field| {
+        guide.known_fields().get(position).is_some_and(|field| {
             field.kind == FieldKind::Enum || guide.names.iter().any(|(name, at)| *at == position && is_inner(name))
         })
     }
@@ -263,7 +263,7 @@ impl Builder<'_> {
         let mut ends =
             guide.names.iter().filter(|(name, at)| *at > start && next.contains(&&**name)).map(|name| name.1);
         let end = ends.next().filter(|end| ends.all(|other| other == *end))?;
-        let fields = known_fields(guide).get(start..=end)?.split_last()?.1;
+        let fields = guide.known_fields().get(start..=end)?.split_last()?.1;
 
         let rest = self.guide?.skip(fields, &self.input.bytes[self.input.offset.get()..], |_, _| {}).ok()?;
         self.input.offset.set(self.input.bytes.len() - rest.len());
@@ -273,11 +273,6 @@ impl Builder<'_> {
         self.layout().fields.extend(fields.iter().map(copy));
         Some(())
     }
-}
-
-/// Returns the fields whose positions are known.
-fn known_fields(layout: &Layout) -> &[Field] {
-    layout.fields.get(..layout.gap.unwrap_or(usize::MAX)).unwrap_or(&layout.fields)
 }
 
 impl ReadObserver for Builder<'_> {
