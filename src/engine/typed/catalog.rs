@@ -164,7 +164,7 @@ impl MapTypes {
 
         let recorded = load()?;
         let guard = ShapeGuard::new(&self.name, version, shape, self.is_strict()).reloading(Box::new(load));
-        guard.open(recorded, &|| Ok(rows.iter()), SAMPLE_ROWS as usize, false)?;
+        guard.open(recorded, &|| Ok(rows.iter()), &[], SAMPLE_ROWS as usize, false)?;
         Ok(Arc::new(guard))
     }
 }

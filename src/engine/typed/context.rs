@@ -28,6 +28,8 @@ pub(super) type RecordRows = dyn Fn() + Send + Sync + UnwindSafe + RefUnwindSafe
 pub(crate) struct PreparedValue {
     pub(crate) bytes: Vec<u8>,
     new_parts: Option<Box<ShapeGraph>>,
+    /// Tells other types that the value may still be written.
+    _write: Option<Arc<()>>,
 }
 
 impl PreparedValue {
@@ -50,30 +52,45 @@ impl MapContext {
         &self.name
     }
 
-    /// Encodes a value that is about to be written to `rows`.
+    /// Keep the result until the values that are encoded from now on are visible or abandoned.
+    #[inline]
+    pub(crate) fn begin_write(&self) -> Option<Arc<()>> {
+        self.shape.as_deref().map(ShapeGuard::begin_write)
+    }
+
+    /// Encodes a value that is about to be written to `rows`, after [`begin_write`](Self::begin_write).
     #[inline]
     pub(crate) fn encode<V, C, E: Env>(
         &self,
         rows: &Keyspace<E>,
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<Vec<u8>> {
-        let value = self.prepare(value)?;
+        let value = self.prepare_within(None, value)?;
         self.record_shape(rows, &value).map(|()| value.bytes)
     }
 
     /// Does the part of [`encode`](Self::encode) that runs application code and never blocks.
     #[inline]
     pub(crate) fn prepare<V, C>(&self, value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<PreparedValue> {
+        self.prepare_within(self.begin_write(), value)
+    }
+
+    #[inline]
+    fn prepare_within<V, C>(
+        &self,
+        write: Option<Arc<()>>,
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<PreparedValue> {
         let bytes = encode_value(&self.name, value)?;
         let new_parts = self.shape.as_ref().map_or(Ok(None), |guard| guard.unrecorded(&bytes))?.map(Box::new);
-        Ok(PreparedValue { bytes, new_parts })
+        Ok(PreparedValue { bytes, new_parts, _write: write })
     }
 
     /// Records any part of its type that `value` is the first to use.
     #[inline]
     pub(super) fn record_shape<E: Env>(&self, rows: &Keyspace<E>, value: &PreparedValue) -> Result<()> {
         let (Some(guard), Some(parts)) = (&self.shape, &value.new_parts) else { return Ok(()) };
-        record_parts(guard, parts, rows, &|| Ok(rows.iter()), &rows.lock_map_handles())
+        record_parts(guard, &value.bytes, parts, rows, &|| Ok(rows.iter()), &rows.lock_map_handles())
     }
 
     /// Fails if the value type would take the stored `value` for something else.
@@ -120,6 +137,7 @@ fn misread(map: &str, shown_key: &str, key: &[u8], difference: &str) -> Error {
 #[inline(never)]
 pub(super) fn record_parts<E: Env>(
     guard: &ShapeGuard,
+    value: &[u8],
     parts: &ShapeGraph,
     map: &Keyspace<E>,
     rows: Rows<'_>,
@@ -129,7 +147,7 @@ pub(super) fn record_parts<E: Env>(
     record_pending(map, handles);
     let recorded = read_shape(guard, map)?;
 
-    guard.record(parts, &recorded, rows, &Vec::from_iter(guards(handles)), &|graph| {
+    guard.record(value, parts, &recorded, rows, &Vec::from_iter(guards(handles)), &|graph| {
         planted!(map.engine().env(), "map_shape_not_extended" => if !recorded.graph.is_empty() { return Ok(()) });
         save_shape(guard, map, graph)
     })
@@ -140,7 +158,7 @@ pub(super) fn record_parts<E: Env>(
 pub(super) fn record_pending<E: Env>(map: &Keyspace<E>, handles: &MapHandles) {
     for guard in guards(handles).filter(|guard| guard.take_pending()) {
         // A type that is refused here fails at each row that it would misread.
-        let Ok(Some(graph)) = open_guard(&guard, map, &|| Ok(map.iter()), true) else { continue };
+        let Ok(Some(graph)) = open_guard(&guard, map, &|| Ok(map.iter()), handles, true) else { continue };
         for other in guards(handles) {
             other.reset(&graph);
         }
@@ -153,10 +171,17 @@ pub(super) fn open_guard<E: Env>(
     guard: &ShapeGuard,
     map: &Keyspace<E>,
     rows: Rows<'_>,
+    handles: &MapHandles,
     may_decode: bool,
 ) -> Result<Option<ShapeGraph>> {
     let recorded = read_shape(guard, map)?;
-    guard.open(recorded, rows, map.env().limit("map.sample_rows", SAMPLE_ROWS) as usize, may_decode)
+    guard.open(
+        recorded,
+        rows,
+        &Vec::from_iter(guards(handles)),
+        map.env().limit("map.sample_rows", SAMPLE_ROWS) as usize,
+        may_decode,
+    )
 }
 
 pub(super) fn read_shape<E: Env>(guard: &ShapeGuard, map: &Keyspace<E>) -> Result<RecordedShape> {

@@ -118,6 +118,7 @@ impl<E: Env> ReadOnly<E> {
 impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
+        let _write = self.context.begin_write();
         self.raw.put(KeyWriter::of(key), self.context.encode(&self.raw, value)?)
     }
 
@@ -128,6 +129,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
+        let _write = self.context.begin_write();
         self.raw.put_with_ttl(KeyWriter::of(key), self.context.encode(&self.raw, value)?, ttl)
     }
 
@@ -154,6 +156,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> Map<K, V, C, E> {
 
     /// Bulk-loads entries in strictly ascending key order, all or none; see [`Engine::ingest`].
     pub fn ingest(&self, entries: impl IntoIterator<Item = (impl EncodeKey<K>, V)>) -> Result<CommitInfo> {
+        let _write = self.context.begin_write();
         let encode = |(key, value)| Ok((KeyWriter::of(&key), self.context.encode::<V, C, E>(&self.raw, &value)?));
         self.raw.try_ingest(&mut entries.into_iter().map(encode))
     }

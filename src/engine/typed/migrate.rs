@@ -15,7 +15,7 @@ use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::{Error, ErrorKind, Result, logging};
 use crate::env::Env;
 use crate::lsm::ttl::format::EXPIRY_BYTES;
-use crate::lsm::{DbIterator, Durability, WriteBatch, WriteOptions};
+use crate::lsm::{DbIterator, Durability, MapHandles, WriteBatch, WriteOptions};
 use std::any::{TypeId, type_name};
 use std::sync::Arc;
 
@@ -145,7 +145,7 @@ impl<E: Env> LockedMap<'_, E> {
         };
         let old_guard = guard(&chain[0].values, from, false);
         if let Some(guard) = &old_guard {
-            open_guard(guard, self.rows, &|| self.rows_by_progress(false), true)?;
+            open_guard(guard, self.rows, &|| self.rows_by_progress(false), &MapHandles::default(), true)?;
         }
         self.guard = old_guard.map(Arc::new);
         let new_guard = guard(new_values, to, true);
@@ -168,7 +168,7 @@ impl<E: Env> LockedMap<'_, E> {
 
         let converted = || self.rows_by_progress(true);
         if let Some(guard) = &new_guard {
-            open_guard(guard, self.rows, &converted, true)?;
+            open_guard(guard, self.rows, &converted, &MapHandles::default(), true)?;
         }
         let mut last = self.run_job(self.rows, &new_values.codec, first, &mut |row, output| {
             let value = converter.convert(row.value)?;

@@ -249,7 +249,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
             // The rows belong to the type that has opened the map first.
             guard.postpone(recorded)
         } else {
-            open_guard(&guard, self.rows, &|| Ok(self.rows.iter()), may_decode)?
+            open_guard(&guard, self.rows, &|| Ok(self.rows.iter()), &self.handles, may_decode)?
         };
         if let Some(graph) = &changed {
             for other in guards(&self.handles) {
@@ -266,7 +266,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
     pub(super) fn record_shape(&self, guard: Option<&ShapeGuard>, value: &[u8], written: Rows<'_>) -> Result<()> {
         let Some(guard) = guard else { return Ok(()) };
         let Some(parts) = guard.unrecorded(value)? else { return Ok(()) };
-        record_parts(guard, &parts, self.rows, written, &MapHandles::default())
+        record_parts(guard, value, &parts, self.rows, written, &MapHandles::default())
     }
 
     /// Returns a batch that deletes the shape records of `version`, and drops the guards that rely on them.

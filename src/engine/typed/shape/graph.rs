@@ -86,6 +86,11 @@ impl ShapeGraph {
         self.groups.iter().any(|group| group.layouts_max == 0 && !group.layouts.is_empty())
     }
 
+    /// Returns true if the graph has one layout for whole values, and `value` follows it as far as it is known.
+    pub(super) fn resembles(&self, value: &[u8]) -> bool {
+        self.groups[0].layout(0).is_some() && matches!(self.walk(value, |_, _| {}), Ok(()) | Err(Miss::Unknown))
+    }
+
     pub(super) fn has_gaps(&self) -> bool {
         self.groups.iter().flat_map(|group| &group.layouts).any(|layout| layout.gap.is_some())
     }

@@ -12,8 +12,8 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{RwLock, StdEnv};
 use crate::lsm::{DbIterator, Entry};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Release, SeqCst};
+use std::sync::atomic::{AtomicBool, fence};
 
 /// A sample has this many rows from each end of the map, unless they have more data than the limit below.
 pub(in crate::typed) const SAMPLE_ROWS: u64 = 256;
@@ -52,6 +52,8 @@ pub(crate) struct ShapeGuard {
     /// Set while the rows have yet to be recorded, because that would have run application code during `open`.
     is_pending: AtomicBool,
     kept: RwLock<StdEnv, KeptCopies>,
+    /// Each write holds a clone until it has been committed or abandoned.
+    writes: Arc<()>,
 }
 
 #[derive(Default)]
@@ -97,6 +99,7 @@ impl ShapeGuard {
             skips_writes: AtomicBool::new(false),
             is_pending: AtomicBool::new(false),
             kept: RwLock::<StdEnv, _>::default(),
+            writes: Arc::default(),
         }
     }
 
@@ -121,6 +124,7 @@ impl ShapeGuard {
         &self,
         recorded: RecordedShape,
         rows: Rows<'_>,
+        guards: &[Arc<ShapeGuard>],
         sample_rows: usize,
         may_decode: bool,
     ) -> Result<Option<ShapeGraph>> {
@@ -162,6 +166,9 @@ impl ShapeGuard {
 
         survey.is_partial = true;
         let must_finish = !survey.tolerated.is_empty();
+        if must_finish && self.block_other_types(guards) {
+            return Ok(self.postpone(recorded));
+        }
         if survey.stopped_rows == 0 && (must_finish || recorded.is_partial && self.reload.is_none()) {
             survey = self.scan(old, rows, must_finish, survey)?;
         }
@@ -306,6 +313,30 @@ impl ShapeGuard {
         Ok(Ok(()))
     }
 
+    /// Announces a write, before the call to [`unrecorded`](Self::unrecorded). Keep the result until it is visible.
+    #[inline]
+    pub(in crate::typed) fn begin_write(&self) -> Arc<()> {
+        let write = Arc::clone(&self.writes);
+        fence(SeqCst);
+        write
+    }
+
+    /// Makes the later writes of other types wait for the map's lock. Returns true if an earlier one is in progress,
+    /// whose row a scan would miss.
+    fn block_other_types(&self, guards: &[Arc<ShapeGuard>]) -> bool {
+        let mut is_writing = false;
+        for other in guards.iter().filter(|other| !other.has_type(self.shape)) {
+            let mut state = other.state.write();
+            state.is_saved = false;
+            other.update_flags(&state);
+            // Either that write finds the flags cleared, or this finds its clone.
+            fence(SeqCst);
+            is_writing |= Arc::strong_count(&other.writes) > 1;
+        }
+        fence(Acquire);
+        is_writing
+    }
+
     /// Returns the parts of a new `value`, unless they are known to be recorded.
     #[inline]
     pub(in crate::typed) fn unrecorded(&self, value: &[u8]) -> Result<Option<ShapeGraph>> {
@@ -327,9 +358,10 @@ impl ShapeGuard {
         Ok((!state.is_saved || Merge::of(&state.checked, &parts).has_changed()).then_some(parts))
     }
 
-    /// Adds `parts` to the record, passes that to `save` if it has changed, and tells the map's other `guards`.
+    /// Adds the `parts` of `value` to the record, passes that to `save` if it has changed, and tells the map's other `guards`.
     pub(in crate::typed) fn record(
         &self,
+        value: &[u8],
         parts: &ShapeGraph,
         RecordedShape { graph: recorded, is_partial }: &RecordedShape,
         rows: Rows<'_>,
@@ -338,13 +370,24 @@ impl ShapeGuard {
     ) -> Result<()> {
         let checked = self.state.read().checked.union(parts);
         let merge = Merge::of(recorded, &checked);
-        // A scan misses rows that another type has yet to commit, so a strict guard relies on one only to find out
-        // whether its own type has written the other layout.
+        // A strict guard scans the rows only to find out whether its own type has written the other layout.
         let may_be_own = checked.may_vary() && guards.iter().all(|guard| guard.has_type(self.shape));
         let new = match &merge.conflict {
             Some(conflict) if self.is_strict && !may_be_own => return Err(self.refusal(conflict)),
             None if !(*is_partial && checked.may_vary()) => merge.graph.into_owned(),
-            _ => self.scan(recorded, rows, true, Survey::default())?.record(recorded).union(&checked),
+            conflict => {
+                let misses_rows = self.block_other_types(guards);
+                if let Some(conflict) = conflict.as_ref().filter(|_| misses_rows && recorded.resembles(value)) {
+                    return Err(Error::invalid_argument(format_args!(
+                        "map {:?} is being written with another value type, which would misread this value: \
+                         {conflict}; use one type at a time, or `migrate` the map",
+                        self.map
+                    )));
+                }
+                let mut survey = self.scan(recorded, rows, true, Survey::default())?;
+                survey.is_partial |= misses_rows;
+                survey.record(recorded).union(&checked)
+            }
         };
         if new.encode() != recorded.encode() {
             save(&new)?;

@@ -291,6 +291,26 @@ fn a_versioned_map_refuses_another_type_even_before_the_first_one_commits() {
 }
 
 #[test]
+fn an_unversioned_map_refuses_another_type_while_the_first_one_is_being_written() {
+    let db = open();
+    let unsigned = db.map(Accounts::<u64>::new("map")).unwrap();
+    let signed = db.map(Accounts::<i64>::new("map")).unwrap();
+    let other = db.map(MapDef::<u64, f32, Postcard>::new("map")).unwrap();
+    let rows = [1, 2].into_iter().map(|id| {
+        if id == 2 {
+            assert_misread(signed.put(&3, &Account { name: "Bob".into(), limit: Some(0) }), ErrorKind::InvalidArgument);
+            // Neither type can read the other's rows, so they may share the map.
+            other.put(&4, &-1.0).unwrap();
+        }
+        (id, Account { name: "Ada".into(), limit: Some(6) })
+    });
+    unsigned.ingest(rows).unwrap();
+
+    assert!(signed.get(&1).is_err());
+    assert_eq!((unsigned.get(&1).unwrap().unwrap().limit, other.get(&4).unwrap()), (Some(6), Some(-1.0)));
+}
+
+#[test]
 fn opening_an_unversioned_map_runs_no_application_code() {
     static CALLS: AtomicU32 = AtomicU32::new(0);
     fn counted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
