@@ -358,7 +358,7 @@ impl ShapeGuard {
         Ok((!state.is_saved || Merge::of(&state.checked, &parts).has_changed()).then_some(parts))
     }
 
-    /// Adds the `parts` of `value` to the record, passes that to `save` if it has changed, and tells the map's other `guards`.
+    /// Adds the `parts` of `value` to the record, passes that to `save` if it has changed, and tells the other `guards`.
     pub(in crate::typed) fn record(
         &self,
         value: &[u8],

@@ -360,7 +360,8 @@ impl<'de, D: Deserializer<'de>> SeqAccess<'de> for NewtypeAsSequence<D> {
     }
 }
 
-/// Names the fields of a sequence. Only when it reads a map does a derived struct reveal its aliases, or do without a field.
+/// Names the fields of a sequence, because a derived struct reveals its aliases, and lets a field be skipped, only when it
+/// reads a map.
 struct FieldsAsMap<'a, A> {
     fields: Scoped<'a, A>,
     has_skipped: bool,
