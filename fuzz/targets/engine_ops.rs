@@ -1,13 +1,12 @@
-//! See `fuzz/src/engine.rs`: the engine compared with a map, over a crashing disk.
+//! The operations and checkers of the simulator's `engine` profile, with the input in place of a seed. A failure leaves a
+//! case in `failures/`, which `sim min` shrinks.
 //!
 //! The address sanitizer does not fully support fibers. It would keep a shadow stack for each, and report a leak for a
 //! fiber that is killed in the middle of a destructor.
 #![no_main]
-#![allow(clippy::disallowed_macros, reason = "`derive(Arbitrary)` uses a thread-local")]
 
-#[path = "../src/engine.rs"]
-mod engine;
-
+use aidb_sim::profile::engine::fuzzed_case;
+use aidb_sim::shrink::finished;
 use std::ffi::c_char;
 
 /// The address sanitizer reads this when the process starts.
@@ -19,4 +18,10 @@ pub extern "C" fn __asan_default_options() -> *const c_char {
     c"detect_stack_use_after_return=0:detect_leaks=0:malloc_context_size=2:quarantine_size_mb=16".as_ptr()
 }
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| engine::operations(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    let case = fuzzed_case(input, &Default::default());
+    let run = case.workload.profile().run(&case);
+    if let Some(violation) = &run.outcome.violation {
+        panic!("{violation}; the case is in {:?}", finished(&case, &run).write_failure());
+    }
+});

@@ -299,7 +299,7 @@ impl<'a> Diff<'a> {
     fn apply(&mut self, commit: &Commit) {
         for (key, stamp) in &commit.writes {
             let before = self.changed.get(key).copied().unwrap_or_else(|| self.history.base.get(key).copied());
-            let after = stamp.map(|stamp| stamp.onto(before));
+            let after = stamp.map(|stamp| self.history.fading.apply(*key, stamp, before));
             self.changed.insert(*key, after);
             self.differing -= usize::from(!self.same(*key, before));
             self.differing += usize::from(!self.same(*key, after));

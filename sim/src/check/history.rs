@@ -130,9 +130,11 @@ pub struct History {
 pub struct Fading {
     /// Bounds on each value's expiry time, by key and step.
     expiries: BTreeMap<(KeyId, StepId), (u64, u64)>,
-    /// Values with a TTL that were absent after a reopen, but may reappear after a crash if they have not certainly
-    /// expired.
-    may_reappear: BTreeSet<(KeyId, Stamp)>,
+    /// Bounds on the time at which each merge operand was written, by key and step.
+    merge_times: BTreeMap<(KeyId, StepId), (u64, u64)>,
+    /// The puts that were absent after a reopen, perhaps because they had expired. A crash can set the clock back, so
+    /// they may reappear.
+    may_reappear: BTreeSet<(KeyId, StepId)>,
     /// The expiry clock's bounds, recorded at each logical time when they changed.
     clock_readings: Vec<(Time, Shown)>,
     /// When the database was last opened.
@@ -164,6 +166,45 @@ impl Fading {
         }
     }
 
+    /// Records what `step` is about to commit to `key`: a value with `ttl_us`, which counts from `started` at the
+    /// earliest, or else a value or operand without one.
+    pub(crate) fn writes(&mut self, key: KeyId, stamp: Stamp, ttl_us: Option<u64>, started: Time) {
+        let since = self.clock_bounds_at(started).since;
+        match ttl_us {
+            Some(ttl_us) => self.expiries.insert((key, stamp.step), (since.saturating_add(ttl_us), u64::MAX)),
+            None => self.expiries.remove(&(key, stamp.step)),
+        };
+        if stamp.is_operand() {
+            self.merge_times.insert((key, stamp.step), (since, u64::MAX));
+        }
+    }
+
+    /// Records that the commit of [`writes`](Self::writes) has returned.
+    pub(crate) fn wrote(&mut self, key: KeyId, stamp: Stamp, ttl_us: Option<u64>) {
+        if let Some(ttl_us) = ttl_us {
+            self.committed(key, stamp.step, ttl_us);
+        }
+        if let Some((_, to)) = self.merge_times.get_mut(&(key, stamp.step)) {
+            *to = expiry_clock_bounds().ever;
+        }
+    }
+
+    /// Returns bounds on the expiry time of a value, if it has one.
+    pub(crate) fn expiry(&self, key: KeyId, stamp: Stamp) -> Option<(u64, u64)> {
+        self.expiries.get(&(key, stamp.put_step()?)).copied()
+    }
+
+    /// Returns the result of writing `stamp` to a key that held `before`. An operand expires with the value that it was
+    /// merged into, and begins a new value if that had already expired.
+    pub(crate) fn apply(&self, key: KeyId, stamp: Stamp, before: Option<Stamp>) -> Stamp {
+        let expiry = before.filter(|_| stamp.is_operand()).and_then(|before| self.expiry(key, before));
+        match expiry.zip(self.merge_times.get(&(key, stamp.step))) {
+            Some(((_, expired), (earliest, _))) if expired <= *earliest => stamp.onto(None),
+            Some(((alive, _), (_, latest))) if alive <= *latest => stamp.ambiguous(),
+            _ => stamp.onto(before),
+        }
+    }
+
     fn tick(&mut self, now: Time) {
         let bounds = expiry_clock_bounds();
         if self.clock_readings.last().is_none_or(|(_, last)| *last != bounds) {
@@ -189,21 +230,22 @@ impl Fading {
     /// Returns the valid outcomes of reading `stamp`, the latest value of `key`, with the clock within `moments`.
     pub fn may(&self, key: KeyId, stamp: Stamp, moments: (u64, u64)) -> May {
         let filtered = self.filtered && filtered_step(stamp.step);
-        let expiry = if stamp.is_merged() { None } else { self.expiries.get(&(key, stamp.step)) };
-        match expiry {
+        match self.expiry(key, stamp) {
             None => May { there: true, absent: filtered },
-            Some((from, to)) => May { there: *to > moments.0, absent: filtered || *from <= moments.1 },
+            Some((from, to)) => May { there: to > moments.0, absent: filtered || from <= moments.1 },
         }
     }
 
     /// Returns whether `stamp` may have reappeared after a crash.
     pub fn may_be_back(&self, key: KeyId, stamp: Stamp, moments: (u64, u64)) -> bool {
-        self.may_reappear.contains(&(key, stamp)) && self.may(key, stamp, moments).there
+        stamp.put_step().is_some_and(|step| self.may_reappear.contains(&(key, step)))
+            && self.may(key, stamp, moments).there
     }
 
     /// Returns whether a read may return `seen` when the key holds `latest` and the clock is within `moments`.
     pub fn same(&self, key: KeyId, latest: Option<Stamp>, seen: Option<Stamp>, moments: (u64, u64)) -> bool {
         match (latest, seen) {
+            (Some(latest), seen) if latest.is_ambiguous() => seen.is_none_or(|seen| seen.step == latest.step),
             (None, Some(seen)) => self.may_be_back(key, seen, moments),
             (Some(latest), None) => self.may(key, latest, moments).absent,
             (Some(latest), Some(seen)) => latest == seen && self.may(key, latest, moments).there,
@@ -225,10 +267,11 @@ impl History {
         let stamps = self.commits.iter().flat_map(|commit| &commit.writes);
         let stamps = stamps.filter_map(|(key, stamp)| Some((*key, (*stamp)?)));
         let before = self.base.iter().map(|(key, stamp)| (*key, *stamp));
+        let (_, read_by) = self.fading.moments_of_opening();
         let vanished = stamps.chain(before).filter(|(key, stamp)| {
-            self.fading.expiries.contains_key(&(*key, stamp.step)) && base.get(key) != Some(stamp)
+            !base.contains_key(key) && self.fading.expiry(*key, *stamp).is_some_and(|(from, _)| from <= read_by)
         });
-        let vanished: Vec<_> = vanished.collect();
+        let vanished = Vec::from_iter(vanished.filter_map(|(key, stamp)| Some((key, stamp.put_step()?))));
         self.fading.may_reappear.extend(vanished);
         self.views.clear();
         let next = History { base, base_seq, fading: self.fading.clone(), clock: self.clock, ..History::default() };

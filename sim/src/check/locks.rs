@@ -9,7 +9,7 @@
 //! - A transaction that timed out waited for a key that another one may have held, or waited for, meanwhile.
 //! - A transaction that was refused because of a deadlock was in a cycle of waiting transactions.
 //! - No lock request times out in a cycle that has persisted, because deadlocks are detected immediately.
-//! - Once all transactions have ended, every key is free (checked by `profile/txn/process.rs`).
+//! - Once all transactions have ended, every key is free (checked by `profile/engine/attempt.rs`).
 //!
 //! **Tripped by** `txn_lock_not_taken`, `txn_upgrade_ignores_readers`, `txn_deadlock_unseen`,
 //! `txn_rollback_keeps_lock`.

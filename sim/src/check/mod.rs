@@ -5,13 +5,13 @@
 //! | durability oracle | `durability.rs` | `lost-write`, `not-a-prefix` |
 //! | versioned model | `model.rs` | `wrong-read`, `sequence`, and at the read itself `wrong-bytes`, `cursor`, `iterator-after-error` |
 //! | expiry clock | `env.rs` | `clock` |
-//! | keyspaces | `profile/engine/process.rs` | `keyspaces-apart` |
-//! | async ordering | `profile/engine/async_client/write.rs` | `async-order` |
+//! | keyspaces | `profile/engine/opened.rs` | `keyspaces-apart` |
+//! | async ordering | `profile/engine/write.rs` | `async-order` |
 //! | watches | `watches.rs` | `wrong-event` |
 //! | repairs | `profile/engine/repair.rs` | `repair` |
 //! | structure scrub | `scrub.rs` | `scrub` |
 //! | format markers | `format_markers.rs` | `old-node-misreads` |
-//! | encryption | `secrets.rs`, `profile/engine/client.rs` | `secrets`, `old-key` |
+//! | encryption | `secrets.rs`, `profile/engine/maintain.rs` | `secrets`, `old-key` |
 //! | quiescence | `quiescence.rs` | `deadlock`, `livelock`, `leak`, `drop-blocks` |
 //! | events | `events.rs` | `events` |
 //! | errors | `errors.rs` | `error-without-cause`, `unavailable` |
@@ -26,16 +26,16 @@
 //! | answers | `profile/aof/client.rs` | `ids`, `ack`, `fence`, `watch`, `two-opens` |
 //! | leftover files | `profile/aof/leftover_files.rs` | `kept`, `reserve`, `stray-file`, `stray-object` |
 //!
-//! Profile `txn`, in addition to the engine checkers:
+//! Transactions, in the profiles `engine` and `txn`:
 //!
 //! | checker | file | kinds of violation |
 //! |---|---|---|
 //! | bank | `bank.rs` | `bank` |
 //! | serial replay | `serial.rs` | `not-serial` |
 //! | dependency cycles | `cycles.rs` | `cycle` |
-//! | locks | `locks.rs`, `profile/txn/process.rs` | `two-holders`, `refused-lock`, `deadlock-missed`, `lock-left` |
-//! | counter | `profile/txn/counter.rs` | `lost-increment` |
-//! | own writes, conflicts | `profile/txn/attempt.rs` | `own-write`, `conflict-without-cause` |
+//! | locks | `locks.rs`, `profile/engine/attempt.rs` | `two-holders`, `refused-lock`, `deadlock-missed`, `lock-left` |
+//! | counter | `profile/engine/counter.rs` | `lost-increment` |
+//! | own writes, conflicts | `profile/engine/attempt.rs` | `own-write`, `conflict-without-cause` |
 //!
 //! Profile `cluster`:
 //!

@@ -137,11 +137,11 @@ impl<'a> Model<'a> {
             }
         }
 
-        for key_versions in versions.values_mut() {
+        for (key, key_versions) in &mut versions {
             key_versions.sort_by_key(|version| version.from);
             let mut before = None;
             for version in key_versions.iter_mut() {
-                version.stamp = version.stamp.map(|stamp| stamp.onto(before));
+                version.stamp = version.stamp.map(|stamp| history.fading.apply(*key, stamp, before));
                 before = version.stamp;
             }
             if key_versions[0].from > 0 {

@@ -30,6 +30,8 @@ pub const VALUE_BYTES_MIN: u32 = 20;
 const OPERAND_FLAG: u32 = 1 << 31;
 /// Placeholder base for an operand that has not been merged yet.
 const UNKNOWN_BASE: u64 = u64::MAX;
+/// Placeholder base for an operand that was written just as the value below it expired.
+const AMBIGUOUS_BASE: u64 = u64::MAX - 1;
 
 /// The model's compact representation of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -38,11 +40,14 @@ pub struct Stamp {
     pub step: StepId,
     /// The number of bytes that the step wrote.
     pub bytes: u32,
-    /// A hash of the merge base, or 0 for a put.
+    /// Identifies the merge base, or 0 for a put.
     pub under: u64,
 }
 
 impl Stamp {
+    /// The stamp of an empty value, which cannot name the step that wrote it.
+    pub(crate) const EMPTY: Stamp = Stamp { step: StepId::MAX - 1, bytes: 0, under: 0 };
+
     /// Creates the stamp for a put.
     pub fn put(step: StepId, bytes: u32) -> Stamp {
         Stamp { step, bytes, under: 0 }
@@ -63,12 +68,34 @@ impl Stamp {
         if !self.is_operand() {
             return self;
         }
-        let under = base.map_or(1, |base| {
-            let mut bytes = base.step.to_le_bytes().to_vec();
-            put_u32(&mut bytes, base.bytes);
-            (hash64(&bytes, base.under) >> 1).max(2)
-        });
-        Stamp { under, ..self }
+        let Some(base) = base.filter(|base| *base != Stamp::EMPTY) else { return Stamp { under: 1, ..self } };
+        if base.is_ambiguous() {
+            return self.ambiguous();
+        }
+
+        // The upper half names the put at the bottom, whose expiry the result shares.
+        let mut bytes = base.step.to_le_bytes().to_vec();
+        put_u32(&mut bytes, base.bytes);
+        let put = base.put_step().map_or(0, |step| u64::from(step) + 1);
+        Stamp { under: put << 32 | (hash64(&bytes, base.under) >> 32).max(2), ..self }
+    }
+
+    /// Returns the step of the put that this value is, or that its operands were merged into.
+    pub(crate) fn put_step(self) -> Option<StepId> {
+        match self.under {
+            0 => Some(self.step),
+            UNKNOWN_BASE | AMBIGUOUS_BASE => None,
+            under => ((under >> 32) as StepId).checked_sub(1),
+        }
+    }
+
+    /// Returns the result of this operand on a base that may or may not have expired.
+    pub(crate) fn ambiguous(self) -> Stamp {
+        Stamp { under: AMBIGUOUS_BASE, ..self }
+    }
+
+    pub(crate) fn is_ambiguous(self) -> bool {
+        self.under == AMBIGUOUS_BASE
     }
 
     /// Returns whether this is a merge operand or a merge result.
@@ -177,6 +204,9 @@ impl CompactionFilter for Filter {
 
 /// Encodes the value, or the operand, that operation `stamp.step` writes to `key`.
 pub fn encode(key: KeyId, stamp: Stamp) -> Vec<u8> {
+    if stamp == Stamp::EMPTY {
+        return Vec::new();
+    }
     assert!(stamp.bytes >= VALUE_BYTES_MIN, "a value has at least {VALUE_BYTES_MIN} bytes");
     let mut value = Vec::with_capacity(stamp.bytes as usize + 8);
     put_u32(&mut value, stamp.step);

@@ -1,14 +1,15 @@
 //! The released types of the simulator's profiles, and their conversion to and from the workloads in `profile`.
 //!
 //! Applications build and match [`Profile`], [`Workload`] and the types in the `case` modules exhaustively, and case
-//! files store them, so none of them can gain a field or a variant. Whatever they cannot name is encoded in a value
-//! that older cases never use. Only this module knows those encodings: it encodes a workload that a seed has
+//! files store them, so none of them can gain a field or a variant. Whatever they cannot name is [`packed`] into a
+//! value that older cases never use. Only this module knows those encodings: it encodes a workload that a seed has
 //! generated, and decodes a case once, before it runs. `profile` re-exports these items at their released paths.
 
 pub(crate) mod aof;
 pub(crate) mod cluster;
 pub(crate) mod engine;
 pub(crate) mod node;
+mod packed;
 mod profile;
 pub mod redis;
 pub mod replica;

@@ -1,14 +1,14 @@
 //! [`Workload`]: the steps and options of any profile, as a case file stores them and the shrinker edits them.
 
-use super::Profile;
+use super::engine::stored::Content;
+use super::{Profile, packed};
 use crate::profile::steps::Work;
 use crate::profile::{aof, cluster, engine, node, redis, replica, txn};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use std::ops::Range;
 
 /// The workload of the process under test, as plain, shrinkable data.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(untagged)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Workload {
     /// A workload for [`Profile::Engine`].
     Engine(engine::case::Workload),
@@ -55,6 +55,20 @@ macro_rules! from_workloads {
 }
 from_workloads!(engine => Engine, aof => Aof, txn => Txn, cluster => Cluster, node => Node, redis => Redis, replica => Replica);
 
+impl Serialize for Workload {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let named = match self {
+            Workload::Engine(workload) => packed::with_names(workload),
+            Workload::Txn(workload) => packed::with_names(workload),
+            _ => None,
+        };
+        match named {
+            Some(named) => named.serialize(serializer),
+            None => with!(self, workload => workload.serialize(serializer)),
+        }
+    }
+}
+
 impl Workload {
     /// Parses a workload of `profile` from a case.
     ///
@@ -63,9 +77,9 @@ impl Workload {
     pub fn read(profile: Profile, value: serde_json::Value) -> Result<Workload, String> {
         let is_legacy_format = value.get("topology").is_none();
         let read = match profile {
-            Profile::Engine => serde_json::from_value(value).map(Workload::Engine),
+            Profile::Engine => packed::read::<_, Content>(value).map(Workload::Engine),
             Profile::Aof => serde_json::from_value(value).map(Workload::Aof),
-            Profile::Txn => serde_json::from_value(value).map(Workload::Txn),
+            Profile::Txn => packed::read::<_, Content>(value).map(Workload::Txn),
             Profile::Cluster => serde_json::from_value(value).map(Workload::Cluster),
             Profile::Redis if is_legacy_format => serde_json::from_value(value).map(Workload::Redis),
             Profile::Replica if is_legacy_format => serde_json::from_value(value).map(Workload::Replica),
@@ -127,7 +141,11 @@ impl Workload {
 
     /// Returns a line for each step.
     pub fn lines(&self) -> Vec<String> {
-        with!(self, workload => workload.steps.iter().map(ToString::to_string).collect())
+        match self {
+            Workload::Engine(workload) => packed::lines(workload),
+            Workload::Txn(workload) => packed::lines(workload),
+            _ => with!(self, workload => workload.steps.iter().map(ToString::to_string).collect()),
+        }
     }
 
     /// Briefly describes the system under test.

@@ -69,51 +69,61 @@ pub(super) fn focus<Op, Own: Copy>(
     world: &mut WorldConfig,
     steps: &mut Vec<Step<Op, impl Ending>>,
 ) -> Focus<Own> {
+    let focus = choose(seed, own);
+    focus.apply(seed, world, steps);
+    focus
+}
+
+/// Like [`focus`], for a generator that needs the focus before it has the steps.
+pub(super) fn choose<Own: Copy>(seed: u64, own: &[Own]) -> Focus<Own> {
     let mut shares = vec![Focus::DamageAtRest, Focus::PowerLosses, Focus::Threads, Focus::FailingDisk];
     shares.extend(own.iter().copied().map(Focus::Own));
     assert!(shares.len() <= SHARES, "each focus has a share of the seeds");
     shares.resize(SHARES, Focus::Mixed);
-    let focus = pick(seed, 0, &shares);
+    pick(seed, 0, &shares)
+}
 
-    let faults = &mut world.faults;
-    match focus {
-        Focus::DamageAtRest => {
-            *faults = FaultConfig { latency_ns_max: faults.latency_ns_max, ..FaultConfig::default() };
-            let rate = one_of(seed, [1, 3, 6]);
-            match pick(seed, 2, &CORRUPTIONS) {
-                CorruptionKind::BitRot => faults.bit_rot = rate,
-                CorruptionKind::MisdirectedWrite => faults.misdirected = rate,
-                CorruptionKind::LostWrite => faults.lost_write = rate,
-            }
-            add_reopens(steps, seed);
-        }
-        Focus::PowerLosses => {
-            faults.crash = one_of(seed, [10, 25]);
-            faults.crashes_max = 16;
-            faults.crash_power_percent = 90;
-        }
-        Focus::Threads => {
-            *faults = FaultConfig { spurious_wakeup: faults.spurious_wakeup, ..FaultConfig::default() };
-            world.schedule = Schedule::Random { one_in: pick(seed, 1, &[1, 4, 20]) };
-        }
-        Focus::FailingDisk => {
-            let rate = one_of(seed, [8, 20, 50]);
-            match pick(seed, 2, &FAILURES) {
-                FailureKind::Sync => faults.sync_fail = rate,
-                FailureKind::Write => faults.write_fail = rate,
-                FailureKind::NoSpace => {
-                    faults.no_space = rate;
-                    faults.no_space_ios_max = 20;
+impl<Own> Focus<Own> {
+    pub(super) fn apply<Op>(&self, seed: u64, world: &mut WorldConfig, steps: &mut Vec<Step<Op, impl Ending>>) {
+        let faults = &mut world.faults;
+        match self {
+            Focus::DamageAtRest => {
+                *faults = FaultConfig { latency_ns_max: faults.latency_ns_max, ..FaultConfig::default() };
+                let rate = one_of(seed, [1, 3, 6]);
+                match pick(seed, 2, &CORRUPTIONS) {
+                    CorruptionKind::BitRot => faults.bit_rot = rate,
+                    CorruptionKind::MisdirectedWrite => faults.misdirected = rate,
+                    CorruptionKind::LostWrite => faults.lost_write = rate,
                 }
+                add_reopens(steps, seed);
             }
+            Focus::PowerLosses => {
+                faults.crash = one_of(seed, [10, 25]);
+                faults.crashes_max = 16;
+                faults.crash_power_percent = 90;
+            }
+            Focus::Threads => {
+                *faults = FaultConfig { spurious_wakeup: faults.spurious_wakeup, ..FaultConfig::default() };
+                world.schedule = Schedule::Random { one_in: pick(seed, 1, &[1, 4, 20]) };
+            }
+            Focus::FailingDisk => {
+                let rate = one_of(seed, [8, 20, 50]);
+                match pick(seed, 2, &FAILURES) {
+                    FailureKind::Sync => faults.sync_fail = rate,
+                    FailureKind::Write => faults.write_fail = rate,
+                    FailureKind::NoSpace => {
+                        faults.no_space = rate;
+                        faults.no_space_ios_max = 20;
+                    }
+                }
 
-            faults.crash = Rate::one_in(40);
-            faults.crashes_max = 8;
-            faults.crash_power_percent = 70;
+                faults.crash = Rate::one_in(40);
+                faults.crashes_max = 8;
+                faults.crash_power_percent = 70;
+            }
+            Focus::Own(_) | Focus::Mixed => {}
         }
-        Focus::Own(_) | Focus::Mixed => {}
     }
-    focus
 }
 
 /// Picks one of `choices` deterministically from `seed` and `index`.

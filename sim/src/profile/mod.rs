@@ -7,26 +7,24 @@
 //! | file | shared by all profiles |
 //! |---|---|
 //! | `steps.rs` | client steps, barriers and the `Work` trait |
+//! | `grammar.rs` | operations from a seed or from a fuzzer, and swarm testing |
 //! | `table/` | the features, options and faults of each seed |
 //! | `focus.rs` | focused seeds |
 //! | `shared.rs` | state that survives a process: plan, progress, recorded errors; `Subject`, which a profile implements |
 //! | `drive.rs` | the run: starts, crashes, the final open |
-//! | `database.rs` | history recording and checking for database profiles |
-//! | `walk.rs` | iterator scans |
 
 pub mod aof;
 pub mod cluster;
-mod database;
 mod drive;
 pub mod engine;
 mod focus;
+pub(crate) mod grammar;
 pub mod node;
 pub mod replicated;
 mod shared;
 pub mod steps;
 pub(crate) mod table;
 pub mod txn;
-mod walk;
 
 pub use crate::check::Counts;
 pub use crate::compat::{Profile, Workload};

@@ -222,12 +222,12 @@ impl<S: Subject> Shared<S> {
     pub(super) fn run_clients<C: 'static>(
         &self,
         env: &SimEnv,
-        client: impl Fn() -> C,
+        client: impl Fn(u8) -> C,
         step: fn(&mut C, StepId, &S::Op),
     ) {
         let spawn = |number| {
             let shared = self.clone();
-            let mut client = client();
+            let mut client = client(number as u8);
             let run = move || shared.each_step(number, |id, op| step(&mut client, id, op));
             env.spawn_local(format!("client {number}"), run)
         };

@@ -11,7 +11,7 @@ use std::path::Path;
 const API_SOURCES: &str = "lsm/handles lsm/data/batch/mod.rs lsm/versions/db_iter lsm/versions/db_iter.rs typed async_db aof/store aof/cursor";
 /// Types in those files that programs cannot name.
 const INTERNAL_TYPES: &str = "Bounds MapFormats MapImport Outline PinnedFiles";
-const WORKLOADS: &str = "engine txn aof database.rs walk.rs";
+const WORKLOADS: &str = "engine aof";
 const OPTION_TYPES: &str =
     "Options KeyspaceOptions WriteOptions TransactionOptions RepairOptions AofConfig ArchiveConfig";
 
@@ -30,13 +30,14 @@ const OPTIONS_WITHOUT_ROW: &[(&str, &str)] = &[
     ("compression_per_level", "row compression"),
     ("l0_stall_files", "row l0_stall_margin"),
     ("lock_timeout", "row timeout_us"),
-    ("merge_operator", "row merge_percent"),
+    ("merge_operator", "row partial_merge"),
     ("pessimistic", "row pessimistic_percent"),
     ("separated_value_bytes_min", "row separated"),
     ("storage", "row archive"),
     ("compatible_with", "row compatible-with"),
-    ("wal error_if_exists bytes_max", "a case has no field for them, so the API trial varies them"),
-    ("scrub_every", "the background job trial and the server vary it"),
+    ("error_if_exists", "it affects only the open, which `engine_options.rs` tests"),
+    ("bytes_max", "an operation exceeds it"),
+    ("scrub_every", "row idle_job"),
     ("create_if_missing dry_run options", "checkpoints and repairs use both settings"),
     ("pressure_timeout", "every wakeup during a longer wait would have to be simulated"),
     ("prefix attempts_max", "a released case has no field for them"),

@@ -50,9 +50,11 @@ fn planted_bugs_are_found() {
 
 #[test]
 fn typed_maps_pass_with_every_codec() {
-    // Each codec has two seeds, because injected corruption can end a run before its first recovery.
-    for seeds in [[5, 23], [11, 29], [17, 35]] {
-        assert_ne!(seeds.map(|seed| campaign::check(Profile::Engine, seed..seed + 1).recoveries), [0, 0]);
+    for codec in ["Plain", "Json", "Postcard"] {
+        let settings = |seed| Profile::Engine.case(seed, &Default::default()).workload.lines().swap_remove(0);
+        let mut seeds = (0..600).filter(|seed| settings(*seed).contains(&format!("\"codec\":\"{codec}\"")));
+        // Injected corruption can end a run before its first recovery.
+        assert!(seeds.any(|seed| campaign::check(Profile::Engine, seed..seed + 1).recoveries > 1), "{codec}");
     }
 }
 

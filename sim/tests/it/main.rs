@@ -1,7 +1,6 @@
 //! Simulation tests: scripted scenarios and random runs for each component, the regression corpus, and the `sim` CLI.
 //!
 //! They share one binary, so that it is only linked once and short tests can run in parallel with long ones.
-#![allow(clippy::disallowed_macros, reason = "the fuzz target derives `Arbitrary`, which uses a thread-local")]
 
 mod aof;
 mod aof_scenarios;
@@ -20,6 +19,7 @@ mod cost_table;
 mod delayed_thread_scenarios;
 mod encryption_scenarios;
 mod engine;
+mod engine_options;
 mod enumeration;
 mod filter_scenarios;
 mod follow_scenarios;

@@ -1,21 +1,22 @@
-//! Stores an [`EngineWorkload`] in the released [`Workload`], which has no fields for most of its choices.
+//! The meaning of the released [`Workload`] of profile `engine`.
 //!
-//! The millions digit of a step's ID is a [`Tag`]. IDs survive shrinking, and cases that predate a tag never use its
-//! range. A choice for the whole run is stored as one extra step with its tag, so the shrinker turns the choice off by
-//! removing that step. A decoded step keeps its whole ID, because the values that it writes depend on it.
+//! Releases up to 0.4.0 stored a [`Tag`] in the millions digit of a step's ID, and a choice for the whole run as one
+//! extra step with its tag. A decoded step keeps its whole ID, because the values that it writes depend on it.
 //!
 //! The disk limit is stored as one particular memtable size.
 
-use super::case::{Op, Step, Workload};
-use crate::base::chooser::Salted;
-use crate::check::value::StepId;
-use crate::profile::engine::generate::scatter;
-use crate::profile::engine::workload::{Api, EngineOp, EngineWorkload, MapCodec, MapOptions};
-use crate::profile::steps;
-use std::collections::BTreeMap;
+use super::case::{Op, Scan, Step, Workload, Write};
+use super::stored::{self, Released};
+use crate::check::value::{KeyId, StepId};
+use crate::compat::packed::Carrier;
+use crate::profile::engine::op::{self, Api, Bounds, Call, Change, EngineOp, HandleKind, Span, WriteWay};
+use crate::profile::engine::workload::{EngineWorkload, MapCodec, MapOptions};
 
 const IDS_PER_TAG: StepId = 1_000_000;
+/// The smallest memtable size that allows sliced compaction.
 const LIMITED_MEMTABLE_BYTES: usize = 32 << 10;
+/// The first key of a carrier. No run has that many keys.
+pub(in crate::compat) const CARRIER_KEY: KeyId = KeyId::MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Tag {
@@ -26,7 +27,7 @@ enum Tag {
     Evolution,
 }
 
-/// The tag of each digit. Append only, because case files depend on the order.
+/// The tag of each digit.
 const TAGS: [Tag; 9] = [
     Tag::Api(Api::Blocking),
     Tag::PrefixFilters,
@@ -43,117 +44,163 @@ impl Tag {
     fn of(id: StepId) -> Tag {
         TAGS.get((id / IDS_PER_TAG) as usize).copied().unwrap_or(TAGS[0])
     }
-
-    fn add_to(self, id: StepId) -> StepId {
-        assert!(id < IDS_PER_TAG, "step {id} already has a tag");
-        let digit = TAGS.iter().position(|tag| *tag == self).expect("each tag has a digit");
-        digit as StepId * IDS_PER_TAG + id
-    }
 }
 
-/// Encodes a generated workload. The `seed` places the extra steps.
-pub(super) fn encode(mut workload: EngineWorkload, seed: u64) -> Workload {
-    let is_limited = workload.options.memtable_bytes == LIMITED_MEMTABLE_BYTES;
-    assert_eq!(workload.has_disk_limit, is_limited, "the memtable size must imply the disk limit");
-
-    let mut extra_steps = BTreeMap::new();
-    for tag in run_tags(&workload) {
-        let id = scatter(&mut workload, &mut Salted::new(seed), [Op::Verify]);
-        extra_steps.insert(id, tag);
-    }
-
-    let step = |step| match step {
-        steps::Step::Client { id, client, op } => {
-            let tag = extra_steps.get(&id).copied().unwrap_or_else(|| step_tag(&op));
-            Step::Client { id: tag.add_to(id), client, op: op.call }
-        }
-        steps::Step::Reopen(end) => Step::Reopen(end),
-    };
-    let EngineWorkload { options, key_shape, keys, steps, has_disk_limit: _, checks_accessors: _, map: _ } = workload;
-    Workload { options, key_shape, keys, steps: steps.into_iter().map(step).collect() }
-}
-
-/// Returns the tags of the choices for the whole run.
-fn run_tags(workload: &EngineWorkload) -> Vec<Tag> {
-    let mut tags = Vec::new();
-    if workload.checks_accessors {
-        tags.push(Tag::Accessors);
-    }
-    if let Some(MapOptions { codec, evolves }) = workload.map {
-        tags.push(Tag::Map(codec));
-        tags.extend(evolves.then_some(Tag::Evolution));
-    }
-    tags
-}
-
-fn step_tag(op: &EngineOp) -> Tag {
-    if !op.needs_prefix_filters {
-        return Tag::Api(op.api);
-    }
-    assert_eq!(op.api, Api::Blocking, "a step has only one tag");
-    Tag::PrefixFilters
+pub(super) fn encode(workload: EngineWorkload) -> Workload {
+    let EngineWorkload { options, settings, key_shape, keys, steps, .. } = workload;
+    Workload { options, key_shape, keys, steps: stored::encode(settings, &steps) }
 }
 
 pub(super) fn decode(workload: &Workload) -> EngineWorkload {
+    let (mut settings, steps) = stored::decode(&workload.steps);
     let has = |tag| workload.steps.iter().any(|step| matches!(step, Step::Client { id, .. } if Tag::of(*id) == tag));
     let codec = [MapCodec::Plain, MapCodec::Json, MapCodec::Postcard].into_iter().find(|codec| has(Tag::Map(*codec)));
-
-    let step = |step| match step {
-        Step::Client { id, client, op: call } => {
-            let api = if let Tag::Api(api) = Tag::of(id) { api } else { Api::Blocking };
-            let needs_prefix_filters = Tag::of(id) == Tag::PrefixFilters;
-            steps::Step::Client { id, client, op: EngineOp { call, api, needs_prefix_filters } }
-        }
-        Step::Reopen(end) => steps::Step::Reopen(end),
-    };
+    settings.map = settings.map.or(codec.map(|codec| MapOptions { codec, evolves: has(Tag::Evolution) }));
+    settings.has_prefix_filters |= has(Tag::PrefixFilters);
+    settings.is_dense |= has(Tag::Accessors);
 
     EngineWorkload {
         options: workload.options.clone(),
+        settings,
         key_shape: workload.key_shape,
         keys: workload.keys,
-        steps: workload.steps.iter().cloned().map(step).collect(),
+        steps,
         has_disk_limit: workload.options.memtable_bytes == LIMITED_MEMTABLE_BYTES,
-        checks_accessors: has(Tag::Accessors),
-        map: codec.map(|codec| MapOptions { codec, evolves: has(Tag::Evolution) }),
+        has_accounts: false,
+    }
+}
+
+impl Carrier for Op {
+    fn carrying(text: &str) -> Op {
+        Op::GetMany { keys: [CARRIER_KEY].into_iter().chain(text.encode_utf16()).collect(), snapshot: false }
+    }
+
+    fn carried(&self) -> Option<String> {
+        let Op::GetMany { keys, .. } = self else { return None };
+        keys.strip_prefix(&[CARRIER_KEY]).map(String::from_utf16_lossy)
+    }
+}
+
+impl Released for Op {
+    fn decode(&self, id: StepId) -> EngineOp {
+        let api = if let Tag::Api(api) = Tag::of(id) { api } else { Api::Blocking };
+        // A client held one snapshot for each API.
+        let slot = u8::from(api != Api::Blocking);
+        let from = |snapshot: bool| snapshot.then_some(slot);
+        let call = match *self {
+            Op::Write { ref writes, level } => {
+                let ways = [WriteWay::Batch, WriteWay::Single, WriteWay::Transact];
+                let way = if api == Api::Blocking { WriteWay::Batch } else { ways[id as usize % ways.len()] };
+                Call::Write { changes: writes.iter().map(Write::decode).collect(), level, way }
+            }
+            Op::Get { key, snapshot } => Call::Get { key, from: from(snapshot) },
+            Op::GetMany { ref keys, snapshot } => Call::GetMany { keys: keys.clone(), from: from(snapshot) },
+            Op::Scan { scan, snapshot } => Call::Scan { scan: scan.decode(), from: from(snapshot) },
+            Op::Snapshot => Call::Hold(HandleKind::Snapshot, slot),
+            Op::Release => Call::Release(slot),
+            Op::Flush => Call::Flush,
+            Op::Compact => Call::Compact,
+            Op::CompactRange { key, until } => Call::CompactRange { start: key, end: until },
+            Op::Ingest { key, until, every, bytes } => Call::Ingest { start: key, end: until, every, bytes },
+            Op::Persist { level } => Call::Persist(level),
+            Op::Verify => Call::Verify,
+            Op::Checkpoint => Call::Checkpoint,
+            Op::Backup => Call::Backup,
+            Op::Look => Call::Look,
+            Op::Sleep { us } => Call::Sleep { us },
+        };
+        EngineOp { call, api }
+    }
+
+    fn nearest(op: &EngineOp) -> Option<Op> {
+        Some(match op.call {
+            Call::Write { ref changes, level, .. } => Op::Write { writes: Write::nearest(changes), level },
+            Call::Get { key, from } => Op::Get { key, snapshot: from.is_some() },
+            Call::GetMany { ref keys, from } => Op::GetMany { keys: keys.clone(), snapshot: from.is_some() },
+            Call::Scan { scan, from } => Op::Scan { scan: Scan::nearest(scan), snapshot: from.is_some() },
+            Call::Hold(..) => Op::Snapshot,
+            Call::Release(_) => Op::Release,
+            Call::Flush => Op::Flush,
+            Call::Compact => Op::Compact,
+            Call::CompactRange { start, end } => Op::CompactRange { key: start, until: end },
+            Call::Ingest { start, end, every, bytes } => Op::Ingest { key: start, until: end, every, bytes },
+            Call::Persist(level) => Op::Persist { level },
+            Call::Verify => Op::Verify,
+            Call::Checkpoint => Op::Checkpoint,
+            Call::Backup => Op::Backup,
+            Call::Look => Op::Look,
+            Call::Sleep { us } => Op::Sleep { us },
+            _ => return None,
+        })
+    }
+}
+
+impl Write {
+    pub(in crate::compat) fn decode(&self) -> Change {
+        let key = self.key;
+        match (self.until, self.bytes, self.ttl_us) {
+            (Some(until), ..) => Change::DeleteRange(Span::half_open(key, until)),
+            (None, None, _) => Change::Delete { key },
+            (None, Some(bytes), _) if self.merge => Change::Merge { key, bytes },
+            (None, Some(bytes), Some(ttl_us)) => Change::PutExpiring { key, bytes, ttl_us },
+            (None, Some(bytes), None) => Change::Put { key, bytes },
+        }
+    }
+
+    pub(in crate::compat) fn nearest(changes: &[Change]) -> Vec<Write> {
+        let plain = |key, bytes| Write { key, bytes, merge: false, until: None, ttl_us: None };
+        let write = |change: &Change| match *change {
+            Change::Put { key, bytes } => plain(key, Some(bytes)),
+            Change::PutExpiring { key, bytes, ttl_us } => Write { ttl_us: Some(ttl_us), ..plain(key, Some(bytes)) },
+            Change::Merge { key, bytes } => Write { merge: true, ..plain(key, Some(bytes)) },
+            Change::PutEmpty { key } | Change::Delete { key } => plain(key, None),
+            Change::DeleteRange(span) => Write { until: Some(span.end), ..plain(span.start, None) },
+        };
+        changes.iter().map(write).collect()
+    }
+}
+
+impl Scan {
+    pub(in crate::compat) fn decode(self) -> op::Scan {
+        let Scan { start, end, prefix, walk, limit, pause_us } = self;
+        let span = Span { start, end, bounds: prefix.map_or(Bounds::HalfOpen, Bounds::Prefix) };
+        op::Scan { span, walk, limit, pause_us, skips_cache: false }
+    }
+
+    pub(in crate::compat) fn nearest(op::Scan { span, walk, limit, pause_us, .. }: op::Scan) -> Scan {
+        let prefix = if let Bounds::Prefix(bytes) = span.bounds { Some(bytes) } else { None };
+        Scan { start: span.start, end: span.end, prefix, walk, limit, pause_us }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::case::Case;
     use crate::profile::engine::generate;
     use std::collections::BTreeSet;
 
-    fn client_ops(workload: &EngineWorkload) -> Vec<(StepId, &Op, Api, bool)> {
-        let steps = workload.steps.iter().filter_map(|step| match step {
-            steps::Step::Client { id, op, .. } => Some((id % IDS_PER_TAG, &op.call, op.api, op.needs_prefix_filters)),
-            steps::Step::Reopen(_) => None,
-        });
-        steps.collect()
+    #[test]
+    fn every_choice_survives_a_case_file() {
+        for seed in 0..50 {
+            let (world, generated) = generate(seed, &BTreeSet::new());
+            let case = Case::new(world, encode(generated.clone()).into());
+            let text = serde_json::to_string(&case).unwrap();
+            assert!(!text.contains(&format!("[{CARRIER_KEY},")), "seed {seed} has a step without names");
+            assert_eq!(serde_json::from_str::<Case>(&text).unwrap(), case, "seed {seed}");
+
+            let decoded = decode(&encode(generated.clone()));
+            assert_eq!((decoded.settings, decoded.steps), (generated.settings, generated.steps), "seed {seed}");
+        }
     }
 
     #[test]
-    fn every_choice_survives_a_case() {
-        let mut digits = BTreeSet::new();
-        for seed in 0..100 {
-            let (_, generated) = generate(seed, &BTreeSet::new());
-            let encoded = encode(generated.clone(), seed);
-            let decoded = decode(&encoded);
+    fn a_misspelled_step_is_an_error() {
+        let (world, mut workload) = generate(0, &BTreeSet::new());
+        workload.settings.is_dense = true;
+        let text = serde_json::to_string(&Case::new(world, encode(workload).into())).unwrap();
 
-            let choices = |it: &EngineWorkload| (it.has_disk_limit, it.checks_accessors, it.map);
-            assert_eq!(choices(&decoded), choices(&generated), "seed {seed}");
-
-            let expected = client_ops(&generated);
-            let mut found = client_ops(&decoded);
-            found.retain(|(id, ..)| expected.iter().any(|(known, ..)| known == id));
-            assert_eq!(found, expected, "seed {seed}");
-
-            for step in &encoded.steps {
-                if let Step::Client { id, .. } = step {
-                    digits.insert(id / IDS_PER_TAG);
-                }
-            }
-        }
-        assert_eq!(digits.len(), TAGS.len(), "the seeds use only the tags {digits:?}");
+        let error = serde_json::from_str::<Case>(&text.replace("is_dense", "is_dence")).unwrap_err();
+        assert!(error.to_string().contains("unknown field `is_dence`"), "{error}");
     }
 }

@@ -16,11 +16,11 @@
 //!
 //! Source: Chen, Cheung, Yiu: Metamorphic Testing (1998); Pebble's `metamorphic` package (options, operation logs).
 
-use super::case::{EngineOptions, Op, Step, Workload};
+use super::case::{EngineOptions, Workload};
 use super::encoding::{decode, encode};
 use crate::base::chooser::Salted;
 use crate::profile::engine::answers::{Answers, generate_log, random_options, run_log};
-use crate::profile::steps::Work;
+use crate::profile::steps::{Step, Work};
 use crate::shrinker::parts;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -43,7 +43,7 @@ pub struct Difference {
 /// Runs the log for `seed` with the baseline options and with `sets` random option sets, and returns the first
 /// difference.
 pub fn check(seed: u64, sets: u64, planted: &BTreeSet<String>) -> Option<Difference> {
-    let log = encode(generate_log(seed), seed);
+    let log = encode(generate_log(seed));
     let baseline = answers(seed, planted, &log);
     let mut random = Salted::new(seed ^ 0x6d65_7461);
     (0..sets).find_map(|_| {
@@ -159,9 +159,8 @@ fn fields(options: &EngineOptions) -> serde_json::Map<String, serde_json::Value>
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}, {} {:?} keys:", self.seed, self.log.keys, self.log.key_shape)?;
-        for step in &self.log.steps {
+        for step in &decode(&self.log).steps {
             match step {
-                Step::Client { id, op: Op::Sleep { us }, .. } => writeln!(f, "  step {id}: sleeps {us} us")?,
                 Step::Client { id, op, .. } => writeln!(f, "  step {id}: {op:?}")?,
                 Step::Reopen(_) => writeln!(f, "  reopens")?,
             }

@@ -1,11 +1,133 @@
-//! The transaction workload as a case file stores it, and the ways to shrink it.
+//! The transaction workload as a case file stores it.
 
-pub use crate::profile::txn::workload::{Act, Close, Lock, Manner, Op, is_account};
+pub use crate::profile::engine::op::{Close, Lock, Manner};
+pub use crate::profile::engine::workload::is_account;
 
-use crate::check::value::{KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
-use crate::profile::engine::workload::{End, EngineOptions, Walk};
+use super::counter::Way;
+use crate::check::value::{KeyId, KeyShape, Keys};
+use crate::compat::engine::case::{End, EngineOptions, Level, Scan, Write};
+use crate::compat::engine::stored;
 use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};
+
+/// One operation within a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Act {
+    /// Reads a key.
+    Get {
+        /// The key.
+        key: KeyId,
+        /// The lock.
+        lock: Lock,
+    },
+    /// Reads a range, or a part of it.
+    Scan(Scan),
+    /// Sets a plain key.
+    Put {
+        /// The key. Accounts are ignored.
+        key: KeyId,
+        /// The length of the value.
+        bytes: u32,
+    },
+    /// Deletes a plain key.
+    Delete {
+        /// The key. Accounts are ignored.
+        key: KeyId,
+        /// Whether it deletes the range that contains only this key.
+        #[serde(default)]
+        as_range: bool,
+    },
+    /// Reads two accounts and transfers an amount between them. An account whose balance reaches zero is deleted.
+    Move {
+        /// The source.
+        from: KeyId,
+        /// The destination.
+        to: KeyId,
+        /// The amount.
+        amount: u8,
+    },
+    /// Reads a range, deletes its accounts and adds their amounts to one account.
+    Collect {
+        /// The first key.
+        start: KeyId,
+        /// The exclusive end key.
+        end: KeyId,
+        /// The account.
+        into: KeyId,
+        /// Whether the range is read backwards.
+        back: bool,
+        /// Whether one range delete removes the whole range, including plain keys.
+        #[serde(default)]
+        clear: bool,
+    },
+    /// Reads all keys and sets one account so that the total is zero. If the reads are consistent, its balance is
+    /// unchanged.
+    Settle {
+        /// The account.
+        key: KeyId,
+        /// Whether the keys are read backwards.
+        back: bool,
+    },
+    /// Sets a savepoint.
+    Savepoint,
+    /// Undoes the writes since a savepoint.
+    RollBack {
+        /// The savepoint, counted from the last one. A missing savepoint is ignored.
+        to: u8,
+    },
+    /// Sleeps.
+    Sleep {
+        /// The duration, in microseconds.
+        us: u32,
+    },
+}
+
+/// A client operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Op {
+    /// A transaction.
+    Transaction {
+        /// The concurrency control.
+        manner: Manner,
+        /// The operations to run.
+        acts: Vec<Act>,
+        /// How to finish the transaction.
+        close: Close,
+        /// The number of retries after a conflict.
+        tries: u8,
+    },
+    /// Writes a batch of plain keys without a transaction.
+    Write {
+        /// The writes. Accounts are ignored.
+        writes: Vec<Write>,
+        /// The durability.
+        level: Level,
+    },
+    /// Reads all keys through a snapshot and checks the bank's sum.
+    Audit {
+        /// Whether to scan backwards.
+        back: bool,
+    },
+    /// Increments the counter.
+    Count {
+        /// The API to use.
+        way: Way,
+    },
+    /// Flushes the memtables.
+    Flush,
+    /// Compacts the whole database.
+    Compact,
+    /// Makes all earlier writes durable.
+    Persist {
+        /// The durability.
+        level: Level,
+    },
+    /// Sleeps.
+    Sleep {
+        /// The duration, in microseconds.
+        us: u32,
+    },
+}
 
 /// A workload step.
 pub type Step = steps::Step<Op, End>;
@@ -31,12 +153,12 @@ impl Workload {
 
     /// Returns whether a client increments the counter.
     pub fn counts(&self) -> bool {
-        super::decode(self).counts()
+        super::encoding::decode(self).counts()
     }
 
     /// Returns the first key in the second keyspace, or the key count if there is only one keyspace.
     pub fn border(&self) -> KeyId {
-        super::decode(self).border()
+        if self.options.twin_memtable_bytes == 0 { self.keys } else { self.keys / 2 }
     }
 }
 
@@ -44,23 +166,8 @@ impl Work for Workload {
     steps::accessors!(Op, End);
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
-        let parts = match &self.steps[at] {
-            Step::Client { op: Op::Transaction { acts, .. }, .. } => acts.len(),
-            Step::Client { op: Op::Write { writes, .. }, .. } if writes.len() > 1 => writes.len(),
-            _ => 0,
-        };
-        let without = |part| {
-            self.with_op(at, |op| match op {
-                Op::Transaction { acts, .. } => {
-                    acts.remove(part);
-                }
-                Op::Write { writes, .. } => {
-                    writes.remove(part);
-                }
-                _ => {}
-            })
-        };
-        [self.with_op(at, simplify)].into_iter().chain((0..parts).map(without)).collect()
+        let with_steps = |steps| Workload { steps, ..self.clone() };
+        stored::smaller(&self.steps, at).into_iter().map(with_steps).collect()
     }
 
     fn plainer(&self) -> Vec<Workload> {
@@ -72,35 +179,5 @@ impl Work for Workload {
     fn subject(&self) -> String {
         let second = if self.border() < self.keys { " in two keyspaces" } else { "" };
         format!("{} keys{second}", self.keys)
-    }
-}
-
-fn simplify(op: &mut Op) {
-    match op {
-        Op::Transaction { acts, tries, .. } => {
-            *tries = 0;
-            for act in acts {
-                match act {
-                    Act::Get { lock, .. } => *lock = Lock::None,
-                    Act::Put { bytes, .. } => *bytes = VALUE_BYTES_MIN,
-                    Act::Scan(scan) => {
-                        scan.pause_us = 0;
-                        scan.prefix = None;
-                        scan.limit = u16::MAX;
-                        scan.walk = Walk::Forward;
-                    }
-                    Act::Collect { back, .. } | Act::Settle { back, .. } => *back = false,
-                    Act::Sleep { us } => *us = 1,
-                    _ => {}
-                }
-            }
-        }
-        Op::Sleep { us } => *us = 1,
-        Op::Write { writes, .. } => {
-            for write in writes {
-                write.bytes = write.bytes.map(|_| VALUE_BYTES_MIN);
-            }
-        }
-        _ => {}
     }
 }

@@ -70,7 +70,7 @@ impl common::Subject for Subject {
         };
         let followers: Vec<_> = shared.plan().workload.followers.iter().enumerate().map(spawn).collect();
         let client = || Client { env: env.clone(), aof: aof.clone(), shared: shared.clone() };
-        shared.run_clients(env, client, |client, id, op| client.step(id, op));
+        shared.run_clients(env, |_| client(), |client, id, op| client.step(id, op));
         if shared.failed() {
             shut_down(shared, &aof, true);
             return true;

@@ -1,6 +1,8 @@
 //! The runs of the metamorphic test: generates an operation log and sets of options, and records every answer.
 
-use super::workload::{EngineOptions, EngineWorkload, Op, Step};
+use super::op::{Call, Change, HandleKind, WriteWay};
+use super::options::EngineOptions;
+use super::workload::{EngineWorkload, Settings, Step};
 use super::{Shared, State, generate};
 use crate::base::chooser::Salted;
 use crate::check::history::Ending;
@@ -53,30 +55,45 @@ pub(crate) fn random_options(random: &mut Salted, baseline: &EngineOptions) -> E
     EngineOptions { twin_memtable_bytes, ..generated }
 }
 
-/// Builds the operation log for `seed`: the profile's usual workload, but with one client and only clean closes.
+/// Builds the operation log for `seed`: the profile's usual workload, but with one client, only clean closes, and only
+/// the calls whose answers do not depend on timing.
 pub(crate) fn generate_log(seed: u64) -> EngineWorkload {
-    let combination = super::TABLE.combination(seed);
-    let mut log = generate::workload(&combination, 120);
-    generate::make_ingests(&mut log, &combination, false);
+    let mut log = generate::workload(&super::TABLE.combination(seed), false, |_| {});
     log.options = baseline(seed % 2 == 1);
-    for step in &mut log.steps {
-        match step {
-            Step::Client { client, op, .. } => {
-                *client = 0;
-                // Keep each ingest small enough for one table under any options, because each table consumes a sequence
-                // number.
-                if let Op::Ingest { key, until, bytes, .. } = &mut op.call {
-                    *until = (*until).min(*key + 20);
-                    *bytes = VALUE_BYTES_MIN;
-                }
-            }
-            Step::Reopen(end) => {
-                end.close = true;
-                end.power_loss = false;
-            }
+    log.settings = Settings::default();
+    log.has_disk_limit = false;
+    log.steps.retain_mut(|step| match step {
+        Step::Client { client, op, .. } => {
+            *client = 0;
+            *op = op.call.clone().into();
+            make_repeatable(&mut op.call)
         }
-    }
+        Step::Reopen(end) => {
+            end.close = true;
+            end.power_loss = false;
+            true
+        }
+    });
     log
+}
+
+/// Returns false if that is impossible.
+fn make_repeatable(call: &mut Call) -> bool {
+    match call {
+        Call::Write { changes, way, .. } => {
+            *way = WriteWay::Batch;
+            changes.retain(|change| !matches!(change, Change::PutExpiring { .. }));
+        }
+        // Keep each ingest small enough for one table under any options, because each table consumes a sequence number.
+        Call::Ingest { start, end, bytes, .. } => {
+            *end = (*end).min(*start + 20);
+            *bytes = VALUE_BYTES_MIN;
+        }
+        Call::Transaction { .. } | Call::Race { .. } | Call::Watch { .. } => return false,
+        Call::Look | Call::Hold(HandleKind::ReadOnly, _) | Call::Checkpoint | Call::Backup => return false,
+        _ => {}
+    }
+    true
 }
 
 /// Runs `workload` without faults.

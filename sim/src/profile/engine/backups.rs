@@ -8,13 +8,14 @@
 //! **Tripped by** `checkpoint_without_log`, `checkpoint_current_first`, `checkpoint_copy_not_synced`,
 //! `backup_manifest_first`, `backup_table_not_synced`.
 
-use super::mirrored_db::Opened;
-use super::process::read_keyspaces;
+use super::client::Caller;
+use super::opened::Opened;
 use super::{Shared, repair};
 use crate::SimEnv;
 use crate::check::durability::Content;
 use crate::check::history::{Sight, Time, View};
 use crate::check::value::StepId;
+use crate::host::block_on;
 use crate::profile::shared::{ATTEMPTS, is_permanent};
 use crate::runtime::env::is_damaged;
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
@@ -74,9 +75,11 @@ fn record_completion(shared: &Shared, step: StepId, seq: u64, kind: Kind) {
 }
 
 /// Creates a checkpoint.
-pub(super) fn checkpoint(engine: &Engine<SimEnv>, shared: &Shared, step: StepId) {
+pub(super) fn checkpoint(caller: &Caller<'_>) {
+    let Caller { shared, id: step, .. } = *caller;
     begin(shared, step, Kind::Checkpoint);
-    match engine.checkpoint(checkpoint_dir(step)) {
+    let dir = checkpoint_dir(step);
+    match caller.async_db().map_or_else(|| caller.opened.engine.checkpoint(&dir), |db| block_on(db.checkpoint(&dir))) {
         Ok(report) => record_completion(shared, step, report.seq.0, Kind::Checkpoint),
         Err(error) => shared.record_side_error(|| format!("checkpoint in step {step}"), &error),
     }
@@ -229,9 +232,9 @@ fn record_view(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
 
 /// Returns the copy's contents and sequence number, or `None` if it contains a value that no client wrote.
 fn read(env: &SimEnv, shared: &Shared, copy: &Copy, dir: &Path) -> aidb::Result<Option<(Content, u64)>> {
-    let opened = Opened::open_copy(env, &shared.plan().workload.options, dir)?;
+    let opened = Opened::open_copy(env, shared, dir)?;
     let seq = opened.engine.visible_seq().0;
-    let content = read_keyspaces(shared, &opened, false)?;
+    let content = opened.read_content(shared, false)?;
     for problem in &opened.engine.validate_integrity()?.problems {
         shared.record_side_error(|| copy.name(), problem);
     }

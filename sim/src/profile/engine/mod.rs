@@ -1,83 +1,108 @@
-//! Profile `engine`: the LSM engine on its log, under concurrent clients, crashes and disk faults.
+//! Profile `engine`: the LSM engine with its transactions, watches and typed maps, under concurrent clients, crashes and
+//! disk faults.
 //!
 //! The process opens the database and checks the recovered state, then serves clients until they finish, it is killed,
-//! or a failed write poisons the engine. Finally, the whole database is read, verified and scrubbed.
+//! or a failed write poisons the engine. Finally, the whole database is read, verified and scrubbed. All operations
+//! belong to one grammar and enter one history, so every feature meets the others.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `workload.rs` | the workload as plain data |
-//! | `generate.rs` | from a seed to a workload |
-//! | `prefixes.rs` | prefix filters |
-//! | `process.rs` | the process under test |
-//! | `client.rs` | one client |
-//! | `async_client/` | its steps through `AsyncDb`, with cancellation |
-//! | `backups.rs`, `read_only.rs` | checkpoints and backups; reading alongside the writer |
-//! | `repair.rs` | repair of corrupted checkpoints |
-//! | `trials.rs` | single-client tests of merge expiry, flush rate limits and space reclamation |
-//! | `background_jobs.rs` | deadlines for background jobs in an idle engine |
-//! | `race_windows.rs` | writes and power losses in the middle of background jobs |
-//! | `watches.rs` | watchers beside writers, under faults |
-//! | `typed/` | the same steps and checkers on a typed map |
-//! | `accessors.rs`, `api_trial.rs` | every read call after a recovery; the calls and options that steps cannot express |
-//! | `merge_trial.rs`, `serde_trial.rs` | the built-in merge operators; the write check of typed maps |
+//! | `op.rs`, `span.rs` | the grammar |
+//! | `workload.rs`, `options.rs` | the rest of a workload, as plain data |
+//! | `generate.rs`, `pools.rs` | from a seed or a fuzzer's input to a workload |
+//! | `shrink.rs` | the simpler forms of an operation |
+//! | `process.rs`, `opened.rs` | the process under test, and its keyspaces |
+//! | `space.rs`, `raw.rs`, `typed/`, `poller.rs` | the same calls on raw keys and typed maps, blocking or async |
+//! | `client.rs` | one client, which dispatches to the files below |
+//! | `write.rs`, `edits.rs`, `attempt.rs`, `counter.rs` | writes and transactions |
+//! | `read.rs`, `walk.rs`, `handles.rs`, `watcher.rs` | reads, the handles that they use, and watches |
+//! | `maintain.rs`, `scratch.rs`, `backups.rs`, `repair.rs` | compactions and tuning; keyspaces; copies and their repair |
+//! | `recorder.rs` | the history, and the checks after each recovery |
+//! | `idle.rs`, `starvation.rs` | what must eventually happen after the last step |
 //! | `operator_trial.rs` | interrupted repairs and quarantines, and wrong cold directories |
 //! | `answers.rs` | the runs that [`meta`] compares |
 
-mod accessors;
 pub(crate) mod answers;
-mod api_trial;
-mod async_client;
-mod background_jobs;
+mod attempt;
 mod backups;
 mod client;
-pub(crate) mod generate;
-mod merge_trial;
-mod mirrored_db;
+mod counter;
+mod edits;
+mod generate;
+mod handles;
+mod idle;
+mod maintain;
+pub(crate) mod op;
+mod opened;
 mod operator_trial;
-mod prefixes;
+pub(crate) mod options;
+mod poller;
+mod pools;
 mod process;
-mod race_windows;
-mod read_only;
+mod raw;
+mod read;
+mod recorder;
 mod repair;
-mod serde_trial;
-mod trials;
+mod scratch;
+pub(crate) mod shrink;
+mod space;
+mod span;
+mod starvation;
 mod typed;
-mod watches;
+mod walk;
+mod watcher;
 pub(crate) mod workload;
+mod write;
 
 /// Keeps the module path used by earlier releases.
 #[doc(hidden)]
 pub use crate::check::value;
+#[doc(hidden)]
+pub use crate::compat::engine::fuzzed_case;
 pub use crate::compat::engine::{case, meta, run};
-pub(super) use trials::may_lack_space;
 
 pub(crate) use typed::MAP_PLANTED_BUGS;
 
-use super::database::DatabaseState;
-use super::focus::{Focus, focus, is_mixed, one_of, world};
-use super::table::{Table, rows};
-use super::{Run, drive, shared as common};
-use crate::{Rate, WorldConfig, roll};
+use super::focus::{self, Focus, is_mixed, one_of, world};
+use super::grammar::Swarm;
+use super::table::{Combination, Table, rows};
+use super::{Run, drive, shared};
+use crate::check::watches::WatchHistory;
+use crate::{Fault, Rate, SimEnv, WorldConfig, roll};
+use aidb::env::{Disk, Env};
+use arbitrary::Unstructured;
+use op::Call;
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::rc::Rc;
 use workload::EngineWorkload;
 
 /// Coverage points of library features that no server uses.
 pub(crate) const LIBRARY_MARKS: &[&str] =
     &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered", "map.job_resumed"];
 
-/// The smallest memtable size that allows sliced compaction. Workloads with this size run under a disk limit.
-const SLICED_MEMTABLE_BYTES_MIN: usize = 32 << 10;
+/// A disk with less free space counts as small.
+const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// The plan and mutable state that a run's fibers share.
-type Shared = common::Shared<Subject>;
+type Shared = shared::Shared<Subject>;
 /// Mutable run state.
-type State = common::State<Subject>;
+type State = shared::State<Subject>;
 
-/// Mutable run state specific to the engine profile.
+/// Marker type for the engine as the system under test.
+enum Subject {}
+
+/// The state of a run beyond its history of commits and views.
 #[derive(Default)]
 struct Own {
-    /// State common to the database profiles.
-    kept: DatabaseState,
+    kept: recorder::DatabaseState,
+    /// Indexes of the commits that `sync_to` made durable after their acknowledgement.
+    synced_later: Vec<usize>,
+    transactions: attempt::TransactionHistory,
+    counted: counter::CounterHistory,
+    watches: WatchHistory,
+    scratch: scratch::ScratchHistory,
+    evolution: Rc<typed::Evolution>,
     /// Checkpoints and backups that have not been checked yet.
     copies: Vec<backups::Copy>,
     /// The repair being checked.
@@ -106,18 +131,32 @@ const FOCUSES: [EngineFocus; 3] =
 
 pub(crate) const TABLE: Table = Table {
     name: "engine",
-    rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::ENGINE_OPTIONS, rows::ENGINE].concat(),
-    is_mixed: |seed| is_mixed(seed, FOCUSES.len()) && typed::options_of(seed).is_none(),
+    rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::ENGINE_OPTIONS, rows::TRANSACTIONS, rows::ENGINE].concat(),
+    is_mixed: |seed| is_mixed(seed, FOCUSES.len()),
 };
 
 /// Generates the world and the workload of `seed`.
 pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, EngineWorkload) {
     let combination = TABLE.combination(seed);
     let mut world = world(&combination, planted);
-    let mut workload = generate::workload(&combination, 120);
-    match focus(seed, &FOCUSES, &mut world, &mut workload.steps) {
-        Focus::DamageAtRest => generate::stay_in_log(&mut workload, &combination),
-        Focus::Own(EngineFocus::StackedIngests) => generate::make_ingests(&mut workload, &combination, true),
+    let focus = focus::choose(seed, &FOCUSES);
+    let faults = &world.faults;
+    let has_failures = [faults.write_fail, faults.sync_fail, faults.no_space].iter().any(|rate| *rate != Rate(0));
+
+    let mut workload = generate::workload(&combination, false, |calls| {
+        calls.reweigh(|call, weight| match (call, focus) {
+            (Call::Ingest { .. }, Focus::Own(EngineFocus::StackedIngests)) => 40,
+            // The next open removes the files that failed work has left behind.
+            (Call::Verify, _) if has_failures || matches!(focus, Focus::FailingDisk) => {
+                weight.max(roll(seed, "verify", 0) % 2 * 8)
+            }
+            _ => weight,
+        });
+    });
+    focus.apply(seed, &mut world, &mut workload.steps);
+    match focus {
+        Focus::DamageAtRest if roll(seed, "stay in log", 0).is_multiple_of(2) => generate::stay_in_log(&mut workload),
+        Focus::Own(EngineFocus::StackedIngests) => generate::stack_ingests(&mut workload),
         Focus::Own(EngineFocus::WatchedIngests) => generate::watch_ingests(&mut workload),
         Focus::Own(EngineFocus::ProcessCrashes) => {
             world.faults.crash = one_of(seed, [20, 60]);
@@ -125,33 +164,46 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
             world.faults.crash_power_percent = 0;
             generate::use_unsynced_writes(&mut workload);
         }
-        _ => generate::make_ingests(&mut workload, &combination, false),
+        _ => {}
     }
 
-    generate::make_copies(&mut workload, &combination);
     let has_clock_steps =
         combination.has("wall_step") || (!(TABLE.is_mixed)(seed) && roll(seed, "fading", 0).is_multiple_of(2));
-    if generate::add_expiry_or_filter(&mut workload, &combination) && has_clock_steps {
+    if has_clock_steps && workload.values_can_vanish() {
         world.faults.wall_step = Rate::one_in([2, 5, 20][roll(seed, "fading", 1) as usize % 3]);
         world.faults.wall_step_us_max = [20_000, 1_000_000, 60_000_000][roll(seed, "fading", 2) as usize % 3];
     }
-
-    let faults = &world.faults;
-    if [faults.write_fail, faults.sync_fail, faults.no_space].iter().any(|rate| *rate != Rate(0)) {
-        generate::verify_often(&mut workload, &combination);
-    }
-    prefixes::add_scans(&mut workload, &combination);
-    async_client::convert_clients(&mut workload, &combination);
-    workload.checks_accessors = combination.has("accessors");
-    workload.map = typed::options_of(seed);
-    workload.has_disk_limit = workload.options.memtable_bytes == SLICED_MEMTABLE_BYTES_MIN;
     (world, workload)
+}
+
+/// Generates a workload that consists mostly of transactions between accounts.
+pub(super) fn generate_transfers(combination: &Combination) -> EngineWorkload {
+    let adjust = |calls: &mut Swarm<Call>| {
+        calls.reweigh(|call, weight| match call {
+            Call::Transaction { .. } => 200,
+            Call::Write { .. } => weight / 2,
+            Call::Count(_) | Call::Audit { .. } => weight * 6,
+            _ => weight,
+        });
+    };
+    generate::workload(combination, true, adjust)
+}
+
+/// Decodes a fuzzer's input, whose first bytes are the seed that chooses the options and faults.
+pub(crate) fn decode(input: &[u8], planted: &BTreeSet<String>) -> (WorldConfig, EngineWorkload) {
+    let mut input = Unstructured::new(input);
+    let seed: u16 = input.arbitrary().unwrap_or_default();
+    let combination = Combination::random((TABLE.rows)(), seed.into());
+    (world(&combination, planted), generate::decode(&combination, &mut input))
 }
 
 /// Runs `workload` in `world`.
 pub(crate) fn run_workload(world: &WorldConfig, workload: &EngineWorkload) -> Run {
-    if workload.map.is_some() { typed::run(world, workload) } else { drive::run::<Subject>(world, workload) }
+    drive::run::<Subject>(world, workload)
 }
 
-/// Marker type for the engine as the system under test.
-enum Subject {}
+/// Returns whether the disk is small or has been full, in which case the engine silently relaxes some guarantees.
+pub(super) fn may_lack_space(env: &SimEnv) -> bool {
+    let was_full = env.fired().iter().any(|event| matches!(event.fault, Fault::NoSpace { .. }));
+    was_full || env.disk().free_space(Path::new("/")).unwrap_or(0) < FREE_BYTES_MIN
+}

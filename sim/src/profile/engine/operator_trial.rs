@@ -5,9 +5,7 @@
 //! **Invariant:** the database opens with exactly its contents or not at all, and repeating an interrupted procedure
 //! completes it.
 
-use super::Shared;
-use super::accessors::Model;
-use super::trials::may_lack_space;
+use super::{Shared, may_lack_space};
 use crate::base::chooser::Salted;
 use crate::host::world;
 use crate::{Harness, SimEnv, roll};
@@ -17,6 +15,7 @@ use aidb::lsm::ops::repair::{RepairOptions, repair_in};
 use aidb::lsm::set_aside::SetAside;
 use aidb::{ColdStorage, Engine, ErrorKind, MapDef, Options, Result};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,6 +25,8 @@ const COLD_DIR: &str = "/operated-cold";
 const TRIAL_ONE_IN: u64 = 12;
 const LABEL: MapDef<(), String> = MapDef::new("label");
 const HEALTHY: &str = "the faults have stopped";
+
+type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// A part of a procedure, which runs in a process of its own.
 type Stage = fn(&OperatorTrial, &SimEnv) -> Result<()>;

@@ -2,31 +2,35 @@
 //!
 //! `serve_once` handles one open of the database, and `finish` handles the final, fault-free one. Both run on fibers.
 
-use super::client::Client;
-use super::mirrored_db::{CHUNK_BYTES, Change, Opened};
-use super::workload::{End, EngineOp, EngineWorkload, Step};
-use super::{
-    Own, Shared, State, Subject, accessors, answers, api_trial, async_client, background_jobs, backups, common,
-    operator_trial, race_windows, trials, watches,
-};
-use crate::check::durability::Content;
+use super::client::{Caller, Client};
+use super::op::{Api, Change, EngineOp, Level, WriteWay};
+use super::opened::{CHUNK_BYTES, Opened};
+use super::recorder::{DIR, INTERNAL_STEP, state_hash};
+use super::workload::{End, EngineWorkload, Layout, Step};
+use super::{Own, Shared, State, Subject, answers, backups, counter, idle, operator_trial};
+use super::{scratch, starvation, typed, watcher};
 use crate::check::history::{History, Time};
-use crate::check::value::Keys;
+use crate::check::value::{Keys, StepId};
 use crate::check::{format_markers, secrets};
-use crate::profile::database::{DIR, Database, DatabaseState, state_hash};
+use crate::profile::shared;
 use crate::{Harness, SimEnv, Violation};
-use aidb::env::Env;
+use aidb::env::{Env, EnvJoin};
+use aidb::lsm::DiskLimit;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long to wait for the listener to receive the close event.
 const LISTENER_TIMEOUT_MS: u32 = 10_000;
+/// The first step ID for writes issued just before a close. No workload's steps come near it.
+const FIRST_CLOSING_ID: StepId = 3_900_000;
 
-impl common::Subject for Subject {
+impl shared::Subject for Subject {
     type Workload = EngineWorkload;
     type Op = EngineOp;
     type End = End;
     type History = History;
-    type Fixed = Keys;
+    type Fixed = Arc<Keys>;
     type Own = Own;
 
     const NAME: &'static str = "database";
@@ -36,10 +40,10 @@ impl common::Subject for Subject {
         &workload.steps
     }
 
-    fn begin(workload: &EngineWorkload) -> (Keys, History, Own) {
+    fn begin(workload: &EngineWorkload) -> (Arc<Keys>, History, Own) {
         let mut history = History::default();
-        history.fading.filtered = workload.options.filter;
-        (workload.keys(), history, Own::default())
+        history.fading.filtered = workload.has_filter();
+        (Arc::new(workload.keys()), history, Own::default())
     }
 
     fn tick(history: &mut History) -> Time {
@@ -52,44 +56,50 @@ impl common::Subject for Subject {
 
     /// Opens the database, serves the clients, and then closes or drops it. Returns whether the process should exit.
     fn serve_once(env: &SimEnv, shared: &Shared) -> bool {
-        let Some(opened) = open(env, shared) else { return true };
-        if !check_recovery(env, shared, &opened) {
-            shut_down(env, shared, opened, false);
-            return true;
+        let Some(opened) = recover(env, shared, false) else { return true };
+        let watchers = Rc::default();
+        shared.run_clients(env, |number| Client::new(env, shared, &opened, number, &watchers), Client::step);
+        watcher::check_delivery(env, shared);
+
+        let is_done = if shared.failed() {
+            drop(opened);
+            true
+        } else {
+            Caller::new(env, shared, &opened, INTERNAL_STEP, Api::Blocking).check_no_leaked_locks();
+            shared.end_opening(|close| shut_down(env, shared, opened, close, Api::Cancelled))
+        };
+        for watcher in watchers.take() {
+            watcher.join();
         }
-        let client = || Client::new(env.clone(), opened.clone(), shared.clone());
-        shared.run_clients(env, client, Client::step);
-        if shared.failed() {
-            return true;
-        }
-        shared.end_opening(|close| shut_down(env, shared, opened, close))
+        is_done
     }
 
     fn same_process(state: &State) -> bool {
         state.history.commits.len().is_multiple_of(2)
     }
 
-    /// Runs the process one last time, without faults: the whole database is read and verified, and receives one more
-    /// write.
+    /// Runs the process one last time, without faults. The recovered database must accept a write and give it the
+    /// highest sequence number, and then be sound.
     fn finish(env: &SimEnv, shared: &Shared) {
-        let Some(opened) = open(env, shared) else { return };
-        if !check_recovery(env, shared, &opened) {
-            // Use the blocking close, because an async close issues a write and there is no valid history to record it
-            // in.
-            return shut_down(env, shared, Opened { async_handles: None, ..opened }, true);
+        let Some(opened) = recover(env, shared, true) else { return };
+        let caller = Caller::new(env, shared, &opened, INTERNAL_STEP, Api::Blocking);
+        caller.flush();
+        caller.write(&[Change::Delete { key: 0 }], Level::Sync, WriteWay::Batch, None);
+        shared.verify(&opened.engine, "in the final open");
+        shared.verify_reads();
+        shared.with(|state| {
+            state.finished = true;
+            answers::note(state, || "the end".into());
+        });
+
+        if let Layout::Typed(map) = caller.workload().layout()
+            && let Err(error) = typed::check_repair(env, shared, &opened, map.codec)
+        {
+            shared.record_side_error(|| "the repair of a typed map".into(), &error);
         }
-        let engine = opened.engine.clone();
-        shared.finish(&engine, opened.batch([Change::Delete(shared.keys().bytes(0))]));
-        shared.with(|state| answers::note(state, || "the end".into()));
-        drop(engine);
-        shut_down(env, shared, opened, true);
-        // Metamorphic runs skip the tests in `trials.rs`, because shrinking the operation log cannot minimize their
-        // failures.
-        if shared.with(|state| state.own.answers.is_none()) {
-            trials::run(env, shared);
-            background_jobs::check(env, shared);
-            api_trial::run(env, shared);
-        }
+        idle::check(&caller);
+        shut_down(env, shared, opened, true, Api::Cancelled);
+        starvation::check(env, shared);
     }
 
     fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
@@ -103,10 +113,9 @@ impl common::Subject for Subject {
         if let Err(message) = secrets::check(&harness.files(), DIR, matches!(options.encryption, 1 | 2)) {
             harness.violation("secrets", message);
         }
+        // Shrinking a metamorphic run's log cannot minimize a failure there.
         if shared.with(|state| state.own.answers.is_none()) {
-            race_windows::check(harness, shared);
             operator_trial::check(harness, shared);
-            watches::check(harness, shared);
         }
     }
 
@@ -115,26 +124,67 @@ impl common::Subject for Subject {
     }
 }
 
-impl Database for Subject {
-    fn kept(own: &mut Own) -> &mut DatabaseState {
-        &mut own.kept
+/// Opens the database, checks it against the oracle, and makes it the baseline for a new history. If that fails after
+/// the open, `closes_on_failure` decides whether the database is closed or dropped.
+fn recover(env: &SimEnv, shared: &Shared, closes_on_failure: bool) -> Option<Rc<Opened>> {
+    typed::evolve(env, shared);
+    let opening = shared.with(|state| state.counts.recoveries);
+    let mut opened = shared.open(env, || Opened::open(env, shared))?;
+    // Separated chunks must also survive an open without the setting, as by the `aidb` CLI.
+    if opening % 4 != 3 {
+        opened.engine.separate_chunks(CHUNK_BYTES as usize);
     }
+    // Leveled and sliced compaction must each continue from the other's tables.
+    if shared.plan().workload.has_disk_limit && opening % 4 != 2 {
+        opened.engine.set_disk_limit(DiskLimit::new(DiskLimit::BYTES_MIN));
+    }
+
+    if !check_recovery(env, shared, &opened) {
+        // An async close issues a write, and there is no valid history to record it in.
+        shut_down(env, shared, Rc::new(opened), closes_on_failure, Api::Blocking);
+        return None;
+    }
+    opened.counter = counter::open(env, shared);
+
+    let opened = Rc::new(opened);
+    if shared.plan().workload.settings.is_dense {
+        let caller = Caller::new(env, shared, &opened, opening as StepId, Api::Blocking);
+        if let Err(error) = caller.read_all(None, (opening % u64::from(shared.keys().count())) as u16) {
+            shared.record_error(|| "reading everything after a recovery".into(), &error);
+        }
+    }
+    Some(opened)
+}
+
+/// Returns false if reading fails or a checker does.
+fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
+    let Some(content) = shared.read_all(env, |backward| opened.read_content(shared, backward)) else { return false };
+    backups::check_all(env, shared);
+    if let Err(error) = scratch::check_recovered(shared, &opened.engine) {
+        shared.record_error(|| "reading a client's keyspace".into(), &error);
+    }
+    if shared.failed() {
+        return false;
+    }
+
+    let visible = opened.engine.visible_seq().0;
+    shared.with(|state| answers::note(state, || format!("opened at {visible} with {content:?}")));
+    shared.verify_recovery(content, visible)
 }
 
 /// Closes or drops the database. After a close, waits for the listener's final event and then checks all events.
-fn shut_down(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
-    let statistics = shared.leave_with(opened.engine.clone(), |_| {
+fn shut_down(env: &SimEnv, shared: &Shared, opened: Rc<Opened>, close: bool, api: Api) {
+    let id = FIRST_CLOSING_ID + shared.with(|state| state.counts.recoveries) as StepId;
+    let caller = Caller::new(env, shared, &opened, id, api);
+    let statistics = shared.leave(&opened.engine, || {
         if close {
-            return Some(async_client::close(shared, &opened));
+            return Some(caller.close());
         }
-        async_client::cancel_close(shared, &opened);
+        caller.cancel_close();
         None
     });
-    let event_log = opened.event_log.clone();
+    let event_log = opened.event_log.clone().filter(|_| close);
     drop(opened);
-    if !close {
-        return;
-    }
 
     let Some(event_log) = event_log else { return };
     for _ in 0..LISTENER_TIMEOUT_MS {
@@ -147,51 +197,4 @@ fn shut_down(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
         env.sleep(Duration::from_millis(1));
     }
     shared.fail("events", "the listener was not notified that the engine closed".into());
-}
-
-/// Opens the database. Errors are recorded, and transient ones retried.
-fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
-    let opening = shared.with(|state| state.counts.recoveries);
-    let opened = shared.open(env, || Opened::open(env, &shared.plan().workload, opening))?;
-    // Separated chunks must also survive an open without the setting, as by the `aidb` CLI.
-    if opening % 4 != 3 {
-        opened.engine.separate_chunks(CHUNK_BYTES as usize);
-    }
-    // Leveled and sliced compaction must each continue from the other's tables.
-    if shared.plan().workload.has_disk_limit && opening % 4 != 2 {
-        opened.engine.set_disk_limit(aidb::lsm::DiskLimit::new(aidb::lsm::DiskLimit::BYTES_MIN));
-    }
-    Some(opened)
-}
-
-/// Reads everything, checks it against the oracle, and makes it the baseline for a new history. Returns false if
-/// reading fails.
-fn check_recovery(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
-    let Some(content) = shared.read_all(env, |backward| read_keyspaces(shared, opened, backward)) else { return false };
-    backups::check_all(env, shared);
-    accessors::check_recovered(shared, opened);
-    if shared.failed() {
-        return false;
-    }
-    let visible = opened.engine.visible_seq().0;
-    shared.with(|state| answers::note(state, || format!("opened at {visible} with {content:?}")));
-    shared.verify_recovery(content, visible, |_, _| Ok(()))
-}
-
-/// Reads the default keyspace and checks that the mirror keyspace, if any, matches it.
-pub(super) fn read_keyspaces(shared: &Shared, opened: &Opened, backward: bool) -> aidb::Result<Option<Content>> {
-    // Use one snapshot so that both keyspaces evaluate expiry at the same time.
-    let snapshot = opened.engine.snapshot();
-    let content = shared.read_once(snapshot.iter(), backward)?;
-    if let Some(content) = &content
-        && let Some(twin) = &opened.twin
-    {
-        let Some(other) = shared.read_once(snapshot.of(twin)?.iter(), !backward)? else { return Ok(None) };
-        if *content != other {
-            let message = format!("a keyspace contains {other:?}, but the default keyspace contains {content:?}");
-            shared.fail("keyspaces-apart", message);
-            return Ok(None);
-        }
-    }
-    Ok(content)
 }

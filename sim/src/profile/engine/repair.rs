@@ -10,7 +10,7 @@
 //! `salvage_forgets_moved_tables`, `salvage_takes_named_tables_only`.
 
 use super::Shared;
-use super::workload::{EngineOp, EngineWorkload, Op};
+use super::space::Entries;
 use crate::check::durability::Content;
 use crate::check::format_markers;
 use crate::check::text::Text;
@@ -82,7 +82,9 @@ pub(super) fn is_changed(shared: &Shared, step: StepId) -> bool {
 
 /// Corrupts, repairs and checks the checkpoint of `step` in `dir`, or resumes an interrupted repair test.
 pub(super) fn check(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
-    if values_can_vanish(&shared.plan().workload) {
+    // A typed map has a test of its own, and vanishing values would invalidate the comparison.
+    let workload = &shared.plan().workload;
+    if workload.is_typed() || workload.values_can_vanish() {
         return;
     }
     for _ in 0..ATTEMPTS {
@@ -109,21 +111,12 @@ pub(super) fn has_injected_corruption() -> bool {
 }
 
 /// Returns the number of read errors injected so far.
-fn failed_reads(env: &SimEnv) -> usize {
+pub(super) fn failed_reads(env: &SimEnv) -> usize {
     env.fired().iter().filter(|event| matches!(event.fault, Fault::ReadError { .. })).count()
 }
 
-/// Returns whether values can expire or be filtered out, which would invalidate a before-and-after comparison.
-pub(super) fn values_can_vanish(workload: &EngineWorkload) -> bool {
-    let expires = |op: &EngineOp| match &op.call {
-        Op::Write { writes, .. } => writes.iter().any(|write| write.ttl_us.is_some()),
-        _ => false,
-    };
-    workload.options.filter || workload.ops().any(expires)
-}
-
 fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Result<()> {
-    let options = shared.plan().workload.options.options(env.incarnation());
+    let options = shared.plan().workload.engine_options(env.incarnation());
     let repair = |dry_run| repair_in(env, dir, RepairOptions { dry_run, options: options.clone() });
     let new_trial = Trial { step, before: None, log_is_damaged: false, losses: None };
     // Save the trial's progress before each stage, so that it can resume after a crash.
@@ -210,7 +203,7 @@ fn read(
     format_markers::check_dir(0, dir, options.encryption.as_ref());
     let engine = Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..options.clone() })?;
     prepare(&engine)?;
-    let content = shared.read_once(engine.iter(), false)?;
+    let content = shared.read_once(Entries::Raw(engine.iter()), false)?;
     let report = engine.validate_integrity()?;
     engine.close()?;
     report.problems.into_iter().next().map_or(Ok(content), Err)

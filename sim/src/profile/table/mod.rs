@@ -118,7 +118,12 @@ impl Combination {
         choices[self.get(name) as usize]
     }
 
-    fn find(&self, name: &str) -> Option<u64> {
+    /// Returns whether the profile has the row, and the seed has switched it on.
+    pub(super) fn enables(&self, name: &str) -> bool {
+        self.find(name).is_some_and(|value| value != 0)
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<u64> {
         self.rows.iter().position(|row| row.0 == name).map(|row| self.values[row])
     }
 }

@@ -81,30 +81,33 @@ pub(in crate::profile) const ENGINE: &[Row] = &[
     ("value_size", &[0, 1, 1, 2, 3]),
     ("huge_values", one_in(25)),
     ("chunks", one_in(4)),
-    ("multi_get_percent", &[0, 0, 40, 100]),
-    ("merge_percent", &[0, 0, 0, 15, 50, 85]),
-    ("range_deletes", one_in(2)),
-    ("ingests", one_in(2)),
-    ("copies", one_in(2)),
-    ("ttl", one_in(3)),
-    ("prefix_filters", one_in(3)),
     ("async_clients", one_in(4)),
-    ("accessors", one_in(4)),
+    ("dense", one_in(5)),
+    ("prefix_filters", one_in(3)),
+    ("splits_keys", one_in(3)),
+    ("wal", &[0, 1, 1, 1, 1, 1, 1, 1]),
+    ("partial_merge", &[0, 1, 1, 1]),
+    ("idle_job", one_in(6)),
+    // Raw keys, or a map with `Plain`, `Json` or `Postcard` values.
+    ("typed_map", &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3]),
 ];
 
-/// Features of the `txn` profile.
-pub(in crate::profile) const TXN: &[Row] = &[
-    ("keys", &[6, 9, 16, 16, 30, 60]),
-    ("clients", &[1, 2, 2, 3, 3, 4, 6]),
-    ("reopen_one_in", &[15, 60, u64::MAX, u64::MAX]),
+/// How the `engine` and `txn` profiles run transactions.
+pub(in crate::profile) const TRANSACTIONS: &[Row] = &[
     ("acts_max", &[2, 3, 5, 9]),
-    ("value_bytes_max", &[20, 120, 600, 2_000]),
     ("tries_max", &[1, 3, 6]),
     ("commit_percent", &[70, 90, 100]),
     ("pessimistic_percent", &[0, 30, 50, 100, 100]),
     ("timeout_us", &[0, 200, 20_000, 1_000_000, 1_000_000]),
-    ("counter", one_in(4)),
+];
+
+/// Features of the `txn` profile, which has few keys and many clients so that transactions conflict.
+pub(in crate::profile) const TXN: &[Row] = &[
     ("mirror_or_filter", &[0, 0, 1, 2]),
+    ("keys", &[6, 9, 16, 16, 30, 60]),
+    ("clients", &[1, 2, 2, 3, 3, 4, 6]),
+    ("reopen_one_in", &[15, 60, u64::MAX, u64::MAX]),
+    ("value_size", &[0, 1, 2, 3]),
 ];
 
 /// Options, features and archive faults of the `aof` profile.

@@ -38,7 +38,7 @@ const BY_FIRST_ADDRESS: Index<Account, u8> = Index::unique("first", |account| So
 
 /// The model, which outlives the processes.
 #[derive(Default)]
-pub(super) struct Evolution {
+pub(crate) struct Evolution {
     release: Cell<u32>,
     acknowledged: Cell<Model>,
     /// The results of later writes whose outcome is unknown.

@@ -19,7 +19,7 @@ pub(super) fn map_key(id: KeyId) -> MapKey {
 
 /// A value type and its codec.
 pub(super) trait Schema: 'static {
-    type Value: PartialEq + 'static;
+    type Value: PartialEq + Send + Sync + 'static;
     type Codec: Codec<Self::Value>;
 
     fn wrap(payload: Vec<u8>) -> Self::Value;

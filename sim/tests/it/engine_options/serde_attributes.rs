@@ -3,16 +3,15 @@
 //! **Invariant:** `Json` accepts a value if and only if it decodes and JSON loses none of it, and `Verified<Json>` if
 //! and only if it reads back equal. A rejected value leaves the map as it was.
 
-use super::Shared;
-use crate::SimEnv;
-use crate::base::chooser::Salted;
+use super::{pick, with_many_options};
 use aidb::{Engine, Json, MapDef, Options, Result, Verified};
+use aidb_sim::SimEnv;
 use serde::{Deserialize, Serialize, Serializer};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-const PUTS: u32 = 16;
+const PUTS: u32 = 40;
 const DOCUMENTS: MapDef<u8, Document, Json> = MapDef::new("documents");
 const VERIFIED_DOCUMENTS: MapDef<u8, Document, Verified<Json>> = MapDef::new("documents");
 
@@ -98,11 +97,11 @@ impl Document {
     }
 }
 
-fn document(random: &mut Salted) -> Document {
-    let text = random.pick(&["", "name", "title", "Ada"]).to_owned();
-    let number = random.bits();
+fn document(env: &SimEnv) -> Document {
+    let text = pick(env, &["", "name", "title", "Ada"]).to_owned();
+    let number = env.bits();
     let x = number as u8;
-    match random.below(13) {
+    match env.below(13) {
         0 => Document::Dynamic(serde_json::json!({ text: [number, null, 0.1] })),
         1 => Document::Tagged(Tagged::Narrow { number }),
         2 => Document::Tagged(Tagged::Wide { number: number.into() }),
@@ -110,22 +109,27 @@ fn document(random: &mut Salted) -> Document {
         4 => Document::Untagged(Untagged::Long { x, y: 1 }),
         5 => Document::Untagged(Untagged::Text(text)),
         6 => Document::Flattened { name: text.clone(), rest: BTreeMap::from([(text, String::new())]) },
-        7 => Document::Aliased { new: random.pick(&[None, Some(None), Some(Some(x))]).map(Wrapped), marker: Marker },
+        7 => Document::Aliased { new: pick(env, &[None, Some(None), Some(Some(x))]).map(Wrapped), marker: Marker },
         8 => Document::Hosts((0..x % 3).map(|host| (Ipv4Addr::new(10, 0, x, host), [80, 443].into())).collect()),
         9 => Document::Custom(Lowercase(text)),
-        10 => Document::Ratio(random.pick(&[None, Some(number as f64 / 7.0), Some(f64::INFINITY)])),
-        11 => Document::Sealed(Nonce(Cell::new(0)), Box::new(document(random))),
-        _ => Document::List((0..x % 3).map(|_| document(random)).collect()),
+        10 => Document::Ratio(pick(env, &[None, Some(number as f64 / 7.0), Some(f64::INFINITY)])),
+        11 => Document::Sealed(Nonce(Cell::new(0)), Box::new(document(env))),
+        _ => Document::List((0..x % 3).map(|_| document(env)).collect()),
     }
 }
 
-pub(super) fn run(env: &SimEnv, shared: &Shared, options: &Options, random: &mut Salted) -> Result<()> {
-    let engine = Engine::open_in(env.clone(), "/documents", options.clone())?;
+#[test]
+fn a_value_is_rejected_only_if_json_would_lose_it() {
+    with_many_options(run);
+}
+
+fn run(env: &SimEnv, options: Options) -> Result<()> {
+    let engine = Engine::open_in(env.clone(), "/documents", options)?;
     let map = engine.map(DOCUMENTS)?;
     let verified = engine.map(VERIFIED_DOCUMENTS)?;
     let mut stored = None;
     for _ in 0..PUTS {
-        let document = document(random);
+        let document = document(env);
         let copy = || serde_json::from_slice::<Document>(&serde_json::to_vec(&document).ok()?).ok();
 
         for is_verified in [true, false] {
@@ -133,22 +137,18 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, options: &Options, random: &mut
                 true => (verified.put(&7, &document), copy().as_ref() == Some(&document)),
                 false => (map.put(&7, &document), copy().is_some() && !document.is_lost_in_json()),
             };
-            shared.expect(&format!("storing {document:?} ({put:?})"), put.is_ok(), is_valid);
+            assert_eq!(put.is_ok(), is_valid, "storing {document:?} ({put:?})");
             if is_valid {
                 stored = copy();
             }
-            shared.expect("the stored document", &map.get(&7)?, &stored);
+            assert_eq!(map.get(&7)?, stored);
         }
     }
 
     engine.force_compaction()?;
     let sizes = (map.approximate_len()?, map.approximate_bytes(..)? > 0);
-    shared.expect("the sizes of a map", sizes, (stored.is_some().into(), stored.is_some()));
+    assert_eq!(sizes, (stored.is_some().into(), stored.is_some()));
     map.raw().put([7], "{")?;
-    shared.expect(
-        "a decode error names its key",
-        map.get(&7).is_err_and(|error| error.to_string().contains('7')),
-        true,
-    );
+    assert!(map.get(&7).unwrap_err().to_string().contains('7'), "a decode error must name its key");
     engine.close()
 }

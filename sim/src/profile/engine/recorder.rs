@@ -1,32 +1,31 @@
-//! Code shared by the database profiles: history recording, checking and full scans.
-//!
-//! Called by their clients, and by their processes when they open and close the database.
+//! Records the clients' calls in the history, and checks it whenever the database has been reopened.
 
-use super::engine::value::{KeyId, Keys, Stamp, StepId, decode};
-use super::engine::workload::COLD_DIR;
-use super::shared::{Shared, State, Subject, is_permanent};
+use super::edits::Edits;
+use super::op::{Call, Maintenance};
+use super::options::COLD_DIR;
+use super::space::Entries;
+use super::workload::IdleJob;
+use super::{Shared, State};
 use crate::check::durability::{self, Content, Recovered};
 use crate::check::history::{Commit, Ending, History, Promise, Sight, Stop, Time, View};
-use crate::check::{Counts, model, scrub};
-use crate::runtime::env::check_expiry_clock;
+use crate::check::locks::Locks;
+use crate::check::value::{KeyId, Keys, Stamp, StepId, decode};
+use crate::check::watches::{Events, WatchHistory};
+use crate::check::{Counts, bank, cycles, model, scrub, serial};
+use crate::profile::shared::is_permanent;
+use crate::runtime::env::{check_expiry_clock, is_damaged};
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::{Disk, Env, read_file};
-use aidb::lsm::{CommitInfo, DbIterator, Durability, Engine, Statistics, WriteBatch, WriteOptions};
+use aidb::lsm::{CommitInfo, Engine, Statistics};
 use aidb::{Error, ErrorKind};
 use std::path::Path;
 
 /// The database directory.
 pub(super) const DIR: &str = "/db";
 /// The step ID reported for reads and writes that are not part of the workload.
-const INTERNAL_STEP: StepId = StepId::MAX;
+pub(super) const INTERNAL_STEP: StepId = StepId::MAX;
 
-/// A system under test that is a database storing self-identifying values.
-pub(super) trait Database: Subject<Fixed = Keys, History = History> {
-    /// Returns the run state that all database profiles share.
-    fn kept(own: &mut Self::Own) -> &mut DatabaseState;
-}
-
-/// Mutable run state common to the database profiles.
+/// What the checkers need to know about the database's errors and files.
 #[derive(Default)]
 pub(super) struct DatabaseState {
     /// When the first `Poisoned` error since the last open was returned.
@@ -52,7 +51,7 @@ impl DatabaseState {
     }
 }
 
-impl<S: Database> Shared<S> {
+impl Shared {
     pub(super) fn keys(&self) -> &Keys {
         &self.plan().fixed
     }
@@ -63,6 +62,9 @@ impl<S: Database> Shared<S> {
             self.fail("wrong-bytes", format!("step {step} read a key that was never written: {key:02x?}"));
             return None;
         };
+        if value.is_empty() {
+            return Some((id, Stamp::EMPTY));
+        }
         let fail = |what| self.fail("wrong-bytes", format!("step {step} read a wrong value for key {id}: {what}"));
         Some((id, decode(id, value).map_err(fail).ok()?))
     }
@@ -70,37 +72,66 @@ impl<S: Database> Shared<S> {
     /// Records an error from another directory, such as a checkpoint. Write rejections there do not affect the main
     /// database.
     pub(super) fn record_side_error(&self, what: impl FnOnce() -> String, error: &Error) {
-        let poisoned = self.with(|state| S::kept(&mut state.own).poisoned);
+        let poisoned = self.with(|state| state.own.kept.poisoned);
         self.record_error(what, error);
-        self.with(|state| S::kept(&mut state.own).poisoned = poisoned);
+        self.with(|state| state.own.kept.poisoned = poisoned);
     }
 
     /// Opens the database, retrying transient errors. A `Poisoned` error from one attempt does not carry over.
     pub(super) fn open<T>(&self, env: &SimEnv, open: impl FnMut() -> aidb::Result<T>) -> Option<T> {
         self.with(|state| {
             state.write_failed_at = None;
-            S::kept(&mut state.own).poisoned = None;
+            state.own.kept.poisoned = None;
             state.history.opens(state.stop == Some(Stop::Close));
         });
         let opened = self.retry(env, "open", is_permanent, open);
-        self.with(|state| S::kept(&mut state.own).poisoned = None);
+        self.with(|state| state.own.kept.poisoned = None);
         opened
     }
 
-    /// Records the start of a commit and returns its index in the history.
-    pub(super) fn commit_called(
+    /// Records the start of a commit and returns its index in the history. Its TTLs count from `started` or later.
+    pub(super) fn edits_called(
         &self,
         step: StepId,
-        writes: Vec<(KeyId, Option<Stamp>)>,
+        edits: &Edits,
+        events: Events,
         operations: u64,
         promise: Promise,
+        started: Time,
     ) -> usize {
+        let net = edits.net();
         self.with(|state| {
-            let called = state.history.tick();
-            let ending = Ending::Unknown;
-            state.history.commits.push(Commit { step, writes, operations, promise, called, ending });
-            state.history.commits.len() - 1
+            let history = &mut state.history;
+            for (key, effect) in &net {
+                if let Some(stamp) = effect.stamp {
+                    history.fading.writes(*key, stamp, effect.ttl_us(), started);
+                }
+            }
+
+            let writes = net.iter().map(|(key, effect)| (*key, effect.stamp)).collect();
+            let called = history.tick();
+            history.commits.push(Commit { step, writes, operations, promise, called, ending: Ending::Unknown });
+            let index = history.commits.len() - 1;
+            if edits.cover_gaps() || events.is_ingest() {
+                state.own.transactions.imprecise_commits.insert(index);
+            }
+            state.own.watches.events.insert(index, events);
+            index
         })
+    }
+
+    /// Records that the call which committed `edits` has returned, which bounds their expiry times.
+    pub(super) fn edits_returned(&self, edits: &Edits) {
+        for (key, effect) in edits.net() {
+            if let Some(stamp) = effect.stamp {
+                self.with(|state| state.history.fading.wrote(key, stamp, effect.ttl_us()));
+            }
+        }
+    }
+
+    /// Records that a commit is known to have had no effect.
+    pub(super) fn commit_refused(&self, index: usize) {
+        self.with(|state| state.history.commits[index].ending = Ending::Refused);
     }
 
     /// Records that a commit was acknowledged with `last` as its last sequence number.
@@ -118,7 +149,7 @@ impl<S: Database> Shared<S> {
     pub(super) fn commit_failed(&self, index: usize, error: &Error) {
         self.with(|state| {
             let at = state.history.tick();
-            let poisoned = S::kept(&mut state.own).poisoned;
+            let poisoned = state.own.kept.poisoned;
             let commit = &mut state.history.commits[index];
             let refused = matches!(error.kind(), ErrorKind::Poisoned | ErrorKind::Closed | ErrorKind::ReadOnly);
             if refused && poisoned.is_some_and(|poisoned| poisoned < commit.called) {
@@ -171,25 +202,25 @@ impl<S: Database> Shared<S> {
         self.with(|state| state.history.views[view].sights.extend(sights));
     }
 
-    /// Runs the standard checkers and `extra_check` on a reopened database, and makes its contents the baseline for a
-    /// new history. Returns false on a violation.
-    pub(super) fn verify_recovery(
-        &self,
-        content: Content,
-        visible: u64,
-        extra_check: impl FnOnce(&mut State<S>, &Content) -> Result<(), Violation>,
-    ) -> bool {
+    /// Runs the checkers on a reopened database, and makes its contents the baseline for a new history. Returns false
+    /// on a violation.
+    pub(super) fn verify_recovery(&self, content: Content, visible: u64) -> bool {
         let verdict: Result<(), Violation> = self.with(|state| {
             let stop = state.stop.unwrap_or(Stop::Close);
             state.counts.recoveries += 1;
             // The full scan evaluated expiry using a clock reading from before this point.
             state.history.tick();
             model::check(&state.history).map_err(model_violation)?;
-            extra_check(state, &content)?;
+            self.check_transactions(state, &content)?;
+            check_watches(state, visible)?;
+            for index in std::mem::take(&mut state.own.synced_later) {
+                state.history.commits[index].promise = Promise::Power;
+            }
+
             let needed =
                 check_recovery(&state.history, Recovered { content: &content, seq: visible }, stop, &mut state.counts)?;
             let damages = |deferred: &Option<(usize, Violation)>| deferred.as_ref().map(|(damages, _)| *damages);
-            let kept = S::kept(&mut state.own);
+            let kept = &mut state.own.kept;
             if damages(&kept.deferred_violation) < damages(&needed) {
                 kept.deferred_violation = needed;
             }
@@ -201,20 +232,40 @@ impl<S: Database> Shared<S> {
         verdict.map_err(|violation| self.fail(&violation.kind, violation.message)).is_ok()
     }
 
-    /// Completes the final open. The recovered database must accept `batch`, which deletes key 0, and give it the
-    /// highest sequence number. Then verifies the database and checks all reads since the open.
-    pub(super) fn finish(&self, engine: &Engine<SimEnv>, batch: WriteBatch) {
-        if let Err(error) = engine.flush() {
-            self.record_error(|| "flush in the final open".into(), &error);
+    /// Checks that the transactions since the last open were serializable, and have preserved the accounts.
+    fn check_transactions(&self, state: &mut State, content: &Content) -> Result<(), Violation> {
+        let violation = |kind: &'static str| move |message| Violation { kind: kind.into(), message };
+        let history = &state.history;
+        let transactions = &mut state.own.transactions;
+        let txns = std::mem::take(&mut transactions.finished);
+        transactions.locking_commits.clear();
+        transactions.imprecise_commits.clear();
+        transactions.locks = Locks::default();
+
+        let mut replay = || {
+            let checked = serial::check_within(history, &txns, serial::ARRANGEMENTS_MAX);
+            checked.map(|thoroughness| state.counts.note(thoroughness, txns.len())).map_err(violation("not-serial"))
+        };
+        let no_cycle = || cycles::check(history, &txns).map_err(violation("cycle"));
+        // Both checkers may find the same violation. Alternate which one runs first, so that either can report it.
+        match history.commits.len() % 2 {
+            _ if txns.is_empty() => {}
+            0 => replay().and_then(|()| no_cycle())?,
+            _ => no_cycle().and_then(|()| replay())?,
         }
-        let index = self.commit_called(INTERNAL_STEP, vec![(0, None)], batch.len() as u64, Promise::Power);
-        let written = engine.write_opt(batch, WriteOptions { durability: Some(Durability::Sync) });
-        self.committed(|| "the final write".into(), index, written);
-        self.verify(engine, "in the final open");
+
+        if !self.plan().workload.has_accounts {
+            return Ok(());
+        }
+        let found = content.iter().map(|(key, stamp)| (*key, *stamp));
+        bank::check(found, &transactions.amounts).map_err(|message| violation("bank")(format!("recovered: {message}")))
+    }
+
+    /// Checks the reads since the last open, when no other will follow.
+    pub(super) fn verify_reads(&self) {
         if let Some(violation) = self.with(|state| model::check(&state.history).err()).map(model_violation) {
             self.fail(&violation.kind, violation.message);
         }
-        self.with(|state| state.finished = true);
     }
 
     /// Runs the engine's integrity check and records every error.
@@ -235,13 +286,11 @@ impl<S: Database> Shared<S> {
     }
 
     /// Reads every entry. Reports a violation and returns `None` if one is invalid or out of order.
-    pub(super) fn read_once(&self, mut iterator: DbIterator, backward: bool) -> aidb::Result<Option<Content>> {
+    pub(super) fn read_once(&self, mut entries: Entries<'_>, backward: bool) -> aidb::Result<Option<Content>> {
         let mut content = Content::new();
         let mut previous = None;
-        loop {
-            let Some(entry) = (if backward { iterator.next_back() } else { iterator.next() }) else { break };
-            let entry = entry?;
-            let Some((key, stamp)) = self.entry(INTERNAL_STEP, &entry.key, &entry.value) else { return Ok(None) };
+        while let Some((key, value)) = entries.advance(!backward).transpose()? {
+            let Some((key, stamp)) = self.entry(INTERNAL_STEP, &key, &value) else { return Ok(None) };
             if previous.is_some_and(|previous| (previous < key) == backward || previous == key) {
                 self.fail("wrong-read", format!("a full scan returned key {key} after {previous:?}"));
                 return Ok(None);
@@ -259,34 +308,37 @@ impl<S: Database> Shared<S> {
         }
     }
 
-    /// Closes or drops the database, and returns its last statistics.
-    pub(super) fn leave(&self, engine: Engine<SimEnv>, close: bool) -> Statistics {
-        self.leave_with(engine, |engine| close.then(|| engine.close()))
-    }
-
-    /// Like [`leave`](Self::leave). `close` returns the result of closing the database, or `None` to drop it.
-    pub(super) fn leave_with(
+    /// Returns the database's last statistics. `close` returns the result of closing it, or `None` to drop it.
+    pub(super) fn leave(
         &self,
-        engine: Engine<SimEnv>,
-        close: impl FnOnce(&Engine<SimEnv>) -> Option<aidb::Result<()>>,
+        engine: &Engine<SimEnv>,
+        close: impl FnOnce() -> Option<aidb::Result<()>>,
     ) -> Statistics {
         // Read the clock before closing, because the next open resumes from the time saved during the close.
-        self.check_expiry_clock(&engine);
-        let closed = close(&engine);
+        self.check_expiry_clock(engine);
+        let closed = close();
         self.record_shutdown(closed, |state| {
             let now = state.history.tick();
             state.history.persists.push((now, Promise::Power));
         });
         let statistics = engine.statistics();
         let tables: u64 = statistics.levels.iter().map(|level| level.files).sum();
-        self.with(|state| S::kept(&mut state.own).tables = tables + statistics.value_files);
+        self.with(|state| state.own.kept.tables = tables + statistics.value_files);
         statistics
+    }
+
+    /// Returns the files in which the jobs that this run starts record their progress.
+    fn progress_files(&self) -> Vec<&'static str> {
+        let workload = &self.plan().workload;
+        let scrubs = workload.settings.idle_job == Some(IdleJob::Scrub);
+        let compacts = workload.ops().any(|op| matches!(op.call, Call::Maintain(Maintenance::CompactInSteps { .. })));
+        scrubs.then_some("SCRUB").into_iter().chain(compacts.then_some("COMPACTING")).collect()
     }
 
     /// Checks the files of a closed database.
     pub(super) fn scrub(&self, harness: &mut Harness) {
         let env = harness.env();
-        let (closed, tables) = self.with(|state| (state.stop == Some(Stop::Close), S::kept(&mut state.own).tables));
+        let (closed, tables) = self.with(|state| (state.stop == Some(Stop::Close), state.own.kept.tables));
         if !closed || !harness.damage().is_empty() {
             return;
         }
@@ -294,7 +346,10 @@ impl<S: Database> Shared<S> {
         let current = read_file(env.disk(), &Path::new(DIR).join("CURRENT"));
         let cold = env.disk().list(Path::new(COLD_DIR)).unwrap_or_default();
         let scrubbed = match (env.disk().list(Path::new(DIR)), current) {
-            (Ok(entries), Ok(current)) => scrub::check(&entries, &cold, &current, tables),
+            (Ok(mut entries), Ok(current)) => {
+                entries.retain(|entry| !self.progress_files().contains(&entry.name.to_string_lossy().as_ref()));
+                scrub::check(&entries, &cold, &current, tables)
+            }
             (Err(error), _) | (_, Err(error)) => Err(format!("the directory cannot be read: {error}")),
         };
         if let Err(message) = scrubbed {
@@ -309,6 +364,17 @@ pub(super) fn state_hash(history: &History) -> u64 {
         .base
         .iter()
         .fold(0, |hash, (key, stamp)| aidb::base::hash::hash64(&stamp.step.to_le_bytes(), hash ^ u64::from(*key)))
+}
+
+/// Checks what the watchers received, and that the database still has the synced commits among that.
+fn check_watches(state: &mut State, visible: u64) -> Result<(), Violation> {
+    let watches: WatchHistory = std::mem::take(&mut state.own.watches);
+    let violation = |message| Violation { kind: "wrong-event".into(), message };
+    let durable = watches.check(&state.history.commits).map_err(violation)?;
+    if visible < durable && !is_damaged() {
+        return Err(violation(format!("commit {durable} reached a watcher, and was then lost")));
+    }
+    Ok(())
 }
 
 /// Checks the contents, first assuming no corruption and then progressively more. Returns how many corrupted locations

@@ -6,32 +6,18 @@
 //! **Tripped by** `txn_validation_skipped`.
 
 use super::Shared;
+use super::op::Way;
 use crate::SimEnv;
 use crate::check::value::StepId;
 use crate::runtime::env::is_damaged;
 use aidb::lsm::{Engine, Options, TransactionOptions, Value};
 use aidb::{Error, ErrorKind, Result};
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 const DIR: &str = "/counter";
 const KEY: &str = "count";
 /// Maximum number of compare-and-set attempts.
 const CAS_ATTEMPTS_MAX: u32 = 20;
-
-/// How a client increments the counter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Way {
-    /// Calls `transact`.
-    Transact {
-        /// Whether the transaction locks the key.
-        pessimistic: bool,
-    },
-    /// Calls `fetch_update`.
-    FetchUpdate,
-    /// Reads the value and then calls `compare_and_set`.
-    CompareAndSet,
-}
 
 /// The history since the last open.
 #[derive(Debug, Default)]

@@ -19,7 +19,7 @@ const SCAN_TIME: Duration = Duration::from_millis(30);
 
 pub(super) fn check(env: &SimEnv, shared: &Shared) {
     let mut random = Salted::new(roll(world().seed(), "starvation", 0));
-    if random.one_in(TRIAL_ONE_IN) {
+    if shared.plan().workload.has_accounts && random.one_in(TRIAL_ONE_IN) {
         note(shared, run(env, shared, &mut random));
     }
 }

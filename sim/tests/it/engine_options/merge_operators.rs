@@ -3,11 +3,10 @@
 //! **Invariant:** a key reads as its operands folded in order, wherever flushes and compactions have split them. A sum
 //! that overflows is unreadable only until later operands bring it back into range.
 
-use super::Shared;
-use crate::SimEnv;
-use crate::base::chooser::Salted;
+use super::{pick, with_many_options};
 use aidb::lsm::merge::{AddI64, Max, Min};
 use aidb::{DB, ErrorKind, KeyspaceOptions, MergeOperator, Options, Readable, Result};
+use aidb_sim::SimEnv;
 use std::sync::Arc;
 
 const KEYSPACE: &str = "merged";
@@ -34,8 +33,13 @@ fn encode(number: i128) -> Option<[u8; 8]> {
     i64::try_from(number).ok().map(i64::to_le_bytes)
 }
 
-pub(super) fn run(env: &SimEnv, shared: &Shared, options: &Options, random: &mut Salted) -> Result<()> {
-    let (operator, fold): (Arc<dyn MergeOperator>, Fold) = match random.below(5) {
+#[test]
+fn a_key_reads_as_its_operands_folded_in_order() {
+    with_many_options(run);
+}
+
+fn run(env: &SimEnv, options: Options) -> Result<()> {
+    let (operator, fold): (Arc<dyn MergeOperator>, Fold) = match env.below(5) {
         0 => (Arc::new(Max), |a, b| std::cmp::max_by_key(a, b, |number| encode(*number))),
         1 => (Arc::new(Min), |a, b| std::cmp::min_by_key(a, b, |number| encode(*number))),
         2 => (Arc::new(KeepFirst), |a, _| a),
@@ -51,10 +55,10 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, options: &Options, random: &mut
         let (snapshot, numbers_at_snapshot) = (engine.snapshot().of(&keyspace)?, numbers);
 
         for _ in 0..STEPS {
-            let key = random.below(numbers.len() as u64) as u8;
-            let operand = random.pick(&[i64::MIN, -1, 1, 256, i64::MAX]);
+            let key = env.below(numbers.len() as u64) as u8;
+            let operand = pick(env, &[i64::MIN, -1, 1, 256, i64::MAX]);
             let number = &mut numbers[usize::from(key)];
-            match random.below(12) {
+            match env.below(12) {
                 0 | 1 => keyspace.flush()?,
                 2 => keyspace.force_compaction()?,
                 3 => {
@@ -70,27 +74,27 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, options: &Options, random: &mut
                     *number = Some(number.map_or(operand.into(), |old| fold(old, operand.into())));
                 }
             }
-            check(shared, &keyspace, numbers)?;
+            check(&keyspace, numbers)?;
         }
-        check(shared, &snapshot, numbers_at_snapshot)?;
+        check(&snapshot, numbers_at_snapshot)?;
         engine.close()?;
     }
     Ok(())
 }
 
-fn check(shared: &Shared, view: &impl Readable, numbers: Numbers) -> Result<()> {
+fn check(view: &impl Readable, numbers: Numbers) -> Result<()> {
     for (key, number) in (0u8..).zip(numbers) {
         match (view.get([key]), number.map(encode)) {
             (Err(error), Some(None)) if *error.kind() != ErrorKind::Io && !error.is_corruption() => {}
             (found, expected) => {
                 let expected = expected.map(|bytes| bytes.map(Vec::from));
-                shared.expect("a merged value", found?.map(|value| Some(value.to_vec())), expected);
+                assert_eq!(found?.map(|value| Some(value.to_vec())), expected);
             }
         }
     }
 
     // Listing keys does not merge, so it works during an overflow too.
     let keys: Vec<_> = view.iter().keys().collect::<Result<_>>()?;
-    shared.expect("the number of merged keys", keys.len(), numbers.iter().flatten().count());
+    assert_eq!(keys.len(), numbers.iter().flatten().count());
     Ok(())
 }

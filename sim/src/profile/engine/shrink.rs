@@ -1,0 +1,110 @@
+//! The simpler forms of an operation, which the shrinker tries in its place.
+
+use super::op::{Act, Api, Bounds, Call, Change, EngineOp, Lock, Scan, Span, Walk, WriteWay};
+use super::workload::Settings;
+use crate::check::value::VALUE_BYTES_MIN;
+
+/// Returns the candidates for `op`, some of which may equal it.
+pub(crate) fn smaller(op: &EngineOp) -> Vec<EngineOp> {
+    let with = |change: &dyn Fn(&mut EngineOp)| {
+        let mut op = op.clone();
+        change(&mut op);
+        op
+    };
+    let mut candidates = vec![
+        with(&smallest_values),
+        with(&|op| op.api = Api::Blocking),
+        with(&|op| simplify(&mut op.call)),
+        with(&|op| each_change(&mut op.call, put_only)),
+    ];
+
+    let parts = match &op.call {
+        Call::Write { changes, .. } if changes.len() > 1 => changes.len(),
+        Call::Transaction { acts, .. } => acts.len(),
+        _ => 0,
+    };
+    candidates.extend((0..parts).map(|part| {
+        with(&|op| match &mut op.call {
+            Call::Write { changes, .. } => _ = changes.remove(part),
+            Call::Transaction { acts, .. } => _ = acts.remove(part),
+            _ => {}
+        })
+    }));
+    candidates
+}
+
+/// Returns the settings with one choice switched off, for each choice.
+pub(crate) fn plainer(settings: Settings) -> [Settings; 8] {
+    [
+        Settings { map: None, ..settings },
+        Settings { splits_keys: false, ..settings },
+        Settings { is_dense: false, ..settings },
+        Settings { has_prefix_filters: false, ..settings },
+        Settings { lacks_wal: false, ..settings },
+        Settings { lacks_partial_merge: false, ..settings },
+        Settings { default_level: None, ..settings },
+        Settings { idle_job: None, ..settings },
+    ]
+}
+
+pub(crate) fn smallest_values(op: &mut EngineOp) {
+    if let Call::Ingest { bytes, .. } = &mut op.call {
+        *bytes = VALUE_BYTES_MIN;
+    }
+    each_change(&mut op.call, |change| {
+        if let Change::Put { bytes, .. } | Change::PutExpiring { bytes, .. } | Change::Merge { bytes, .. } = change {
+            *bytes = VALUE_BYTES_MIN;
+        }
+    });
+}
+
+fn each_change(call: &mut Call, simplify: fn(&mut Change)) {
+    let changes = match call {
+        Call::Write { changes, .. } => Vec::from_iter(changes),
+        Call::Race { change, .. } => vec![change],
+        Call::Transaction { acts, .. } => {
+            acts.iter_mut().filter_map(|act| if let Act::Change(change) = act { Some(change) } else { None }).collect()
+        }
+        _ => Vec::new(),
+    };
+    for change in changes {
+        simplify(change);
+    }
+}
+
+fn put_only(change: &mut Change) {
+    match *change {
+        Change::PutExpiring { key, bytes, .. } | Change::Merge { key, bytes } => *change = Change::Put { key, bytes },
+        Change::DeleteRange(span) if span.start < span.end => *change = Change::Delete { key: span.start },
+        _ => {}
+    }
+}
+
+fn simplify(call: &mut Call) {
+    match call {
+        Call::Write { way, .. } => *way = WriteWay::Batch,
+        Call::Ingest { start, end, .. } => *end = *start + 1,
+        Call::Transaction { acts, tries, .. } => {
+            *tries = 0;
+            for act in acts {
+                match act {
+                    Act::Get { lock, .. } => *lock = Lock::None,
+                    Act::Scan(scan) => *scan = Scan::of(plain(scan.span), Walk::Forward),
+                    Act::Collect { back, .. } | Act::Settle { back, .. } => *back = false,
+                    Act::Sleep { us } => *us = 1,
+                    _ => {}
+                }
+            }
+        }
+        Call::GetMany { keys, .. } => keys.truncate(2),
+        Call::Scan { scan, .. } => {
+            *scan = Scan::of(plain(scan.span), if scan.walk == Walk::Inward { Walk::Forward } else { scan.walk });
+        }
+        Call::Sleep { us } => *us = 1,
+        _ => {}
+    }
+}
+
+fn plain(span: Span) -> Span {
+    Span { bounds: Bounds::HalfOpen, ..span }
+}

@@ -1,0 +1,188 @@
+//! Watchers, each of which runs on a fiber of its own until it stops, lags or the database closes.
+//!
+//! [`WatchHistory`](crate::check::watches::WatchHistory) checks what they received when the database is next opened.
+
+use super::Shared;
+use super::client::Caller;
+use super::handles::{Handle, Held};
+use super::op::{Level, Reaction, Span};
+use super::opened::Opened;
+use super::space::{Event, Events};
+use crate::base::chooser::Salted;
+use crate::check::history::Ending;
+use crate::check::value::{KeyId, Stamp, StepId};
+use crate::check::watches::{Effect, Effects, Observed, WatchState};
+use crate::host::block_on;
+use crate::{SimEnv, SimJoin};
+use aidb::env::Env;
+use aidb::{AsyncWatcher, ErrorKind, Result, WatchEvent, Watcher};
+use std::ops::Range;
+use std::rc::{Rc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+const SMALL_BUFFER_BYTES: usize = 300;
+/// Longer than any injected delay.
+const CATCH_UP_TIME: Duration = Duration::from_secs(600);
+
+pub(super) enum AnyWatcher<K, V> {
+    Blocking(Watcher<K, V, SimEnv>),
+    Async(AsyncWatcher<K, V>),
+}
+
+impl<K: 'static, V: 'static> AnyWatcher<K, V> {
+    pub(super) fn into_events(
+        mut self,
+        buffer_bytes: usize,
+        convert: impl Fn(WatchEvent<K, V>) -> Event + 'static,
+    ) -> Box<dyn Events> {
+        match &mut self {
+            AnyWatcher::Blocking(watcher) => watcher.set_buffer_bytes(buffer_bytes),
+            AnyWatcher::Async(watcher) => watcher.set_buffer_bytes(buffer_bytes),
+        }
+        Box::new((self, convert))
+    }
+}
+
+impl<K, V, F: Fn(WatchEvent<K, V>) -> Event> Events for (AnyWatcher<K, V>, F) {
+    /// Gives up once before it waits, which must lose nothing.
+    fn next(&mut self) -> Option<Result<Event>> {
+        let event = match &mut self.0 {
+            AnyWatcher::Blocking(watcher) => watcher.next_within(Duration::from_millis(1)).or_else(|| watcher.next()),
+            AnyWatcher::Async(watcher) => {
+                let cancelled = std::pin::pin!(watcher.next()).poll(&mut Context::from_waker(Waker::noop()));
+                if let Poll::Ready(event) = cancelled { event } else { block_on(watcher.next()) }
+            }
+        };
+        event.map(|event| event.map(&self.1))
+    }
+
+    fn position(&self) -> (u64, bool) {
+        match &self.0 {
+            AnyWatcher::Blocking(watcher) => (watcher.seq().0, watcher.ends_batch()),
+            AnyWatcher::Async(watcher) => (watcher.seq().0, watcher.ends_batch()),
+        }
+    }
+}
+
+impl Caller<'_> {
+    /// Watches the part of `span` that is in the keyspace of its first key. Returns the snapshot and the fiber.
+    pub(super) fn watch(&self, span: Span, has_small_buffer: bool, reaction: Reaction) -> Result<(Held, SimJoin)> {
+        let span = span.resolve(self.keys());
+        let part = self.part_of(span.start);
+        let span = span.within(part.keys.clone());
+        let buffer_bytes = if has_small_buffer { SMALL_BUFFER_BYTES } else { usize::MAX };
+
+        let called = self.shared.tick();
+        let (handle, events) = if self.async_db().is_some() {
+            part.space.watch_async(span, buffer_bytes).map(|(it, events)| (Handle::AsyncSnapshot(it), events))
+        } else {
+            part.space.watch(span, buffer_bytes).map(|(it, events)| (Handle::Snapshot(it), events))
+        }?;
+        // The view checks that the snapshot is at the watcher's starting point.
+        let (snapshot_seq, _) = events.position();
+        let held = self.held(called, Some(snapshot_seq), handle);
+
+        let observed = Observed {
+            range: span.keys(),
+            snapshot_seq,
+            is_snapshot_synced: self.workload().default_level() == Level::Sync,
+            has_small_buffer,
+            batches: Vec::new(),
+            state: WatchState::Reading,
+        };
+        let index = self.shared.with(|state| {
+            state.own.watches.watches.push(observed);
+            state.own.watches.watches.len() - 1
+        });
+        let (shared, opened) = (self.shared.clone(), Rc::downgrade(self.opened));
+        let observer = Observer { shared, opened, id: self.id, index, reaction };
+        Ok((held, self.env.spawn_local("watcher", move || observer.run(events))))
+    }
+}
+
+/// Waits until every running watcher has received all commits.
+pub(super) fn check_delivery(env: &SimEnv, shared: &Shared) {
+    // An unacknowledged commit can hold up later ones until the disk recovers.
+    if shared.with(|state| state.history.commits.iter().any(|commit| commit.ending == Ending::Unknown)) {
+        return;
+    }
+
+    let mut delay = Duration::from_millis(1);
+    while !shared.failed() && shared.with(|state| state.own.watches.has_backlog(&state.history.commits)) {
+        if delay > CATCH_UP_TIME {
+            shared.fail("wrong-event", "a watcher missed a commit, or was not woken for it".into());
+        }
+        env.sleep(delay);
+        delay *= 2;
+    }
+}
+
+struct Observer {
+    shared: Shared,
+    /// A watcher must not keep the database open.
+    opened: Weak<Opened>,
+    id: StepId,
+    /// The index of its record in the watch history.
+    index: usize,
+    reaction: Reaction,
+}
+
+impl Observer {
+    fn run(self, mut events: Box<dyn Events>) {
+        let mut random = Salted::new(self.id.into());
+        let mut effects = Effects::new();
+        let state = loop {
+            match events.next() {
+                Some(Ok(Event::Lagged)) => break WatchState::Lagged,
+                Some(Ok(event)) => effects.extend(self.effect(event)),
+                Some(Err(error)) if *error.kind() != ErrorKind::Closed => {
+                    self.shared.record_side_error(|| format!("the watcher of step {}", self.id), &error);
+                    break WatchState::Stopped;
+                }
+                Some(Err(_)) | None => break WatchState::Complete,
+            }
+
+            let (seq, true) = events.position() else { continue };
+            self.received(seq, std::mem::take(&mut effects));
+            let env = SimEnv::RUNNING;
+            match self.reaction {
+                Reaction::Sleep if random.one_in(3) => env.sleep(Duration::from_millis(5)),
+                Reaction::Stop if random.one_in(4) => break WatchState::Stopped,
+                Reaction::CutPower if random.one_in(4) => env.crash_nodes(Some(0), Some(env.loss(random.bits()))),
+                _ => {}
+            }
+        };
+
+        if !effects.is_empty() {
+            self.shared.fail("wrong-event", "a watch ended in the middle of a batch".into());
+        }
+        self.shared.with(|shared| shared.own.watches.watches[self.index].state = state);
+    }
+
+    /// Returns `None` for a deleted range between two keys, or after reporting wrong bytes.
+    fn effect(&self, event: Event) -> Option<(Range<KeyId>, Effect)> {
+        let entry = |(key, value): (Vec<u8>, Vec<u8>)| self.shared.entry(self.id, &key, &value);
+        let (key, effect) = match event {
+            Event::Put { entry: pair, expires } => {
+                entry(pair).map(|(key, stamp)| (key, Effect::Put { stamp, expires }))?
+            }
+            Event::Merge(pair) => {
+                entry(pair).map(|(key, it)| (key, Effect::Merge(Stamp::operand(it.step, it.bytes))))?
+            }
+            Event::Delete(key) => (entry((key, Vec::new()))?.0, Effect::Delete),
+            Event::DeleteRange(keys) => return Some((*keys.first()?..keys.last()? + 1, Effect::DeleteRange)),
+            Event::Lagged => return None,
+        };
+        Some((key..key + 1, effect))
+    }
+
+    fn received(&self, seq: u64, effects: Effects) {
+        if !effects.is_empty() {
+            self.shared.with(|state| state.own.watches.watches[self.index].batches.push((seq, effects)));
+        }
+        if self.opened.upgrade().is_some_and(|opened| seq > opened.engine.visible_seq().0) {
+            self.shared.fail("wrong-event", "a change was delivered before it was readable".into());
+        }
+    }
+}
