@@ -1,27 +1,9 @@
-//! The operations and checkers of the simulator's `engine` profile, with the input in place of a seed. A failure leaves a
-//! case in `failures/`, which `sim min` shrinks.
-//!
-//! The address sanitizer does not fully support fibers. It would keep a shadow stack for each, and report a leak for a
-//! fiber that is killed in the middle of a destructor.
+//! The operations and checkers of the simulator's `engine` profile, with the input in place of a seed.
 #![no_main]
 
+#[path = "../src/simulated.rs"]
+mod simulated;
+
 use aidb_sim::profile::engine::fuzzed_case;
-use aidb_sim::shrink::finished;
-use std::ffi::c_char;
 
-/// The address sanitizer reads this when the process starts.
-///
-/// A run allocates often and frees soon, so long stack records and a large quarantine cost more time than they are
-/// worth. To see whole allocation stacks in a report, run its input with `ASAN_OPTIONS=malloc_context_size=30`.
-#[unsafe(no_mangle)]
-pub extern "C" fn __asan_default_options() -> *const c_char {
-    c"detect_stack_use_after_return=0:detect_leaks=0:malloc_context_size=2:quarantine_size_mb=16".as_ptr()
-}
-
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-    let case = fuzzed_case(input, &Default::default());
-    let run = case.workload.profile().run(&case);
-    if let Some(violation) = &run.outcome.violation {
-        panic!("{violation}; the case is in {:?}", finished(&case, &run).write_failure());
-    }
-});
+libfuzzer_sys::fuzz_target!(|input: &[u8]| simulated::run(&fuzzed_case(input, &Default::default())));

@@ -13,6 +13,7 @@ mod packed;
 mod profile;
 pub mod redis;
 pub mod replica;
+mod stored;
 pub(crate) mod txn;
 mod workload;
 

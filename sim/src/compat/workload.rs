@@ -1,6 +1,6 @@
 //! [`Workload`]: the steps and options of any profile, as a case file stores them and the shrinker edits them.
 
-use super::engine::stored::Content;
+use super::stored::Content;
 use super::{Profile, packed};
 use crate::profile::steps::Work;
 use crate::profile::{aof, cluster, engine, node, redis, replica, txn};
@@ -59,6 +59,7 @@ impl Serialize for Workload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let named = match self {
             Workload::Engine(workload) => packed::with_names(workload),
+            Workload::Aof(workload) => packed::with_names(workload),
             Workload::Txn(workload) => packed::with_names(workload),
             _ => None,
         };
@@ -77,9 +78,9 @@ impl Workload {
     pub fn read(profile: Profile, value: serde_json::Value) -> Result<Workload, String> {
         let is_legacy_format = value.get("topology").is_none();
         let read = match profile {
-            Profile::Engine => packed::read::<_, Content>(value).map(Workload::Engine),
-            Profile::Aof => serde_json::from_value(value).map(Workload::Aof),
-            Profile::Txn => packed::read::<_, Content>(value).map(Workload::Txn),
+            Profile::Engine => packed::read::<_, Content<engine::case::Op>>(value).map(Workload::Engine),
+            Profile::Aof => packed::read::<_, Content<aof::case::Op>>(value).map(Workload::Aof),
+            Profile::Txn => packed::read::<_, Content<txn::case::Op>>(value).map(Workload::Txn),
             Profile::Cluster => serde_json::from_value(value).map(Workload::Cluster),
             Profile::Redis if is_legacy_format => serde_json::from_value(value).map(Workload::Redis),
             Profile::Replica if is_legacy_format => serde_json::from_value(value).map(Workload::Replica),
@@ -143,6 +144,7 @@ impl Workload {
     pub fn lines(&self) -> Vec<String> {
         match self {
             Workload::Engine(workload) => packed::lines(workload),
+            Workload::Aof(workload) => packed::lines(workload),
             Workload::Txn(workload) => packed::lines(workload),
             _ => with!(self, workload => workload.steps.iter().map(ToString::to_string).collect()),
         }

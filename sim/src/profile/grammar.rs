@@ -28,6 +28,12 @@ pub(crate) trait Grammar: for<'a> Arbitrary<'a> {
     fn is_essential(&self) -> bool;
 }
 
+/// A part of a workload that the shrinker can replace.
+pub(crate) trait Simplify: Clone + PartialEq {
+    /// Returns simpler forms, some of which may equal this one.
+    fn simpler(&self) -> Vec<Self>;
+}
+
 /// The kinds of operation that one seed uses, and their weights.
 #[derive(Clone)]
 pub(crate) struct Swarm<T> {
@@ -51,6 +57,11 @@ impl<T: Grammar> Swarm<T> {
             kind.weight *= random.pick(&[1, 1, 1, 4]) * u64::from(is_kept);
         }
         Swarm { kinds }
+    }
+
+    /// Returns whether the seed uses any kind whose example satisfies `is_wanted`.
+    pub(crate) fn keeps(&self, is_wanted: impl Fn(&T) -> bool) -> bool {
+        self.kinds.iter().any(|kind| kind.weight > 0 && is_wanted(&kind.example))
     }
 
     /// Replaces each kind's weight with the result of `weight`, which receives an example and the current weight.

@@ -1,13 +1,19 @@
-//! Runs the `engine_ops` fuzz target on stable Rust, using its seed corpus and up to 200 random inputs.
+//! Runs the fuzz targets `engine_ops` and `log_ops` on stable Rust, using their seed corpus and random inputs.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
 use aidb_sim::Violation;
-use aidb_sim::profile::engine::fuzzed_case;
+use aidb_sim::case::Case;
+use aidb_sim::profile::{aof, engine};
 use aidb_sim::test_scale::scaled;
+use std::collections::BTreeSet;
 use std::path::Path;
 
-fn violation(input: &[u8], bug: Option<&str>) -> Option<Violation> {
-    let case = fuzzed_case(input, &bug.map(str::to_owned).into_iter().collect());
+type Decode = fn(&[u8], &BTreeSet<String>) -> Case;
+
+const TARGETS: [(&str, Decode); 2] = [("engine_ops", engine::fuzzed_case), ("log_ops", aof::fuzzed_case)];
+
+fn violation(decode: Decode, input: &[u8], bug: Option<&str>) -> Option<Violation> {
+    let case = decode(input, &bug.map(str::to_owned).into_iter().collect());
     case.workload.profile().run(&case).outcome.violation
 }
 
@@ -17,19 +23,23 @@ fn random_input(seed: u64) -> Vec<u8> {
 
 #[test]
 fn seed_corpus_passes() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/fuzz/engine_ops");
-    let seeds: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert!(seeds.len() >= 4, "{} seeds", seeds.len());
-    for seed in seeds {
-        assert_eq!(violation(&std::fs::read(&seed).unwrap(), None), None, "{}", seed.display());
+    for (target, decode) in TARGETS {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/fuzz").join(target);
+        let seeds: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+        assert!(seeds.len() >= 4, "{target} has {} seeds", seeds.len());
+        for seed in seeds {
+            assert_eq!(violation(decode, &std::fs::read(&seed).unwrap(), None), None, "{}", seed.display());
+        }
     }
 }
 
 #[test]
 fn random_inputs_pass() {
-    assert_eq!(violation(&[], None), None);
-    for seed in 0..scaled(12, 200) {
-        assert_eq!(violation(&random_input(seed), None), None, "seed {seed}");
+    for (target, decode) in TARGETS {
+        assert_eq!(violation(decode, &[], None), None);
+        for seed in 0..scaled(8, 200) {
+            assert_eq!(violation(decode, &random_input(seed), None), None, "{target}, seed {seed}");
+        }
     }
 }
 
@@ -37,6 +47,9 @@ fn random_inputs_pass() {
 #[ignore = "long: run with --ignored"]
 fn detects_planted_bugs() {
     for bug in ["aof_ack_before_sync", "current_rename_without_dir_sync", "compaction_ignores_snapshots"] {
-        assert!((0..1000).any(|seed| violation(&random_input(seed), Some(bug)).is_some()), "{bug} was not detected");
+        assert!(
+            (0..1000).any(|seed| violation(engine::fuzzed_case, &random_input(seed), Some(bug)).is_some()),
+            "{bug} was not detected"
+        );
     }
 }

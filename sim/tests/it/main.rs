@@ -3,6 +3,7 @@
 //! They share one binary, so that it is only linked once and short tests can run in parallel with long ones.
 
 mod aof;
+mod aof_directory_archive;
 mod aof_scenarios;
 mod aof_store_scenarios;
 mod api_coverage;

@@ -4,8 +4,8 @@ pub use crate::profile::engine::op::{Level, Walk};
 pub use crate::profile::engine::options::EngineOptions;
 pub use crate::profile::engine::workload::End;
 
-use super::stored;
 use crate::check::value::{KeyId, KeyShape, Keys};
+use crate::compat::stored;
 use crate::profile::engine::shrink;
 use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};

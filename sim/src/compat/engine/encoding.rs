@@ -6,11 +6,11 @@
 //! The disk limit is stored as one particular memtable size.
 
 use super::case::{Op, Scan, Step, Workload, Write};
-use super::stored::{self, Released};
 use crate::check::value::{KeyId, StepId};
 use crate::compat::packed::Carrier;
+use crate::compat::stored::{self, Released};
 use crate::profile::engine::op::{self, Api, Bounds, Call, Change, EngineOp, HandleKind, Span, WriteWay};
-use crate::profile::engine::workload::{EngineWorkload, MapCodec, MapOptions};
+use crate::profile::engine::workload::{EngineWorkload, MapCodec, MapOptions, Settings};
 
 const IDS_PER_TAG: StepId = 1_000_000;
 /// The smallest memtable size that allows sliced compaction.
@@ -82,6 +82,9 @@ impl Carrier for Op {
 }
 
 impl Released for Op {
+    type Op = EngineOp;
+    type Settings = Settings;
+
     fn decode(&self, id: StepId) -> EngineOp {
         let api = if let Tag::Api(api) = Tag::of(id) { api } else { Api::Blocking };
         // A client held one snapshot for each API.

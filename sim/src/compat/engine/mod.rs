@@ -3,7 +3,6 @@
 pub mod case;
 pub(super) mod encoding;
 pub mod meta;
-pub(super) mod stored;
 
 use super::{Workload, txn};
 use crate::case::Case;

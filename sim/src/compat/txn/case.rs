@@ -6,7 +6,7 @@ pub use crate::profile::engine::workload::is_account;
 use super::counter::Way;
 use crate::check::value::{KeyId, KeyShape, Keys};
 use crate::compat::engine::case::{End, EngineOptions, Level, Scan, Write};
-use crate::compat::engine::stored;
+use crate::compat::stored;
 use crate::profile::steps::{self, Work};
 use serde::{Deserialize, Serialize};
 

@@ -4,10 +4,10 @@ use super::case::{Act, Op, Workload};
 use crate::check::value::StepId;
 use crate::compat::engine::case::{Level, Scan, Write};
 use crate::compat::engine::encoding::CARRIER_KEY;
-use crate::compat::engine::stored::{self, Released};
 use crate::compat::packed::Carrier;
+use crate::compat::stored::{self, Released};
 use crate::profile::engine::op::{self, Call, Change, EngineOp, Span, WriteWay};
-use crate::profile::engine::workload::EngineWorkload;
+use crate::profile::engine::workload::{EngineWorkload, Settings};
 
 pub(in crate::compat) fn encode(workload: EngineWorkload) -> Workload {
     let EngineWorkload { options, settings, key_shape, keys, steps, .. } = workload;
@@ -43,6 +43,9 @@ impl Carrier for Op {
 }
 
 impl Released for Op {
+    type Op = EngineOp;
+    type Settings = Settings;
+
     fn decode(&self, _id: StepId) -> EngineOp {
         EngineOp::from(match *self {
             Op::Transaction { manner, ref acts, close, tries } => {

@@ -1,4 +1,4 @@
-//! Checks what the log reports about itself while no client is running.
+//! Checks what the log reports about itself.
 //!
 //! **Invariant:** the recovery report, positions, segment list and counters agree with the records.
 
@@ -23,6 +23,33 @@ pub(super) fn check_recovered(shared: &Shared, aof: &Aof<SimEnv>, report: &Recov
     let segments = aof.segments();
     let is_ordered = segments.windows(2).all(|pair| pair[0].next_id <= pair[1].base_id);
     shared.expect("the segments are in order", is_ordered || is_damaged(), true);
+}
+
+/// Checks the positions and pins of a log that other clients may be changing.
+pub(super) fn check_running(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
+    let (first_min, durable_min, next_min, pins) = shared.with(|state| {
+        let history = &state.history;
+        (history.first_min, history.durable, history.next_known(), history.pins.clone())
+    });
+    let (first, durable, next) = (aof.first_id(), aof.durable_id(), aof.next_id());
+    let first_max = shared.oldest_required_id(env).max(first_min);
+    let is_right =
+        (first_min..=first_max).contains(&first) && (durable_min..=next).contains(&durable) && next >= next_min;
+    if !is_right {
+        let expected = format!("{first_min} to {first_max}, at least {durable_min} and at least {next_min}");
+        let message = format!("the first, durable and next IDs are {first}, {durable} and {next}, expected {expected}");
+        shared.fail_unless_damaged("wrong-report", message);
+    }
+
+    let reported = aof.pins();
+    let is_alone = shared.plan().segments[0].clients.len() == 1;
+    if is_alone && pins.iter().any(|(name, id)| reported.get(&pin_name(*name)) != Some(id)) {
+        shared.fail_unless_damaged("wrong-report", format!("the pins are {reported:?}, expected {pins:?}"));
+    }
+}
+
+pub(super) fn pin_name(name: u8) -> String {
+    format!("pin-{name}")
 }
 
 /// Appends a batch during the final open, and checks that every accessor notices it.

@@ -3,93 +3,139 @@
 //! Each client runs on its own fiber and checks reads, IDs, fencing tokens and rejections immediately. Recovery is left
 //! to the checkers.
 
+use super::accessors::{self, pin_name};
+use super::deadlines;
+use super::held::HeldCursor;
+use super::op::{Bound, LogOp, LogPosition, SLOTS, Wait};
 use super::process::{self, DIR};
 use super::reader::{self, Reading};
 use super::shared::{AppendPosition, Shared};
-use super::workload::{LogPosition, Op, Wait, retention};
+use super::workload::retention;
 use crate::SimEnv;
 use crate::check::aof_record::{Stamp, StepId, encode};
-use aidb::aof::{Aof, CursorStart};
-use aidb::env::{Condvar, Env, EnvCondvar, Mutex};
+use crate::check::secrets;
+use crate::host::block_on;
+use aidb::aof::{Aof, CursorStart, Ticket};
+use aidb::base::coding::varint_len;
+use aidb::env::Env;
 use aidb::log::{LogError, Lsn};
 use aidb::{Error, ErrorKind, Result};
-use std::future::Future;
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
+
+/// The most records that a dense run reads from each held cursor after a step.
+const DENSE_RECORDS_MAX: u8 = 4;
 
 /// A client of one open log instance.
 pub(super) struct Client {
-    pub(super) env: SimEnv,
-    pub(super) aof: Aof<SimEnv>,
-    pub(super) shared: Shared,
-}
-
-/// Wakes a fiber that awaits a future.
-struct Parker(Mutex<SimEnv, bool>, Condvar<SimEnv>);
-
-impl Wake for Parker {
-    fn wake(self: Arc<Self>) {
-        *self.0.lock() = true;
-        self.1.notify_all();
-    }
-}
-
-/// A minimal single-task executor that blocks the fiber until `future` completes.
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let parker = Arc::new(Parker(Mutex::<SimEnv, _>::new(false), Condvar::<SimEnv>::default()));
-    let waker = Waker::from(Arc::clone(&parker));
-    let mut future = pin!(future);
-    loop {
-        if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            return value;
-        }
-        let mut woken = parker.0.lock();
-        while !std::mem::take(&mut *woken) {
-            parker.1.wait(&mut woken);
-        }
-    }
+    env: SimEnv,
+    aof: Aof<SimEnv>,
+    shared: Shared,
+    cursors: [Option<HeldCursor>; SLOTS],
+    /// The last ticket that the client has not waited for.
+    ticket: Option<Ticket<SimEnv>>,
 }
 
 impl Client {
-    pub(super) fn step(&self, id: StepId, op: &Op) {
-        match op {
-            Op::Append { records, tag, wait } => self.append(id, records, *tag, *wait),
-            Op::AppendIf { bytes, fence, behind } => self.append_if(id, *bytes, *fence, *behind),
-            Op::Read { back } => self.read(id, *back),
-            Op::Scan { from, until, written, seek, pause_us } => {
-                let Client { env, aof, shared } = self;
-                let who = format!("the cursor of step {id}");
-                Reading { env, aof, shared, who, written: *written, pause_us: *pause_us }.scan(*from, *until, *seek);
+    pub(super) fn new(env: &SimEnv, aof: &Aof<SimEnv>, shared: &Shared) -> Client {
+        Client { env: env.clone(), aof: aof.clone(), shared: shared.clone(), cursors: Default::default(), ticket: None }
+    }
+
+    pub(super) fn step(&mut self, id: StepId, op: &LogOp) {
+        self.call(id, op);
+        if self.shared.plan().workload.settings.is_dense {
+            self.read_all(id, u64::from(id % 7));
+            for slot in 0..SLOTS as u8 {
+                self.call(id, &LogOp::Advance { slot, records_max: DENSE_RECORDS_MAX });
             }
-            Op::Truncate { keep } => self.truncate(id, *keep),
-            Op::Retain { age_us, bytes } => {
+        }
+    }
+
+    fn call(&mut self, id: StepId, op: &LogOp) {
+        let Client { env, aof, shared, cursors, .. } = self;
+        let reading = |written, pause_us| Reading {
+            env,
+            aof,
+            shared,
+            who: format!("the cursor of step {id}"),
+            written,
+            pause_us,
+        };
+        match op {
+            LogOp::Append { records, tag, wait } => self.append(id, records, *tag, *wait),
+            LogOp::AppendIf { bytes, fence, behind } => self.append_if(id, *bytes, *fence, *behind),
+            LogOp::WaitForTicket => {
+                if let Some(ticket) = self.ticket.take() {
+                    self.waited(id, &ticket, ticket.wait());
+                }
+            }
+
+            LogOp::Read { back } => self.read(id, *back),
+            LogOp::Scan { from, until, written, seek, pause_us } => {
+                reading(*written, *pause_us).scan(*from, *until, *seek)
+            }
+            LogOp::ScanUntilTime { from, back } => reading(false, 0).scan_until_time(*from, *back),
+            LogOp::ReadAll { back } => self.read_all(id, *back),
+            LogOp::ReadOnly => reader::read_only(env, shared, id),
+            LogOp::Hold { slot, kind, from } => {
+                // The old cursor must not count against the limit.
+                cursors[usize::from(*slot) % SLOTS] = None;
+                cursors[usize::from(*slot) % SLOTS] = HeldCursor::open(&reading(false, 0), *kind, *from);
+            }
+            LogOp::Advance { slot, records_max } => {
+                let held = &mut cursors[usize::from(*slot) % SLOTS];
+                *held = held.take().and_then(|cursor| cursor.advance(reading(false, 0), (*records_max).into()));
+            }
+            LogOp::Seek { slot, to } => {
+                if let Some(cursor) = &mut cursors[usize::from(*slot) % SLOTS] {
+                    cursor.seek(&reading(false, 0), *to);
+                }
+            }
+
+            LogOp::Truncate { keep } => self.truncate(id, *keep),
+            LogOp::Retain { age_us, bytes } => {
                 self.shared.with(|state| state.own.limits.push((*age_us, *bytes)));
                 self.record_result(id, "retain", self.aof.retain(retention(*age_us, *bytes)));
             }
-            Op::Pin { name, back } => self.pin(id, *name, *back),
-            Op::Unpin { name } => {
+            LogOp::Pin { name, back } => self.pin(id, *name, *back),
+            LogOp::Unpin { name } => {
                 let call = self.shared.with(|state| state.history.pin_called(*name));
                 self.record_result(id, "unpin", self.aof.unpin(&pin_name(*name)).map(drop));
                 self.shared.with(|state| state.history.pin_returned(*name, call, None));
             }
-            Op::Seal => {
+            LogOp::Seal => {
                 self.record_result(id, "seal", self.aof.seal().map(drop));
             }
-            Op::Flush => self.flush(id),
-            Op::Verify => self.shared.verify(&self.aof, &format!("in step {id}")),
-            Op::SecondOpen => self.second_open(id),
-            Op::ReadOnly => reader::read_only(&self.env, &self.shared, id),
-            Op::WaitDurable { us } => self.wait_durable(*us),
-            Op::Metrics => {
+            LogOp::Flush => self.flush(id),
+            LogOp::Verify => self.shared.verify(&self.aof, &format!("in step {id}")),
+            LogOp::SecondOpen => self.second_open(id),
+            LogOp::WaitDurable { us } => self.wait_durable(*us),
+            LogOp::Metrics => {
                 let text = self.aof.prometheus();
                 let flushes = self.aof.flush_metrics();
                 let performance = self.aof.performance_metrics();
                 drop((text, flushes, performance, self.aof.background_errors(), self.aof.segments()));
+                accessors::check_running(&self.env, &self.shared, &self.aof);
+                let printed =
+                    secrets::prints_key(&[&process::config(&self.shared), &self.aof, &self.aof.watch_durable()]);
+                self.shared.expect("a key is printed", printed, false);
             }
-            Op::Sleep { us } => self.env.sleep(Duration::from_micros((*us).into())),
+            LogOp::WaitForStrategy => deadlines::check_syncs(env, shared, aof),
+            LogOp::Sleep { us } => self.env.sleep(Duration::from_micros((*us).into())),
         }
+    }
+
+    /// Reads with each kind of start and bound, all of which refer to the record `back` before the end.
+    fn read_all(&self, id: StepId, back: u64) {
+        let Client { env, aof, shared, .. } = self;
+        let reading =
+            |written| Reading { env, aof, shared, who: format!("a cursor after step {id}"), written, pause_us: 0 };
+        accessors::check_running(env, shared, aof);
+        self.read(id, back);
+        reading(false).scan(LogPosition::First, Bound::Back(back), Some(LogPosition::Back(back + 2)));
+        reading(true).scan(LogPosition::Back(back), Bound::None, Some(LogPosition::TailMinus(back)));
+        reading(false).scan(LogPosition::TimeOf(back), Bound::Count(2), Some(LogPosition::TailMinus(back)));
+        reading(id.is_multiple_of(2)).scan(LogPosition::LsnOf(back), Bound::Bytes(300), None);
+        reading(false).scan_until_time(LogPosition::Back(back + 3), back);
     }
 
     /// Records the result of a non-append operation and returns whether it succeeded.
@@ -97,14 +143,15 @@ impl Client {
         result.map_err(|error| self.shared.record_write_error(|| format!("{name} in step {id}"), &error)).is_ok()
     }
 
-    fn append(&self, id: StepId, lengths: &[u32], tag: u32, wait: Wait) {
+    fn append(&mut self, id: StepId, lengths: &[u32], tag: u32, wait: Wait) {
         let stamp = |(index, bytes): (usize, &u32)| encode(Stamp { step: id, index: index as u32, bytes: *bytes });
         let records: Vec<Vec<u8>> = lengths.iter().enumerate().map(stamp).collect();
         let tag = if records.len() == 1 && wait != Wait::Sync && wait != Wait::Try { tag } else { 0 };
         let id_min = self.shared.append_called(id, lengths.to_vec(), tag);
         let ticket = match (&records[..], wait) {
-            ([record], Wait::Sync) => return self.append_sync(id, id_min, record),
+            (_, Wait::Sync) => return self.append_sync(id, id_min, &records),
             ([record], Wait::Try) => self.aof.try_append(record),
+            ([record], _) if tag == 0 => self.aof.append(record),
             ([record], _) => self.aof.append_tagged(tag, record),
             _ => self.aof.append_batch(&records),
         };
@@ -113,9 +160,15 @@ impl Client {
         let waited = match wait {
             Wait::Wait | Wait::Sync => ticket.wait(),
             Wait::Await => block_on(&mut ticket),
-            Wait::Drop | Wait::Try => return,
+            Wait::Drop | Wait::Try => {
+                self.ticket = Some(ticket);
+                return;
+            }
         };
+        self.waited(id, &ticket, waited);
+    }
 
+    fn waited(&self, id: StepId, ticket: &Ticket<SimEnv>, waited: Result<()>) {
         match waited {
             Ok(()) => {
                 self.shared.promise(ticket.ids().end);
@@ -141,14 +194,22 @@ impl Client {
         self.shared.record_write_error(|| format!("append in step {id}"), error);
     }
 
-    fn append_sync(&self, id: StepId, id_min: u64, record: &[u8]) {
-        let Ok(ids) = self.aof.append_sync(record).map_err(|error| self.record_append_error(id, &error)) else {
-            return;
-        };
+    fn append_sync(&self, id: StepId, id_min: u64, records: &[Vec<u8>]) {
+        let appended =
+            if let [record] = records { self.aof.append_sync(record) } else { self.aof.append_batch_sync(records) };
+        let Ok(ids) = appended.map_err(|error| self.record_append_error(id, &error)) else { return };
         self.shared.promise(ids.end);
-        // `append_sync` returns only IDs, so read the record back to get its position and timestamp.
-        match self.aof.read(ids.start).map(|record| (record.lsn.0, record.ts)) {
-            Ok((lsn, ts)) => self.shared.append_returned(id, id_min, AppendPosition { ids, lsn, end: lsn, ts }),
+
+        // These calls return only IDs, so read the batch back to get its position and timestamp.
+        let read_back = || -> Result<AppendPosition> {
+            let first = self.aof.read(ids.start)?;
+            let last_lsn = if records.len() > 1 { self.aof.read(ids.end - 1)?.lsn } else { first.lsn };
+            let last_bytes = records[records.len() - 1].len() as u64;
+            let end = last_lsn.0 + varint_len(last_bytes) as u64 + last_bytes;
+            Ok(AppendPosition { ids: ids.clone(), lsn: first.lsn.0, end, ts: first.ts })
+        };
+        match read_back() {
+            Ok(position) => self.shared.append_returned(id, id_min, position),
             // The log was truncated past the record before it could be read back.
             Err(error) if self.is_expected_truncation(&error, ids.start) => {
                 self.shared.with(|state| state.history.first_max = state.history.first_max.max(ids.end));
@@ -282,18 +343,17 @@ impl Client {
     }
 }
 
-fn pin_name(name: u8) -> String {
-    format!("pin-{name}")
-}
-
-/// Resolves `position` to a [`CursorStart`] and, if known, the ID that it refers to.
+/// Resolves `position` to a [`CursorStart`] and, if known, the ID of the record that it was taken from.
 pub(super) fn position(shared: &Shared, position: LogPosition) -> (CursorStart, Option<u64>) {
     let known = |id| shared.with(|state| state.history.known.get(&id).copied());
     let start = match position {
         LogPosition::First => None,
         LogPosition::Back(back) => Some((CursorStart::Id(shared.id_back(back)), Some(shared.id_back(back)))),
         LogPosition::TailMinus(back) => Some((CursorStart::TailMinus(back), None)),
-        LogPosition::TimeOf(back) => known(shared.id_back(back)).map(|known| (CursorStart::Time(known.ts), None)),
+        LogPosition::TimeOf(back) => {
+            let id = shared.id_back(back);
+            known(id).map(|known| (CursorStart::Time(known.ts), Some(id)))
+        }
         LogPosition::LsnOf(back) => {
             let id = shared.id_back(back);
             known(id).map(|known| (CursorStart::Lsn(Lsn(known.lsn)), Some(id)))

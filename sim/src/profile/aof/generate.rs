@@ -1,66 +1,20 @@
-//! Builds a workload from a seed: random options, operations and clients (swarm testing).
-//!
-//! Every seed disables some kinds of operations completely and weighs the others at random.
+//! Builds a workload from a seed, or from a fuzzer's input.
 
-use super::workload::{
-    AofOptions, AofWorkload, Bound, End, Follower, LogPosition, ManifestOutcome, Op, Strategy, Wait,
-};
+use super::op::{Bound, LogOp, LogPosition, Wait};
+use super::workload::{AofOptions, AofWorkload, End, Follower, ManifestOutcome, Settings, Step, Strategy};
 use crate::base::chooser::Salted;
 use crate::check::aof_record::RECORD_BYTES_MIN;
+use crate::profile::grammar::{self, Swarm};
 use crate::profile::steps;
 use crate::profile::table::Combination;
+use arbitrary::Unstructured;
 
-/// The kinds of operations.
-#[derive(Clone, Copy)]
-enum OpKind {
-    AppendOne,
-    AppendBatch,
-    AppendIf,
-    Read,
-    Scan,
-    Truncate,
-    Retain,
-    Pin,
-    Unpin,
-    Seal,
-    Flush,
-    VerifyOrMetrics,
-    SecondOpen,
-    ReadOnly,
-    WaitOrSleep,
-}
-
-/// The default operation weights. Appends must come first so that readers can skip them.
-const OPS: [(OpKind, u64); 15] = [
-    (OpKind::AppendOne, 30),
-    (OpKind::AppendBatch, 20),
-    (OpKind::AppendIf, 4),
-    (OpKind::Read, 10),
-    (OpKind::Scan, 12),
-    (OpKind::Truncate, 3),
-    (OpKind::Retain, 1),
-    (OpKind::Pin, 2),
-    (OpKind::Unpin, 2),
-    (OpKind::Seal, 4),
-    (OpKind::Flush, 4),
-    (OpKind::VerifyOrMetrics, 2),
-    (OpKind::SecondOpen, 1),
-    (OpKind::ReadOnly, 2),
-    (OpKind::WaitOrSleep, 6),
-];
-/// The number of leading entries in `OPS` that append.
-const APPEND_KINDS: usize = 3;
-
-/// Weights for what a client does with a ticket.
-type Waits = &'static [(Wait, u64)];
-
-/// Each seed picks one of these mixes, by weight.
-const WAIT_MIXES: [(Waits, u64); 4] = [
-    (&[(Wait::Drop, 1)], 1),
-    (&[(Wait::Wait, 1), (Wait::Sync, 1)], 1),
-    (&[(Wait::Drop, 1), (Wait::Wait, 1), (Wait::Await, 1), (Wait::Try, 1)], 1),
-    (&[(Wait::Drop, 2), (Wait::Wait, 1), (Wait::Sync, 1), (Wait::Await, 1), (Wait::Try, 1)], 2),
-];
+const STEPS_MAX: u64 = 110;
+const DENSE_STEPS_MAX: u64 = 40;
+const FUZZED_STEPS_MAX: usize = 150;
+const FUZZED_CLIENTS: u8 = 3;
+const MANIFEST_OUTCOMES: [ManifestOutcome; 4] =
+    [ManifestOutcome::Kept, ManifestOutcome::Lost, ManifestOutcome::Renamed, ManifestOutcome::Torn];
 
 /// The kinds of [`Strategy`].
 #[derive(Clone, Copy)]
@@ -86,73 +40,90 @@ enum Retention {
 
 const RETENTIONS: [Retention; 4] = [Retention::Unlimited, Retention::ByAge, Retention::ByBytes, Retention::ByBoth];
 
-/// The kinds of [`Bound`].
-#[derive(Clone, Copy)]
-enum BoundKind {
-    Count,
-    Bytes,
-    Back,
-    None,
-}
-
-const BOUNDS: [(BoundKind, u64); 4] =
-    [(BoundKind::Count, 1), (BoundKind::Bytes, 1), (BoundKind::Back, 1), (BoundKind::None, 3)];
-
-/// The kinds of [`LogPosition`].
-#[derive(Clone, Copy)]
-enum PositionKind {
-    First,
-    Back,
-    TailMinus,
-    TimeOf,
-    LsnOf,
-}
-
-const POSITIONS: [(PositionKind, u64); 5] = [
-    (PositionKind::First, 2),
-    (PositionKind::Back, 1),
-    (PositionKind::TailMinus, 1),
-    (PositionKind::TimeOf, 1),
-    (PositionKind::LsnOf, 1),
-];
-
-struct Mix {
-    ops: Vec<(OpKind, u64)>,
-    waits: Waits,
-    bytes_max: u64,
-    /// Whether to generate occasional records that are larger than a segment.
+/// The few sizes and distances to which a run's operands are fitted, so that operations collide.
+struct Pools {
+    bytes_max: u32,
+    /// Whether some records are larger than a segment.
     has_huge_records: bool,
-    batch_max: u64,
-    written_percent: u64,
     lookback_max: u64,
 }
 
-/// Builds the workload for `seed`.
-pub(super) fn workload(combination: &Combination, steps_max: u64) -> AofWorkload {
+/// Builds the workload for a seed.
+pub(super) fn workload(combination: &Combination) -> AofWorkload {
     let mut random = Salted::new(combination.seed ^ 0x616f_665f_6c6f_6164);
-    let options = options(&mut random, combination);
-    let mix = mix(&mut random, combination, options.segment_bytes);
+    let settings = Settings { is_dense: combination.has("dense"), changes_options: combination.has("changes_options") };
+    let (mut workload, pools) = without_steps(combination, &mut random, settings);
+
+    let mut ops = Swarm::<LogOp>::new(&mut random);
+    let holds_cursors = ops.keeps(|op| matches!(op, LogOp::Advance { .. } | LogOp::Seek { .. }));
+    ops.reweigh(|op, weight| if holds_cursors && matches!(op, LogOp::Hold { .. }) { weight.max(4) } else { weight });
+    let mut reader_ops = ops.clone();
+    reader_ops.reweigh(|op, weight| if matches!(op, LogOp::Append { .. }) { 1 } else { weight });
+    let waits = Swarm::<Wait>::new(&mut random);
+    let batch_max = 2 + random.below(8);
+
     let clients = combination.get("clients");
-    let count = 10 + random.below(steps_max);
-    let reopen_one_in = combination.get("reopen_one_in");
-    let readers = if clients > 1 { random.below(clients) } else { 0 };
-    let tamper_one_in = combination.get("tamper_one_in");
-    let end = |random: &mut Salted| end(random, tamper_one_in);
-    let op = |random: &mut Salted, client| op(random, &mix, client < readers);
-    let steps = steps::generate(&mut random, 1..count as u32 + 1, clients, reopen_one_in, end, op);
-    let followers = (0..combination.get("followers")).map(|_| Follower {
-        from: position(&mut random, &mix),
-        written: random.below(100) < mix.written_percent,
-        pause_us: if random.below(2) == 0 { 0 } else { 1 << random.below(16) },
-    });
-    let followers = followers.collect();
-    AofWorkload { options, followers, steps }
+    let readers = random.below(clients);
+    let op = |random: &mut Salted, client| {
+        let mut op = if client < readers { &reader_ops } else { &ops }.draw(random).expect("appends are essential");
+        match &mut op {
+            LogOp::Append { records, wait, .. } => {
+                let count = if random.below(5) < 3 { 1 } else { 2 + random.below(batch_max) };
+                *records = (0..count).map(|_| random.bits() as u32).collect();
+                *wait = waits.draw(random).unwrap_or(*wait);
+            }
+            LogOp::Scan { written, .. } => *written = random.below(100) < combination.get("written_percent"),
+            _ => {}
+        }
+        pools.fit(&mut op);
+        op
+    };
+
+    let count = grammar::step_count(&mut random, if settings.is_dense { DENSE_STEPS_MAX } else { STEPS_MAX });
+    let end = |random: &mut Salted| end(random, combination.get("tamper_one_in"));
+    workload.steps =
+        steps::generate(&mut random, 1..count as u32 + 1, clients, combination.get("reopen_one_in"), end, op);
+    workload
+}
+
+/// Builds the workload whose options are `combination`, and whose settings and steps are `input`.
+pub(super) fn decode(combination: &Combination, input: &mut Unstructured<'_>) -> AofWorkload {
+    let settings = input.arbitrary().unwrap_or_default();
+    let (mut workload, pools) = without_steps(combination, &mut Salted::new(combination.seed), settings);
+
+    // The highest client numbers stand for a restart.
+    let step = |(id, (client, mut op)): (u32, (u8, LogOp))| {
+        pools.fit(&mut op);
+        let manifest = MANIFEST_OUTCOMES[usize::from(client / 4 % 4)];
+        match client {
+            240.. => Step::Reopen(End { close: client & 1 == 0, power_loss: client & 2 == 0, manifest }),
+            _ => Step::Client { id, client: client % FUZZED_CLIENTS, op },
+        }
+    };
+    workload.steps = (1..).zip(grammar::decode_all(input, FUZZED_STEPS_MAX)).map(step).collect();
+    workload
+}
+
+fn without_steps(combination: &Combination, random: &mut Salted, settings: Settings) -> (AofWorkload, Pools) {
+    let options = options(random, combination);
+    let pools = Pools {
+        bytes_max: combination.select("record_size", &[20, 120, 600, options.segment_bytes as u32 / 3]),
+        has_huge_records: combination.has("huge_records") && !settings.is_dense,
+        lookback_max: combination.get("lookback_max"),
+    };
+    let follower = |_| {
+        let mut from = grammar::draw(random);
+        pools.position(&mut from);
+        let written = random.below(100) < combination.get("written_percent");
+        Follower { from, written, pause_us: if random.one_in(2) { 0 } else { 1 << random.below(16) } }
+    };
+    let followers = (0..combination.get("followers")).map(follower).collect();
+    (AofWorkload { options, settings, followers, steps: Vec::new() }, pools)
 }
 
 fn end(random: &mut Salted, tamper_one_in: u64) -> End {
-    let outcomes = [ManifestOutcome::Lost, ManifestOutcome::Renamed, ManifestOutcome::Torn];
-    let tampered = random.below(tamper_one_in) == 0;
-    let manifest = if tampered { outcomes[random.below(3) as usize] } else { ManifestOutcome::Kept };
+    let manifest =
+        if random.one_in(tamper_one_in) { random.pick(&MANIFEST_OUTCOMES[1..]) } else { ManifestOutcome::Kept };
     End { close: random.below(3) != 0, power_loss: random.below(2) == 0, manifest }
 }
 
@@ -195,91 +166,74 @@ fn options(random: &mut Salted, combination: &Combination) -> AofOptions {
     }
 }
 
-fn mix(random: &mut Salted, combination: &Combination, segment_bytes: u64) -> Mix {
-    // The two plain appends keep their weights.
-    let mut ops = OPS.to_vec();
-    steps::vary(random, &mut ops[2..]);
-
-    Mix {
-        ops,
-        waits: random.choose(&WAIT_MIXES),
-        bytes_max: combination.select("record_size", &[20, 120, 600, segment_bytes / 3]),
-        has_huge_records: combination.has("huge_records"),
-        batch_max: 2 + random.below(8),
-        written_percent: combination.get("written_percent"),
-        lookback_max: combination.get("lookback_max"),
-    }
-}
-
-fn op(random: &mut Salted, mix: &Mix, is_reader: bool) -> Op {
-    let kinds = if is_reader { &mix.ops[APPEND_KINDS..] } else { &mix.ops[..] };
-    match random.choose(kinds) {
-        OpKind::AppendOne => {
-            let records = vec![bytes(random, mix)];
-            Op::Append { records, tag: random.below(3) as u32, wait: random.choose(mix.waits) }
-        }
-        OpKind::AppendBatch => {
-            let count = 2 + random.below(mix.batch_max);
-            let mut records = vec![bytes(random, mix)];
-            for _ in 1..count {
-                records.push(if random.one_in(6) { 0 } else { bytes(random, mix) });
+impl Pools {
+    fn fit(&self, op: &mut LogOp) {
+        match op {
+            LogOp::Append { records, tag, .. } => {
+                if records.is_empty() {
+                    records.push(*tag);
+                }
+                for (index, bytes) in records.iter_mut().enumerate() {
+                    // An empty record cannot identify its batch, so it is never the first.
+                    *bytes = if index > 0 && bytes.is_multiple_of(6) { 0 } else { self.bytes(*bytes / 6) };
+                }
+                *tag %= 3;
             }
-            Op::Append { records, tag: 0, wait: random.choose(mix.waits) }
+            LogOp::AppendIf { bytes, fence, behind } => {
+                *bytes = self.bytes(*bytes);
+                *fence %= 6;
+                *behind = (*behind % 12).saturating_sub(8);
+            }
+            LogOp::Read { back } | LogOp::ReadAll { back } | LogOp::Truncate { keep: back } => {
+                *back %= self.lookback_max
+            }
+            LogOp::Scan { from, until, seek, pause_us, .. } => {
+                for position in seek.iter_mut().chain([from]) {
+                    self.position(position);
+                }
+                match until {
+                    Bound::None => {}
+                    Bound::Count(count) => *count = 1 + *count % self.lookback_max,
+                    Bound::Bytes(bytes) => *bytes %= 4000,
+                    Bound::Back(back) => *back %= self.lookback_max,
+                }
+                *pause_us = if pause_us.is_multiple_of(3) { 1 << (*pause_us / 3 % 18) } else { 0 };
+            }
+            LogOp::ScanUntilTime { from, back } => {
+                self.position(from);
+                *back %= self.lookback_max;
+            }
+            LogOp::Hold { from: position, .. } | LogOp::Seek { to: position, .. } => self.position(position),
+            LogOp::Advance { records_max, .. } => *records_max = 1 << (*records_max % 6),
+            LogOp::Retain { age_us, bytes } => {
+                *age_us = age_us.map(|age_us| 1 + age_us % 10_000_000);
+                *bytes = bytes.map(|bytes| 1 + bytes % (64 << 10));
+            }
+            LogOp::Pin { name, back } => {
+                *name %= 3;
+                *back %= self.lookback_max;
+            }
+            LogOp::Unpin { name } => *name %= 3,
+            LogOp::WaitDurable { us } => *us = 1 << (*us % 18),
+            LogOp::Sleep { us } => *us = 1 << (*us % 20),
+            LogOp::WaitForTicket | LogOp::ReadOnly | LogOp::Seal | LogOp::Flush | LogOp::Verify => {}
+            LogOp::SecondOpen | LogOp::Metrics | LogOp::WaitForStrategy => {}
         }
-        OpKind::AppendIf => {
-            let behind = if random.one_in(4) { 1 + random.below(3) } else { 0 };
-            Op::AppendIf { bytes: bytes(random, mix), fence: random.below(6), behind }
+    }
+
+    fn position(&self, position: &mut LogPosition) {
+        use LogPosition::{Back, LsnOf, TailMinus, TimeOf};
+        if let Back(back) | TailMinus(back) | TimeOf(back) | LsnOf(back) = position {
+            *back %= self.lookback_max;
         }
-        OpKind::Read => Op::Read { back: random.below(mix.lookback_max) },
-        OpKind::Scan => Op::Scan {
-            from: position(random, mix),
-            until: bound(random, mix),
-            written: random.below(100) < mix.written_percent,
-            seek: if random.one_in(4) { Some(position(random, mix)) } else { None },
-            pause_us: if random.one_in(3) { 1 << random.below(18) } else { 0 },
-        },
-        OpKind::Truncate => Op::Truncate { keep: random.below(mix.lookback_max) },
-        OpKind::Retain => Op::Retain {
-            age_us: if random.one_in(2) { Some(1 + random.below(10_000_000)) } else { None },
-            bytes: if random.one_in(2) { Some(1 + random.below(64 << 10)) } else { None },
-        },
-        OpKind::Pin => Op::Pin { name: random.below(3) as u8, back: random.below(mix.lookback_max) },
-        OpKind::Unpin => Op::Unpin { name: random.below(3) as u8 },
-        OpKind::Seal => Op::Seal,
-        OpKind::Flush => Op::Flush,
-        OpKind::VerifyOrMetrics if random.one_in(2) => Op::Verify,
-        OpKind::VerifyOrMetrics => Op::Metrics,
-        OpKind::SecondOpen => Op::SecondOpen,
-        OpKind::ReadOnly => Op::ReadOnly,
-        OpKind::WaitOrSleep if random.one_in(3) => Op::WaitDurable { us: 1 << random.below(18) },
-        OpKind::WaitOrSleep => Op::Sleep { us: 1 << random.below(20) },
     }
-}
 
-fn bound(random: &mut Salted, mix: &Mix) -> Bound {
-    match random.choose(&BOUNDS) {
-        BoundKind::Count => Bound::Count(1 + random.below(mix.lookback_max)),
-        BoundKind::Bytes => Bound::Bytes(random.below(4000)),
-        BoundKind::Back => Bound::Back(random.below(mix.lookback_max)),
-        BoundKind::None => Bound::None,
+    fn bytes(&self, bits: u32) -> u32 {
+        match (bits >> 16) % 90 {
+            // So large that the log writes it directly from the caller's buffer.
+            1 if self.has_huge_records => (256 << 10) + bits % 20_000,
+            2..7 if self.has_huge_records => 20_000 + bits % 20_000,
+            _ => RECORD_BYTES_MIN + bits % self.bytes_max,
+        }
     }
-}
-
-fn position(random: &mut Salted, mix: &Mix) -> LogPosition {
-    match random.choose(&POSITIONS) {
-        PositionKind::First => LogPosition::First,
-        PositionKind::Back => LogPosition::Back(random.below(mix.lookback_max)),
-        PositionKind::TailMinus => LogPosition::TailMinus(random.below(mix.lookback_max)),
-        PositionKind::TimeOf => LogPosition::TimeOf(random.below(mix.lookback_max)),
-        PositionKind::LsnOf => LogPosition::LsnOf(random.below(mix.lookback_max)),
-    }
-}
-
-fn bytes(random: &mut Salted, mix: &Mix) -> u32 {
-    if mix.has_huge_records && random.below(15) == 0 {
-        // Occasionally make the record large enough that the log writes it directly from the caller's buffer.
-        let min_bytes = if random.below(6) == 0 { 256 << 10 } else { 20_000 };
-        return min_bytes + random.below(20_000) as u32;
-    }
-    RECORD_BYTES_MIN + random.below(mix.bytes_max) as u32
 }

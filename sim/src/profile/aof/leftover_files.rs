@@ -1,62 +1,24 @@
-//! Checks for leftover files during the final open, when the disk and archive are healthy.
+//! Checks for leftover files after the final close, when the disk and archive are healthy.
 //!
-//! **Invariants.** Expired records are removed, except for pinned records and the segment that contains the oldest kept
-//! record. The log and manifest directories keep preallocated spare files in case the disk fills up, and contain no
+//! **Invariants.** The log and manifest directories keep preallocated spare files in case the disk fills up, and contain no
 //! file that the log would not adopt. The manifest lists every archived object, as a segment or as an abandoned upload,
 //! unless the manifest was lost.
 //!
 //! There is one exception. The log deletes an abandoned upload's object, deletes it again at the next open, and then
 //! forgets it. A delayed put that takes effect after both deletes leaves an unlisted object.
 //!
-//! **Tripped by** `aof_ttl_uses_wall_only`, `aof_no_reserve`, `aof_spares_forgotten`, `aof_archive_attempt_forgotten`.
+//! **Tripped by** `aof_no_reserve`, `aof_spares_forgotten`, `aof_archive_attempt_forgotten`.
 
 use super::process::DIR;
 use super::shared::Shared;
 use crate::{SimArchive, SimEnv};
-use aidb::aof::Aof;
 use aidb::aof::manifest::ManifestView;
 use aidb::env::{Disk, Env};
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
 
-/// How many seconds one background maintenance pass may take.
-const ROUND_SECONDS_MAX: u32 = 60;
 /// The number of spare files that a log reserves in case the disk fills up.
 const RESERVED_SPARES: usize = 2;
-
-/// Returns the ID below which all records have expired, and which the next maintenance pass should truncate to.
-pub(super) fn due(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> u64 {
-    let Some(age) = shared.plan().workload.options.retention_age_us else { return 0 };
-    let last_ts = shared.with(|state| state.history.known.last_key_value().map_or(0, |(_, last)| last.ts));
-    let wall = env.wall().0;
-    // Age is measured on the wall clock, or on the log's own clock if the timestamp is in the future.
-    let age_of = |ts: u64| if ts > wall { last_ts.saturating_sub(ts) } else { wall - ts };
-    let segments = aof.segments();
-    let expired = segments.windows(2).take_while(|pair| age_of(pair[1].base_ts) > age).last();
-    expired.map_or(0, |pair| pair[1].base_id)
-}
-
-/// Checks that the log is truncated up to `due`. Polls, because the background thread may be busy with uploads.
-pub(super) fn check_truncated(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>, due: u64) {
-    let pinned = aof.pins().into_values().min().unwrap_or(u64::MAX);
-    let due = due.min(pinned);
-    for _ in 0..ROUND_SECONDS_MAX {
-        if aof.first_id() >= due {
-            return;
-        }
-        env.sleep(Duration::from_secs(1));
-    }
-
-    let first = aof.first_id();
-    // The background thread stops truncating after a permanent error.
-    if first < due && aof.background_errors().is_empty() {
-        shared.fail_unless_damaged(
-            "kept",
-            format!("the log begins with id {first}; everything before {due} has expired"),
-        );
-    }
-}
 
 /// Checks the directories and the archive after the log was closed.
 pub(super) fn check_no_strays(env: &SimEnv, shared: &Shared) {

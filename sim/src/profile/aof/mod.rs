@@ -7,23 +7,26 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `workload.rs` | the workload as plain data |
-//! | `generate.rs` | from a seed to a workload |
+//! | `op.rs` | the grammar |
+//! | `workload.rs` | the rest of a workload, as plain data |
+//! | `generate.rs` | from a seed or a fuzzer's input to a workload |
 //! | `process.rs` | the process under test |
 //! | `client.rs` | one client |
 //! | `accessors.rs` | what the log reports about itself |
-//! | `api_trial.rs` | the calls and options that steps cannot express |
-//! | `reader.rs` | cursors, followers, read-only instances |
+//! | `reader.rs`, `held.rs` | cursors, followers and read-only instances; cursors that outlast a step |
+//! | `deadlines.rs` | the syncs, uploads and truncations that must happen on their own |
 //! | `leftover_files.rs` | the remaining files after the last close |
 //! | `corruption.rs` | deliberate corruption that verification must detect |
 //! | `shared.rs` | profile-specific state that survives restarts |
 
 mod accessors;
-mod api_trial;
 mod client;
 mod corruption;
+mod deadlines;
 mod generate;
+mod held;
 mod leftover_files;
+pub(crate) mod op;
 mod process;
 mod reader;
 mod shared;
@@ -32,13 +35,16 @@ pub(crate) mod workload;
 /// Keeps the module path used by earlier releases.
 #[doc(hidden)]
 pub use crate::check::aof_record as record;
+#[doc(hidden)]
+pub use crate::compat::aof::fuzzed_case;
 pub use crate::compat::aof::{case, run};
 
 use super::focus::{focus, is_mixed, world};
-use super::table::{Table, rows};
+use super::table::{Combination, Table, rows};
 use super::{Run, drive};
 use crate::{Fault, FaultEvent, Harness, WorldConfig};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use arbitrary::Unstructured;
 use shared::Shared;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -54,13 +60,26 @@ pub(crate) const TABLE: Table = Table {
 pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, AofWorkload) {
     let combination = TABLE.combination(seed);
     let mut world = world(&combination, planted);
-    let mut workload = generate::workload(&combination, 100);
+    let mut workload = generate::workload(&combination);
 
     let own_focuses: [(); 0] = [];
     focus(seed, &own_focuses, &mut world, &mut workload.steps);
-    // Cap stalls at 1,000 background intervals, or the background thread's wakeups would dominate the run.
+    (with_capped_stalls(world, &workload), workload)
+}
+
+/// Decodes a fuzzer's input, whose first bytes are the seed that chooses the options and faults.
+pub(crate) fn decode(input: &[u8], planted: &BTreeSet<String>) -> (WorldConfig, AofWorkload) {
+    let mut input = Unstructured::new(input);
+    let seed: u16 = input.arbitrary().unwrap_or_default();
+    let combination = Combination::random((TABLE.rows)(), seed.into());
+    let workload = generate::decode(&combination, &mut input);
+    (with_capped_stalls(world(&combination, planted), &workload), workload)
+}
+
+/// Caps stalls at 1,000 background intervals, or the background thread's wakeups would dominate the run.
+fn with_capped_stalls(mut world: WorldConfig, workload: &AofWorkload) -> WorldConfig {
     world.faults.stall_ns_max = world.faults.stall_ns_max.min(workload.options.background_us * 1_000_000);
-    (world, workload)
+    world
 }
 
 /// Runs `workload` in `world`.

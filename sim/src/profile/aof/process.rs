@@ -1,10 +1,11 @@
 //! The process under test: opens the log, checks recovery, serves the clients, and exits cleanly or uncleanly.
 
 use super::client::Client;
+use super::op::LogOp;
 use super::reader::{self, Reading};
 use super::shared::{Own, Shared, State, latest, retained};
-use super::workload::{AofWorkload, End, Follower, Op, Step};
-use super::{Subject, accessors, api_trial, corruption, leftover_files};
+use super::workload::{AofWorkload, End, Follower, Step};
+use super::{Subject, accessors, corruption, deadlines, leftover_files};
 use crate::check::aof_history::{History, Stop, Time};
 use crate::check::aof_record::Stamp;
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
@@ -24,12 +25,12 @@ const FINAL_APPEND_STEP: u32 = 0;
 /// Returns the configuration of the currently open log.
 pub(super) fn config(shared: &Shared) -> AofConfig {
     let opening = shared.with(|state| state.own.openings);
-    shared.plan().workload.options.config(opening)
+    shared.plan().workload.config(opening)
 }
 
 impl common::Subject for Subject {
     type Workload = AofWorkload;
-    type Op = Op;
+    type Op = LogOp;
     type End = End;
     type History = History;
     type Fixed = ();
@@ -69,8 +70,7 @@ impl common::Subject for Subject {
             })
         };
         let followers: Vec<_> = shared.plan().workload.followers.iter().enumerate().map(spawn).collect();
-        let client = || Client { env: env.clone(), aof: aof.clone(), shared: shared.clone() };
-        shared.run_clients(env, |_| client(), |client, id, op| client.step(id, op));
+        shared.run_clients(env, |_| Client::new(env, &aof, shared), Client::step);
         if shared.failed() {
             shut_down(shared, &aof, true);
             return true;
@@ -104,15 +104,11 @@ impl common::Subject for Subject {
         check_final_append(shared, &aof);
         accessors::check_appends(shared, &aof);
         shared.verify(&aof, "in the final open");
-        // Give the background thread time to apply the retention policy.
-        let due = leftover_files::due(env, shared, &aof);
-        env.sleep(Duration::from_micros(shared.plan().workload.options.background_us * 40));
-        leftover_files::check_truncated(env, shared, &aof, due);
+        deadlines::check_maintenance(env, shared, &aof);
         shared.with(|state| state.finished = true);
         if shut_down(shared, &aof, true) {
             leftover_files::check_no_strays(env, shared);
             corruption::check_detected(env, shared, &aof);
-            api_trial::run(env, shared);
         }
     }
 

@@ -7,17 +7,20 @@
 //! closed log.
 
 use super::client::position;
+use super::op::{Bound, LogPosition};
 use super::process::{self, DIR};
 use super::shared::Shared;
-use super::workload::{Bound, LogPosition};
 use crate::SimEnv;
 use crate::check::aof_history::Got;
 use crate::check::aof_record::StepId;
-use aidb::aof::{Aof, Cursor, CursorStart, Record, Until};
+use aidb::aof::{Aof, AofReader, Cursor, CursorStart, Record, Until};
 use aidb::env::Env;
 use aidb::log::{LogError, Visibility};
-use aidb::{Error, ErrorKind};
+use aidb::{Error, ErrorKind, Result};
 use std::time::Duration;
+
+/// The most records that one scan reads.
+const RECORDS_MAX: u64 = 400;
 
 /// Copies a record into the checker's representation.
 pub(super) fn got(record: &Record) -> Got {
@@ -48,7 +51,7 @@ pub(super) struct Reading<'a> {
 }
 
 /// How a cursor scan ended.
-enum ScanOutcome {
+pub(super) enum ScanOutcome {
     /// The scan finished. `next` is the ID after the last record returned, if any.
     End { next: Option<u64>, count: u64, bytes: u64 },
     /// The scan failed, and the error has already been handled.
@@ -62,7 +65,8 @@ impl Reading<'_> {
 
     /// Scans from `from` to `until`. If `seek` is set, seeks there and scans again.
     pub(super) fn scan(&self, from: LogPosition, until: Bound, seek: Option<LogPosition>) {
-        let mut cursor = match self.aof.cursor(position(self.shared, from).0) {
+        let mut started = self.start(from);
+        let mut cursor = match self.aof.cursor(started.from) {
             Ok(cursor) => cursor.visibility(self.visibility()),
             Err(error) => return self.handle_open_error(&error),
         };
@@ -74,13 +78,13 @@ impl Reading<'_> {
             Bound::Back(_) => cursor.until(Until::Id(end)),
         };
 
-        for (round, position) in [Some(from), seek].into_iter().flatten().enumerate() {
-            if round > 0 {
-                cursor.seek(super::client::position(self.shared, position).0);
+        for position in [None].into_iter().chain(seek.map(Some)) {
+            if let Some(position) = position {
+                started = self.start(position);
+                cursor.seek(started.from);
             }
-            let durable = self.shared.with(|state| state.history.durable);
-            let started = self.start(position);
-            let ScanOutcome::End { next, count, bytes } = self.walk(&mut cursor, &started, 400) else { return };
+            let outcome = self.walk(&mut || next_record(&mut cursor), &started, RECORDS_MAX);
+            let ScanOutcome::End { next, count, bytes } = outcome else { return };
             let reached_bound = match until {
                 Bound::None => false,
                 Bound::Count(limit) => {
@@ -89,28 +93,58 @@ impl Reading<'_> {
                 }
                 Bound::Bytes(limit) => {
                     self.check(bytes <= limit, || format!("returned {bytes} bytes with a limit of {limit}"));
-                    true
+                    let following = self.shared.with(|state| state.history.known.get(&next.or(started.id)?).copied());
+                    following.is_none_or(|following| bytes + u64::from(following.stamp.bytes) > limit)
                 }
                 Bound::Back(_) => {
                     self.check(next.is_none_or(|next| next <= end), || format!("continued to {next:?}, past {end}"));
-                    next.is_none_or(|next| next >= end)
+                    next.or(started.id).is_none_or(|next| next >= end)
                 }
             };
 
-            let oldest_required = self.shared.oldest_required_id(self.env);
-            let ended_early =
-                next.or(started.id.filter(|id| *id >= oldest_required)).is_some_and(|next| next < durable);
-            self.check(reached_bound || !ended_early || count >= 400, || {
-                format!("ended before id {next:?}; all records before {durable} were durable when it began")
-            });
+            if !reached_bound && count < RECORDS_MAX {
+                self.check_complete(next, &started, started.durable);
+            }
         }
     }
 
+    /// Scans from `from` to the first record that is as recent as the one `back` before the end.
+    pub(super) fn scan_until_time(&self, from: LogPosition, back: u64) {
+        let known = |id| self.shared.with(|state| state.history.known.get(&id).copied());
+        let Some(ts) = known(self.shared.id_back(back)).map(|known| known.ts) else { return };
+        let started = self.start(from);
+        let mut cursor = match self.aof.cursor(started.from) {
+            Ok(cursor) => cursor.until(Until::Time(ts)),
+            Err(error) => return self.handle_open_error(&error),
+        };
+
+        let mut next_before_time = || {
+            let record = next_record(&mut cursor)?;
+            self.check(!record.as_ref().is_ok_and(|got| got.ts >= ts), || format!("continued past the time {ts}"));
+            Some(record)
+        };
+        if let ScanOutcome::End { next, count: ..RECORDS_MAX, .. } =
+            self.walk(&mut next_before_time, &started, RECORDS_MAX)
+            && next.or(started.id).and_then(known).is_some_and(|following| following.ts < ts)
+        {
+            self.check_complete(next, &started, started.durable);
+        }
+    }
+
+    /// Checks that a cursor which ended before `next` has returned every record before `durable`.
+    pub(super) fn check_complete(&self, next: Option<u64>, start: &ExpectedStart, durable: u64) {
+        let first_max = start.id_max.filter(|id| *id >= self.shared.oldest_required_id(self.env));
+        self.check(next.or(first_max).is_none_or(|next| next >= durable), || {
+            format!("ended before id {next:?}; all records before {durable} were durable when it began")
+        });
+    }
+
     /// Returns the constraints on the first record that a cursor at `log_position` returns.
-    fn start(&self, log_position: LogPosition) -> ExpectedStart {
-        let (from, id) = position(self.shared, log_position);
-        let id_min = self.shared.with(|state| state.history.first_min);
-        ExpectedStart { from, id, id_min }
+    pub(super) fn start(&self, log_position: LogPosition) -> ExpectedStart {
+        let (from, id_max) = position(self.shared, log_position);
+        let (id_min, durable) = self.shared.with(|state| (state.history.first_min, state.history.durable));
+        let id = id_max.filter(|_| !matches!(from, CursorStart::Time(_)));
+        ExpectedStart { from, id, id_min, id_max, durable }
     }
 
     fn check(&self, is_valid: bool, what: impl FnOnce() -> String) {
@@ -119,18 +153,23 @@ impl Reading<'_> {
         }
     }
 
-    /// Reads up to `limit` records.
-    fn walk(&self, cursor: &mut Cursor<SimEnv>, start: &ExpectedStart, limit: u64) -> ScanOutcome {
+    /// Reads up to `limit` records from `read`.
+    pub(super) fn walk(
+        &self,
+        read: &mut dyn FnMut() -> Option<Result<Got>>,
+        start: &ExpectedStart,
+        limit: u64,
+    ) -> ScanOutcome {
         let mut next = None::<u64>;
         let mut count = 0;
         let mut bytes = 0;
         while count < limit {
-            let record = match cursor.next_ref() {
+            let record = match read() {
                 None => return ScanOutcome::End { next, count, bytes },
-                Some(Ok(record)) => got(&record.to_record()),
+                Some(Ok(record)) => record,
                 Some(Err(error)) => {
                     self.error(&error, next.or(start.id));
-                    let more = (0..2).any(|_| cursor.next_ref().is_some());
+                    let more = (0..2).any(|_| read().is_some());
                     self.check(!more, || format!("continued after an error: {error}"));
                     return ScanOutcome::Error;
                 }
@@ -183,7 +222,13 @@ impl Reading<'_> {
                 let is_valid = record.lsn >= lsn.0 && !skipped;
                 self.check(is_valid, || format!("began with id {} at {} when seeking to {lsn}", record.id, record.lsn));
             }
-            CursorStart::TailMinus(_) => {}
+            CursorStart::TailMinus(back) => {
+                let expected =
+                    start.durable.saturating_sub(back)..=self.aof.next_id().saturating_sub(back).max(oldest_required);
+                self.check(expected.contains(&record.id), || {
+                    format!("began with id {} instead of {back} before the end, in {expected:?}", record.id)
+                });
+            }
         }
     }
 
@@ -198,7 +243,7 @@ impl Reading<'_> {
         }
     }
 
-    fn handle_open_error(&self, error: &Error) {
+    pub(super) fn handle_open_error(&self, error: &Error) {
         if !matches!(LogError::of(error), Some(LogError::ReaderLimitExceeded { .. })) {
             self.error(error, None);
         }
@@ -212,7 +257,7 @@ impl Reading<'_> {
                 Ok(cursor) => cursor.visibility(self.visibility()).follow(true),
                 Err(error) => return self.handle_open_error(&error),
             };
-            let outcome = self.walk(&mut cursor, &start, u64::MAX);
+            let outcome = self.walk(&mut || next_record(&mut cursor), &start, u64::MAX);
             if let ScanOutcome::End { next: Some(next), .. } = outcome {
                 self.shared.with(|state| state.own.followed.push((self.who.clone(), next)));
             }
@@ -223,6 +268,10 @@ impl Reading<'_> {
             self.env.sleep(Duration::from_millis(3));
         }
     }
+}
+
+fn next_record(cursor: &mut Cursor<SimEnv>) -> Option<Result<Got>> {
+    cursor.next_ref().map(|record| record.map(|record| got(&record.to_record())))
 }
 
 /// Checks that every follower that finished had read up to the end of the closed log.
@@ -237,61 +286,83 @@ pub(super) fn check_followers_finished(shared: &Shared) {
 }
 
 /// Where a cursor is expected to start.
-struct ExpectedStart {
-    from: CursorStart,
+pub(super) struct ExpectedStart {
+    pub(super) from: CursorStart,
     /// The ID that `from` refers to, if known.
     id: Option<u64>,
     /// The lowest ID that the cursor may return.
     id_min: u64,
+    /// A record that is not before the start.
+    id_max: Option<u64>,
+    /// The records before this ID were durable when the cursor started.
+    durable: u64,
+}
+
+impl ExpectedStart {
+    /// Makes this the start of a cursor that has returned everything before `next`.
+    pub(super) fn continue_at(&mut self, next: u64) {
+        (self.from, self.id, self.id_max) = (CursorStart::Id(next), Some(next), Some(next));
+    }
 }
 
 /// Opens the directory read-only while the writer is running, and reads every record.
+pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
+    let who = format!("the reader of step {step}");
+    let Some((reader, mut cursor)) = open_read_only(env, shared, &who) else { return };
+    let mut next = None;
+    if !read_from_instance(env, shared, &who, &mut next, &mut || next_record(&mut cursor)) {
+        return;
+    }
+
+    let Some(last) = next.map(|next| next - 1) else { return };
+    let mut again = Some(reader.read(last).map(|record| got(&record)));
+    read_from_instance(env, shared, &who, &mut Some(last), &mut || again.take());
+}
+
+pub(super) fn open_read_only(env: &SimEnv, shared: &Shared, who: &str) -> Option<(AofReader<SimEnv>, Cursor<SimEnv>)> {
+    let opened = Aof::open_read_only(env.clone(), DIR, process::config(shared))
+        .and_then(|reader| reader.cursor(CursorStart::First).map(|cursor| (reader, cursor)));
+    opened.map_err(|error| shared.record_error(|| format!("opening {who}"), &error)).ok()
+}
+
+/// Checks the records that a read-only instance returns from `next` on, and advances that. Returns false after an error.
 ///
 /// Such a reader uses neither the manifest nor the archive: it starts at the first local segment. That may be before
 /// the first id, because truncated records remain in the segment of that id. With an archive it may be at any later id.
-pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
-    let who = format!("the reader of step {step}");
-    let reader = match Aof::open_read_only(env.clone(), DIR, process::config(shared)) {
-        Ok(reader) => reader,
-        Err(error) => return shared.record_error(|| format!("open_read_only in step {step}"), &error),
-    };
-    let cursor = match reader.cursor(CursorStart::First) {
-        Ok(cursor) => cursor,
-        Err(error) => return shared.record_error(|| who, &error),
-    };
+pub(super) fn read_from_instance(
+    env: &SimEnv,
+    shared: &Shared,
+    who: &str,
+    next: &mut Option<u64>,
+    read: &mut dyn FnMut() -> Option<Result<Got>>,
+) -> bool {
     let max_first_id =
         || if shared.plan().workload.options.archive { u64::MAX } else { shared.oldest_required_id(env) };
-    let mut next = None;
-
-    for record in cursor {
-        match record {
-            Ok(record) => {
-                let got = got(&record);
-                if next.is_some_and(|next| next != got.id) {
-                    return shared.fail("cursor", format!("{who} returned id {}, expected {next:?}", got.id));
-                }
-                if next.is_none() && got.id > max_first_id() {
-                    return shared.fail(
-                        "cursor",
-                        format!("{who} began with id {}; id {} must be retained", got.id, max_first_id()),
-                    );
-                }
-                if let Err(message) = shared.with(|state| state.history.judge_or_truncated(&got)) {
-                    return shared.fail("wrong-read", format!("{who}: {message}"));
-                }
-                next = Some(got.id + 1);
-            }
+    while let Some(record) = read().filter(|_| !shared.failed()) {
+        let got = match record {
+            Ok(got) => got,
             Err(error) => {
                 let truncated = matches!(LogError::of(&error), Some(LogError::Truncated { .. }));
                 let is_missing = truncated || *error.kind() == ErrorKind::NotFound;
                 if !(is_missing && next.is_none_or(|next| next < max_first_id())) {
                     shared.record_error(|| format!("{who} before id {next:?}"), &error);
                 }
-                break;
+                return false;
             }
-        }
-    }
+        };
 
-    // A read-only reader returns only durable records.
-    shared.promise(next.unwrap_or(1));
+        if next.is_some_and(|next| next != got.id) {
+            shared.fail("cursor", format!("{who} returned id {}, expected {next:?}", got.id));
+        }
+        if next.is_none() && got.id > max_first_id() {
+            shared.fail("cursor", format!("{who} began with id {}; id {} must be retained", got.id, max_first_id()));
+        }
+        if let Err(message) = shared.with(|state| state.history.judge_or_truncated(&got)) {
+            shared.fail("wrong-read", format!("{who}: {message}"));
+        }
+        // A read-only reader returns only durable records.
+        shared.promise(got.id + 1);
+        *next = Some(got.id + 1);
+    }
+    true
 }

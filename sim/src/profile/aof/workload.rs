@@ -1,15 +1,57 @@
 //! The log workload as plain data: options, followers (readers that tail the log) and a flat list of steps.
 //!
-//! The public types here are also part of the released case format, so they cannot change. Extend [`AofWorkload`]
-//! instead.
+//! The public types here are also part of the released case format, so they cannot change.
 
+use super::op::{LogOp, LogPosition};
 use crate::SimArchive;
+use crate::profile::grammar::Simplify;
 use crate::profile::steps::{self, Ending};
 use aidb::aof::{AofConfig, ArchiveConfig, FlushStrategy, Retention};
 use aidb::log::KeyRing;
+use arbitrary::Arbitrary;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
+
+pub(crate) type Step = steps::Step<LogOp, End>;
+
+#[derive(Clone)]
+pub(crate) struct AofWorkload {
+    pub(crate) options: AofOptions,
+    pub(crate) settings: Settings,
+    /// Readers that tail the log whenever it is open.
+    pub(crate) followers: Vec<Follower>,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// The choices that apply to a whole run.
+#[derive(Arbitrary, Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Settings {
+    /// Whether a client reads the log and all of its cursors in every way after each step.
+    pub(crate) is_dense: bool,
+    /// Whether every other open has another segment size, preallocation and compression.
+    pub(crate) changes_options: bool,
+}
+
+impl Simplify for Settings {
+    fn simpler(&self) -> Vec<Settings> {
+        vec![Settings { is_dense: false, ..*self }, Settings { changes_options: false, ..*self }]
+    }
+}
+
+impl AofWorkload {
+    /// Returns the log configuration for open number `opening`.
+    pub(super) fn config(&self, opening: u64) -> AofConfig {
+        let mut config = self.options.config(opening);
+        if self.settings.changes_options && opening.is_multiple_of(2) {
+            config.segment_bytes = if config.segment_bytes > 8 << 10 { 8 << 10 } else { 16 << 10 };
+            config.preallocate = !config.preallocate;
+            config.compression_level = config.compression_level.xor(Some(1));
+        }
+        config
+    }
+}
 
 /// The case-file representation of [`FlushStrategy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,138 +75,6 @@ impl Strategy {
         }
     }
 }
-
-/// A relative log position, resolved when the step runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LogPosition {
-    /// The oldest record.
-    First,
-    /// The record with ID `next_id - n`.
-    Back(u64),
-    /// This many records before the visible end.
-    TailMinus(u64),
-    /// The timestamp of record `next_id - n`, if known.
-    TimeOf(u64),
-    /// The LSN of record `next_id - n`, if known.
-    LsnOf(u64),
-}
-
-/// Where a cursor stops.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Bound {
-    /// The visible end.
-    None,
-    /// After this many records.
-    Count(u64),
-    /// After this many bytes.
-    Bytes(u64),
-    /// Stops this many IDs before the log's next ID.
-    Back(u64),
-}
-
-/// How a client uses a ticket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wait {
-    /// Drops the ticket without waiting.
-    Drop,
-    /// Blocks until the append is durable.
-    Wait,
-    /// Uses `append_sync`, without a ticket.
-    Sync,
-    /// Awaits the ticket as a future.
-    Await,
-    /// Uses `try_append`, which does not wait for buffer space, and drops the ticket.
-    Try,
-}
-
-/// A client operation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Op {
-    /// Appends a single record or a batch.
-    Append {
-        /// The length of each record.
-        records: Vec<u32>,
-        /// The tag, which applies only to single records.
-        tag: u32,
-        /// How the client uses the ticket.
-        wait: Wait,
-    },
-    /// Appends a record on condition that the log's next ID is as expected and no higher fencing token has been seen.
-    AppendIf {
-        /// The record length.
-        bytes: u32,
-        /// The fencing token.
-        fence: u64,
-        /// Subtracted from the current next ID to get the expected ID, so a nonzero value provokes a conflict.
-        behind: u64,
-    },
-    /// Reads one record by ID.
-    Read {
-        /// The distance back from the log's next ID.
-        back: u64,
-    },
-    /// Reads with a cursor.
-    Scan {
-        /// The start position.
-        from: LogPosition,
-        /// Where the cursor stops.
-        until: Bound,
-        /// Whether to include records that are written but not yet durable.
-        written: bool,
-        /// A position to seek to for a second pass.
-        seek: Option<LogPosition>,
-        /// The delay after each record, in microseconds.
-        pause_us: u32,
-    },
-    /// Truncates all but the newest `keep` records.
-    Truncate {
-        /// The number of records to keep.
-        keep: u64,
-    },
-    /// Sets the retention policy.
-    Retain {
-        /// The maximum age, in microseconds.
-        age_us: Option<u64>,
-        /// The maximum size, in bytes.
-        bytes: Option<u64>,
-    },
-    /// Pins a record to protect it from truncation.
-    Pin {
-        /// The pin name.
-        name: u8,
-        /// The distance back from the log's next ID.
-        back: u64,
-    },
-    /// Removes a pin.
-    Unpin {
-        /// The pin name.
-        name: u8,
-    },
-    /// Seals the active segment.
-    Seal,
-    /// Makes every record durable.
-    Flush,
-    /// Verifies the whole log.
-    Verify,
-    /// Opens the directory a second time, which must fail.
-    SecondOpen,
-    /// Opens the directory read-only, concurrently, and reads all records.
-    ReadOnly,
-    /// Waits for the durable position to advance.
-    WaitDurable {
-        /// The timeout, in microseconds.
-        us: u32,
-    },
-    /// Reads all metrics.
-    Metrics,
-    /// Sleeps.
-    Sleep {
-        /// The duration, in microseconds.
-        us: u32,
-    },
-}
-
-pub(crate) type Step = steps::Step<Op, End>;
 
 /// What happens to the manifest between two processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -284,12 +194,4 @@ impl AofOptions {
 /// Creates a retention policy with the given limits.
 pub fn retention(age_us: Option<u64>, bytes: Option<u64>) -> Retention {
     Retention { age: age_us.map(Duration::from_micros), bytes }
-}
-
-#[derive(Clone)]
-pub(crate) struct AofWorkload {
-    pub(crate) options: AofOptions,
-    /// Readers that tail the log whenever it is open.
-    pub(crate) followers: Vec<Follower>,
-    pub(crate) steps: Vec<Step>,
 }

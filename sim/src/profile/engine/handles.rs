@@ -30,7 +30,7 @@ pub(super) enum Handle {
     /// Cannot be refreshed.
     ReadOnlySnapshot(ReadOnly<SimEnv>),
     /// An unbounded cursor, and the keys of its keyspace.
-    Cursor(RefCell<Cursor>, Range<KeyId>),
+    Cursor(Box<RefCell<Cursor>>, Range<KeyId>),
 }
 
 pub(super) struct Held {
@@ -122,7 +122,7 @@ impl Caller<'_> {
         let Entries::Raw(iterator) = reader.entries(&Scan::of(Span::all(self.keys()), Walk::Forward))? else {
             unreachable!("a raw keyspace has raw iterators")
         };
-        Ok(self.held(called, None, Handle::Cursor(RefCell::new(iterator.into_cursor()?), part.keys.clone())))
+        Ok(self.held(called, None, Handle::Cursor(Box::new(iterator.into_cursor()?.into()), part.keys.clone())))
     }
 
     fn pause_compactions(&self) -> Result<CompactionPause<SimEnv>> {

@@ -203,7 +203,7 @@ pub(crate) fn run_workload(world: &WorldConfig, workload: &EngineWorkload) -> Ru
 }
 
 /// Returns whether the disk is small or has been full, in which case the engine silently relaxes some guarantees.
-pub(super) fn may_lack_space(env: &SimEnv) -> bool {
+fn may_lack_space(env: &SimEnv) -> bool {
     let was_full = env.fired().iter().any(|event| matches!(event.fault, Fault::NoSpace { .. }));
     was_full || env.disk().free_space(Path::new("/")).unwrap_or(0) < FREE_BYTES_MIN
 }

@@ -4,6 +4,7 @@ use super::edits::Edit;
 use super::op::{Bounds, Lock, Scan, Span, Walk};
 use super::poller::Poller;
 use super::space::{Bytes, Entries, Event, Events, Pair, Reader, Source, Space, WriteFuture};
+use super::span::ByteBounds;
 use super::watcher::AnyWatcher;
 use crate::SimEnv;
 use crate::check::value::{KeyId, Keys, Stamp, encode};
@@ -196,7 +197,7 @@ pub(super) fn pair(entry: Entry) -> Pair {
 fn open_iterator(
     scan: &Scan,
     keys: &Keys,
-    range: &dyn Fn((Bound<&[u8]>, Bound<&[u8]>)) -> DbIterator,
+    range: &dyn Fn(ByteBounds<'_>) -> DbIterator,
     prefix: &dyn Fn(&[u8]) -> DbIterator,
 ) -> Result<DbIterator> {
     let span = scan.span;
@@ -236,7 +237,7 @@ trait Handle: Readable {
     fn get_many(&self, keys: Vec<&[u8]>) -> Result<Vec<Option<Value>>>;
     fn edge(&self, back: bool) -> Result<Option<Entry>>;
     fn has_no_keys(&self) -> Result<bool>;
-    fn between(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>)) -> DbIterator;
+    fn between(&self, bounds: ByteBounds<'_>) -> DbIterator;
     fn with_prefix(&self, prefix: &[u8]) -> DbIterator;
 }
 
@@ -255,7 +256,7 @@ macro_rules! handles {
                 self.is_empty()
             }
 
-            fn between(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>)) -> DbIterator {
+            fn between(&self, bounds: ByteBounds<'_>) -> DbIterator {
                 match bounds {
                     (Bound::Unbounded, Bound::Unbounded) => self.iter(),
                     (Bound::Excluded(low), Bound::Unbounded) => self.after(low),
@@ -323,7 +324,7 @@ struct KeyspaceInTransaction<'a> {
 impl KeyspaceInTransaction<'_> {
     fn iterator(&self, scan: &Scan) -> Result<DbIterator> {
         let KeyspaceInTransaction { txn, keyspace, keys } = *self;
-        let range = |bounds: (Bound<&[u8]>, Bound<&[u8]>)| match bounds {
+        let range = |bounds: ByteBounds<'_>| match bounds {
             (Bound::Unbounded, Bound::Unbounded) => txn.iter_in(keyspace),
             _ => txn.range_in::<&[u8]>(keyspace, bounds),
         };

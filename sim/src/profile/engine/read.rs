@@ -99,7 +99,7 @@ impl Caller<'_> {
             (whole, Walk::Backward),
             (whole, Walk::Cursor { seek: pivot, moves: 0x3_3333_6db6 >> (self.id % 4) }),
             (Span { start, end: pivot + 1, bounds: low }, Walk::Inward),
-            (Span { start: pivot, end, bounds: high }, Walk::straight(self.id % 2 == 0)),
+            (Span { start: pivot, end, bounds: high }, Walk::straight(self.id.is_multiple_of(2))),
             (Span { start: pivot, end, bounds: prefix }, Walk::straight(self.id % 2 == 1)),
         ] {
             self.scan(held, &Scan::of(span, walk))?;

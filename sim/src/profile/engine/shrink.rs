@@ -3,48 +3,51 @@
 use super::op::{Act, Api, Bounds, Call, Change, EngineOp, Lock, Scan, Span, Walk, WriteWay};
 use super::workload::Settings;
 use crate::check::value::VALUE_BYTES_MIN;
+use crate::profile::grammar::Simplify;
 
-/// Returns the candidates for `op`, some of which may equal it.
-pub(crate) fn smaller(op: &EngineOp) -> Vec<EngineOp> {
-    let with = |change: &dyn Fn(&mut EngineOp)| {
-        let mut op = op.clone();
-        change(&mut op);
-        op
-    };
-    let mut candidates = vec![
-        with(&smallest_values),
-        with(&|op| op.api = Api::Blocking),
-        with(&|op| simplify(&mut op.call)),
-        with(&|op| each_change(&mut op.call, put_only)),
-    ];
+impl Simplify for EngineOp {
+    fn simpler(&self) -> Vec<EngineOp> {
+        let with = |change: &dyn Fn(&mut EngineOp)| {
+            let mut op = self.clone();
+            change(&mut op);
+            op
+        };
+        let mut candidates = vec![
+            with(&smallest_values),
+            with(&|op| op.api = Api::Blocking),
+            with(&|op| simplify(&mut op.call)),
+            with(&|op| each_change(&mut op.call, put_only)),
+        ];
 
-    let parts = match &op.call {
-        Call::Write { changes, .. } if changes.len() > 1 => changes.len(),
-        Call::Transaction { acts, .. } => acts.len(),
-        _ => 0,
-    };
-    candidates.extend((0..parts).map(|part| {
-        with(&|op| match &mut op.call {
-            Call::Write { changes, .. } => _ = changes.remove(part),
-            Call::Transaction { acts, .. } => _ = acts.remove(part),
-            _ => {}
-        })
-    }));
-    candidates
+        let parts = match &self.call {
+            Call::Write { changes, .. } if changes.len() > 1 => changes.len(),
+            Call::Transaction { acts, .. } => acts.len(),
+            _ => 0,
+        };
+        candidates.extend((0..parts).map(|part| {
+            with(&|op| match &mut op.call {
+                Call::Write { changes, .. } => _ = changes.remove(part),
+                Call::Transaction { acts, .. } => _ = acts.remove(part),
+                _ => {}
+            })
+        }));
+        candidates
+    }
 }
 
-/// Returns the settings with one choice switched off, for each choice.
-pub(crate) fn plainer(settings: Settings) -> [Settings; 8] {
-    [
-        Settings { map: None, ..settings },
-        Settings { splits_keys: false, ..settings },
-        Settings { is_dense: false, ..settings },
-        Settings { has_prefix_filters: false, ..settings },
-        Settings { lacks_wal: false, ..settings },
-        Settings { lacks_partial_merge: false, ..settings },
-        Settings { default_level: None, ..settings },
-        Settings { idle_job: None, ..settings },
-    ]
+impl Simplify for Settings {
+    fn simpler(&self) -> Vec<Settings> {
+        vec![
+            Settings { map: None, ..*self },
+            Settings { splits_keys: false, ..*self },
+            Settings { is_dense: false, ..*self },
+            Settings { has_prefix_filters: false, ..*self },
+            Settings { lacks_wal: false, ..*self },
+            Settings { lacks_partial_merge: false, ..*self },
+            Settings { default_level: None, ..*self },
+            Settings { idle_job: None, ..*self },
+        ]
+    }
 }
 
 pub(crate) fn smallest_values(op: &mut EngineOp) {

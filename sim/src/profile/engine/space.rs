@@ -60,6 +60,7 @@ pub(super) trait Reader {
     fn keys_reversed(&self, span: Span) -> Result<Vec<Bytes>>;
 }
 
+#[expect(clippy::large_enum_variant, reason = "it lives on the stack for one scan")]
 pub(super) enum Entries<'a> {
     /// The only kind that can become a cursor.
     Raw(DbIterator),

@@ -4,6 +4,8 @@ use super::op::{Bounds, Span};
 use crate::check::value::{KeyId, Keys};
 use std::ops::{Bound, Range};
 
+pub(super) type ByteBounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
+
 impl Span {
     pub(crate) fn half_open(start: KeyId, end: KeyId) -> Span {
         Span { start, end, bounds: Bounds::HalfOpen }
@@ -68,7 +70,7 @@ impl Span {
         (low, high)
     }
 
-    pub(super) fn byte_bounds(self, keys: &Keys) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    pub(super) fn byte_bounds(self, keys: &Keys) -> ByteBounds<'_> {
         let bytes = |key| if key < keys.count() { keys.bytes(key) } else { &[0xff; 64][..] };
         let (low, high) = self.id_bounds(keys.count());
         (low.map(bytes), high.map(bytes))

@@ -135,6 +135,8 @@ pub(in crate::profile) const AOF: &[Row] = &[
     ("compression_level", &[0, 1, 3]),
     ("followers", &[0, 0, 1, 2]),
     ("huge_records", one_in(12)),
+    ("dense", one_in(5)),
+    ("changes_options", one_in(3)),
     ("record_size", &[0, 1, 2, 3]),
     ("remote_latency_ns_max", &[0, 0, 100_000, 50_000_000]),
     ("remote_fail", one_in(4)),
