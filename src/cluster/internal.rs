@@ -15,6 +15,16 @@ use crate::{
 #[cfg(feature = "replicated")]
 pub use crate::membership::aliases::ServerConfig;
 
+/// The knobs of each layer.
+pub const KNOBS: &[&[aidb_engine::internal::KnobSpec]] = &[
+    crate::raft::knobs::ALL,
+    crate::cluster::knobs::ALL,
+    #[cfg(feature = "replicated")]
+    crate::membership::knobs::ALL,
+    #[cfg(feature = "replicated")]
+    crate::replicated::knobs::ALL,
+];
+
 /// Stops `node` immediately, so that a test can simulate a crash.
 pub fn halt<E: Env>(node: &Node<E>) {
     node.halt();

@@ -3,6 +3,7 @@
 use crate::case::Case;
 use crate::profile::{Run, aof, cluster, engine, node, txn};
 use crate::runtime::exemptions::RuleCounts;
+use crate::runtime::knobs;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -90,10 +91,10 @@ impl Profile {
     /// Runs a case.
     pub fn run(self, case: &Case) -> Run {
         match self {
-            Profile::Engine => engine::run(case),
-            Profile::Aof => aof::run(case),
-            Profile::Txn => txn::run(case),
-            Profile::Cluster => cluster::run(case),
+            Profile::Engine => knobs::vary(|| engine::run(case)),
+            Profile::Aof => knobs::vary(|| aof::run(case)),
+            Profile::Txn => knobs::vary(|| txn::run(case)),
+            Profile::Cluster => knobs::vary(|| cluster::run(case)),
             Profile::Redis | Profile::Replica | Profile::Node => super::node::run(case),
         }
     }

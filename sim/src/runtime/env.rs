@@ -15,6 +15,7 @@ use crate::runtime::tasks::{JOB_THREAD, TaskMode, blocking_fiber};
 use crate::runtime::world::{self, Caller, World, caller};
 use aidb::base::hash::hash64;
 use aidb::env::{Env, Mono, Wall};
+use aidb_engine::internal::KnobCrossed;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -321,21 +322,13 @@ impl Env for SimEnv {
     }
 
     fn limit(&self, name: &'static str, default: u64) -> u64 {
-        let Some(world) = live_world() else { return default };
-        if let Some(limit) = world.machines.borrow_mut().get(self.process().node).limits.get(name) {
+        if let Some(world) = live_world()
+            && let Some(limit) = world.machines.borrow_mut().get(self.process().node).limits.get(name)
+        {
             return *limit;
         }
-        if !world.core.borrow().faults.config.low_limits {
-            return default;
-        }
-
-        let bits = roll(world.seed(), name, 0);
-        // Leave a quarter of the limits at their defaults, so that mixes of low and default limits are tested too.
-        if bits.is_multiple_of(4) {
-            default
-        } else {
-            (default >> ((bits >> 8) % u64::from(u64::BITS - default.leading_zeros()))).max(1)
-        }
+        // Destructors in a dying fiber must see the values that their data structures were built with.
+        world::current().map_or(default, |world| world.knobs.value(name, default, |text| tell(|| text)))
     }
 
     fn reached(&self, mark: &'static str) {
@@ -348,6 +341,12 @@ impl Env for SimEnv {
     }
 
     fn observe(&self, event: &dyn std::any::Any) {
+        if let Some(KnobCrossed(name)) = event.downcast_ref() {
+            if let Some(world) = world::current() {
+                world.knobs.cross(name);
+            }
+            return;
+        }
         if let Some(job) = event.downcast_ref()
             && let Some(world) = live_world()
         {

@@ -12,6 +12,7 @@ pub(crate) mod exemptions;
 pub(crate) mod fiber;
 pub(crate) mod harness;
 pub mod host;
+pub(crate) mod knobs;
 pub(crate) mod net;
 pub(crate) mod nodes;
 pub(crate) mod probes;

@@ -3,6 +3,7 @@
 use crate::base::chooser::roll;
 use crate::base::trace::{Event, mix};
 use crate::fault::FaultConfig;
+use crate::runtime::knobs;
 use crate::runtime::world::{Caller, caller};
 use aidb_engine::internal::ProbeHooks;
 use std::panic::Location;
@@ -11,7 +12,8 @@ use std::panic::Location;
 pub(crate) const SATISFIED: &str = "sometimes: ";
 pub(crate) const UNSATISFIED: &str = "never: ";
 
-pub(crate) const HOOKS: ProbeHooks = ProbeHooks { sometimes, buggify };
+pub(crate) const HOOKS: ProbeHooks =
+    ProbeHooks { sometimes, buggify, limit: knobs::current_limit, knob_crossed: knobs::current_crossed };
 
 /// The macros that one run has reached.
 #[derive(Default)]

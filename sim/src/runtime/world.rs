@@ -19,6 +19,7 @@ use crate::runtime::config::{Violation, WorldConfig};
 use crate::runtime::disk::{DiskState, Interceptor};
 use crate::runtime::fiber::{self, Fiber, FiberStatus};
 use crate::runtime::harness::Exit;
+use crate::runtime::knobs::Knobs;
 use crate::runtime::net::Network;
 use crate::runtime::scheduler::{Core, Process, Reason, State, Stop};
 use crate::runtime::survey::Surveys;
@@ -61,6 +62,7 @@ pub(crate) struct World {
     pub(crate) tasks: Tasks,
     pub(crate) interceptor: Cell<Option<Interceptor>>,
     pub(crate) surveys: Surveys,
+    pub(crate) knobs: Knobs,
     killing: Cell<bool>,
     panicking: Cell<bool>,
     /// The fibers inside [`catch_panic`]. Those that have panicked are also in `unwinding`.
@@ -248,6 +250,7 @@ impl World {
             seed: config.seed,
             heartbeat: Heartbeat::for_new_world(config.seed),
             surveys: Surveys::for_new_world(),
+            knobs: Knobs::for_new_world(config),
             ..World::default()
         }
     }

@@ -28,6 +28,7 @@ mod full_disk_scenarios;
 mod fuzz_seeds;
 mod housekeeping;
 mod ingest_scenarios;
+mod knobs;
 mod map_evolution_scenarios;
 mod map_repair_scenarios;
 mod metamorphic;

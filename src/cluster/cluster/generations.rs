@@ -7,6 +7,7 @@
 use super::format::{self, Applied, GENERATION_BYTES, Write};
 use super::replica::ReplicaStore;
 use crate::base::Result;
+use crate::cluster::knobs;
 use crate::env::Env;
 use crate::lsm::{Durability, Engine, Snapshot, WriteBatch, WriteOptions};
 use crate::planted;
@@ -15,12 +16,6 @@ use ::bytes::Bytes;
 use aidb_engine::internal::{EngineExt, ErrorExt, SortedMap};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
-
-/// Target size of the keys and values in a snapshot chunk. A larger value gets its own chunk.
-const CHUNK_BYTES: u64 = 1 << 20;
-
-/// Number of chunks ingested as one table. Each ingest costs several syncs and waits for running compactions.
-const CHUNKS_PER_INGEST: u64 = 8;
 
 /// Snapshot chunks that have not been ingested yet.
 #[derive(Default)]
@@ -80,7 +75,7 @@ impl<E: Env> SnapshotReader for GenerationReader<E> {
                 Err(error) => return Err(error),
             };
             format::put_write(&mut chunk, Write::Put(&entry.key[GENERATION_BYTES..], &entry.value));
-            if chunk.len() >= self.chunk_bytes {
+            if knobs::CHUNK_BYTES.record(&self.env, chunk.len() >= self.chunk_bytes) {
                 break;
             }
         }
@@ -163,7 +158,7 @@ impl<E: Env> ReplicaStore<E> {
     /// Takes a snapshot of the current data.
     pub(super) fn hold_generation(&self) -> impl SnapshotReader + use<E> {
         let env = self.engine.env();
-        let chunk_bytes = env.limit("cluster.part_bytes", CHUNK_BYTES) as usize;
+        let chunk_bytes = knobs::CHUNK_BYTES.get(env);
         GenerationReader { data: self.engine.snapshot(), generation: self.generation(), chunk_bytes, env: env.clone() }
     }
 
@@ -184,8 +179,7 @@ impl<E: Env> ReplicaStore<E> {
         let mut received = self.received.lock().remove(&generation).unwrap_or_default();
         received.entries.append(&mut entries);
         received.chunk_count += 1;
-        if next.is_some() && received.chunk_count < self.engine.env().limit("cluster.parts_at_once", CHUNKS_PER_INGEST)
-        {
+        if next.is_some() && !knobs::CHUNKS_PER_INGEST.is_reached(self.engine.env(), received.chunk_count) {
             self.received.lock().insert(generation, received);
         } else {
             self.mark_filled(generation);

@@ -4,10 +4,10 @@
 //! and makes large client requests wait until the entry has been applied.
 
 use crate::base::memory_pool::Reservation;
+use crate::cluster::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::sync::Arc;
 
-/// Smaller entries fit into the Raft log's share of the engine's budget.
-const CHARGED_BYTES_MIN: usize = 1 << 20;
 /// An entry exists as a message, in a log frame and in the engine's write batch.
 const ENTRY_COPIES: usize = 3;
 
@@ -25,7 +25,7 @@ impl IncomingMemory {
 
     /// Returns whether an entry of this size is charged.
     pub(super) fn covers(bytes: usize) -> bool {
-        bytes >= CHARGED_BYTES_MIN
+        knobs::CHARGED_BYTES_MIN.is_reached(&CurrentEnv, bytes)
     }
 
     pub(super) fn charge(&mut self, index: u64, bytes: usize) {

@@ -23,6 +23,7 @@
 //! | `file_check` | tells a missing file from an unreadable one |
 //! | [`mod@format`] | the format of entries and of the engine's keys |
 //! | [`metadata`] | the nodes of the cluster, and the replicas that each group should have |
+//! | `knobs` | thresholds that the simulator lowers |
 //!
 //! The leader replicates the writes that commands produce rather than the commands themselves, so random values,
 //! timestamps and scripts are evaluated only once.
@@ -46,6 +47,7 @@ pub mod format;
 mod frozen;
 mod generations;
 mod incoming;
+pub(crate) mod knobs;
 pub(crate) mod lossy_marker;
 mod merged_walk;
 pub mod metadata;

@@ -34,6 +34,7 @@ use crate::base::key::ValueKind;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::release::Need;
 use crate::base::{Error, Result};
+use crate::cluster::knobs;
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::{Engine, Value, WriteBatch};
 use crate::planted;
@@ -53,8 +54,6 @@ use std::sync::{Arc, OnceLock};
 const PENDING_BYTES_MAX: usize = 512 << 20;
 /// Maximum batch size, which limits a single value, transaction or script.
 const BATCH_BYTES_MAX: usize = 120 << 20;
-/// Target entry size. A batch that would exceed it goes into a new entry.
-const ENTRY_BYTES: usize = 16 << 20;
 
 /// A group's replicated store, which layers the leader's uncommitted writes over the engine.
 pub struct ReplicaStore<E: Env> {
@@ -472,7 +471,9 @@ impl<E: Env> ReplicaStore<E> {
         }
 
         pending.batch += 1;
-        let is_full = |staged: &StagedEntry| staged.is_cut || staged.data.len() + bytes > ENTRY_BYTES;
+        let is_full = |staged: &StagedEntry| {
+            staged.is_cut || knobs::ENTRY_BYTES.is_exceeded(self.engine.env(), staged.data.len() + bytes)
+        };
         if pending.staged.back().is_none_or(is_full) {
             pending.staged.push_back(StagedEntry { data: format::begin_entry(), ..StagedEntry::default() });
             pending.bytes += 1;

@@ -12,15 +12,13 @@ use super::generations::buffered;
 use super::lossy_marker::is_lossy;
 use super::node::{LOG_DIR, Node};
 use crate::base::{Error, Result};
+use crate::cluster::knobs;
 use crate::env::Env;
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Durability, Engine, Options, WriteBatch};
 use crate::planted;
 use crate::raft::{BASE, Generation, GroupId, StoppedLog};
 use std::path::Path;
-
-/// Write batch size for copying a group.
-const BATCH_BYTES: u64 = 1 << 20;
 
 /// Whether [lossy](super::lossy_marker) tables may be restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -136,7 +134,7 @@ fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generat
         if *entry.key != *applied_key {
             batch.put(&entry.key, &entry.value);
         }
-        if batch.bytes() as u64 >= to.env().limit("cluster.copy_bytes", BATCH_BYTES) {
+        if knobs::COPY_BYTES.is_reached(to.env(), batch.bytes()) {
             to.write_opt(std::mem::take(&mut batch), buffered())?;
         }
     }

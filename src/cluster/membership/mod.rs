@@ -22,6 +22,7 @@
 //! | `exits` | fatal errors that require operator action |
 //! | `tls_signatures` | the methods that all TLS verifiers share |
 //! | `address`, `node_list`, `node_dir` | a node address, the node list, and this node's state files |
+//! | `knobs` | thresholds that the simulator lowers |
 //!
 //! The items that the server uses are public only because the simulator compiles the server as a separate crate. They
 //! are not intended for applications.
@@ -58,6 +59,8 @@ mod databases;
 mod health;
 #[cfg(target_os = "linux")]
 pub mod join;
+#[cfg(target_os = "linux")]
+pub(crate) mod knobs;
 #[cfg(target_os = "linux")]
 mod node;
 #[cfg(target_os = "linux")]

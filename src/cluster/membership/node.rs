@@ -1,6 +1,7 @@
 //! [`Membership`]: a node and its connections. It tracks leaders, confirms writes, and reports why the node must stop.
 
 use super::bus::versions::Versions;
+use crate::membership::knobs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -46,8 +47,7 @@ const OUTCOME_BYTES_PER_SECOND: u64 = 4 << 20;
 const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often to check whether a write stall has ended.
 pub(crate) const STALL_PAUSE: Duration = Duration::from_millis(10);
-/// Runtime threads per Raft worker, and the maximum number of workers. More workers mean smaller frames and packets.
-const THREADS_PER_WORKER: u64 = 4;
+/// The maximum number of Raft workers. More workers mean smaller frames and packets.
 const WORKERS_MAX: usize = 4;
 
 /// A node's cluster membership, as determined at startup.
@@ -137,8 +137,8 @@ impl<P: Platform> Membership<P> {
         let groups = members.groups;
         let links = Links::guarded(members, guard);
         links.set_cluster(cluster);
-        let workers =
-            P::Runtime::threads() / P::current().limit("cluster.threads_per_worker", THREADS_PER_WORKER) as usize;
+        let workers = P::Runtime::threads() / knobs::THREADS_PER_WORKER.get(&P::current());
+        knobs::THREADS_PER_WORKER.record(&P::current(), workers.min(groups) > 1);
         let member = NodeConfig { number, nodes, lanes: workers.min(WORKERS_MAX).min(groups).max(1), log_bytes };
         let open = || Node::open_with_later(P::current(), &dir.0, options.clone(), (groups, 1), member, links.clone());
         let has_copies = links.members().len() > 1;

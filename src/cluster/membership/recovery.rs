@@ -19,6 +19,8 @@
 //! **Checked by** `one_survivor_bootstraps_a_new_cluster`, `recoveries_at_several_nodes_say_how_to_undo_them` and
 //! `a_cluster_recovers_from_a_repaired_survivor_with_the_right_count`.
 
+use crate::membership::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -49,8 +51,6 @@ use aidb_store::key_layout::{RECEIPT_KEYS, slots_of};
 pub(super) const RECOVERED: &str = "RECOVERED";
 /// The setting that lists the IDs of clusters replaced by recoveries, in hexadecimal, oldest first.
 const FORMER_CLUSTERS: &str = "former-clusters";
-/// Write batch size for copying data.
-const BATCH_BYTES: usize = 1 << 20;
 /// No store key begins with this byte.
 const KEYS_END: &[u8] = b"\xff";
 
@@ -386,7 +386,7 @@ fn copy(from: &dyn Store, to: &dyn Store, is_excluded: impl Fn(&[u8]) -> bool) -
         if !is_excluded(key) {
             batch.put(key, walk.value()?);
         }
-        if batch.bytes() >= BATCH_BYTES {
+        if knobs::RECOVERY_BATCH_BYTES.is_reached(&CurrentEnv, batch.bytes()) {
             to.write(&mut batch)?;
         }
         walk.next()?;

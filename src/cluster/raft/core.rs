@@ -72,7 +72,9 @@ use crate::base::hash::hash64;
 use crate::base::{Error, Result};
 use crate::env::{Env, NodeId};
 use crate::planted;
+use crate::raft::knobs;
 use ::raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
+use aidb_engine::internal::CurrentEnv;
 use aidb_engine::internal::{SharedSort, SortedMap};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -87,8 +89,6 @@ const PREFERRED_TICKS: u64 = 3;
 const SILENT_TICKS: u64 = 5;
 /// Maximum number of ticks for which timeouts can be suspended.
 const SUSPENDED_TICKS_MAX: u64 = 200;
-/// Maximum number of entries by which a transfer target may lag.
-const LAG_ENTRIES_MAX: u64 = 1000;
 
 /// Configuration for the replica that a [`RaftCore`] runs.
 #[derive(Clone, Debug)]
@@ -639,7 +639,9 @@ impl<E: Env> RaftCore<E> {
         }
 
         match progress.state {
-            ProgressState::Replicate => progress.matched + LAG_ENTRIES_MAX >= self.last(),
+            ProgressState::Replicate => {
+                !knobs::LAG_ENTRIES_MAX.is_exceeded(&CurrentEnv, self.last().saturating_sub(progress.matched))
+            }
             // After a snapshot, a follower stays in the probe state until there is a new entry.
             _ => progress.matched == self.last(),
         }

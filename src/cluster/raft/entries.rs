@@ -6,18 +6,18 @@
 //! **Invariants:** terms never decrease along the log, and the cached entries are a contiguous suffix of it.
 //! **Asserted in** `push`. **Checked by** `cache_holds_the_newest_entries`.
 //!
-//! **Limits:** 24 bytes of memory per entry, plus up to [`RECENT_BYTES_MAX`] of cached data. The state machine may set
-//! a lower limit.
+//! **Limits:** 24 bytes of memory per entry, plus up to [`knobs::RECENT_BYTES_MAX`] of cached data. The state machine
+//! may set a lower limit.
 
 use super::members::is_change;
 use super::types::{Entry, EntryId};
 use crate::log::Lsn;
 use crate::log::format::FRAME_BYTES;
+use crate::raft::knobs;
 use ::bytes::Bytes;
+use aidb_engine::internal::CurrentEnv;
 use std::collections::VecDeque;
 
-/// Maximum size of the entry cache. The last entry is cached until it is applied, whatever its size.
-pub(super) const RECENT_BYTES_MAX: usize = if cfg!(test) { 256 } else { 64 << 20 };
 /// Cache limit until the state machine sets one, needed because opening reads the whole log.
 const INITIAL_CACHE_BYTES_MAX: usize = 1 << 20;
 /// After truncation, the index keeps capacity for this multiple of its length or of [`CAPACITY_ENTRIES_MIN`], whichever
@@ -63,7 +63,7 @@ impl EntryIndex {
             locations: VecDeque::new(),
             recent: VecDeque::new(),
             cache_bytes: 0,
-            cache_bytes_max: RECENT_BYTES_MAX.min(INITIAL_CACHE_BYTES_MAX),
+            cache_bytes_max: knobs::RECENT_BYTES_MAX.get(&CurrentEnv).min(INITIAL_CACHE_BYTES_MAX),
             changes: VecDeque::new(),
         }
     }
@@ -76,7 +76,7 @@ impl EntryIndex {
 
     /// Sets the entry cache's size limit.
     pub(super) fn limit_recent(&mut self, bytes_max: usize) {
-        self.cache_bytes_max = bytes_max.min(RECENT_BYTES_MAX);
+        self.cache_bytes_max = bytes_max.min(knobs::RECENT_BYTES_MAX.get(&CurrentEnv));
         self.trim_cache();
     }
 
@@ -192,7 +192,9 @@ impl EntryIndex {
     }
 
     fn trim_cache(&mut self) {
-        while self.cache_bytes > self.cache_bytes_max && self.recent.len() > 1 {
+        while knobs::RECENT_BYTES_MAX
+            .record(&CurrentEnv, self.cache_bytes > self.cache_bytes_max && self.recent.len() > 1)
+        {
             self.evict_oldest();
         }
     }

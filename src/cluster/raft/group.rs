@@ -38,6 +38,8 @@ use crate::env::{Env, Mutex, Net, NodeId};
 use crate::log::Lsn;
 use crate::log::notifier::Notifier;
 use crate::planted;
+use crate::raft::knobs;
+use aidb_engine::internal::CurrentEnv;
 use aidb_engine::internal::{ErrorExt, SortedMap, logging};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -46,10 +48,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const APPLY_RETRY_TICKS: u32 = 10;
 /// Ticks for which a node with readers keeps its log short after running out of disk space.
 const LOW_SPACE_TICKS: u32 = 50;
-/// Maximum count and size of the committed entries that a follower buffers until the next tick. Applying a batch is as
-/// fast as applying one entry.
-const BUFFERED_ENTRIES_MAX: usize = 16;
-const BUFFERED_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of peers whose progress is published to other threads.
 const MATCH_INDEXES_MAX: usize = 32;
 
@@ -597,8 +595,8 @@ impl<E: Env> GroupDriver<E> {
         let has_change = self.committed.iter().any(|entry| is_change(&entry.data));
         is_awaited
             || has_change
-            || self.committed.len() >= BUFFERED_ENTRIES_MAX
-            || self.unapplied_bytes() >= BUFFERED_BYTES_MAX
+            || knobs::BUFFERED_ENTRIES_MAX.is_reached(&CurrentEnv, self.committed.len())
+            || knobs::BUFFERED_BYTES_MAX.is_reached(&CurrentEnv, self.unapplied_bytes())
     }
 
     /// Applies committed entries to the state machine. If the disk is full, or a follower has a write stall, a later

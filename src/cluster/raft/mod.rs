@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`node`] | the node's public API |
 //! | `node/round`, `node/worker`, `outbox` | worker *rounds*: receive, propose, write, commit, apply |
+//! | `knobs` | thresholds that the simulator lowers |
 //! | `node/background` | background work: log segments, flushes, snapshots |
 //! | `group` | per-group work in a round: leadership, transfers, confirmation requests, truncation |
 //! | [`machine`] | the state machine trait |
@@ -67,6 +68,7 @@ mod entries;
 mod fast_failover;
 pub mod format;
 mod group;
+pub(crate) mod knobs;
 mod log;
 pub mod machine;
 pub mod members;

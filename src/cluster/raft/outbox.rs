@@ -5,10 +5,9 @@
 use super::types::GroupId;
 use super::wire::format::{Message, MessageKind, put_message};
 use crate::env::{Net, NodeId};
+use crate::raft::knobs;
+use aidb_engine::internal::CurrentEnv;
 use aidb_engine::internal::SortedMap;
-
-/// Approximate maximum size of a message batch.
-const BATCH_BYTES: usize = 1 << 20;
 
 pub(super) struct Outbox<'n> {
     net: &'n dyn Net,
@@ -38,7 +37,7 @@ impl Outbox<'_> {
         }
 
         let joined = &mut batch.ordinary;
-        if joined.len() >= BATCH_BYTES {
+        if knobs::BATCH_BYTES.is_reached(&CurrentEnv, joined.len()) {
             self.net.send(to, std::mem::take(joined).into());
         }
         put_message(joined, group, message);

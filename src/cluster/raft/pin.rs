@@ -8,11 +8,10 @@
 //! flag before reading the other's, with sequentially consistent ordering. **No checker:** the simulator does not
 //! switch threads between bare atomics. `a_transfer_waits_for_pinned_work` covers one order.
 
+use crate::raft::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-
-/// How many ticks a transfer waits for pins, if that wait is limited.
-const WAIT_TICKS_MAX: u32 = 8;
 
 /// A group's pin count.
 #[derive(Debug, Default)]
@@ -34,7 +33,8 @@ impl Pins {
 
     /// Returns whether a transfer that has waited for `ticks` may proceed.
     pub(super) fn allow_transfer(&self, ticks: u32) -> bool {
-        self.is_empty() || ticks >= WAIT_TICKS_MAX && self.is_wait_limited.load(Ordering::Relaxed)
+        self.is_empty()
+            || self.is_wait_limited.load(Ordering::Relaxed) && knobs::PIN_WAIT_TICKS_MAX.is_reached(&CurrentEnv, ticks)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -33,16 +33,13 @@ use super::wire::format::{Message, MessageKind, put_message};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mono, Mutex, Net};
 use crate::planted;
+use crate::raft::knobs;
 use ::bytes::Bytes;
 use aidb_engine::internal::{ErrorExt, SortedMap, logging};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How long to wait before resending an unanswered offer, or probing for a chunk.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Inactivity timeout for a transfer.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a transfer logs its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The request number before a transfer's first request. It cannot be 0, because probes carry it.
@@ -178,13 +175,13 @@ impl<E: Env> Snapshots<E> {
                     "restarting a snapshot transfer: the follower is so slow that old data is filling this node's disk"
                 );
             }
-            if is_expired || now.since(outgoing.last_contact) >= IDLE_TIMEOUT {
+            if is_expired || knobs::SNAPSHOT_IDLE_TIMEOUT.is_reached(&self.env, now.since(outgoing.last_contact)) {
                 timed_out.push(*replica);
                 return false;
             }
 
             let last_activity = outgoing.offered_at.max(outgoing.last_contact);
-            if now.since(last_activity) >= RETRY_INTERVAL {
+            if knobs::SNAPSHOT_RETRY_INTERVAL.is_reached(&self.env, now.since(last_activity)) {
                 outgoing.offered_at = now;
                 self.send_urgent(&outgoing.offer);
             }
@@ -257,11 +254,11 @@ impl<E: Env> Snapshots<E> {
         }
 
         let now = self.env.now();
-        if now.since(current.last_contact) >= IDLE_TIMEOUT {
+        if knobs::SNAPSHOT_IDLE_TIMEOUT.is_reached(&self.env, now.since(current.last_contact)) {
             let generation = current.generation;
             *incoming = None;
             self.forget(generation);
-        } else if now.since(current.requested_at) >= RETRY_INTERVAL {
+        } else if knobs::SNAPSHOT_RETRY_INTERVAL.is_reached(&self.env, now.since(current.requested_at)) {
             planted!(self.env, "raft_chunk_resent_early" => return self.request_chunk(current));
             self.fetch(current, current.request_number);
         }

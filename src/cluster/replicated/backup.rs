@@ -3,6 +3,8 @@
 //! Backups and restored nodes are written to a temporary sibling directory and then renamed, so a directory with the
 //! final name is always complete.
 
+use crate::replicated::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +28,6 @@ use crate::runtime::Platform;
 use crate::store::{MemoryStore, Store};
 use aidb_engine::internal::ReadOnlyExt;
 
-/// Write batch size for copying data.
-const BATCH_BYTES: usize = 1 << 20;
 /// Each node runs two Raft groups: the map's group and the meta group.
 const GROUPS: usize = 2;
 
@@ -40,7 +40,7 @@ fn copy(
     let mut batch = WriteBatch::new();
     for entry in entries {
         add(&mut batch, entry?)?;
-        if batch.bytes() >= BATCH_BYTES {
+        if knobs::BACKUP_BATCH_BYTES.is_reached(&CurrentEnv, batch.bytes()) {
             write(std::mem::take(&mut batch))?;
         }
     }

@@ -57,6 +57,7 @@ mod client;
 mod config;
 #[doc(hidden)]
 pub mod format;
+pub(crate) mod knobs;
 mod leader;
 mod leases;
 mod node;

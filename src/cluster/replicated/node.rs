@@ -1,6 +1,7 @@
 //! [`MapNode`]: an open instance of the node, plus validation of its directory and options.
 
 use crate::cluster::FeatureKeys;
+use crate::replicated::knobs;
 use aidb_engine::internal::{ErrorExt, report_panic};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::backup::found;
-use super::client::retransmissions::{LARGE_FRAME_BYTES, Retransmissions};
+use super::client::retransmissions::Retransmissions;
 use super::format::{Answer, Attempt, DEADLINE_KEYS, EXPIRY, LEASES, Lookup, RECORDING, SILENCE_KEYS, TIME};
 use super::leader::command_runner::CommandRunner;
 use super::leader::executor::Executor;
@@ -422,7 +423,7 @@ impl<P: Platform> MapNode<P> {
     /// Sends an attempt or an answer to another node, unless a copy of it is probably still in transit.
     fn transmit(&self, to: NodeId, kind: FrameKind, body: Vec<u8>) {
         let links = &self.membership.links;
-        if body.len() >= LARGE_FRAME_BYTES
+        if knobs::LARGE_FRAME_BYTES.is_reached(&P::current(), body.len())
             && let Some((connection, attempt)) = self.connection(to).zip(get_u64(&body, 0))
         {
             let is_backlogged = links.is_backlogged(to);

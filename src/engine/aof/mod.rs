@@ -12,6 +12,7 @@
 //! | `archive` | segments in object storage |
 //! | `tiered` | archived and local segments as one sequence |
 //! | `reader_pool` | limits on cursors and open segments |
+//! | `knobs` | thresholds that the simulator lowers |
 //!
 //! Rules R1 to R11, cited in these files, are defined in the `log` module.
 
@@ -21,6 +22,7 @@ pub mod archive;
 mod crypt_tests;
 #[doc(hidden)]
 pub mod cursor;
+pub(crate) mod knobs;
 #[doc(hidden)]
 pub mod manifest;
 #[doc(hidden)]

@@ -5,7 +5,9 @@
 
 use super::AsyncView;
 use crate::base::{Error, Result};
+use crate::blocking::knobs;
 use crate::blocking::{Deferred, JobFuture, JobQueue, poll_again};
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{Cursor, DbIterator, Value};
@@ -15,8 +17,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-const CHUNK_BYTES_MIN: usize = 16 << 10;
-const CHUNK_BYTES_MAX: u64 = 1 << 20;
 /// A chunk takes at most this fraction of the memory budget, which does not otherwise account for scans.
 const BUDGET_DIVISOR: u64 = 512;
 const CHUNK_GROWTH: usize = 4;
@@ -121,7 +121,8 @@ type Fetched = (ScanChunk, Option<Box<ChunkReader>>);
 impl ChunkReader {
     /// Refills `chunk`, all of whose rows have been consumed.
     fn fetch(mut self: Box<Self>, mut chunk: ScanChunk, rows_max: usize) -> Fetched {
-        let grown = CHUNK_BYTES_MIN.saturating_mul(CHUNK_GROWTH.saturating_pow(self.chunks_read));
+        let grown =
+            knobs::CHUNK_BYTES_MIN.get(&CurrentEnv).saturating_mul(CHUNK_GROWTH.saturating_pow(self.chunks_read));
         let mut bytes_left = grown.min(self.chunk_bytes_max);
         self.chunks_read = self.chunks_read.saturating_add(1);
         chunk.packed.clear();
@@ -143,6 +144,8 @@ impl ChunkReader {
                 None => return (chunk, None),
             }
         }
+        knobs::CHUNK_BYTES_MIN.record(&CurrentEnv, bytes_left == 0 && grown < self.chunk_bytes_max);
+        knobs::CHUNK_BYTES_MAX.record(&CurrentEnv, bytes_left == 0 && grown >= self.chunk_bytes_max);
         (chunk, Some(self))
     }
 }
@@ -225,7 +228,7 @@ impl<E: Env> ChunkedScan<E> {
     fn start(view: &AsyncView<E>, plan: ScanPlan) -> JobFuture<Fetched, E> {
         let ScanPlan { bounds, is_reversed, keys_only, skips_cache, index, first_rows_max } = plan;
         let share = view.db.engine.target_now().memory_budget().unwrap_or(u64::MAX) / BUDGET_DIVISOR;
-        let chunk_bytes_max = view.db.env().limit("async.chunk_bytes", CHUNK_BYTES_MAX).min(share) as usize;
+        let chunk_bytes_max = knobs::CHUNK_BYTES_MAX.get(view.db.env()).min(share) as usize;
         view.read(move |reader| {
             let source = if let Some(open) = index {
                 let mut cursor = open(bounds)?;

@@ -3,12 +3,11 @@
 //! A task yields by waking itself, which works on any executor. tokio's own budget is not an option, because it defers
 //! the wakeup to its scheduler, which never runs while another executor's `block_on` is nested in a task.
 
+use crate::blocking::knobs;
+use crate::env::CurrentEnv;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
-/// A busy tokio thread looks at its timers and sockets after every 61 polls, so this delays them by about 4,000 cached
-/// reads, or a millisecond.
-const READS_PER_YIELD: usize = 64;
 /// Copying or decoding this many bytes counts as one more read.
 const BYTES_PER_READ: usize = 512;
 const STRIPES: usize = 16;
@@ -27,7 +26,7 @@ impl YieldBudget {
     /// Returns true if the task should yield before its next read, and then starts a new count.
     #[inline]
     pub(crate) fn should_yield(&self) -> bool {
-        let is_spent = self.0.load(Ordering::Relaxed) >= READS_PER_YIELD;
+        let is_spent = knobs::READS_PER_YIELD.is_reached(&CurrentEnv, self.0.load(Ordering::Relaxed));
         if is_spent {
             self.0.store(0, Ordering::Relaxed);
         }

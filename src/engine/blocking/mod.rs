@@ -1,6 +1,7 @@
 //! [`Offloaded`]: runs the blocking calls of a database or log on worker threads, for tasks of any executor.
 //!
-//! Writes go through one ordered queue and share syncs. Other calls run in parallel on up to [`THREADS_MAX`] threads.
+//! Writes go through one ordered queue and share syncs. Other calls run in parallel on up to
+//! [`knobs::THREADS_MAX`] threads.
 //!
 //! **Invariants**
 //! - Writes take effect in the order in which they were queued, even if their futures are dropped.
@@ -11,6 +12,7 @@
 
 mod coop;
 mod deferred;
+pub(crate) mod knobs;
 #[cfg(feature = "async")]
 mod paused_clock;
 mod queue;
@@ -30,9 +32,6 @@ use std::any::Any;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-/// Maximum number of parallel calls per database, which is enough to fill the queue of an SSD.
-const THREADS_MAX: usize = 32;
-
 /// The queue of opens for each path. Other environments have their own file systems, so they cannot share it.
 static OPENING: Mutex<StdEnv, SortedMap<PathBuf, Weak<JobQueue<StdEnv>>>> = Mutex::<StdEnv, _>::new(SortedMap::new());
 
@@ -49,7 +48,7 @@ impl<T: Clone + Send + 'static, E: Env> Offloaded<T, E> {
         Offloaded {
             target: Deferred::new(&env, target),
             writes: Arc::new(JobQueue::ordered(env.clone())),
-            calls: Arc::new(JobQueue::parallel(env, THREADS_MAX)),
+            calls: Arc::new(JobQueue::parallel(env.clone(), knobs::THREADS_MAX.get(&env))),
             budgets: LaneBudgets::default(),
         }
     }

@@ -12,6 +12,7 @@ use super::paused_clock::PausedClock;
 use super::{Deferred, poll_again};
 use crate::base::panics::{catch_panic, report_panic};
 use crate::base::{Error, ErrorKind, Result};
+use crate::blocking::knobs;
 use crate::env::{Env, Mutex, StdEnv};
 use crate::planted;
 use futures_channel::oneshot;
@@ -22,11 +23,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
-/// Limit on the queued bytes of [`OnCancel::RunIfRoom`] jobs whose futures were dropped. All other queued bytes belong
-/// to a task that is waiting for them.
-const CANCELLED_BYTES_MAX: u64 = 16 << 20;
-/// A worker stops adding jobs to a group at this size.
-const GROUP_BYTES_MAX: usize = 8 << 20;
 /// Approximate memory of a job without its data.
 const JOB_OVERHEAD_BYTES: usize = 512;
 /// A worker that preempts the task can finish every job before its first poll, so one future in this many always yields.
@@ -168,6 +164,7 @@ impl<E: Env> JobQueue<E> {
         waiting.next_id += 1;
         waiting.jobs.insert(id, job);
 
+        knobs::THREADS_MAX.record(&self.env, self.running.is_none() && waiting.workers >= self.workers_max);
         if waiting.workers < self.workers_max {
             waiting.workers += 1;
             drop(waiting);
@@ -178,14 +175,14 @@ impl<E: Env> JobQueue<E> {
 
     fn cancel(&self, id: u64) {
         self.cancelled_end.fetch_max(id + 1, Ordering::AcqRel);
-        let bytes_max = self.env.limit("async.cancelled_bytes", CANCELLED_BYTES_MAX) as usize;
+
         let mut waiting = self.waiting.lock();
         let Waiting { jobs, cancelled_bytes, .. } = &mut *waiting;
         let Some(job) = jobs.get_mut(&id) else { return };
 
         match job.on_cancel {
             OnCancel::Run => {}
-            OnCancel::RunIfRoom if *cancelled_bytes < bytes_max => {
+            OnCancel::RunIfRoom if !knobs::CANCELLED_BYTES_MAX.is_reached(&self.env, *cancelled_bytes) => {
                 job.is_cancelled = true;
                 *cancelled_bytes += job.bytes;
                 planted!(self.env, "async_cancelled_write_overtaken" => if let Some(job) = jobs.remove(&id) {
@@ -212,7 +209,7 @@ impl<E: Env> JobQueue<E> {
     /// Runs the next group of jobs with IDs below `end`. Returns false if there were none.
     fn run_group(&self, end: u64) -> bool {
         let running = self.running.as_ref().map(|running| running.lock());
-        let group = self.take_group(end, if running.is_some() { GROUP_BYTES_MAX } else { 1 });
+        let group = self.take_group(end, if running.is_some() { knobs::GROUP_BYTES_MAX.get(&self.env) } else { 1 });
         for apply in &group {
             self.env.observe(&JobEvent::Started((&raw const **apply).addr()));
         }
@@ -243,6 +240,7 @@ impl<E: Env> JobQueue<E> {
             bytes += job.bytes;
             group.push(job.apply);
         }
+        knobs::GROUP_BYTES_MAX.record(&self.env, self.running.is_some() && bytes >= bytes_max);
         group
     }
 }

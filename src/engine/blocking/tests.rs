@@ -74,8 +74,8 @@ async fn a_write_that_panics_holds_up_no_other() {
 #[tokio::test]
 async fn calls_beyond_the_limit_wait_without_a_thread() {
     let steps = Offloaded::new(StdEnv, Steps::default());
-    let barrier = Arc::new(Barrier::new(THREADS_MAX + 1));
-    let _running: Vec<_> = (0..THREADS_MAX).map(|_| steps.call(wait_twice(&barrier))).collect();
+    let barrier = Arc::new(Barrier::new(knobs::THREADS_MAX.get(&StdEnv) + 1));
+    let _running: Vec<_> = (0..knobs::THREADS_MAX.get(&StdEnv)).map(|_| steps.call(wait_twice(&barrier))).collect();
     barrier.wait();
 
     let [cancelled, awaited] = [1, 2].map(|step| steps.call(move |steps| record(steps, step)));

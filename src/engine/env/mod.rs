@@ -20,6 +20,7 @@ mod condvar;
 mod cpu_sharing;
 pub(crate) mod disk;
 mod disks;
+pub(crate) mod knob;
 mod memory;
 #[doc(hidden)]
 pub mod memory_limit;
@@ -50,6 +51,7 @@ pub(crate) use disk::{insist, settle_full, write_beside};
 #[doc(hidden)]
 pub use disks::set_open_hook;
 pub use disks::{StdDirLock, StdDisk, StdFile};
+pub(crate) use knob::CurrentEnv;
 #[doc(hidden)]
 pub use memory::new_dir as new_dir_in_memory;
 pub use net::{Net, NodeId};
@@ -194,7 +196,7 @@ pub trait Env: Clone + Send + Sync + 'static {
     }
 
     /// Returns the internal limit `name`, which is normally `usual`. Some simulations lower it so that small workloads
-    /// reach it. Every call with the same `name` returns the same value.
+    /// reach it. Every call with the same `name` and `usual` returns the same value.
     #[inline(always)]
     fn limit(&self, _name: &'static str, usual: u64) -> u64 {
         usual

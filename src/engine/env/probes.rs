@@ -5,12 +5,16 @@
 use std::panic::Location;
 use std::sync::OnceLock;
 
-/// The simulator's side of the macros.
+/// The simulator's side of the macros, and of [`CurrentEnv`](super::CurrentEnv).
 pub struct ProbeHooks {
     /// Records a condition and its label.
     pub sometimes: fn(bool, &'static str),
     /// Decides whether to take the rare path at a source location.
     pub buggify: fn(&'static Location<'static>) -> bool,
+    /// Returns a knob's value, given its name and its production value.
+    pub limit: fn(&'static str, u64) -> u64,
+    /// Records that a knob was crossed.
+    pub knob_crossed: fn(&'static str),
 }
 
 static HOOKS: OnceLock<ProbeHooks> = OnceLock::new();

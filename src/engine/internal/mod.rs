@@ -14,6 +14,7 @@ pub use crate::base::sort::SharedSort;
 pub use crate::base::sorted_map::SortedMap;
 pub use crate::blocking::JobEvent;
 pub use crate::env::disk::{insist, write_beside};
+pub use crate::env::knob::{CurrentEnv, Knob, KnobCrossed, KnobSource, KnobSpec, KnobValue};
 pub use crate::env::probes::ProbeHooks;
 pub use crate::env::wait_hook::set_read_hook;
 pub use crate::lsm::corruption::{REMEDY_DISCARD, is_corrupt_blob};
@@ -23,6 +24,10 @@ pub use crate::lsm::gate::{unless_full, writes_marks};
 pub use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};
 pub use crate::typed::transfer::{MapFormats, MapImport, StoredShapes};
 pub use methods::*;
+
+/// The knobs of each layer.
+pub const KNOBS: &[&[KnobSpec]] =
+    &[crate::log::knobs::ALL, crate::aof::knobs::ALL, crate::lsm::knobs::ALL, crate::blocking::knobs::ALL];
 
 pub mod logging {
     pub use crate::base::logging::*;

@@ -19,6 +19,7 @@
 
 use super::format::{FRAME_BYTES, frame_bytes};
 use super::handle::{ActiveSegment, LogInner};
+use super::knobs;
 use super::types::{Append, Appended};
 use super::write::Payload;
 use crate::base::checksum::crc32c;
@@ -26,9 +27,6 @@ use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{DiskFile, Env, SyncKind};
 use std::sync::atomic::Ordering;
-
-/// Payloads at least this large are written directly from the caller's memory to avoid a copy.
-pub(super) const DIRECT_BYTES: usize = 256 << 10;
 
 /// The outcome of a write-through append.
 enum PushOutcome {
@@ -159,7 +157,7 @@ impl<E: Env> LogInner<E> {
         crc: u32,
         allow_carry: bool,
     ) -> Result<PushOutcome> {
-        let direct = len >= DIRECT_BYTES && !self.encrypts();
+        let direct = !self.encrypts() && knobs::DIRECT_BYTES.is_reached(&self.env, len);
         let mut stage = self.stage.lock();
         if io.next.is_some() && (direct || !allow_carry || !self.may_carry(io, &stage, frame_bytes(len as u64))?) {
             return Ok(PushOutcome::Rolling);
@@ -220,5 +218,3 @@ impl<E: Env> LogInner<E> {
         }
     }
 }
-
-const _: () = assert!(DIRECT_BYTES > FRAME_BYTES);

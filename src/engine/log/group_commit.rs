@@ -10,8 +10,8 @@
 //! for them. The expected number of threads is those that the last sync served plus those it found waiting. A
 //! generation is *complete* once that many have joined, and the last to join leads immediately. If some never arrive,
 //! the first thread that found no leader takes over after one sync duration, capped at [`GATHER_MAX`]. Gathering then
-//! backs off, for up to [`BACKOFF_MAX`] generations, until a generation is complete again. Waiting for as long as
-//! threads keep arriving would give larger groups but lower throughput.
+//! backs off, for up to [`knobs::GATHER_BACKOFF_MAX`] generations, until a generation is complete again. Waiting for as
+//! long as threads keep arriving would give larger groups but lower throughput.
 //!
 //! **Invariants**
 //! - A generation has one leader, and only one generation has a leader at a time.
@@ -25,18 +25,18 @@
 //! **No lost wakeups.** Waiters are sharded across *slots*, each with its own lock, so that released threads do not
 //! contend. A thread waits on a monotonic counter that is updated under that lock.
 
+use super::knobs;
+use crate::env::CurrentEnv;
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Number of wait slots per generation. Threads share slots if there are more of them.
-const SLOTS: usize = 32;
+/// Number of wait slots per generation.
+const SLOTS: usize = knobs::WAIT_SLOTS.spec.production as usize;
 /// How long a leader waits, at most, for its group to gather.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// While syncs are shorter than this, waiting threads spin instead of sleeping.
 const SPIN_THRESHOLD: Duration = Duration::from_micros(500);
-/// Maximum number of generations that skip gathering after an incomplete one.
-const BACKOFF_MAX: u32 = 64;
 
 /// Coordinates the threads that are waiting for a sync.
 pub(super) struct SyncGroup<E: Env> {
@@ -208,7 +208,7 @@ impl<E: Env> SyncGroup<E> {
         if state.backoff_remaining > 0 {
             state.backoff_remaining -= 1;
         } else if joined < state.expected {
-            state.last_backoff = (2 * state.last_backoff).clamp(1, BACKOFF_MAX);
+            state.last_backoff = knobs::GATHER_BACKOFF_MAX.cap(&CurrentEnv, 2 * state.last_backoff).max(1);
             state.backoff_remaining = state.last_backoff;
         } else if joined > 1 {
             state.last_backoff = 0;
@@ -230,7 +230,7 @@ impl<E: Env> SyncGroup<E> {
             self.signal(closed + 1, 0, |signals| &mut signals.appointed);
         }
 
-        for number in 0..served.min(SLOTS as u64) {
+        for number in 0..knobs::WAIT_SLOTS.cap(&CurrentEnv, served) {
             self.signal(closed, number, |signals| &mut signals.released);
         }
     }
@@ -256,7 +256,7 @@ impl<E: Env> SyncGroup<E> {
     }
 
     fn slot(&self, generation: u64, number: u64) -> &WaitSlot<E> {
-        &self.slots[(generation % 2) as usize][number as usize % SLOTS]
+        &self.slots[(generation % 2) as usize][(number % knobs::WAIT_SLOTS.get(&CurrentEnv)) as usize]
     }
 }
 
@@ -354,6 +354,6 @@ mod tests {
         for _ in 0..200 {
             lead(2);
         }
-        assert_eq!(group.state.lock().last_backoff, BACKOFF_MAX);
+        assert_eq!(group.state.lock().last_backoff, knobs::GATHER_BACKOFF_MAX.get(&CurrentEnv));
     }
 }

@@ -28,9 +28,9 @@
 
 use super::buffer::{FrameBatch, LogBuffer};
 use super::chain::{SegmentMeta, SegmentQuery};
-use super::disk_full::DIRECT_BYTES;
 use super::format::FrameKind;
 use super::group_commit::{SyncGroup, Turn};
+use super::knobs;
 use super::metrics::{FlushCause, FlushStats};
 use super::notifier::Notifier;
 use super::read::SegmentReader;
@@ -223,10 +223,10 @@ impl<E: Env> Log<E> {
         match inner.encrypts() {
             // The real checksum is computed later, over the ciphertext.
             true => inner.append_staged(append, len, Some(0)),
-            false if append.kind == FrameKind::Data && len < inner.options.joined_bytes => {
-                inner.append_staged(append, len, None)
+            false if append.kind == FrameKind::Data && inner.is_joinable(len) => inner.append_staged(append, len, None),
+            false if !knobs::DIRECT_BYTES.is_reached(&inner.env, len) => {
+                inner.append_staged(append, len, Some(crc32c(&[], append.parts)))
             }
-            false if len < DIRECT_BYTES => inner.append_staged(append, len, Some(crc32c(&[], append.parts))),
             false => inner.append_direct(append, len, crc32c(&[], append.parts)),
         }
     }

@@ -34,6 +34,7 @@
 //! | `index` | finding a record in a segment |
 //! | `notifier` | waking waiting readers |
 //! | `metrics` | counting flushes |
+//! | `knobs` | thresholds that the simulator lowers |
 //!
 //! Each user has its own log directory. The code refers to these **rules** by number:
 //!
@@ -65,6 +66,7 @@ mod group_commit;
 pub mod handle;
 #[doc(hidden)]
 pub mod index;
+pub(crate) mod knobs;
 #[doc(hidden)]
 pub mod metrics;
 #[doc(hidden)]

@@ -28,8 +28,8 @@
 //! proves that its entry is durable. It is then replaced by a full copy under a new entry. On a full disk the previous
 //! copy may be the only space available, in which case a later sync has to be trusted.
 //!
-//! **A frequently reopened log** would gain one file per run, so starting with open number [`OPENS_WITH_NEW_SEGMENT`], a short
-//! last segment is also replaced by a full copy.
+//! **A frequently reopened log** would gain one file per run, so starting with open number
+//! [`knobs::OPENS_WITH_NEW_SEGMENT`], a short last segment is also replaced by a full copy.
 //!
 //! **On a full disk** both copies use the *reserve*, spare files preallocated for this purpose (R9). The last segment
 //! is copied whole if it fits there. Only a tail that does not fit is rewritten in place, as `rewrite` describes.
@@ -40,6 +40,7 @@ use super::format::{
     FRAME_BYTES, Fault, FormatVersion, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader, frame_bytes,
 };
 use super::index::{Noted, SegmentIndex};
+use super::knobs;
 use super::names::{Listing, segment_name, spare_name};
 use super::read::BorrowedFile;
 use super::rewrite::{restore, rewrite};
@@ -55,8 +56,6 @@ use crate::planted;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Number of opens that always start a new segment, however short the last one is.
-const OPENS_WITH_NEW_SEGMENT: u64 = 8;
 /// A segment counts as short if its frames take up less than both this size and an eighth of the segment size.
 const SHORT_SEGMENT_BYTES: u64 = 256 << 10;
 
@@ -465,7 +464,7 @@ impl<E: Env> Recovery<'_, E> {
             return last.segment.offset(end) <= segments.copy_bytes_max();
         }
         let is_short = end - header.base_lsn < SHORT_SEGMENT_BYTES.min(self.options.segment_bytes / 8);
-        is_short && header.epoch >= self.env.limit("aof.opens_apart", OPENS_WITH_NEW_SEGMENT)
+        is_short && knobs::OPENS_WITH_NEW_SEGMENT.is_reached(self.env, header.epoch)
     }
 
     /// Hard-links `last` as a spare if a copy will replace it and the reserve needs its space. Returns the spare's

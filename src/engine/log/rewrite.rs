@@ -12,6 +12,7 @@
 //! Read-only users such as views, `verify` and salvage overlay the saved chunk on the last segment ([`saved_chunk`]).
 
 use super::format::{ALIGN, FRAME_BYTES, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader};
+use super::knobs;
 use super::names::{Listing, spare_name};
 use super::recovery::read_header;
 use super::segment::{SegmentFile, Segments, frame_location};
@@ -22,8 +23,6 @@ use crate::planted;
 use std::io;
 use std::path::Path;
 
-/// Maximum chunk size.
-const CHUNK_BYTES_MAX: u64 = 1 << 20;
 /// Offset of the chunk in the spare file.
 const CHUNK_OFFSET: u64 = HEADER_BYTES as u64 + FRAME_BYTES as u64;
 
@@ -43,7 +42,7 @@ pub(super) fn rewrite<E: Env>(
         return Ok(());
     }
     planted!(segments.env, "aof_rewrite_unsaved" => {
-        return rewrite_chunks(segment,from, end, CHUNK_BYTES_MAX, |_, _| Ok(()));
+        return rewrite_chunks(segment,from, end, knobs::REWRITE_CHUNK_BYTES_MAX.spec.production, |_, _| Ok(()));
     });
     let spare = segments.spares.iter().copied().max_by_key(|(_, bytes)| *bytes);
     let Some((number, bytes)) = spare.filter(|(_, bytes)| *bytes >= CHUNK_OFFSET + ALIGN) else {
@@ -55,7 +54,7 @@ pub(super) fn rewrite<E: Env>(
     let path = segments.dir.join(spare_name(number));
     let opened = segments.env.disk().open(&path, OpenMode::ReadWrite);
     let spare = opened.map_err(|error| Error::io("open", &path, error))?;
-    let step = ((bytes - CHUNK_OFFSET) / ALIGN * ALIGN).min(CHUNK_BYTES_MAX);
+    let step = knobs::REWRITE_CHUNK_BYTES_MAX.cap(&segments.env, bytes - CHUNK_OFFSET) / ALIGN * ALIGN;
     rewrite_chunks(segment, from, end, step, |at, chunk| {
         save(&segments.env, &spare, &segment.header, at, chunk).map_err(|error| Error::io("write", &path, error))
     })?;

@@ -31,6 +31,7 @@ use super::format::{ALIGN, FRAME_BYTES, FrameHeader, FrameKind, SegmentHeader};
 use super::handle::{ActiveSegment, LogInner, SyncTarget, count};
 use super::index::SegmentIndex;
 use super::index::format::Footer;
+use super::knobs;
 use super::metrics::FlushCause;
 use super::segment::{SealedSegment, SegmentFile, Segments, SpareFile, frame_location};
 use super::types::Lsn;
@@ -41,8 +42,6 @@ use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Maximum number of carried bytes: enough to sustain 80 MB/s of appends through a 50 ms roll.
-const CARRIED_BYTES_MAX: u64 = 4 << 20;
 /// The increment by which the old segment file grows to hold carried frames.
 const CARRIED_STEP_BYTES: u64 = 64 << 10;
 
@@ -296,7 +295,7 @@ impl<E: Env> LogInner<E> {
     pub(super) fn may_carry(&self, io: &mut ActiveSegment<E>, stage: &LogBuffer, extra_bytes: u64) -> Result<bool> {
         let Some(next) = &io.next else { unreachable!("a roll is in progress") };
         let end = stage.end() + extra_bytes;
-        let is_small = end - next.segment.header.base_lsn <= self.env.limit("aof.carried", CARRIED_BYTES_MAX);
+        let is_small = !knobs::CARRIED_BYTES_MAX.is_exceeded(&self.env, end - next.segment.header.base_lsn);
         if next.ahead || !is_small || stage.encrypts() {
             return Ok(false);
         }

@@ -8,18 +8,15 @@
 
 use super::crypt::SegmentKey;
 use super::format::{self, FRAME_BYTES, Fault, FrameHeader, HEADER_BYTES, SegmentHeader};
+use super::knobs;
 use super::read::ReadAt;
 use super::segment::frame_location;
 use crate::base::Result;
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::planted;
 use std::ops::Range;
 use std::sync::Arc;
-
-/// Read-ahead size for sequential scans.
-const WINDOW_BYTES: usize = 256 << 10;
-/// Initial read size when the caller may need only a few frames. It doubles with each read.
-const PROBE_BYTES: usize = 8 << 10;
 
 /// A sliding read buffer over a source.
 struct Window<R> {
@@ -37,7 +34,14 @@ struct Window<R> {
 
 impl<R: ReadAt> Window<R> {
     fn new(source: R, read_limit: u64) -> Window<R> {
-        Window { source, read_limit, start: 0, bytes: Vec::new(), filled: 0, read_size: WINDOW_BYTES }
+        Window {
+            source,
+            read_limit,
+            start: 0,
+            bytes: Vec::new(),
+            filled: 0,
+            read_size: knobs::WINDOW_BYTES.get(&CurrentEnv),
+        }
     }
 
     /// Buffers up to `len` bytes at `offset` and returns their range in `self.bytes`.
@@ -56,6 +60,7 @@ impl<R: ReadAt> Window<R> {
         let filled_end = self.start + self.filled as u64;
         let kept = if offset >= self.start { filled_end.saturating_sub(offset) as usize } else { 0 };
         let remaining = usize::try_from(self.read_limit.saturating_sub(offset)).unwrap_or(usize::MAX);
+        knobs::WINDOW_BYTES.record(&CurrentEnv, self.filled > 0);
         self.bytes.copy_within(self.filled - kept..self.filled, 0);
         self.start = offset;
         self.filled = kept;
@@ -64,7 +69,7 @@ impl<R: ReadAt> Window<R> {
             self.bytes.resize(wanted, 0);
         }
 
-        self.read_size = (2 * self.read_size).min(WINDOW_BYTES);
+        self.read_size = (2 * self.read_size).min(knobs::WINDOW_BYTES.get(&CurrentEnv));
         self.filled += self.source.read_at(&mut self.bytes[kept..wanted], offset + kept as u64)?;
         Ok(())
     }
@@ -137,7 +142,9 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
 
     /// Starts with small reads, because the caller may need only a few frames.
     pub fn probing(mut self) -> FrameReader<E, R> {
-        self.window.read_size = PROBE_BYTES;
+        self.window.read_size = knobs::PROBE_BYTES.get(&self.env);
+        knobs::PROBE_BYTES
+            .record(&self.env, self.window.read_limit > self.offset(self.lsn) + self.window.read_size as u64);
         self
     }
 
@@ -255,6 +262,11 @@ pub(crate) struct TrailingScan {
     pub(crate) end: u64,
 }
 
+/// Returns how much to read next in a search through `remaining_bytes`.
+fn search_bytes(env: &impl Env, remaining_bytes: u64) -> usize {
+    knobs::SEARCH_BYTES.cap(env, usize::try_from(remaining_bytes).unwrap_or(usize::MAX))
+}
+
 /// Checks every 8-byte boundary from `bad` to the end of the file for valid frame headers.
 pub(crate) fn scan_past_bad_frame<E: Env>(
     env: &E,
@@ -272,7 +284,7 @@ pub(crate) fn scan_past_bad_frame<E: Env>(
             return Ok(trailing);
         }
 
-        let range = window.get(offset, WINDOW_BYTES)?;
+        let range = window.get(offset, search_bytes(env, file_bytes - offset))?;
         let bytes = &window.bytes[range];
         let mut at = 0;
         while at + FRAME_BYTES <= bytes.len() {
@@ -310,7 +322,7 @@ pub(super) fn next_frame<E: Env>(
             return Ok(None);
         }
 
-        let range = window.get(offset, WINDOW_BYTES)?;
+        let range = window.get(offset, search_bytes(env, file_bytes - offset))?;
         let bytes = &window.bytes[range];
         let mut at = 0;
         while at + FRAME_BYTES <= bytes.len() {

@@ -20,6 +20,7 @@
 use super::buffer::MARK_PAYLOAD;
 use super::crypt::KeyRing;
 use super::format::{ALIGN, FrameLocation, HEADER_BYTES, SegmentHeader, frame_bytes};
+use super::knobs;
 use super::names::{segment_name, spare_name};
 use super::read::{LocalFile, ReadAt, SegmentReader};
 use super::types::{Lsn, SegmentInfo};
@@ -27,6 +28,7 @@ use crate::base::checksum::Crc64;
 use crate::base::sort::SharedSort;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
+use crate::env::CurrentEnv;
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, settle_full, write_zeros};
 use crate::planted;
 use std::collections::VecDeque;
@@ -34,25 +36,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-/// Initial preallocation step. It starts small because the next sync has to flush the zeros.
-const AHEAD_BYTES_MIN: u64 = 64 << 10;
-const AHEAD_BYTES_MAX: u64 = 1 << 20;
-/// How much of a spare is zeroed between syncs. Kept small to avoid delaying syncs of other files.
-const SPARE_STEP_BYTES: u64 = 512 << 10;
-/// Space allocated for the next segment before the active one ends.
-const NEXT_BYTES_MIN: u64 = 4 << 20;
-/// Fallback for [`NEXT_BYTES_MIN`] when the disk is nearly full.
+/// Size of a reserve file, unless segments are smaller.
+const RESERVE_BYTES: u64 = 64 << 10;
+/// Fallback for [`knobs::NEXT_BLOCKS`] when the disk is nearly full.
 const NEXT_BYTES_FULL: u64 = 8 << 10;
-/// Preallocation step for streaming workloads.
-const AHEAD_BYTES_STREAM: u64 = 64 << 20;
 /// Files grow by multiples of this.
 pub(super) const BLOCK_BYTES: u64 = 4096;
 /// Number of spare files in the disk-full reserve.
 const RESERVE_FILES: usize = 2;
 /// Size of the MARK that recovery may append to a copied tail.
 pub(super) const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
-/// Size of the copy buffer.
-const COPY_BYTES: usize = 256 << 10;
 
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
@@ -124,7 +117,7 @@ impl<E: Env> SegmentFile<E> {
     /// After [`ErrorKind::NoSpace`] the file is still usable.
     pub(super) fn grow(&self, file_bytes: u64, need: u64, limit: u64, stream: bool) -> Result<u64> {
         let need = need.next_multiple_of(BLOCK_BYTES);
-        let step = if stream { AHEAD_BYTES_STREAM } else { file_bytes.clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX) };
+        let step = preallocation_step(file_bytes, stream);
         let ahead = need.next_multiple_of(step).min(limit).max(need);
         let add = |to| {
             let added =
@@ -138,9 +131,22 @@ impl<E: Env> SegmentFile<E> {
     }
 }
 
+/// Returns the step by which a file of `file_bytes` grows.
+fn preallocation_step(file_bytes: u64, stream: bool) -> u64 {
+    if knobs::STREAM_AHEAD_BLOCKS.record(&CurrentEnv, stream) {
+        return knobs::STREAM_AHEAD_BLOCKS.get(&CurrentEnv) * BLOCK_BYTES;
+    }
+    let step_min = knobs::AHEAD_BLOCKS_MIN.get(&CurrentEnv) * BLOCK_BYTES;
+    let step_max = knobs::AHEAD_BLOCKS_MAX.get(&CurrentEnv) * BLOCK_BYTES;
+    knobs::AHEAD_BLOCKS_MIN.record(&CurrentEnv, file_bytes > step_min);
+    knobs::AHEAD_BLOCKS_MAX.record(&CurrentEnv, file_bytes > step_max);
+    file_bytes.max(step_min).min(step_max)
+}
+
 /// Returns the maximum preallocation for an idle segment, given the full segment size `segment_bytes`.
 pub(super) fn ahead_bytes_min(segment_bytes: u64) -> u64 {
-    (segment_bytes / 8 / BLOCK_BYTES * BLOCK_BYTES).clamp(BLOCK_BYTES, AHEAD_BYTES_MIN)
+    (segment_bytes / 8 / BLOCK_BYTES * BLOCK_BYTES)
+        .clamp(BLOCK_BYTES, knobs::AHEAD_BLOCKS_MIN.get(&CurrentEnv) * BLOCK_BYTES)
 }
 
 /// Writes zeros over `from..to`.
@@ -159,8 +165,9 @@ pub(super) fn create_spare<E: Env>(env: &E, path: &Path, bytes: u64, stream: boo
             let allocated = file.allocate(0, bytes).and_then(|()| file.sync(SyncKind::All));
             return allocated.map_err(|error| Error::io("allocate", path, error));
         }
-        for from in (0..bytes).step_by(SPARE_STEP_BYTES as usize) {
-            zero(file, path, from, bytes.min(from + SPARE_STEP_BYTES))?;
+        let step = knobs::SPARE_STEP_BYTES.cap(env, bytes).max(1);
+        for from in (0..bytes).step_by(step as usize) {
+            zero(file, path, from, bytes.min(from + step))?;
             file.sync(SyncKind::All).map_err(|error| Error::io("sync", path, error))?;
         }
         Ok(())
@@ -185,9 +192,9 @@ impl<E: Env> TailWriter<'_, E> {
     /// Appends `bytes` to the tail.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<()> {
         // A frame may be so large that another copy of it does not fit in memory.
-        for chunk in bytes.chunks(COPY_BYTES) {
+        for chunk in bytes.chunks(knobs::COPY_BYTES.get(&CurrentEnv)) {
             self.buffer.extend_from_slice(chunk);
-            if self.buffer.len() >= COPY_BYTES {
+            if knobs::COPY_BYTES.is_reached(&CurrentEnv, self.buffer.len()) {
                 self.flush()?;
             }
         }
@@ -429,7 +436,8 @@ impl<E: Env> Segments<E> {
     /// # Errors
     /// After [`ErrorKind::NoSpace`] nothing has changed.
     pub(super) fn take_allocated_spare(&mut self) -> Result<SpareFile<E>> {
-        match self.take_spare_of_size(NEXT_BYTES_MIN.min(self.next_segment_bytes)) {
+        let blocks = knobs::NEXT_BLOCKS.cap(&self.env, self.next_segment_bytes.div_ceil(BLOCK_BYTES));
+        match self.take_spare_of_size((blocks * BLOCK_BYTES).min(self.next_segment_bytes)) {
             Err(error) if *error.kind() == ErrorKind::NoSpace => {
                 self.take_spare_of_size(NEXT_BYTES_FULL.min(self.segment_bytes))
             }
@@ -492,7 +500,8 @@ impl<E: Env> Segments<E> {
         writer.flush()?;
         let TailWriter { lsn: end_lsn, crc, .. } = writer;
         let end = segment.offset(end_lsn);
-        let ahead = if is_full { end } else { (end + 1).next_multiple_of(AHEAD_BYTES_MIN).min(self.segment_bytes) };
+        let step = knobs::AHEAD_BLOCKS_MIN.get(&self.env) * BLOCK_BYTES;
+        let ahead = if is_full { end } else { (end + 1).next_multiple_of(step).min(self.segment_bytes) };
         let ahead = ahead.max(end).max(file_bytes);
         zero(&*segment.file, &segment.path, end.max(file_bytes), ahead)?;
         segment.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &segment.path, error))?;
@@ -531,7 +540,7 @@ impl<E: Env> Segments<E> {
 
     /// Returns the size of each reserve file.
     fn reserve_bytes(&self) -> u64 {
-        AHEAD_BYTES_MIN.min(self.segment_bytes)
+        RESERVE_BYTES.min(self.segment_bytes)
     }
 
     /// Returns true if there are spares, but too few full-size ones to form the reserve.

@@ -4,6 +4,7 @@
 
 use super::crypt::KeyRing;
 use super::format::{FrameKind, HEADER_BYTES};
+use super::knobs;
 use crate::base::{Error, Result};
 use std::ffi::OsString;
 use std::fmt;
@@ -71,7 +72,7 @@ impl Default for LogOptions {
         LogOptions {
             segment_bytes: 64 << 20,
             spare_segments: 1,
-            buffer_bytes: 128 << 10,
+            buffer_bytes: knobs::BUFFER_BYTES.spec.production as usize,
             joined_bytes: 0,
             ids_contiguous: false,
             ids_durable: 0,

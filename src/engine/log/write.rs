@@ -15,6 +15,7 @@
 use super::buffer::{LogBuffer, SpaceNeeded};
 use super::format::{ALIGN, FRAME_BYTES};
 use super::handle::{ActiveSegment, LogInner, SyncTarget, count};
+use super::knobs;
 use super::metrics::{FlushCause, FlushSample};
 use super::segment::{BLOCK_BYTES, MARK_BYTES, SegmentFile, ahead_bytes_min};
 use super::types::{Append, Appended};
@@ -23,15 +24,8 @@ use crate::env::{DiskFile, Env};
 use crate::planted;
 use std::sync::atomic::Ordering;
 
-/// Once a sync covers this many bytes, or this many are unsynced, space is preallocated without zeroing. Zeroing saves
-/// each sync a block map update, but costs as much as writing the data.
-const STREAM_BYTES: u64 = 128 << 10;
-/// Writeback starts once half of the unsynced bytes were written since it last started, clamped to these bounds. Small
-/// groups go straight to a sync, and streaming writes need few calls.
-const WRITEBACK_BYTES_MIN: u64 = 256 << 10;
+/// Maximum number of bytes between two starts of writeback.
 const WRITEBACK_BYTES_MAX: u64 = 2 << 20;
-/// Small parts of a direct payload are gathered up to this size, so that they are not written one by one.
-const GATHER_BYTES: usize = 64 << 10;
 
 /// The payload of a frame that is written from the caller's memory, without a copy.
 pub(super) struct Payload<'a> {
@@ -112,7 +106,7 @@ impl<E: Env> LogInner<E> {
             let mut stage = self.stage.lock();
             if let Some(appended) = stage.push(&self.env, append, crc, self.durable.load(Ordering::Acquire))? {
                 self.end.store(stage.end(), Ordering::Release);
-                let full = stage.len() >= self.options.buffer_bytes;
+                let full = knobs::BUFFER_BYTES.record(&self.env, stage.len() >= self.options.buffer_bytes);
                 drop(stage);
                 if full && let Err(error) = self.relieve(appended.end.0) {
                     // If the disk is full, this append still succeeds because its frame is already staged. The next one
@@ -164,6 +158,14 @@ impl<E: Env> LogInner<E> {
         Ok(appended)
     }
 
+    /// Returns whether a payload of `len` bytes is small enough to share a frame.
+    #[inline]
+    pub(super) fn is_joinable(&self, len: usize) -> bool {
+        let joined_bytes = self.options.joined_bytes;
+        knobs::JOINED_BYTES.record(&self.env, joined_bytes > 0 && len >= joined_bytes);
+        len < joined_bytes
+    }
+
     /// Writes the batch, which ends with a frame's header, and then the `payload`.
     pub(super) fn write_direct(&self, io: &mut ActiveSegment<E>, payload: &Payload<'_>) -> Result<()> {
         if let Some(crc) = &mut io.crc {
@@ -177,13 +179,13 @@ impl<E: Env> LogInner<E> {
         assert_eq!(io.written, payload.lsn, "a payload follows its header");
         let mut gathered = Vec::new();
         for part in payload.parts() {
-            if gathered.len() + part.len() <= GATHER_BYTES {
+            if !knobs::GATHER_BYTES.is_exceeded(&self.env, gathered.len() + part.len()) {
                 gathered.extend_from_slice(part);
                 continue;
             }
             self.write_part(io, &gathered)?;
             gathered.clear();
-            if part.len() >= GATHER_BYTES {
+            if knobs::GATHER_BYTES.is_reached(&self.env, part.len()) {
                 self.write_part(io, part)?;
             } else {
                 gathered.extend_from_slice(part);
@@ -345,7 +347,7 @@ impl<E: Env> LogInner<E> {
         // Load `durable` first so that the subtraction cannot underflow.
         let durable = self.durable.load(Ordering::Acquire);
         let unsynced = self.end.load(Ordering::Acquire) - durable;
-        unsynced.max(self.sync_bytes.load(Ordering::Relaxed)) >= STREAM_BYTES
+        knobs::STREAM_BYTES.is_reached(&self.env, unsynced.max(self.sync_bytes.load(Ordering::Relaxed)))
     }
 
     /// Requests a spare once a quarter of the segment that begins at `base_lsn` is filled.
@@ -396,8 +398,9 @@ impl<E: Env> LogInner<E> {
         let segment = io.next.as_ref().map_or(&io.active, |next| &next.segment);
         let durable = self.durable.load(Ordering::Acquire);
         let from = io.writeback_end.max(durable).max(segment.header.base_lsn);
-        let step = (io.written.saturating_sub(durable) / 2).clamp(WRITEBACK_BYTES_MIN, WRITEBACK_BYTES_MAX);
-        if io.written >= from + step {
+        let step_min = knobs::WRITEBACK_BYTES_MIN.get(&self.env);
+        let step = (io.written.saturating_sub(durable) / 2).clamp(step_min, WRITEBACK_BYTES_MAX);
+        if knobs::WRITEBACK_BYTES_MIN.record(&self.env, io.written >= from + step) {
             segment.file.begin_writeback(segment.offset(from), segment.offset(io.written));
             io.writeback_end = io.written;
         }

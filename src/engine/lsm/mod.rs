@@ -67,6 +67,7 @@ pub use self::parts::compaction_filter::{CompactionFilter, Verdict};
 #[doc(hidden)]
 pub use self::parts::disk_limit::DiskLimit;
 pub use self::parts::events::{CompactionReason, Event, Listener};
+pub(crate) use self::parts::knobs;
 pub use self::parts::merge::MergeOperator;
 pub use self::parts::options::{
     CompactionStyle, Compression, Durability, KeyspaceOptions, MemtableKind, Options, WriteOptions,

@@ -16,6 +16,7 @@ use crate::case::Case;
 use crate::check::checker;
 use crate::compat::cluster::{raft, replicated};
 use crate::profile::Profile;
+use crate::runtime::knobs::DECLARED;
 use crate::shrink::Size;
 use clap::Args;
 use plan::{Coverage, Finding, Job, Plan, ShrinkState, Trial};
@@ -61,6 +62,9 @@ pub(crate) struct Command {
     /// Print each shrunk case in full, as a .simcase on one line
     #[arg(long)]
     print_cases: bool,
+    /// Print how many runs crossed each knob
+    #[arg(long)]
+    knobs: bool,
     /// Enable a planted bug by name; may be repeated
     #[arg(long = "planted", value_name = "BUG")]
     planted: Vec<String>,
@@ -229,7 +233,7 @@ impl Command {
             if plan.profiles[..at].iter().any(|earlier| earlier.profile == progress.profile) {
                 continue;
             }
-            let Some(Coverage { operations, unjudged, marks, rules }) = plan.coverage.get(&progress.profile) else {
+            let Some(Coverage { operations, unjudged, marks, rules, .. }) = plan.coverage.get(&progress.profile) else {
                 continue;
             };
             println!(
@@ -252,11 +256,36 @@ impl Command {
         for rule in plan.unapplied_rules() {
             println!("never applied: {rule}");
         }
+        self.report_knobs(plan);
         let seconds = elapsed.as_secs_f64();
         println!("{} distinct violations in {seconds:.0} s", plan.findings.len());
         let remaining_seeds = plan.remaining_seeds();
         if !remaining_seeds.is_empty() {
             println!("resume: {}", self.resume_command(&remaining_seeds, planted));
+        }
+    }
+
+    /// Lists the knobs that no run of any profile crossed.
+    fn report_knobs(&self, plan: &Plan) {
+        let mut never_crossed = Vec::new();
+        let mut never_read = Vec::new();
+        for name in DECLARED.keys().copied() {
+            let counts = plan.coverage.values().filter_map(|coverage| coverage.knobs.get(name).copied());
+            let runs = counts.reduce(|sum, runs| sum + runs);
+            match runs {
+                None => never_read.push(name),
+                Some(0) => never_crossed.push(name),
+                Some(runs) if self.knobs => println!("{runs:>8} runs crossed {name}"),
+                Some(_) => {}
+            }
+        }
+
+        let crossed = DECLARED.len() - never_crossed.len() - never_read.len();
+        println!("{crossed} of {} knobs crossed", DECLARED.len());
+        for (label, names) in [("never crossed", never_crossed), ("never read", never_read)] {
+            if !names.is_empty() {
+                println!("  {label}: {}", names.join(", "));
+            }
         }
     }
 
@@ -377,6 +406,9 @@ impl Sweep {
                         sum.operations += run_coverage.operations;
                         sum.unjudged += run_coverage.unjudged;
                         sum.marks.extend(run_coverage.marks);
+                        for (knob, runs) in run_coverage.knobs {
+                            *sum.knobs.entry(knob).or_default() += runs;
+                        }
                         for (rule, count) in run_coverage.rules {
                             let total = sum.rules.entry(rule).or_default();
                             total.applied += count.applied;

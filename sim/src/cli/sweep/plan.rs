@@ -28,7 +28,7 @@ pub(super) struct ProfileProgress {
     spent: Duration,
 }
 
-/// Operations executed and checked, coverage points reached, and rules applied.
+/// Operations executed and checked, coverage points reached, rules applied and knobs crossed.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Coverage {
     pub(super) operations: u64,
@@ -36,6 +36,9 @@ pub(super) struct Coverage {
     pub(super) marks: BTreeSet<String>,
     #[serde(default)]
     pub(super) rules: RuleCounts,
+    /// Each knob that was read, with the number of runs that crossed it.
+    #[serde(default)]
+    pub(super) knobs: BTreeMap<String, u64>,
 }
 
 impl Coverage {

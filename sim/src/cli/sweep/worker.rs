@@ -6,6 +6,7 @@
 use super::plan::{Coverage, Job, Trial};
 use crate::Violation;
 use crate::case::Case;
+use crate::runtime::knobs;
 use crate::shrink::shrink_for;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -69,10 +70,18 @@ impl Request {
         let case = profile.case(self.seed, &self.planted);
         Ok(match self.shrink_ms {
             None => {
-                let (crate::profile::Run { outcome, counts, .. }, rules) = profile.run_counting(&case);
+                let ((run, rules), uses) = knobs::record(&[], || profile.run_counting(&case));
+                let crate::profile::Run { outcome, counts, .. } = run;
+                let knobs = uses.into_iter().map(|(name, used)| (name.to_owned(), used.is_crossed.into())).collect();
                 Response::Ran(
                     outcome.violation,
-                    Coverage { operations: counts.operations, unjudged: counts.unjudged, marks: outcome.marks, rules },
+                    Coverage {
+                        operations: counts.operations,
+                        unjudged: counts.unjudged,
+                        marks: outcome.marks,
+                        rules,
+                        knobs,
+                    },
                 )
             }
             Some(time) => match shrink_for(&case, Duration::from_millis(time)) {

@@ -14,8 +14,8 @@
 //! 7. the preferred leaders move to the leader zone, if one is set, and are [spread](super::leaders).
 //!
 //! A replica goes to the emptiest responsive node that has twice the space it needs, preferring zones without a
-//! replica. Load is ignored because all groups have the same number of slots. Only [a few](CONCURRENT_CHANGES_MAX)
-//! groups change at a time.
+//! replica. Load is ignored because all groups have the same number of slots. Only [a
+//! few](knobs::CONCURRENT_CHANGES_MAX) groups change at a time.
 //!
 //! **Invariants**, tested from random metadata: planning terminates. A group gives up a replica on a responsive node
 //! only if all its other nodes are responsive. In the final state, each group's replicas are on active nodes in as many
@@ -24,14 +24,13 @@
 
 use super::leaders::{next_preferred, next_preferred_in_zone};
 use super::{ClusterMetadata, NODES_MIN, NodeState, Placement};
+use crate::cluster::knobs;
 use crate::env::NodeId;
 use crate::raft::GroupId;
+use aidb_engine::internal::CurrentEnv;
 use aidb_engine::internal::SharedSort;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// Maximum number of groups that change concurrently.
-const CONCURRENT_CHANGES_MAX: usize = 8;
 
 /// How long to wait for a newly joined node to start responding, in milliseconds.
 const STARTUP_GRACE_PERIOD_MS: u64 = 30_000;
@@ -86,7 +85,7 @@ pub enum Change {
 /// Returns the next change, or `None` if nothing needs to change or can change yet.
 pub fn plan(metadata: &ClusterMetadata, seen: &Seen) -> Option<Change> {
     let planner = Planner::new(metadata, seen);
-    let can_start_change = seen.unsettled.len() < CONCURRENT_CHANGES_MAX;
+    let can_start_change = !knobs::CONCURRENT_CHANGES_MAX.is_reached(&CurrentEnv, seen.unsettled.len());
     let try_rule = |rule: fn(&Planner<'_>, &Placement) -> Option<Move>| {
         let mut settled = planner.groups().filter(|(group, _)| can_start_change && planner.is_settled(*group));
         settled.find_map(|(group, placement)| Some(planner.retarget(group, rule(&planner, placement)?)))

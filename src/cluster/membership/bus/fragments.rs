@@ -6,6 +6,7 @@
 //! **Invariant:** an urgent message waits for at most one fragment, in addition to the data already in socket buffers.
 //! **Checked by** `a_heartbeat_overtakes_a_large_message`.
 
+use crate::membership::knobs;
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader};
@@ -19,9 +20,6 @@ use crate::cluster::bus::format::{
 use crate::env::Mutex;
 use crate::runtime::Platform;
 
-/// A fragment of this size takes 10 ms at 100 Mbit/s. Simulations lower it, down to the minimum.
-const FRAGMENT_BYTES: u64 = 128 << 10;
-const FRAGMENT_BYTES_MIN: u64 = 1 << 10;
 /// A heartbeat cannot overtake data in the socket's send buffer, which would otherwise grow to several megabytes.
 pub(super) const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
@@ -30,7 +28,7 @@ pub(super) fn fragment_bytes<P: Platform>(version: u32) -> usize {
     if version < Release::V0_3_0.protocol() {
         return usize::MAX;
     }
-    P::current().limit("cluster.fragment_bytes", FRAGMENT_BYTES).max(FRAGMENT_BYTES_MIN) as usize
+    knobs::FRAGMENT_BYTES.get(&P::current())
 }
 
 /// Writes messages to a peer, interleaved with the urgent ones in its outbox.
@@ -47,7 +45,7 @@ impl<P: Platform> Fragmenter<'_, P> {
         kind: FrameKind,
         body: &[u8],
     ) -> io::Result<()> {
-        if body.len() <= self.fragment_bytes {
+        if !knobs::FRAGMENT_BYTES.record(&P::current(), body.len() > self.fragment_bytes) {
             return write_frame(writer, kind, body).await;
         }
 
@@ -150,7 +148,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_heartbeat_overtakes_a_large_message() {
-        assert_eq!(bytes_before_heartbeat(Release::V0_3_0).await, FRAGMENT_BYTES as usize);
+        assert_eq!(bytes_before_heartbeat(Release::V0_3_0).await, knobs::FRAGMENT_BYTES.get(&StdEnv));
         assert_eq!(bytes_before_heartbeat(Release::V0_2_0).await, 700_000, "an older peer gets no fragments");
     }
 }

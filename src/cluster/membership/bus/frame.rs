@@ -1,5 +1,7 @@
 //! Frame I/O for node connections, the `Outbox` send queue, and the [`Meter`] traffic counter.
 
+use crate::membership::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,12 +20,6 @@ use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 
-/// Maximum bytes queued for a peer, not counting the message that crosses the limit.
-const OUTBOX_BYTES_MAX: usize = 16 << 20;
-/// Maximum number of queued heartbeat batches. On overflow the oldest is dropped.
-const URGENT_MAX: usize = 256;
-/// Maximum bytes of pub/sub messages sent before Raft messages get another turn.
-const PUBLISHED_BATCH_BYTES: usize = 64 << 10;
 /// Idle timeout after which a connection is considered broken.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const HELLO_BYTES_MAX: usize = 1 << 10;
@@ -47,7 +43,7 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Queues a message. Returns false, dropping the message, if the outbox is full.
     pub(super) fn push<P: Platform>(&mut self, kind: FrameKind, message: Bytes) -> bool {
-        let has_room = self.bytes < OUTBOX_BYTES_MAX;
+        let has_room = !knobs::OUTBOX_BYTES_MAX.is_reached(&P::current(), self.bytes);
         planted!(P::current(), "link_outbox_unbounded" => let has_room = true);
         if has_room {
             self.bytes += message.len();
@@ -57,7 +53,7 @@ impl Outbox {
     }
 
     pub(super) fn push_urgent(&mut self, message: Bytes) {
-        if self.urgent.len() == URGENT_MAX {
+        if knobs::URGENT_MAX.is_reached(&CurrentEnv, self.urgent.len()) {
             self.urgent.pop_front();
         }
         self.urgent.push_back(message);
@@ -70,7 +66,7 @@ impl Outbox {
         let is_raft_idle = self.messages.is_empty();
         planted!(P::current(), "cluster_news_first" => let is_raft_idle = true);
         while is_raft_idle
-            && bytes < PUBLISHED_BATCH_BYTES
+            && !knobs::PUBLISHED_BATCH_BYTES.is_reached(&P::current(), bytes)
             && let Some(published) = self.published.pop_front()
         {
             bytes += published.len();

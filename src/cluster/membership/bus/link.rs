@@ -30,6 +30,7 @@
 
 mod accept;
 
+use crate::membership::knobs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
@@ -85,8 +86,6 @@ const GOSSIP_DELAY: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keep-alive interval on an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval at which a node renews its incarnation ID; see `incarnations`.
-const RENEWAL_INTERVAL_MS: u64 = 30_000;
 /// Maximum size of a STATUS or CLIENT frame.
 const STATUS_BYTES_MAX: usize = 16 << 10;
 
@@ -602,11 +601,8 @@ impl<P: Platform> Links<P> {
     async fn renew_starts(self: Arc<Self>) {
         planted!(P::current(), "cluster_start_never_renewed" => return);
         loop {
-            sleep::<P>(
-                Duration::from_millis(P::current().limit("cluster_renewal_ms", RENEWAL_INTERVAL_MS))
-                    .max(KEEPALIVE_INTERVAL),
-            )
-            .await;
+            sleep::<P>(knobs::RENEWAL_INTERVAL.get(&P::current())).await;
+            knobs::RENEWAL_INTERVAL.record(&P::current(), true);
             let start = |node| Some((node, self.peer(node)?.gossip.lock().as_ref()?.0.start));
             let reported: Vec<_> = self.members().others().filter_map(start).collect();
             // A stale copy running alone must not advance its start. Older releases would mistake a delayed HELLO for a

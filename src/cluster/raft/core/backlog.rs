@@ -10,21 +10,19 @@
 //!
 //! **Invariant:** a link that loses nothing carries each large entry once. **Tripped by** `raft_entries_resent_early`.
 
-use super::storage::{MESSAGE_BYTES_MAX, MESSAGES_IN_FLIGHT_MAX, RaftStorage};
+use super::storage::RaftStorage;
 use super::{HEARTBEAT_TICKS, RaftCore};
 use crate::base::Result;
 use crate::env::{Env, Net};
 use crate::planted;
+use crate::raft::knobs;
 use crate::raft::wire::format::{Message, MessageKind};
 use ::raft::eraftpb as proto;
 use ::raft::{ProgressState, RawNode};
+use aidb_engine::internal::CurrentEnv;
 
 /// A backlogged link is still checked for lost entries at this interval, in case the backlog never clears.
 const RESEND_TICKS: u64 = 50;
-/// A probe keeps entries up to this size, which saves a round trip.
-const PROBE_BYTES_MAX: usize = 256;
-/// A follower that lacks more than this is far behind, even if everything has been sent.
-const UNACKNOWLEDGED_BYTES_MAX: u64 = 8 << 20;
 
 type RaftNode<E> = RawNode<RaftStorage<E>>;
 
@@ -105,15 +103,16 @@ fn resize_window<E: Env>(node: &mut RaftNode<E>, acknowledgement: &proto::Messag
     let entries = node.store().log.entries();
     let first_missing = progress.matched.max(acknowledgement.index).saturating_add(1);
     let missing_bytes = entries.span_from(first_missing);
-    let is_far_behind = missing_bytes > UNACKNOWLEDGED_BYTES_MAX
-        || missing_bytes > MESSAGE_BYTES_MAX && entries.span_from(progress.next_idx.max(first_missing)) > 0;
+    let is_far_behind = knobs::UNACKNOWLEDGED_BYTES_MAX.is_exceeded(&CurrentEnv, missing_bytes)
+        || knobs::MESSAGE_BYTES_MAX.is_exceeded(&CurrentEnv, missing_bytes)
+            && entries.span_from(progress.next_idx.max(first_missing)) > 0;
 
     let messages_max = if !is_far_behind {
-        MESSAGES_IN_FLIGHT_MAX
+        knobs::MESSAGES_IN_FLIGHT_MAX.get(&CurrentEnv)
     } else if is_backlogged() {
         1
     } else {
-        MESSAGES_IN_FLIGHT_MAX.min(progress.ins.count() + 1)
+        knobs::MESSAGES_IN_FLIGHT_MAX.cap(&CurrentEnv, progress.ins.count() + 1)
     };
     node.raft.adjust_max_inflight_msgs(acknowledgement.from, messages_max);
 }
@@ -129,7 +128,7 @@ fn continue_probing<E: Env>(node: &mut RaftNode<E>, follower: u64, is_confirmed:
     }
 
     for probe in node.raft.msgs[queued..].iter_mut().filter(|message| message.to == follower) {
-        if probe.entries.iter().map(|entry| entry.data.len()).sum::<usize>() > PROBE_BYTES_MAX {
+        if knobs::PROBE_BYTES_MAX.is_exceeded(&CurrentEnv, probe.entries.iter().map(|entry| entry.data.len()).sum()) {
             probe.take_entries();
         }
     }

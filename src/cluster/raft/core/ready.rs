@@ -21,11 +21,13 @@ use crate::env::Env;
 use crate::log::Lsn;
 use crate::planted;
 use crate::raft::convert::{entry_from_proto, message_from_proto};
+use crate::raft::knobs;
 use crate::raft::members::is_change;
 use crate::raft::types::{Entry, EntryId, Generation, HardState};
 use crate::raft::wire::format::{Message, MessageKind};
 use ::raft::eraftpb as proto;
 use ::raft::{ReadState, Ready};
+use aidb_engine::internal::CurrentEnv;
 
 /// A raft-rs `Ready` whose frame is not durable yet.
 pub(in crate::raft) struct PendingReady {
@@ -185,6 +187,8 @@ impl<E: Env> RaftCore<E> {
             self.send(message, send);
         }
         committed.extend(advanced.take_committed_entries());
+        let is_cut_short = committed.last().is_some_and(|last| last.index < self.node.raft.raft_log.committed);
+        knobs::COMMITTED_BYTES_MAX.record(&CurrentEnv, is_cut_short);
 
         if self.is_paused() {
             // raft-rs restarts when the pause ends, and returns these entries again.

@@ -9,11 +9,9 @@
 use super::RaftCore;
 use crate::env::Env;
 use crate::planted;
+use crate::raft::knobs;
 use crate::raft::wire::format::{Message, MessageKind};
-
-/// A follower retains entries for its peers only while the log is below this size, so that a long outage does not use
-/// up disk space and memory on all surviving nodes at once.
-pub(super) const FOLLOWER_LOG_BYTES_MAX: u64 = 128 << 20;
+use aidb_engine::internal::CurrentEnv;
 
 impl<E: Env> RaftCore<E> {
     /// Returns the slowest peer's match index, unless this is a follower that should leave that peer to the leader.
@@ -26,7 +24,7 @@ impl<E: Env> RaftCore<E> {
 
         // Index 0 means that the peer's position is not known yet.
         let needs_snapshot = (1..self.log().entries().base().index).contains(&matched);
-        let has_room = log_bytes <= FOLLOWER_LOG_BYTES_MAX && !is_full;
+        let has_room = !knobs::FOLLOWER_LOG_BYTES_MAX.is_exceeded(&CurrentEnv, log_bytes) && !is_full;
         (has_room && !needs_snapshot).then_some(matched)
     }
 

@@ -4,19 +4,14 @@ use super::{ELECTION_TICKS, HEARTBEAT_TICKS};
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::raft::convert::{entry_to_proto, members_to_proto, snapshot_to_proto};
+use crate::raft::knobs;
 use crate::raft::log::GroupLog;
 use crate::raft::members::Members;
 use crate::raft::types::{EntryId, HardState, ReplicaId};
 use ::raft::eraftpb as proto;
 use ::raft::{Config, GetEntriesContext, RaftState, RawNode, Storage, StorageError};
+use aidb_engine::internal::CurrentEnv;
 use std::cell::OnceCell;
-
-/// Maximum entry bytes per message, unless a single entry is larger.
-pub(super) const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Maximum number of unacknowledged append messages per follower.
-pub(super) const MESSAGES_IN_FLIGHT_MAX: usize = 64;
-/// Maximum bytes of committed entries that raft-rs returns at once, unless a single entry is larger.
-const COMMITTED_BYTES_MAX: u64 = 4 << 20;
 
 /// The raft-rs storage adapter for a group's log.
 pub(super) struct RaftStorage<E: Env> {
@@ -55,9 +50,9 @@ impl<E: Env> RaftStorage<E> {
             election_tick: ELECTION_TICKS,
             pre_vote: true,
             check_quorum: true,
-            max_size_per_msg: MESSAGE_BYTES_MAX,
-            max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
-            max_committed_size_per_ready: COMMITTED_BYTES_MAX,
+            max_size_per_msg: knobs::MESSAGE_BYTES_MAX.get(&CurrentEnv),
+            max_inflight_msgs: knobs::MESSAGES_IN_FLIGHT_MAX.get(&CurrentEnv),
+            max_committed_size_per_ready: knobs::COMMITTED_BYTES_MAX.get(&CurrentEnv),
             // Followers learn the commit index with the next entries or heartbeat, which halves the number of messages.
             skip_bcast_commit: true,
             ..Config::default()

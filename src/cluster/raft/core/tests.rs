@@ -1,8 +1,8 @@
 //! Tests for the guards around raft-rs. Each also demonstrates the raft-rs behavior that it guards against.
 
-use super::retention::FOLLOWER_LOG_BYTES_MAX;
 use super::*;
 use crate::log::test_env::TestEnv;
+use crate::raft::knobs::FOLLOWER_LOG_BYTES_MAX;
 use crate::raft::log::{LogConfig, NodeLog};
 use crate::raft::members::NewRole;
 use crate::raft::types::HardState;
@@ -128,11 +128,11 @@ fn a_follower_learns_the_lowest_match_index_from_heartbeats() {
 fn only_a_follower_stops_retaining_entries_when_its_log_is_large_or_full() {
     let mut follower = core(3);
     follower.step(Message { index: 3, ..message(MessageKind::Heartbeat, 3) }).unwrap();
-    assert_eq!(follower.match_index_to_retain(FOLLOWER_LOG_BYTES_MAX, false), Some(2));
-    assert_eq!(follower.match_index_to_retain(FOLLOWER_LOG_BYTES_MAX + 1, false), None);
+    assert_eq!(follower.match_index_to_retain(FOLLOWER_LOG_BYTES_MAX.spec.production, false), Some(2));
+    assert_eq!(follower.match_index_to_retain(FOLLOWER_LOG_BYTES_MAX.spec.production + 1, false), None);
     assert_eq!(follower.match_index_to_retain(0, true), None);
 
-    assert_eq!(elected().match_index_to_retain(FOLLOWER_LOG_BYTES_MAX + 1, true), Some(0));
+    assert_eq!(elected().match_index_to_retain(FOLLOWER_LOG_BYTES_MAX.spec.production + 1, true), Some(0));
 }
 
 #[test]

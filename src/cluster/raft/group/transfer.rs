@@ -13,16 +13,15 @@
 use super::GroupDriver;
 use crate::env::{Env, NodeId};
 use crate::planted;
+use crate::raft::knobs;
 use crate::raft::machine::LeaderTerm;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::Fitness;
+use aidb_engine::internal::CurrentEnv;
 use std::sync::atomic::Ordering;
 
-/// Initial and maximum number of ticks for which the preferred leader must be reachable before a transfer.
-const DELAY_TICKS_MIN: u32 = 20;
+/// Maximum number of ticks for which the preferred leader must be reachable before a transfer.
 const DELAY_TICKS_MAX: u32 = 1200;
-/// How many ticks a transfer waits for in-flight work to commit.
-const DRAIN_TICKS_MAX: u32 = 10;
 /// How many ticks the target of an optional transfer may lag, since writes stop while it catches up.
 pub(super) const LAG_TICKS_MAX: usize = 4;
 
@@ -43,7 +42,7 @@ pub(super) struct TransferDelay {
 
 impl Default for TransferDelay {
     fn default() -> TransferDelay {
-        TransferDelay { elapsed_ticks: 0, needed_ticks: DELAY_TICKS_MIN }
+        TransferDelay { elapsed_ticks: 0, needed_ticks: knobs::TRANSFER_DELAY_TICKS_MIN.get(&CurrentEnv) }
     }
 }
 
@@ -51,7 +50,7 @@ impl TransferDelay {
     /// Advances by one tick, and returns whether the delay has elapsed.
     fn tick(&mut self) -> bool {
         self.elapsed_ticks += 1;
-        self.elapsed_ticks >= self.needed_ticks
+        knobs::TRANSFER_DELAY_TICKS_MIN.record(&CurrentEnv, self.elapsed_ticks >= self.needed_ticks)
     }
 
     fn restart(&mut self) {
@@ -61,7 +60,7 @@ impl TransferDelay {
     /// Shortens the delay by one tick, so that transfers long ago do not hold up the next one.
     fn relax(&mut self) {
         self.restart();
-        self.needed_ticks = (self.needed_ticks - 1).max(DELAY_TICKS_MIN);
+        self.needed_ticks = (self.needed_ticks - 1).max(knobs::TRANSFER_DELAY_TICKS_MIN.get(&CurrentEnv));
     }
 
     fn restart_doubled(&mut self) {
@@ -173,8 +172,11 @@ impl<E: Env> GroupDriver<E> {
     pub(super) fn tick_transfer(&mut self) {
         let Some(transfer) = &mut self.transfer else { return };
         transfer.ticks += 1;
-        let has_failed =
-            if transfer.is_handed_over { !self.core.is_transferring() } else { transfer.ticks > DRAIN_TICKS_MAX };
+        let has_failed = if transfer.is_handed_over {
+            !self.core.is_transferring()
+        } else {
+            knobs::DRAIN_TICKS_MAX.is_exceeded(&CurrentEnv, transfer.ticks)
+        };
 
         // If the leader stepped down in this iteration, keep blocking requests until `publish_state` has published
         // that.

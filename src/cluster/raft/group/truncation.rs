@@ -8,12 +8,10 @@
 use super::GroupDriver;
 use crate::env::Env;
 use crate::planted;
+use crate::raft::knobs;
 use crate::raft::wire::format::Fitness;
+use aidb_engine::internal::CurrentEnv;
 use std::sync::atomic::Ordering;
-
-/// While a follower installs a snapshot, the log may grow to this many times its limit, since the follower needs the
-/// entries after the snapshot.
-const SNAPSHOT_RETENTION_FACTOR: u64 = 8;
 
 /// How far a group's log can be truncated.
 pub(in crate::raft) struct Truncation {
@@ -66,7 +64,7 @@ impl<E: Env> GroupDriver<E> {
 
         // Keep the entries that nearly caught-up followers still need, even beyond the limit.
         if let Some(matched) = self.match_index_of_close_followers()
-            && log_bytes <= log_bytes_max * SNAPSHOT_RETENTION_FACTOR
+            && may_retain(log_bytes, log_bytes_max)
         {
             index = index.min(matched);
         }
@@ -78,10 +76,7 @@ impl<E: Env> GroupDriver<E> {
         }
 
         // A corrupt replica may be unable to send a snapshot, so the last healthy one may need all its entries.
-        if self.core.fitness() >= Fitness::Damaged
-            && !is_low_on_space
-            && log_bytes <= log_bytes_max * SNAPSHOT_RETENTION_FACTOR
-        {
+        if self.core.fitness() >= Fitness::Damaged && !is_low_on_space && may_retain(log_bytes, log_bytes_max) {
             index = 0;
         }
 
@@ -97,4 +92,10 @@ impl<E: Env> GroupDriver<E> {
         let restored = self.catching_up.iter().map(|(follower, offered)| core.match_index(*follower).max(*offered));
         close.chain(restored).min()
     }
+}
+
+/// Returns whether a log of `log_bytes` may grow further for the sake of a follower.
+fn may_retain(log_bytes: u64, log_bytes_max: u64) -> bool {
+    let factor = knobs::SNAPSHOT_RETENTION_FACTOR.get(&CurrentEnv);
+    !knobs::SNAPSHOT_RETENTION_FACTOR.record(&CurrentEnv, log_bytes > log_bytes_max * factor)
 }

@@ -4,15 +4,15 @@
 use super::{Node, warn_unless_fatal};
 use crate::base::Result;
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use crate::raft::knobs;
 use crate::raft::types::GroupId;
 use crate::raft::wire::format::Message;
+use aidb_engine::internal::CurrentEnv;
 use aidb_engine::internal::logging;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Maximum number of snapshot messages queued for the background thread.
-const MESSAGES_MAX: usize = 256;
 /// How often the background thread checks whether the log needs a new segment.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -42,7 +42,8 @@ impl<E: Env> Background<E> {
     /// Queues snapshot messages. Overflow is dropped, which is safe because requests and offers are retried.
     pub(super) fn deliver(&self, messages: Vec<(GroupId, Message)>) {
         let mut queue = self.queue.lock();
-        let free = MESSAGES_MAX.saturating_sub(queue.snapshot_messages.len());
+        let queued = queue.snapshot_messages.len();
+        let free = knobs::SNAPSHOT_MESSAGES_MAX.cap(&CurrentEnv, queued + messages.len()).saturating_sub(queued);
         queue.snapshot_messages.extend(messages.into_iter().take(free));
         self.wakeup.notify_one();
     }

@@ -5,14 +5,13 @@
 //! cause an early timeout.
 
 use crate::env::NodeId;
+use crate::raft::knobs;
 use crate::raft::machine::{LeaderTerm, OnConfirmed};
 use crate::raft::members::TargetMembership;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::raft::wire::format::{Message, MessageKind};
+use aidb_engine::internal::CurrentEnv;
 use aidb_engine::internal::SortedMap;
-
-/// A worker is idle after this many ticks with nothing but heartbeats.
-const IDLE_TICKS: u32 = 10;
 
 /// Input for a worker's next round.
 #[derive(Default)]
@@ -48,7 +47,7 @@ impl Inbox {
                 self.quiet_ticks = 0;
             }
 
-            let is_idle = self.quiet_ticks >= IDLE_TICKS;
+            let is_idle = knobs::IDLE_TICKS.is_reached(&CurrentEnv, self.quiet_ticks);
             // A heartbeat with a context is urgent, because a read is waiting for it.
             let is_awaited = !message.context.is_empty();
             if !is_idle || is_awaited {
@@ -83,7 +82,7 @@ mod tests {
     fn plain_heartbeats_do_not_wake_an_idle_worker() {
         let inbox = &mut Inbox::default();
         for tick in 0..30 {
-            assert_eq!(wakes(inbox, MessageKind::Heartbeat, ""), tick < IDLE_TICKS);
+            assert_eq!(wakes(inbox, MessageKind::Heartbeat, ""), tick < knobs::IDLE_TICKS.get(&CurrentEnv));
         }
         assert!(wakes(inbox, MessageKind::Heartbeat, "a read") && !wakes(inbox, MessageKind::HeartbeatReply, ""));
         assert!(wakes(inbox, MessageKind::AppendEntries, "") && wakes(inbox, MessageKind::HeartbeatReply, ""));

@@ -7,12 +7,11 @@
 use super::worker::WorkerState;
 use super::{Node, TICK};
 use crate::env::{Env, Mono};
+use crate::raft::knobs;
 use crate::raft::outbox::Outbox;
 use crate::raft::wire::format::Message;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// Entries of this size may take longer to write than an election timeout.
-pub(super) const LARGE_BYTES: usize = 4 << 20;
 /// Assumed minimum disk throughput, in bytes per tick.
 const BYTES_PER_TICK: usize = 1 << 20;
 
@@ -50,7 +49,7 @@ impl LargeEntries {
 impl<E: Env> Node<E> {
     /// Warns followers that this leader will be silent during the write, if `bytes` is large enough to need it.
     pub(super) fn announce_if_large(&self, bytes: usize) {
-        if bytes >= LARGE_BYTES {
+        if knobs::LARGE_BYTES.is_reached(&self.env, bytes) {
             self.large_entries.record(bytes, self.env.now());
             self.repeat_announcement();
         }
@@ -92,5 +91,6 @@ impl<E: Env> Node<E> {
 
 /// Returns an upper estimate of the ticks needed to write `bytes` bytes.
 pub(super) fn ticks_to_write(bytes: usize) -> u64 {
-    (bytes / BYTES_PER_TICK) as u64
+    // An entry that is only large because the knob is lowered counts as the smallest large one.
+    (bytes.max(knobs::LARGE_BYTES.spec.production as usize) / BYTES_PER_TICK) as u64
 }

@@ -8,13 +8,14 @@
 //! **Tripped by** `raft_ack_before_sync`. **Checked by** `full_disks_cost_writes_and_nothing_else` and
 //! `sim/src/check/promise.rs`.
 
-use super::large_entries::{LARGE_BYTES, ticks_to_write};
+use super::large_entries::ticks_to_write;
 use super::worker::{PendingFrame, WorkerState};
 use super::{Node, TICK};
 use crate::base::Result;
 use crate::env::{Env, Mono};
 use crate::raft::format::ENTRY_HEAD_BYTES;
 use crate::raft::group::GroupDriver;
+use crate::raft::knobs;
 use crate::raft::outbox::Outbox;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::raft::wire::format::Message;
@@ -22,8 +23,6 @@ use aidb_engine::internal::{ErrorExt, SortedMap};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A worker stops accepting entries once this many committed bytes are held up by a write stall.
-const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// Delay before another attempt to write to a full disk.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -95,7 +94,7 @@ impl<E: Env> Node<E> {
         let is_batching = !round.includes_idle_groups() && state.is_batching(now);
         let mut active = active_drivers(&mut state.drivers, round);
         let entry_bytes_max = self.propose(&mut active, round, is_batching)?;
-        if entry_bytes_max >= LARGE_BYTES {
+        if knobs::LARGE_BYTES.is_reached(&self.env, entry_bytes_max) {
             // The other nodes send nothing in any group until they have written the entry.
             active = state.drivers.iter_mut().collect();
             for driver in &mut active {
@@ -105,7 +104,7 @@ impl<E: Env> Node<E> {
 
         // Write, send, apply and answer, until no group has work left.
         while self.persist_and_apply(&mut active, &mut state.pending_frame)? {}
-        if entry_bytes_max >= LARGE_BYTES {
+        if knobs::LARGE_BYTES.is_reached(&self.env, entry_bytes_max) {
             self.note_slow_receivers(state, entry_bytes_max);
         }
         self.renew_replicas(state, input.renewals)?;
@@ -153,7 +152,7 @@ impl<E: Env> Node<E> {
         }
 
         let unapplied_bytes: usize = state.drivers.iter().map(GroupDriver::unapplied_bytes).sum();
-        Ok(has_space && unapplied_bytes < UNAPPLIED_BYTES_MAX)
+        Ok(has_space && !knobs::UNAPPLIED_BYTES_MAX.is_reached(&self.env, unapplied_bytes))
     }
 
     /// Starts a deferred group. Does nothing on a full disk, because the caller retries.

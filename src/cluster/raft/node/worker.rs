@@ -6,8 +6,10 @@ use super::inbox::Inbox;
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, NodeId, Underway};
 use crate::raft::core::PendingReady;
 use crate::raft::group::GroupDriver;
+use crate::raft::knobs;
 use crate::raft::types::GroupId;
 use crate::raft::wire::format::Message;
+use aidb_engine::internal::CurrentEnv;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -15,8 +17,6 @@ use std::time::Duration;
 /// Maximum batching delay, which applies while there are fewer than half as many new requests as in-flight ones. A
 /// round with many requests costs little more than one with few.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// Maximum size of the messages queued for a round.
-const INBOX_BYTES_MAX: usize = 64 << 20;
 
 /// A set of groups that are processed in the same rounds.
 pub(super) struct Worker<E: Env> {
@@ -74,7 +74,7 @@ impl<E: Env> Worker<E> {
     /// Queues the messages from a packet of size `bytes`. Drops them if the inbox is full, since Raft retransmits.
     pub(super) fn deliver(&self, messages: Vec<(GroupId, Message)>, bytes: usize) {
         let mut inbox = self.inbox.lock();
-        if messages.is_empty() || inbox.bytes >= INBOX_BYTES_MAX {
+        if messages.is_empty() || knobs::INBOX_BYTES_MAX.is_reached(&CurrentEnv, inbox.bytes) {
             return;
         }
 

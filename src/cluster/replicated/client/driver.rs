@@ -10,6 +10,7 @@
 //! **Invariant:** a call that may have been executed is never sent under another session. **Tripped by**
 //! `replicated_repeated_after_expiry`.
 
+use crate::replicated::knobs;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,12 +30,9 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
 use aidb_engine::internal::ErrorExt;
 
-/// Maximum size of an attempt, unless its first call is larger.
-const ATTEMPT_BYTES_MAX: usize = 1 << 20;
-/// Initial retry timeout. It is extended by the same amount per `RETRY_TIMEOUT_BYTES`, and doubles on the first
-/// retries.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The retry timeout is extended by [`knobs::RETRY_TIMEOUT`] for every this many bytes.
 const RETRY_TIMEOUT_BYTES: usize = 4 << 20;
+/// The factor at which the retry timeout stops doubling.
 const RETRY_FACTOR_MAX: u32 = 4;
 /// Retry delay after an answer that completed no call.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -128,8 +126,8 @@ impl<'s, P: Platform> Driver<'s, P> {
     fn take_calls(&self, protocol: u32, body: &mut Vec<u8>, tickets: &mut Vec<u64>) -> Option<(u64, Need<'static>)> {
         let mut unsupported = None;
         self.queue.begin_attempt(|ticket, request| {
-            let is_full = tickets.len() >= self.window || body.len() + request.len() > ATTEMPT_BYTES_MAX;
-            if is_full && !tickets.is_empty() {
+            let is_large = || knobs::ATTEMPT_BYTES_MAX.is_exceeded(&P::current(), body.len() + request.len());
+            if !tickets.is_empty() && (tickets.len() >= self.window || is_large()) {
                 return false;
             }
             if let Some(need) = Request::need(request)
@@ -162,7 +160,7 @@ impl<'s, P: Platform> Driver<'s, P> {
                 || !shared.node().is_ok_and(|latest| Arc::ptr_eq(&latest, node))
         };
 
-        let retry_timeout = RETRY_TIMEOUT * (1 + (body.len() / RETRY_TIMEOUT_BYTES) as u32);
+        let retry_timeout = knobs::RETRY_TIMEOUT.get(&P::current()) * (1 + (body.len() / RETRY_TIMEOUT_BYTES) as u32);
         let mut factor = 1;
         loop {
             node.send(leader, self.queue.writes, body.clone());
@@ -174,6 +172,7 @@ impl<'s, P: Platform> Driver<'s, P> {
                 () = shared.changes.until(is_lost) => return None,
             }
 
+            knobs::RETRY_TIMEOUT.record(&P::current(), true);
             // The leader may still execute this transmission, regardless of how it answers a later one.
             self.queue.leave_open();
             factor = (factor * 2).min(RETRY_FACTOR_MAX);

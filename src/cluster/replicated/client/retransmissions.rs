@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use crate::env::{Mono, NodeId};
 
-/// Smaller frames are always sent.
-pub(crate) const LARGE_FRAME_BYTES: usize = 64 << 10;
 /// The time allowed for a frame that fits in socket buffers.
 const BUFFERED_TIME: Duration = Duration::from_millis(2500);
 /// An answer takes this many times as long as the attempt was queued, because the leader sends a write on to its peers.

@@ -14,6 +14,7 @@
 //! **Invariant:** a call takes effect only once, and after all earlier calls in its session. **Tripped by**
 //! `replicated_session_not_recorded`.
 
+use crate::replicated::knobs;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,9 +36,7 @@ use crate::replicated::format::{
     NO_LEASE, NO_SESSION, SessionRecord, Verdict, encode_reply, malformed, numbered, split_number,
 };
 use crate::replicated::node::{GROUP, MapNode};
-use crate::replicated::storage::expiry::{
-    EXPIRY_BATCH_BYTES, Unexpired, deadline_after, deadline_of, millis, stored_number,
-};
+use crate::replicated::storage::expiry::{Unexpired, deadline_after, deadline_of, millis, stored_number};
 use crate::replicated::storage::staging::Staging;
 use crate::replicated::storage::versions::{holds, read_versioned};
 use crate::runtime::Platform;
@@ -46,9 +45,6 @@ use aidb_engine::internal::logging;
 
 /// Maximum size of a command's reply.
 const REPLY_BYTES_MAX: usize = 8 << 20;
-/// Maximum size of a response batch, and maximum time spent on it before other nodes get a turn.
-const ANSWER_BYTES: usize = 8 << 20;
-const TIME_SLICE: Duration = Duration::from_millis(50);
 /// After a stuck command, the next one waits this long for the leadership transfer to start, because it could get stuck
 /// too and block the transfer.
 const TRANSFER_GRACE_PERIOD: Duration = Duration::from_millis(500);
@@ -131,7 +127,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     pub(crate) fn execute(&self, from: NodeId, attempt: &Attempt<'_>, replies: &mut Vec<Vec<u8>>) -> Result<Verdict> {
         let Some(mut session) = self.session(attempt.session)? else { return Ok(Verdict::Expired) };
         let is_retry = attempt.session != NO_SESSION && attempt.first_call <= session.last_call;
-        let until = P::current().now().after(TIME_SLICE);
+        let until = P::current().now().after(knobs::TIME_SLICE.get(&P::current()));
         let mut bytes = 0;
         let mut has_granted = false;
 
@@ -169,7 +165,9 @@ impl<'n, P: Platform> Leader<'n, P> {
 
             bytes += reply.len();
             replies.push(reply);
-            if bytes > ANSWER_BYTES || P::current().now() >= until {
+            if knobs::ANSWER_BYTES.is_exceeded(&P::current(), bytes)
+                || knobs::TIME_SLICE.record(&P::current(), P::current().now() >= until)
+            {
                 break;
             }
         }
@@ -648,10 +646,11 @@ impl<'n, P: Platform> Leader<'n, P> {
     pub(crate) fn expire_sessions(&self) -> Result<bool> {
         let now_ms = self.term()?.state.time.now_ms();
         let before_ms = now_ms.saturating_sub(millis(self.node.cluster.memory));
+        let bytes_max = knobs::SESSION_SWEEP_BYTES.get(&P::current());
         let mut batch = WriteBatch::new();
 
         let mut walk = self.store.walk(&format::expiry_key(0, &[]), &format::expiry_key(before_ms, &[]), false)?;
-        while batch.bytes() < EXPIRY_BATCH_BYTES
+        while batch.bytes() < bytes_max
             && let Some(key) = walk.key()
         {
             let once = format::once_of(key).ok_or_else(|| malformed("a call_once key"))?;
@@ -661,7 +660,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         }
 
         let mut walk = self.store.walk(format::SESSION_KEYS.0, format::SESSION_KEYS.1, false)?;
-        while batch.bytes() < EXPIRY_BATCH_BYTES
+        while batch.bytes() < bytes_max
             && let Some(key) = walk.key()
         {
             if let Some(session) = format::session_of(key)
@@ -672,7 +671,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             walk.next()?;
         }
 
-        let has_more = batch.bytes() >= EXPIRY_BATCH_BYTES;
+        let has_more = knobs::SESSION_SWEEP_BYTES.is_reached(&P::current(), batch.bytes());
         if !batch.is_empty() {
             self.term()?.write(batch, None)?;
             self.propose();

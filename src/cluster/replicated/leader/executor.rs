@@ -7,6 +7,7 @@
 //! **Invariant:** a reply reflects every write that was acknowledged before its call started. **Tripped by**
 //! `replicated_reply_unconfirmed`.
 
+use crate::replicated::knobs;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +29,6 @@ const SESSION_SWEEP_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const SESSION_SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Minimum delay between expiry batches.
 const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(2);
-/// A node receives progress notices after waiting this long.
-const PROGRESS_NOTICE_THRESHOLD: Duration = Duration::from_millis(20);
 /// Interval between progress notices during a write stall.
 const STALL_NOTICE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -157,7 +156,7 @@ impl<P: Platform> Executor<P> {
         let queue = self.queue.lock();
         let mut waiting = Vec::new();
         for queued in &queue.attempts {
-            if now.since(queued.since) >= PROGRESS_NOTICE_THRESHOLD
+            if knobs::PROGRESS_NOTICE_THRESHOLD.is_reached(&P::current(), now.since(queued.since))
                 && let Some((attempt, _)) = split_number(&queued.body)
             {
                 waiting.push((queued.from, attempt));

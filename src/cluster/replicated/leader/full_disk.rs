@@ -10,14 +10,14 @@ use crate::base::Result;
 use crate::base::key::ValueKind;
 use crate::lsm::WriteBatch;
 use crate::replicated::format::{USER_KEYS, is_reply_key, successor};
+use crate::replicated::knobs;
+use aidb_engine::internal::CurrentEnv;
 
 /// The budget is the log size divided by this, clamped to these limits. The log has more than that left, even after a
 /// restart.
 const BUDGET_DIVISOR: u64 = 1024;
 const BUDGET_BYTES_MIN: u64 = 4 << 10;
 const BUDGET_BYTES_MAX: u64 = 32 << 10;
-/// While the log still has space, deletes are only rewritten as ranges if the resulting batch is at most this large.
-const REWRITTEN_BYTES_MAX: usize = 1 << 20;
 /// Per-entry overhead in the log.
 const ENTRY_OVERHEAD_BYTES: u64 = 192;
 
@@ -83,7 +83,8 @@ impl Allowance {
         let rewritten = RewrittenBatch::rewrite(&batch);
         let Err(no_space) = space_check else {
             // Rewriting many deletes as ranges could exceed the maximum entry size.
-            return Ok(if rewritten.batch.bytes() <= REWRITTEN_BYTES_MAX { rewritten.batch } else { batch });
+            let is_large = knobs::REWRITTEN_BYTES_MAX.is_exceeded(&CurrentEnv, rewritten.batch.bytes());
+            return Ok(if is_large { batch } else { rewritten.batch });
         };
 
         let bytes = (rewritten.batch.bytes() + extra_bytes) as u64 + ENTRY_OVERHEAD_BYTES;

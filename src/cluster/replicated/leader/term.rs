@@ -7,6 +7,7 @@
 //! **Invariant:** no user key changes between a call's reads and its writes. **Asserted in** `shift_provisional_batch`
 //! and `remove_ended_leases`.
 
+use crate::replicated::knobs;
 use std::time::Duration;
 
 use super::clock::{ClockReading, LeaderTime};
@@ -23,15 +24,13 @@ use crate::replicated::format::{self, EXPIRY, LEASES, LockOwner, NEVER, REVISION
 use crate::replicated::leases::store::{LastHolders, load_leases, remove_lease};
 use crate::replicated::leases::table::{EndedLease, LeaseTable};
 use crate::replicated::node::MapNode;
-use crate::replicated::storage::expiry::{self, EXPIRY_BATCH_BYTES, ScheduleStart, expiry_batch_bytes, stored_number};
+use crate::replicated::storage::expiry::{self, ScheduleStart, stored_number};
 use crate::replicated::storage::staging::{Staging, StagingRules};
 use crate::replicated::storage::versions::recording_of;
 use crate::runtime::Platform;
 
 /// Delay before rechecking keys that are due but not yet allowed to expire.
 const GRACE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// No background expiry batch starts while this many bytes are uncommitted, because every call would wait for them too.
-const UNCOMMITTED_BYTES_MAX: usize = 2 * EXPIRY_BATCH_BYTES;
 
 /// The leader's per-term state.
 #[derive(Default)]
@@ -218,7 +217,8 @@ impl<'a, P: Platform> Term<'a, P> {
         }
 
         let mut staging = Staging::new(self.store, self.rules());
-        let schedule = self.state.schedule.expire(&mut staging, now_ms, expiry_batch_bytes(&P::current()))?;
+        let schedule =
+            self.state.schedule.expire(&mut staging, now_ms, knobs::EXPIRY_BATCH_BYTES.get(&P::current()))?;
 
         // Store the time if due keys remain, so that readers hide them under any leader.
         let has_write = !staging.batch.is_empty() || schedule.due_ms() <= now_ms;
@@ -235,7 +235,7 @@ impl<'a, P: Platform> Term<'a, P> {
     fn shift_provisional_batch(&mut self, jump_ms: u64) -> Result<()> {
         assert!(!self.state.is_in_call, "deadlines must not change during a call");
         let mut staging = Staging::new(self.store, StagingRules { is_provisional: false, ..self.rules() });
-        let has_more = expiry::settle_provisional(&mut staging, jump_ms, expiry_batch_bytes(&P::current()))?;
+        let has_more = expiry::settle_provisional(&mut staging, jump_ms, knobs::EXPIRY_BATCH_BYTES.get(&P::current()))?;
         self.write(staging.batch, None)?;
 
         self.state.time.has_provisional = has_more;
@@ -252,7 +252,7 @@ impl<'a, P: Platform> Term<'a, P> {
         }
 
         let mut has_expired = false;
-        if self.store.replica.undecided_bytes() < UNCOMMITTED_BYTES_MAX {
+        if !knobs::UNCOMMITTED_BYTES_MAX.is_reached(&P::current(), self.store.replica.undecided_bytes()) {
             has_expired = self.expire_batch()?;
         }
 
@@ -293,7 +293,7 @@ impl<'a, P: Platform> Term<'a, P> {
     /// delay the others.
     fn remove_ended_leases(&mut self) -> Result<()> {
         assert!(!self.state.is_in_call, "keys must not change during a call");
-        let bytes_max = expiry_batch_bytes(&P::current());
+        let bytes_max = knobs::EXPIRY_BATCH_BYTES.get(&P::current());
         let mut batch = WriteBatch::new();
         let mut processed = 0;
         let mut unfinished = None;

@@ -8,6 +8,7 @@
 //! a lease before the leader expires it, unless their clock rates differ by a tenth. **Tripped by**
 //! `replicated_holder_trusts_too_long`.
 
+use crate::replicated::knobs;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,9 +31,6 @@ const PERIOD_DIVISOR: u32 = 3;
 const GRID_DIVISOR: u32 = 12;
 /// Delay before retrying a rejected renewal.
 const RETRY_DELAY: Duration = Duration::from_millis(30);
-/// Maximum leases per message, and maximum messages in flight.
-const MESSAGE_LEASES_MAX: usize = 4096;
-const IN_FLIGHT_MESSAGES_MAX: usize = 1024;
 
 /// The holder's view of a lease.
 pub(crate) struct HeldLease<P: Platform> {
@@ -252,8 +250,9 @@ impl<P: Platform> LeaseKeeper<P> {
         let sent_at = env.uptime();
 
         let mut state = self.state.lock();
-        let due = state.by_due_time.range(..=(now, u64::MAX)).take(MESSAGE_LEASES_MAX);
+        let due = state.by_due_time.range(..=(now, u64::MAX)).take(knobs::MESSAGE_LEASES_MAX.get(&env));
         let leases: Vec<u64> = due.map(|(_, lease)| *lease).collect();
+        knobs::MESSAGE_LEASES_MAX.record(&env, leases.len() == knobs::MESSAGE_LEASES_MAX.get(&env));
         if leases.is_empty() {
             return false;
         }
@@ -267,7 +266,7 @@ impl<P: Platform> LeaseKeeper<P> {
         let mut body = Attempt::head(attempt, NO_SESSION, 0);
         body.extend(Lookup::Renewal(leases.clone()).request());
 
-        if state.sent.len() == IN_FLIGHT_MESSAGES_MAX {
+        if knobs::RENEWALS_IN_FLIGHT_MAX.is_reached(&env, state.sent.len()) {
             state.sent.pop_front();
         }
         state.sent.push_back(SentRenewal { attempt, sent_at, leases });

@@ -8,6 +8,7 @@
 //! started before it. **Checked by** `a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile` and
 //! `sim/src/check/replicated.rs`.
 
+use crate::replicated::knobs;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +21,6 @@ use crate::replicated::leader::calls::Leader;
 use crate::replicated::node::{GROUP, MapNode};
 use crate::runtime::Platform;
 
-/// Maximum number of queued messages. On overflow the oldest is dropped, and its holder retries.
-const MESSAGES_MAX: usize = 1024;
 /// Retry delay after a store error or a failed probe.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -59,7 +58,7 @@ impl<P: Platform> Renewals<P> {
     /// Queues a renewal attempt.
     pub(crate) fn push(&self, from: NodeId, attempt: Vec<u8>) {
         self.update(|inbox| {
-            if inbox.attempts.len() == MESSAGES_MAX {
+            if knobs::RENEWALS_QUEUED_MAX.is_reached(&P::current(), inbox.attempts.len()) {
                 inbox.attempts.pop_front();
             }
             inbox.attempts.push_back((from, attempt));

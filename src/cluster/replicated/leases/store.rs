@@ -7,6 +7,8 @@
 //! **Invariant:** a lease's queue entry is removed last, in the same batch as the lease, so the next holder sees none
 //! of its keys. **Checked by** `a_lease_takes_all_its_keys_and_no_other` and `sim/src/check/replicated.rs`.
 
+use crate::replicated::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,9 +24,6 @@ use crate::replicated::format::{NO_LEASE, TTL_OF_ENDED};
 use crate::replicated::format::{attachment_key, lease_key, malformed, numbered, queue_key, silence_key, version_key};
 use crate::replicated::storage::expiry::{leading_number, stored_number};
 use crate::store::Store;
-
-/// Maximum number of locks whose holders the leader caches.
-const HOLDERS_MAX: usize = 4096;
 
 /// Reads the record stored for each lease in a key range.
 fn records_by_lease<T>(
@@ -103,7 +102,7 @@ impl LastHolders {
                 granted.previous = queued(store, name, (holder, lease), true)?.unwrap_or(holder);
             }
 
-            if self.0.len() >= HOLDERS_MAX {
+            if knobs::HOLDERS_MAX.is_reached(&CurrentEnv, self.0.len()) {
                 self.0.clear();
             }
             self.0.insert(name.to_vec(), granted.first);

@@ -14,6 +14,8 @@
 //! - An unrenewed lease expires once the cluster has had leaders for twice its TTL in total. **Tripped by**
 //!   `replicated_silence_forgotten`.
 
+use crate::replicated::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -27,8 +29,6 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const GAP_MAX: Duration = Duration::from_millis(750);
 /// Minimum silence worth storing. Holders renew immediately after a leader change.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
-/// Maximum number of leases that one probe expires or stores silence for.
-const PROBE_LEASES_MAX: usize = 4096;
 
 struct LeaseTimer {
     ttl: Duration,
@@ -183,9 +183,9 @@ impl LeaseTable {
         self.confirmed_at = now;
 
         let mut silences = Vec::new();
-        for _ in 0..PROBE_LEASES_MAX {
+        for handled in 0.. {
             let Some(&(due, lease)) = self.schedule.first() else { break };
-            if due > probed_at {
+            if due > probed_at || knobs::PROBE_LEASES_MAX.is_reached(&CurrentEnv, handled) {
                 break;
             }
 

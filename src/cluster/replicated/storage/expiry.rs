@@ -15,6 +15,8 @@
 //! - No command sees a key whose deadline has passed. **Tripped by** `replicated_schedule_not_loaded` and
 //!   `replicated_overdue_key_seen`.
 
+use crate::replicated::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -29,20 +31,8 @@ use crate::replicated::format::{deadline_key, deadline_record, malformed, schedu
 use crate::store::{Store, Walk};
 use aidb_store::internal::FixedStore;
 
-/// Target size of an expiry batch.
-pub(crate) const EXPIRY_BATCH_BYTES: usize = 64 << 10;
-/// Maximum schedule entries scanned per batch, and maximum tombstones (left by TTL refreshes) skipped.
-const EXPIRY_BATCH_ENTRIES: usize = 1024;
-const EXPIRY_BATCH_TOMBSTONES: usize = 4096;
-/// Maximum tombstones skipped when looking for the next deadline.
-const SEARCH_TOMBSTONES: usize = 64;
 /// Time jumps smaller than this leave provisional deadlines (those set while the node clocks disagreed) unchanged.
 const JUMP_MS_MIN: u64 = 100;
-
-/// Returns [`EXPIRY_BATCH_BYTES`], which the simulator may lower.
-pub(crate) fn expiry_batch_bytes(env: &impl Env) -> usize {
-    env.limit("replicated.portion_bytes", EXPIRY_BATCH_BYTES as u64) as usize
-}
 
 /// Converts a duration to milliseconds, rounding up and saturating at [`NEVER`].
 pub(crate) fn millis(time: Duration) -> u64 {
@@ -118,12 +108,14 @@ impl ScheduleStart {
         let store = staging.store();
         let start = self.0.as_deref().unwrap_or(SCHEDULE_KEYS.0);
         let due_end = schedule_key(now_ms.saturating_add(1), &[]);
-        let scan_limit = store.horizon(start, &due_end, EXPIRY_BATCH_ENTRIES + 1, EXPIRY_BATCH_TOMBSTONES)?;
+        let entries_max = knobs::EXPIRY_BATCH_ENTRIES.get(&CurrentEnv);
+        let tombstones_max = knobs::EXPIRY_BATCH_TOMBSTONES.get(&CurrentEnv);
+        let scan_limit = store.horizon(start, &due_end, entries_max + 1, tombstones_max)?;
 
         let mut walk = store.walk(start, scan_limit.as_ref().unwrap_or(&due_end), false)?;
         let mut scanned = 0;
         while let Some(entry_key) = walk.key() {
-            if scanned == EXPIRY_BATCH_ENTRIES || staging.batch.bytes() >= bytes_max {
+            if is_full(staging, scanned, bytes_max) {
                 return Ok(ScheduleStart(Some(entry_key.to_vec())));
             }
 
@@ -133,15 +125,22 @@ impl ScheduleStart {
             walk.next()?;
         }
 
-        if scan_limit.is_some() {
+        if knobs::EXPIRY_BATCH_TOMBSTONES.record(&CurrentEnv, scan_limit.is_some()) {
             return Ok(ScheduleStart(scan_limit));
         }
 
         // Any number of tombstones may precede the next deadline, so leave them until they are due.
-        let scan_limit = store.horizon(&due_end, SCHEDULE_KEYS.1, 1, SEARCH_TOMBSTONES)?;
+        let scan_limit = store.horizon(&due_end, SCHEDULE_KEYS.1, 1, knobs::SEARCH_TOMBSTONES.get(&CurrentEnv))?;
         let next = first_key(store, &due_end, scan_limit.as_deref().unwrap_or(SCHEDULE_KEYS.1))?;
+        knobs::SEARCH_TOMBSTONES.record(&CurrentEnv, next.is_none() && scan_limit.is_some());
         Ok(ScheduleStart(next.or(scan_limit)))
     }
+}
+
+/// Returns whether a batch is complete after `scanned` entries.
+fn is_full(staging: &Staging<'_>, scanned: usize, bytes_max: usize) -> bool {
+    knobs::EXPIRY_BATCH_ENTRIES.is_reached(&CurrentEnv, scanned)
+        || knobs::EXPIRY_BATCH_BYTES.record(&CurrentEnv, staging.batch.bytes() >= bytes_max)
 }
 
 /// Returns whether the store has provisional deadlines.
@@ -166,7 +165,7 @@ pub(crate) fn settle_provisional(staging: &mut Staging<'_>, jump_ms: u64, bytes_
         }
 
         scanned += 1;
-        if scanned == EXPIRY_BATCH_ENTRIES || staging.batch.bytes() >= bytes_max {
+        if is_full(staging, scanned, bytes_max) {
             end = successor(record);
             break;
         }
@@ -301,10 +300,13 @@ mod tests {
             staging.batch.put(b"kf", b"by an earlier release");
         });
 
-        let start =
-            write(&store, RULES, |staging| ScheduleStart::default().expire(staging, 10, EXPIRY_BATCH_BYTES).unwrap());
+        let start = write(&store, RULES, |staging| {
+            ScheduleStart::default().expire(staging, 10, knobs::EXPIRY_BATCH_BYTES.get(&CurrentEnv)).unwrap()
+        });
         assert_eq!(keys.map(|key| store.get(key).unwrap().is_some()), [false, true, true, true, true, true]);
-        write(&store, RULES, |staging| start.expire(staging, start.due_ms(), EXPIRY_BATCH_BYTES).unwrap());
+        write(&store, RULES, |staging| {
+            start.expire(staging, start.due_ms(), knobs::EXPIRY_BATCH_BYTES.get(&CurrentEnv)).unwrap()
+        });
         assert_eq!(store.walk(b"d", b"f", false).unwrap().key(), None, "all deadline records must be removed");
     }
 

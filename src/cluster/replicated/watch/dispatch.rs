@@ -7,6 +7,8 @@
 //! **Invariant:** a subscription receives every matching change from its first index up to its cut, or else up to the
 //! last entry. **Tripped by** `replicated_dispatch_misses_range`.
 
+use crate::replicated::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::task::Waker;
@@ -19,9 +21,6 @@ use crate::planted;
 use crate::raft::Entry;
 use crate::replicated::format::{USER_KEYS, attached, malformed, scheduled, without_prefix};
 use crate::replicated::{Change, ChangeKind, Revision};
-
-/// Maximum size of a subscription's buffer.
-const BUFFER_BYTES: u64 = 64 << 10;
 
 /// A write decoded from a log entry.
 pub(crate) struct LoggedWrite<'e> {
@@ -111,7 +110,7 @@ impl Subscription {
         let value_bytes = change.value.as_ref().map_or(0, |value| value.len());
         self.bytes += size_of::<Change>() + change.key.len() + value_bytes;
 
-        if self.bytes <= bytes_max || self.changes.is_empty() {
+        if self.changes.is_empty() || !knobs::WATCH_BUFFER_BYTES.record(&CurrentEnv, self.bytes > bytes_max) {
             self.changes.push_back(change);
         } else {
             self.cut(change.revision.index);
@@ -273,7 +272,7 @@ impl Dispatch {
     }
 
     fn dispatch(&mut self, env: &impl Env, entry: &Entry, wakers: &mut Vec<Waker>) -> Result<()> {
-        let bytes_max = env.limit("replicated.buffer_bytes", BUFFER_BYTES) as usize;
+        let bytes_max = knobs::WATCH_BUFFER_BYTES.get(env);
         let mut touched = BTreeSet::new();
         let mut ids = Vec::new();
 
@@ -362,7 +361,7 @@ mod tests {
     #[test]
     fn overflow_cuts_buffer_at_entry_boundary() {
         let mut dispatch = watching(&["ka", "kb"]);
-        let half = [0; BUFFER_BYTES as usize / 2];
+        let half = [0; knobs::WATCH_BUFFER_BYTES.spec.production as usize / 2];
         let entries =
             [entry(1, &[Write::Put(b"ka", &half)]), entry(2, &[Write::Delete(b"ka"), Write::Put(b"ka", &half)])];
         dispatch.publish(&StdEnv, 2, &entries);

@@ -7,6 +7,7 @@
 //! A follower normally learns of a commit from the next entry or heartbeat. While it has waiting readers, it asks all
 //! nodes to be *prompt*, that is, to announce and apply each commit immediately.
 
+use crate::replicated::knobs;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,10 +26,6 @@ use crate::replicated::sync::wakeup::Wakeup;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, run_blocking};
 
-/// Maximum size of the recent entry cache.
-const RECENT_BYTES_MAX: u64 = 4 << 20;
-/// Log read size for a lagging watch. At least one entry is always read.
-const READ_BYTES: u64 = 256 << 10;
 /// How long a node stays prompt after a request, and how often a node with readers repeats the request.
 const PROMPT_MODE_DURATION: Duration = Duration::from_secs(3);
 const PROMPT_REQUEST_INTERVAL: Duration = Duration::from_millis(500);
@@ -85,7 +82,7 @@ impl<P: Platform> Feed<P> {
         if is_watched {
             recent.entries.extend(entries.iter().cloned());
             recent.bytes += entries.iter().map(size).sum::<usize>();
-            while recent.bytes as u64 > P::current().limit("replicated.recent_bytes", RECENT_BYTES_MAX) {
+            while knobs::RECENT_BYTES_MAX.is_exceeded(&P::current(), recent.bytes) {
                 let Some(oldest) = recent.entries.pop_front() else { break };
                 recent.bytes -= size(&oldest);
             }
@@ -161,9 +158,13 @@ impl<P: Platform> MapNode<P> {
         let node = self.clone();
         self.spawn("history", async move {
             let _guard = node.feed.log_read_lock.lock().await;
-            let bytes = P::current().limit("replicated.read_bytes", READ_BYTES);
+            let bytes = knobs::WATCH_READ_BYTES.get(&P::current());
             let entries =
                 run_blocking::<P, _>(|| node.membership.node.raft().applied_entries(GroupId::at(GROUP), index, bytes));
+            if let Ok(Some(entries)) = &entries {
+                let read_bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+                knobs::WATCH_READ_BYTES.record(&P::current(), read_bytes as u64 >= bytes);
+            }
             promise.keep(entries);
         });
         call

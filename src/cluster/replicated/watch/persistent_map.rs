@@ -6,15 +6,17 @@
 //! **Invariant:** all leaves have the same depth, only the root can be empty, and a branch stores each child under the
 //! child's first key. **Checked by** `snapshots_match_a_btreemap`.
 
+use crate::replicated::knobs;
+use aidb_engine::internal::CurrentEnv;
 use std::sync::Arc;
 use std::{fmt, slice};
 
 use crate::lsm::Value;
 
-/// A node splits when it exceeds this many slots.
-const SLOTS_MAX: usize = if cfg!(test) { 8 } else { 32 };
 /// Neighbors merge when they fit into this many slots, which leaves room so that the next insert does not split them.
-const MERGED_SLOTS_MAX: usize = SLOTS_MAX * 3 / 4;
+fn merged_slots_max() -> usize {
+    knobs::CACHE_SLOTS_MAX.get(&CurrentEnv) * 3 / 4
+}
 
 #[derive(Clone)]
 enum Content {
@@ -118,7 +120,7 @@ fn insert(node: &mut Vec<Slot>, key: &[u8], value: Value) -> bool {
 }
 
 fn split_if_full(node: &mut Vec<Slot>) -> Option<Slot> {
-    if node.len() <= SLOTS_MAX {
+    if !knobs::CACHE_SLOTS_MAX.is_exceeded(&CurrentEnv, node.len()) {
         return None;
     }
     let right = node.split_off(node.len() / 2);
@@ -166,7 +168,7 @@ fn remove_range(node: &mut Vec<Slot>, from: &[u8], to: Option<&[u8]>) -> usize {
 fn merge_if_sparse(node: &mut Vec<Slot>, at: usize) {
     if let [left, right, ..] = &mut node[at..]
         && let (Content::Child(left), Content::Child(right)) = (&mut left.content, &right.content)
-        && left.len() + right.len() <= MERGED_SLOTS_MAX
+        && left.len() + right.len() <= merged_slots_max()
     {
         Arc::make_mut(left).extend_from_slice(right);
         node.remove(at + 1);
@@ -230,7 +232,7 @@ mod tests {
 
     /// Checks the structure below a node and returns its height.
     fn height(node: &[Slot]) -> usize {
-        assert!(node.len() <= SLOTS_MAX);
+        assert!(node.len() <= knobs::CACHE_SLOTS_MAX.get(&CurrentEnv));
         let below = |slot: &Slot| {
             let Content::Child(child) = &slot.content else { return 0 };
             assert_eq!(slot.key, child[0].key);

@@ -9,13 +9,12 @@
 //! **Invariants:** the counted bytes are the sum of the blocks' sizes, and at most the limit. A block's content never
 //! changes. **Checked by** `eviction_is_lru_and_takes_blocks_of_active_readers_last`.
 
+use crate::aof::knobs;
+use crate::env::CurrentEnv;
 use crate::env::{Env, Mutex};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-/// Number of least recently used blocks to consider when looking for one whose segment has no reader.
-const EVICTION_CANDIDATES: usize = 32;
 
 /// A segment number and a block number.
 type BlockId = (u64, u64);
@@ -84,7 +83,7 @@ impl<E: Env> BlockCache<E> {
         }
 
         while table.bytes + block.len() > self.bytes_max {
-            let oldest = table.lru.values().take(EVICTION_CANDIDATES);
+            let oldest = table.lru.values().take(knobs::EVICTION_CANDIDATES.cap(&CurrentEnv, table.lru.len()));
             let victim = oldest.clone().find(|id| !has_reader(id.0)).or(oldest.clone().next()).copied();
             let Some(victim) = victim else { break };
             table.remove(victim);

@@ -16,6 +16,7 @@
 //! `objects_are_put_once_read_by_range_listed_and_deleted` and `keys_that_escape_the_directory_are_refused`.
 
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
+use crate::aof::knobs;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, StdEnv, SyncKind, read_file};
@@ -26,8 +27,6 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Size of the copy buffer.
-const COPY_BYTES: usize = 1 << 20;
 /// Prefix for temporary files. It cannot collide with a key, because key components never start with a dot.
 const TEMP_PREFIX: &str = ".put-";
 /// The file that stores the archive ID.
@@ -119,10 +118,11 @@ impl<E: Env> FilesystemArchiveStorage<E> {
     fn write(&self, temporary: &Path, source: &dyn ObjectSource) -> Result<(), Failure> {
         let file = self.env.disk().open(temporary, OpenMode::CreateNew)?;
         let bytes = source.bytes();
-        let mut buffer = vec![0; COPY_BYTES.min(usize::try_from(bytes).unwrap_or(COPY_BYTES))];
+        let chunk_bytes = knobs::COPY_BYTES.cap(&self.env, bytes);
+        let mut buffer = vec![0; chunk_bytes as usize];
         let mut at = 0;
         while at < bytes {
-            let part = &mut buffer[..(bytes - at).min(COPY_BYTES as u64) as usize];
+            let part = &mut buffer[..(bytes - at).min(chunk_bytes) as usize];
             source.read_at(part, at).map_err(Failure::Source)?;
             file.write_at(part, at)?;
             at += part.len() as u64;
@@ -322,7 +322,7 @@ mod tests {
     const KEY: &str = "aidb/0011/00000000000000000001-00ff.seg";
 
     fn object(byte: u8) -> Vec<u8> {
-        (0..2 * COPY_BYTES + 77).map(|at| byte ^ (at / 1000) as u8).collect()
+        (0..2 * knobs::COPY_BYTES.spec.production + 77).map(|at| byte ^ (at / 1000) as u8).collect()
     }
 
     fn open(env: &TestEnv) -> FilesystemArchiveStorage<TestEnv> {

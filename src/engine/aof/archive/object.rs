@@ -21,10 +21,12 @@ use super::format::{
     SUMMARY_BYTES, TRAILER_BYTES, Trailer,
 };
 use super::{ArchiveStorage, ObjectSource};
+use crate::aof::knobs;
 use crate::aof::manifest::SegmentEntry;
 use crate::base::checksum::Crc64;
 use crate::base::zstandard::{Compressor, Decompressor};
 use crate::base::{Error, Result};
+use crate::env::CurrentEnv;
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::log::LogError;
 use crate::log::crypt::{KeyRing, SegmentKey, current_key, find_key};
@@ -35,13 +37,6 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// Size of the write buffer.
-const WRITE_BYTES: usize = 4 * BLOCK_BYTES;
-/// Maximum number of blocks fetched in one request.
-const READ_BLOCKS: u64 = 16;
-/// Size of the initial read from the end of an object, which covers the trailer, summary and index for a 128 MiB image.
-const TAIL_READ_BYTES: u64 = 16 << 10;
 
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
@@ -115,7 +110,7 @@ impl<E: Env> ObjectWriter<E> {
             compressed: vec![0; BLOCK_BYTES],
             index: Vec::new(),
             blocks: 0,
-            out: Vec::with_capacity(WRITE_BYTES),
+            out: Vec::with_capacity(knobs::OBJECT_WRITE_BYTES.get(env)),
             written: 0,
             image_crc: Crc64::new(),
             stored_crc: Crc64::new(),
@@ -179,13 +174,13 @@ impl<E: Env> ObjectWriter<E> {
         format::put_entry(&mut self.index, stored_bytes as u32, compressed.is_none(), crc);
         self.blocks += 1;
         self.block.clear();
-        if self.out.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
+        if knobs::OBJECT_WRITE_BYTES.is_reached(&CurrentEnv, self.out.len()) { self.flush() } else { Ok(()) }
     }
 
     fn store(&mut self, bytes: &[u8]) -> Result<()> {
         self.stored_crc.update(bytes);
         self.out.extend_from_slice(bytes);
-        if self.out.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
+        if knobs::OBJECT_WRITE_BYTES.is_reached(&CurrentEnv, self.out.len()) { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<()> {
@@ -337,7 +332,7 @@ impl ObjectReader {
         let start = fetch(&*storage, key, 0..OBJECT_HEADER_BYTES as u64)?;
         let header = ObjectHeader::decode(&start).map_err(|fault| corrupt(0, "header", fault))?;
         let cipher = find_key(keys, &header.key_scope(), &header.key_check, &path)?;
-        let mut end_at = bytes - TAIL_READ_BYTES.min(bytes - OBJECT_HEADER_BYTES as u64);
+        let mut end_at = bytes - knobs::OBJECT_TAIL_BYTES.get(&CurrentEnv).min(bytes - OBJECT_HEADER_BYTES as u64);
         let mut end = fetch(&*storage, key, end_at..bytes)?;
         let trailer_at = bytes - TRAILER_BYTES as u64;
         let trailer = Trailer::decode(&end[end.len() - TRAILER_BYTES..], &header.salt, bytes)
@@ -348,7 +343,7 @@ impl ObjectReader {
             return Err(corrupt(trailer_at, "trailer", format::Fault::Contradiction));
         }
 
-        if index_at < end_at {
+        if knobs::OBJECT_TAIL_BYTES.record(&CurrentEnv, index_at < end_at) {
             let before = fetch(&*storage, key, index_at..end_at)?;
             end = [before, end].concat();
             end_at = index_at;
@@ -501,7 +496,7 @@ impl ObjectReader {
         stored_crc.update(&header);
         let mut number = 0;
         while number < self.blocks() {
-            let until = (number + READ_BLOCKS).min(self.blocks());
+            let until = number + knobs::OBJECT_READ_BLOCKS.cap(&CurrentEnv, self.blocks() - number);
             let stored = self.fetch_blocks(number..until)?;
             stored_crc.update(&stored);
             let mut rest = stored.as_slice();
@@ -589,7 +584,9 @@ impl ReadAt for ObjectReader {
             let at = offset + done as u64;
             let first = at / BLOCK_BYTES as u64;
             let last = (offset + wanted as u64 - 1) / BLOCK_BYTES as u64;
-            for block in self.read_blocks(first..(last + 1).min(first + READ_BLOCKS))? {
+            for block in
+                self.read_blocks(first..first + knobs::OBJECT_READ_BLOCKS.cap(&CurrentEnv, last + 1 - first))?
+            {
                 let skip = ((offset + done as u64) % BLOCK_BYTES as u64) as usize;
                 let count = (block.len() - skip).min(wanted - done);
                 buffer[done..done + count].copy_from_slice(&block[skip..skip + count]);

@@ -18,9 +18,11 @@ use super::cache::{BlockCache, CacheStats};
 use super::format::BLOCK_BYTES;
 use super::object::ObjectReader;
 use super::verify::verify_object;
+use crate::aof::knobs;
 use crate::aof::manifest::{ManifestSource, SegmentEntry, SegmentStatus};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
+use crate::env::CurrentEnv;
 use crate::env::{Env, Mutex};
 use crate::log::KeyRing;
 use crate::log::chain::{LocalChain, SegmentChain, SegmentMeta, SegmentQuery};
@@ -35,9 +37,6 @@ use std::sync::{Arc, Weak};
 /// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::RemoteSegments as Remote;
-
-/// Maximum readahead, in blocks.
-const READAHEAD_BLOCKS_MAX: u64 = 16;
 
 /// The state of open segments.
 struct OpenSegments<E: Env> {
@@ -258,10 +257,11 @@ impl<E: Env> Image<E> {
     fn ahead(&self, wanted: &Range<u64>) -> Range<u64> {
         let cached = (self.cache.bytes_max() / BLOCK_BYTES / 2) as u64;
         let mut readahead = self.readahead.lock();
-        readahead.blocks =
-            if readahead.next == wanted.start { (2 * readahead.blocks).min(READAHEAD_BLOCKS_MAX) } else { 1 };
+        let blocks = if readahead.next == wanted.start { 2 * readahead.blocks } else { 1 };
+        readahead.blocks = knobs::READAHEAD_BLOCKS_MAX.cap(&CurrentEnv, blocks);
         // Limit readahead to what the cache can hold, or blocks would be evicted before they are used.
-        let count = readahead.blocks.min(cached).max(wanted.end - wanted.start).min(READAHEAD_BLOCKS_MAX);
+        let count =
+            knobs::READAHEAD_BLOCKS_MAX.cap(&CurrentEnv, readahead.blocks.min(cached).max(wanted.end - wanted.start));
         let end = (wanted.start + count).min(self.object.blocks());
         readahead.next = end;
         wanted.start..end

@@ -27,11 +27,13 @@ use super::image::archive_segment;
 use super::object::ObjectFile;
 use super::remote::RemoteSegments;
 use super::{ArchiveStorage, ObjectSource};
+use crate::aof::knobs;
 use crate::aof::manifest::{Attempt, AttemptStatus, Edit, Manifest, ManifestState, SegmentEntry, SegmentStatus};
 use crate::base::checksum::Crc64;
 use crate::base::hash::hash64;
 use crate::base::logging;
 use crate::base::{Error, Result};
+use crate::env::CurrentEnv;
 use crate::env::{Env, Mono};
 use crate::log::handle::Log;
 use crate::log::names::upload_name;
@@ -42,9 +44,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum bytes read back per archiver step and per request, respectively.
-const VERIFY_STEP_BYTES: u64 = 32 << 20;
-const VERIFY_READ_BYTES: u64 = 4 << 20;
 /// Minimum and maximum backoff after a failure. Jitter subtracts up to half.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -543,9 +542,9 @@ pub(super) fn verify(
         }
     }
 
-    let stop = bytes.min(checked + VERIFY_STEP_BYTES);
+    let stop = checked + knobs::VERIFY_STEP_BYTES.cap(&CurrentEnv, bytes.saturating_sub(checked));
     while checked < stop {
-        let range = checked..stop.min(checked + VERIFY_READ_BYTES);
+        let range = checked..checked + knobs::VERIFY_READ_BYTES.cap(&CurrentEnv, stop - checked);
         let part = storage.read(key, range.clone())?;
         if part.len() as u64 != range.end - range.start {
             return Err(other(format!("received {} bytes for the range {range:?}", part.len())));

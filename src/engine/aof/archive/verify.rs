@@ -10,19 +10,18 @@
 use super::format::{self, Block, ObjectHeader, ObjectSummary, SEAL_NUMBER, SUMMARY_BYTES, TRAILER_BYTES, Trailer};
 use super::object::{ObjectReader, fetch};
 use super::{ArchiveStorage, format::OBJECT_BYTES_MIN, format::OBJECT_HEADER_BYTES};
+use crate::aof::knobs;
 use crate::aof::manifest::SegmentEntry;
 use crate::base::checksum::{Crc64, locate_crc64};
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
+use crate::env::CurrentEnv;
 use crate::log::KeyRing;
 use crate::log::crypt::{SegmentKey, find_key};
 use crate::log::format::TAG_BYTES;
 use crate::log::verify::Damage;
 use std::path::Path;
 use std::sync::Arc;
-
-/// How many blocks are read at once.
-const READ_BLOCKS: usize = 16;
 
 /// Verifies the whole object for `entry`, a segment of log `log_id`. Returns all corruption, ordered by offset.
 ///
@@ -180,12 +179,13 @@ impl ObjectCheck<'_> {
 
         // The one corrupt block with several possible single-byte causes.
         let mut ambiguous = None;
-        for (group, blocks) in object.index().chunks(READ_BLOCKS).enumerate() {
+        let group_blocks = knobs::OBJECT_READ_BLOCKS.get(&CurrentEnv) as usize;
+        for (group, blocks) in object.index().chunks(group_blocks).enumerate() {
             let (Some(first), Some(last_block)) = (blocks.first(), blocks.last()) else { break };
             let stored = self.fetch(first.offset..last_block.offset + u64::from(last_block.stored_bytes))?;
             stored_crc.update(&stored);
             for (at, block) in blocks.iter().enumerate() {
-                let number = (group * READ_BLOCKS + at) as u64;
+                let number = (group * group_blocks + at) as u64;
                 let from = (block.offset - first.offset) as usize;
                 let stored = &stored[from..from + block.stored_bytes as usize];
                 if header.block_crc(number, stored) == block.crc {

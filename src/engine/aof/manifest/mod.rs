@@ -35,10 +35,13 @@ pub mod view;
 pub use state::{Attempt, AttemptStatus, Edit, ManifestState, SegmentEntry, SegmentStatus};
 pub use view::ManifestView;
 
+use crate::aof::knobs;
 use crate::base::logging;
 use crate::base::{Error, ErrorKind, Result};
+use crate::env::CurrentEnv;
 use crate::env::{Disk, Env, Mutex};
 use crate::log::format::FrameKind;
+use crate::log::format::HEADER_BYTES;
 use crate::log::handle::Log;
 use crate::log::names::{MANIFEST_DIR, segment_name};
 use crate::log::types::{Append, LogOptions, Lsn};
@@ -53,12 +56,8 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use self::ManifestSource as States;
 
-/// Segment size of the manifest log.
-const SEGMENT_BYTES: u64 = 256 << 10;
 /// A new snapshot is written once the commits since the last one reach this multiple of its size.
 const GROWTH_MAX: u64 = 4;
-/// The minimum size assumed for a snapshot, so that a small state is not rewritten too often.
-const STATE_BYTES_MIN: u64 = 16 << 10;
 
 /// The manifest of one store.
 pub struct Manifest<E: Env> {
@@ -183,7 +182,8 @@ impl<E: Env> ManifestSource for Manifest<E> {
 }
 
 fn options() -> LogOptions {
-    LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::default() }
+    let segment_bytes = knobs::MANIFEST_SEGMENT_BLOCKS.get(&CurrentEnv) * HEADER_BYTES as u64;
+    LogOptions { segment_bytes, ..LogOptions::default() }
 }
 
 impl<E: Env> Manifest<E> {
@@ -281,7 +281,10 @@ impl<E: Env> Manifest<E> {
         self.append(FrameKind::Meta, &payload)?;
         writer.bytes_since_snapshot += payload.len() as u64;
         self.apply(&edits);
-        if writer.bytes_since_snapshot > GROWTH_MAX * writer.snapshot_bytes.max(STATE_BYTES_MIN) {
+        let fills_segment = writer.bytes_since_snapshot + HEADER_BYTES as u64 > options().segment_bytes;
+        knobs::MANIFEST_SEGMENT_BLOCKS.record(&CurrentEnv, fills_segment);
+        let state_bytes = writer.snapshot_bytes.max(knobs::MANIFEST_STATE_BYTES_MIN.get(&CurrentEnv));
+        if knobs::MANIFEST_STATE_BYTES_MIN.record(&CurrentEnv, writer.bytes_since_snapshot > GROWTH_MAX * state_bytes) {
             // The commit has already succeeded, so only log a failure. The next commit will hit the same error.
             if let Err(error) = self.write_snapshot(&mut writer) {
                 logging::warn!(dir = %self.dir.display(), %error, "failed to compact the manifest");

@@ -17,15 +17,15 @@
 //!
 //! **Limit:** jumps are forgotten when the store is closed.
 
+use crate::aof::knobs;
 use crate::aof::manifest::SegmentEntry;
+use crate::env::CurrentEnv;
 use crate::env::Mono;
 
 /// 2020-01-01. An earlier time means that the clock has not been set.
 const VALID_TIME_MIN: u64 = 1_577_836_800_000_000;
 /// Minimum drift between the two clocks that counts as a jump, in microseconds.
 const JUMP_MIN: u64 = 1_000_000;
-/// Maximum number of jumps to track. Beyond this, the oldest two are merged.
-const JUMPS_MAX: usize = 16;
 
 /// The current time on both clocks.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +67,7 @@ impl Ages {
             self.jumps.pop_if(|(_, ahead)| *ahead == 0);
         }
 
-        if self.jumps.len() > JUMPS_MAX {
+        if knobs::CLOCK_JUMPS_MAX.is_exceeded(&CurrentEnv, self.jumps.len()) {
             let (_, ahead) = self.jumps.remove(0);
             self.jumps[0].1 += ahead;
         }
@@ -151,7 +151,7 @@ mod tests {
         for year in 0..100 {
             observe(&mut ages, NOW + year * YEAR, year);
         }
-        assert!(ages.jumps.len() <= JUMPS_MAX);
+        assert!(ages.jumps.len() <= knobs::CLOCK_JUMPS_MAX.get(&CurrentEnv));
         let now = observe(&mut ages, NOW + 100 * YEAR, 100);
         assert!(!ages.is_expired(NOW, 101 * SECOND, now) && ages.is_expired(NOW, 99 * SECOND, now));
     }

@@ -7,18 +7,16 @@
 use super::super::manifest::Edit;
 use super::super::record::format::{LENGTH_BYTES_MAX, Length, RECORD_BYTES_MAX, RECORDS_MAX};
 use super::{Aof, Shared, Ticket};
+use crate::aof::knobs;
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::log::LogError;
 use crate::log::format::FrameKind;
 use crate::log::types::{Append, Appended};
 use crate::planted;
 use std::ops::Range;
-
-/// If a batch's average record is smaller than this, the batch is copied into one buffer, which is cheaper than
-/// checksumming many small slices.
-const SMALL_RECORD_BYTES: usize = 1 << 10;
 
 impl<E: Env> Aof<E> {
     /// Appends one record, which may be empty. The maximum size is 2 GiB minus 4101 bytes.
@@ -104,7 +102,9 @@ impl<E: Env> Aof<E> {
         };
         let lengths = records.iter().map(|record| Length::encode(record.as_ref().len()));
 
-        if bytes < records.len() * SMALL_RECORD_BYTES {
+        if !knobs::SMALL_RECORD_BYTES
+            .record(&CurrentEnv, bytes >= records.len() * knobs::SMALL_RECORD_BYTES.get(&CurrentEnv))
+        {
             let mut payload = Vec::with_capacity(bytes + records.len() * LENGTH_BYTES_MAX);
             for (length, record) in lengths.zip(records) {
                 payload.extend_from_slice(length.as_slice());

@@ -9,6 +9,7 @@ use super::super::archive::upload::{ArchiveStats, Archiver, ArchiverOptions, Pro
 use super::super::manifest::{Manifest, ManifestSource};
 use super::Shared;
 use super::config::{AofConfig, ArchiveConfig};
+use crate::aof::knobs;
 use crate::base::Result;
 use crate::env::{Env, Mutex};
 use crate::log::chain::{SegmentChain, SegmentQuery};
@@ -16,9 +17,6 @@ use crate::log::handle::Log;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-/// Maximum number of archiver steps before the background thread checks for other work.
-const STEPS_MAX: usize = 64;
 
 /// The archive of one store.
 pub(super) struct Archive<E: Env> {
@@ -123,7 +121,7 @@ impl<E: Env> Shared<E> {
         let Some(parts) = &self.archive.parts else { return };
         self.release_truncated();
         let mut archiver = parts.archiver.lock();
-        for _ in 0..STEPS_MAX {
+        for _ in 0..knobs::ARCHIVER_STEPS_MAX.get(&self.env) {
             let stepped = archiver.step();
             *parts.stats.lock() = archiver.stats();
             let before = self.archive.unarchived(&self.log);
@@ -139,6 +137,7 @@ impl<E: Env> Shared<E> {
                 Err(error) => return self.record_nonfatal_error(error),
             }
         }
+        knobs::ARCHIVER_STEPS_MAX.record(&self.env, true);
         self.background.kick();
     }
 

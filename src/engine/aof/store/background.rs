@@ -10,6 +10,7 @@
 
 use super::Shared;
 use super::errors::Errors;
+use crate::aof::knobs;
 use crate::base::logging;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex};
@@ -21,11 +22,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Idle time after which a durability marker is appended.
 const IDLE_MARK_DELAY: Duration = Duration::from_secs(1);
-/// Idle time after which the thread goes dormant, sleeping for [`DORMANT_INTERVAL`] or until the next append.
-const DORMANT_AFTER: Duration = Duration::from_secs(8);
+/// How long a dormant thread sleeps, unless an append wakes it.
 const DORMANT_INTERVAL: Duration = Duration::from_secs(3600);
-/// How long to wait before retrying a failed spare creation. Appends allocate their own space in the meantime.
-const SPARE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The signal that the background thread sleeps on.
 pub(super) struct Background<E: Env> {
@@ -101,7 +99,8 @@ struct LoopState {
     marked: bool,
     /// When creating a spare last failed.
     spare_failed_at: Option<Mono>,
-    /// Whether the log ends with a durability marker and had been idle for [`DORMANT_AFTER`] as of the last round.
+    /// Whether the log ends with a durability marker and had been idle for [`knobs::DORMANT_AFTER`] as of the last
+    /// round.
     is_settled: bool,
 }
 
@@ -158,7 +157,7 @@ impl<E: Env> Shared<E> {
         let now = self.env.now();
         if !self.config.preallocate
             || !self.log.wants_spare()
-            || state.spare_failed_at.is_some_and(|at| now.since(at) < SPARE_RETRY_DELAY)
+            || state.spare_failed_at.is_some_and(|at| !knobs::SPARE_RETRY_DELAY.is_reached(&self.env, now.since(at)))
         {
             return Ok(());
         }
@@ -180,8 +179,8 @@ impl<E: Env> Shared<E> {
     fn mark_if_idle(&self, state: &mut LoopState) -> Result<()> {
         let end = self.log.end().0;
         let now = self.env.now();
-        state.is_settled =
-            state.marked && state.idle.is_some_and(|(at, since)| at == end && now.since(since) >= DORMANT_AFTER);
+        let is_long_idle = |since| knobs::DORMANT_AFTER.is_reached(&self.env, now.since(since));
+        state.is_settled = state.marked && state.idle.is_some_and(|(at, since)| at == end && is_long_idle(since));
         match state.idle {
             Some((at, since)) if at == end => {
                 if !state.marked && now.since(since) >= IDLE_MARK_DELAY && self.log.durable().0 >= end {

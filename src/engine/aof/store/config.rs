@@ -6,7 +6,9 @@
 
 use super::super::archive::ArchiveStorage;
 use crate::base::{Error, Result};
-use crate::log::types::{JOINED_BYTES, LogOptions};
+use crate::env::CurrentEnv;
+use crate::log::knobs::JOINED_BYTES;
+use crate::log::types::LogOptions;
 use crate::log::{KeyRing, LogError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -270,7 +272,7 @@ impl AofConfig {
             spare_segments: self.spare_segments,
             buffer_bytes: self.buffer_bytes,
             ids_contiguous: true,
-            joined_bytes: JOINED_BYTES,
+            joined_bytes: JOINED_BYTES.get(&CurrentEnv),
             index: true,
             keys: self.encryption.clone(),
             ..LogOptions::default()

@@ -3,13 +3,12 @@
 //! The flusher and the background thread add errors. The next append, flush or close returns the oldest one that was
 //! not returned yet. Appends check one flag. Errors that lose no record, such as a failed upload, are only listed.
 
+use crate::aof::knobs;
 use crate::base::Error;
+use crate::env::CurrentEnv;
 use crate::env::{Env, Mutex};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-
-/// Maximum number of errors to retain.
-const KEPT_MAX: usize = 64;
 
 /// A store's background errors.
 pub(super) struct Errors<E: Env> {
@@ -32,7 +31,7 @@ impl Lists {
 }
 
 fn push_bounded(list: &mut VecDeque<Error>, error: Error) {
-    if list.len() == KEPT_MAX {
+    if knobs::ERRORS_KEPT_MAX.is_reached(&CurrentEnv, list.len()) {
         list.pop_front();
     }
     list.push_back(error);
@@ -97,10 +96,16 @@ mod tests {
             errors.push(Error::invalid_argument(number));
         }
         assert!(errors.has_unreported());
-        assert_eq!((errors.total(), errors.kept().len()), (100, KEPT_MAX));
+        assert_eq!((errors.total(), errors.kept().len()), (100, knobs::ERRORS_KEPT_MAX.get(&CurrentEnv)));
         let reported = std::iter::from_fn(|| errors.take()).count();
-        assert_eq!((reported, errors.has_unreported(), errors.kept().len()), (KEPT_MAX, false, KEPT_MAX));
+        assert_eq!(
+            (reported, errors.has_unreported(), errors.kept().len()),
+            (knobs::ERRORS_KEPT_MAX.get(&CurrentEnv), false, knobs::ERRORS_KEPT_MAX.get(&CurrentEnv))
+        );
         errors.keep(Error::closed());
-        assert_eq!((errors.has_unreported(), errors.total(), errors.kept().len()), (false, 101, KEPT_MAX));
+        assert_eq!(
+            (errors.has_unreported(), errors.total(), errors.kept().len()),
+            (false, 101, knobs::ERRORS_KEPT_MAX.get(&CurrentEnv))
+        );
     }
 }

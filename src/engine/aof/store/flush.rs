@@ -14,7 +14,9 @@
 
 use super::Shared;
 use super::config::FlushStrategy;
+use crate::aof::knobs;
 use crate::base::Result;
+use crate::env::CurrentEnv;
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex};
 use crate::log::metrics::FlushCause;
 use crate::log::types::Lsn;
@@ -23,8 +25,6 @@ use std::time::Duration;
 
 /// How long [`FlushStrategy::Async`] buffers records before writing them to the OS, so that writes are batched.
 const WRITE_DELAY: Duration = Duration::from_millis(1);
-/// Number of unsynced bytes that triggers a sync under [`FlushStrategy::Async`].
-const ASYNC_BYTES: u64 = 8 << 20;
 /// Delay before retrying a write that ran out of space.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(200);
 const NEVER: u64 = u64::MAX;
@@ -141,7 +141,7 @@ impl Limits {
     fn new(strategy: FlushStrategy, pending_bytes_max: u64) -> Limits {
         let is_async = strategy == FlushStrategy::Async;
         // Sync before appends have to wait for space.
-        let bytes = (pending_bytes_max / 2).min(if is_async { ASYNC_BYTES } else { NEVER });
+        let bytes = (pending_bytes_max / 2).min(if is_async { knobs::ASYNC_BYTES.get(&CurrentEnv) } else { NEVER });
         Limits {
             strategy,
             records: strategy.records().unwrap_or(NEVER),
@@ -244,7 +244,9 @@ impl<E: Env> Shared<E> {
             return Action::Sleep { until: None, wake_on_append };
         }
 
-        if next_id.saturating_sub(durable_id) >= limits.records || end.0 - durable.0 >= limits.bytes {
+        let has_many_bytes = end.0 - durable.0 >= limits.bytes;
+        knobs::ASYNC_BYTES.record(&self.env, has_many_bytes && limits.strategy == FlushStrategy::Async);
+        if next_id.saturating_sub(durable_id) >= limits.records || has_many_bytes {
             return Action::Sync(limits.batch_cause());
         }
         let Some(delay) = limits.delay else { return Action::Sleep { until: None, wake_on_append } };

@@ -31,10 +31,12 @@ use super::disk_space::DiskSpace;
 use super::state::{Core, State};
 use crate::base::key::SeqNum;
 use crate::base::{ErrorKind, Result};
+use crate::env::CurrentEnv;
 use crate::env::{Disk, Env};
 use crate::log::Log;
 use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::data::table::{TableBuilder, TableOptions};
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::reserve::{LOAN_BYTES, Reserve};
 use crate::lsm::versions::tree::{ImmutableMemtable, TreeState};
 use crate::lsm::versions::version::Version;
@@ -43,20 +45,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Minimum space that an early flush must free, unless the disk is full.
-const FREED_BYTES_MIN: u64 = 1 << 20;
-/// Average number of entries examined per check under write load. Larger memtables are skipped in some checks.
-const ENTRIES_PER_CHECK: usize = 1 << 15;
 /// Under write load, a flush must free at least this multiple of the memtable size to be worthwhile.
 const GAIN_MIN: u64 = 2;
-/// For every this many table lookups in a check, one later check is skipped, up to a limit.
-const READS_PER_CHECK: u64 = 64;
+/// Maximum number of checks that are skipped after one with many table lookups.
 const PAUSED_CHECKS_MAX: u64 = 4;
 /// Enough space for one MANIFEST edit, unless it has very long keys or very many tables.
 const EDIT_BYTES: u64 = 4 << 10;
-
-/// A range delete only forces a memtable switch below this many immutable memtables, since reads search them all.
-const IMMUTABLE_MEMTABLES_MAX: usize = 16;
 
 /// Tracks whether the disk is full, and owns the reserve file.
 pub(in crate::lsm) struct SpaceMonitor<E: Env> {
@@ -144,7 +138,8 @@ impl<E: Env> SpaceMonitor<E> {
     /// Returns true if the memtable should be switched right after a range delete. On a full disk, later writes could
     /// make it too large to flush.
     pub(super) fn switches_after_range_delete(&self, core: &Core<E>, keyspace: u32) -> bool {
-        self.is_full() && core.state.lock().trees[&keyspace].immutables.len() < IMMUTABLE_MEMTABLES_MAX
+        self.is_full()
+            && !knobs::FORCED_MEMTABLES_MAX.is_reached(&core.env, core.state.lock().trees[&keyspace].immutables.len())
     }
 }
 
@@ -199,18 +194,20 @@ impl SpaceSearch {
             // Do not examine the entries again until something is written.
             self.examined_seq != visible
         } else {
-            self.checks.is_multiple_of(1 + entries / ENTRIES_PER_CHECK)
+            let period = 1 + entries / knobs::SPACE_CHECK_ENTRIES.get(&core.env);
+            knobs::SPACE_CHECK_ENTRIES.record(&core.env, period > 1);
+            self.checks.is_multiple_of(period)
         };
         self.checks += 1;
         let reads_entries = is_due && self.paused_checks == 0;
         planted!(core.env, "space_waits_for_idle" => let reads_entries = reads_entries && is_idle);
-        let threshold_bytes = core.env.limit("lsm.space_worth", FREED_BYTES_MIN);
+        let threshold_bytes = knobs::FREED_BYTES_MIN.get(&core.env);
 
         // Treat the disk as full early. Otherwise later writes would use up the remaining space and enlarge the table
         // that must fit in the reserve.
         let with_ranges = candidates.iter().filter(|candidate| candidate.memtable.has_ranges());
         let largest_bytes = with_ranges.map(|candidate| candidate.memtable.bytes() as u64).max().unwrap_or(0);
-        if largest_bytes >= FREED_BYTES_MIN
+        if knobs::RANGE_MEMTABLE_BYTES_MIN.is_reached(&core.env, largest_bytes)
             && core.env.disk().free_space(&core.dir).is_ok_and(|free| free < largest_bytes)
         {
             core.space.is_full.store(true, Ordering::Release);
@@ -223,7 +220,8 @@ impl SpaceSearch {
                 worthwhile.push(candidate.keyspace);
             }
         }
-        let pause = (check.reads / READS_PER_CHECK).min(PAUSED_CHECKS_MAX);
+        let pause = (check.reads / knobs::SPACE_CHECK_READS.get(&core.env)).min(PAUSED_CHECKS_MAX);
+        knobs::SPACE_CHECK_READS.record(&core.env, pause > 0);
         self.paused_checks = pause.max(self.paused_checks.saturating_sub(1));
 
         if !worthwhile.is_empty() {
@@ -275,6 +273,8 @@ impl SpaceCheck {
         shadowed.note_entries_of(memtable);
         self.reads += shadowed.reads;
         let gain = if self.is_idle { 1 } else { GAIN_MIN };
-        range_deleted_bytes + shadowed.take() >= self.threshold_bytes.max(memtable.bytes() as u64 * gain)
+        let freed_bytes = range_deleted_bytes + shadowed.take();
+        knobs::FREED_BYTES_MIN
+            .record(&CurrentEnv, freed_bytes >= self.threshold_bytes.max(memtable.bytes() as u64 * gain))
     }
 }

@@ -26,13 +26,12 @@
 use super::memory::MemoryAccount;
 use crate::env::{Disk, Env};
 use crate::lsm::parts::disk_limit::DiskLimit;
+use crate::lsm::parts::knobs;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Below this data size there is nothing to reclaim, so free space is not measured.
-const DATA_BYTES_MIN: u64 = 1 << 20;
 /// The slack is the capacity divided by this, but at least one WAL segment except on tiny disks.
 const SLACK_DIVISOR: u64 = 64;
 const SLACK_BYTES_MIN: u64 = 16 << 20;
@@ -43,8 +42,6 @@ const FILE_SIZE_DIVISOR: u64 = 16;
 const FILE_BYTES_MIN: u64 = 2 << 20;
 /// The reserve's shares for memtables and for a compaction step are each limited to the capacity divided by this.
 const RESERVE_DIVISOR: u64 = 8;
-/// An effectively unlimited compaction size, which the simulator can lower.
-const COMPACTION_BYTES_MAX: u64 = 1 << 44;
 
 /// A free space measurement and the limits derived from it.
 #[derive(Clone, Copy, Debug)]
@@ -172,7 +169,7 @@ impl DiskSpaceGauge {
     /// Returns the latest measurement.
     pub(super) fn last<E: Env>(&self, env: &E) -> DiskSpace {
         let room = *self.last.lock();
-        let bytes_max = env.limit("lsm.compaction_room", COMPACTION_BYTES_MAX);
+        let bytes_max = knobs::COMPACTION_BYTES_MAX.get(env);
         DiskSpace { compaction_bytes: room.compaction_bytes.min(bytes_max), ..room }
     }
 
@@ -195,7 +192,7 @@ impl DiskSpaceGauge {
         let sizes = memory.sizes();
         let unflushed_bytes = sizes.full_memtable_bytes + memory.active_memtable_bytes();
 
-        let room = if sizes.stored_bytes + unflushed_bytes >= DATA_BYTES_MIN
+        let room = if knobs::MEASURED_DATA_BYTES_MIN.is_reached(env, sizes.stored_bytes + unflushed_bytes)
             && let Ok(free_bytes) = env.disk().free_space(dir)
         {
             DiskSpace::of(free_bytes, sizes.stored_bytes, unflushed_bytes, sizes.largest_file_bytes)

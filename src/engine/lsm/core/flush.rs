@@ -28,15 +28,13 @@ use crate::lsm::data::ranges::{Fragments, RangeTombstones};
 use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::parts::events::Event;
 use crate::lsm::parts::file_names::table_path;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::timings::Timed;
 use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
 use crate::planted;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-
-/// How many entries to process between checks for shutdown.
-const ENTRIES_BETWEEN_CHECKS: u64 = 256;
 
 impl<E: Env> Core<E> {
     /// Flushes `keyspace`, or all keyspaces if it is `None`, and waits for that to finish.
@@ -254,7 +252,7 @@ impl<E: Env> FlushJob<'_, E> {
 
         while iter.valid() {
             entries_read += 1;
-            if entries_read.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
+            if knobs::ENTRIES_BETWEEN_CHECKS.divides(&core.env, entries_read) {
                 core.check_running()?;
                 core.env.yield_point();
                 core.env.share_cpu();

@@ -10,18 +10,15 @@ use super::state::{Core, Purge};
 use super::wal_trim::laggards;
 use crate::base::Error;
 use crate::env::{Env, EnvCondvar};
+use crate::lsm::parts::knobs;
 use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
 use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Number of consecutive idle rounds (loop iterations) after which there is nothing left to free. The thread then
-/// sleeps for [`DORMANT_TIMEOUT`] or until the next write.
-const IDLE_ROUNDS: u32 = 8;
+/// How long a dormant thread sleeps, unless a write wakes it.
 const DORMANT_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Deleting more than this takes long enough to stall the writers that wait for the next flush.
-const SLOW_DELETE_BYTES: u64 = 64 << 20;
 
 /// A keyspace and the immutable memtables to flush into its next table.
 type NextFlush<E> = (Arc<Tree<E>>, Vec<Arc<ImmutableMemtable>>);
@@ -60,10 +57,11 @@ impl<'a, E: Env> Flusher<'a, E> {
     /// Frees what was in use during a successful flush.
     fn clean_up(&self) {
         let core = self.core;
-        let slow_bytes = core.env.limit("lsm.slow_delete", SLOW_DELETE_BYTES);
+
         let mut state = core.state.lock();
         state.flush_error = None;
-        let has_backlog = state.index.flushes() > 0 && state.obsolete_bytes() > slow_bytes;
+        let has_backlog =
+            state.index.flushes() > 0 && knobs::SLOW_DELETE_BYTES.is_exceeded(&core.env, state.obsolete_bytes());
         drop(state);
 
         // Kept tables are deleted after the next compaction, or once this thread has caught up.
@@ -91,6 +89,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         let mut state = core.state.lock();
         let mut last_seq = core.visible();
         let mut idle_rounds = 0;
+        let idle_rounds_max = knobs::FLUSHER_IDLE_ROUNDS.get(&core.env);
 
         loop {
             if core.stopping() {
@@ -102,7 +101,7 @@ impl<'a, E: Env> Flusher<'a, E> {
                 return Some((Arc::clone(&tree_state.tree), batch.cloned().collect()));
             }
 
-            let was_woken = idle_rounds >= IDLE_ROUNDS && !core.is_dormant.load(Ordering::Relaxed);
+            let was_woken = idle_rounds >= idle_rounds_max && !core.is_dormant.load(Ordering::Relaxed);
             let has_work = core.space.is_full()
                 || core.watches.needs_release()
                 || !state.obsolete.is_empty()
@@ -117,8 +116,9 @@ impl<'a, E: Env> Flusher<'a, E> {
 
             // Set the flag one round before the long sleep, so that either a commit sees the flag or this thread sees
             // the commit.
-            core.is_dormant.store(idle_rounds >= IDLE_ROUNDS, Ordering::Relaxed);
-            let timeout = if idle_rounds > IDLE_ROUNDS { DORMANT_TIMEOUT } else { IDLE };
+            core.is_dormant.store(idle_rounds >= idle_rounds_max, Ordering::Relaxed);
+            let timeout =
+                if knobs::FLUSHER_IDLE_ROUNDS.is_exceeded(&core.env, idle_rounds) { DORMANT_TIMEOUT } else { IDLE };
             let has_timed_out = core.work.wait_for(&mut state, timeout);
 
             if has_timed_out {

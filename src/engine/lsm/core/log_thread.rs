@@ -5,11 +5,9 @@
 use super::state::Core;
 use crate::base::{ErrorKind, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Underway};
+use crate::lsm::parts::knobs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-
-/// The thread syncs the WAL once this many bytes are unsynced, so that the next segment roll is quick.
-const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
 
 /// State shared with the WAL thread.
 pub(in crate::lsm) struct LogThread<E: Env> {
@@ -83,7 +81,7 @@ fn work_ahead<E: Env>(core: &Core<E>) -> Result<()> {
     // Read `durable` first, so that it cannot be ahead of `end`.
     let durable = log.durable();
     let end = log.end();
-    if end.0 - durable.0 >= UNSYNCED_BYTES_MAX {
+    if knobs::UNSYNCED_BYTES_MAX.is_reached(&core.env, end.0 - durable.0) {
         core.check_log_result(log.sync_to(end))?;
     }
 

@@ -22,6 +22,7 @@ use crate::env::{Env, EnvCondvar};
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::parts::budget::Budget;
 use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::{KeyspaceOptions, Options};
 use crate::lsm::versions::tree::TreeState;
 use crate::planted;
@@ -205,7 +206,7 @@ impl MemoryAccount {
     /// Sets the index size above which a new L0 table is partitioned.
     pub(super) fn plan_l0_index<E: Env>(&self, core: &Core<E>, builder: &mut TableBuilder<E>) {
         let Some(budget) = self.budget_for_partitions(core) else { return };
-        let share = core.env.limit("lsm.whole_indexes", budget.unpartitioned_bytes());
+        let share = knobs::WHOLE_INDEX_BYTES.lower(&core.env, budget.unpartitioned_bytes());
         builder.partition_above(share.saturating_sub(self.sizes().unpartitioned_bytes) as usize);
     }
 
@@ -220,7 +221,7 @@ impl MemoryAccount {
     ) {
         let Some(budget) = self.budget_for_partitions(core) else { return };
         let sizes = self.sizes();
-        let share = core.env.limit("lsm.whole_indexes", budget.unpartitioned_bytes_below());
+        let share = knobs::WHOLE_INDEX_BYTES.lower(&core.env, budget.unpartitioned_bytes_below());
         let available_bytes = (share + replaced_bytes).saturating_sub(sizes.unpartitioned_bytes_below + written_bytes);
 
         // An unpartitioned builder buffers every key hash, which takes four times the memory of the final filter.

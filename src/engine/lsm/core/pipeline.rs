@@ -29,16 +29,12 @@ use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::memtable::PREFETCHED_TOGETHER_MAX;
+use crate::lsm::parts::knobs;
 use crate::lsm::versions::tree::Tree;
 use crate::planted;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-/// Minimum batch size for a follower to do its own inserts. The leader can insert a smaller batch in less time than it
-/// takes to wake the follower.
-const FOLLOWER_INSERT_OPERATIONS: u64 = 4;
-const FOLLOWER_INSERT_BYTES: usize = 8 << 10;
 
 /// Groups that have been logged but are not yet visible.
 pub(in crate::lsm) struct Pipeline<E: Env> {
@@ -174,8 +170,8 @@ impl<E: Env> Pipeline<E> {
 
 /// Returns true if a follower should be woken to insert `batch` itself, instead of the leader inserting it.
 pub(super) fn follower_inserts<E: Env>(env: &E, batch: &WriteBatch) -> bool {
-    batch.len() as u64 >= env.limit("lsm.own_insert", FOLLOWER_INSERT_OPERATIONS)
-        || batch.bytes() >= FOLLOWER_INSERT_BYTES
+    knobs::FOLLOWER_INSERT_OPERATIONS.is_reached(env, batch.len())
+        || knobs::FOLLOWER_INSERT_BYTES.is_reached(env, batch.bytes())
 }
 
 /// The inserting threads' handle to a group in the pipeline.

@@ -35,7 +35,7 @@ use crate::base::logging;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Disk, Env, Mutex, memory_limit};
-use crate::log::types::JOINED_BYTES;
+use crate::log::knobs as log_knobs;
 use crate::log::{Frame, Log, LogOptions, Lsn, RecoveryReport};
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::batch::format::{NOWHERE, Record};
@@ -53,6 +53,7 @@ use crate::lsm::parts::file_names::{
     COLD, COLD_TEMPORARY, FileType, INCOMPLETE, REPAIRING, WAL_DIR, table_path, value_path,
 };
 use crate::lsm::parts::gate::{Gate, GateEvent, Mark};
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::timings::Timings;
 use crate::lsm::versions::tree::{
@@ -517,10 +518,6 @@ struct ReplayedMemtables {
     last_record: Option<CommitPosition>,
 }
 
-/// Maximum number of dropped log segments that are kept for reuse.
-const SPARE_SEGMENTS_MAX: u64 = 16;
-/// Replay checks its memory usage after this many bytes of the log.
-const MEMORY_CHECK_BYTES: usize = 256 << 10;
 /// The memory that a process needs besides the replayed data.
 const PROCESS_BYTES_MIN: usize = 10 << 20;
 
@@ -535,12 +532,13 @@ fn replay_log<E: Env>(
     let keys = options.encryption.clone();
     // A flush frees a memtable's worth of segments at once, so keep them for the next memtable to reuse. Allow half
     // as many again, because some spares may be left over.
-    let spare_segments = (options.memtable_bytes as u64 / segment_bytes * 3 / 2).clamp(1, SPARE_SEGMENTS_MAX) as usize;
-    let buffer_bytes = env.limit("aof.buffer", LogOptions::default().buffer_bytes as u64) as usize;
+    let spare_segments =
+        knobs::SPARE_SEGMENTS_MAX.cap(env, options.memtable_bytes as u64 / segment_bytes * 3 / 2).max(1) as usize;
+    let buffer_bytes = log_knobs::BUFFER_BYTES.get(env);
     let log_options = LogOptions {
         segment_bytes,
         spare_segments,
-        joined_bytes: JOINED_BYTES,
+        joined_bytes: log_knobs::JOINED_BYTES.get(env),
         keys,
         buffer_bytes,
         ..LogOptions::default()
@@ -613,7 +611,7 @@ impl Replayed {
             return Ok(());
         }
         self.unchecked_bytes += frame.payload.len();
-        if self.unchecked_bytes >= MEMORY_CHECK_BYTES && options.memory_bytes.is_some() {
+        if options.memory_bytes.is_some() && knobs::REPLAY_CHECK_BYTES.is_reached(env, self.unchecked_bytes) {
             self.unchecked_bytes = 0;
             self.check_memory(env, frame.payload.len(), wal_dir)?;
         }

@@ -26,6 +26,7 @@ use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::parts::corruption::CorruptionFlag;
 use crate::lsm::parts::file_names::{SCRUB, manifest_name};
+use crate::lsm::parts::knobs;
 use crate::planted;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -35,11 +36,9 @@ use std::time::Duration;
 
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 const BYTES_PER_SECOND_MAX: u64 = 64 << 20;
-/// Bytes read between pauses.
-const STEP_BYTES: u64 = 64 << 10;
 /// Files are evicted from the page cache in chunks of this size, just ahead of the reads.
 const EVICTION_CHUNK_BYTES: u64 = 2 << 20;
-/// How often the thread checks for work and saves its progress.
+/// How often the thread checks for work.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum backoff between rechecks of a corrupt file.
 const RECHECK_BACKOFF_MAX: Duration = Duration::from_secs(3600);
@@ -259,9 +258,10 @@ impl<E: Env> Scrub<E> {
     /// stopping.
     fn pace(&self, core: &Core<E>, bytes: u64, rate: u64) -> Result<()> {
         let bytes_before = self.bytes.fetch_add(bytes, Relaxed);
-        let steps = (bytes_before % STEP_BYTES + bytes) / STEP_BYTES;
-        if steps > 0 {
-            self.sleep(core, Duration::from_micros(steps * STEP_BYTES * 1_000_000 / rate));
+        let step_bytes = knobs::SCRUB_STEP_BYTES.get(&core.env);
+        let steps = (bytes_before % step_bytes + bytes) / step_bytes;
+        if knobs::SCRUB_STEP_BYTES.record(&core.env, steps > 0) {
+            self.sleep(core, Duration::from_micros(steps * step_bytes * 1_000_000 / rate));
         }
         if core.stopping() { Err(Error::closed()) } else { Ok(()) }
     }
@@ -353,13 +353,13 @@ impl<'a, E: Env> Scrubber<'a, E> {
         }
     }
 
-    /// Reads files for about [`POLL_INTERVAL`].
+    /// Reads files for about [`knobs::SCRUB_SLICE`].
     fn continue_pass(&mut self, interval: Duration) {
         let core = self.core;
         let bytes: u64 = DataFile::all(core).iter().map(|file| file.path_and_bytes().1).sum();
         // Aim to finish the pass in half the scrub interval.
         let rate = (2 * bytes / interval.as_secs().max(1)).clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);
-        let until = core.env.now().after(POLL_INTERVAL);
+        let until = core.env.now().after(knobs::SCRUB_SLICE.get(&core.env));
 
         while let Some(file) = self.next_file() {
             core.scrub.check_file(core, &file, rate);
@@ -367,7 +367,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
                 return;
             }
             self.progress.remaining.start = file.number() + 1;
-            if core.env.now() >= until {
+            if knobs::SCRUB_SLICE.record(&core.env, core.env.now() >= until) {
                 return;
             }
         }

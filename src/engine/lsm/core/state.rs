@@ -41,6 +41,7 @@ use crate::lsm::parts::crypt::KeyRing;
 use crate::lsm::parts::events::{Event, Events};
 use crate::lsm::parts::file_names::{table_path, value_path};
 use crate::lsm::parts::gate::{Gate, Mark};
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::lsm::parts::timings::Timings;
@@ -163,10 +164,6 @@ impl<E: Env> State<E> {
 /// The error message for a callback that would deadlock with the flush or compaction that invoked it.
 const REENTRANT_CALL: &str = "a compaction filter or merge operator must not write to, flush, compact or close its \
      own engine, because that could deadlock with the flush or compaction that called it: use another thread";
-
-/// While more flushes are queued, limits the average number of trees that each one scans to find the WAL replay
-/// position.
-const TREES_PER_FLUSH: u64 = 256;
 
 /// Returns edits that recreate each tree from scratch, for a new MANIFEST.
 pub(in crate::lsm) fn whole<E: Env>(trees: &SortedMap<u32, TreeState<E>>) -> Vec<TreeEdit> {
@@ -588,8 +585,9 @@ impl<E: Env> Core<E> {
     /// In-flight commits can be ignored, because they come after every immutable memtable.
     fn replay_position_after_flush(&self, id: u32, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
         let state = self.state.lock();
-        let stride = (state.trees.len() as u64).div_ceil(TREES_PER_FLUSH);
-        if state.index.flushes() > 1 && !self.counters.flushes.get().is_multiple_of(stride) {
+        let stride = (state.trees.len() as u64).div_ceil(knobs::TREES_PER_FLUSH.get(&self.env));
+        let is_skipped = state.index.flushes() > 1 && !self.counters.flushes.get().is_multiple_of(stride);
+        if knobs::TREES_PER_FLUSH.record(&self.env, is_skipped) {
             return None;
         }
         let begin = |tree: &TreeState<E>| match tree.tree.id == id {

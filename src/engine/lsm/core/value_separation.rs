@@ -14,6 +14,7 @@ use crate::lsm::data::values::format::Reference;
 use crate::lsm::data::values::{ValueFile, ValueFileWriter};
 use crate::lsm::data::values::{ValueFiles, reference_of};
 use crate::lsm::parts::file_names::value_path;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Options;
 use crate::planted;
 use std::collections::BTreeSet;
@@ -21,8 +22,6 @@ use std::sync::Arc;
 
 /// Maximum blob file size as a multiple of the table size. References are small, so one table covers many values.
 const FILE_SIZE_FACTOR: u64 = 4;
-/// Chunks stay in the table until this many, in key order, have consecutive sequence numbers.
-const CHUNK_RUN_MIN: u64 = 4;
 
 /// Writes the blob files for a job's output tables.
 pub(in crate::lsm) struct Separator<'a, E: Env> {
@@ -108,7 +107,7 @@ impl<'a, E: Env> Separator<'a, E> {
         }
         self.chunk_run = if seq.0 == self.chunk_seq.0 + 1 { self.chunk_run + 1 } else { 1 };
         self.chunk_seq = seq;
-        self.chunk_run as u64 >= self.core.env.limit("lsm.chunk_run", CHUNK_RUN_MIN)
+        knobs::CHUNK_RUN_MIN.is_reached(&self.core.env, self.chunk_run as u64)
     }
 
     /// Relocates the value if its blob file is being garbage collected. A corrupt value stays where it is.

@@ -22,17 +22,10 @@ use crate::base::Result;
 use crate::base::sort::SharedSort;
 use crate::env::Env;
 use crate::lsm::data::manifest::format::VersionEdit;
+use crate::lsm::parts::knobs;
 use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, TreeState};
 use crate::planted;
 use std::sync::atomic::Ordering;
-
-/// The WAL is not worth the syncs to trim unless it exceeds this size or an eighth of a segment, whichever is smaller.
-const TRIM_BYTES_MIN: u64 = 256 << 10;
-
-/// Fixed cost of a flush, in bytes. It accounts for syncing the table and MANIFEST, and for one more table to compact.
-const FLUSH_COST_BYTES: u64 = 1 << 20;
-/// An early flush must free at least this many times its cost in WAL space.
-const FLUSH_GAIN_MIN: u64 = 16;
 
 /// A non-empty memtable, which pins the WAL from its first entry onward.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -50,7 +43,7 @@ pub(super) fn laggards<'m, E: Env>(
     memtables: impl Iterator<Item = (u32, &'m ActiveMemtable)>,
 ) -> Vec<u32> {
     let end = core.log.end().0;
-    let flush_bytes = core.env.limit("lsm.flush_cost", FLUSH_COST_BYTES);
+    let flush_bytes = knobs::FLUSH_COST_BYTES.get(&core.env);
 
     let mut oldest_first = Vec::new();
     for (keyspace, memtable) in memtables {
@@ -69,8 +62,10 @@ pub(super) fn laggards<'m, E: Env>(
     for (index, laggard) in oldest_first.iter().enumerate() {
         cost_bytes += laggard.cost_bytes;
         let freed_bytes = pinned_by(0) - pinned_by(index + 1);
-        if laggard.pinned_bytes > core.options.wal_bytes_max || freed_bytes >= cost_bytes.saturating_mul(FLUSH_GAIN_MIN)
-        {
+        let is_worthwhile = freed_bytes >= cost_bytes.saturating_mul(knobs::FLUSH_GAIN_MIN.get(&core.env));
+        knobs::FLUSH_COST_BYTES.record(&core.env, is_worthwhile);
+        knobs::FLUSH_GAIN_MIN.record(&core.env, is_worthwhile);
+        if laggard.pinned_bytes > core.options.wal_bytes_max || is_worthwhile {
             count = index + 1;
         }
     }
@@ -91,7 +86,9 @@ impl<E: Env> Core<E> {
         let segments = self.log.segments();
         let bytes: u64 = segments.iter().map(|segment| segment.file_bytes).sum();
         let is_empty = segments.len() == 1 && !self.log.has_content();
-        if is_empty || bytes <= TRIM_BYTES_MIN.min(self.options.wal_segment_bytes / 8) {
+        if is_empty
+            || !(knobs::TRIM_BYTES_MIN.is_exceeded(&self.env, bytes) || bytes > self.options.wal_segment_bytes / 8)
+        {
             return Ok(());
         }
 

@@ -16,11 +16,9 @@ use crate::env::Env;
 use crate::lsm::core::compaction::ManualCompaction;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::parts::corruption::is_corrupt_blob;
+use crate::lsm::parts::knobs;
 use crate::lsm::versions::tree::Tree;
 use std::sync::Arc;
-
-/// Maximum number of keys that one transaction deletes.
-const BATCH_KEYS_MAX: usize = 256;
 
 /// A key whose value cannot be read; see [`Engine::find_corrupt_values`].
 #[derive(Clone, Debug)]
@@ -76,7 +74,8 @@ impl<E: Env> Engine<E> {
     pub fn discard_corrupt_values(&self) -> Result<Vec<CorruptValue>> {
         let mut discarded = Vec::new();
         for tree in self.all_trees()? {
-            for batch in self.corrupt_values_in(&tree)?.chunks(BATCH_KEYS_MAX) {
+            let corrupt = self.corrupt_values_in(&tree)?;
+            for batch in corrupt.chunks(knobs::DISCARDED_KEYS_MAX.cap(self.env(), corrupt.len()).max(1)) {
                 discarded.append(&mut self.delete_still_corrupt(&tree, batch)?);
             }
         }

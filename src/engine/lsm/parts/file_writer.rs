@@ -1,11 +1,10 @@
 //! Write buffering for append-only files: tables and blob files.
 
 use crate::base::{Error, Result};
+use crate::env::CurrentEnv;
 use crate::env::DiskFile;
+use crate::lsm::parts::knobs;
 use std::path::Path;
-
-/// How many bytes to buffer before writing to the file.
-pub(in crate::lsm) const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
 /// Drains `buffer` into `file` at `offset`, and advances `offset`. Starts writeback immediately, so that the final sync
 /// is quick.
@@ -24,6 +23,6 @@ pub(in crate::lsm) fn write_out<F: DiskFile>(
     *offset = end;
     buffer.clear();
     // After a huge value, release the memory instead of keeping it for the rest of the file.
-    buffer.shrink_to(2 * WRITE_BUFFER_BYTES);
+    buffer.shrink_to(2 * knobs::WRITE_BUFFER_BYTES.get(&CurrentEnv));
     Ok(())
 }

@@ -13,6 +13,7 @@
 //! | `corruption`, `open_retry`, `device_watch` | corruption tracking, retries on open, and hung I/O detection |
 //! | `counters`, `striped`, `timings`, `swap_cell` | metrics and a read-mostly cell |
 //! | `write_throttle`, `l0_pacer` | write rate limits |
+//! | `knobs` | thresholds that the simulator lowers |
 
 pub(super) mod budget;
 #[doc(hidden)]
@@ -31,6 +32,7 @@ pub(super) mod events;
 pub(crate) mod file_names;
 pub(super) mod file_writer;
 pub(crate) mod gate;
+pub(crate) mod knobs;
 pub(super) mod l0_pacer;
 pub mod merge;
 #[doc(hidden)]

@@ -26,9 +26,11 @@ pub(crate) use narrow::OwnedRange;
 use super::skip_ranges::SkipRangeReader;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::{Error, Result};
+use crate::env::CurrentEnv;
 use crate::lsm::data::internal_iterator::MergingIterator;
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::merge::Merger;
 use crate::lsm::parts::value::Value;
 use std::cmp::Ordering;
@@ -209,7 +211,7 @@ impl DbIterator {
             let mut versions = 0;
             while entries.valid() && entries.key() == key {
                 versions += 1;
-                match versions == cursor::SKIPS_MAX {
+                match versions == knobs::SKIPS_MAX.get(&CurrentEnv) {
                     true => entries.seek(&key, Tag::new(SeqNum(0), ValueKind::Delete))?,
                     false => entries.next()?,
                 }

@@ -9,22 +9,22 @@ use super::version::{SuperVersion, lookup_in_memory};
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::{self, ReadPoint};
 use crate::lsm::parts::counters::Counters;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::merge::Merger;
 
 /// The sample size, which gives a standard error of about 3% of the table entries at most.
 const SAMPLES: u64 = 256;
-/// Up to this many table entries, counting costs no more than sampling.
-const COUNTED_ENTRIES_MAX: u64 = 4 * SAMPLES;
 
 impl<E: Env> SuperVersion<E> {
     /// Estimates the number of keys visible at the given read point.
     pub(in crate::lsm) fn approximate_len(&self, at: ReadPoint, counters: &Counters) -> Result<u64> {
         let table_entries: u64 = self.version.tables().map(|(_, table)| table.info().entries).sum();
-        if table_entries <= COUNTED_ENTRIES_MAX {
+        if !knobs::COUNTED_ENTRIES_MAX.is_exceeded(&CurrentEnv, table_entries) {
             return self.count_keys(at);
         }
 

@@ -9,7 +9,9 @@
 //!
 //! Source: LevelDB `allowed_seeks`.
 
+use crate::env::CurrentEnv;
 use crate::env::Mono;
+use crate::lsm::parts::knobs;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,13 +19,8 @@ use std::time::Duration;
 /// The cost of one block seek and one filter probe, in compacted bytes.
 const SEEK_BYTES: u64 = 1 << 10;
 const PROBE_BYTES: u64 = 16;
-/// Threads charge probes in batches of this size, so that gets rarely write to the shared counter.
-const PROBES_PER_CHARGE: u64 = 64;
-/// Minimum price, which accounts for a compaction's syncs.
-pub(in crate::lsm) const PRICE_MIN: u64 = 1 << 20;
 /// The divisor applied to a long-lived version's price, and the age at which it applies.
 const LONG_LIVED_DIVISOR: u64 = 32;
-const LONG_LIVED: Duration = Duration::from_secs(60);
 
 /// The read debt accumulated against one version.
 #[derive(Default)]
@@ -67,7 +64,10 @@ impl ReadDebt {
     /// Charges filter probes in batches. `before` is the calling thread's previous probe count.
     #[inline]
     pub(in crate::lsm) fn charge_probes(&self, before: u64, probes: u64) {
-        self.charge((before % PROBES_PER_CHARGE + probes) / PROBES_PER_CHARGE * PROBES_PER_CHARGE * PROBE_BYTES);
+        let batch = knobs::PROBES_PER_CHARGE.get(&CurrentEnv);
+        let charged = (before % batch + probes) / batch * batch;
+        knobs::PROBES_PER_CHARGE.record(&CurrentEnv, charged > 0);
+        self.charge(charged * PROBE_BYTES);
     }
 
     #[inline]
@@ -91,9 +91,10 @@ impl ReadDebt {
         if debt == 0 {
             return Balance::Low;
         }
-        let until_discount = self.first_seen.get_or_init(|| now).after(LONG_LIVED).since(now);
+        let until_discount = self.first_seen.get_or_init(|| now).after(knobs::LONG_LIVED.get(&CurrentEnv)).since(now);
+        knobs::LONG_LIVED.record(&CurrentEnv, until_discount.is_zero());
         let price = if until_discount.is_zero() { self.price / LONG_LIVED_DIVISOR } else { self.price };
-        if debt > price {
+        if knobs::READ_PRICE_MIN.record(&CurrentEnv, debt > price) {
             return Balance::Due;
         }
         self.alarm.store(price, Ordering::Relaxed);
@@ -113,15 +114,18 @@ mod tests {
             debt.take_alarm().then(|| (seeks, debt.balance(Mono(0))))
         };
         let alarms: Vec<_> = (1..200).filter_map(alarm).collect();
-        assert_eq!(alarms, [(1, Balance::CheaperIn(LONG_LIVED)), (101, Balance::Due)]);
+        assert_eq!(alarms, [(1, Balance::CheaperIn(knobs::LONG_LIVED.get(&CurrentEnv))), (101, Balance::Due)]);
     }
 
     #[test]
     fn long_lived_version_is_compacted_after_few_reads() {
         let debt = ReadDebt::new(100 * SEEK_BYTES);
-        let later = Mono(0).after(LONG_LIVED);
+        let later = Mono(0).after(knobs::LONG_LIVED.get(&CurrentEnv));
         debt.charge_seeks(1);
-        assert_eq!((debt.balance(Mono(0)), debt.balance(later)), (Balance::CheaperIn(LONG_LIVED), Balance::Low));
+        assert_eq!(
+            (debt.balance(Mono(0)), debt.balance(later)),
+            (Balance::CheaperIn(knobs::LONG_LIVED.get(&CurrentEnv)), Balance::Low)
+        );
         for before in 0..200 {
             debt.charge_probes(before, 1);
         }

@@ -18,26 +18,20 @@
 //! `a_queue_drains_despite_concurrent_inserts_anywhere` and `expired_ranges_are_skipped_only_at_later_times`.
 //!
 //! There is no fixed limit on ranges per keyspace, because every queue needs one. Their number is instead bounded by
-//! scan work: recording a range takes [`RECORD_AFTER`] steps, and each recorded range lets writes make
-//! [`SPLITS_PER_RANGE`] more splits. A range is dropped if it goes unused for as long as it takes to fill a memtable.
+//! scan work: recording a range takes [`knobs::SKIP_RECORD_AFTER`] steps, and each recorded range lets writes make
+//! [`knobs::SKIP_SPLITS_PER_RANGE`] more splits. A range is dropped if it goes unused for as long as it takes to fill a
+//! memtable.
 
 use crate::base::key::{SeqNum, ValueKind};
+use crate::env::CurrentEnv;
 use crate::env::{Env, RwLock};
 use crate::lsm::data::ranges::ends_after;
 use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::parts::knobs;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-
-/// A cursor looks for a confirmed skip range each time it has passed this many consecutive dead keys.
-const LOOKUP_AFTER: usize = 4;
-/// Minimum number of consecutive dead keys worth recording.
-const RECORD_AFTER: usize = 32;
-/// Number of consecutive skip ranges at which a cursor merges them into one.
-const JOIN_AFTER: usize = 4;
-/// Splits allowed per recorded range. Once they are used up, a write keeps only the part before its key.
-const SPLITS_PER_RANGE: usize = 16;
 
 /// The half-open key range `(low, high)`. An empty `high` means unbounded.
 pub(in crate::lsm) type KeySpan = (Vec<u8>, Vec<u8>);
@@ -149,7 +143,7 @@ impl<E: Env> SkipRanges<E> {
         }
         let all = &mut *self.all.write();
         let span = (key.to_vec(), [key, b"\0"].concat());
-        let may_split = all.splits_left > 0;
+        let may_split = !knobs::SKIP_SPLITS_PER_RANGE.record(&CurrentEnv, all.splits_left == 0);
         all.splits_left -=
             usize::from(all.confirmed.remove(&span, may_split) | all.unconfirmed.remove(&span, may_split));
     }
@@ -219,7 +213,7 @@ impl<E: Env> SkipHints for SkipRanges<E> {
             return;
         }
         self.is_watched.store(true, Ordering::SeqCst);
-        all.splits_left = all.splits_left.saturating_add(SPLITS_PER_RANGE);
+        all.splits_left = all.splits_left.saturating_add(knobs::SKIP_SPLITS_PER_RANGE.get(&CurrentEnv));
         match SeqNum(self.written.load(Ordering::SeqCst)) {
             watched_from if watched_from <= visible_seq => all.confirmed.insert(span, at),
             watched_from => all.unconfirmed.insert(span, watched_from),
@@ -285,7 +279,7 @@ impl TombstoneRun {
             }
         }
         self.count += 1;
-        self.count.is_multiple_of(LOOKUP_AFTER)
+        knobs::SKIP_LOOKUP_AFTER.divides(&CurrentEnv, self.count as u64)
     }
 
     /// Records that the range from `low` to `high` was skipped.
@@ -298,7 +292,8 @@ impl TombstoneRun {
             self.first.clone_from(end);
         }
         // Count the keys before the range too, or a run that grows at its start would never be recorded again.
-        self.ranges_skipped += if self.count >= RECORD_AFTER { JOIN_AFTER } else { 1 };
+        let is_long = knobs::SKIP_RECORD_AFTER.is_reached(&CurrentEnv, self.count);
+        self.ranges_skipped += if is_long { knobs::SKIP_JOIN_AFTER.get(&CurrentEnv) } else { 1 };
         self.count = 0;
     }
 
@@ -309,7 +304,8 @@ impl TombstoneRun {
         let ranges_skipped = std::mem::take(&mut self.ranges_skipped);
         let is_in_run = std::mem::take(&mut self.is_in_run);
 
-        let is_long = count >= RECORD_AFTER || ranges_skipped >= JOIN_AFTER;
+        let is_long = knobs::SKIP_RECORD_AFTER.is_reached(&CurrentEnv, count)
+            || knobs::SKIP_JOIN_AFTER.is_reached(&CurrentEnv, ranges_skipped);
         if is_in_run && is_long { Some(std::mem::take(&mut self.first)) } else { None }
     }
 }
@@ -401,7 +397,7 @@ mod tests {
         for number in 0..10_000 {
             write(&ranges, &format!("007/{number:05}"), 6, ValueKind::Put);
         }
-        assert_eq!(ranges.all.read().confirmed.0.len(), 100 + 100 * SPLITS_PER_RANGE);
+        assert_eq!(ranges.all.read().confirmed.0.len(), 100 + 100 * knobs::SKIP_SPLITS_PER_RANGE.get(&CurrentEnv));
     }
 
     #[test]

@@ -35,9 +35,10 @@ use crate::lsm::data::values::{
 };
 use crate::lsm::parts::counters::Counters;
 use crate::lsm::parts::counters::LevelStatistics;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::lsm::parts::value::Value;
-use crate::lsm::versions::read_debt::{PRICE_MIN, ReadDebt};
+use crate::lsm::versions::read_debt::ReadDebt;
 use crate::planted;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -134,8 +135,7 @@ impl<E: Env> Version<E> {
             }
         }
 
-        let price =
-            l0_compaction_price(&sorted, runs).map_or(0, |price| price.max(env.limit("lsm.read_price", PRICE_MIN)));
+        let price = l0_compaction_price(&sorted, runs).map_or(0, |price| price.max(knobs::READ_PRICE_MIN.get(env)));
         Version { levels, sorted, runs, has_ranges, prefix_filters, values: Arc::default(), debt: ReadDebt::new(price) }
     }
 

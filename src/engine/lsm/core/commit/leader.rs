@@ -15,7 +15,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::log::{Append, FrameKind, Log, Lsn};
-use crate::lsm::core::isolation::recent_commits::{RECENT_BYTES_MAX, RecentCommits};
+use crate::lsm::core::isolation::recent_commits::RecentCommits;
 use crate::lsm::core::isolation::validation::Validation;
 use crate::lsm::core::pipeline::{Ticket, follower_inserts};
 use crate::lsm::core::stall;
@@ -23,18 +23,14 @@ use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::{RECORD_HEADER_BYTES, record_header};
 use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Durability;
 use crate::lsm::parts::write_throttle::WriteThrottle;
 use crate::lsm::versions::tree::{CommitPosition, TreeState};
 use crate::planted;
 use std::sync::atomic::Ordering;
 
-/// Maximum size to which the leader grows a commit group.
-const GROUP_BYTES_MAX: usize = 1 << 20;
-/// Number of groups that use the pipeline after contention is seen. A single writer is faster without it.
-const CONTENDED_GROUPS: u32 = 64;
-/// The WAL thread is woken after this many bytes, or this many times per segment if segments are small.
-const LOG_WAKE_BYTES: u64 = 1 << 20;
+/// The WAL thread is woken at least this many times per segment.
 const LOG_WAKES_PER_SEGMENT: u64 = 16;
 
 /// State that only the leader accesses.
@@ -47,7 +43,7 @@ pub(in crate::lsm) struct Leader<E: Env> {
     log_woken_at: Lsn,
     /// Whether the last ingest's outcome is recorded in the MANIFEST.
     is_settled: bool,
-    /// Counts down from [`CONTENDED_GROUPS`] after contention was last seen.
+    /// Counts down from [`knobs::CONTENDED_GROUPS`] after contention was last seen.
     contended_groups: u32,
 }
 
@@ -74,7 +70,7 @@ impl<E: Env> Leader<E> {
         Leader {
             memtables: LeaderMemtables::new(trees),
             last_seq,
-            recent: RecentCommits::new(last_seq, env.limit("lsm.recent", RECENT_BYTES_MAX)),
+            recent: RecentCommits::new(last_seq, knobs::RECENT_BYTES_MAX.get(env)),
             throttle: WriteThrottle::default(),
             log_woken_at: log.end(),
             is_settled,
@@ -146,8 +142,9 @@ impl<E: Env> Leader<E> {
         is_contended: bool,
     ) -> (CommitGroup<E>, Result<LoggedGroup<E>>) {
         if is_contended || !core.pipeline.is_empty() {
-            self.contended_groups = CONTENDED_GROUPS;
+            self.contended_groups = knobs::CONTENDED_GROUPS.get(&core.env);
         } else {
+            knobs::CONTENDED_GROUPS.record(&core.env, self.contended_groups == 1);
             self.contended_groups = self.contended_groups.saturating_sub(1);
         }
 
@@ -243,7 +240,7 @@ impl<E: Env> Leader<E> {
         let mut queue = core.queue.lock();
         while let Some(batch) = queue.first_small_batch() {
             bytes = bytes.saturating_add(batch.bytes());
-            if bytes > GROUP_BYTES_MAX || self.memtables.check(batch).is_err() {
+            if knobs::GROUP_BYTES_MAX.is_exceeded(&core.env, bytes) || self.memtables.check(batch).is_err() {
                 break;
             }
 
@@ -359,8 +356,9 @@ impl<E: Env> Leader<E> {
 
     /// Wakes the WAL thread if the log, which now ends at `end`, has grown enough since the last wakeup.
     fn wake_log_thread(&mut self, core: &Core<E>, end: Lsn) {
-        let step_bytes = LOG_WAKE_BYTES.min(core.options.wal_segment_bytes / LOG_WAKES_PER_SEGMENT);
-        if end.0 - self.log_woken_at.0 >= step_bytes {
+        let step_bytes =
+            knobs::LOG_WAKE_BYTES.get(&core.env).min(core.options.wal_segment_bytes / LOG_WAKES_PER_SEGMENT);
+        if knobs::LOG_WAKE_BYTES.record(&core.env, end.0 - self.log_woken_at.0 >= step_bytes) {
             self.log_woken_at = end;
             core.log_thread.note_growth(core);
         }

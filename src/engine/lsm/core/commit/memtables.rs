@@ -21,6 +21,7 @@ use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::memtable::{AnyMemtable, DeleteRun, PREFETCHED_TOGETHER_MAX, SortedBatch};
 use crate::lsm::parts::budget::Budget;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::KeyspaceOptions;
 use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, Tree, TreeState, provisional_options};
 use crate::planted;
@@ -33,8 +34,7 @@ const PREFETCHED_MAX: usize = 64;
 const PREFETCHED_TOGETHER_MIN: u64 = 4;
 /// Approximate memtable overhead per operation.
 const OPERATION_BYTES: u64 = 48;
-/// Bytes written between memory and disk checks. A small budget shortens the interval.
-const CHECK_BYTES: u64 = 1 << 20;
+/// Minimum number of memory checks while as many bytes are written as the budget holds.
 const CHECKS_PER_BUDGET: u64 = 128;
 
 /// The active memtables of all keyspaces.
@@ -342,9 +342,10 @@ impl<E: Env> LeaderMemtables<E> {
     /// Periodically checks for memtables that are too large for the memory budget or the free disk space.
     #[inline]
     pub(super) fn check_memory_and_disk(&mut self, core: &Core<E>, last_seq: SeqNum) {
-        let check_bytes = core.budget().map_or(CHECK_BYTES, |budget| CHECK_BYTES.min(budget.bytes / CHECKS_PER_BUDGET));
+        let check_bytes = knobs::CHECK_BYTES.get(&core.env);
+        let check_bytes = core.budget().map_or(check_bytes, |budget| check_bytes.min(budget.bytes / CHECKS_PER_BUDGET));
         let check_bytes = core.gauge.limit().map_or(check_bytes, |limit| check_bytes.min(limit.check_bytes()));
-        if self.unchecked_bytes >= check_bytes {
+        if knobs::CHECK_BYTES.record(&core.env, self.unchecked_bytes >= check_bytes) {
             self.unchecked_bytes = 0;
             self.check_sizes(core, last_seq);
         }

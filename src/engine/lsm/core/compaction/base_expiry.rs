@@ -5,15 +5,14 @@
 
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::{Expiry, Operand, format};
+use crate::lsm::parts::knobs;
 use crate::lsm::versions::version::Version;
 use std::sync::Arc;
-
-/// Minimum number of operands that justifies a lookup. Shorter runs are cheaper to leave unmerged.
-const RUN_MIN: usize = 8;
 
 /// Looks up base value expiry times in a version's tables.
 pub(in crate::lsm) struct BaseExpiryLookup<'a, E: Env> {
@@ -31,7 +30,10 @@ impl<'a, E: Env> BaseExpiryLookup<'a, E> {
     /// Returns when the base value under `run` may expire. `run` holds the operands for `key`, newest first.
     pub(in crate::lsm) fn expiry(&self, key: &[u8], run: &[Operand]) -> Expiry {
         match run {
-            [.., oldest] if run.len() >= RUN_MIN && oldest.expires_with_base(self.latest_expiry) => {
+            [.., oldest]
+                if oldest.expires_with_base(self.latest_expiry)
+                    && knobs::EXPIRY_LOOKUP_OPERANDS_MIN.is_reached(&CurrentEnv, run.len()) =>
+            {
                 // On error, leave the operands unmerged, which is always safe.
                 self.find(key, oldest.seq).unwrap_or(Expiry::until(self.latest_expiry))
             }

@@ -18,6 +18,7 @@ use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::core::background::{IDLE, RetryBackoff};
 use crate::lsm::core::state::{Core, State};
 use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::parts::knobs;
 use crate::lsm::versions::read_debt::Balance;
 use crate::lsm::versions::tree::{Tree, TreeState};
 use crate::lsm::versions::version::Version;
@@ -25,14 +26,11 @@ use crate::planted;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After this much idle time, level 0 is compacted to speed up reads.
-const LONG_IDLE: Duration = Duration::from_secs(60);
 /// Maximum sleep while waiting for values to expire. The TTL clock advances during a system suspend, but sleep timers
 /// do not.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(3600);
-/// How often, and how many times, to check whether readers have released the inputs of earlier compactions.
+/// How often to check whether readers have released the inputs of earlier compactions.
 const PINNED_POLL: Duration = Duration::from_millis(1);
-const PINNED_POLLS_MAX: u32 = 1000;
 /// How often to check while another job holds them.
 const JOB_POLL: Duration = Duration::from_millis(20);
 
@@ -100,7 +98,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         let mut polls = 0;
         let mut state = core.state.lock();
         while !core.stopping() {
-            if polls < PINNED_POLLS_MAX && self.has_pinned_inputs(&state) {
+            if !knobs::PINNED_POLLS_MAX.is_reached(&core.env, polls) && self.has_pinned_inputs(&state) {
                 if self.has_other_jobs(&state) {
                     core.work.wait_for(&mut state, JOB_POLL);
                 } else {
@@ -130,7 +128,8 @@ impl<'a, E: Env> Compactor<'a, E> {
     fn has_pinned_inputs(&self, state: &State<E>) -> bool {
         let Some(limit) = self.core.gauge.limit() else { return false };
         let held_bytes = if self.core.snapshots.len() == 0 { state.obsolete_bytes() } else { 0 };
-        held_bytes + self.core.footprint.deleting_bytes() > limit.obsolete_bytes()
+        let bytes_max = knobs::PINNED_BYTES_MAX.lower(&self.core.env, limit.obsolete_bytes());
+        knobs::PINNED_BYTES_MAX.record(&self.core.env, held_bytes + self.core.footprint.deleting_bytes() > bytes_max)
     }
 
     /// Returns whether the engine itself may be holding or deleting obsolete files. Unlike an iterator, such a job is
@@ -203,7 +202,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         }
 
         if self.is_idle {
-            let is_long_idle = self.idle_time >= LONG_IDLE;
+            let is_long_idle = knobs::LONG_IDLE.is_reached(&self.core.env, self.idle_time);
             let due = fit(pick_idle(is_long_idle), busy);
             if due.is_some() {
                 core.env.reached("lsm.compaction_idle");
@@ -214,11 +213,12 @@ impl<'a, E: Env> Compactor<'a, E> {
                 return due;
             }
             if !is_long_idle && pick_idle(true).is_some() {
-                self.timeout = Some(self.capped_timeout(LONG_IDLE));
+                self.timeout = Some(self.capped_timeout(knobs::LONG_IDLE.get(&self.core.env)));
             }
             if has_snapshots {
                 // Dropping a snapshot takes no lock and wakes nobody, so poll for it with a backoff.
-                self.timeout = Some(self.capped_timeout((self.idle_time / 8).clamp(IDLE, LONG_IDLE)));
+                let backoff = (self.idle_time / 8).clamp(IDLE, knobs::LONG_IDLE.get(&self.core.env));
+                self.timeout = Some(self.capped_timeout(backoff));
             }
         }
 

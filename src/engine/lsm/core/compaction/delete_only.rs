@@ -12,17 +12,17 @@
 use super::RunningCompactions;
 use super::picker::{PickerInput, in_place};
 use super::plan::{Compaction, Work};
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::knobs;
 use crate::lsm::versions::version::{Version, overlapping};
 use crate::planted;
 use std::sync::Arc;
 
-/// Maximum number of covered ranges to check per table. If there are more, each one is small.
-const COVERED_RANGES_MAX: usize = 64;
 /// A table is rewritten once this percentage of it is range-deleted.
 const REWRITE_PERCENT: u64 = 50;
 /// Tables with this percentage deleted are rewritten first, because on a full disk they make room for the others.
@@ -123,8 +123,11 @@ fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldes
     let info = table.info();
     let sets = overlapping(above, info.low(), info.high()).iter().filter_map(|upper| upper.ranges());
     let covered: u64 = sets
-        .flat_map(|set| set.covered_between(info.low(), info.high(), info.seq_max, oldest.seq).take(COVERED_RANGES_MAX))
-        .map(|(begin, end)| table.bytes_between(begin, end))
+        .flat_map(|set| {
+            let ranges = set.covered_between(info.low(), info.high(), info.seq_max, oldest.seq).enumerate();
+            ranges.take_while(|(at, _)| !knobs::COVERED_RANGES_MAX.is_reached(&CurrentEnv, *at))
+        })
+        .map(|(_, (begin, end))| table.bytes_between(begin, end))
         .sum();
     covered * 100 / info.file_bytes
 }

@@ -18,13 +18,14 @@ use super::RunningCompactions;
 use super::picker::{self, PickerInput};
 use super::plan::Compaction;
 use crate::base::sort::SharedSort;
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::GcThreshold;
-use crate::lsm::parts::disk_limit::GARBAGE_BYTES_MIN;
 use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::{CompactionStyle, Options};
 use crate::lsm::versions::version::Version;
 use crate::planted;
@@ -45,7 +46,7 @@ pub(in crate::lsm) fn bytes<E: Env>(version: &Version<E>, oldest: ReadPoint) -> 
 /// Returns true if `version` has too little garbage to trigger a compaction, ignoring TTL expiry.
 pub(super) fn is_negligible<E: Env>(version: &Version<E>) -> bool {
     let hidden = version.tables().map(|(_, table)| table.hidden_bytes());
-    hidden.fold(version.values().sizes().2, u64::saturating_add) <= GARBAGE_BYTES_MIN
+    !knobs::GARBAGE_BYTES_MIN.is_exceeded(&CurrentEnv, hidden.fold(version.values().sizes().2, u64::saturating_add))
 }
 
 /// Returns the bytes freed by compacting `table` down to the last level.
@@ -62,7 +63,7 @@ pub(super) fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
 /// Returns the garbage limit for a keyspace of `stored_bytes`.
 pub(in crate::lsm) fn bytes_max(stored_bytes: u64, options: &Options, room: DiskSpace) -> u64 {
     let default_limit = (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * options.memtable_bytes as u64);
-    default_limit.min(room.garbage_bytes_max(stored_bytes)).max(GARBAGE_BYTES_MIN)
+    default_limit.min(room.garbage_bytes_max(stored_bytes)).max(knobs::GARBAGE_BYTES_MIN.get(&CurrentEnv))
 }
 
 /// Picks the most profitable compaction if the keyspace is over its garbage limit.

@@ -35,6 +35,7 @@ use crate::lsm::parts::compaction_filter::Filtering;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::parts::events::Event;
 use crate::lsm::parts::file_names::table_path;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::{CompactionStyle, Options};
 use crate::lsm::parts::timings::Timed;
 use crate::lsm::versions::version::LevelIterator;
@@ -42,8 +43,6 @@ use crate::planted;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// How many entries to process between checks for shutdown.
-const ENTRIES_BETWEEN_CHECKS: u64 = 256;
 /// Limit on the blob bytes that a compaction relocates, as a multiple of its input size or the table size.
 pub(super) const MOVED_TABLES_MAX: u64 = 4;
 
@@ -297,6 +296,7 @@ fn output_table_bytes<E: Env>(core: &Core<E>, compaction: &Compaction<E>, option
         // The garbage is an estimate, so err towards a larger output.
         let hidden_bytes = compaction.inputs().map(|(_, table)| table.hidden_bytes()).fold(0, u64::saturating_add);
         output_bytes = output_bytes.saturating_sub(hidden_bytes / 8 * 7);
+        knobs::SLICE_BYTES.record(&core.env, output_bytes > slice_bytes);
         let replaces_table = compaction.inputs().any(|(level, _)| level == compaction.output_level);
         bytes_max = if replaces_table { slice_bytes } else { slice_bytes.min(bytes_max) };
     }
@@ -414,7 +414,7 @@ impl<'a, E: Env> Outputs<'a, E> {
 
         while iter.valid() {
             entries_read += 1;
-            if entries_read.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
+            if knobs::ENTRIES_BETWEEN_CHECKS.divides(&core.env, entries_read) {
                 core.check_running()?;
                 core.env.yield_point();
                 core.env.share_cpu();
@@ -574,12 +574,12 @@ impl<'a, E: Env> Outputs<'a, E> {
         if self.options.compaction_style == CompactionStyle::Tiered {
             return false;
         }
-        // Only check every 64 entries, because searching the next level each time would cost more than it saves.
-        if !builder.entries().is_multiple_of(64) {
+        if !knobs::ENTRIES_BETWEEN_OVERLAP_CHECKS.divides(&self.core.env, builder.entries()) {
             return false;
         }
         let max = Compaction::<E>::grandparent_bytes_max(&self.options);
-        self.compaction.grandparent_bytes(&self.first_key, Edge::Through(key)) > max
+        let overlap_bytes = self.compaction.grandparent_bytes(&self.first_key, Edge::Through(key));
+        knobs::GRANDPARENT_OVERLAP_MAX.record(&self.core.env, overlap_bytes > max)
     }
 
     /// Finishes the current table, adding the range tombstones up to `next`, where the following table starts.

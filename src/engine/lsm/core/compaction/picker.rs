@@ -41,12 +41,14 @@ use super::plan::{Compaction, Inputs, Work};
 use super::shadowed_bytes::deleted_by_table;
 use super::{delete_only, garbage, small_tables, tiered};
 use crate::base::sort::SharedSort;
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::{Table, TableOptions};
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::{CompactionStyle, Options};
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::Version;
@@ -60,8 +62,6 @@ const IDLE_PERCENT: u64 = 10;
 const DELETED_COST_MAX: u64 = 3;
 /// An idle engine only compacts L0 if the data it overlaps in the output level is at most this many times larger.
 const IDLE_COST_MAX: u64 = 10;
-/// This many overlapping L0 tables count as a bulk load if they outweigh the data below them.
-const LOADED_TABLES_MIN: usize = 4;
 
 /// Returns the total number of bytes by which levels exceed their targets.
 pub(in crate::lsm) fn debt_bytes<E: Env>(version: &Version<E>, options: &Options) -> u64 {
@@ -183,7 +183,7 @@ pub(in crate::lsm) fn pick_idle<E: Env>(
         let inputs_in = |level| compaction.inputs().filter(move |(at, _)| *at == level).map(|(_, table)| table);
         let below: u64 = inputs_in(compaction.output_level).map(|table| table.info().file_bytes).sum();
         let gain: u64 = inputs_in(0).map(|table| table.info().file_bytes + table.hidden_bytes()).sum();
-        let ends_load = below <= gain && inputs_in(0).count() >= LOADED_TABLES_MIN;
+        let ends_load = below <= gain && knobs::LOADED_TABLES_MIN.is_reached(&CurrentEnv, inputs_in(0).count());
         let is_due = is_long_idle || ends_load || inputs_in(0).any(|table| frees_space(table));
         is_due && below <= gain.saturating_mul(IDLE_COST_MAX)
     };

@@ -5,18 +5,17 @@
 
 use super::level_sizes::bytes;
 use super::running::span;
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::data::ranges::{Edge, RangeTombstones};
 use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Options;
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::{SuperVersion, Version};
 use std::sync::Arc;
-
-/// An output table may overlap this many times the target table size in the next level.
-const GRANDPARENT_OVERLAP_MAX: u64 = 10;
 
 /// What a compaction does with its inputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +138,6 @@ impl<E: Env> Compaction<E> {
 
     /// Returns the limit on [`grandparent_bytes`](Self::grandparent_bytes) for one output table.
     pub(in crate::lsm) fn grandparent_bytes_max(options: &Options) -> u64 {
-        options.table_bytes.saturating_mul(GRANDPARENT_OVERLAP_MAX)
+        options.table_bytes.saturating_mul(knobs::GRANDPARENT_OVERLAP_MAX.get(&CurrentEnv))
     }
 }

@@ -9,11 +9,10 @@
 
 use crate::env::{Env, Mono, Mutex};
 use crate::lsm::core::state::Core;
+use crate::lsm::parts::knobs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How many bytes a job writes between calls to the limiter.
-const CHUNK_BYTES: u64 = 64 << 10;
 /// Longest sleep before checking whether the limit was lifted.
 const SLEEP_MAX: Duration = Duration::from_millis(10);
 
@@ -115,7 +114,7 @@ impl LimitedWrites {
     pub(in crate::lsm) fn charge<E: Env>(&mut self, core: &Core<E>, bytes: usize, written: impl FnOnce() -> u64) {
         self.unchecked_bytes += bytes as u64;
         // Report even without a limit, so that one that is set later is not charged for earlier output.
-        if self.unchecked_bytes >= CHUNK_BYTES {
+        if knobs::RATE_LIMIT_CHUNK_BYTES.is_reached(&core.env, self.unchecked_bytes) {
             self.unchecked_bytes = 0;
             core.env.share_cpu();
             let written = written();

@@ -16,7 +16,7 @@
 //! - Without an operator, or if it cannot merge the operands, the run is written unchanged.
 //! - A separated value is only loaded as a merge base or for the filter. If the filter keeps it, it stays in its blob
 //!   file. A corrupt one is kept unfiltered, and its operands are written unchanged.
-//! - Runs over [`RUN_BYTES_MAX`] are ended early. This only leaves more operands.
+//! - Runs over [`knobs::MERGE_RUN_BYTES_MAX`] are ended early. This only leaves more operands.
 
 use super::{RetainDecision, Retention};
 use crate::base::Result;
@@ -29,14 +29,12 @@ use crate::lsm::data::ttl::{self, Expiry, Operand, ReadPoint, forget_expired, me
 use crate::lsm::data::values::ValueFiles;
 use crate::lsm::parts::compaction_filter::Filtering;
 use crate::lsm::parts::compaction_filter::Verdict;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::merge::Merger;
 use crate::lsm::parts::value::Value;
 use crate::planted;
 use std::cell::Cell;
 use std::sync::Arc;
-
-/// Approximate limit on the operand bytes buffered in memory.
-const RUN_BYTES_MAX: u64 = 64 << 20;
 
 /// One entry: key, tag and stored value.
 pub(in crate::lsm) type Read<'a> = (&'a [u8], Tag, &'a [u8]);
@@ -153,7 +151,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let same_key = key == self.run.key;
         let same_stripe = stripe == self.run.stripe;
         planted!(self.env, "merge_across_snapshot" => let same_stripe = true);
-        let is_long = self.run.bytes as u64 > self.env.limit("lsm.merge_run", RUN_BYTES_MAX);
+        let is_long = knobs::MERGE_RUN_BYTES_MAX.is_exceeded(self.env, self.run.bytes);
         if !(same_key && same_stripe) || is_long {
             planted!(self.env, "merge_run_cut_taken_for_whole" => let same_key = same_key && !is_long);
             self.end_run(same_key, out)?;

@@ -12,8 +12,8 @@
 //!
 //! The estimate uses two-stage sampling, separately for deletes and puts:
 //!
-//! 1. Many keys are looked up in the filters and indexes that are in memory. A block over [`LARGE_BYTES`] counts as one
-//!    value. In a small table a key counts as an average entry.
+//! 1. Many keys are looked up in the filters and indexes that are in memory. A block over [`LARGE_BYTES`]
+//!    counts as one value. In a small table a key counts as an average entry.
 //! 2. Of the remaining keys that may have an older version, a few are read from disk, about 150 in 100,000. An average
 //!    would be far off for a table that mixes small counters and large documents.
 //!
@@ -26,6 +26,7 @@ use super::plan::Compaction;
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::memtable::AnyMemtable;
@@ -33,6 +34,7 @@ use crate::lsm::data::ranges::format::Fragment;
 use crate::lsm::data::ranges::{Cover, Edge, Fragments, RangeTombstones};
 use crate::lsm::data::table::{Table, TableBuilder};
 use crate::lsm::data::values::reference_of;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::CompactionStyle;
 use crate::lsm::versions::version::{Version, overlapping};
 use std::mem::take;
@@ -40,16 +42,8 @@ use std::sync::Arc;
 
 /// A block of at least this size is assumed to hold one large value.
 const LARGE_BYTES: u64 = 64 << 10;
-/// For tables below this size, the average entry size is used instead of a read.
-const SMALL_TABLE_BYTES: u64 = 1 << 20;
-/// Every key is sampled up to this count. After that, the stride is the number of keys seen divided by this count.
-const LOOKUP_SAMPLES: u64 = 1024;
+/// Like [`knobs::LOOKUP_SAMPLES`], for the keys whose entries are read.
 const READ_SAMPLES: u64 = 16;
-/// Maximum number of range tombstones to measure per table.
-const RANGES_MAX: usize = 4096;
-/// A range is short if it spans at most this many table bytes. Only a limited number of its entries are read.
-const SHORT_RANGE_BYTES: u64 = 16 << 10;
-const SHORT_RANGE_ENTRIES: usize = 1024;
 
 /// Samples keys at a rate that decreases as more are seen.
 #[derive(Default)]
@@ -200,7 +194,8 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         if self.older.is_empty() || kind.is_merge() {
             return;
         }
-        let Some(keys) = self.samples(kind).lookups.offer(1, LOOKUP_SAMPLES) else { return };
+        let Some(keys) = self.samples(kind).lookups.offer(1, knobs::LOOKUP_SAMPLES.get(&CurrentEnv)) else { return };
+        knobs::LOOKUP_SAMPLES.record(&CurrentEnv, keys > 1);
 
         let hash = hash64(key, 0);
         let read_samples = self.read_samples();
@@ -236,7 +231,8 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
                 return Some(place.block.bytes);
             }
             let info = table.info();
-            let is_small = !self.is_precise && info.bytes_with_values() < SMALL_TABLE_BYTES;
+            let is_small =
+                !self.is_precise && !knobs::UNREAD_TABLE_BYTES.is_reached(&CurrentEnv, info.bytes_with_values());
             // Avoid reading cold tables, which are on a slow device.
             return (is_small || info.is_cold).then(|| average_bytes(table));
         }
@@ -270,7 +266,8 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     }
 
     fn measure_ranges(&mut self, ranges: &[Fragment], may_read: bool) {
-        let stride = ranges.len() / RANGES_MAX + 1;
+        let stride = ranges.len() / knobs::MEASURED_RANGES_MAX.get(&CurrentEnv) + 1;
+        knobs::MEASURED_RANGES_MAX.record(&CurrentEnv, stride > 1);
         for Fragment { begin, end, .. } in ranges.iter().step_by(stride) {
             self.measure_range(begin, end, stride as u64, may_read);
         }
@@ -282,7 +279,8 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
         for table in self.older.iter().flat_map(|tables| overlapping(tables, begin, Edge::of_end(end))) {
             let info = table.info();
             let in_table = table.bytes_across(begin, end);
-            if may_read && in_table <= SHORT_RANGE_BYTES && !info.values.is_empty() && !info.is_cold {
+            let has_values = !info.values.is_empty() && !info.is_cold;
+            if may_read && has_values && !knobs::SHORT_RANGE_BYTES.is_exceeded(&CurrentEnv, in_table) {
                 self.bytes += weight * in_table;
                 with_separated.push(table);
             } else {
@@ -333,8 +331,9 @@ fn separated_bytes<E: Env>(table: &Arc<Table<E>>, begin: &[u8], end: &[u8]) -> R
     let mut iter = table.iter(false);
     iter.seek(begin, Tag::seek(SeqNum::MAX))?;
 
-    for _ in 0..SHORT_RANGE_ENTRIES {
-        if !iter.valid() || (!end.is_empty() && iter.key() >= end) {
+    for entries in 0.. {
+        let is_past_end = !iter.valid() || (!end.is_empty() && iter.key() >= end);
+        if is_past_end || knobs::SHORT_RANGE_ENTRIES.is_reached(&CurrentEnv, entries) {
             break;
         }
         if iter.tag().kind().is_ref() {

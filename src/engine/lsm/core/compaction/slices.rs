@@ -26,24 +26,20 @@ use super::picker::{self, PickerInput};
 use super::plan::{Compaction, Inputs, Work};
 use super::shadowed_bytes::deleted_by_table;
 use super::{RunningCompactions, garbage};
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::GcThreshold;
 use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::{CompactionStyle, Options};
 use crate::lsm::versions::version::Version;
 use std::sync::Arc;
 
 /// The largest sliced limit, in tables or memtables. Beyond it, flushes would write too many tiny tables.
 const TABLES_MAX: u64 = 256;
-/// A lower bound for the table size, which the simulator reduces.
-const TABLE_BYTES_MIN: u64 = 2 << 10;
-/// A slice is *ripe* once rewriting it reads at most this many bytes per byte freed.
-const RIPE_COST_MAX: u64 = 6;
-/// The number of tables in a merge within level 0.
-const MERGE_WIDTH: usize = 5;
 
 /// Returns the maximum size of a slice's table in the last level, or `None` if the keyspace is not sliced.
 pub(in crate::lsm) fn table_bytes<E: Env>(env: &E, options: &Options, room: DiskSpace) -> Option<u64> {
@@ -53,7 +49,7 @@ pub(in crate::lsm) fn table_bytes<E: Env>(env: &E, options: &Options, room: Disk
     let is_sliced = options.compaction_style == CompactionStyle::Leveled
         && options.cold.is_none()
         && limit_bytes / bytes.min(options.memtable_bytes as u64) <= TABLES_MAX;
-    is_sliced.then(|| env.limit("lsm.slice_bytes", bytes).max(TABLE_BYTES_MIN))
+    is_sliced.then(|| knobs::SLICE_BYTES.lower(env, bytes).max(knobs::SLICE_BYTES.spec.min))
 }
 
 /// Returns the tables at whose first keys one slice ends and the next begins.
@@ -95,7 +91,8 @@ impl<E: Env> Slice<'_, E> {
     }
 
     fn is_ripe(&self) -> bool {
-        self.garbage_bytes >= self.bytes.div_ceil(RIPE_COST_MAX)
+        let cost_max = knobs::SLICE_RIPE_COST_MAX.get(&CurrentEnv);
+        knobs::SLICE_RIPE_COST_MAX.record(&CurrentEnv, self.garbage_bytes >= self.bytes.div_ceil(cost_max))
     }
 
     fn live_bytes(&self) -> u64 {
@@ -190,9 +187,10 @@ impl<'a, E: Env> SlicePicker<'a, E> {
 
     /// Picks an optional compaction for an idle engine, which accepts twice the usual cost if `is_long_idle` is set.
     pub(super) fn pick_idle(&self, is_long_idle: bool) -> Option<Compaction<E>> {
+        let cost_max = 2 * knobs::SLICE_RIPE_COST_MAX.get(self.keyspace.env);
         let is_worthwhile = |slice: &Slice<'_, E>| {
             let changed_bytes = slice.upper_bytes.max(slice.garbage_bytes);
-            slice.is_ripe() || (is_long_idle && changed_bytes > slice.bytes / (2 * RIPE_COST_MAX))
+            slice.is_ripe() || (is_long_idle && changed_bytes > slice.bytes / cost_max)
         };
         self.rewrite_best(CompactionReason::Idle, &is_worthwhile)
             .or_else(|| picker::pick_for_blob_garbage(self.keyspace, self.busy, GcThreshold::Idle))
@@ -247,7 +245,9 @@ impl<'a, E: Env> SlicePicker<'a, E> {
         let deep = self.unblocked().filter(|(_, slice)| slice.depth >= depth_min);
         let (at, slice) = deep.max_by_key(|(_, slice)| slice.depth)?;
 
-        let is_worth_rewriting = slice.is_ripe() || slice.upper_bytes > slice.bytes / 3;
+        let env = self.keyspace.env;
+        let is_cheap = slice.upper_bytes > slice.bytes / knobs::SLICE_DEEP_COST_MAX.get(env);
+        let is_worth_rewriting = slice.is_ripe() || knobs::SLICE_DEEP_COST_MAX.record(env, is_cheap);
         let merge = if is_worth_rewriting { None } else { self.merge_within_l0(&slice.tables[..slice.depth]) };
         merge.or_else(|| self.rewrite(at, CompactionReason::Full))
     }
@@ -259,9 +259,11 @@ impl<'a, E: Env> SlicePicker<'a, E> {
             let Some((_, older)) = tables.get(at) else { return true };
             tables[..at].iter().all(|(_, newer)| newer.info().seq_min > older.info().seq_max)
         };
-        let groups = tables.windows(MERGE_WIDTH).enumerate();
+        let width = knobs::SLICE_MERGE_WIDTH.get(&CurrentEnv);
+        knobs::SLICE_MERGE_WIDTH.record(&CurrentEnv, tables.len() >= width);
+        let groups = tables.windows(width).enumerate();
         let (_, group) = groups
-            .filter(|(at, _)| separates_ages(*at) && separates_ages(at + MERGE_WIDTH))
+            .filter(|(at, _)| separates_ages(*at) && separates_ages(at + width))
             .min_by_key(|(_, group)| group.iter().map(|(_, table)| table.info().file_bytes).sum::<u64>())?;
 
         let group: Vec<_> = group.iter().map(|(_, table)| Arc::clone(table)).collect();

@@ -25,6 +25,7 @@ use crate::env::Env;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::parts::events::CompactionReason;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::CompactionStyle;
 use crate::lsm::versions::version::overlapping;
 use crate::planted;
@@ -54,7 +55,8 @@ pub(in crate::lsm) fn fit<E: Env>(
     if room.limit.is_some() && !has_room_for_blobs(&compaction, busy, room_bytes) {
         return None;
     }
-    if needed.saturating_add(busy.input_bytes().unwrap_or(0)) <= room_bytes {
+    let total_bytes = needed.saturating_add(busy.input_bytes().unwrap_or(0));
+    if !knobs::COMPACTION_BYTES_MAX.record(env, total_bytes > room_bytes) {
         return Some(compaction);
     }
 

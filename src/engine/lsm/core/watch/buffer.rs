@@ -1,15 +1,12 @@
 //! [`ChangeBuffer`]: a queue of captured operations that needs no allocation for small ones.
 
 use crate::base::key::{SeqNum, ValueKind};
+use crate::env::CurrentEnv;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ttl;
+use crate::lsm::parts::knobs;
 use bytes::Bytes;
 use std::collections::VecDeque;
-
-/// Values of at least this size are copied once, and shared between all buffers.
-const SHARED_BYTES_MIN: usize = 1024;
-/// An idle buffer that has grown beyond this size is freed.
-const IDLE_BYTES_MAX: usize = 64 << 10;
 
 /// A put, delete, range delete or merge, without the timestamp prefix of its value.
 pub(crate) struct CapturedOperation<'a> {
@@ -80,7 +77,7 @@ impl ChangeBuffer {
 
         self.headers.push(Header { commit, expiry, key_len: key.len(), value_len: value.len(), kind });
         self.inline.extend_from_slice(key);
-        if value.len() < SHARED_BYTES_MIN {
+        if !knobs::WATCH_SHARED_BYTES_MIN.is_reached(&CurrentEnv, value.len()) {
             self.inline.extend_from_slice(value);
         } else {
             self.shared.push_back(shared.get_or_insert_with(|| Bytes::copy_from_slice(value)).clone());
@@ -112,7 +109,7 @@ impl ChangeBuffer {
         self.headers_read += 1;
         self.inline_read += key_len;
 
-        let value = if value_len < SHARED_BYTES_MIN {
+        let value = if value_len < knobs::WATCH_SHARED_BYTES_MIN.get(&CurrentEnv) {
             self.inline_read += value_len;
             &rest[..value_len]
         } else {
@@ -134,7 +131,7 @@ impl ChangeBuffer {
     /// Frees the memory that a burst has left in an empty buffer.
     pub(super) fn shrink(&mut self) {
         let bytes = self.inline.capacity() + self.headers.capacity() * size_of::<Header>();
-        if self.headers.is_empty() && bytes > IDLE_BYTES_MAX {
+        if self.headers.is_empty() && knobs::WATCH_IDLE_BYTES_MAX.is_exceeded(&CurrentEnv, bytes) {
             *self = ChangeBuffer::default();
         }
     }

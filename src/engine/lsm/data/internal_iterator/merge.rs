@@ -21,8 +21,10 @@
 use super::InternalIterator;
 use crate::base::key::{Tag, same};
 use crate::base::{Error, Result};
+use crate::env::CurrentEnv;
 use crate::lsm::data::table::format::{common_len, head_behind};
 use crate::lsm::data::values::{Readahead, ValueLoader};
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 use std::cell::Cell;
 use std::cmp::Ordering;
@@ -33,8 +35,6 @@ use std::sync::atomic::{self, AtomicUsize};
 const HEAD_BYTES: usize = 8;
 /// Number of shared bytes to leave out of the prefix, because later keys may have less in common.
 const SLACK_BYTES: usize = 4;
-/// Number of ties between heads after which the prefix is recomputed.
-const TIES_MAX: u32 = 64;
 
 /// Merges cursors into one, in internal key order.
 pub struct MergingIterator {
@@ -266,7 +266,9 @@ impl MergingIterator {
                 self.heap.swap_remove(0);
             }
             Some((_, tag)) if is_alone => self.heap[0].tag = tag,
-            Some(entry) if self.has_prefix(entry.0) && self.ties.get() < TIES_MAX => {
+            Some(entry)
+                if self.has_prefix(entry.0) && !knobs::MERGE_TIES_MAX.is_reached(&CurrentEnv, self.ties.get()) =>
+            {
                 self.heap[0] = HeapEntry::new(current, entry, self.prefix.len());
             }
             Some((_, tag)) => {

@@ -16,17 +16,16 @@ pub mod format;
 use self::format::{VersionEdit, decode_current, decode_file, encode_current, encode_file, key_header, put_record};
 use crate::base::key::SeqNum;
 use crate::base::{Error, ErrorKind, Result};
+use crate::env::CurrentEnv;
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, settle_full, write_beside, write_zeros};
 use crate::log::Lsn;
 use crate::lsm::parts::cold;
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::parts::file_names::{CURRENT, manifest_name};
+use crate::lsm::parts::knobs;
 use crate::planted;
 use std::io;
 use std::path::{Path, PathBuf};
-
-/// Below this size, the cost of rewriting the MANIFEST is dominated by its syncs.
-const REWRITE_BYTES_CHEAP: u64 = 16 << 10;
 
 /// The MANIFEST to which edits are appended.
 pub(in crate::lsm) struct Manifest<E: Env> {
@@ -181,7 +180,9 @@ impl<E: Env> Manifest<E> {
     /// Returns true if the file exceeds `bytes_max`, and edits are at least half of it. The second condition avoids a
     /// rewrite on every edit when the state alone exceeds the limit.
     pub(in crate::lsm) fn is_too_long(&self, bytes_max: u64) -> bool {
-        self.end > bytes_max && (self.initial_end < REWRITE_BYTES_CHEAP || self.end >= 2 * self.initial_end)
+        self.end > bytes_max
+            && (!knobs::MANIFEST_BYTES_CHEAP.is_reached(&CurrentEnv, self.initial_end)
+                || self.end >= 2 * self.initial_end)
     }
 
     /// Appends `edit` and syncs it.

@@ -16,17 +16,15 @@
 use super::SortedBatch;
 use super::filter::MemtableFilter;
 use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
+use crate::lsm::parts::knobs;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// The number of deletes that justifies a run. Inserting fewer takes a few milliseconds at most.
-const DELETES_MIN: u64 = 4096;
-const RUNS_MAX: usize = 8;
-/// Half of the slots are reserved for runs of at least this many deletes.
-const LONG_RUN_DELETES: usize = 32 << 10;
+const RUNS_MAX: usize = knobs::DELETE_RUNS_MAX.spec.production as usize;
 /// A run's filter is sized like that of a memtable with entries of this size.
 const FILTERED_ENTRY_BYTES: usize = 96;
 
@@ -43,9 +41,9 @@ impl DeleteRun {
     /// A batch that `is_large` and has many puts is better off as a memtable of its own, if it can become one.
     #[inline]
     pub(in crate::lsm) fn suits<E: Env>(env: &E, batch: &WriteBatch, is_large: impl FnOnce() -> bool) -> bool {
-        // Even with a lowered limit, the smallest batches must still form commit groups.
-        let deletes_min = env.limit("lsm.delete_run", DELETES_MIN).max(3) as usize;
-        batch.len() >= deletes_min && is_mostly_deletes(batch, deletes_min, is_large())
+        let deletes_min = knobs::RUN_DELETES_MIN.get(env);
+        knobs::RUN_DELETES_MIN
+            .record(env, batch.len() >= deletes_min && is_mostly_deletes(batch, deletes_min, is_large()))
     }
 
     /// Indexes a batch that [suits](Self::suits) a run.
@@ -107,7 +105,10 @@ pub(in crate::lsm) struct DeleteRuns {
 impl DeleteRuns {
     /// Returns whether there is a slot for `run`.
     pub(in crate::lsm) fn accepts(&self, run: &DeleteRun) -> bool {
-        self.runs().count() < if run.deletes.len() >= LONG_RUN_DELETES { RUNS_MAX } else { RUNS_MAX / 2 }
+        let runs_max = knobs::DELETE_RUNS_MAX.get(&CurrentEnv);
+        let is_long = knobs::LONG_RUN_DELETES.is_reached(&CurrentEnv, run.deletes.len());
+        let slots = if is_long { runs_max } else { runs_max / 2 };
+        !knobs::DELETE_RUNS_MAX.record(&CurrentEnv, self.runs().count() >= slots)
     }
 
     /// Attaches an [accepted](Self::accepts) run, whose batch follows sequence number `before`.
@@ -118,7 +119,7 @@ impl DeleteRuns {
     }
 
     pub(in crate::lsm) fn is_full(&self) -> bool {
-        self.runs().count() == RUNS_MAX
+        knobs::DELETE_RUNS_MAX.is_reached(&CurrentEnv, self.runs().count())
     }
 
     /// Returns the number of deletes in all runs.

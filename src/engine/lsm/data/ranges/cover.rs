@@ -15,7 +15,9 @@ use super::rewritten::{Interval, Rewritten, index_of};
 use super::tombstones::{RangeTombstones, TombstoneSpan};
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
+use crate::env::CurrentEnv;
 use crate::lsm::data::internal_iterator::InternalIterator;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 use std::ops::Range;
 use std::sync::Arc;
@@ -91,9 +93,6 @@ impl Cover {
         self.is_cached = true;
     }
 }
-
-/// How many consecutive entries covered by their own source to step over before trying a seek.
-const STEPS_BEFORE_SEEK: usize = 8;
 
 /// Caches the key ranges that were written again after one of a memtable's range deletes.
 struct RewriteCache {
@@ -228,7 +227,7 @@ impl RangeDeleteFilter {
         }
 
         let rewrites = match &mut self.rewrites {
-            Some(rewrites) if self.skipped > STEPS_BEFORE_SEEK => rewrites,
+            Some(rewrites) if knobs::COVERED_STEPS_MAX.is_exceeded(&CurrentEnv, self.skipped) => rewrites,
             _ => return self.inner.next(),
         };
         let intervals = rewrites.under(same_source.newest);
@@ -255,7 +254,7 @@ impl RangeDeleteFilter {
         }
 
         let rewrites = match &mut self.rewrites {
-            Some(rewrites) if self.skipped > STEPS_BEFORE_SEEK => rewrites,
+            Some(rewrites) if knobs::COVERED_STEPS_MAX.is_exceeded(&CurrentEnv, self.skipped) => rewrites,
             _ => return self.inner.prev(),
         };
         let intervals = rewrites.under(same_source.newest);

@@ -4,20 +4,20 @@
 //! one load.
 //!
 //! - A read sees every tombstone that was added before it began.
-//! - Tombstones are grouped into chunks, each at least twice as large as the next until they reach [`CHUNK_LEN_MAX`].
-//!   Adding a tombstone merges equally sized chunks, like carries in a binary counter, and a chunk's first reader
-//!   builds its index. Each tombstone is therefore processed a logarithmic number of times under any mix of reads and
-//!   writes.
+//! - Tombstones are grouped into chunks, each at least twice as large as the next until they reach
+//!   [`knobs::RANGE_CHUNK_LEN_MAX`]. Adding a tombstone merges equally sized chunks, like carries in a binary counter,
+//!   and a chunk's first reader builds its index. Each tombstone is therefore processed a logarithmic number of times
+//!   under any mix of reads and writes.
 
 use super::rewritten::Rewritten;
 use super::tombstones::{RangeTombstones, Tombstone};
 use crate::base::key::SeqNum;
+use crate::env::CurrentEnv;
 use crate::env::{Env, RwLock};
+use crate::lsm::parts::knobs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Maximum tombstones per chunk, which bounds the wait for an index build. A memtable holds only a few full chunks.
-const CHUNK_LEN_MAX: usize = 1 << 13;
 /// Approximate memory per tombstone, excluding keys but including its index entries in every chunk that held it.
 const TOMBSTONE_BYTES: usize = 512;
 
@@ -73,7 +73,8 @@ impl MemoryRanges {
     pub(in crate::lsm) fn add(&self, begin: &[u8], end: &[u8], seq: SeqNum) {
         let mut chunks = (*self.chunks.read()).clone();
         let mut all = vec![Tombstone { begin: begin.into(), end: end.into(), seq }];
-        while let Some(last) = chunks.pop_if(|last| last.all.len() <= all.len() && all.len() < CHUNK_LEN_MAX) {
+        let is_full = |len| knobs::RANGE_CHUNK_LEN_MAX.is_reached(&CurrentEnv, len);
+        while let Some(last) = chunks.pop_if(|last| last.all.len() <= all.len() && !is_full(all.len())) {
             all.extend_from_slice(&last.all);
         }
         chunks.push(Arc::new(Chunk { all, set: OnceLock::new() }));

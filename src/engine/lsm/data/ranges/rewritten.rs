@@ -4,22 +4,21 @@
 //! The commit leader therefore summarizes the keys written under each tombstone as a few inclusive ranges. Readers
 //! check every entry within those ranges and seek past everything else that the tombstone covers.
 //!
-//! - A tombstone has at most [`INTERVALS_MAX`] ranges. Beyond that, a new key extends the adjacent range with which it
-//!   shares the longer prefix.
+//! - A tombstone has at most [`knobs::REWRITTEN_INTERVALS_MAX`] ranges. Beyond that, a new key extends the adjacent
+//!   range with which it shares the longer prefix.
 //! - A key is recorded before its entry is inserted, so the ranges contain every entry that a reader can see.
 //! - A key is only recorded for the newest tombstone that covers it. This is enough because a reader cannot see writes
 //!   recorded for any tombstone other than the newest one visible to it.
 
 use crate::base::key::SeqNum;
+use crate::env::CurrentEnv;
 use crate::env::{Env, RwLock};
 use crate::lsm::data::table::format::common_len;
+use crate::lsm::parts::knobs;
 use std::collections::BTreeMap;
 
 /// An inclusive key range.
 pub(super) type Interval = (Vec<u8>, Vec<u8>);
-
-/// Maximum number of ranges per tombstone.
-const INTERVALS_MAX: usize = 16;
 
 /// Searches the sorted `intervals` for the range that contains `key`. `Err` holds the index of the next range.
 pub(super) fn index_of(intervals: &[Interval], key: &[u8]) -> Result<usize, usize> {
@@ -30,7 +29,7 @@ pub(super) fn index_of(intervals: &[Interval], key: &[u8]) -> Result<usize, usiz
 /// Adds `key` to `intervals`.
 fn add_key(intervals: &mut Vec<Interval>, key: &[u8]) {
     let Err(at) = index_of(intervals, key) else { return };
-    if intervals.len() < INTERVALS_MAX {
+    if !knobs::REWRITTEN_INTERVALS_MAX.is_reached(&CurrentEnv, intervals.len()) {
         intervals.insert(at, (key.to_vec(), key.to_vec()));
         return;
     }
@@ -92,7 +91,7 @@ mod tests {
             let mut intervals = Vec::new();
             for (at, key) in keys.iter().enumerate() {
                 add_key(&mut intervals, key);
-                prop_assert!(intervals.len() <= INTERVALS_MAX);
+                prop_assert!(intervals.len() <= knobs::REWRITTEN_INTERVALS_MAX.get(&CurrentEnv));
                 prop_assert!(intervals.iter().all(|(low, high)| low <= high));
                 prop_assert!(intervals.windows(2).all(|pair| pair[0].1 < pair[1].0));
                 prop_assert!(keys[..=at].iter().all(|key| index_of(&intervals, key).is_ok()));

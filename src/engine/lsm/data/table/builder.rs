@@ -18,7 +18,7 @@ use super::format::{
     BlockHandle, FOOTER_BYTES, Footer, FormatVersion, Properties, Seal, prefix_hash, put_prefix_filter,
 };
 use super::index::{separator, sole_tag};
-use super::partition::{IndexWriter, PARTITION_BYTES, PartitionLimits, put_top_index};
+use super::partition::{IndexWriter, PartitionLimits, put_top_index};
 use super::{TableInfo, TableOptions};
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
@@ -32,7 +32,8 @@ use crate::lsm::data::ttl::format::decode;
 use crate::lsm::data::values::Uses;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::crypt::{FileKey, FileKind};
-use crate::lsm::parts::file_writer::{WRITE_BUFFER_BYTES, write_out};
+use crate::lsm::parts::file_writer::write_out;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Compression;
 use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::planted;
@@ -164,7 +165,7 @@ impl<E: Env> TableBuilder<E> {
     /// If there are entries already.
     pub fn partition_above(&mut self, whole_bytes_max: usize) {
         assert_eq!(self.entries, 0, "the limit is set before the first entry");
-        let partition_bytes = self.env.limit("lsm.partition", PARTITION_BYTES) as usize;
+        let partition_bytes = knobs::PARTITION_BYTES.get(&self.env);
         self.index.limits = Some(PartitionLimits { whole_bytes_max, partition_bytes });
     }
 
@@ -434,8 +435,8 @@ impl<E: Env> TableBuilder<E> {
         self.unindexed_end = Some(self.offset());
         self.env.share_cpu();
         // Release the extra capacity that a jumbo value may have left behind.
-        self.payload.shrink_to(WRITE_BUFFER_BYTES);
-        if self.buffer.len() >= WRITE_BUFFER_BYTES { self.write_out() } else { Ok(()) }
+        self.payload.shrink_to(knobs::WRITE_BUFFER_BYTES.get(&self.env));
+        if knobs::WRITE_BUFFER_BYTES.is_reached(&self.env, self.buffer.len()) { self.write_out() } else { Ok(()) }
     }
 
     /// Adds the last finished block to the index. `next` is the following entry, or `None` at the end of the table.
@@ -466,7 +467,7 @@ impl<E: Env> TableBuilder<E> {
         let mut ends = Vec::with_capacity(partitions.len());
         for partition in &partitions {
             ends.push(self.put_meta_block(|_, out| out.extend_from_slice(&partition.payload)).end());
-            if self.buffer.len() >= WRITE_BUFFER_BYTES {
+            if knobs::WRITE_BUFFER_BYTES.is_reached(&self.env, self.buffer.len()) {
                 self.write_out()?;
             }
         }

@@ -11,10 +11,11 @@
 use super::format::Damage;
 use super::zstandard;
 use crate::base::zstandard::{COMPRESSES, compressed_len_max, content_len};
+use crate::env::CurrentEnv;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Compression;
 
-/// After this many consecutive incompressible blocks, only one block in every [`RETRY_EVERY`] is tried.
-const FAILURES_MAX: u64 = 8;
+/// While compression is paused, one block in this many is tried.
 const RETRY_EVERY: u64 = 16;
 
 /// Backs off from LZ4 while a file's blocks are incompressible. The other codecs are chosen to save space, so they are
@@ -28,8 +29,8 @@ pub(in crate::lsm) struct Backoff {
 impl Backoff {
     /// Returns the compression to try on the next block.
     pub(in crate::lsm) fn choose(&self, configured: Compression) -> Compression {
-        let is_paused =
-            self.uncompressed_streak >= FAILURES_MAX && !self.uncompressed_streak.is_multiple_of(RETRY_EVERY);
+        let is_paused = knobs::INCOMPRESSIBLE_BLOCKS_MAX.is_reached(&CurrentEnv, self.uncompressed_streak)
+            && !self.uncompressed_streak.is_multiple_of(RETRY_EVERY);
         if is_paused && configured == Compression::Lz4 { Compression::None } else { configured }
     }
 

@@ -12,6 +12,8 @@
 use super::format::Damage;
 use crate::base::coding::{get_u32, put_u32};
 use crate::base::prefetch::prefetch;
+use crate::env::CurrentEnv;
+use crate::lsm::parts::knobs;
 use bytes::Bytes;
 
 const BLOCK_BYTES: usize = 256;
@@ -23,9 +25,6 @@ const PROBES_MAX: u8 = 30;
 const MIX: u64 = 0x9e37_79b9_7f4a_7c15;
 
 const _: () = assert!(1 << FIELD_BITS == BLOCK_BYTES * 8);
-
-/// Hashes per chunk. A single growing buffer would be copied repeatedly and fragment the heap.
-const CHUNK_HASHES: usize = 8 << 10;
 
 /// Maximum number of blocks, which makes a 1 GiB filter.
 const BLOCKS_MAX: usize = 1 << 22;
@@ -69,15 +68,16 @@ pub struct FilterBuilder {
 impl FilterBuilder {
     /// Adds a user key by its `hash64(key, 0)`. One call suffices for all versions of a key.
     pub fn add(&mut self, hash: u64) {
-        if self.hashes.len() == CHUNK_HASHES {
-            self.full_chunks.push(std::mem::replace(&mut self.hashes, Vec::with_capacity(CHUNK_HASHES)));
+        if knobs::FILTER_CHUNK_HASHES.is_reached(&CurrentEnv, self.hashes.len()) {
+            let next = Vec::with_capacity(self.hashes.len());
+            self.full_chunks.push(std::mem::replace(&mut self.hashes, next));
         }
         self.hashes.push(hash);
     }
 
     /// Returns the number of keys.
     pub(super) fn keys(&self) -> usize {
-        self.full_chunks.len() * CHUNK_HASHES + self.hashes.len()
+        self.full_chunks.len() * knobs::FILTER_CHUNK_HASHES.get(&CurrentEnv) + self.hashes.len()
     }
 
     /// Returns the hashes in the order in which they were added.

@@ -16,6 +16,8 @@ use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::prefetch::{prefetch, prefetch_lines};
+use crate::env::CurrentEnv;
+use crate::lsm::parts::knobs;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
@@ -23,8 +25,6 @@ use std::hint::select_unpredictable;
 const HEADER_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 8 + 8 + 4;
 const HEAD_BYTES: usize = 8;
-/// This many heads, or block ends, span at most three cache lines.
-const NEAR_HEADS: usize = 16;
 
 /// The separator tag for a single-entry block. Such a separator holds the entry's exact key, which lets a scan check
 /// the key without reading a large value.
@@ -263,7 +263,7 @@ impl Index {
         let mut low = 0;
         let mut len = self.heads.len();
         // A large index is rarely in the CPU cache, so load both candidates for the next step during this one.
-        while len > NEAR_HEADS {
+        while knobs::NEAR_HEADS.is_exceeded(&CurrentEnv, len) {
             let half = len / 2;
             prefetch(self.heads.as_ptr().wrapping_add(low + half / 2));
             prefetch(self.heads.as_ptr().wrapping_add(low + half + half / 2));

@@ -21,13 +21,12 @@ use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::ranges::Limits;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
-const READAHEAD_BYTES_MIN: u64 = 16 * 1024;
-const READAHEAD_BYTES_MAX: u64 = 256 * 1024;
 /// Consecutive moves to the neighbouring block before read-ahead begins.
 const READAHEAD_AFTER_MOVES: u32 = 2;
 /// How far ahead of the cursor entries are loaded into the CPU cache.
@@ -63,7 +62,8 @@ pub struct TableIterator<E: Env> {
 impl<E: Env> TableIterator<E> {
     pub(super) fn new(table: Arc<Table<E>>, fill_cache: bool) -> TableIterator<E> {
         let tag = table.info().smallest.1;
-        let readahead_bytes = if fill_cache { READAHEAD_BYTES_MIN } else { ahead_bytes_max(&table) };
+        let readahead_bytes =
+            if fill_cache { knobs::READAHEAD_BYTES_MIN.get(&table.env) } else { ahead_bytes_max(&table) };
         TableIterator {
             table,
             fill_cache,
@@ -91,7 +91,12 @@ impl<E: Env> TableIterator<E> {
     pub(in crate::lsm) fn within(self, limits: Option<Arc<Limits>>) -> TableIterator<E> {
         match limits {
             // A user's scan may be short or run backward, so its read-ahead adapts even if it bypasses the cache.
-            Some(_) => TableIterator { limits, readahead_bytes: READAHEAD_BYTES_MIN, moves: 0, ..self },
+            Some(_) => TableIterator {
+                limits,
+                readahead_bytes: knobs::READAHEAD_BYTES_MIN.get(&self.table.env),
+                moves: 0,
+                ..self
+            },
             None => self,
         }
     }
@@ -221,7 +226,7 @@ impl<E: Env> TableIterator<E> {
         let is_neighbour = !self.block.is_empty() && (next || before);
         if !is_neighbour || before != self.backward {
             self.moves = 0;
-            self.readahead_bytes = READAHEAD_BYTES_MIN;
+            self.readahead_bytes = knobs::READAHEAD_BYTES_MIN.get(&self.table.env);
             self.backward = before;
         }
         self.moves = self.moves.saturating_add(u32::from(is_neighbour));
@@ -242,12 +247,14 @@ impl<E: Env> TableIterator<E> {
         let Some(readahead_range) = self.readahead_range(at, handle) else {
             return self.table.read_block(handle, self.fill_cache);
         };
+        knobs::READAHEAD_BYTES_MIN.record(&self.table.env, !self.readahead.is_empty());
         // Take the buffer, so that a failed read leaves it empty.
         let mut readahead = std::mem::take(&mut self.readahead);
         self.table.read_stored_into(readahead_range, &mut readahead)?;
         self.readahead = readahead;
         self.readahead_offset = readahead_range.offset;
-        self.readahead_bytes = (self.readahead_bytes * 2).min(ahead_bytes_max(&self.table));
+        self.readahead_bytes =
+            knobs::READAHEAD_BYTES_MAX.cap(&self.table.env, self.readahead_bytes * 2).min(ahead_bytes_max(&self.table));
         self.buffered_block(handle).expect("just read")
     }
 
@@ -353,10 +360,8 @@ impl<E: Env> TableIterator<E> {
 }
 
 fn ahead_bytes_max<E: Env>(table: &Table<E>) -> u64 {
-    table
-        .cache
-        .ahead_bytes_max()
-        .map_or(READAHEAD_BYTES_MAX, |bytes| bytes.clamp(READAHEAD_BYTES_MIN, READAHEAD_BYTES_MAX))
+    let allowed_bytes = table.cache.ahead_bytes_max().unwrap_or(u64::MAX);
+    allowed_bytes.max(knobs::READAHEAD_BYTES_MIN.get(&table.env)).min(knobs::READAHEAD_BYTES_MAX.get(&table.env))
 }
 
 impl<E: Env> InternalIterator for TableIterator<E> {

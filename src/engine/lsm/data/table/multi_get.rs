@@ -13,12 +13,8 @@ use super::lookup::EntryLocation;
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
-
-/// Maximum size of a coalesced read.
-const COALESCED_BYTES_MAX: u64 = 256 * 1024;
-/// Maximum gap between two blocks in a coalesced read.
-const GAP_BYTES_MAX: u64 = 8 * 1024;
 
 /// A key to look up.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +81,8 @@ impl<E: Env> Table<E> {
         let can_coalesce = |pair: &&[&[BlockLookup<'_>]]| {
             let previous = handle_of(pair[0]);
             let next = handle_of(pair[1]);
-            next.offset - previous.end() <= GAP_BYTES_MAX && next.end() - begin <= COALESCED_BYTES_MAX
+            !knobs::COALESCED_GAP_BYTES_MAX.is_exceeded(&self.env, next.offset - previous.end())
+                && !knobs::COALESCED_BYTES_MAX.is_exceeded(&self.env, next.end() - begin)
         };
         1 + blocks.windows(2).take_while(can_coalesce).count()
     }

@@ -21,15 +21,13 @@ use super::format::{BlockHandle, Damage, Footer};
 use super::index::{Index, IndexBuilder, column};
 use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::base::key::Tag;
+use crate::env::CurrentEnv;
 use crate::lsm::parts::cache::Charge;
+use crate::lsm::parts::knobs;
 use bytes::Bytes;
 use std::mem::take;
 use std::ops::Range;
 
-/// Target partition size, chosen so that most stay below 4 KiB.
-pub(super) const PARTITION_BYTES: u64 = 3840;
-/// Minimum blocks per partition. Without it, very long keys would make the top index as large as a full index.
-const BLOCKS_MIN: usize = 4;
 /// A loaded partition's memory overhead, excluding its arrays.
 const OVERHEAD_BYTES: usize = 320;
 /// Extra bytes per partition in the top index: its data end offset and its cumulative block count.
@@ -271,10 +269,12 @@ impl IndexWriter {
 
         if !self.is_partitioned {
             self.key_ends.push(self.filter.keys());
-            if self.pending_bytes() > limits.whole_bytes_max {
+            if knobs::WHOLE_INDEX_BYTES.record(&CurrentEnv, self.pending_bytes() > limits.whole_bytes_max) {
                 self.switch_to_partitions();
             }
-        } else if self.pending_bytes() >= limits.partition_bytes && self.index.len() >= BLOCKS_MIN {
+        } else if knobs::PARTITION_BYTES.record(&CurrentEnv, self.pending_bytes() >= limits.partition_bytes)
+            && knobs::PARTITION_BLOCKS_MIN.is_reached(&CurrentEnv, self.index.len())
+        {
             self.finish_partition();
             // The next block may begin with an older version of the last key.
             self.add_key(self.last_hash);

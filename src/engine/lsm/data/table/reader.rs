@@ -43,7 +43,7 @@ const RANGE_BYTES: u64 = 256;
 
 /// An open table.
 pub struct Table<E: Env> {
-    env: E,
+    pub(super) env: E,
     pub(super) file: <E::Disk as Disk>::File,
     path: PathBuf,
     pub(super) cache: BlockCache,

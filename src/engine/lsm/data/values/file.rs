@@ -11,13 +11,15 @@ use super::format::{
 };
 use super::readahead::Readahead;
 use crate::base::{Error, ErrorKind, Result};
+use crate::env::CurrentEnv;
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, insist};
 use crate::lsm::data::table::format::{Damage, Seal};
 use crate::lsm::data::table::{Backoff, Compression};
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::corruption::CorruptionFlag;
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
-use crate::lsm::parts::file_writer::{WRITE_BUFFER_BYTES, write_out};
+use crate::lsm::parts::file_writer::write_out;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 use crate::planted;
 use bytes::Bytes;
@@ -373,8 +375,8 @@ impl<E: Env> ValueFileWriter<E> {
         self.backoff.note(self.payload.len(), reference.bytes);
         self.records += 1;
         // Release the extra capacity that a huge value may have left behind.
-        self.payload.shrink_to(WRITE_BUFFER_BYTES);
-        if self.buffer.len() >= WRITE_BUFFER_BYTES {
+        self.payload.shrink_to(knobs::WRITE_BUFFER_BYTES.get(&CurrentEnv));
+        if knobs::WRITE_BUFFER_BYTES.is_reached(&CurrentEnv, self.buffer.len()) {
             self.write_out()?;
         }
         Ok(reference)

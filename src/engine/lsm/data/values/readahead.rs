@@ -1,10 +1,8 @@
 //! [`Readahead`] lets a cursor fetch consecutive small blob records with one read.
 
 use super::format::Reference;
-
-/// Larger records gain little from sharing a read.
-const RECORD_BYTES_MAX: u64 = 8 << 10;
-const READ_BYTES_MAX: u64 = 64 << 10;
+use crate::env::CurrentEnv;
+use crate::lsm::parts::knobs;
 
 /// One cursor's buffer of unverified bytes from a blob file.
 #[derive(Debug, Default)]
@@ -31,8 +29,8 @@ impl Readahead {
         self.next = offset.checked_add(bytes)?;
 
         if self.next > self.buffer_offset + self.buffer.len() as u64 {
-            let wanted = READ_BYTES_MAX.min(offset - self.first);
-            if bytes > RECORD_BYTES_MAX || wanted < 2 * bytes {
+            let wanted = knobs::BLOB_READAHEAD_BYTES_MAX.cap(&CurrentEnv, offset - self.first);
+            if knobs::BLOB_READAHEAD_RECORD_BYTES_MAX.is_exceeded(&CurrentEnv, bytes) || wanted < 2 * bytes {
                 return None;
             }
             self.buffer = read(offset, wanted)?;

@@ -2,12 +2,10 @@
 
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
+use crate::lsm::parts::knobs;
 use crate::planted;
 use std::io;
 use std::path::Path;
-
-/// Size of the copy buffer.
-const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Whether a file was linked or copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,10 +61,10 @@ pub(super) fn read_chunks<E: Env>(
     visit: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
     let source = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
-    let mut chunk = vec![0; bytes.min(CHUNK_BYTES) as usize];
+    let mut chunk = vec![0; knobs::COPY_BYTES.cap(env, bytes) as usize];
     let mut offset = 0;
     while offset < bytes {
-        let count = (bytes - offset).min(CHUNK_BYTES) as usize;
+        let count = (bytes - offset).min(chunk.len() as u64) as usize;
         source.read_exact_at(&mut chunk[..count], offset).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
                 Error::corruption(path, offset, format_args!("the file is shorter than the expected {bytes} bytes"))

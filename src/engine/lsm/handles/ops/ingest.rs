@@ -39,6 +39,7 @@ use crate::lsm::data::values::ValueFile;
 use crate::lsm::handles::db::Engine;
 use crate::lsm::handles::keyspace::Keyspace;
 use crate::lsm::parts::file_names::table_path;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Options;
 use crate::lsm::versions::db_iter::Bounds;
 use crate::lsm::versions::tree::Tree;
@@ -46,9 +47,6 @@ use crate::lsm::versions::version::Version;
 use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-/// How many entries to write between checks for shutdown.
-const ENTRIES_BETWEEN_CHECKS: usize = 256;
 
 impl<E: Env> Engine<E> {
     /// Atomically bulk-loads entries, which must be in strictly ascending key order. This is the fastest way to load a
@@ -380,7 +378,7 @@ impl<E: Env> IngestWriter<'_, E> {
             let key = key.as_ref();
             let value = value.as_ref();
             self.check(key, value)?;
-            if at.is_multiple_of(ENTRIES_BETWEEN_CHECKS) {
+            if knobs::ENTRIES_BETWEEN_CHECKS.divides(&self.core.env, at as u64) {
                 self.core.check_running()?;
                 self.core.env.yield_point();
             }

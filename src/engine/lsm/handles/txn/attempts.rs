@@ -12,13 +12,12 @@ use crate::lsm::core::isolation::held_locks::HeldLocks;
 use crate::lsm::core::isolation::read_set::ReadSet;
 use crate::lsm::core::isolation::reservations::{Committer, ReservationGuard, ReservedKeys};
 use crate::lsm::core::state::Core;
+use crate::lsm::parts::knobs;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of times that a transaction closure runs.
 const ATTEMPTS_MAX: u32 = 20;
-/// Number of attempts before the first reservation.
-const UNRESERVED_ATTEMPTS: u32 = 4;
 /// Maximum backoff after the first attempt. It doubles with each further attempt, up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_micros(100);
 const BACKOFF_MAX: Duration = Duration::from_millis(20);
@@ -91,7 +90,7 @@ impl<'a, E: Env> Attempts<'a, E> {
         }
         if let Some(starving) = &mut self.starving {
             starving.started = core.env.now();
-        } else if self.current == UNRESERVED_ATTEMPTS {
+        } else if knobs::UNRESERVED_ATTEMPTS.is_reached(&core.env, self.current) {
             self.starving = Some(Box::new(Starving {
                 number: core.locks.number(),
                 reads: ReadSet::new(usize::MAX),

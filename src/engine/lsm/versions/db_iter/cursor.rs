@@ -19,15 +19,14 @@
 use super::{Bounds, ReadView};
 use crate::base::key::{SeqNum, Tag, ValueKind, same};
 use crate::base::{Error, Result};
+use crate::env::CurrentEnv;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::ttl::{self, Operand, ReadPoint, forget_expired};
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::skip_ranges::{KeySpan, TombstoneRun};
 use std::cell::OnceCell;
-
-/// Number of versions to step over before seeking past the key instead.
-pub(super) const SKIPS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Direction {
@@ -51,11 +50,12 @@ impl NewerVersions {
     /// a copy of `key`.
     fn has_many_versions(&mut self, key: &[u8]) -> bool {
         self.count += 1;
-        if self.count == SKIPS_MAX {
+        let skips_max = knobs::SKIPS_MAX.get(&CurrentEnv);
+        if self.count == skips_max {
             self.key.clear();
             self.key.extend_from_slice(key);
         }
-        if self.count <= SKIPS_MAX {
+        if self.count <= skips_max {
             return false;
         }
         self.count = 0;
@@ -459,7 +459,7 @@ impl Cursor {
         while let Some((key, tag)) = self.iter.peek() {
             if skip && same(key, &self.key) {
                 skips += 1;
-                if skips > SKIPS_MAX {
+                if knobs::SKIPS_MAX.is_exceeded(&CurrentEnv, skips) {
                     skips = 0;
                     self.iter.seek(&self.key, Tag::new(SeqNum(0), ValueKind::Delete))?;
                     // Only an entry with sequence number 0 can still belong to this key.
@@ -703,7 +703,7 @@ impl Cursor {
                     merge_base = MergeBase::default();
                 }
                 versions += 1;
-                if versions > SKIPS_MAX {
+                if knobs::SKIPS_MAX.is_exceeded(&CurrentEnv, versions) {
                     found = Some(self.look_up_newest()?);
                     continue;
                 }

@@ -8,13 +8,12 @@ use super::store::Store;
 use crate::base::checksum::Crc64;
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
+use crate::env::CurrentEnv;
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
 use crate::lsm::parts::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing, TAG_BYTES};
+use crate::lsm::parts::knobs;
 use std::io;
 use std::path::{Path, PathBuf};
-
-/// The write buffer size.
-const CHUNK_BYTES: usize = 1 << 20;
 
 /// Writes a backup's log file.
 pub(super) struct LogWriter<E: Env> {
@@ -55,7 +54,7 @@ impl<E: Env> LogWriter<E> {
         self.buffer.extend_from_slice(&log_record_header(self.number, offset, stored));
         self.buffer.extend_from_slice(stored);
         self.records += 1;
-        if self.buffer.len() >= CHUNK_BYTES { self.write() } else { Ok(()) }
+        if knobs::BACKUP_LOG_BUFFER_BYTES.is_reached(&CurrentEnv, self.buffer.len()) { self.write() } else { Ok(()) }
     }
 
     fn write(&mut self) -> Result<()> {

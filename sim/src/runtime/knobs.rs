@@ -1,0 +1,287 @@
+//! The values of [`Env::limit`] in a world, and the record of which knobs a run has crossed.
+//!
+//! A *knob* is a threshold that a layer of AiDb declares with a production value and a minimum. The seed decides which
+//! knobs are lowered, within the bounds that the fault configuration sets:
+//!
+//! | `buggify` | `low_limits` | lowered |
+//! |---|---|---|
+//! | off | off | nothing |
+//! | off | on | most of the [`RELEASED`] knobs and of the undeclared limits |
+//! | on | off | one knob in six |
+//! | on | on | most of the released knobs and undeclared limits, and half of the other knobs |
+//!
+//! `buggify` has this effect only inside [`vary`], which AiDb's own workloads use. The seeds and saved failures of an
+//! application's test therefore keep their meaning when a knob is added.
+
+use crate::base::chooser::roll;
+use crate::runtime::config::WorldConfig;
+use crate::runtime::env::SimEnv;
+use aidb::env::Env;
+use aidb_engine::internal::{KnobCrossed, KnobSpec};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::LazyLock;
+
+/// The knobs that `low_limits` lowers in every world, with the values that it gave them in version 0.4.0.
+const RELEASED: &[&str] = &[
+    "aof.buffer",
+    "aof.carried",
+    "aof.opens_apart",
+    "async.cancelled_bytes",
+    "async.chunk_bytes",
+    "cluster.copy_bytes",
+    "cluster.fragment_bytes",
+    "cluster.part_bytes",
+    "cluster.parts_at_once",
+    "cluster.threads_per_worker",
+    "cluster_renewal_ms",
+    "lsm.chunk_run",
+    "lsm.compaction_room",
+    "lsm.delete_run",
+    "lsm.flush_cost",
+    "lsm.merge_run",
+    "lsm.own_insert",
+    "lsm.partition",
+    "lsm.read_price",
+    "lsm.recent",
+    "lsm.slice_bytes",
+    "lsm.slow_delete",
+    "lsm.space_worth",
+    "lsm.whole_indexes",
+    "replicated.buffer_bytes",
+    "replicated.portion_bytes",
+    "replicated.read_bytes",
+    "replicated.recent_bytes",
+];
+
+/// Every declared knob, by name.
+pub(crate) static DECLARED: LazyLock<BTreeMap<&'static str, KnobSpec>> = LazyLock::new(|| {
+    let layers = aidb_engine::internal::KNOBS.iter();
+    #[cfg(all(feature = "replicated-map", target_os = "linux"))]
+    let layers = layers.chain(aidb_cluster::internal::KNOBS);
+    layers.copied().flatten().map(|knob| (knob.name, *knob)).collect()
+});
+
+// These cannot travel in `WorldConfig` and `Outcome`, whose fields are fixed.
+thread_local! {
+    static VARIES: Cell<bool> = const { Cell::new(false) };
+    static RECORDING: RefCell<Option<Rc<Recording>>> = const { RefCell::new(None) };
+}
+
+/// Lets the seeds of the worlds that `run` creates lower every declared knob.
+#[cfg(any(test, feature = "profiles"))]
+pub(crate) fn vary<T>(run: impl FnOnce() -> T) -> T {
+    struct Restore(bool);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            VARIES.set(self.0);
+        }
+    }
+
+    let _restore = Restore(VARIES.replace(true));
+    run()
+}
+
+/// Returns how the worlds that `run` creates use each knob that they read. Those in `kept` are not lowered.
+#[cfg(any(test, feature = "cli"))]
+pub(crate) fn record<T>(kept: &[String], run: impl FnOnce() -> T) -> (T, BTreeMap<&'static str, KnobUse>) {
+    let recording = Rc::new(Recording { kept: kept.iter().cloned().collect(), uses: RefCell::default() });
+    RECORDING.set(Some(Rc::clone(&recording)));
+    let result = run();
+    RECORDING.set(None);
+    (result, recording.uses.take())
+}
+
+/// Returns a knob's value for code that has no environment.
+pub(crate) fn current_limit(name: &'static str, production: u64) -> u64 {
+    if VARIES.get() { SimEnv::RUNNING.limit(name, production) } else { production }
+}
+
+/// Records a crossing for code that has no environment.
+pub(crate) fn current_crossed(name: &'static str) {
+    if VARIES.get() {
+        SimEnv::RUNNING.observe(&KnobCrossed(name));
+    }
+}
+
+/// What a run did with a knob.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KnobUse {
+    /// The value, if the seed lowered it.
+    pub(crate) lowered_to: Option<u64>,
+    pub(crate) is_crossed: bool,
+}
+
+struct Recording {
+    kept: BTreeSet<String>,
+    uses: RefCell<BTreeMap<&'static str, KnobUse>>,
+}
+
+/// How the seed changes a limit. The production value is applied later, because some are computed at run time.
+#[derive(Clone, Copy)]
+enum Draw {
+    Production,
+    /// The production value, halved a random number of times.
+    Halved {
+        bits: u64,
+    },
+    /// The minimum, or a random value that is usually close to it.
+    Small {
+        bits: u64,
+        min: u64,
+    },
+}
+
+impl Draw {
+    fn value(self, production: u64) -> u64 {
+        let bit_len = |value: u64| u64::from(u64::BITS - value.leading_zeros());
+        match self {
+            Draw::Halved { bits } if production > 0 => (production >> ((bits >> 8) % bit_len(production))).max(1),
+            Draw::Small { bits, min } if production > min => {
+                if bits.is_multiple_of(3) {
+                    return min;
+                }
+                // Every order of magnitude is possible, but the smaller of two is taken.
+                let span = production - min;
+                let magnitude = |shift: u32| (bits >> shift & 0xff) % bit_len(span);
+                let bound = span.min(2 << magnitude(8).min(magnitude(16)).min(62));
+                min + (bits >> 24) % bound
+            }
+            _ => production,
+        }
+    }
+}
+
+/// The limits of one world.
+#[derive(Default)]
+pub(crate) struct Knobs {
+    seed: u64,
+    has_low_limits: bool,
+    /// The inverse probability that a declared knob is lowered, or `None` if none is.
+    lowered_one_in: Option<u64>,
+    draws: RefCell<BTreeMap<&'static str, Draw>>,
+    recording: Option<Rc<Recording>>,
+}
+
+impl Knobs {
+    pub(crate) fn for_new_world(config: &WorldConfig) -> Knobs {
+        let has_low_limits = config.faults.low_limits;
+        let varies = VARIES.get() && config.faults.buggify;
+        Knobs {
+            seed: config.seed,
+            has_low_limits,
+            lowered_one_in: varies.then_some(if has_low_limits { 2 } else { 6 }),
+            draws: RefCell::default(),
+            recording: RECORDING.with_borrow(Clone::clone),
+        }
+    }
+
+    /// Returns the value of the limit `name`. The first call for a lowered knob passes a description to `tell`.
+    pub(crate) fn value(&self, name: &'static str, production: u64, tell: impl FnOnce(String)) -> u64 {
+        if let Some(draw) = self.draws.borrow().get(name) {
+            return draw.value(production);
+        }
+
+        let draw = self.draw(name);
+        self.draws.borrow_mut().insert(name, draw);
+        let value = draw.value(production);
+        let Some(knob) = DECLARED.get(name) else { return value };
+
+        let lowered_to = (value < production).then_some(value.max(knob.min));
+        self.update(name, |knob_use| knob_use.lowered_to = lowered_to);
+        if let Some(lowered) = lowered_to
+            && VARIES.get()
+        {
+            tell(format!("knob {name} is lowered from {production} to {lowered}"));
+        }
+        value
+    }
+
+    pub(crate) fn cross(&self, name: &'static str) {
+        self.update(name, |knob_use| knob_use.is_crossed = true);
+    }
+
+    fn update(&self, name: &'static str, change: impl FnOnce(&mut KnobUse)) {
+        if let Some(recording) = &self.recording {
+            change(recording.uses.borrow_mut().entry(name).or_default());
+        }
+    }
+
+    fn draw(&self, name: &'static str) -> Draw {
+        if self.recording.as_ref().is_some_and(|recording| recording.kept.contains(name)) {
+            return Draw::Production;
+        }
+
+        let knob = DECLARED.get(name);
+        if self.has_low_limits && (knob.is_none() || RELEASED.contains(&name)) {
+            let bits = roll(self.seed, name, 0);
+            return if bits.is_multiple_of(4) { Draw::Production } else { Draw::Halved { bits } };
+        }
+        match (knob, self.lowered_one_in) {
+            (Some(knob), Some(one_in)) if roll(self.seed, name, 1).is_multiple_of(one_in) => {
+                Draw::Small { bits: roll(self.seed, name, 2), min: knob.min }
+            }
+            _ => Draw::Production,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::FaultConfig;
+
+    fn config(seed: u64, low_limits: bool, buggify: bool) -> WorldConfig {
+        WorldConfig { faults: FaultConfig { low_limits, buggify, ..FaultConfig::default() }, ..WorldConfig::calm(seed) }
+    }
+
+    /// Returns the knobs that a world lowers, after checking their values.
+    fn lowered(config: &WorldConfig) -> Vec<&'static str> {
+        let knobs = Knobs::for_new_world(config);
+        let is_lowered = |knob: &&KnobSpec| {
+            let value = knobs.value(knob.name, knob.production, drop);
+            assert_eq!(knobs.value(knob.name, knob.production, drop), value, "{}", knob.name);
+            assert!(value <= knob.production && (value >= knob.min || RELEASED.contains(&knob.name)), "{}", knob.name);
+            value < knob.production
+        };
+        DECLARED.values().filter(is_lowered).map(|knob| knob.name).collect()
+    }
+
+    #[test]
+    fn other_worlds_lower_only_the_released_knobs() {
+        for seed in 0..50 {
+            assert!(lowered(&config(seed, true, true)).iter().all(|name| RELEASED.contains(name)));
+            assert!(lowered(&config(seed, false, true)).is_empty());
+        }
+        #[cfg(all(feature = "replicated-map", target_os = "linux"))]
+        assert!(RELEASED.iter().all(|name| DECLARED.contains_key(name)));
+    }
+
+    #[test]
+    fn workloads_lower_every_knob_but_few_at_once() {
+        vary(|| {
+            let seeds: Vec<_> = (0..200).map(|seed| lowered(&config(seed, false, true))).collect();
+            assert!(seeds.iter().all(|names| names.len() < DECLARED.len() / 3));
+            assert_eq!(seeds.iter().flatten().collect::<BTreeSet<_>>().len(), DECLARED.len());
+            assert!(lowered(&config(0, false, false)).is_empty());
+        });
+    }
+
+    #[test]
+    fn a_recording_shows_what_was_lowered_and_crossed() {
+        let name = "lsm.group_bytes";
+        let config = vary(|| (0..).map(|seed| config(seed, true, true)).find(|world| lowered(world).contains(&name)));
+        let body = |harness: &mut crate::Harness| {
+            current_limit(name, 1 << 20);
+            harness.env().limit("lsm.recent", 1 << 20);
+            current_crossed(name);
+        };
+        let run = || vary(|| crate::run(config.as_ref().unwrap(), body));
+
+        let (_, uses) = record(&[], run);
+        assert!(uses[name].lowered_to.is_some() && uses[name].is_crossed && !uses["lsm.recent"].is_crossed);
+        let (_, uses) = record(&[name.to_owned()], run);
+        assert_eq!(uses[name], KnobUse { lowered_to: None, is_crossed: true });
+    }
+}
