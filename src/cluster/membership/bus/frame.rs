@@ -20,6 +20,9 @@ use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 
+/// Space for ASK and TOLD frames in an outbox that is otherwise full. A leader keeps resending a large entry to a
+/// follower whose disk is full, and that follower still needs answers to learn that it is lagging.
+const REQUEST_RESERVE_BYTES: usize = 64 << 10;
 /// Idle timeout after which a connection is considered broken.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const HELLO_BYTES_MAX: usize = 1 << 10;
@@ -31,7 +34,9 @@ pub const HELLO_TIME: Duration = Duration::from_secs(2);
 pub(super) struct Outbox {
     /// Queued RAFT, ASK and TOLD frames.
     pub(super) messages: VecDeque<(FrameKind, Bytes)>,
+    /// The size of the frames that have not been sent yet, and of the ASK and TOLD frames among them.
     pub(super) bytes: usize,
+    request_bytes: usize,
     pub(super) published: VecDeque<Bytes>,
     pub(super) published_bytes: usize,
     /// RAFT frames that overtake all others.
@@ -43,13 +48,22 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Queues a message. Returns false, dropping the message, if the outbox is full.
     pub(super) fn push<P: Platform>(&mut self, kind: FrameKind, message: Bytes) -> bool {
-        let has_room = !knobs::OUTBOX_BYTES_MAX.is_reached(&P::current(), self.bytes);
+        let is_request = kind != FrameKind::Raft;
+        let is_full = knobs::OUTBOX_BYTES_MAX.is_reached(&P::current(), self.bytes);
+        let has_room = !is_full || is_request && self.request_bytes + message.len() <= REQUEST_RESERVE_BYTES;
         planted!(P::current(), "link_outbox_unbounded" => let has_room = true);
         if has_room {
             self.bytes += message.len();
+            self.request_bytes += if is_request { message.len() } else { 0 };
             self.messages.push_back((kind, message));
         }
         has_room
+    }
+
+    /// Frees the space of a message that has been sent.
+    pub(super) fn release(&mut self, kind: FrameKind, message: &[u8]) {
+        self.bytes -= message.len();
+        self.request_bytes -= if kind == FrameKind::Raft { 0 } else { message.len() };
     }
 
     pub(super) fn push_urgent(&mut self, message: Bytes) {
@@ -198,6 +212,19 @@ mod tests {
             }
             assert_eq!((taken, outbox.messages.len()), (kept, kept));
         }
+    }
+
+    #[test]
+    fn large_entry_leaves_room_for_answers() {
+        let mut outbox = Outbox::default();
+        let answer = Bytes::from(vec![0; REQUEST_RESERVE_BYTES / 2]);
+        let push = |outbox: &mut Outbox, kind| outbox.push::<crate::env::StdEnv>(kind, answer.clone());
+        assert!(outbox.push::<crate::env::StdEnv>(FrameKind::Raft, vec![0; 16 << 20].into()));
+
+        let kinds = [FrameKind::Raft, FrameKind::Told, FrameKind::Ask, FrameKind::Told];
+        assert_eq!(kinds.map(|kind| push(&mut outbox, kind)), [false, true, true, false]);
+        outbox.release(FrameKind::Told, &answer);
+        assert!(push(&mut outbox, FrameKind::Told));
     }
 
     #[test]

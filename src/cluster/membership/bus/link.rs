@@ -197,7 +197,7 @@ impl<P: Platform> Peer<P> {
                 sent.count(&message);
                 let has_urgent = {
                     let mut outbox = self.outbox.lock();
-                    outbox.bytes -= message.len();
+                    outbox.release(kind, &message);
                     !outbox.urgent.is_empty()
                 };
                 if has_urgent {
