@@ -111,7 +111,9 @@ impl Client {
             Call::Watch { span, has_small_buffer, reaction, slot } => {
                 let (snapshot, watcher) = caller.watch(span, has_small_buffer, reaction)?;
                 self.watchers.borrow_mut().push(watcher);
-                self.slots.set(slot, snapshot);
+                if let Some(snapshot) = snapshot {
+                    self.slots.set(slot, snapshot);
+                }
             }
             Call::ToggleKeyspace { flushes } => match self.scratch.take() {
                 Some(scratch) => caller.drop_keyspace(scratch, flushes)?,

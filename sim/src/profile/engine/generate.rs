@@ -19,6 +19,7 @@ const STEPS_MAX: u64 = 130;
 /// For runs whose steps each make many calls.
 const HEAVY_STEPS_MAX: u64 = 60;
 const DENSE_KEYS_MAX: u64 = 16;
+const RUN_BYTES_MAX: u32 = 400;
 const FUZZED_STEPS_MAX: usize = 200;
 const FUZZED_CLIENTS: u8 = 3;
 /// The share of the typed runs that also evolve a map.
@@ -126,6 +127,7 @@ fn settings(combination: &Combination, random: &mut Salted) -> Settings {
         splits_keys: combination.enables("splits_keys"),
         is_dense: combination.enables("dense"),
         has_prefix_filters: combination.enables("prefix_filters"),
+        changes_options: combination.enables("changes_options"),
         lacks_wal: combination.find("wal") == Some(0),
         lacks_partial_merge: combination.find("partial_merge") == Some(0),
         default_level: Some(default_level).filter(|level| *level != Level::Sync),
@@ -196,12 +198,15 @@ impl<'a> Mix<'a> {
         }
         self.pools.fit(&mut call);
 
-        if let Call::Write { changes, .. } = &mut call
-            && self.combination.enables("chunks")
-            && random.one_in(3)
-        {
-            let keys = (random.below(self.pools.keys.into()) as KeyId..self.pools.keys).take(random.pick(&[4, 6, 12]));
-            *changes = keys.map(|key| Change::Put { key, bytes: CHUNK_BYTES }).collect();
+        if let Call::Write { changes, .. } = &mut call {
+            let keys = random.below(self.pools.keys.into()) as KeyId..self.pools.keys;
+            if self.combination.enables("chunks") && random.one_in(3) {
+                let chunk = |key| Change::Put { key, bytes: CHUNK_BYTES };
+                *changes = keys.take(random.pick(&[4, 6, 12])).map(chunk).collect();
+            } else if random.below(100) < self.combination.find("run_percent").unwrap_or(0) {
+                let keys = keys.step_by(random.pick(&[1, 1, 3])).take(random.pick(&[5, 20, 60]));
+                *changes = repeat(changes[0], keys);
+            }
         }
         call
     }
@@ -225,6 +230,21 @@ impl<'a> Mix<'a> {
         };
         Call::Transaction { manner, acts, close, tries: random.below(get("tries_max")) as u8 }
     }
+}
+
+/// Returns `change` for each of `keys`, with a value that is not too large for that.
+fn repeat(change: Change, keys: impl Iterator<Item = KeyId>) -> Vec<Change> {
+    let at = |key| match change {
+        Change::Put { bytes, .. } => Change::Put { key, bytes: bytes.min(RUN_BYTES_MAX) },
+        Change::PutEmpty { .. } => Change::PutEmpty { key },
+        Change::PutExpiring { bytes, ttl_us, .. } => {
+            Change::PutExpiring { key, bytes: bytes.min(RUN_BYTES_MAX), ttl_us }
+        }
+        Change::Merge { bytes, .. } => Change::Merge { key, bytes },
+        Change::Delete { .. } => Change::Delete { key },
+        Change::DeleteRange(_) => Change::DeleteRange(Span::half_open(key, key + 2)),
+    };
+    keys.map(at).collect()
 }
 
 /// Returns the calls of all clients, in order.

@@ -94,8 +94,7 @@ impl Opened {
         let (opening, had_data) = shared.with(|state| (state.counts.recoveries, !state.history.base.is_empty()));
         let event_log = workload.options.listener.then(Told::default);
         let listener = event_log.as_ref().map(Told::listener);
-        let options =
-            workload.with_settings(Options { listener, ..workload.options.opened(opening, env.incarnation()) });
+        let options = Options { listener, ..workload.opening_options(opening, env.incarnation()) };
         format_markers::check_dir(0, DIR.as_ref(), options.encryption.as_ref());
 
         let mut builder = DB::builder(DIR).options(options);

@@ -42,6 +42,7 @@ impl Simplify for Settings {
             Settings { splits_keys: false, ..*self },
             Settings { is_dense: false, ..*self },
             Settings { has_prefix_filters: false, ..*self },
+            Settings { changes_options: false, ..*self },
             Settings { lacks_wal: false, ..*self },
             Settings { lacks_partial_merge: false, ..*self },
             Settings { default_level: None, ..*self },

@@ -5,7 +5,7 @@
 use super::Shared;
 use super::client::Caller;
 use super::handles::{Handle, Held};
-use super::op::{Level, Reaction, Span};
+use super::op::{Level, Reaction, Scan, Span, Walk};
 use super::opened::Opened;
 use super::space::{Event, Events};
 use crate::base::chooser::Salted;
@@ -66,8 +66,14 @@ impl<K, V, F: Fn(WatchEvent<K, V>) -> Event> Events for (AnyWatcher<K, V>, F) {
 }
 
 impl Caller<'_> {
-    /// Watches the part of `span` that is in the keyspace of its first key. Returns the snapshot and the fiber.
-    pub(super) fn watch(&self, span: Span, has_small_buffer: bool, reaction: Reaction) -> Result<(Held, SimJoin)> {
+    /// Watches the part of `span` that is in the keyspace of its first key. Returns the snapshot, unless it
+    /// cannot read every key, and the fiber.
+    pub(super) fn watch(
+        &self,
+        span: Span,
+        has_small_buffer: bool,
+        reaction: Reaction,
+    ) -> Result<(Option<Held>, SimJoin)> {
         let span = span.resolve(self.keys());
         let part = self.part_of(span.start);
         let span = span.within(part.keys.clone());
@@ -97,7 +103,14 @@ impl Caller<'_> {
         });
         let (shared, opened) = (self.shared.clone(), Rc::downgrade(self.opened));
         let observer = Observer { shared, opened, id: self.id, index, reaction };
-        Ok((held, self.env.spawn_local("watcher", move || observer.run(events))))
+        let fiber = self.env.spawn_local("watcher", move || observer.run(events));
+
+        if let Err(error) = self.scan(Some(&held), &Scan::of(span, Walk::Forward)) {
+            self.shared.record_error(|| format!("the snapshot of the watch in step {}", self.id), &error);
+        }
+        // A blocking snapshot of a named keyspace has no way back to the default one.
+        let is_usable = self.opened.spaces.all()[0].keys == part.keys;
+        Ok((is_usable.then_some(held), fiber))
     }
 }
 

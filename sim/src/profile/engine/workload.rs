@@ -38,6 +38,8 @@ pub(crate) struct Settings {
     /// Whether a client reads all of its views in every way after each step.
     pub(crate) is_dense: bool,
     pub(crate) has_prefix_filters: bool,
+    /// Whether every other open writes tables and blob files in another way.
+    pub(crate) changes_options: bool,
     pub(crate) lacks_wal: bool,
     /// Whether the merge operator needs a base value, and so cannot combine operands.
     pub(crate) lacks_partial_merge: bool,
@@ -159,7 +161,20 @@ impl EngineWorkload {
         self.with_settings(self.options.options(incarnation))
     }
 
-    pub(super) fn with_settings(&self, mut options: Options) -> Options {
+    /// Returns the options with which process `incarnation` opens the database for the time number `opening`.
+    pub(super) fn opening_options(&self, opening: u64, incarnation: u64) -> Options {
+        let mut options = self.options.clone();
+        if self.settings.changes_options && opening % 2 == 1 {
+            options.block_bytes = if options.block_bytes > 128 { 64 } else { 1024 };
+            options.compression = (options.compression + 1) % 5;
+            options.filter_bits_per_key = if options.filter_bits_per_key > 0 { 0 } else { 10 };
+            options.separated = if options.separated > 0 { 0 } else { 32 };
+            options.memtable_bytes = if options.memtable_bytes > 6 << 10 { 4 << 10 } else { 16 << 10 };
+        }
+        self.with_settings(options.opened(opening, incarnation))
+    }
+
+    fn with_settings(&self, mut options: Options) -> Options {
         options.wal = self.has_wal();
         options.durability = self.default_level().durability();
         if !self.has_filter() {

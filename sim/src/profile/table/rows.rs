@@ -81,10 +81,13 @@ pub(in crate::profile) const ENGINE: &[Row] = &[
     ("value_size", &[0, 1, 1, 2, 3]),
     ("huge_values", one_in(25)),
     ("chunks", one_in(4)),
+    // How many writes repeat one change for adjacent keys, which fills tables and levels quickly.
+    ("run_percent", &[0, 0, 10, 40]),
     ("async_clients", one_in(4)),
     ("dense", one_in(5)),
     ("prefix_filters", one_in(3)),
     ("splits_keys", one_in(3)),
+    ("changes_options", one_in(4)),
     ("wal", &[0, 1, 1, 1, 1, 1, 1, 1]),
     ("partial_merge", &[0, 1, 1, 1]),
     ("idle_job", one_in(6)),
