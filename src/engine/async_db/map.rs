@@ -104,6 +104,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
         let context = Arc::clone(&self.0.blocking.context);
         let rows = Arc::clone(&self.raw().source.keyspace);
         let ingest = move |progress: &IngestProgress<E>| {
+            let _write = context.begin_write();
             let encode = |(key, value)| Ok((KeyWriter::of(&key), context.encode::<V, C, E>(&rows, &value)?));
             let mut entries = entries.into_iter().map(encode);
             rows.try_ingest(&mut std::iter::from_fn(|| progress.admit(entries.next())))

@@ -96,7 +96,10 @@ impl<E: Env> RowWriter<'_, E> {
             Ok(true)
         };
         match transaction {
-            Some(transaction) => transaction.atomically(&mut body),
+            Some(transaction) => {
+                transaction.typed_writes.hold(context.begin_write());
+                transaction.atomically(&mut body)
+            }
             None => rows.engine().try_transact(body),
         }
     }

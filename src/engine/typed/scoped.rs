@@ -65,6 +65,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
 
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
+        self.raw.scope.typed_writes.hold(self.context.begin_write());
         let value = self.context.encode(self.raw.keyspace, value)?;
         self.raw.scope.put_in(self.raw.keyspace, KeyWriter::of(key), value)
     }
@@ -76,6 +77,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
+        self.raw.scope.typed_writes.hold(self.context.begin_write());
         let value = self.context.encode(self.raw.keyspace, value)?;
         self.raw.scope.put_with_ttl_in(self.raw.keyspace, KeyWriter::of(key), value, ttl)
     }
@@ -125,6 +127,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut Transactio
 impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut WriteBatch, E>> {
     /// Sets `key` to `value`, and removes any time to live.
     pub fn put(&mut self, key: &(impl EncodeKey<K> + ?Sized), value: &(impl EncodeValue<V, C> + ?Sized)) -> Result<()> {
+        self.raw.scope.typed_writes.hold(self.context.begin_write());
         let value = self.context.encode(self.raw.keyspace, value)?;
         self.raw.scope.put_in(self.raw.keyspace, KeyWriter::of(key), value);
         self.raw.scope.accepted()
@@ -137,6 +140,7 @@ impl<K: Key, V, C: Codec<V>, E: Env> MapView<K, V, C, Scoped<'_, &mut WriteBatch
         value: &(impl EncodeValue<V, C> + ?Sized),
         ttl: Duration,
     ) -> Result<()> {
+        self.raw.scope.typed_writes.hold(self.context.begin_write());
         let value = self.context.encode(self.raw.keyspace, value)?;
         self.raw.scope.put_with_ttl_in(self.raw.keyspace, KeyWriter::of(key), value, ttl);
         self.raw.scope.accepted()

@@ -163,6 +163,12 @@ impl<E: Env> Core<E> {
         self.check_caller()?;
         self.check_running()?;
 
+        // A large batch lives on in the memtable, so its tokens are kept here instead.
+        let _typed_writes = match &mut commit.batch {
+            Batch::Small(batch) => Some(std::mem::take(&mut batch.typed_writes)),
+            Batch::Large(_) | Batch::Deletes(_) => None,
+        };
+
         self.prepare_clock(&commit.batch)?;
         let is_timed = self.clock.is_used();
         if let Batch::Small(batch) = &mut commit.batch

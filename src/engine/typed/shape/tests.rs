@@ -311,6 +311,34 @@ fn an_unversioned_map_refuses_another_type_while_the_first_one_is_being_written(
 }
 
 #[test]
+fn an_unversioned_map_refuses_another_type_until_a_batch_or_transaction_has_ended() {
+    let ada = || Account { name: "Ada".into(), limit: Some(6) };
+    let bob = Account { name: "Bob".into(), limit: Some(-1) };
+    for case in 0..3 {
+        let db = open();
+        let unsigned = db.map(Accounts::<u64>::new("map")).unwrap();
+        let signed = db.map(Accounts::<i64>::new("map")).unwrap();
+        let (mut batch, mut transaction) = (WriteBatch::new(), db.transaction(Default::default()));
+        match case {
+            0 => batch.append(&{
+                let mut part = WriteBatch::new();
+                part.map(&unsigned).put(&1, &ada()).unwrap();
+                part
+            }),
+            1 => transaction.map(&unsigned).put(&1, &ada()).unwrap(),
+            _ => drop(transaction.map(&unsigned).update(&1, |_| Some(ada())).unwrap()),
+        }
+
+        assert_misread(signed.put(&2, &bob), ErrorKind::InvalidArgument);
+        transaction.commit().unwrap();
+        db.write(batch).unwrap();
+        assert_misread(signed.get(&1), ErrorKind::Decode);
+        unsigned.delete(&1).unwrap();
+        signed.put(&2, &bob).unwrap();
+    }
+}
+
+#[test]
 fn opening_an_unversioned_map_runs_no_application_code() {
     static CALLS: AtomicU32 = AtomicU32::new(0);
     fn counted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {

@@ -43,6 +43,22 @@ pub struct WriteBatch {
     expiry_offsets: Vec<usize>,
     /// One more than [`encoded_at`](Self::encoded_at), or 0.
     encoded_before: u64,
+    pub(crate) typed_writes: TypedWrites,
+}
+
+/// The tokens by which typed maps know that a batch or transaction may still write their values.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TypedWrites(Vec<Arc<()>>);
+
+impl TypedWrites {
+    #[inline]
+    pub(crate) fn hold(&mut self, tokens: impl IntoIterator<Item = Arc<()>>) {
+        for token in tokens {
+            if !self.0.iter().any(|held| Arc::ptr_eq(held, &token)) {
+                self.0.push(token);
+            }
+        }
+    }
 }
 
 impl WriteBatch {
@@ -314,6 +330,7 @@ impl WriteBatch {
         self.merged.clear();
         self.expiry_offsets.clear();
         self.encoded_before = 0;
+        self.typed_writes.0.clear();
     }
 
     /// Appends the operations in `other` to this batch.
@@ -324,6 +341,7 @@ impl WriteBatch {
         if let Some(seq) = other.encoded_at() {
             self.set_encoded_at(self.encoded_at().map_or(seq, |own| own.min(seq)));
         }
+        self.typed_writes.hold(other.typed_writes.0.iter().cloned());
         for operation in other.iter() {
             self.push(operation);
         }
