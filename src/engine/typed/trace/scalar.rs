@@ -30,8 +30,9 @@ pub(super) fn decode<'de, S: DeserializeSeed<'de>>(input: &ScalarInput<'_>) -> b
         unsafe_code,
         reason = "serde reveals a field's type for one input lifetime, and formats lend their strings"
     )]
-    // SAFETY: only a lifetime changes. As part of a `DeserializeOwned` type, `S` works with input of any lifetime. It has
-    // no state that could keep the input, and its value is dropped before the input is.
+    // SAFETY: only a lifetime changes. `S` was reached from a `DeserializeOwned` type, so the code that chose it was
+    // checked for an arbitrary `'de`, and cannot rely on the input outliving its value. Lifetimes do not affect the
+    // compiled code. `S` has no state that could keep the input, and its value is dropped before the input is.
     let input = unsafe { std::mem::transmute::<&ScalarInput<'_>, &ScalarInput<'de>>(input) };
     stateless_seed::<S>().is_some_and(|seed| seed.deserialize(input).is_ok())
 }
