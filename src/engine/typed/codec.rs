@@ -3,7 +3,7 @@
 use super::MapContext;
 use super::format::decode_exact;
 use super::key::Key;
-use super::shape::Shape;
+use super::shape::{EmittedParts, Shape};
 use crate::base::{Error, ErrorKind, Result};
 
 /// The initial buffer size for an encoded value.
@@ -61,6 +61,12 @@ pub trait Codec<V>: 'static {
     fn value_shape(_is_versioned: bool) -> Option<&'static Shape> {
         None
     }
+
+    /// Returns the structure of `value`, if a write must not decode it to find that.
+    #[doc(hidden)]
+    fn emitted_parts(_value: &V) -> Option<EmittedParts> {
+        None
+    }
 }
 
 /// An argument for `put`: a `V`, or with the [`Plain`] codec also a `str` for `String` and a `[u8]` for `Vec<u8>`.
@@ -71,12 +77,22 @@ pub trait EncodeValue<V, C> {
     /// # Errors
     /// Those of [`Codec::encode`].
     fn encode_value(&self, out: &mut Vec<u8>) -> Result<(), CodecError>;
+
+    /// Like [`Codec::emitted_parts`].
+    #[doc(hidden)]
+    fn emitted_value_parts(&self) -> Option<EmittedParts> {
+        None
+    }
 }
 
 impl<V, C: Codec<V>> EncodeValue<V, C> for V {
     #[inline]
     fn encode_value(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
         C::encode(self, out)
+    }
+
+    fn emitted_value_parts(&self) -> Option<EmittedParts> {
+        C::emitted_parts(self)
     }
 }
 

@@ -16,7 +16,8 @@ pub(crate) struct MapContext {
     /// Shared by all contexts of the map, so that its count tells whether the map is in use.
     pub(super) name: Arc<str>,
     pub(super) shape: Option<Arc<ShapeGuard>>,
-    /// Present if the guard was pending. It is weak because iterators and watches do not keep the database open.
+    /// Present if this process writes the record. It is weak because iterators and watches do not keep the database
+    /// open.
     pub(super) record_rows: Option<Weak<RecordRows>>,
 }
 
@@ -82,8 +83,12 @@ impl MapContext {
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<PreparedValue> {
         let bytes = encode_value(&self.name, value)?;
-        let new_parts = self.shape.as_ref().map_or(Ok(None), |guard| guard.unrecorded(&bytes))?.map(Box::new);
-        Ok(PreparedValue { bytes, new_parts, _write: write })
+        let new_parts = match &self.shape {
+            Some(guard) if guard.is_unchecked() => guard.unrecorded_emitted(&bytes, &|| value.emitted_value_parts()),
+            Some(guard) => guard.unrecorded(&bytes)?,
+            None => None,
+        };
+        Ok(PreparedValue { bytes, new_parts: new_parts.map(Box::new), _write: write })
     }
 
     /// Records any part of its type that `value` is the first to use.
@@ -97,12 +102,20 @@ impl MapContext {
     #[inline]
     pub(super) fn check_shape(&self, show_key: fn(&[u8]) -> String, key: &[u8], value: &[u8]) -> Result<()> {
         let Some(guard) = &self.shape else { return Ok(()) };
+        self.record_if_pending(guard);
+        check_row(guard, &self.name, show_key, key, value)?;
+        // The row may have been the first to show a part.
+        self.record_if_pending(guard);
+        Ok(())
+    }
+
+    #[inline]
+    fn record_if_pending(&self, guard: &ShapeGuard) {
         if guard.is_pending()
             && let Some(record_rows) = self.record_rows.as_ref().and_then(Weak::upgrade)
         {
             record_rows();
         }
-        check_row(guard, &self.name, show_key, key, value)
     }
 }
 
@@ -144,7 +157,9 @@ pub(super) fn record_parts<E: Env>(
     handles: &MapHandles,
 ) -> Result<()> {
     map.check_not_dropped()?;
-    record_pending(map, handles);
+    if !guard.is_unchecked() {
+        record_pending(map, handles);
+    }
     let recorded = read_shape(guard, map)?;
 
     guard.record(value, parts, &recorded, rows, &Vec::from_iter(guards(handles)), &|graph| {

@@ -103,7 +103,7 @@ impl MapRequest<'_> {
         let indexes = map.open_indexes(self)?;
         let name = map.handles.name.as_ref().and_then(Weak::upgrade).unwrap_or_else(|| types.name.as_str().into());
         map.handles.name = Some(Arc::downgrade(&name));
-        let record_rows = map.guard.as_ref().filter(|guard| guard.is_pending()).map(|_| {
+        let record_rows = map.guard.is_some().then(|| {
             let rows = AssertUnwindSafe(rows.clone());
             Arc::new(move || record_pending(&rows, &rows.lock_map_handles())) as Arc<RecordRows>
         });

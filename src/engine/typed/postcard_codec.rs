@@ -1,7 +1,7 @@
 //! The [`Postcard`] codec.
 
 use super::codec::{Codec, CodecError};
-use super::shape::Shape;
+use super::shape::{EmittedParts, Shape};
 use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 
 /// Stores serde values in the compact postcard format. Needs the `postcard` feature.
@@ -29,7 +29,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Postcard {
     }
 
     fn value_shape(_: bool) -> Option<&'static Shape> {
-        Some(Shape::of::<V>())
+        Some(Shape::of::<V, false>())
     }
 }
 
@@ -50,7 +50,11 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
     }
 
     fn value_shape(is_versioned: bool) -> Option<&'static Shape> {
-        is_versioned.then(Shape::keeping_copies::<V>)
+        is_versioned.then(Shape::of::<V, true>)
+    }
+
+    fn emitted_parts(value: &V) -> Option<EmittedParts> {
+        Some(EmittedParts::of(value))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The [`Verified`] codec.
 
-use super::shape::Shape;
+use super::shape::{EmittedParts, Shape};
 use super::{Codec, CodecError};
 use std::marker::PhantomData;
 
@@ -53,5 +53,9 @@ impl<V: PartialEq, C: Codec<V>> Codec<V> for Verified<C> {
 
     fn value_shape(is_versioned: bool) -> Option<&'static Shape> {
         C::value_shape(is_versioned)
+    }
+
+    fn emitted_parts(value: &V) -> Option<EmittedParts> {
+        C::emitted_parts(value)
     }
 }

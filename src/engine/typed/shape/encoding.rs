@@ -103,6 +103,11 @@ impl FieldKind {
         }
     }
 
+    /// Returns true if a group describes what follows its length or tag.
+    pub(super) fn has_content(self) -> bool {
+        self == FieldKind::Enum || self.encoding() == Encoding::Count
+    }
+
     /// Returns true if both kinds mean the same by the same bytes, as two widths of a varint do.
     pub(super) fn is_like(self, other: FieldKind) -> bool {
         let is_special = |kind| matches!(kind, FieldKind::Bool | FieldKind::Option | FieldKind::Enum);

@@ -18,6 +18,12 @@ pub(in crate::typed) struct ShapeGraph {
     /// The unqualified names of the types that are read by code that is neither derived nor standard. An empty name
     /// stands for any others.
     pub(super) application_types: Vec<Name>,
+    /// The unqualified names of the derived newtypes and tuple structs, which have no field names to show that.
+    pub(super) derived_types: Vec<Name>,
+    /// True if the rows of an earlier release may use parts that it lacks.
+    pub(super) is_sampled: bool,
+    /// True if some parts are known only from `Serialize`.
+    pub(super) is_emitted: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -62,7 +68,8 @@ pub(super) enum Miss {
 
 impl Default for ShapeGraph {
     fn default() -> ShapeGraph {
-        ShapeGraph { groups: vec![Group::default()], application_types: Vec::new() }
+        let (application_types, derived_types, is_sampled, is_emitted) = Default::default();
+        ShapeGraph { groups: vec![Group::default()], application_types, derived_types, is_sampled, is_emitted }
     }
 }
 
@@ -73,6 +80,16 @@ impl ShapeGraph {
 
     pub(super) fn runs_application_code(&self) -> bool {
         !self.application_types.is_empty()
+    }
+
+    /// Returns true if even the type that has written the rows may read one by a layout that the graph lacks.
+    pub(super) fn is_inexact(&self) -> bool {
+        self.is_sampled || self.is_emitted
+    }
+
+    /// Returns true if a variant has several layouts, so that the graph [covers](Self::covers) no value that uses it.
+    pub(super) fn is_ambiguous(&self) -> bool {
+        self.groups.iter().any(|group| !group.layouts.is_sorted_by(|a, b| a.variant < b.variant))
     }
 
     /// Returns true if no value of the type can use another part.
@@ -98,7 +115,8 @@ impl ShapeGraph {
     /// Makes each layout end where its unknown fields would start.
     pub(super) fn without_gaps(mut self) -> ShapeGraph {
         for layout in self.groups.iter_mut().flat_map(|group| &mut group.layouts) {
-            layout.fields.truncate(layout.gap.take().unwrap_or(usize::MAX));
+            layout.end_at_gap();
+            layout.gap = None;
         }
         self
     }
@@ -210,6 +228,22 @@ impl Group {
         start..start + self.layouts[start..].iter().take_while(|layout| layout.variant == variant).count()
     }
 
+    /// Adds the layout of one element. Returns true if its variant has had another one.
+    #[cfg(feature = "postcard")]
+    pub(super) fn insert(&mut self, layout: &Layout) -> bool {
+        let known = self.layouts_of(layout.variant);
+        // After an error, the other elements of a list already say what its layout is.
+        let is_other = !known.is_empty() && layout.gap.is_none() && !self.layouts[known.clone()].contains(layout);
+        if known.is_empty() || is_other {
+            self.layouts.insert(known.end, layout.clone());
+        }
+        is_other
+    }
+
+    pub(super) fn has_variant(&self, name: &Name) -> bool {
+        self.variants.contains(name) || self.layouts.iter().any(|layout| layout.variant_names.contains(name))
+    }
+
     /// Returns the layout of `variant`, if it has exactly one.
     #[inline]
     pub(super) fn layout(&self, variant: u32) -> Option<&Layout> {
@@ -226,6 +260,20 @@ impl Group {
 }
 
 impl Layout {
+    /// Returns the content of a string.
+    #[cfg(feature = "postcard")]
+    pub(super) fn byte() -> Layout {
+        Layout { fields: vec![Field { kind: FieldKind::U8, content: 0 }], ..Layout::default() }
+    }
+
+    /// Forgets the fields after the gap.
+    pub(super) fn end_at_gap(&mut self) {
+        if let Some(gap) = self.gap {
+            self.fields.truncate(gap);
+            self.names.retain(|name| name.1 < gap);
+        }
+    }
+
     /// Returns the fields whose positions are known.
     pub(super) fn known_fields(&self) -> &[Field] {
         self.fields.get(..self.gap.unwrap_or(usize::MAX)).unwrap_or(&self.fields)

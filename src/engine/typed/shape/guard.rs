@@ -6,7 +6,7 @@
 use super::encoding::Encoding;
 use super::graph::{Miss, ShapeGraph};
 use super::merge::Merge;
-use super::{DEPTH_MAX, Shape, Trace, TraceLimits};
+use super::{DEPTH_MAX, EmittedParts, Shape, Trace, TraceLimits};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{RwLock, StdEnv};
@@ -20,10 +20,6 @@ pub(in crate::typed) const SAMPLE_ROWS: u64 = 256;
 const SAMPLE_BYTES_MAX: usize = 1 << 20;
 /// A row that cannot be decoded without application code takes several passes, so the sample ends after a few.
 const STOPPED_ROWS_MAX: usize = 8;
-
-/// A guard that may not drop its copies decodes only values with new parts once it has kept this much. Each copy counts
-/// as at least 1 KiB.
-const KEPT_BYTES_MAX: usize = 4 << 20;
 
 /// Starts a scan of the rows that the record describes.
 pub(in crate::typed) type Rows<'a> = &'a dyn Fn() -> Result<DbIterator>;
@@ -49,18 +45,22 @@ pub(crate) struct ShapeGuard {
     skips_reads: AtomicBool,
     /// Set while every part of the type is recorded.
     skips_writes: AtomicBool,
-    /// Set while the rows have yet to be recorded, because that would have run application code during `open`.
+    /// Set while the rows have yet to be recorded, because that would have run application code during `open`, or
+    /// because a read has met a part that the record lacks.
     is_pending: AtomicBool,
-    kept: RwLock<StdEnv, KeptCopies>,
+    findings: RwLock<StdEnv, Findings>,
     /// Each write holds a clone until it has been committed or abandoned.
     writes: Arc<()>,
 }
 
+/// The parts of the values that have been decoded. The size of the type thus bounds the number of undropped copies.
 #[derive(Default)]
-struct KeptCopies {
-    bytes: usize,
-    /// The parts that they use.
-    parts: ShapeGraph,
+struct Findings {
+    /// All of them, if the type is unchecked.
+    traced: ShapeGraph,
+    /// Those that contradict an inexact record, by the outcome of [`ShapeGuard::settle`].
+    accepted: ShapeGraph,
+    rejected: ShapeGraph,
 }
 
 #[derive(Default)]
@@ -70,6 +70,8 @@ struct GuardState {
     checked: ShapeGraph,
     /// False if the catalog may lack some of `checked`.
     is_saved: bool,
+    /// The parts that unchecked writes have emitted and recorded. They do not show how the type reads.
+    emitted: ShapeGraph,
 }
 
 /// What a pass over some rows has found.
@@ -98,7 +100,7 @@ impl ShapeGuard {
             skips_reads: AtomicBool::new(false),
             skips_writes: AtomicBool::new(false),
             is_pending: AtomicBool::new(false),
-            kept: RwLock::<StdEnv, _>::default(),
+            findings: RwLock::<StdEnv, _>::default(),
             writes: Arc::default(),
         }
     }
@@ -109,7 +111,12 @@ impl ShapeGuard {
 
     pub(in crate::typed) fn is_for(&self, shape: &Shape, version: u32, is_strict: bool) -> bool {
         self.has_type(shape)
-            && (self.version, self.is_strict, self.shape.keeps_copies) == (version, is_strict, shape.keeps_copies)
+            && (self.version, self.is_strict, self.is_unchecked()) == (version, is_strict, shape.is_unchecked)
+    }
+
+    #[inline]
+    pub(in crate::typed) fn is_unchecked(&self) -> bool {
+        self.shape.is_unchecked
     }
 
     fn has_type(&self, shape: &Shape) -> bool {
@@ -132,8 +139,8 @@ impl ShapeGuard {
         if !may_decode && old.runs_application_code() && !self.is_strict {
             return Ok(self.postpone(recorded));
         }
-        let needs_guide = !may_decode && (old.is_empty() || old.runs_application_code());
-        let mut survey = Survey { guide: needs_guide.then(|| old.clone()), ..Survey::default() };
+        let checked = self.state.read().checked.clone();
+        let mut survey = Survey { guide: (!may_decode).then(|| old.clone()), checked, ..Survey::default() };
 
         // One corrupt value must not lock the application out of the others.
         let first = rows().ok().and_then(|mut rows| rows.next()?.ok());
@@ -142,25 +149,17 @@ impl ShapeGuard {
             // for that right away, which takes a full decode.
             match self.trace_row(&row, survey.guide.as_ref().filter(|_| !self.is_strict)) {
                 Trace { is_stopped: true, .. } => return Ok(self.postpone(recorded)),
-                Trace { is_decoded: true, parts, .. } => survey.checked = parts,
+                Trace { is_decoded: true, parts, .. } => survey.checked = survey.checked.union(&parts),
                 _ if self.is_strict => return Err(self.refusal("its first value does not decode")),
                 _ => return Ok(None),
             }
-            survey.guide = needs_guide.then(|| survey.checked.clone());
+            survey.guide = (!may_decode).then(|| survey.checked.clone());
         }
 
+        let mut misses_rows = false;
         for is_reversed in [false, true] {
-            if survey.checked.is_complete() {
-                break;
-            }
-            let Ok(mut rows) = rows() else { break };
-            let mut bytes = 0;
-            let mut next = || if is_reversed { rows.next_back() } else { rows.next() };
-            for row in std::iter::from_fn(|| next()?.ok()).take(sample_rows) {
-                bytes += row.value.len();
-                if bytes > SAMPLE_BYTES_MAX.max(row.value.len()) || !self.examine(old, &row, &mut survey)? {
-                    break;
-                }
+            if !survey.checked.is_complete() {
+                misses_rows = self.sample(old, rows, is_reversed, sample_rows, &mut survey)?;
             }
         }
 
@@ -169,23 +168,26 @@ impl ShapeGuard {
         if must_finish && self.block_other_types(guards) {
             return Ok(self.postpone(recorded));
         }
-        if survey.stopped_rows == 0 && (must_finish || recorded.is_partial && self.reload.is_none()) {
+        if survey.stopped_rows == 0
+            && (must_finish || misses_rows && self.is_strict && old.is_empty() && self.reload.is_none())
+        {
             survey = self.scan(old, rows, must_finish, survey)?;
         }
         if survey.stopped_rows > 0 {
             return Ok(self.postpone(recorded));
         }
 
-        let new = survey.record(old);
+        let mut new = survey.record(old);
+        new.is_sampled |= recorded.is_partial && misses_rows && survey.is_partial && !survey.checked.is_complete();
         let has_changed = new.encode() != old.encode();
-        self.set_state(GuardState { recorded: new.clone(), checked: survey.checked, is_saved: !has_changed });
+        self.set_state(new.clone(), survey.checked, !has_changed);
         Ok(has_changed.then_some(new))
     }
 
     /// Leaves the comparison to the reads and writes. Returns no new record.
     pub(in crate::typed) fn postpone(&self, recorded: RecordedShape) -> Option<ShapeGraph> {
         self.is_pending.store(recorded.is_partial && self.reload.is_none(), Release);
-        self.set_state(GuardState { recorded: recorded.graph, checked: ShapeGraph::default(), is_saved: true });
+        self.set_state(recorded.graph, ShapeGraph::default(), true);
         None
     }
 
@@ -198,6 +200,30 @@ impl ShapeGuard {
     /// Like [`is_pending`](Self::is_pending), but only once.
     pub(in crate::typed) fn take_pending(&self) -> bool {
         self.is_pending.swap(false, AcqRel)
+    }
+
+    /// Adds the rows at one end of the map to `survey`. Returns true if others might add more.
+    fn sample(
+        &self,
+        recorded: &ShapeGraph,
+        rows: Rows<'_>,
+        is_reversed: bool,
+        rows_max: usize,
+        survey: &mut Survey,
+    ) -> Result<bool> {
+        let Ok(mut rows) = rows() else { return Ok(true) };
+        let mut bytes = 0;
+        for (at, row) in std::iter::from_fn(|| if is_reversed { rows.next_back() } else { rows.next() }).enumerate() {
+            let Ok(row) = row else { return Ok(true) };
+            bytes += row.value.len();
+            if at == rows_max || bytes > SAMPLE_BYTES_MAX.max(row.value.len()) {
+                return Ok(true);
+            }
+            if !self.examine(recorded, &row, survey)? {
+                break;
+            }
+        }
+        Ok(false)
     }
 
     /// Adds every row to `survey`. Unless `must_finish`, a read error only ends the scan.
@@ -227,6 +253,8 @@ impl ShapeGuard {
         survey.stopped_rows += usize::from(is_stopped);
         survey.is_partial |= !is_decoded;
         let checked = survey.checked.union(&parts);
+        self.settle(recorded, &checked, &row.value, true);
+        let recorded = &self.with_accepted(recorded);
         let merge = Merge::of(recorded, &checked);
         match &merge.conflict {
             Some(conflict) if self.is_strict || is_decoded && misreads(recorded, &parts, &merge, &row.value) => {
@@ -239,30 +267,31 @@ impl ShapeGuard {
         Ok(!survey.checked.is_complete() && survey.stopped_rows < STOPPED_ROWS_MAX)
     }
 
-    /// Returns the parts that `value` uses, or more of them once the guard is out of copies.
+    /// Returns the parts that `value` uses, or more of them if that saves a copy that could not be dropped.
     fn trace(&self, value: &[u8], guide: Option<&ShapeGraph>) -> Result<Trace, String> {
-        if !self.shape.keeps_copies {
-            return self.decode(value, guide);
+        let limits = TraceLimits { guide, ..TraceLimits::DEFAULT };
+        if !self.is_unchecked() {
+            return self.decode(value, limits);
         }
-        let kept = self.kept.read();
-        if kept.bytes >= KEPT_BYTES_MAX && kept.parts.may_cover(value) {
-            return Ok(Trace { parts: kept.parts.clone(), is_decoded: true, ..Trace::default() });
+        let findings = self.findings.read();
+        if findings.traced.may_cover(value) {
+            return Ok(Trace { parts: findings.traced.clone(), is_decoded: true, ..Trace::default() });
         }
-        drop(kept);
+        drop(findings);
 
-        let trace = self.decode(value, guide)?;
+        let trace = self.decode(value, limits)?;
         if trace.is_decoded {
-            let mut kept = self.kept.write();
-            *kept = KeptCopies { bytes: kept.bytes + value.len().max(1 << 10), parts: kept.parts.union(&trace.parts) };
+            let mut findings = self.findings.write();
+            findings.traced = findings.traced.union(&trace.parts);
         }
         Ok(trace)
     }
 
-    fn decode(&self, value: &[u8], guide: Option<&ShapeGraph>) -> Result<Trace, String> {
-        let trace = (self.shape.trace)(value, TraceLimits { guide, depth_max: DEPTH_MAX });
+    fn decode(&self, value: &[u8], limits: TraceLimits<'_>) -> Result<Trace, String> {
+        let trace = (self.shape.trace)(value, limits);
         // The levels of a recursive type are alike, so the deep ones seldom add anything.
         if trace.is_too_deep && trace.is_decoded && !self.state.read().checked.union(&trace.parts).covers(value) {
-            return self.shape.trace_deep(value).map_err(|cause| {
+            return self.shape.trace_deep(value, limits).map_err(|cause| {
                 format!(
                     "cannot check the shape of a value of map {:?} with more than {DEPTH_MAX} levels: {cause}",
                     self.map
@@ -270,6 +299,38 @@ impl ShapeGuard {
             });
         }
         Ok(trace)
+    }
+
+    /// If `parts` contradict the record and either is inexact, finds out whether the type has really changed.
+    ///
+    /// It has not if only the inside of a handwritten visitor differs, which may choose its layout by the data, or if
+    /// the record agrees with one of the two ways in which the type reads and writes `value`. Nor has it if a stored
+    /// value does not fit what was emitted, which shows that `Serialize` chooses its layout by the data.
+    fn settle(&self, recorded: &ShapeGraph, parts: &ShapeGraph, value: &[u8], is_stored: bool) {
+        if !recorded.is_inexact() && !parts.is_inexact()
+            || !self.with_accepted(recorded).conflicts_with(parts)
+            || self.findings.read().rejected.may_cover(value)
+        {
+            return;
+        }
+        let decode = |is_lenient| self.decode(value, TraceLimits { is_lenient, ..TraceLimits::DEFAULT });
+        let traces = catch_panic("a serde implementation", || decode(false).ok().zip(decode(true).ok()));
+        let Ok(Some((exact, lenient))) = traces else { return };
+
+        let both = exact.parts.union(&lenient.emitted);
+        let has_varied = is_stored && recorded.is_emitted && recorded.encodings(value).1 == Err(Miss::Invalid);
+        let mut findings = self.findings.write();
+        if has_varied && exact.is_decoded || !recorded.conflicts_with(&lenient.parts) || !recorded.conflicts_with(&both)
+        {
+            // A copy can differ from the value that is being written, and may not even decode.
+            findings.accepted = findings.accepted.union(if parts.is_emitted { parts } else { &exact.parts });
+        } else if exact.is_decoded {
+            findings.rejected = findings.rejected.union(&exact.parts);
+        }
+    }
+
+    fn with_accepted(&self, recorded: &ShapeGraph) -> ShapeGraph {
+        recorded.union(&self.findings.read().accepted)
     }
 
     /// The application has not asked for this row, so a panic only means that it does not decode.
@@ -295,20 +356,26 @@ impl ShapeGuard {
             return Ok(Ok(()));
         }
         let reloaded = self.reload.as_ref().map(|reload| reload()).transpose()?;
+        if let Some(RecordedShape { graph, .. }) = reloaded {
+            self.state.write().recorded = graph;
+        }
+        let recorded = self.state.read().recorded.clone();
+        self.settle(&recorded, &parts, value, true);
 
         let mut state = self.state.write();
-        if let Some(RecordedShape { graph, .. }) = reloaded {
-            state.recorded = graph;
-        }
         let checked = state.checked.union(&parts);
-        let merge = Merge::of(&state.recorded, &checked);
+        let recorded = self.with_accepted(&state.recorded);
+        let merge = Merge::of(&recorded, &checked);
         if let Some(conflict) = &merge.conflict {
-            let is_refused = self.is_strict || misreads(&state.recorded, &parts, &merge, value);
+            let is_refused = self.is_strict || misreads(&recorded, &parts, &merge, value);
             return Ok(if is_refused { Err(conflict.clone()) } else { Ok(()) });
         }
 
-        let is_saved = state.is_saved && !merge.has_changed();
-        (state.checked, state.is_saved) = (checked, is_saved);
+        if Merge::of(&state.recorded, &checked).has_changed() {
+            state.is_saved = false;
+            self.is_pending.fetch_or(state.recorded.is_inexact() && self.reload.is_none(), Release);
+        }
+        state.checked = checked;
         self.update_flags(&state);
         Ok(Ok(()))
     }
@@ -327,7 +394,7 @@ impl ShapeGuard {
         let mut is_writing = false;
         for other in guards.iter().filter(|other| !other.has_type(self.shape)) {
             let mut state = other.state.write();
-            state.is_saved = false;
+            (state.is_saved, state.emitted) = (false, ShapeGraph::default());
             other.update_flags(&state);
             // Either that write finds the flags cleared, or this finds its clone.
             fence(SeqCst);
@@ -345,8 +412,7 @@ impl ShapeGuard {
 
     fn find_unrecorded(&self, value: &[u8]) -> Result<Option<ShapeGraph>> {
         let state = self.state.read();
-        let trusts_walk = !state.checked.may_vary() || self.kept.read().bytes >= KEPT_BYTES_MAX;
-        if state.is_saved && trusts_walk && state.checked.covers(value) {
+        if state.is_saved && !state.checked.may_vary() && state.checked.covers(value) {
             return Ok(None);
         }
         drop(state);
@@ -355,7 +421,32 @@ impl ShapeGuard {
         let trace = self.trace(value, None).map_err(|message| Error::new(ErrorKind::InvalidArgument, message))?;
         let Trace { parts, is_decoded: true, .. } = trace else { return Ok(None) };
         let state = self.state.read();
-        Ok((!state.is_saved || Merge::of(&state.checked, &parts).has_changed()).then_some(parts))
+        if state.is_saved && !Merge::of(&state.checked, &parts).has_changed() {
+            return Ok(None);
+        }
+        let recorded = state.recorded.clone();
+        drop(state);
+        self.settle(&recorded, &parts, value, false);
+        Ok(Some(parts))
+    }
+
+    /// Like [`unrecorded`](Self::unrecorded), but decodes `value` only if it would otherwise have to be refused.
+    #[inline]
+    pub(in crate::typed) fn unrecorded_emitted(
+        &self,
+        value: &[u8],
+        emit: &dyn Fn() -> Option<EmittedParts>,
+    ) -> Option<ShapeGraph> {
+        if self.skips_writes.load(Acquire) || self.state.read().emitted.may_cover(value) {
+            return None;
+        }
+        // The value has been encoded, so the write does not depend on whether it can be serialized twice.
+        let EmittedParts(parts) = catch_panic("a `Serialize` implementation", emit).ok()??;
+        let state = self.state.read();
+        let (recorded, parts) = (state.recorded.clone(), state.emitted.union(&parts));
+        drop(state);
+        self.settle(&recorded, &parts, value, false);
+        Some(parts)
     }
 
     /// Adds the `parts` of `value` to the record, passes that to `save` if it has changed, and tells the other `guards`.
@@ -368,16 +459,24 @@ impl ShapeGuard {
         guards: &[Arc<ShapeGuard>],
         save: &dyn Fn(&ShapeGraph) -> Result<()>,
     ) -> Result<()> {
-        let checked = self.state.read().checked.union(parts);
-        let merge = Merge::of(recorded, &checked);
+        let state = self.state.read();
+        let (checked, emitted) = match parts.is_emitted {
+            true => (state.checked.clone(), state.emitted.union(parts)),
+            false => (state.checked.union(parts), state.emitted.clone()),
+        };
+        drop(state);
+
+        let allowed = self.with_accepted(recorded);
+        let merge = Merge::of(&allowed, if parts.is_emitted { &emitted } else { &checked });
         // A strict guard scans the rows only to find out whether its own type has written the other layout.
-        let may_be_own = checked.may_vary() && guards.iter().all(|guard| guard.has_type(self.shape));
-        let new = match &merge.conflict {
+        let may_be_own =
+            !parts.is_emitted && checked.may_vary() && guards.iter().all(|guard| guard.has_type(self.shape));
+        let mut new = match &merge.conflict {
             Some(conflict) if self.is_strict && !may_be_own => return Err(self.refusal(conflict)),
-            None if !(*is_partial && checked.may_vary()) => merge.graph.into_owned(),
-            conflict => {
+            None => merge.graph.into_owned(),
+            Some(conflict) => {
                 let misses_rows = self.block_other_types(guards);
-                if let Some(conflict) = conflict.as_ref().filter(|_| misses_rows && recorded.resembles(value)) {
+                if misses_rows && recorded.resembles(value) {
                     return Err(Error::invalid_argument(format_args!(
                         "map {:?} is being written with another value type, which would misread this value: \
                          {conflict}; use one type at a time, or `migrate` the map",
@@ -390,13 +489,16 @@ impl ShapeGuard {
             }
         };
         if new.encode() != recorded.encode() {
+            new.is_sampled |= *is_partial && (!recorded.is_empty() || self.is_pending());
             save(&new)?;
         }
 
         for other in guards.iter().filter(|other| !std::ptr::eq(&***other, self)) {
             other.reset(&new);
         }
-        self.set_state(GuardState { recorded: new, checked, is_saved: true });
+        let mut state = self.state.write();
+        *state = GuardState { recorded: new, checked, is_saved: !parts.is_emitted, emitted };
+        self.update_flags(&state);
         Ok(())
     }
 
@@ -405,21 +507,25 @@ impl ShapeGuard {
         let mut state = self.state.write();
         if state.recorded != *recorded {
             *state = GuardState { recorded: recorded.clone(), ..GuardState::default() };
+            let mut findings = self.findings.write();
+            (findings.accepted, findings.rejected) = Default::default();
             self.update_flags(&state);
         }
     }
 
-    fn set_state(&self, new: GuardState) {
+    fn set_state(&self, recorded: ShapeGraph, checked: ShapeGraph, is_saved: bool) {
         let mut state = self.state.write();
-        *state = new;
+        *state = GuardState { recorded, checked, is_saved, emitted: ShapeGraph::default() };
         self.update_flags(&state);
     }
 
     fn update_flags(&self, state: &GuardState) {
-        let GuardState { recorded, checked, is_saved } = state;
+        let GuardState { recorded, checked, is_saved, emitted } = state;
         let has_all_recorded = self.reload.is_none() && !Merge::of(checked, recorded).adds_layouts;
-        self.skips_reads.store(checked.is_complete() || has_all_recorded, Release);
-        self.skips_writes.store(checked.is_complete() && *is_saved, Release);
+        // Reads extend a sampled record, unless that would take a trace of each value.
+        let seeks_parts = recorded.is_sampled && !checked.is_ambiguous();
+        self.skips_reads.store(checked.is_complete() || has_all_recorded && !seeks_parts, Release);
+        self.skips_writes.store(checked.is_complete() && *is_saved || emitted.is_complete(), Release);
     }
 
     fn refusal(&self, difference: &str) -> Error {

@@ -48,6 +48,15 @@ impl<'a> Merge<'a> {
         for name in missing_from(&old.application_types, &new.application_types) {
             merge.graph.to_mut().application_types.push(name);
         }
+        for name in missing_from(&old.derived_types, &new.derived_types) {
+            merge.graph.to_mut().derived_types.push(name);
+        }
+        if new.is_sampled && !old.is_sampled {
+            merge.graph.to_mut().is_sampled = true;
+        }
+        if new.is_emitted && !old.is_emitted && merge.adds_layouts {
+            merge.graph.to_mut().is_emitted = true;
+        }
         merge
     }
 
@@ -98,18 +107,19 @@ impl<'a> Merge<'a> {
                     self.contents(&partial, layout);
                     self.add(group, new, layout);
                 }
-                Some(at) => self.extend(group, at, layout),
+                Some(at) => self.extend(group, at, layout, !new.variants.is_empty()),
                 None => self.add(group, new, layout),
             }
         }
     }
 
-    /// Adds the names and contents of `new` to the layout that it matches.
-    fn extend(&mut self, group: usize, at: usize, new: &'a Layout) {
+    /// Adds the names and contents of `new` to the layout that it matches. Only the names of all variants can show that
+    /// one has been renamed rather than replaced.
+    fn extend(&mut self, group: usize, at: usize, new: &'a Layout, has_all_variants: bool) {
         let old = &self.graph.groups[group].layouts[at];
         let contents = paired_contents(old, new);
         let names = if old.gap.or(new.gap).is_none() { missing_from(&old.names, &new.names) } else { Vec::new() };
-        let variant_names = missing_from(&old.variant_names, &new.variant_names);
+        let variant_names = missing_from(&old.variant_names, if has_all_variants { &new.variant_names } else { &[] });
         if !names.is_empty() || !variant_names.is_empty() {
             let old = &mut self.graph.to_mut().groups[group].layouts[at];
             old.names.extend(names);
@@ -181,8 +191,8 @@ fn fills_gap(old: &Layout, new: &Layout) -> bool {
 /// Compares two layouts of the same variant, without their contents.
 fn difference<'a>(old_group: &Group, old: &Layout, new_group: &Group, new: &'a Layout) -> Option<Difference<'a>> {
     if !old.variant_names.iter().any(|name| new.variant_names.contains(name)) {
-        let mut moved = (old.variant_names.iter().filter(|name| new_group.variants.contains(name)))
-            .chain(new.variant_names.iter().filter(|name| old_group.variants.contains(name)));
+        let mut moved = (old.variant_names.iter().filter(|name| new_group.has_variant(name)))
+            .chain(new.variant_names.iter().filter(|name| old_group.has_variant(name)));
         if let Some(name) = moved.next() {
             return Some(Difference::Moved(name.clone()));
         }

@@ -7,14 +7,17 @@
 //! A map's [`ShapeGuard`] records each new part before the first row that uses it is written. It compares the type with
 //! the record on a sample of rows when the map is opened, and on any other part when a row that uses it is first read.
 //!
-//! The caller of `open` may hold a lock that application code needs. If the record allows for such code, the sample of
-//! a versioned map goes around it, and an unversioned map has none. Recording the rows of an earlier release then waits
-//! for the first read or write.
+//! The caller of `open` may hold a lock that application code needs, so the sample goes around such code, and an
+//! unversioned map that is known to have some has no sample. Recording the rows of an earlier release then waits for
+//! the first read or write. An `Unchecked` write must not run `Deserialize` either, so it records what `Serialize`
+//! [emits](emit).
 //!
 //! **Invariant:** a read never silently takes a stored value for something else, and a type that reads all values
 //! correctly opens an unversioned map. **Checked by** `misreading_types_are_refused`, `harmless_changes_open` and
 //! `a_part_outside_the_sample_is_checked_when_it_is_used`. **Tripped by** `map_shape_not_extended`.
 
+#[cfg(feature = "postcard")]
+mod emit;
 mod encoding;
 mod graph;
 mod guard;
@@ -47,24 +50,37 @@ const STACK_BYTES_PER_LEVEL: usize = 32 << 10;
 #[derive(Debug)]
 pub struct Shape {
     id: fn() -> TypeId,
-    /// True if tracing leaks each copy that it decodes, instead of dropping it.
-    keeps_copies: bool,
+    /// True if writes must not decode their values, and tracing must not drop its copies.
+    is_unchecked: bool,
     /// Decodes a value.
     trace: fn(&[u8], TraceLimits<'_>) -> Trace,
 }
 
+/// The parts that the `Serialize` of a value emits. Applications cannot name it.
+#[derive(Debug)]
+pub struct EmittedParts(ShapeGraph);
+
+#[derive(Clone, Copy)]
 #[cfg_attr(not(feature = "postcard"), expect(dead_code))]
 struct TraceLimits<'a> {
     /// If present, only the types that it shows to be derived are entered.
     guide: Option<&'a ShapeGraph>,
     /// Options, lists and enums inside more than this many others are not traced.
     depth_max: usize,
+    /// Whether to leave a gap for each handwritten visitor that may choose its layout, and to serialize the copy.
+    is_lenient: bool,
+}
+
+impl TraceLimits<'_> {
+    const DEFAULT: Self = TraceLimits { guide: None, depth_max: DEPTH_MAX, is_lenient: false };
 }
 
 #[derive(Default)]
 struct Trace {
     /// The parts that the value uses.
     parts: ShapeGraph,
+    /// The parts that the copy emits, if the trace is lenient.
+    emitted: ShapeGraph,
     is_decoded: bool,
     /// True if the guide has kept it out of a part.
     is_stopped: bool,
@@ -74,13 +90,13 @@ struct Trace {
 
 impl Shape {
     /// Traces a value to any depth, on a thread with a stack of the size that this needs.
-    fn trace_deep(&self, value: &[u8]) -> Result<Trace, String> {
+    fn trace_deep(&self, value: &[u8], limits: TraceLimits<'_>) -> Result<Trace, String> {
         // Each level takes up at least one byte.
         let mut depth_max = value.len().clamp(1 << 10, 1 << 13);
         loop {
             let thread = std::thread::Builder::new().name("aidb-shape".into());
             let thread = thread.stack_size(depth_max.saturating_mul(STACK_BYTES_PER_LEVEL));
-            let trace = || (self.trace)(value, TraceLimits { guide: None, depth_max });
+            let trace = || (self.trace)(value, TraceLimits { guide: None, depth_max, ..limits });
             match std::thread::scope(|scope| thread.spawn_scoped(scope, trace).map(|thread| thread.join())) {
                 Ok(Ok(trace)) if trace.is_too_deep => depth_max = depth_max.saturating_mul(4),
                 Ok(Ok(trace)) if trace.is_decoded => return Ok(trace),

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use tempfile::TempDir;
 
 /// The number of times that application code has started, for each test.
-static CALLS: [AtomicU32; 4] = [const { AtomicU32::new(0) }; 4];
+static CALLS: [AtomicU32; 7] = [const { AtomicU32::new(0) }; 7];
 
 /// Stands for an interned string, whose `Deserialize` takes a lock.
 #[derive(Debug, Serialize)]
@@ -110,6 +110,69 @@ fn opening_keeps_out_of_application_code_inside_or_around_other_types() {
     assert_no_calls(|| Some(Box::new(Tag::<1>("rust".into()))));
     assert_no_calls(|| (1u8, std::cell::RefCell::new(Tag::<1>("rust".into()))));
     assert_no_calls(|| Converted(Author { teams: vec![1], age: 2 }));
+}
+
+#[test]
+fn opening_keeps_out_of_new_application_code() {
+    for is_versioned in [false, true] {
+        let dir = stored(&post(|| "rust".to_owned()), Record::Current);
+        CALLS[4].store(0, Relaxed);
+        let map = DB::builder(&dir).open().unwrap().map(posts::<Post<Tag<4>>>(is_versioned)).unwrap();
+        assert_eq!(CALLS[4].load(Relaxed), 0);
+        assert_eq!(map.get(&1).unwrap().unwrap().tag.0, "rust");
+    }
+}
+
+#[test]
+fn opening_does_not_complete_unknown_application_code_around_a_derived_struct() {
+    #[derive(Debug, Serialize)]
+    struct Interned(Author<String, u64>);
+    impl<'de> Deserialize<'de> for Interned {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            let author = Author::deserialize(deserializer);
+            CALLS[5].fetch_add(1, Relaxed);
+            author.map(Interned)
+        }
+    }
+    #[derive(Debug, Serialize, Deserialize)]
+    struct Changed<Likes> {
+        tag: String,
+        author: Interned,
+        likes: Likes,
+    }
+
+    for (record, is_versioned) in [(Record::Current, false), (Record::Current, true), (Record::Legacy, true)] {
+        let dir = stored(&post(|| "rust".to_owned()), record);
+        CALLS[5].store(0, Relaxed);
+        let db = DB::builder(&dir).open().unwrap();
+        let map = db.map(posts::<Changed<u64>>(is_versioned)).unwrap();
+        db.map(posts::<Changed<i64>>(true)).unwrap_err();
+        assert_eq!(CALLS[5].load(Relaxed), 0, "{record:?}, {is_versioned}");
+        assert_eq!(map.get(&1).unwrap().unwrap().likes, 1000);
+    }
+}
+
+#[test]
+fn an_unversioned_map_refuses_a_change_next_to_a_derived_newtype_on_opening() {
+    #[derive(Debug, Serialize, Deserialize)]
+    struct Id(u64);
+
+    let dir = stored(&post(|| Id(1)), Record::Current);
+    DB::builder(&dir).open().unwrap().map(posts::<Post<Id, i64>>(false)).unwrap_err();
+}
+
+#[test]
+fn an_unchecked_write_runs_no_deserialize() {
+    let definition = MapDef::<u8, Post<Tag<6>>, Unchecked<Postcard>>::new("posts").version(1);
+    let post = post(|| Tag::<6>("rust".into()));
+    let legacy = stored(&post, Record::Legacy);
+    for dir in [tempfile::tempdir().unwrap(), legacy, stored(&post, Record::Current)] {
+        CALLS[6].store(0, Relaxed);
+        for key in [2, 3] {
+            DB::builder(&dir).open().unwrap().map(definition).unwrap().put(&key, &post).unwrap();
+        }
+        assert_eq!(CALLS[6].load(Relaxed), 0);
+    }
 }
 
 #[test]

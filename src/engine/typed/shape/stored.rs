@@ -1,7 +1,8 @@
 //! The stored forms of a shape, which use the [key encoding](crate::typed::format).
 //!
 //! A list is a `u32` count and then its items. A graph is a `bool`, which is true if the type runs application
-//! code, a list of groups, and in that case a list of the names of the types with such code:
+//! code, a list of groups, and in that case a list of the names of the types with such code. Unless all three are empty
+//! or false, the list of derived types and the flags `is_sampled` and `is_emitted` follow.
 //!
 //! | Item | Content |
 //! |---|---|
@@ -72,15 +73,17 @@ impl ShapeGraph {
         if self.runs_application_code() {
             put_list(&mut out, &self.application_types, put_name);
         }
+        if !self.derived_types.is_empty() || self.is_inexact() {
+            put_list(&mut out, &self.derived_types, put_name);
+            self.is_sampled.encode_key(&mut out);
+            self.is_emitted.encode_key(&mut out);
+        }
         out.as_ref().to_vec()
     }
 
     fn validated(self) -> Option<ShapeGraph> {
-        let is_valid_field = |field: &Field| {
-            use FieldKind::*;
-            let has_content = matches!(field.kind, Char | String | List | Option | Enum);
-            field.content < self.groups.len() && has_content == (field.content != 0)
-        };
+        let is_valid_field =
+            |field: &Field| field.content < self.groups.len() && field.kind.has_content() == (field.content != 0);
         let is_valid = |group: &Group| {
             group.layouts.is_sorted_by_key(|layout| layout.variant)
                 && group.layouts.iter().flat_map(|layout| &layout.fields).all(is_valid_field)
@@ -129,7 +132,12 @@ fn decode_graph(mut input: &[u8]) -> Option<ShapeGraph> {
     let runs_application_code = bool::decode_key(&mut input)?;
     let groups = list(&mut input, group)?;
     let application_types = if runs_application_code { list(&mut input, name)? } else { Vec::new() };
-    if input.is_empty() { ShapeGraph { groups, application_types }.validated() } else { None }
+    let mut graph = ShapeGraph { groups, application_types, ..ShapeGraph::default() };
+    if !input.is_empty() {
+        graph.derived_types = list(&mut input, name)?;
+        (graph.is_sampled, graph.is_emitted) = Key::decode_key(&mut input)?;
+    }
+    if input.is_empty() { graph.validated() } else { None }
 }
 
 fn decode_legacy(mut input: &[u8]) -> Option<ShapeGraph> {
@@ -152,7 +160,7 @@ fn decode_legacy(mut input: &[u8]) -> Option<ShapeGraph> {
         groups.push(group);
     }
     // A handwritten type that reads a string was recorded like a string.
-    ShapeGraph { groups, application_types: vec!["".into()] }.validated()
+    ShapeGraph { groups, application_types: vec!["".into()], ..ShapeGraph::default() }.validated()
 }
 
 /// Everything from the first to the last unknown field becomes one gap.

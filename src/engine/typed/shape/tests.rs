@@ -1,6 +1,6 @@
 //! Which changes of a `Postcard` type open a map, and which are refused.
 
-use super::{DEPTH_MAX, SAMPLE_ROWS, Shape, ShapeGraph, StoredShapes, TraceLimits};
+use super::{SAMPLE_ROWS, Shape, ShapeGraph, StoredShapes, TraceLimits};
 use crate::{DB, ErrorKind, Index, MapDef, Postcard, Result, Unchecked, WriteBatch};
 use proptest::prelude::*;
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
@@ -101,8 +101,8 @@ fn open() -> DB {
     DB::builder_in_memory().open().unwrap()
 }
 
-fn trace<V: DeserializeOwned>(value: &[u8]) -> (ShapeGraph, bool) {
-    let trace = (Shape::of::<V>().trace)(value, TraceLimits { guide: None, depth_max: DEPTH_MAX });
+fn trace<V: Serialize + DeserializeOwned>(value: &[u8]) -> (ShapeGraph, bool) {
+    let trace = (Shape::of::<V, false>().trace)(value, TraceLimits::DEFAULT);
     (trace.parts, trace.is_decoded)
 }
 
@@ -378,7 +378,7 @@ fn an_unchecked_map_drops_no_copy() {
 }
 
 #[test]
-fn an_unchecked_map_records_new_parts_after_it_has_kept_many_copies() {
+fn an_unchecked_map_records_new_parts_without_decoding() {
     static DECODES: AtomicU32 = AtomicU32::new(0);
     fn counted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tagged, D::Error> {
         DECODES.fetch_add(1, Relaxed);
@@ -391,11 +391,10 @@ fn an_unchecked_map_records_new_parts_after_it_has_kept_many_copies() {
     let map = db.map(Rows::<u64>::new("map").version(1)).unwrap();
     let row = |name: String, limit| (vec![Varying(Tagged(1)), Varying(Tagged(-1))], Account { name, limit });
     map.put(&1, &row("a".repeat(5 << 20), None)).unwrap();
-    DECODES.store(0, Relaxed);
     map.put(&1, &row("Ada".into(), None)).unwrap();
-    assert_eq!(DECODES.load(Relaxed), 0, "a value without new parts is not copied");
-
     map.put(&2, &row("Bob".into(), Some(1000))).unwrap();
+    assert_eq!(DECODES.load(Relaxed), 0);
+
     assert_misread(db.map(Rows::<i64>::new("map").version(1)).unwrap().get(&2), ErrorKind::Decode);
     assert_eq!(map.get(&2).unwrap().unwrap().1.limit, Some(1000));
 }
@@ -424,7 +423,7 @@ fn a_part_that_only_deep_levels_use_is_checked() {
     }
 
     let value = [vec![0; 20_000], vec![1, 7]].concat();
-    let parts = Shape::of::<Chain<u64>>().trace_deep(&value).unwrap().parts;
+    let parts = Shape::of::<Chain<u64>, false>().trace_deep(&value, TraceLimits::DEFAULT).unwrap().parts;
     assert!(parts.is_complete() && parts.covers(&value));
 }
 
@@ -443,14 +442,124 @@ fn jobs_record_what_they_write() {
 }
 
 #[test]
-fn a_map_without_a_record_is_scanned_once() {
+fn a_versioned_map_without_a_record_is_scanned_once() {
     let db = open();
     let unrecorded = db.map(MapDef::<u64, Account<u64>, Unchecked<Postcard>>::new("map")).unwrap();
     let account = |id| Account { name: "Ada".into(), limit: (id == RARE_KEY).then_some(1000) };
     unrecorded.ingest((0..2 * RARE_KEY).map(|id| (id, account(id)))).unwrap();
 
-    db.map(Accounts::<u64>::new("map")).unwrap();
+    db.map(Accounts::<u64>::new("map").version(1)).unwrap();
     assert_misread(db.map(Accounts::<i64>::new("map")).unwrap().get(&RARE_KEY), ErrorKind::Decode);
+}
+
+#[test]
+fn an_unversioned_map_without_a_record_is_sampled_and_then_extended_by_reads() {
+    static DECODES: AtomicU32 = AtomicU32::new(0);
+    fn counted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tagged, D::Error> {
+        DECODES.fetch_add(1, Relaxed);
+        Tagged::deserialize(deserializer)
+    }
+    serde_types! { struct Varying(#[serde(deserialize_with = "counted")] Tagged); }
+    type Rows<T, C = Postcard> = MapDef<'static, u64, (Varying, Account<T>), C>;
+
+    let dir = tempfile::tempdir().unwrap();
+    let open = || DB::builder(&dir).open().unwrap();
+    let row = |id| {
+        let account = Account { name: "Ada".into(), limit: (id == RARE_KEY).then_some(1000) };
+        (id, (Varying(Tagged(if id == RARE_KEY + 1 { -1 } else { 1 })), account))
+    };
+    open().map(Rows::<u64, Unchecked<Postcard>>::new("map")).unwrap().ingest((0..8 * RARE_KEY).map(row)).unwrap();
+
+    open().map(Rows::<u64>::new("map")).unwrap().get(&0).unwrap();
+    assert!(u64::from(DECODES.load(Relaxed)) < 3 * SAMPLE_ROWS, "{DECODES:?}");
+
+    open().map(Rows::<u64>::new("map")).unwrap().get(&RARE_KEY).unwrap();
+    assert_misread(open().map(Rows::<i64>::new("map")).unwrap().get(&RARE_KEY), ErrorKind::Decode);
+    // The sample has missed this layout.
+    assert_eq!(open().map(Rows::<u64>::new("map")).unwrap().get(&(RARE_KEY + 1)).unwrap().unwrap().0.0, Tagged(-1));
+}
+
+#[test]
+fn an_unchecked_map_refuses_a_change_to_a_part_that_was_never_read() {
+    type Rows<T> = MapDef<'static, u64, (Money<u8>, Account<T>), Unchecked<Postcard>>;
+    fn row<T>(limit: Option<T>) -> (Money<u8>, Account<T>) {
+        (Money(1, 2), Account { name: "Ada".into(), limit })
+    }
+    let db = open();
+    db.map(Rows::<u64>::new("map").version(1)).unwrap().put(&1, &row(Some(1000))).unwrap();
+
+    let signed = db.map(Rows::<i64>::new("map").version(1)).unwrap();
+    assert_misread(signed.put(&2, &row(Some(-1))), ErrorKind::InvalidArgument);
+    assert_misread(signed.get(&1), ErrorKind::Decode);
+
+    // The write cannot tell that a variant has moved, so it must not make the reads trust the type.
+    type Roles<T> = MapDef<'static, u64, (Wrapped, T), Unchecked<Postcard>>;
+    db.map(Roles::<Role>::new("roles").version(1)).unwrap().put(&1, &(Wrapped(1), Role::Guest)).unwrap();
+    let swapped = db.map(Roles::<SwappedRoles>::new("roles").version(1)).unwrap();
+    swapped.put(&2, &(Wrapped(1), SwappedRoles::Admin)).unwrap();
+    assert_eq!(*swapped.get(&1).unwrap_err().kind(), ErrorKind::Decode);
+}
+
+#[test]
+fn an_unchecked_map_accepts_a_type_that_reads_by_other_layouts_than_it_has_written() {
+    fn narrow<S: serde::Serializer>(number: &u32, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u8(*number as u8)
+    }
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Narrow(#[serde(serialize_with = "narrow")] u32);
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Short(u8, #[serde(skip_serializing_if = "is_zero", deserialize_with = "or_default")] u32);
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct ShortNamed {
+        #[serde(skip_serializing_if = "is_zero", deserialize_with = "or_default")]
+        last: u32,
+    }
+    fn is_zero(number: &u32) -> bool {
+        *number == 0
+    }
+
+    fn check<V: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(values: [V; 2], chunks: &[usize]) {
+        let definition = MapDef::<u8, V, Unchecked<Postcard>>::new("map").version(1);
+        // The same process writes both values, or each has its own.
+        for chunk in chunks {
+            let dir = tempfile::tempdir().unwrap();
+            let open = || DB::builder(&dir).open().unwrap().map(definition).unwrap();
+            let rows = Vec::from_iter((0..).zip(&values));
+            for rows in rows.chunks(*chunk) {
+                let map = open();
+                for (key, value) in rows {
+                    map.put(key, *value).unwrap();
+                }
+            }
+            for (key, value) in rows.into_iter().rev() {
+                assert_eq!(open().get(&key).unwrap().as_ref(), Some(value));
+            }
+        }
+    }
+    check([Tagged(2), Tagged(-2)], &[2, 1]);
+    check([Narrow(1), Narrow(2)], &[2, 1]);
+    check([ShortNamed { last: 0 }, ShortNamed { last: 7 }], &[2, 1]);
+    check([Short(1, 7), Short(1, 0)], &[2, 1]);
+    // A tuple struct does not report an omitted field, so to another process it looks like an added one.
+    check([Short(1, 0), Short(1, 7)], &[2]);
+}
+
+#[test]
+fn a_value_emits_the_parts_that_it_is_read_by() {
+    fn check<V: Serialize + DeserializeOwned>(value: V) {
+        let bytes = postcard::to_stdvec(&value).unwrap();
+        let (emitted, (traced, _)) = (super::emit::emit(&value), trace::<V>(&bytes));
+        let merge = super::merge::Merge::of(&traced, &emitted);
+        assert!(emitted.covers(&bytes) && merge.conflict.is_none() && !merge.adds_layouts, "{emitted:?}");
+        assert!(!emitted.conflicts_with(&traced));
+    }
+    let point = || Point { x: 1, y: 2 };
+    check((true, 1u8, -1i8, 300u16, -300i128, 0.5f32, 0.5f64, 'é', (), "Ada".to_owned(), vec![1u8, 200]));
+    check(Tree::Node(vec![Tree::Leaf, Tree::Node(vec![], Some(Id(1)))], None));
+    check(BTreeMap::from([((1u8, "a".to_owned()), Nested { point: point() })]));
+    check([MoreRoles::Bot, MoreRoles::Owner { id: 7 }]);
+    check((Duration::ZERO, 1..2, Ok::<_, u8>(Box::new(point())), std::net::IpAddr::from([1, 2, 3, 4])));
+    check((Money(1, Wrapped(2)), vec![(); 3]));
 }
 
 #[test]

@@ -1,52 +1,47 @@
 //! Builds the shape of one value, from what its type asks for while it is decoded.
 //!
 //! A trace with a guide must not run application code. Whether a type is derived shows only after it has been entered,
-//! when it is too late to leave, so the trace fails at each type for which the guide has no field or variant names. It
-//! then starts over without the field that has failed, whose length it takes from the guide.
+//! so the trace fails before each type that the guide does not show to be derived. It then starts over without the
+//! field that has failed, whose length it takes from the guide.
+//!
+//! A guide can be mistaken, because code changes, and because neither 0.4.0 nor `Serialize` tells who reads a struct.
+//! Such a type is unwound at its first request. To carry on could deadlock on a lock that the caller holds, and so
+//! could an error, which the type may replace by a default. Programs that have run on 0.4.0 tolerate unwinding at this
+//! point.
 
+use super::emit::emit;
 use super::encoding::FieldKind;
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
-use super::{Shape, Trace, TraceLimits};
+use super::{EmittedParts, Shape, Trace, TraceLimits};
 use crate::base::coding::Decoder;
-use crate::env::{Mutex, StdEnv};
 use crate::typed::trace::known_types;
-use crate::typed::trace::postcard::{Decode, Input, decode};
+use crate::typed::trace::postcard::{Input, decode};
 use crate::typed::trace::{
     Names, NodeKind, ReadObserver, Request, Role, Tracer, ValuePart, VisitorInfo, without_arguments,
 };
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::TypeId;
-use std::mem::needs_drop;
+use std::mem::{ManuallyDrop, needs_drop};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// The copies that must never be dropped. They stay reachable, so that a leak detector does not report them.
-static KEPT_COPIES: Mutex<StdEnv, Vec<usize>> = Mutex::<StdEnv, _>::new(Vec::new());
+/// The payload with which a trace leaves application code.
+struct Stopped;
 
 impl Shape {
-    pub(in crate::typed) fn of<V: DeserializeOwned>() -> &'static Shape {
+    pub(in crate::typed) fn of<V: Serialize + DeserializeOwned, const IS_UNCHECKED: bool>() -> &'static Shape {
         const {
             &Shape {
                 id: typeid::of::<V>,
-                keeps_copies: false,
+                is_unchecked: IS_UNCHECKED,
                 trace: |value, limits| {
-                    trace(value, limits, false, |input, tracer| decode::<V>(input, tracer).map(drop))
-                },
-            }
-        }
-    }
-
-    /// For a type whose `Drop` may have side effects.
-    pub(in crate::typed) fn keeping_copies<V: DeserializeOwned>() -> &'static Shape {
-        fn keep<V>(copy: V) {
-            let address = Box::into_raw(Box::new(copy)).expose_provenance();
-            KEPT_COPIES.lock().push(address);
-        }
-        const {
-            &Shape {
-                id: typeid::of::<V>,
-                keeps_copies: needs_drop::<V>(),
-                trace: |value, limits| {
-                    trace(value, limits, needs_drop::<V>(), |input, tracer| {
-                        decode::<V>(input, tracer).map(if needs_drop::<V>() { keep } else { drop })
+                    trace(value, limits, IS_UNCHECKED && needs_drop::<V>(), &|input, tracer| {
+                        let copy = ManuallyDrop::new(decode::<V>(input, tracer).ok()?);
+                        let emitted = if limits.is_lenient { emit(&*copy) } else { ShapeGraph::default() };
+                        if !IS_UNCHECKED {
+                            drop(ManuallyDrop::into_inner(copy));
+                        }
+                        Some(emitted)
                     })
                 },
             }
@@ -54,8 +49,17 @@ impl Shape {
     }
 }
 
-fn trace(value: &[u8], limits: TraceLimits<'_>, keeps_copies: bool, decode: Decode<()>) -> Trace {
-    let TraceLimits { guide, depth_max } = limits;
+impl EmittedParts {
+    pub(in crate::typed) fn of(value: &impl Serialize) -> EmittedParts {
+        EmittedParts(emit(value))
+    }
+}
+
+/// Decodes a value, and returns [`Trace::emitted`] if that succeeds.
+type Decode<'d> = &'d dyn for<'a> Fn(&'a Input<'a>, &'a Tracer<dyn ReadObserver + 'a>) -> Option<ShapeGraph>;
+
+fn trace(value: &[u8], limits: TraceLimits<'_>, keeps_copies: bool, decode: Decode<'_>) -> Trace {
+    let TraceLimits { guide, depth_max, is_lenient } = limits;
     let input = Input::new(value);
     let mut skipped = Vec::new();
     loop {
@@ -69,13 +73,21 @@ fn trace(value: &[u8], limits: TraceLimits<'_>, keeps_copies: bool, decode: Deco
             varying: Vec::new(),
             guide,
             depth_max,
+            is_lenient,
             is_too_deep: false,
             keeps_copies,
             skipped: &skipped,
             failed_field: None,
             is_stopped: !skipped.is_empty(),
         };
-        let (decoded, builder) = input.observe(decode, || Tracer { may_skip: guide.is_some(), ..Tracer::new(new()) });
+        let tracer = || Tracer { may_skip: guide.is_some(), ..Tracer::new(new()) };
+        let (emitted, mut builder) = input.observe(tracer, |input, tracer| {
+            catch_unwind(AssertUnwindSafe(|| decode(input, tracer)))
+                .unwrap_or_else(|payload| if payload.is::<Stopped>() { None } else { resume_unwind(payload) })
+        });
+        while !builder.parts.is_empty() {
+            builder.leave(false);
+        }
         let Builder { graph: mut parts, varying, failed_field, is_stopped, is_too_deep, .. } = builder;
 
         parts.groups[0].layouts_max = 1;
@@ -85,7 +97,10 @@ fn trace(value: &[u8], limits: TraceLimits<'_>, keeps_copies: bool, decode: Deco
         let may_go_on = is_stopped && guide.is_some_and(|guide| !guide.conflicts_with(&parts));
         match failed_field.filter(|field| may_go_on && !skipped.contains(field)) {
             Some(field) => skipped.push(field),
-            None => return Trace { parts, is_decoded: decoded.is_ok(), is_stopped, is_too_deep },
+            None => {
+                let is_decoded = emitted.is_some();
+                return Trace { parts, emitted: emitted.unwrap_or_default(), is_decoded, is_stopped, is_too_deep };
+            }
         }
     }
 }
@@ -107,6 +122,7 @@ struct Builder<'a> {
     varying: Vec<usize>,
     guide: Option<&'a ShapeGraph>,
     depth_max: usize,
+    is_lenient: bool,
     is_too_deep: bool,
     keeps_copies: bool,
     /// The fields in which earlier passes have ended.
@@ -123,12 +139,13 @@ struct OpenPart {
     position: usize,
     /// Set if it is a field of a derived struct, and others follow.
     field: Option<FieldId>,
-    is_in_application_code: bool,
     /// Without any `Box` or `Arc` around it. Empty for a variant.
     type_name: &'static str,
     /// The number of layouts that are open, including its own.
     depth: usize,
     ends_layout: bool,
+    /// True if its visitor has chosen what to read after seeing data.
+    is_varying: bool,
     /// These describe its request.
     visitor: Option<&'static VisitorInfo>,
     members: Names,
@@ -193,19 +210,8 @@ impl Builder<'_> {
     fn end_layout(&mut self) {
         self.depth -= 1;
         let (group, layout, _) = &mut self.layouts[self.depth];
-        if let Some(gap) = layout.gap {
-            layout.fields.truncate(gap);
-            layout.names.retain(|name| name.1 < gap);
-        }
-
-        let known = self.graph.groups[*group].layouts_of(layout.variant);
-        let layouts = &mut self.graph.groups[*group].layouts;
-        // After an error, the other elements of a list already say what its layout is.
-        if known.is_empty() || layout.gap.is_none() && !layouts[known.clone()].contains(layout) {
-            layouts.insert(known.end, layout.clone());
-            if !known.is_empty() {
-                self.varying.push(*group);
-            }
+        if self.graph.groups[*group].insert(layout) {
+            self.varying.push(*group);
         }
     }
 
@@ -224,7 +230,7 @@ impl Builder<'_> {
         let variants = request.names.iter().copied().map(Name::from).collect();
         let mut group = Group { layouts: Vec::new(), variants, layouts_max: 1 };
         if request.visitor.is_none() {
-            group.layouts.push(Layout { fields: vec![Field { kind: FieldKind::U8, content: 0 }], ..Layout::default() });
+            group.layouts.push(Layout::byte());
         }
         self.known.push((key, self.graph.groups.len()));
         self.graph.groups.push(group);
@@ -275,13 +281,19 @@ impl Builder<'_> {
     }
 }
 
+fn insert(names: &mut Vec<Name>, name: Name) {
+    if !name.is_empty() && !names.contains(&name) {
+        names.push(name);
+    }
+}
+
 impl ReadObserver for Builder<'_> {
     fn enter(&mut self, part: &ValuePart) -> bool {
         let outer = self.parts.last().map_or("", |parent| parent.type_name);
         let type_name =
             part.value_type.map_or_else(|| known_types::option_content(outer).unwrap_or(""), |(_, name, _)| name);
         let mut open = OpenPart { type_name: known_types::without_pointers(type_name), ..OpenPart::default() };
-        let Some(parent) = self.parts.pop() else {
+        let Some(mut parent) = self.parts.pop() else {
             self.start_layout(0, 0, &[]);
             self.parts.push(OpenPart { depth: 1, ends_layout: true, ..open });
             return true;
@@ -302,31 +314,36 @@ impl ReadObserver for Builder<'_> {
         if parent.is_handwritten() && (is_later_field || part.role == Role::ValueAfterKey) {
             self.note_varying(self.layouts[self.depth - 1].0);
         }
+        parent.is_varying |=
+            parent.is_handwritten() && (is_later_field || matches!(part.role, Role::ValueAfterKey | Role::Variant(_)));
 
         open.position = self.layout().fields.len();
         open.depth = self.depth;
-        open.is_in_application_code = parent.is_in_application_code;
         open.ends_layout = self.depth > parent.depth && part.role != Role::Key;
         self.parts.extend([parent, open]);
         true
     }
 
     fn request(&mut self, request: &Request) -> bool {
+        if self.guide.is_some() && self.parts.last().is_some_and(|part| part.runs_application_code(request)) {
+            self.is_stopped = true;
+            resume_unwind(Box::new(Stopped));
+        }
+
         let mut content = 0;
         if let Some(kind) = FieldKind::of(request.kind) {
-            if kind == FieldKind::Enum || kind.encoding() == super::Encoding::Count {
+            if kind.has_content() {
                 content = self.content_group(kind, request);
             }
             self.layout().fields.push(Field { kind, content });
         }
 
         if let Some(part) = self.parts.last_mut() {
+            let name = || Name::from(part.short_type_name());
             if part.runs_application_code(request) {
-                part.is_in_application_code = true;
-                let name = Name::from(part.short_type_name());
-                if !self.graph.application_types.contains(&name) {
-                    self.graph.application_types.push(name);
-                }
+                insert(&mut self.graph.application_types, name());
+            } else if request.names.is_empty() && request.visitor.is_some_and(|visitor| visitor.is_derived_impl) {
+                insert(&mut self.graph.derived_types, name());
             }
             part.visitor = request.visitor;
             part.members = if request.kind == NodeKind::Tuple { &[] } else { request.names };
@@ -334,8 +351,7 @@ impl ReadObserver for Builder<'_> {
             part.offset = self.input.offset.get();
         }
         // With a guide, the parts inside must get the chance to stop.
-        let may_stop = self.guide.is_some() && self.parts.last().is_some_and(|part| !part.is_in_application_code);
-        let is_traced = content == 0 || self.depth <= self.depth_max || may_stop;
+        let is_traced = content == 0 || self.depth <= self.depth_max || self.guide.is_some();
         self.is_too_deep |= !is_traced;
         is_traced
     }
@@ -345,17 +361,26 @@ impl ReadObserver for Builder<'_> {
         // This ends a map entry whose value was never read.
         while self.depth > part.depth {
             self.layout().gap = Some(0);
+            self.layout().end_at_gap();
             self.end_layout();
         }
 
-        if !is_ok && !part.is_in_application_code {
+        if !is_ok {
             self.failed_field = self.failed_field.or(part.field);
         }
 
+        let is_lenient = self.is_lenient;
         let layout = self.layout();
         // The rest of the layout is unknown, even if the type carries on with a default.
         if !is_ok {
             layout.gap.get_or_insert(layout.fields.len());
+        }
+        if is_lenient && part.is_varying {
+            layout.gap = Some(layout.gap.unwrap_or(usize::MAX).min(part.position));
+        }
+        // The fields after such a visitor stay, because they can be compared from the end.
+        if !is_lenient || part.is_varying || !is_ok {
+            layout.end_at_gap();
         }
         if layout.fields.len() > part.position {
             layout.names.extend(part.names.iter().map(|name| (Name::from(*name), part.position)));
@@ -367,20 +392,22 @@ impl ReadObserver for Builder<'_> {
 
     fn stops(&mut self) -> bool {
         let (Some(guide), Some(part)) = (self.guide, self.parts.last()) else { return false };
-        if part.is_in_application_code || known_types::is_standard(part.type_name) {
+        if known_types::is_standard(part.type_name) {
             return false;
         }
         // A later stop would drop this part.
         let must_be_kept = self.keeps_copies && self.parts.len() > 1;
-        let is_handwritten = guide.application_types.iter().any(|name| name == part.short_type_name());
-        let stops = self.depth > self.depth_max || must_be_kept || is_handwritten || !self.has_members_in_guide();
+        let is_in = |names: &[Name]| names.iter().any(|name| name == part.short_type_name());
+        let is_derived =
+            !is_in(&guide.application_types) && (is_in(&guide.derived_types) || self.has_members_in_guide());
+        // Without unwinding, there would be no way out if the guide is mistaken.
+        let stops = self.depth > self.depth_max || must_be_kept || !is_derived || !cfg!(panic = "unwind");
         self.is_stopped |= stops;
         stops
     }
 
     fn skips_field(&mut self, position: usize) -> bool {
-        let parent = self.parts.last().filter(|parent| !parent.is_in_application_code);
-        let field = parent.and_then(|parent| Some((parent.visitor?.id, position)));
+        let field = self.parts.last().and_then(|parent| Some((parent.visitor?.id, position)));
         field.is_some_and(|field| self.skipped.contains(&field)) && self.copy_field(position).is_some()
     }
 }

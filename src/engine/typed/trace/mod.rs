@@ -1,8 +1,8 @@
 //! Watches real values pass through serde, for the [write check](super::write_check) and for [shapes](super::shape).
 //!
 //! **Invariant:** application code gets only the data and errors that a plain write or read of the value would give it.
-//! It is never unwound, and never called from inside itself. An observer may stop a read only while no such code is on
-//! the stack.
+//! It is never called from inside itself, and an observer may fail a read only while no such code is on the stack. It
+//! is unwound only if opening a map has taken it for derived code, as `shape/trace.rs` explains.
 //! **Checked by** `application_code_sees_only_real_values` and `application_code_is_not_reentered`.
 
 mod deserialize;

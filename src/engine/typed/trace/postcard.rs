@@ -5,9 +5,6 @@ use crate::typed::CodecError;
 use serde::de::{DeserializeOwned, DeserializeSeed};
 use std::cell::Cell;
 
-pub(in crate::typed) type Decode<V> = for<'a> fn(&'a Input<'a>, &'a Tracer<dyn ReadObserver + 'a>) -> Decoded<V>;
-type Decoded<V> = Result<V, CodecError>;
-
 pub(in crate::typed) struct Input<'a> {
     pub(in crate::typed) bytes: &'a [u8],
     /// The number of bytes that the deserializer has consumed.
@@ -20,11 +17,11 @@ impl<'a> Input<'a> {
     }
 
     /// Runs `decode` with a new tracer, until its outcome is that of a plain read.
-    pub(in crate::typed) fn observe<V, O: ReadObserver>(
+    pub(in crate::typed) fn observe<T, O: ReadObserver>(
         &self,
-        decode: Decode<V>,
         new: impl Fn() -> Tracer<O>,
-    ) -> (Decoded<V>, O) {
+        decode: impl for<'t> Fn(&'t Input<'t>, &'t Tracer<dyn ReadObserver + 't>) -> T,
+    ) -> (T, O) {
         loop {
             self.offset.set(0);
             let tracer = new();
@@ -40,7 +37,7 @@ impl<'a> Input<'a> {
 pub(in crate::typed) fn decode<'a, V: DeserializeOwned>(
     input: &'a Input<'a>,
     tracer: &'a Tracer<dyn ReadObserver + 'a>,
-) -> Decoded<V> {
+) -> Result<V, CodecError> {
     let value = tracer.root().deserialize(&mut postcard::Deserializer::from_flavor(input))?;
     match input.bytes.len() - input.offset.get() {
         0 => Ok(value),

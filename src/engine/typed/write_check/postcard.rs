@@ -30,7 +30,7 @@ impl SerdeFormat for Postcard {
         let start = out.len();
         let written = ByteMap::of(value, out)?;
         let input = Input::new(&out[start..]);
-        let (copy, reader) = input.observe(decode::<V>, || Tracer::new(Reader::new(&input, &written)));
+        let (copy, reader) = input.observe(|| Tracer::new(Reader::new(&input, &written)), decode::<V>);
         let copy = copy.map_err(|cause| unreadable(&cause, ADVICE))?;
         written.compare(&reader.map, input.bytes, &|out| ByteMap::of(&copy, out))
     }
