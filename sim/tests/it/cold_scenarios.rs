@@ -4,7 +4,7 @@ use super::support::{DIR, fail_everywhere, run_with_state, small, sync_fails, ve
 use aidb::base::Result;
 use aidb::env::{Disk, Env};
 use aidb::lsm::{ColdStorage, Engine, Options};
-use aidb_sim::story::{files, healed};
+use aidb_sim::story::{files, healed, world};
 use aidb_sim::{At, Fault, FaultEvent, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
 use std::cell::Cell;
 
@@ -88,5 +88,22 @@ fn cold_table_moves_survive_any_fault() {
 fn detects_planted_cold_storage_bugs() {
     for bug in ["cold_dir_not_synced", "cold_tables_removed_early"] {
         assert!(first_violation(Some(bug)).is_some(), "{bug} was not detected");
+    }
+}
+
+/// An open could fail between renaming the `COLD` file and syncing its directory. The next open then trusted the file,
+/// so a power loss could keep the first cold table without it, after which the database refused to open.
+#[test]
+fn a_marker_from_an_interrupted_open_becomes_durable() {
+    let scenario = |events| {
+        run(&world(events), |harness| {
+            harness.run_process(|env| drop(open(&env, 1)));
+            healed(harness, |env| open(env, 1)?.close());
+            harness.power_loss(Loss::ALL);
+            assert_eq!(files(harness, COLD, "COLD").len(), 1);
+        })
+    };
+    for io in 0..scenario(Vec::new()).mutating_ios {
+        assert_eq!(scenario(vec![FaultEvent::process_crash(io, true)]).violation, None, "crash after change {io}");
     }
 }

@@ -171,6 +171,9 @@ pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<
 pub(in crate::lsm) struct Pair<E: Env> {
     /// The `COLD` files to write because they are missing or out of date.
     marks: Vec<(PathBuf, Mark)>,
+    /// The cold directory, if its `COLD` file is up to date but may not be durable, because the open that wrote it may
+    /// have ended before syncing the directory. Installing the first cold table syncs it too.
+    unsynced_dir: Option<PathBuf>,
     pub(in crate::lsm) lock: <E::Disk as Disk>::DirLock,
 }
 
@@ -215,9 +218,12 @@ impl<E: Env> Pair<E> {
         let known = main_marker.as_ref().or(cold_marker.as_ref()).map(|mark| mark.pair);
         let pair = known.unwrap_or_else(|| env.rand_u64());
         let mark = |other: &Path| Mark { pair, levels: cold.levels, other: other.to_path_buf() };
+        let may_be_unsynced = cold_tables == 0 && cold_marker.as_ref() == Some(&mark(dir));
+        let unsynced_dir = may_be_unsynced.then(|| cold.dir.clone());
+
         let expected = [(dir, mark(&cold.dir), main_marker), (&cold.dir, mark(dir), cold_marker)];
         let outdated = expected.into_iter().filter(|(_, mark, existing)| existing.as_ref() != Some(mark));
-        Ok(Some(Pair { marks: outdated.map(|(at, mark, _)| (at.to_path_buf(), mark)).collect(), lock }))
+        Ok(Some(Pair { marks: outdated.map(|(at, mark, _)| (at.to_path_buf(), mark)).collect(), unsynced_dir, lock }))
     }
 
     /// Writes and syncs any outdated `COLD` files. Must be called before a table is written to the cold directory.
@@ -226,6 +232,9 @@ impl<E: Env> Pair<E> {
             let path = dir.join(COLD);
             let written = write_file_atomic(env.disk(), &path, mark.encode().as_bytes());
             written.map_err(|error| Error::io("write", &path, error))?;
+        }
+        if let Some(dir) = &self.unsynced_dir {
+            env.disk().sync_dir(dir).map_err(|error| Error::io("sync", dir, error))?;
         }
         Ok(())
     }
