@@ -22,6 +22,10 @@ const DENSE_KEYS_MAX: u64 = 16;
 const RUN_BYTES_MAX: u32 = 400;
 const FUZZED_STEPS_MAX: usize = 200;
 const FUZZED_CLIENTS: u8 = 3;
+/// The share of the runs that have a disk limit from the start, and the smallest memtable and table size with which
+/// that limit enables sliced compaction.
+const SLICED_ONE_IN: u64 = 12;
+const SLICED_BYTES: usize = 32 << 10;
 /// The share of the typed runs that also evolve a map.
 const EVOLVING_ONE_IN: u64 = 4;
 
@@ -48,6 +52,12 @@ pub(super) fn workload(
     let mut random = Salted::new(combination.seed ^ 0x776f_726b_6c6f_6164);
     let settings = settings(combination, &mut random);
     let mut workload = without_steps(combination, &mut random, settings, has_accounts);
+    if !has_accounts && crate::roll(combination.seed, "sliced", 0).is_multiple_of(SLICED_ONE_IN) {
+        workload.options.memtable_bytes = SLICED_BYTES;
+        workload.options.table_bytes = SLICED_BYTES as u64;
+        workload.has_disk_limit = true;
+    }
+
     let mut mix = Mix::new(combination, &mut random, &workload);
     adjust(&mut mix.calls);
 
