@@ -94,7 +94,7 @@ impl Profile {
             Profile::Engine => knobs::vary(|| engine::run(case)),
             Profile::Aof => knobs::vary(|| aof::run(case)),
             Profile::Txn => knobs::vary(|| txn::run(case)),
-            Profile::Cluster => knobs::vary(|| cluster::run(case)),
+            Profile::Cluster => cluster::run(case),
             Profile::Redis | Profile::Replica | Profile::Node => super::node::run(case),
         }
     }

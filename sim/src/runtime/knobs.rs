@@ -10,8 +10,8 @@
 //! | on | off | one knob in six |
 //! | on | on | most of the released knobs and undeclared limits, and half of the other knobs |
 //!
-//! `buggify` has this effect only inside [`vary`], which AiDb's own workloads use. The seeds and saved failures of an
-//! application's test therefore keep their meaning when a knob is added.
+//! `buggify` has this effect only inside [`vary`], which the workloads without a server use. The seeds and saved
+//! failures of an application's test therefore keep their meaning when a knob is added.
 
 use crate::base::chooser::roll;
 use crate::runtime::config::WorldConfig;

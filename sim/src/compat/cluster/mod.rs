@@ -15,6 +15,8 @@ pub(super) mod requests;
 use super::Workload;
 use crate::case::Case;
 use crate::profile::{self, Run};
+#[cfg(target_os = "linux")]
+use crate::runtime::knobs;
 use std::collections::BTreeSet;
 
 /// Builds the case for `seed`.
@@ -41,9 +43,9 @@ pub fn run(case: &Case) -> Run {
 
     #[cfg(target_os = "linux")]
     if workload.is_of_map() {
-        profile::replicated::run(&case.world, &replicated::decode(workload))
+        knobs::vary(|| profile::replicated::run(&case.world, &replicated::decode(workload)))
     } else {
-        profile::cluster::raft::run(&case.world, &raft::decode(workload))
+        knobs::vary(|| profile::cluster::raft::run(&case.world, &raft::decode(workload)))
     }
     #[cfg(not(target_os = "linux"))]
     panic!("cannot run {} nodes: clusters require Linux", workload.nodes)
