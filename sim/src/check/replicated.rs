@@ -9,11 +9,14 @@
 //! | subject | rule | violation |
 //! |---|---|---|
 //! | a write | an acknowledged one took effect once, during its call; a refused one never does | `wrong-outcome` |
-//! | a delete | its keys are gone at the next put of its call | `wrong-outcome` |
+//! | its edits | each key that it edits ends up as its last edit says, and no other key changes | `wrong-outcome` |
+//! | a pipeline | the async writes of one thread take effect in call order | `wrong-outcome` |
 //! | `call_once` | a second call with its key has no effect and the same reply, until the map may forget the key | `wrong-outcome` |
 //! | a transaction | its conditions chose the batch, in the state before its first write | `wrong-outcome` |
 //! | a read | it returns the values and revisions of a state during its call | `wrong-read`, `wrong-revision` |
+//! | a view | it has the keys, deadlines and revisions of its own revision | `wrong-read`, `wrong-revision` |
 //! | a time to live | the time never goes back; a key lasts that long, and no call sees it afterwards | `wrong-expiry` |
+//! | a wrong clock | if only one is wrong, a key with a TTL of a minute lasts at least half of that in real time | `wrong-expiry` |
 //! | a deadline | after each entry, exactly the keys whose last put had a time to live have one | `wrong-expiry` |
 //! | a lease, a lock | a lease lasts as long as its holder was promised; until then, no later fencing token holds its lock | `false-holder` |
 //! | a watch | it yields the next write under its prefix and skips none | `wrong-change` |
@@ -23,7 +26,8 @@ use super::text::Text;
 use aidb::cluster::format::{Write, writes};
 use aidb::raft::Entry;
 use aidb::replicated::format::{USER_KEYS, attached, revision_of, session_of, split_number};
-use aidb::replicated::{Cached, Change, ChangeKind, Revision};
+use aidb::replicated::{Change, ChangeKind, Revision, Versioned};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -40,6 +44,8 @@ const LEASE: &[u8] = b"w";
 const ONCE: &[u8] = b"o";
 /// The key that stores the revision at which revision tracking began.
 const RECORDING: &[u8] = b"u";
+/// A run does not wait for keys and leases with at least this TTL to expire.
+const LONG_TTL_MS: u64 = 60_000;
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -75,6 +81,8 @@ struct CommittedWrite {
     time_ms: (u64, u64),
     /// The map's contents after this write.
     keys: BTreeMap<String, ModelKey>,
+    /// The leases that were live.
+    leases: Vec<u64>,
 }
 
 impl CommittedWrite {
@@ -92,15 +100,42 @@ impl CommittedWrite {
 }
 
 /// How a call asked for its key to expire.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Lifetime {
     Lasting,
     TtlMs(u64),
     Lease(u64),
 }
 
+/// One write of a call. The model finds a call in the log by its first and last edit, which must be puts.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum MapEdit {
+    Put { key: String, value: String, lifetime: Lifetime },
+    Delete(String),
+    DeleteRange(String, Option<String>),
+}
+
+impl MapEdit {
+    fn value(&self) -> Option<&str> {
+        if let MapEdit::Put { value, .. } = self { Some(value) } else { None }
+    }
+}
+
+/// Returns the edit that decides the state of `key`.
+pub(crate) fn last_edit_of<'a>(edits: &'a [MapEdit], key: &str) -> Option<&'a MapEdit> {
+    edits.iter().rfind(|edit| match edit {
+        MapEdit::Put { key: edited, .. } | MapEdit::Delete(edited) => edited == key,
+        MapEdit::DeleteRange(from, to) => from.as_str() <= key && to.as_deref().is_none_or(|to| key < to),
+    })
+}
+
+/// Returns the value of a call's first put.
+fn name_of(edits: &[MapEdit]) -> &str {
+    edits[0].value().expect("a call begins with a put")
+}
+
 /// A point in a run, identified by the writes committed so far.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MapMoment {
     writes: usize,
     time_ms: u64,
@@ -109,8 +144,13 @@ pub(crate) struct MapMoment {
 /// A model of the replicated map that retains the state after every write.
 #[derive(Default)]
 pub(crate) struct MapHistory {
+    /// Whether at most one of three clocks is wrong.
+    trusts_clocks: bool,
     last_index: u64,
     time_ms: u64,
+    /// The simulated time of the last entry, and the real time that outages have skipped.
+    now_ns: u64,
+    skipped_ns: u64,
     recording: Revision,
     writes: Vec<CommittedWrite>,
     keys: BTreeMap<String, ModelKey>,
@@ -122,14 +162,26 @@ pub(crate) struct MapHistory {
     repetition: Option<String>,
     /// The requested lifetime of every put issued so far, by put name.
     lifetimes: BTreeMap<String, Lifetime>,
+    /// The real time at which each put was issued.
+    issued_ns: BTreeMap<String, u64>,
     refused: BTreeSet<String>,
+    /// For each pipelined call, the calls that must not take effect before it.
+    successors: BTreeMap<String, Vec<String>>,
+    /// For each `call_once`, its idempotency key and how long the map must remember that.
+    once_keys: BTreeMap<String, (String, Duration)>,
+    /// The cluster time before the last call that ran for each idempotency key.
+    once_ran_ms: BTreeMap<String, u64>,
     /// Maps each committed put's name to its index in `writes`.
     puts: BTreeMap<String, usize>,
-    /// The live leases, and the leases with at least one expired key.
-    leases: BTreeSet<u64>,
+    /// The TTL of each lease, which is 0 while it is being removed, and the leases with at least one expired key.
+    leases: BTreeMap<u64, u64>,
     expired_leases: BTreeSet<u64>,
     /// For each lease that a holder relies on, the simulated time until which it must last.
     promises: BTreeMap<u64, u64>,
+    /// The leases that were given up or revoked, so that no promise applies to them.
+    released: BTreeSet<u64>,
+    /// The leases whose handle was dropped, and the node that must revoke each.
+    dropped: BTreeMap<u64, u8>,
     /// The highest token that has held each lock.
     tokens: BTreeMap<String, u64>,
     /// The tokens that each node's latest process has held.
@@ -137,29 +189,71 @@ pub(crate) struct MapHistory {
 }
 
 impl MapHistory {
+    pub(crate) fn new(trusts_clocks: bool) -> MapHistory {
+        MapHistory { trusts_clocks, ..MapHistory::default() }
+    }
+
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
     pub(crate) fn now(&self) -> MapMoment {
         MapMoment { writes: self.writes.len(), time_ms: self.time_ms }
     }
 
     /// Records that a call is about to put `value`.
-    pub(crate) fn announce(&mut self, value: &str, lifetime: Lifetime) {
+    pub(crate) fn announce(&mut self, value: &str, lifetime: Lifetime, now_ns: u64) {
         self.lifetimes.insert(value.to_owned(), lifetime);
+        self.issued_ns.insert(value.to_owned(), now_ns + self.skipped_ns);
     }
 
-    /// Records that the batch that puts `value` then rewrites a key's existing value.
-    pub(crate) fn announce_repetition(&mut self, value: &str, lifetime: Lifetime) {
-        self.announce(&repetition_after(value), lifetime);
+    /// Records that the put after `first` rewrites a key's existing value, and returns a name for that put.
+    pub(crate) fn announce_repetition(&mut self, first: &MapEdit, lifetime: Lifetime, now_ns: u64) -> String {
+        let name = repetition_after(first.value().expect("a put"));
+        self.announce(&name, lifetime, now_ns);
+        name
+    }
+
+    /// Records that one thread is about to start these calls in order.
+    pub(crate) fn announce_order<'a>(&mut self, calls: impl Iterator<Item = &'a [MapEdit]>) {
+        let names = Vec::from_iter(calls.map(|edits| name_of(edits).to_owned()));
+        for (at, name) in names.iter().enumerate() {
+            self.successors.insert(name.clone(), names[at + 1..].to_vec());
+        }
+    }
+
+    /// Records that a call is about to use an idempotency key.
+    pub(crate) fn announce_once(&mut self, edits: &[MapEdit], key: &str, retention: Duration) {
+        self.once_keys.insert(name_of(edits).to_owned(), (key.to_owned(), retention));
+    }
+
+    /// Records that real time has advanced by `time` while the simulated time stood still.
+    pub(crate) fn note_outage(&mut self, time: Duration) {
+        self.skipped_ns += time.as_nanos() as u64;
     }
 
     /// Records that a holder relies on its lease until `until_ns`, even if its process exits.
     pub(crate) fn note_promise(&mut self, lease: u64, until_ns: u64) {
-        let promised_ns = self.promises.entry(lease).or_default();
-        *promised_ns = until_ns.max(*promised_ns);
+        if !self.released.contains(&lease) {
+            let promised_ns = self.promises.entry(lease).or_default();
+            *promised_ns = until_ns.max(*promised_ns);
+        }
     }
 
-    /// Records that a holder is about to give its lease up.
+    pub(crate) fn is_promised(&self, lease: u64, now_ns: u64) -> bool {
+        self.promises.get(&lease).is_some_and(|until_ns| now_ns < *until_ns)
+    }
+
+    /// Records that a lease is about to be revoked.
     pub(crate) fn release(&mut self, lease: u64) {
         self.promises.remove(&lease);
+        self.released.insert(lease);
+    }
+
+    /// Records that `node` is about to drop or close the handle of a lease.
+    pub(crate) fn note_drop(&mut self, node: u8, lease: u64) {
+        self.release(lease);
+        self.dropped.insert(lease, node);
     }
 
     /// Records that a node restarts, which gives up its locks but not its plain leases.
@@ -167,6 +261,7 @@ impl MapHistory {
         for token in self.tokens_by_node.remove(&node).unwrap_or_default() {
             self.release(token);
         }
+        self.dropped.retain(|_, revoker| *revoker != node);
     }
 
     /// Applies a log entry at `now_ns`. Does nothing if another node has already applied it.
@@ -175,6 +270,7 @@ impl MapHistory {
             return Ok(());
         }
         self.last_index = entry.mark.index;
+        self.now_ns = now_ns;
 
         let single = |write| match write {
             Write::DeleteRange(key, Some(end)) if end.strip_suffix(&[0]) == Some(key) => Write::Delete(key),
@@ -221,7 +317,7 @@ impl MapHistory {
         }
 
         for (lease, until_ns) in &self.promises {
-            let has_ended = !self.leases.contains(lease) || self.expired_leases.contains(lease);
+            let has_ended = !self.leases.contains_key(lease) || self.expired_leases.contains(lease);
             if has_ended && now_ns < *until_ns {
                 let early_ms = (until_ns - now_ns) / 1_000_000;
                 return Err((
@@ -246,7 +342,7 @@ impl MapHistory {
         let mut value = None;
         let kind = match write {
             Write::Put(_, put) => {
-                self.apply_put(&key, value.insert(text(put)), revision)?;
+                self.apply_put(&key, value.insert(text(put)), revision, time_ms)?;
                 ChangeKind::Put
             }
             Write::Delete(_) => {
@@ -269,11 +365,12 @@ impl MapHistory {
                 ChangeKind::DeleteRange { end }
             }
         };
-        self.writes.push(CommittedWrite { revision, key, value, kind, time_ms, keys: self.keys.clone() });
+        let leases = self.leases.iter().filter(|(_, ttl_ms)| **ttl_ms > 0).map(|(lease, _)| *lease).collect();
+        self.writes.push(CommittedWrite { revision, key, value, kind, time_ms, keys: self.keys.clone(), leases });
         Ok(())
     }
 
-    fn apply_put(&mut self, key: &str, value: &str, revision: Revision) -> Result<(), Finding> {
+    fn apply_put(&mut self, key: &str, value: &str, revision: Revision, time_ms: (u64, u64)) -> Result<(), Finding> {
         let put = self.repetition.take().unwrap_or_else(|| value.to_owned());
         let repetition = repetition_after(&put);
         self.repetition = self.lifetimes.contains_key(&repetition).then_some(repetition);
@@ -285,8 +382,18 @@ impl MapHistory {
             return Err(("wrong-outcome", format!("put {put} took effect twice")));
         }
 
+        if self.successors.get(&put).is_some_and(|later| later.iter().any(|later| self.puts.contains_key(later))) {
+            return Err(("wrong-outcome", format!("put {put} took effect after a later call of its pipeline")));
+        }
+        if let Some((key, retention)) = self.once_keys.get(&put)
+            && let Some(ran_ms) = self.once_ran_ms.insert(key.clone(), time_ms.0)
+            && Duration::from_millis(time_ms.1 - ran_ms) < *retention
+        {
+            return Err(("wrong-outcome", format!("call_once ran again after {} ms", time_ms.1 - ran_ms)));
+        }
+
         if let Some(Lifetime::Lease(lease)) = self.lifetimes.get(&put)
-            && !self.leases.contains(lease)
+            && !self.leases.contains_key(lease)
         {
             return Err(("wrong-outcome", format!("put {put} attached a key to a lease that had ended")));
         }
@@ -332,7 +439,9 @@ impl MapHistory {
             Write::Put(stored, _) if stored.starts_with(ONCE) || session_of(stored).is_some() => {
                 self.dedup_keys.insert(stored.to_vec());
             }
-            Write::Put(stored, _) => self.leases.extend(lease_of(stored)),
+            Write::Put(stored, record) => {
+                self.leases.extend(lease_of(stored).map(|lease| (lease, split_number(record).expect("a TTL").0)));
+            }
             Write::Delete(stored) => {
                 self.deadlines.remove(stored);
                 self.dedup_keys.remove(stored);
@@ -356,8 +465,37 @@ impl MapHistory {
         }
     }
 
+    fn has_long_ttl(&self, key: &ModelKey) -> bool {
+        matches!(self.lifetimes.get(&key.put), Some(Lifetime::TtlMs(LONG_TTL_MS..)))
+    }
+
+    /// Returns whether a key has a TTL or a lease.
+    pub(crate) fn expires(&self, key: &ModelKey) -> bool {
+        self.lifetimes.get(&key.put) != Some(&Lifetime::Lasting)
+    }
+
+    /// Returns the map's contents after `writes` writes.
+    fn keys_after(&self, writes: usize) -> &BTreeMap<String, ModelKey> {
+        static EMPTY: BTreeMap<String, ModelKey> = BTreeMap::new();
+        writes.checked_sub(1).map_or(&EMPTY, |last| &self.writes[last].keys)
+    }
+
+    fn keys_at(&self, revision: Revision) -> &BTreeMap<String, ModelKey> {
+        self.keys_after(self.writes.partition_point(|write| write.revision <= revision))
+    }
+
     fn check_expiry(&mut self, key: &str, removed: Option<ModelKey>, time_ms: u64) -> Result<(), Finding> {
         let Some(removed) = removed else { return Err(("wrong-expiry", format!("{key} expired but does not exist"))) };
+        if self.trusts_clocks && self.has_long_ttl(&removed) {
+            let lasted_ms = (self.now_ns + self.skipped_ns - self.issued_ns[&removed.put]) / 1_000_000;
+            if lasted_ms < LONG_TTL_MS / 2 {
+                return Err((
+                    "wrong-expiry",
+                    format!("one wrong clock made a key expire early; {key}, {lasted_ms} ms"),
+                ));
+            }
+        }
+
         match (self.lease_of(&removed), removed.deadline_ms) {
             (Some(lease), _) => {
                 self.expired_leases.insert(lease);
@@ -371,7 +509,7 @@ impl MapHistory {
 
     /// Lists the states of a key that a caller may see after `writes` writes, within the given time interval.
     fn visible(&self, writes: usize, key: &str, (from_ms, to_ms): (u64, u64)) -> Vec<Option<&ModelKey>> {
-        let model = writes.checked_sub(1).and_then(|last| self.writes[last].keys.get(key));
+        let model = self.keys_after(writes).get(key);
         match model.and_then(|model| model.deadline_ms) {
             Some(deadline_ms) if deadline_ms <= from_ms => vec![None],
             Some(deadline_ms) if deadline_ms <= to_ms => vec![model, None],
@@ -392,54 +530,98 @@ impl MapHistory {
         put.max(self.recording) == shown
     }
 
-    /// Returns whether a key has this lease.
-    pub(crate) fn has_lease(&self, key: &ModelKey, lease: Option<u64>) -> bool {
-        self.lease_of(key) == lease
+    /// Returns whether `versioned` has the value, the revisions and the lease of `key`.
+    pub(crate) fn describes(&self, key: &ModelKey, versioned: &Versioned) -> bool {
+        key.value == text(&versioned.value)
+            && self.shows(key.created, versioned.created)
+            && self.shows(key.modified, versioned.modified)
+            && self.lease_of(key) == versioned.lease.map(|lease| lease.0)
     }
 
-    /// Checks an acknowledged put of `value` that was called at `began`, and returns its revision.
-    pub(crate) fn check_put(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
-        match self.puts.get(value) {
-            Some(at) if *at >= began.writes => Ok(self.writes[*at].revision),
-            _ => Err(("wrong-outcome", format!("put {value} was acknowledged but is missing from the log"))),
+    /// Lists the numbers of writes that may have preceded a committed call. A command's deletes reach the log before
+    /// its first put, where they look like those of earlier calls.
+    fn starts(&self, edits: &[MapEdit], is_command: bool) -> std::ops::RangeInclusive<usize> {
+        let first_put = self.puts[name_of(edits)];
+        let is_logged = |edit: &&MapEdit| match edit {
+            MapEdit::Put { .. } => false,
+            MapEdit::Delete(key) => last_edit_of(edits, key).is_some_and(|last| std::ptr::eq(last, *edit)),
+            MapEdit::DeleteRange(..) => true,
+        };
+        if !is_command || edits.iter().all(|edit| edit.value().is_some()) {
+            return first_put..=first_put;
         }
+
+        let deletes_max = self.writes[..first_put].iter().rev().take_while(|write| write.value.is_none()).count();
+        let deletes_min = edits.iter().filter(is_logged).count().min(deletes_max);
+        first_put - deletes_max..=first_put - deletes_min
     }
 
-    /// Checks an acknowledged put that rewrote an existing value after the put of `value`. It counts as an ordinary
-    /// write.
-    pub(crate) fn check_repetition(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
-        self.check_put(&repetition_after(value), began)
-    }
+    /// Checks an acknowledged call that started at `began`, and returns the revision of its last write.
+    pub(crate) fn check_edits(
+        &self,
+        edits: &[MapEdit],
+        is_command: bool,
+        began: MapMoment,
+    ) -> Result<Revision, Finding> {
+        let name = name_of(edits);
+        let position = |value| self.puts.get(value).copied().filter(|at| *at >= began.writes);
+        let (Some(first), Some(last)) = (position(name), position(name_of(&edits[edits.len() - 1..]))) else {
+            return Err(("wrong-outcome", format!("put {name} was acknowledged but is missing from the log")));
+        };
 
-    /// Checks a put that must never take effect.
-    pub(crate) fn check_refusal(&mut self, value: &str) -> Result<(), Finding> {
-        self.refused.insert(value.to_owned());
-        if self.puts.contains_key(value) {
-            return Err(("wrong-outcome", format!("put {value} was rejected but took effect")));
+        let after = &self.writes[last].keys;
+        let is_explained = |before: &BTreeMap<String, ModelKey>| {
+            let edited =
+                edits.iter().filter_map(|edit| if let MapEdit::Put { key, .. } = edit { Some(key) } else { None });
+            before.keys().chain(after.keys()).chain(edited).all(|key| {
+                let put = after.get(key).map(|model| model.put.as_str());
+                match (last_edit_of(edits, key), before.get(key)) {
+                    (Some(edit), _) => put == edit.value(),
+                    (None, Some(old)) => put == Some(&old.put) || put.is_none() && self.has_expired(key, first..last),
+                    (None, None) => put.is_none(),
+                }
+            })
+        };
+        if !self.starts(edits, is_command).any(|start| is_explained(self.keys_after(start))) {
+            return Err(("wrong-outcome", format!("a call's writes differ from its edits; {edits:?}")));
         }
-        Ok(())
+        Ok(self.writes[last].revision)
     }
 
-    /// Checks a call that deleted the keys from `from` up to but excluding `to`, and then put `value`.
-    pub(crate) fn check_removal(&self, value: &str, from: &str, to: &str) -> Result<(), Finding> {
-        for (key, model) in &self.writes[self.puts[value]].keys {
-            if (from..to).contains(&key.as_str()) && model.put != value {
-                return Err(("wrong-outcome", format!("a key survived its deletion; {key}, before put {value}")));
+    fn has_expired(&self, key: &str, writes: std::ops::Range<usize>) -> bool {
+        self.writes[writes].iter().any(|write| write.key == key && write.kind == ChangeKind::Expire)
+    }
+
+    /// Checks a call that must never take effect.
+    pub(crate) fn check_refusal(&mut self, edits: &[MapEdit]) -> Result<(), Finding> {
+        for value in edits.iter().filter_map(MapEdit::value) {
+            self.refused.insert(value.to_owned());
+            if self.puts.contains_key(value) {
+                return Err(("wrong-outcome", format!("put {value} was rejected but took effect")));
             }
         }
         Ok(())
     }
 
-    /// Returns whether the log has the put of `value`.
-    pub(crate) fn has_put(&self, value: &str) -> bool {
-        self.puts.contains_key(value)
+    /// Checks a call that got the reply of the call `replayed`.
+    pub(crate) fn check_replay(&mut self, edits: &[MapEdit], replayed: &[MapEdit]) -> Result<(), Finding> {
+        let key = self.once_keys.get(name_of(edits));
+        if key.is_none() || key != self.once_keys.get(name_of(replayed)) {
+            return Err(("wrong-outcome", format!("call {} got the reply of an unrelated call", name_of(edits))));
+        }
+        self.check_refusal(edits)
     }
 
-    /// Returns an upper bound on the cluster time between two committed puts.
-    pub(crate) fn time_between(&self, first: &str, second: &str) -> Duration {
-        let from_ms = self.writes[self.puts[first]].time_ms.0;
-        let to_ms = self.writes[self.puts[second]].time_ms.1;
-        Duration::from_millis(to_ms.saturating_sub(from_ms))
+    /// Checks an acknowledged delete that started at `began`, and that required the value `old` if there is one.
+    pub(crate) fn check_delete(&self, key: &str, began: MapMoment, old: Option<&str>) -> Result<(), Finding> {
+        let is_delete = |at: usize| {
+            let had_value = |old| self.keys_after(at).get(key).is_some_and(|model| model.value == old);
+            self.writes[at].key == key && self.writes[at].value.is_none() && old.is_none_or(had_value)
+        };
+        if (began.writes..self.writes.len()).any(is_delete) {
+            return Ok(());
+        }
+        Err(("wrong-outcome", format!("a delete of {key} was acknowledged but is missing from the log")))
     }
 
     /// Returns whether the map still stores any session or `call_once` reply.
@@ -447,24 +629,46 @@ impl MapHistory {
         !self.dedup_keys.is_empty()
     }
 
-    /// Returns whether the call that has put `value` may have seen a state of `key` for which `holds` is true.
-    pub(crate) fn may_have_seen(&self, value: &str, key: &str, holds: impl Fn(Option<&ModelKey>) -> bool) -> bool {
-        let at = self.puts[value];
-        self.visible(at, key, self.writes[at].time_ms).into_iter().any(holds)
+    /// Returns whether a committed call may have seen a state of `key` for which `holds` is true.
+    pub(crate) fn may_have_seen(
+        &self,
+        edits: &[MapEdit],
+        is_command: bool,
+        key: &str,
+        holds: impl Fn(Option<&ModelKey>) -> bool,
+    ) -> bool {
+        let time_ms = self.writes[self.puts[name_of(edits)]].time_ms;
+        self.starts(edits, is_command).flat_map(|start| self.visible(start, key, time_ms)).any(holds)
     }
 
-    /// Returns whether any key attached to `lease` has expired.
-    pub(crate) fn has_expired(&self, lease: u64) -> bool {
-        self.expired_leases.contains(&lease)
+    /// Returns whether `lease` was live when a committed call took effect.
+    pub(crate) fn had_lease(&self, edits: &[MapEdit], lease: u64) -> bool {
+        self.writes[self.puts[name_of(edits)]].leases.contains(&lease)
     }
 
-    /// Returns whether the map contains any lease or expiring key.
-    pub(crate) fn has_transient_data(&self) -> bool {
-        !self.leases.is_empty() || self.keys.values().any(|key| key.deadline_ms.is_some())
+    /// Returns whether a lease that nobody gave up has an expired key, or has lost `lock` to a newer token.
+    pub(crate) fn is_lost(&self, lease: u64, lock: Option<&str>) -> bool {
+        let has_successor = lock.is_some_and(|lock| self.last_token(lock) > lease);
+        !self.released.contains(&lease) && (has_successor || self.expired_leases.contains(&lease))
     }
 
-    pub(crate) fn has_leases(&self) -> bool {
-        !self.leases.is_empty()
+    /// Checks a lease whose revocation was acknowledged.
+    pub(crate) fn check_ended(&self, lease: u64) -> Result<(), Finding> {
+        if self.leases.contains_key(&lease) {
+            return Err(("wrong-outcome", format!("lease {lease} survived its revocation")));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the map contains a key or lease that will soon expire, or that one of `nodes` must revoke.
+    pub(crate) fn has_transient_data(&self, nodes: &[u8]) -> bool {
+        self.has_brief_leases()
+            || self.dropped.iter().any(|(lease, node)| nodes.contains(node) && self.leases.contains_key(lease))
+            || self.keys.values().any(|key| key.deadline_ms.is_some() && !self.has_long_ttl(key))
+    }
+
+    pub(crate) fn has_brief_leases(&self) -> bool {
+        self.leases.values().any(|ttl_ms| *ttl_ms < LONG_TTL_MS)
     }
 
     /// Returns the highest token that has held a lock.
@@ -513,23 +717,41 @@ impl MapHistory {
         Ok(())
     }
 
-    /// Checks the keys cached under `prefix`. Expired keys may be missing.
-    pub(crate) fn check_cache(&self, prefix: &str, cached: &Cached) -> Result<(), Finding> {
-        let writes = self.writes.partition_point(|write| write.revision <= cached.revision());
-        let model = writes.checked_sub(1).map(|last| self.writes[last].keys.clone()).unwrap_or_default();
-        let is_expected = |key: &str, model: &ModelKey| {
-            let is_hidden = cached.get(key).is_none() && model.deadline_ms.is_some_and(|ms| ms <= self.time_ms);
-            key.starts_with(prefix) && !is_hidden
-        };
+    /// Returns whether the model has seen every write up to `revision`.
+    pub(crate) fn covers(&self, revision: Revision) -> bool {
+        revision <= revision_at(self.last_index + 1, 0)
+    }
 
-        let expected: Vec<_> = model
-            .into_iter()
-            .filter(|(key, model)| is_expected(key, model))
-            .map(|(key, model)| (key, model.value))
-            .collect();
-        let found: Vec<_> = cached.iter().map(|(key, value)| (text(key), text(value))).collect();
-        if found != expected {
-            return Err(("wrong-cache", format!("a cache of {prefix:?} has {found:?}, expected {expected:?}")));
+    /// Checks the keys under `prefix` that a view or cache has at `revision`. Expired keys may be missing.
+    pub(crate) fn check_contents(
+        &self,
+        prefix: &str,
+        revision: Revision,
+        found: &[(String, String)],
+    ) -> Result<(), String> {
+        let is_expected = |(key, model): &(&String, &ModelKey)| {
+            let is_missing = !found.iter().any(|(found, _)| found == *key);
+            key.starts_with(prefix) && !(is_missing && model.deadline_ms.is_some_and(|ms| ms <= self.time_ms))
+        };
+        let expected = self.keys_at(revision).iter().filter(is_expected);
+        let expected = Vec::from_iter(expected.map(|(key, model)| (key.clone(), model.value.clone())));
+        if found == expected { Ok(()) } else { Err(format!("of {prefix:?} has {found:?}, expected {expected:?}")) }
+    }
+
+    /// Checks what a view at `revision` reports about a key that it has. `versioned` is `None` if that call failed.
+    pub(crate) fn check_attributes(
+        &self,
+        key: &str,
+        revision: Revision,
+        expires: bool,
+        versioned: Option<Option<Versioned>>,
+    ) -> Result<(), Finding> {
+        let model = &self.keys_at(revision)[key];
+        if expires != model.deadline_ms.is_some() {
+            return Err(("wrong-expiry", format!("a view is wrong about whether {key} expires")));
+        }
+        if versioned.as_ref().is_some_and(|found| !found.as_ref().is_some_and(|found| self.describes(model, found))) {
+            return Err(("wrong-revision", format!("a view of {key} returned {versioned:?}")));
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! [`Workload`]: the steps and options of any profile, as a case file stores them and the shrinker edits them.
 
+use super::cluster::replicated;
 use super::stored::Content;
 use super::{Profile, packed};
 use crate::profile::steps::Work;
@@ -61,6 +62,7 @@ impl Serialize for Workload {
             Workload::Engine(workload) => packed::with_names(workload),
             Workload::Aof(workload) => packed::with_names(workload),
             Workload::Txn(workload) => packed::with_names(workload),
+            Workload::Cluster(workload) => packed::with_names(workload),
             _ => None,
         };
         match named {
@@ -81,7 +83,7 @@ impl Workload {
             Profile::Engine => packed::read::<_, Content<engine::case::Op>>(value).map(Workload::Engine),
             Profile::Aof => packed::read::<_, Content<aof::case::Op>>(value).map(Workload::Aof),
             Profile::Txn => packed::read::<_, Content<txn::case::Op>>(value).map(Workload::Txn),
-            Profile::Cluster => serde_json::from_value(value).map(Workload::Cluster),
+            Profile::Cluster => packed::read::<_, replicated::Content>(value).map(Workload::Cluster),
             Profile::Redis if is_legacy_format => serde_json::from_value(value).map(Workload::Redis),
             Profile::Replica if is_legacy_format => serde_json::from_value(value).map(Workload::Replica),
             Profile::Redis | Profile::Replica | Profile::Node => serde_json::from_value(value).map(Workload::Node),
@@ -146,6 +148,7 @@ impl Workload {
             Workload::Engine(workload) => packed::lines(workload),
             Workload::Aof(workload) => packed::lines(workload),
             Workload::Txn(workload) => packed::lines(workload),
+            Workload::Cluster(workload) => packed::lines(workload),
             _ => with!(self, workload => workload.steps.iter().map(ToString::to_string).collect()),
         }
     }

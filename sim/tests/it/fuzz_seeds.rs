@@ -1,4 +1,4 @@
-//! Runs the fuzz targets `engine_ops` and `log_ops` on stable Rust, using their seed corpus and random inputs.
+//! Runs the simulator's fuzz targets on stable Rust, using their seed corpus and random inputs.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
 use aidb_sim::Violation;
@@ -10,7 +10,12 @@ use std::path::Path;
 
 type Decode = fn(&[u8], &BTreeSet<String>) -> Case;
 
-const TARGETS: [(&str, Decode); 2] = [("engine_ops", engine::fuzzed_case), ("log_ops", aof::fuzzed_case)];
+const TARGETS: &[(&str, Decode)] = &[
+    ("engine_ops", engine::fuzzed_case),
+    ("log_ops", aof::fuzzed_case),
+    #[cfg(target_os = "linux")]
+    ("replicated_ops", aidb_sim::profile::replicated::fuzzed_case),
+];
 
 fn violation(decode: Decode, input: &[u8], bug: Option<&str>) -> Option<Violation> {
     let case = decode(input, &bug.map(str::to_owned).into_iter().collect());
@@ -23,7 +28,7 @@ fn random_input(seed: u64) -> Vec<u8> {
 
 #[test]
 fn seed_corpus_passes() {
-    for (target, decode) in TARGETS {
+    for &(target, decode) in TARGETS {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/fuzz").join(target);
         let seeds: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
         assert!(seeds.len() >= 4, "{target} has {} seeds", seeds.len());
@@ -35,7 +40,7 @@ fn seed_corpus_passes() {
 
 #[test]
 fn random_inputs_pass() {
-    for (target, decode) in TARGETS {
+    for &(target, decode) in TARGETS {
         assert_eq!(violation(decode, &[], None), None);
         for seed in 0..scaled(8, 200) {
             assert_eq!(violation(decode, &random_input(seed), None), None, "{target}, seed {seed}");

@@ -142,6 +142,11 @@ impl Work for Workload {
     steps::accessors!(Op, End);
 
     fn smaller(&self, at: usize) -> Vec<Workload> {
+        if let Step::Client { op, .. } = &self.steps[at]
+            && let Some(plainer) = super::replicated::without_pause(op)
+        {
+            return vec![self.with_op(at, |op| *op = plainer)];
+        }
         let change = |change: fn(&mut Op)| self.with_op(at, change);
         vec![change(|op| op.calls.truncate(1)), change(|op| op.pause_ms = 0), change(|op| op.pause_ms /= 2)]
     }

@@ -3,10 +3,12 @@
 //! | workload | seeds | a case of it has | converted in |
 //! |---|---|---|---|
 //! | complete servers | none since release 0.1.0 | `changes` or `saves` | `requests.rs` |
-//! | a replicated map | from [`replicated::FIRST_SEED`] | `groups` of 0 | `replicated.rs` |
+//! | a replicated map | from [`replicated::FIRST_SEED`] | `groups` of 0 | `replicated.rs`, `actions.rs` |
 //! | Raft with changing membership | [`raft::SEEDS`] | `patience_ms` of 0 | `raft.rs` |
 //! | Raft with fixed membership | all others | none of these | `raft.rs` |
 
+#[cfg(target_os = "linux")]
+mod actions;
 pub mod case;
 pub(crate) mod raft;
 pub(crate) mod replicated;
@@ -43,7 +45,7 @@ pub fn run(case: &Case) -> Run {
 
     #[cfg(target_os = "linux")]
     if workload.is_of_map() {
-        knobs::vary(|| profile::replicated::run(&case.world, &replicated::decode(workload)))
+        knobs::vary(|| profile::replicated::run(&case.world, &replicated::decode(case.world.seed, workload)))
     } else {
         knobs::vary(|| profile::cluster::raft::run(&case.world, &raft::decode(workload)))
     }

@@ -1,9 +1,14 @@
-//! Stores a [`MapWorkload`] as a cluster workload without groups, in which each step's key stands for its action.
+//! Stores a [`MapWorkload`] as a cluster workload without groups, whose steps carry the operations.
+//!
+//! In cases from earlier releases, a step's key stands for an [`Action`] and its ID seeds the operands.
 
 use super::case::{Op, Step, Workload};
 use crate::case::Case;
-use crate::profile::replicated::generate;
-use crate::profile::replicated::workload::{MapAction, MapStep, MapWorkload};
+use crate::check::linear::Call;
+use crate::compat::packed::{Carrier, Packed};
+use crate::profile::replicated::workload::{MapOp, MapSettings, MapStep, MapWorkload};
+use crate::profile::replicated::{from_bytes, generate};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// The first seed of profile `cluster` that runs a replicated map.
@@ -38,41 +43,86 @@ pub enum Action {
     Abandon,
 }
 
-/// The action of each key, in its released and its private form. Keys beyond the table wrap around.
-const ACTIONS: [(Action, MapAction); 12] = [
-    (Action::Put, MapAction::Put),
-    (Action::PutExpiring, MapAction::PutExpiring),
-    (Action::Delete, MapAction::Delete),
-    (Action::Read, MapAction::Read),
-    (Action::Transact, MapAction::Transact),
-    (Action::Command, MapAction::Command),
-    (Action::Register, MapAction::Register),
-    (Action::Lock, MapAction::Lock),
-    (Action::Watch, MapAction::Watch),
-    (Action::Cache, MapAction::Cache),
-    (Action::HandOver, MapAction::HandOver),
-    (Action::Abandon, MapAction::Abandon),
-];
+/// The action of each key. Keys beyond the table wrap around.
+const ACTIONS: [Action; 12] = {
+    use Action::*;
+    [Put, PutExpiring, Delete, Read, Transact, Command, Register, Lock, Watch, Cache, HandOver, Abandon]
+};
 
 impl Action {
-    /// Returns the action of a step.
+    /// Returns the action of a step, or the one that comes closest if the step names its operation.
     pub fn of(op: &Op) -> Action {
-        ACTIONS[usize::from(op.key) % ACTIONS.len()].0
+        let Some(Content::Op(TimedOp { op, .. })) = Content::unpack(op) else {
+            return ACTIONS[usize::from(op.key) % ACTIONS.len()];
+        };
+        match op {
+            MapOp::Delete { .. } => Action::Delete,
+            MapOp::Get { .. } | MapOp::OpenView { .. } | MapOp::ReadView { .. } | MapOp::Backup => Action::Read,
+            MapOp::Transact { .. } | MapOp::CompareAndSet { .. } => Action::Transact,
+            MapOp::Command { .. } | MapOp::StallCommand { .. } => Action::Command,
+            MapOp::Grant { .. } | MapOp::Release { .. } => Action::Register,
+            MapOp::Lock { .. } | MapOp::Queue { .. } | MapOp::Leader { .. } => Action::Lock,
+            MapOp::Watch { .. } => Action::Watch,
+            MapOp::Cache { .. } => Action::Cache,
+            MapOp::TransferLeadership { .. } | MapOp::Join { .. } => Action::HandOver,
+            MapOp::Restart { .. } | MapOp::Outage { .. } | MapOp::Isolate | MapOp::LoseDisk => Action::Abandon,
+            _ => Action::Put,
+        }
     }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::compat) struct TimedOp {
+    pause_ms: u32,
+    op: MapOp,
+}
+
+/// What a step carries.
+pub(in crate::compat) type Content = Packed<TimedOp, MapSettings>;
+
+/// The first call of a carrier. Each further one holds a character.
+const CARRIER_MARK: Call = Call::Append(u32::MAX);
+
+impl Carrier for Op {
+    fn carrying(text: &str) -> Op {
+        let calls = [CARRIER_MARK].into_iter().chain(text.chars().map(|char| Call::Set(char.into())));
+        Op { pause_ms: 0, key: 0, calls: calls.collect() }
+    }
+
+    fn carried(&self) -> Option<String> {
+        let char_of = |call: &Call| if let Call::Set(code) = call { char::from_u32(*code) } else { None };
+        self.calls.strip_prefix(&[CARRIER_MARK]).filter(|text| !text.is_empty())?.iter().map(char_of).collect()
+    }
+}
+
+/// Returns `carrier` without its delay, or `None` if it is an ordinary operation.
+pub(super) fn without_pause(carrier: &Op) -> Option<Op> {
+    Some(match Content::unpack(carrier)? {
+        Content::Op(TimedOp { op, .. }) => Content::Op(TimedOp { pause_ms: 0, op }).pack(),
+        settings => settings.pack(),
+    })
 }
 
 /// Builds the case of `seed`, which may be any number.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     let (world, workload) = generate(seed, planted);
-    Case::new(world, encode(&workload).into())
+    Case::new(world, encode(workload).into())
 }
 
-fn encode(workload: &MapWorkload) -> Workload {
-    let MapWorkload { nodes, memtable_bytes, log_bytes, ballast_bytes, timeout_ms, ref steps } = *workload;
-    let step = |&MapStep { id, client, pause_ms, action }: &MapStep| {
-        let key = ACTIONS.iter().position(|(_, known)| *known == action).expect("each action has a key") as u8;
-        Step::Client { id, client, op: Op { pause_ms, key, calls: Vec::new() } }
+/// Builds a case from a fuzzer's input. Any input is valid.
+pub fn fuzzed_case(input: &[u8], planted: &BTreeSet<String>) -> Case {
+    let (world, workload) = from_bytes(input, planted);
+    Case::new(world, encode(workload).into())
+}
+
+fn encode(workload: MapWorkload) -> Workload {
+    let MapWorkload { nodes, memtable_bytes, log_bytes, ballast_bytes, timeout_ms, settings, steps } = workload;
+    let step = |MapStep { id, client, pause_ms, op }| Step::Client {
+        id,
+        client,
+        op: Content::Op(TimedOp { pause_ms, op }).pack(),
     };
+    let settings = Step::Client { id: u32::MAX, client: 0, op: Content::Settings(settings).pack() };
 
     Workload {
         nodes,
@@ -83,19 +133,33 @@ fn encode(workload: &MapWorkload) -> Workload {
         new_disk_percent: 0,
         patience_ms: timeout_ms,
         away_ms_max: 0,
-        steps: steps.iter().map(step).collect(),
+        steps: [settings].into_iter().chain(steps.into_iter().map(step)).collect(),
         changes: Vec::new(),
         saves: Vec::new(),
     }
 }
 
 #[cfg(target_os = "linux")]
-pub(super) fn decode(workload: &Workload) -> MapWorkload {
-    let step = |step: &Step| {
-        let Step::Client { id, client, op } = step else { return None };
-        let (_, action) = ACTIONS[usize::from(op.key) % ACTIONS.len()];
-        Some(MapStep { id: *id, client: *client, pause_ms: op.pause_ms, action })
-    };
+pub(super) fn decode(seed: u64, workload: &Workload) -> MapWorkload {
+    let mut settings = MapSettings::default();
+    let mut steps = Vec::new();
+    for step in &workload.steps {
+        let Step::Client { id, client, ref op } = *step else { continue };
+        match Content::unpack(op) {
+            Some(Content::Settings(stored)) => settings = stored,
+            Some(Content::Op(TimedOp { pause_ms, op })) => steps.push(MapStep { id, client, pause_ms, op }),
+            None => {
+                settings = super::actions::settings(seed);
+                let ops = super::actions::operations(Action::of(op), crate::roll(seed, "step", id.into()));
+                steps.extend(ops.into_iter().map(|(pause_ms, each)| MapStep {
+                    id,
+                    client,
+                    pause_ms: pause_ms.unwrap_or(op.pause_ms),
+                    op: each,
+                }));
+            }
+        }
+    }
 
     MapWorkload {
         nodes: workload.nodes,
@@ -103,6 +167,7 @@ pub(super) fn decode(workload: &Workload) -> MapWorkload {
         log_bytes: workload.log_bytes,
         ballast_bytes: workload.ballast_bytes,
         timeout_ms: workload.patience_ms,
-        steps: workload.steps.iter().filter_map(step).collect(),
+        settings,
+        steps,
     }
 }

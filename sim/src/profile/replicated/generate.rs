@@ -1,65 +1,127 @@
-//! Builds the world and the workload of a replicated map from a seed.
+//! Builds the world and the workload of a replicated map from a seed, or from a fuzzer's input.
+//!
+//! Some promises apply only after a particular sequence of operations, which a random order rarely produces. A run may
+//! therefore get a few such *phrases* among its other steps.
 
-use super::workload::{MapAction, MapStep, MapWorkload};
+use super::workload::{
+    Api, ClockError, Expiry, Key, LeaseTtl, LockMethod, MapOp, MapSettings, MapStep, MapWorkload, NodeNumber,
+    ReleaseMethod, Ttl,
+};
 use crate::base::chooser::Salted;
-use crate::profile::steps::vary;
+use crate::profile::grammar::{Swarm, decode_all, draw, step_count};
 use crate::{FaultConfig, Rate, WorldConfig};
+use arbitrary::Unstructured;
 use std::collections::BTreeSet;
 
-const NODES: u8 = 3;
-/// A run with more steps counts as a livelock.
+/// A run with more scheduler steps counts as a livelock.
 const STEPS_MAX: u64 = 40_000_000;
-
-/// The usual weight of each action.
-const ACTIONS: [(MapAction, u64); 12] = [
-    (MapAction::Put, 4),
-    (MapAction::PutExpiring, 4),
-    (MapAction::Delete, 3),
-    (MapAction::Read, 6),
-    (MapAction::Transact, 5),
-    (MapAction::Command, 3),
-    (MapAction::Register, 3),
-    (MapAction::Lock, 5),
-    (MapAction::Watch, 6),
-    (MapAction::Cache, 2),
-    (MapAction::HandOver, 2),
-    (MapAction::Abandon, 1),
-];
+/// Limits a fuzzer's operations, so that one client can finish them all in time.
+const DECODED_OPS_MAX: usize = 16;
 
 /// Generates the world and the workload of `seed`, which may be any number.
 pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, MapWorkload) {
-    let mut random = Salted::new(seed ^ 0x006d_6170);
+    let random = &mut Salted::new(seed ^ 0x006d_6170);
+    let swarm = Swarm::<MapOp>::new(random);
+    let clients = random.pick(&[3, 4, 6, 8]);
+    let pause_ms_max = random.pick(&[10, 100, 500]);
+
+    let mut steps = Vec::new();
+    for id in 0..step_count(random, 80) as u32 {
+        let client = random.below(clients) as u8;
+        let pause_ms = random.below(pause_ms_max) as u32;
+        steps.extend(swarm.draw(random).map(|op| MapStep { id, client, pause_ms, op }));
+    }
+    around(steps, seed, planted, random)
+}
+
+/// Decodes a seed, which chooses the faults and the settings, and then the steps.
+pub(crate) fn from_bytes(input: &[u8], planted: &BTreeSet<String>) -> (WorldConfig, MapWorkload) {
+    let input = &mut Unstructured::new(input);
+    let seed = input.arbitrary::<u16>().unwrap_or_default().into();
+    let step = |(id, (client, pause_ms, op)): (u32, (u8, u8, MapOp))| MapStep {
+        id,
+        client: client % 8,
+        pause_ms: pause_ms.into(),
+        op,
+    };
+    let steps = (0..).zip(decode_all(input, DECODED_OPS_MAX)).map(step).collect();
+    around(steps, seed, planted, &mut Salted::new(seed))
+}
+
+/// Chooses the world and the settings in which `steps` run.
+fn around(
+    mut steps: Vec<MapStep>,
+    seed: u64,
+    planted: &BTreeSet<String>,
+    random: &mut Salted,
+) -> (WorldConfig, MapWorkload) {
+    let broken_disk = random.one_in(5).then(|| draw(random));
+    add_phrases(&mut steps, broken_disk.is_some(), random);
+
+    let has = |is_kind: fn(&MapOp) -> bool| steps.iter().any(|step| is_kind(&step.op));
     let mut faults = FaultConfig::survivable_by_nodes(seed);
-    if random.below(4) == 0 {
+    if has(|op| matches!(op, MapOp::Put { key: Key::Quiet, .. })) {
+        // The model can check a TTL in real time only if the outage's wrong clock is the only one.
+        faults.clock = Rate(0);
+        faults.wall_step = Rate(0);
+    } else if random.one_in(4) {
         faults.clock = Rate::one_in(1);
         faults.wall_step_us_max = 20_000_000;
     }
     let world = WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() };
-    (world, workload(&mut random))
-}
 
-fn workload(random: &mut Salted) -> MapWorkload {
-    let mut actions = ACTIONS;
-    vary(random, &mut actions);
-    if actions.iter().all(|(_, weight)| *weight == 0) {
-        actions[0] = (MapAction::Put, 1);
-    }
-    let clients = u64::from(NODES) * (1 + random.below(2));
-    let pause_ms_max = random.pick(&[10, 100, 500]);
-
-    let mut steps = Vec::new();
-    for id in 0..30 + random.below(50) as u32 {
-        let client = random.below(clients) as u8;
-        let pause_ms = random.below(pause_ms_max) as u32;
-        steps.push(MapStep { id, client, pause_ms, action: random.choose(&actions) });
-    }
-
-    MapWorkload {
-        nodes: NODES,
+    let settings = MapSettings {
+        retention_ms: random.pick(&[None, None, None, Some(200), Some(2000)]),
+        waiting_bytes_max: random.one_in(8).then_some(1000),
+        is_dense: random.one_in(3),
+        churns_at_end: random.one_in(4),
+        calms_early: random.one_in(2),
+        broken_disk,
+    };
+    let workload = MapWorkload {
+        nodes: if has(|op| matches!(op, MapOp::Join { .. })) { 4 } else { 3 },
         memtable_bytes: random.pick(&[16 << 10, 1 << 20]),
         ballast_bytes: random.pick(&[0, 0, 0, 100_000]),
         log_bytes: 1 << 20,
-        timeout_ms: random.pick(&[1500, 10_000]),
+        timeout_ms: random.pick(&[700, 1500, 10_000, 10_000]),
+        settings,
         steps,
+    };
+    (world, workload)
+}
+
+fn add_phrases(steps: &mut Vec<MapStep>, breaks_disk: bool, random: &mut Salted) {
+    let ttl = LeaseTtl::Hour;
+    let slot = draw(random);
+    let mut phrases = Vec::new();
+    if breaks_disk {
+        // A broken disk is a threat only if its node waits for the lasting lock.
+        phrases.extend((0..3).map(|client| (client, vec![(0, MapOp::Queue { slot, ttl })])));
+    }
+    if random.one_in(6) {
+        // The unlock fails, so the node has to retry it.
+        let lock = MapOp::Lock { slot, ttl, method: LockMethod::Try(Api::Blocking), hold: None };
+        let unlock = MapOp::Release { slot, method: ReleaseMethod::Close };
+        phrases.push((random.below(3) as u8, vec![(2000, lock), (0, MapOp::Isolate), (2000, unlock)]));
+    }
+    if random.one_in(8) {
+        // The deadline is set while only two clocks are running.
+        let client = random.below(3) as u8;
+        let late = [NodeNumber::Two, NodeNumber::Three, NodeNumber::One][usize::from(client)];
+        let loses_power = random.one_in(2);
+        let clock_error = random.pick(&[ClockError::FarBehind, ClockError::Behind, ClockError::Ahead]);
+        let put =
+            MapOp::Put { key: Key::Quiet, expiry: Expiry::Ttl(Ttl::Minute), is_versioned: false, api: Api::Blocking };
+        phrases.push((
+            client,
+            vec![(2000, MapOp::Outage { loses_power, late, clock_error }), (random.pick(&[0, 0, 3000]), put)],
+        ));
+    }
+
+    for (client, phrase) in phrases {
+        let at = random.below(steps.len() as u64 + 1) as usize;
+        let first_id = steps.len() as u32;
+        let step = |(id, (pause_ms, op))| MapStep { id, client, pause_ms, op };
+        steps.splice(at..at, (first_id..).zip(phrase).map(step));
     }
 }

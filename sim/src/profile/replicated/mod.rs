@@ -1,36 +1,52 @@
-//! The [`Replicated`](aidb::replicated) profile: clients on three nodes make random calls under the same faults as an
-//! application's test.
+//! The [`Replicated`](aidb::replicated) profile: clients on three or four nodes make random calls under the same faults
+//! as an application's test, while the model in `check::replicated` checks each outcome.
 //!
-//! Clients write, read, compare, take leases and locks, and watch, while the model in `check::replicated` checks each
-//! outcome. Some transfer leadership or stop their node while it holds a lease. At the end every lease and TTL must
-//! expire, in some runs under constant leader changes, and each node's watch and cache must then catch up.
-//!
-//! In some runs the map keeps its call deduplication records for only seconds, and must have dropped them all by the
-//! end. In some the nodes close while they wait for a lock. A quarter of the runs end with the check in
-//! `lock_liveness`, and an eighth with the one in `wrong_clock`.
+//! The steps cover the data operations, blocking and async, and the views, watches, caches, leases and locks that they
+//! return. They also restart nodes, lose a disk, stop the whole cluster, and add or remove a node. In a *dense* run,
+//! each step is followed by a check of everything that its node can show.
 //!
 //! These cases are the [`cluster`](super::cluster) profile's seeds starting at [`FIRST_SEED`], which `sweep` calls
-//! `replicated`.
+//! `replicated`. The fuzz target `replicated_ops` runs the same steps.
 //!
-//! **Limits:** there are no membership changes and no at-rest corruption. `sim/tests/it/replicated.rs` covers both.
+//! | file | holds |
+//! |---|---|
+//! | `workload.rs` | the operations and their operands |
+//! | `generate.rs` | from a seed or a fuzzer's input to a workload |
+//! | `drive.rs`, `shared.rs` | a node's process, and the state that survives it |
+//! | `client.rs` | executes a step, with `writes.rs`, `reads.rs` and `leases.rs` |
+//! | `command.rs` | the command and the query |
+//! | `waits.rs` | checks deadlines |
+//! | `finish.rs` | checks what must eventually happen |
+//!
+//! **Limits:** there is no at-rest corruption, recovery or restore, which `sim/tests/it/replicated/disks.rs` covers.
 
 #[cfg(target_os = "linux")]
 mod client;
 #[cfg(target_os = "linux")]
+mod command;
+#[cfg(target_os = "linux")]
 mod drive;
+#[cfg(target_os = "linux")]
+mod finish;
 mod generate;
 #[cfg(target_os = "linux")]
-mod lock_liveness;
+mod leases;
+#[cfg(target_os = "linux")]
+mod reads;
+#[cfg(target_os = "linux")]
+mod shared;
 #[cfg(target_os = "linux")]
 mod waits;
 pub(crate) mod workload;
 #[cfg(target_os = "linux")]
-mod wrong_clock;
+mod writes;
 
 #[cfg(target_os = "linux")]
 pub(crate) use drive::run;
-pub(crate) use generate::generate;
+pub(crate) use generate::{from_bytes, generate};
 
+#[doc(hidden)]
+pub use crate::compat::cluster::replicated::fuzzed_case;
 pub use crate::compat::cluster::replicated::{Action, FIRST_SEED, case};
 
 /// The planted bugs that this profile detects. If any is enabled, every seed of profile `cluster` runs a replicated
@@ -57,4 +73,9 @@ pub const PLANTED: &[&str] = &[
     "replicated_lock_owner_not_loaded",
     "replicated_plain_lease_orphaned",
     "replicated_live_lock_orphaned",
+    "replicated_open_call_refused",
+    "replicated_repeated_after_expiry",
+    "replicated_reply_unconfirmed",
+    "replicated_session_not_recorded",
+    "replicated_writes_under_later_lead",
 ];

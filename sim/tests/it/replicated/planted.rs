@@ -4,7 +4,7 @@
 //! shifted the schedule, it goes on to the following seeds. Run a slow test with `--nocapture` to see its new seed.
 
 use super::disks::{self, Scenario};
-use super::{NODES, check, deadlines, program, said};
+use super::{deadlines, said};
 use aidb::Result;
 use aidb::replicated::PLANTED_BUGS;
 use aidb_sim::Test;
@@ -31,12 +31,6 @@ macro_rules! searches {
 }
 
 searches! {
-    replicated_open_call_refused: in_calls(0, "was rejected but took effect"),
-    replicated_repeated_after_expiry: in_calls(20, "took effect twice"),
-    replicated_reply_unconfirmed: in_calls(57, "is not linearizable"),
-    // A call that runs again takes effect twice, unless its second run is rejected.
-    replicated_session_not_recorded: in_calls(7, "took effect"),
-    replicated_writes_under_later_lead: in_calls(56, "call"),
     replicated_timer_from_stale_clock: with_pauses(9, "a call overran its deadline"),
 
     replicated_cache_never_reloads: in_profile(26, "no-progress"),
@@ -50,16 +44,21 @@ searches! {
     replicated_live_lock_orphaned: in_profile(2, "false-holder"),
     replicated_lock_jumps_queue: in_profile(8, "false-holder"),
     replicated_lock_owner_not_loaded: in_profile(45, "idle-lock"),
+    replicated_open_call_refused: in_profile(0, "wrong-outcome"),
     replicated_orphans_kept: in_profile(16, "idle-lock"),
     replicated_overdue_key_seen: in_profile(382, "wrong-read"),
     replicated_plain_lease_orphaned: in_profile(1, "false-holder"),
+    replicated_repeated_after_expiry: in_profile(0, "wrong-outcome"),
+    replicated_reply_unconfirmed: in_profile(0, "wrong-read"),
     replicated_revision_kept: in_profile(1, "wrong-expiry"),
     replicated_schedule_not_loaded: in_profile(8, "wrong-expiry"),
+    replicated_session_not_recorded: in_profile(0, "wrong-outcome"),
     replicated_silence_forgotten: in_profile(73, "no-progress"),
     replicated_time_not_stored: in_profile(1, "wrong-expiry"),
     replicated_unlock_not_retried: in_profile(5, "idle-lock"),
     replicated_watch_repeats_entry: in_profile(1, "wrong-change"),
     replicated_watch_skips_gap: in_profile(1, "wrong-change"),
+    replicated_writes_under_later_lead: in_profile(0, "wrong-read"),
 
     repair_counts_empty_peer: in_scenario(0, disks::only_peer_is_behind, "all nodes are repaired"),
     repair_discards_last_copy: in_scenario(0, disks::all_nodes_corrupt, "a corrupt replica was deleted"),
@@ -87,14 +86,6 @@ fn in_profile(bug: &str, first_seed: u64, kind: &str) {
     };
     let seed = (first_seed..first_seed + SEEDS_MAX).find(finds_bug);
     println!("seed {} failed", seed.unwrap_or_else(|| panic!("no seed finds {bug} as {kind}")));
-}
-
-fn in_calls(bug: &str, first_seed: u64, finding: &str) {
-    let test = aidb_sim::test(first_seed..first_seed + SEEDS_MAX);
-    let has_failed = Cell::new(false);
-    assert_finds(bug, test, finding, |test| {
-        test.nodes(NODES).run(program, move |disks, evidence| until_failure(&has_failed, || check(disks, evidence)));
-    });
 }
 
 fn with_pauses(bug: &str, first_seed: u64, finding: &str) {

@@ -20,12 +20,6 @@ fn no_seed_violates_anything() {
     assert!(totals.operations >= runs * 30, "only {} operations", totals.operations);
 }
 
-/// In this seed, the map elects its leader after a restart before the metadata group does.
-#[test]
-fn the_first_expiring_key_waits_for_the_metadata() {
-    assert_eq!(campaign::check(Profile::Cluster, FIRST_SEED + 476..FIRST_SEED + 477).runs, 1);
-}
-
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_are_found() {

@@ -1,0 +1,9 @@
+//! The operations and the model of the simulator's `replicated` profile, with the input in place of a seed.
+#![no_main]
+
+#[path = "../src/simulated.rs"]
+mod simulated;
+
+use aidb_sim::profile::replicated::fuzzed_case;
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| simulated::run(&fuzzed_case(input, &Default::default())));
