@@ -29,8 +29,9 @@ aidb_engine::declare_knobs! {
     EXPIRY_BATCH_BYTES: usize = "replicated.portion_bytes", 64 << 10, min 1;
     /// Maximum schedule entries scanned per expiry batch.
     EXPIRY_BATCH_ENTRIES: usize = "replicated.expiry_entries", 1024, min 1;
-    /// Maximum tombstones (left by TTL refreshes) skipped per expiry batch.
-    EXPIRY_BATCH_TOMBSTONES: usize = "replicated.expiry_tombstones", 4096, min 1;
+    /// Maximum tombstones (left by TTL refreshes) skipped per expiry batch. The next batch starts at the last one,
+    /// so a limit of 1 would make no progress.
+    EXPIRY_BATCH_TOMBSTONES: usize = "replicated.expiry_tombstones", 4096, min 2;
     /// Maximum tombstones skipped when looking for the next deadline.
     SEARCH_TOMBSTONES: usize = "replicated.search_tombstones", 64, min 1;
     /// No background expiry batch starts while this many bytes are uncommitted, because every call would wait for them
