@@ -37,6 +37,7 @@ use crate::membership::join::Applicant;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::membership::recovery::{self, Recovery};
 use crate::membership::{Failure, Membership, NodeSettings, Place, Program, Service};
+use crate::planted;
 use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
 use crate::runtime::tasks::{Instant, Latch, sleep};
 use crate::runtime::{Platform, Runtime};
@@ -387,7 +388,9 @@ impl<P: Platform> MapNode<P> {
         // Rely on the metadata for nodes that have not connected yet.
         let recorded = membership.metadata().map(|metadata| metadata.version);
         if membership.common_version(recorded.unwrap_or(0)) < need.release.protocol() {
-            if recorded.is_none() && membership.links.cluster() != 0 {
+            let is_loading = recorded.is_none() && membership.links.cluster() != 0;
+            planted!(P::current(), "replicated_rejected_before_metadata" => let is_loading = false);
+            if is_loading {
                 // The metadata exists, but has not been applied since this node started.
                 return Err(Error::not_leader());
             }

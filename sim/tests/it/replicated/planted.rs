@@ -8,6 +8,7 @@ use super::{deadlines, said};
 use aidb::Result;
 use aidb::replicated::PLANTED_BUGS;
 use aidb_sim::Test;
+use aidb_sim::case::Case;
 use aidb_sim::profile::{Profile, replicated};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -33,32 +34,35 @@ macro_rules! searches {
 searches! {
     replicated_timer_from_stale_clock: with_pauses(9, "a call overran its deadline"),
 
-    replicated_cache_never_reloads: in_profile(26, "no-progress"),
-    replicated_clock_dispute_ignored: in_profile(9, "wrong-expiry"),
-    replicated_dispatch_misses_range: in_profile(7, "wrong-change"),
-    replicated_equal_value_keeps_deadline: in_profile(1, "wrong-expiry"),
+    replicated_cache_never_reloads: in_profile(50, "no-progress"),
+    replicated_clock_dispute_ignored: in_profile(21, "wrong-expiry"),
+    replicated_dispatch_misses_range: in_profile(9, "wrong-change"),
+    replicated_equal_value_keeps_deadline: in_profile(13, "wrong-expiry"),
     replicated_expiry_early: in_profile(1, "wrong-expiry"),
-    replicated_holder_trusts_too_long: in_profile(1, "false-holder"),
-    replicated_lagging_waiter_stays: in_profile(0, "idle-lock"),
-    replicated_lease_not_restarted: in_profile(1, "false-holder"),
+    replicated_holder_trusts_too_long: in_profile(2, "false-holder"),
+    replicated_lagging_waiter_stays: in_profile(13, "idle-lock"),
+    replicated_lease_not_restarted: in_profile(2, "false-holder"),
     replicated_live_lock_orphaned: in_profile(2, "false-holder"),
-    replicated_lock_jumps_queue: in_profile(8, "false-holder"),
-    replicated_lock_owner_not_loaded: in_profile(45, "idle-lock"),
-    replicated_open_call_refused: in_profile(0, "wrong-outcome"),
-    replicated_orphans_kept: in_profile(16, "idle-lock"),
-    replicated_overdue_key_seen: in_profile(382, "wrong-read"),
-    replicated_plain_lease_orphaned: in_profile(1, "false-holder"),
-    replicated_repeated_after_expiry: in_profile(0, "wrong-outcome"),
-    replicated_reply_unconfirmed: in_profile(0, "wrong-read"),
-    replicated_revision_kept: in_profile(1, "wrong-expiry"),
-    replicated_schedule_not_loaded: in_profile(8, "wrong-expiry"),
-    replicated_session_not_recorded: in_profile(0, "wrong-outcome"),
-    replicated_silence_forgotten: in_profile(73, "no-progress"),
-    replicated_time_not_stored: in_profile(1, "wrong-expiry"),
-    replicated_unlock_not_retried: in_profile(5, "idle-lock"),
-    replicated_watch_repeats_entry: in_profile(1, "wrong-change"),
-    replicated_watch_skips_gap: in_profile(1, "wrong-change"),
-    replicated_writes_under_later_lead: in_profile(0, "wrong-read"),
+    replicated_lock_jumps_queue: in_profile(16, "false-holder"),
+    replicated_lock_owner_not_loaded: in_profile(2, "idle-lock"),
+    replicated_open_call_refused: in_profile(1, "wrong-outcome"),
+    replicated_orphans_kept: in_profile(2, "idle-lock"),
+    replicated_overdue_key_seen: in_profile(10, "wrong-read"),
+    replicated_plain_lease_orphaned: in_profile(8, "false-holder"),
+    replicated_repeated_after_expiry: in_profile(42, "wrong-outcome"),
+    replicated_reply_unconfirmed: in_profile(3, "wrong-read"),
+    replicated_revision_kept: in_profile(1, "wrong-revision"),
+    replicated_schedule_not_loaded: in_profile(2, "wrong-expiry"),
+    replicated_session_not_recorded: in_profile(1, "wrong-outcome"),
+    replicated_silence_forgotten: in_profile(8, "no-progress"),
+    replicated_time_not_stored: in_profile(2, "wrong-expiry"),
+    replicated_unlock_not_retried: in_profile(70, "no-progress"),
+    replicated_watch_repeats_entry: in_profile(49, "wrong-change"),
+    replicated_watch_skips_gap: in_profile(0, "wrong-change"),
+    replicated_writes_under_later_lead: in_profile(175, "wrong-outcome"),
+
+    replicated_deadline_before_metadata: in_corpus("0170-deadline-is-set-before-the-metadata-loads"),
+    replicated_rejected_before_metadata: in_corpus("0171-first-ttl-is-put-before-the-metadata-loads"),
 
     repair_counts_empty_peer: in_scenario(0, disks::only_peer_is_behind, "all nodes are repaired"),
     repair_discards_last_copy: in_scenario(0, disks::all_nodes_corrupt, "a corrupt replica was deleted"),
@@ -86,6 +90,13 @@ fn in_profile(bug: &str, first_seed: u64, kind: &str) {
     };
     let seed = (first_seed..first_seed + SEEDS_MAX).find(finds_bug);
     println!("seed {} failed", seed.unwrap_or_else(|| panic!("no seed finds {bug} as {kind}")));
+}
+
+/// Asserts that a variant of the saved case `name` finds `bug`.
+fn in_corpus(bug: &str, name: &str) {
+    let case = Case::read(format!("{}/../corpus/sim/{name}.simcase", env!("CARGO_MANIFEST_DIR")).as_ref()).unwrap();
+    assert_eq!(case.bites, [bug]);
+    assert!(case.biting_variant(SEEDS_MAX).is_some(), "no variant of {name} finds {bug}");
 }
 
 fn with_pauses(bug: &str, first_seed: u64, finding: &str) {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::clock::{ClockReading, LeaderTime};
 use super::full_disk::Allowance;
 use super::term_store::TermStore;
-use crate::base::Result;
+use crate::base::{ErrorKind, Result};
 use crate::cluster::PositionedWrites;
 use crate::env::{Mono, MutexGuard};
 use crate::lsm::WriteBatch;
@@ -126,10 +126,17 @@ impl<'a, P: Platform> Term<'a, P> {
         StagingRules {
             has_deadlines: self.state.schedule.due_ms() != NEVER,
             expired_ms: time.expiring_ms(),
-            // Older leaders do not shift provisional deadlines (those set while the node clocks disagreed).
-            is_provisional: time.is_provisional() && self.node.check_all_have(LEASES).is_ok(),
+            is_provisional: time.is_provisional() && self.may_shift_deadlines(),
             recording: self.state.recording,
         }
+    }
+
+    /// Returns false if a node may run a release whose leaders do not shift provisional deadlines. Just after a restart
+    /// that is not known yet. The deadlines are then marked anyway, because older releases ignore the marks.
+    fn may_shift_deadlines(&self) -> bool {
+        let checked = self.node.check_all_have(LEASES);
+        planted!(P::current(), "replicated_deadline_before_metadata" => return checked.is_ok());
+        checked.err().is_none_or(|error| *error.kind() == ErrorKind::NotLeader)
     }
 
     /// Prepares to write a batch that was staged under `rules` and whose earliest deadline is `deadline_ms`.
