@@ -1,6 +1,6 @@
 //! Focused seeds, which concentrate on one scenario instead of mixing everything.
 //!
-//! Each focus gets one seed in ten. Four are common to the profiles that use this file, and a profile may add its own.
+//! Each focus gets one seed in twelve. Five are common to the profiles that use this file, and a profile may add its own.
 
 use super::steps::{Ending, Step, add_reopens};
 use super::table::Combination;
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 /// The scheduler step limit, beyond which a run counts as a livelock. The longest valid runs need a tenth of it.
 const STEPS_MAX: u64 = 3_000_000;
 /// The number of equal shares into which the seeds are divided.
-const SHARES: usize = 10;
+const SHARES: usize = 12;
 
 /// The scenario that a seed concentrates on.
 #[derive(Clone, Copy)]
@@ -23,6 +23,8 @@ pub(super) enum Focus<Own> {
     Threads,
     /// One frequent kind of disk failure, combined with power losses.
     FailingDisk,
+    /// Frequent read errors that do not last, and no other fault.
+    FailingReads,
     /// A profile-specific focus, which the caller must apply.
     Own(Own),
     /// No focus: the usual random mix.
@@ -56,9 +58,9 @@ pub(super) fn world(combination: &Combination, planted: &BTreeSet<String>) -> Wo
     WorldConfig { planted: planted.clone(), steps_max, ..world }
 }
 
-/// Returns whether `seed` has no focus, in a profile that adds `own` focuses to the four common ones.
+/// Returns whether `seed` has no focus, in a profile that adds `own` focuses to the five common ones.
 pub(super) fn is_mixed(seed: u64, own: usize) -> bool {
-    (roll(seed, "focus", 0) % SHARES as u64) as usize >= 4 + own
+    (roll(seed, "focus", 0) % SHARES as u64) as usize >= 5 + own
 }
 
 /// Picks a focus for `seed` from the common ones and the profile's `own`. A common focus is applied to the world and
@@ -76,7 +78,8 @@ pub(super) fn focus<Op, Own: Copy>(
 
 /// Like [`focus`], for a generator that needs the focus before it has the steps.
 pub(super) fn choose<Own: Copy>(seed: u64, own: &[Own]) -> Focus<Own> {
-    let mut shares = vec![Focus::DamageAtRest, Focus::PowerLosses, Focus::Threads, Focus::FailingDisk];
+    let mut shares =
+        vec![Focus::DamageAtRest, Focus::PowerLosses, Focus::Threads, Focus::FailingDisk, Focus::FailingReads];
     shares.extend(own.iter().copied().map(Focus::Own));
     assert!(shares.len() <= SHARES, "each focus has a share of the seeds");
     shares.resize(SHARES, Focus::Mixed);
@@ -120,6 +123,9 @@ impl<Own> Focus<Own> {
                 faults.crash = Rate::one_in(40);
                 faults.crashes_max = 8;
                 faults.crash_power_percent = 70;
+            }
+            Focus::FailingReads => {
+                *faults = FaultConfig { read_error: one_of(seed, [15, 50, 200]), ..FaultConfig::default() };
             }
             Focus::Own(_) | Focus::Mixed => {}
         }

@@ -16,7 +16,7 @@ use crate::fault::{At, Fault, Loss};
 use crate::host::{Machines, Tcp};
 use crate::runtime::archive::ArchiveState;
 use crate::runtime::config::{Violation, WorldConfig};
-use crate::runtime::disk::{DiskState, Interceptor};
+use crate::runtime::disk::{DiskState, Interceptor, Slowdown};
 use crate::runtime::fiber::{self, Fiber, FiberStatus};
 use crate::runtime::harness::Exit;
 use crate::runtime::knobs::Knobs;
@@ -61,6 +61,7 @@ pub(crate) struct World {
     pub(crate) observer: OnceCell<Observer>,
     pub(crate) tasks: Tasks,
     pub(crate) interceptor: Cell<Option<Interceptor>>,
+    pub(crate) slowdown: Cell<Slowdown>,
     pub(crate) surveys: Surveys,
     pub(crate) knobs: Knobs,
     killing: Cell<bool>,

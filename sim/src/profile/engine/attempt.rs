@@ -104,7 +104,7 @@ impl Caller<'_> {
         let mut written = 0;
         for _ in 0..=tries {
             let mut attempt = Attempt::begin(self, manner, &mut written);
-            let result = acts.iter().try_for_each(|act| attempt.act(act));
+            let result = acts.iter().try_for_each(|act| attempt.act(act).and_then(|()| attempt.read_if_dense()));
             if self.shared.failed() {
                 return;
             }
@@ -215,10 +215,27 @@ impl<'a> Attempt<'a> {
             }
             Act::Move { .. } | Act::Collect { .. } | Act::Settle { .. } => {}
             Act::Savepoint => self.set_savepoint(),
+            Act::Undone(change) => {
+                self.set_savepoint();
+                self.change(change)?;
+                self.roll_back(0)?;
+            }
             Act::RollBack { to } => self.roll_back(to)?,
             Act::Sleep { us } => self.caller.env.sleep(Duration::from_micros(us.into())),
         }
         Ok(())
+    }
+
+    /// Reads everything in some transactions of a dense run. The others keep their small read sets.
+    fn read_if_dense(&mut self) -> Result<(), Aborted> {
+        if !self.caller.workload().settings.is_dense || self.id.is_multiple_of(3) {
+            return Ok(());
+        }
+        let all = Span::all(self.shared.keys());
+        for walk in [Walk::Forward, Walk::Backward] {
+            self.act(&Act::Scan(Scan::of(all, walk)))?;
+        }
+        all.keys().try_for_each(|key| self.get(key, Lock::None).map(drop))
     }
 
     /// Classifies a failed call, and records the error unless it is a conflict.

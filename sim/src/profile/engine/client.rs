@@ -131,6 +131,7 @@ impl Client {
             Call::Backup => backups::backup(env, &opened.engine, shared, id),
 
             Call::Sleep { us } => env.sleep(Duration::from_micros(us.into())),
+            Call::StallJobs { ios } => env.slow_engine_threads(ios.into(), HOLD_TIME),
             Call::Race { change, flushes_first, waits_first, skipped_ios, later_skipped_ios } => {
                 if flushes_first {
                     caller.flush();

@@ -9,7 +9,7 @@ use super::options::EngineOptions;
 use super::pools::Pools;
 use super::workload::{End, EngineWorkload, MapCodec, MapOptions, Settings, Step};
 use crate::base::chooser::Salted;
-use crate::check::value::{KeyId, KeyShape, VALUE_BYTES_MIN};
+use crate::check::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
 use crate::profile::grammar::{self, Swarm};
 use crate::profile::steps;
 use crate::profile::table::Combination;
@@ -146,7 +146,7 @@ fn settings(combination: &Combination, random: &mut Salted) -> Settings {
 }
 
 fn level_weights(combination: &Combination) -> [u64; 3] {
-    combination.select("durability", &[[0, 0, 1], [0, 1, 0], [0, 1, 1], [1, 0, 1], [1, 1, 1]])
+    combination.select("durability", &[[0, 0, 1], [0, 1, 0], [0, 1, 1], [1, 0, 1], [1, 1, 0], [1, 1, 1]])
 }
 
 fn draw_level(random: &mut Salted, weights: &[u64; 3]) -> Level {
@@ -226,6 +226,7 @@ impl<'a> Mix<'a> {
         let count = 1 + random.below(get("acts_max"));
         let act = |_| match self.acts.draw(random)? {
             Act::Change(_) => self.changes.draw(random).map(Act::Change),
+            Act::Undone(_) => self.changes.draw(random).map(Act::Undone),
             act => Some(act),
         };
         let acts = (0..count).filter_map(act).collect();
@@ -307,20 +308,32 @@ pub(super) fn stay_in_log(workload: &mut EngineWorkload) {
             *client = 0;
         }
     }
-    set_levels(workload, Level::Sync);
+    set_levels(workload, |_| Level::Sync);
     workload.steps.push(Step::Reopen(End::default()));
 }
 
-/// Makes clients write to the OS without syncing, while the WAL rolls through small segments.
-pub(super) fn use_unsynced_writes(workload: &mut EngineWorkload) {
+/// Makes clients write without syncing, while the WAL rolls through small segments. With `buffers`, some writes do not
+/// even reach the OS.
+pub(super) fn use_unsynced_writes(workload: &mut EngineWorkload, buffers: bool) {
     workload.options.wal_segment_bytes = 8 << 10;
-    set_levels(workload, Level::Os);
+    set_levels(workload, |id| if buffers && id % 4 > 0 { Level::Buffered } else { Level::Os });
 }
 
-fn set_levels(workload: &mut EngineWorkload, new: Level) {
-    for call in calls_mut(&mut workload.steps) {
-        if let Call::Write { level, .. } = call {
-            *level = new;
+/// Makes every read go to the disk for each small block, so that a read error can hit it halfway.
+pub(super) fn read_from_disk(workload: &mut EngineWorkload, api: Api) {
+    let options = &mut workload.options;
+    options.block_cache_bytes = 0;
+    options.memory_bytes = 0;
+    options.block_bytes = 64;
+    for op in steps::ops_mut(&mut workload.steps) {
+        op.api = api;
+    }
+}
+
+fn set_levels(workload: &mut EngineWorkload, level_of: impl Fn(StepId) -> Level) {
+    for step in &mut workload.steps {
+        if let Step::Client { id, op: EngineOp { call: Call::Write { level, .. }, .. }, .. } = step {
+            *level = level_of(*id);
         }
     }
 }

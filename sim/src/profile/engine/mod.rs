@@ -71,7 +71,7 @@ use crate::check::watches::WatchHistory;
 use crate::{Fault, Rate, SimEnv, WorldConfig, roll};
 use aidb::env::{Disk, Env};
 use arbitrary::Unstructured;
-use op::Call;
+use op::{Api, Call};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
@@ -141,28 +141,32 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
     let mut world = world(&combination, planted);
     let focus = focus::choose(seed, &FOCUSES);
     let faults = &world.faults;
-    let has_failures = [faults.write_fail, faults.sync_fail, faults.no_space].iter().any(|rate| *rate != Rate(0));
+    let fails_writes = [faults.write_fail, faults.sync_fail, faults.no_space].iter().any(|rate| *rate != Rate(0))
+        || matches!(focus, Focus::FailingDisk);
+    let fails_reads = faults.read_error != Rate(0) || matches!(focus, Focus::FailingReads);
+    let is_odd = roll(seed, "variant of the focus", 0) % 2 == 1;
 
     let mut workload = generate::workload(&combination, false, |calls| {
         calls.reweigh(|call, weight| match (call, focus) {
             (Call::Ingest { .. }, Focus::Own(EngineFocus::StackedIngests)) => 40,
+            (Call::StallJobs { .. }, Focus::Own(EngineFocus::ProcessCrashes)) => weight.max(6),
             // The next open removes the files that failed work has left behind.
-            (Call::Verify, _) if has_failures || matches!(focus, Focus::FailingDisk) => {
-                weight.max(roll(seed, "verify", 0) % 2 * 8)
-            }
+            (Call::Verify, _) if fails_writes && is_odd => weight.max(8),
+            (Call::Scan { .. } | Call::GetMany { .. } | Call::Flush, _) if fails_reads => weight.max(12),
             _ => weight,
         });
     });
     focus.apply(seed, &mut world, &mut workload.steps);
     match focus {
-        Focus::DamageAtRest if roll(seed, "stay in log", 0).is_multiple_of(2) => generate::stay_in_log(&mut workload),
+        Focus::DamageAtRest if is_odd => generate::stay_in_log(&mut workload),
+        Focus::FailingReads => generate::read_from_disk(&mut workload, if is_odd { Api::Async } else { Api::Blocking }),
         Focus::Own(EngineFocus::StackedIngests) => generate::stack_ingests(&mut workload),
         Focus::Own(EngineFocus::WatchedIngests) => generate::watch_ingests(&mut workload),
         Focus::Own(EngineFocus::ProcessCrashes) => {
             world.faults.crash = one_of(seed, [20, 60]);
             world.faults.crashes_max = 16;
             world.faults.crash_power_percent = 0;
-            generate::use_unsynced_writes(&mut workload);
+            generate::use_unsynced_writes(&mut workload, is_odd);
         }
         _ => {}
     }

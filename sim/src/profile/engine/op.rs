@@ -134,6 +134,10 @@ pub(crate) enum Call {
     Sleep {
         us: u32,
     },
+    /// Slows down the next disk operations of the engine's own threads, so that clients get ahead of its jobs.
+    StallJobs {
+        ios: u8,
+    },
     /// Stops a background job between two disk operations, commits `change`, and then cuts the power.
     Race {
         change: Change,
@@ -152,7 +156,7 @@ impl Grammar for Call {
             Call::Transaction { .. } => 20,
             Call::Get { .. } | Call::Scan { .. } => 16,
             Call::Count(_) | Call::GetMany { .. } | Call::Hold(..) | Call::Ingest { .. } | Call::Flush => 10,
-            Call::Sleep { .. } | Call::Maintain(_) | Call::CompactRange { .. } => 6,
+            Call::Sleep { .. } | Call::StallJobs { .. } | Call::Maintain(_) | Call::CompactRange { .. } => 6,
             Call::Compact | Call::Persist(_) | Call::Watch { .. } | Call::ToggleKeyspace { .. } => 4,
             Call::Release(_) | Call::Audit { .. } | Call::ReadAll { .. } | Call::Look | Call::Race { .. } => 3,
             Call::Verify | Call::Checkpoint | Call::Backup => 2,
@@ -172,7 +176,8 @@ impl Call {
             Call::Write { changes, .. } => changes.clone(),
             Call::Race { change, .. } => vec![*change],
             Call::Transaction { acts, .. } => {
-                acts.iter().filter_map(|act| if let Act::Change(change) = act { Some(*change) } else { None }).collect()
+                let change = |act: &Act| if let Act::Change(it) | Act::Undone(it) = act { Some(*it) } else { None };
+                acts.iter().filter_map(change).collect()
             }
             _ => Vec::new(),
         }
@@ -358,6 +363,8 @@ pub(crate) enum Act {
         back: bool,
     },
     Savepoint,
+    /// Makes a change between a savepoint and the rollback to it.
+    Undone(Change),
     /// Returns to a savepoint, counted from the last one.
     RollBack {
         to: u8,
@@ -372,7 +379,7 @@ impl Grammar for Act {
         match self {
             Act::Get { .. } | Act::Scan(_) | Act::Change(_) | Act::Move { .. } => 8,
             Act::Upgrade { .. } | Act::Collect { .. } | Act::Savepoint | Act::RollBack { .. } | Act::Sleep { .. } => 4,
-            Act::GetMany(_) | Act::Contains(_) | Act::Edge { .. } | Act::Settle { .. } => 3,
+            Act::Undone(_) | Act::GetMany(_) | Act::Contains(_) | Act::Edge { .. } | Act::Settle { .. } => 3,
         }
     }
 

@@ -74,6 +74,7 @@ impl Pools {
             Call::Watch { span, .. } => self.span(span, 2),
             Call::CompactRange { start, end } => self.range(start, end),
             Call::Sleep { us } => *us = 1 << (*us % 23),
+            Call::StallJobs { ios } => *ios = 1 << (*ios % 6),
             Call::Race { change, skipped_ios, later_skipped_ios, .. } => {
                 self.change(change);
                 for ios in later_skipped_ios.iter_mut().chain([skipped_ios]) {
@@ -117,7 +118,7 @@ impl Pools {
                 }
             }
             Act::Scan(scan) => self.scan(scan),
-            Act::Change(change) => self.change(change),
+            Act::Change(change) | Act::Undone(change) => self.change(change),
             Act::Upgrade { key, bytes, pause_us } => {
                 self.written_key(key);
                 self.bytes(bytes);

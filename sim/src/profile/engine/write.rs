@@ -26,6 +26,8 @@ use aidb::{ErrorKind, Keyspace, Result, Transaction, TransactionOptions, Value, 
 
 /// Limit on commits with unknown outcomes, because the durability checker tries every ordering of them.
 const UNKNOWN_COMMITS_MAX: usize = 3;
+/// The documented limit on the queued bytes of cancelled writes.
+const CANCELLED_BYTES_MAX: u64 = 16 << 20;
 
 /// A write that has been recorded in the history but not yet resolved.
 struct PendingWrite {
@@ -291,7 +293,9 @@ impl Caller<'_> {
             matches!(event.fault, SyncFail { .. } | WriteFail { .. } | NoSpace { .. } | ReadError { .. })
         };
         if !is_damaged() && !self.env.fired().iter().any(fails_io) {
-            self.resolve(pending, seq_after, way != WriteWay::Transact);
+            // Cancelled writes are dropped beyond a limit, which only a lowered knob brings within reach.
+            let has_room = self.env.limit("async.cancelled_bytes", CANCELLED_BYTES_MAX) == CANCELLED_BYTES_MAX;
+            self.resolve(pending, seq_after, way != WriteWay::Transact && has_room);
         }
     }
 

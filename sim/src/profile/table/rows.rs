@@ -68,7 +68,7 @@ pub(in crate::profile) const ENGINE_OPTIONS: &[Row] = &[
     ("memory_bytes", &[0, 4 << 20]),
     ("l0_stall_margin", &[1, 3, 20]),
     // Which durability levels the commits use.
-    ("durability", &[0, 1, 2, 3, 4]),
+    ("durability", &[0, 1, 2, 3, 4, 5]),
 ];
 
 /// Features of the `engine` profile.
@@ -97,7 +97,7 @@ pub(in crate::profile) const ENGINE: &[Row] = &[
 
 /// How the `engine` and `txn` profiles run transactions.
 pub(in crate::profile) const TRANSACTIONS: &[Row] = &[
-    ("acts_max", &[2, 3, 5, 9]),
+    ("acts_max", &[2, 3, 5, 9, 16]),
     ("tries_max", &[1, 3, 6]),
     ("commit_percent", &[70, 90, 100]),
     ("pessimistic_percent", &[0, 30, 50, 100, 100]),
@@ -111,6 +111,7 @@ pub(in crate::profile) const TXN: &[Row] = &[
     ("clients", &[1, 2, 2, 3, 3, 4, 6]),
     ("reopen_one_in", &[15, 60, u64::MAX, u64::MAX]),
     ("value_size", &[0, 1, 2, 3]),
+    ("dense", one_in(6)),
 ];
 
 /// Options, features and archive faults of the `aof` profile.

@@ -1,4 +1,4 @@
-//! Lets a workload act at the moment when another thread is about to change the disk.
+//! Lets a workload act at the moment when another thread is about to change the disk, or get ahead of it.
 
 use crate::SimEnv;
 use crate::runtime::scheduler::Reason;
@@ -13,9 +13,22 @@ pub(crate) struct Interceptor {
     hold_ns: u64,
 }
 
+/// A delay for each of the next few disk writes of the engine's own threads.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Slowdown {
+    writes: u32,
+    delay_ns: u64,
+}
+
 impl World {
     /// Wakes the interceptor, if there is one, and holds fiber `me` back while it acts.
     pub(super) fn yield_to_interceptor(&self, node: u8, me: u32) {
+        let slowdown = self.slowdown.get();
+        if slowdown.writes > 0 && self.core.borrow().threads[me as usize].name.starts_with("aidb-") {
+            self.slowdown.set(Slowdown { writes: slowdown.writes - 1, ..slowdown });
+            self.block_for(me, slowdown.delay_ns, Reason::Disk);
+        }
+
         if let Some(interceptor) = self.interceptor.get()
             && interceptor.node == node
         {
@@ -31,6 +44,12 @@ impl World {
 }
 
 impl SimEnv {
+    pub(crate) fn slow_engine_threads(&self, writes: u32, delay: Duration) {
+        if let Caller::Fiber(world, _) = caller() {
+            world.slowdown.set(Slowdown { writes, delay_ns: delay.as_nanos() as u64 });
+        }
+    }
+
     /// Waits until a thread on `node` starts a write, sync or directory change, which is then delayed by `hold`. Returns
     /// false on timeout.
     pub(crate) fn intercept_disk_write(&self, node: u8, timeout: Duration, hold: Duration) -> bool {

@@ -33,7 +33,7 @@ mod tests;
 mod unsynced;
 
 pub(crate) use crash::failed_sync_evicts;
-pub(crate) use intercept::Interceptor;
+pub(crate) use intercept::{Interceptor, Slowdown};
 pub(crate) use state::DiskState;
 pub use state::FileContent;
 pub(crate) use targeted_faults::DATA_DIR;
