@@ -205,6 +205,13 @@ impl Fading {
         }
     }
 
+    /// Returns whether an operand was written after the put below `stamp` had expired. A reader whose clock is behind,
+    /// as after a crash, still sees that operand on top of the put.
+    fn outlives_base(&self, key: KeyId, stamp: Stamp) -> bool {
+        let Some((expired, _)) = self.expiry(key, stamp).filter(|_| stamp.is_merged()) else { return false };
+        self.merge_times.range((key, 0)..=(key, StepId::MAX)).any(|(_, (_, written))| expired <= *written)
+    }
+
     fn tick(&mut self, now: Time) {
         let bounds = expiry_clock_bounds();
         if self.clock_readings.last().is_none_or(|(_, last)| *last != bounds) {
@@ -248,7 +255,11 @@ impl Fading {
             (Some(latest), seen) if latest.is_ambiguous() => seen.is_none_or(|seen| seen.step == latest.step),
             (None, Some(seen)) => self.may_be_back(key, seen, moments),
             (Some(latest), None) => self.may(key, latest, moments).absent,
-            (Some(latest), Some(seen)) => latest == seen && self.may(key, latest, moments).there,
+            (Some(latest), Some(seen)) => {
+                let regains_base =
+                    latest.put_step().is_none() && latest.step == seen.step && self.outlives_base(key, seen);
+                (latest == seen || regains_base) && self.may(key, seen, moments).there
+            }
             (None, None) => true,
         }
     }
@@ -263,7 +274,13 @@ impl History {
     }
 
     /// Starts the next incarnation from `base`.
-    pub fn restart(&mut self, base: BTreeMap<KeyId, Stamp>, base_seq: u64) {
+    pub fn restart(&mut self, mut base: BTreeMap<KeyId, Stamp>, base_seq: u64) {
+        for (key, stamp) in &mut base {
+            if self.fading.outlives_base(*key, *stamp) {
+                *stamp = stamp.ambiguous();
+            }
+        }
+
         let stamps = self.commits.iter().flat_map(|commit| &commit.writes);
         let stamps = stamps.filter_map(|(key, stamp)| Some((*key, (*stamp)?)));
         let before = self.base.iter().map(|(key, stamp)| (*key, *stamp));

@@ -58,7 +58,7 @@ pub(crate) fn random_options(random: &mut Salted, baseline: &EngineOptions) -> E
 /// Builds the operation log for `seed`: the profile's usual workload, but with one client, only clean closes, and only
 /// the calls whose answers do not depend on timing.
 pub(crate) fn generate_log(seed: u64) -> EngineWorkload {
-    let mut log = generate::workload(&super::TABLE.combination(seed), false, |_| {});
+    let mut log = generate::workload(&super::TABLE.combination(seed), false, |_, _| {});
     log.options = baseline(seed % 2 == 1);
     log.settings = Settings::default();
     log.has_disk_limit = false;

@@ -12,7 +12,7 @@ use super::{Shared, backups, counter};
 use crate::check::value::{KeyId, Keys, StepId};
 use crate::{SimEnv, SimJoin};
 use aidb::env::Env;
-use aidb::{AsyncDb, Result};
+use aidb::{AsyncDb, ReadOnly, Result};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,6 +32,7 @@ pub(super) struct Client {
     watchers: Rc<RefCell<Vec<SimJoin>>>,
     slots: Slots,
     scratch: Option<Scratch>,
+    read_only: Option<ReadOnly<SimEnv>>,
 }
 
 /// What the calls of one step have in common.
@@ -61,6 +62,7 @@ impl Client {
             watchers,
             slots: Slots::default(),
             scratch: None,
+            read_only: None,
         }
     }
 
@@ -104,7 +106,7 @@ impl Client {
             Call::Scan { ref scan, from } => _ = caller.scan(self.slots.get(from), scan)?,
             Call::ReadAll { key, from } => caller.read_all(self.slots.get(from), key)?,
             Call::Audit { back } => caller.audit(back)?,
-            Call::Look => caller.look()?,
+            Call::Look => self.read_only = Some(caller.look(self.read_only.take())?),
 
             Call::Hold(kind, slot) => caller.hold(&mut self.slots, kind, slot)?,
             Call::Release(slot) => _ = self.slots.release(slot),

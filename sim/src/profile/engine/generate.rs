@@ -37,17 +37,18 @@ struct Mix<'a> {
     changes: Swarm<Change>,
     ways: Swarm<WriteWay>,
     acts: Swarm<Act>,
+    handles: Swarm<HandleKind>,
     /// The weights of the durability levels.
     levels: [u64; 3],
     batch_max: u64,
     single_percent: u64,
 }
 
-/// Builds the workload for a seed. `adjust` may change the weights of the calls.
+/// Builds the workload for a seed. `adjust` may change the weights of the calls and changes.
 pub(super) fn workload(
     combination: &Combination,
     has_accounts: bool,
-    adjust: impl FnOnce(&mut Swarm<Call>),
+    adjust: impl FnOnce(&mut Swarm<Call>, &mut Swarm<Change>),
 ) -> EngineWorkload {
     let mut random = Salted::new(combination.seed ^ 0x776f_726b_6c6f_6164);
     let settings = settings(combination, &mut random);
@@ -59,7 +60,7 @@ pub(super) fn workload(
     }
 
     let mut mix = Mix::new(combination, &mut random, &workload);
-    adjust(&mut mix.calls);
+    adjust(&mut mix.calls, &mut mix.changes);
 
     let clients = combination.get("clients");
     let readers = if has_accounts { 0 } else { random.below(clients) };
@@ -162,6 +163,7 @@ impl<'a> Mix<'a> {
             changes: Swarm::new(random),
             ways: Swarm::new(random),
             acts: Swarm::new(random),
+            handles: Swarm::new(random),
             levels: level_weights(combination),
             batch_max: 2 + random.below(10),
             single_percent: random.pick(&[20, 75, 75, 100]),
@@ -200,8 +202,7 @@ impl<'a> Mix<'a> {
                 let count_max = random.pick(&[4, self.pools.keys]);
                 *keys = (0..2 + random.below(count_max.into())).map(|_| random.bits() as KeyId).collect();
             }
-            // Most handles are snapshots, because compactions have to respect those.
-            Call::Hold(kind, _) if random.one_in(2) => *kind = HandleKind::Snapshot,
+            Call::Hold(kind, _) => *kind = self.handles.draw(random).unwrap_or(*kind),
             Call::Persist(level) => *level = draw_level(random, &self.levels),
             Call::Race { change, .. } => *change = self.changes.draw(random).unwrap_or(*change),
             _ => {}
@@ -274,6 +275,14 @@ pub(super) fn stack_ingests(workload: &mut EngineWorkload) {
     for call in calls_mut(&mut workload.steps).filter(|call| **call == Call::Compact) {
         *call = Call::Flush;
     }
+}
+
+/// Lets many small tables pile up in level 0, where tiered compaction also merges them.
+pub(super) fn pile_up_tables(workload: &mut EngineWorkload, is_tiered: bool) {
+    workload.options.tiered = u8::from(is_tiered);
+    workload.options.l0_compaction_files = 4;
+    workload.options.l0_stall_files = 24;
+    workload.steps.retain(|step| matches!(step, Step::Client { op, .. } if !matches!(op.call, Call::Race { .. })));
 }
 
 /// Makes one client ingest repeatedly while two others alternate between taking a snapshot and scanning it.

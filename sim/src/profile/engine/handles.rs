@@ -137,9 +137,12 @@ impl Caller<'_> {
         Ok(pause)
     }
 
-    /// Reads everything through a new read-only instance.
-    pub(super) fn look(&self) -> Result<()> {
-        let (instance, view) = self.open_read_only()?;
+    /// Reads everything through a read-only instance, which usually is the `previous` one after a refresh.
+    pub(super) fn look(&self, previous: Option<ReadOnly<SimEnv>>) -> Result<ReadOnly<SimEnv>> {
+        let (instance, view) = match previous.filter(|_| !self.id.is_multiple_of(3)) {
+            Some(instance) => self.read_only(|| instance.refresh().map(|_| instance))?,
+            None => self.open_read_only()?,
+        };
         if let Some(content) = self.opened.read_content_of(self.shared, Source::ReadOnly(&instance), false)? {
             self.shared.saw(view, [Sight { start: 0, end: self.keys().count(), found: content.into_iter().collect() }]);
         }
@@ -152,11 +155,16 @@ impl Caller<'_> {
             self.shared.expect("ReadOnly::tables", listed <= instance.statistics().sstable_count, true);
             instance.verify().problems.into_iter().next().map_or(Ok(()), Err)?;
         }
-        Ok(())
+        Ok(instance)
     }
 
     fn open_read_only(&self) -> Result<(ReadOnly<SimEnv>, usize)> {
-        let options = self.workload().engine_options(self.env.incarnation());
+        let mut options = self.workload().engine_options(self.env.incarnation());
+        // A reader need not have the writer's options.
+        if self.id % 2 == 1 {
+            options.memtable_bytes = 4 << 10;
+            options.block_cache_bytes = 0;
+        }
         self.read_only(|| Engine::open_read_only_in(self.env.clone(), DIR, options))
     }
 

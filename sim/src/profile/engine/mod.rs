@@ -68,10 +68,10 @@ use super::grammar::Swarm;
 use super::table::{Combination, Table, rows};
 use super::{Run, drive, shared};
 use crate::check::watches::WatchHistory;
-use crate::{Fault, Rate, SimEnv, WorldConfig, roll};
+use crate::{Fault, FaultConfig, Rate, SimEnv, WorldConfig, roll};
 use aidb::env::{Disk, Env};
 use arbitrary::Unstructured;
-use op::{Api, Call};
+use op::{Api, Call, Change};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
@@ -124,10 +124,17 @@ enum EngineFocus {
     WatchedIngests,
     /// Frequent process crashes without power loss.
     ProcessCrashes,
+    /// A flush after every few writes of most kinds, which spreads the versions of a key over many tables.
+    ManyTables,
 }
 
-const FOCUSES: [EngineFocus; 3] =
-    [EngineFocus::StackedIngests, EngineFocus::WatchedIngests, EngineFocus::ProcessCrashes];
+const FOCUSES: [EngineFocus; 5] = [
+    EngineFocus::StackedIngests,
+    EngineFocus::WatchedIngests,
+    EngineFocus::ProcessCrashes,
+    EngineFocus::ManyTables,
+    EngineFocus::ManyTables,
+];
 
 pub(crate) const TABLE: Table = Table {
     name: "engine",
@@ -146,9 +153,22 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
     let fails_reads = faults.read_error != Rate(0) || matches!(focus, Focus::FailingReads);
     let is_odd = roll(seed, "variant of the focus", 0) % 2 == 1;
 
-    let mut workload = generate::workload(&combination, false, |calls| {
+    let mut workload = generate::workload(&combination, false, |calls, changes| {
+        if matches!(focus, Focus::Own(EngineFocus::ManyTables)) {
+            let keeps = |name| u64::from(!roll(seed, name, 0).is_multiple_of(3));
+            changes.reweigh(|change, weight| match change {
+                Change::Merge { .. } => weight.max(30 * keeps("merges")),
+                Change::PutExpiring { .. } => weight.max(6 * keeps("expiry")),
+                Change::DeleteRange(_) => weight.max(6 * keeps("range deletes")),
+                _ => weight,
+            });
+        }
         calls.reweigh(|call, weight| match (call, focus) {
             (Call::Ingest { .. }, Focus::Own(EngineFocus::StackedIngests)) => 40,
+            (Call::Flush, Focus::Own(EngineFocus::ManyTables)) => 30,
+            (Call::Write { .. }, Focus::Own(EngineFocus::ManyTables)) => 100,
+            (Call::Sleep { .. } | Call::Audit { .. }, Focus::Own(EngineFocus::ManyTables)) => 10,
+            (_, Focus::Own(EngineFocus::ManyTables)) => weight / 3,
             (Call::StallJobs { .. }, Focus::Own(EngineFocus::ProcessCrashes)) => weight.max(6),
             // The next open removes the files that failed work has left behind.
             (Call::Verify, _) if fails_writes && is_odd => weight.max(8),
@@ -162,6 +182,10 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
         Focus::FailingReads => generate::read_from_disk(&mut workload, if is_odd { Api::Async } else { Api::Blocking }),
         Focus::Own(EngineFocus::StackedIngests) => generate::stack_ingests(&mut workload),
         Focus::Own(EngineFocus::WatchedIngests) => generate::watch_ingests(&mut workload),
+        Focus::Own(EngineFocus::ManyTables) => {
+            world.faults = FaultConfig { buggify: true, low_limits: world.faults.low_limits, ..FaultConfig::default() };
+            generate::pile_up_tables(&mut workload, is_odd);
+        }
         Focus::Own(EngineFocus::ProcessCrashes) => {
             world.faults.crash = one_of(seed, [20, 60]);
             world.faults.crashes_max = 16;
@@ -182,7 +206,7 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
 
 /// Generates a workload that consists mostly of transactions between accounts.
 pub(super) fn generate_transfers(combination: &Combination) -> EngineWorkload {
-    let adjust = |calls: &mut Swarm<Call>| {
+    let adjust = |calls: &mut Swarm<Call>, _: &mut Swarm<Change>| {
         calls.reweigh(|call, weight| match call {
             Call::Transaction { .. } => 200,
             Call::Write { .. } => weight / 2,

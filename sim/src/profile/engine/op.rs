@@ -100,7 +100,7 @@ pub(crate) enum Call {
     Audit {
         back: bool,
     },
-    /// Reads everything through a new read-only instance.
+    /// Reads everything through the client's own read-only instance, which is new or refreshed.
     Look,
 
     Hold(HandleKind, Slot),
@@ -156,9 +156,13 @@ impl Grammar for Call {
             Call::Transaction { .. } => 20,
             Call::Get { .. } | Call::Scan { .. } => 16,
             Call::Count(_) | Call::GetMany { .. } | Call::Hold(..) | Call::Ingest { .. } | Call::Flush => 10,
-            Call::Sleep { .. } | Call::StallJobs { .. } | Call::Maintain(_) | Call::CompactRange { .. } => 6,
+            Call::Look
+            | Call::Sleep { .. }
+            | Call::StallJobs { .. }
+            | Call::Maintain(_)
+            | Call::CompactRange { .. } => 6,
             Call::Compact | Call::Persist(_) | Call::Watch { .. } | Call::ToggleKeyspace { .. } => 4,
-            Call::Release(_) | Call::Audit { .. } | Call::ReadAll { .. } | Call::Look | Call::Race { .. } => 3,
+            Call::Release(_) | Call::Audit { .. } | Call::ReadAll { .. } | Call::Race { .. } => 3,
             Call::Verify | Call::Checkpoint | Call::Backup => 2,
             Call::Misuse(..) => 1,
         }
@@ -257,6 +261,10 @@ pub(crate) enum Bounds {
     Chained,
     /// Like `HalfOpen`, but a scan seeks both ends of an unbounded iterator.
     Sought,
+    /// Like `HalfOpen`, but a scan seeks its start and then calls `before`.
+    SoughtBefore,
+    /// Like `LeftOpen`, but a scan seeks its end and then calls `after`.
+    SoughtAfter,
     /// Replaces the range with the keys that share so many leading bytes with `start`.
     Prefix(u8),
 }
@@ -289,6 +297,17 @@ pub(crate) enum HandleKind {
     /// A read-only instance. If the slot has one already, this refreshes it, and the next slot gets its old snapshot.
     ReadOnly,
     CompactionPause,
+}
+
+impl Grammar for HandleKind {
+    /// Snapshots are the most common, because compactions have to respect them.
+    fn weight(&self) -> u64 {
+        if *self == HandleKind::Snapshot { 3 } else { 2 }
+    }
+
+    fn is_essential(&self) -> bool {
+        *self == HandleKind::Snapshot
+    }
 }
 
 /// What a watcher does after some of the commits that it receives.

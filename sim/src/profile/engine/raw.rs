@@ -193,6 +193,12 @@ pub(super) fn pair(entry: Entry) -> Pair {
     (entry.key, entry.value.into_vec())
 }
 
+/// Stops reading values only after the first entry, so that the iterator changes in the middle of a scan.
+fn keys_reversed(mut iterator: DbIterator) -> Result<Vec<Bytes>> {
+    let last = iterator.next_back().map(|entry| entry.map(|entry| entry.key));
+    last.into_iter().chain(iterator.keys().rev()).collect()
+}
+
 /// Opens the iterator for `scan` with the calls that its bounds stand for.
 fn open_iterator(
     scan: &Scan,
@@ -203,19 +209,19 @@ fn open_iterator(
     let span = scan.span;
     let (low, high) = span.byte_bounds(keys);
     let everything = || range((Bound::Unbounded, Bound::Unbounded));
+    let after = |it: DbIterator| if let Bound::Excluded(key) = low { it.after(key) } else { it };
+    let before = |it: DbIterator| if let Bound::Excluded(key) = high { it.before(key) } else { it };
+    let seek_start = |mut it: DbIterator| it.seek(keys.bytes(span.start)).map(|()| it);
+    let seek_end = |mut it: DbIterator| it.seek_for_prev(keys.bytes(span.end - 1)).map(|()| it);
+
     let iterator = match (span.bounds, span.prefix(keys)) {
         (_, Some(bytes)) => prefix(bytes),
-        (Bounds::Chained, _) => {
-            let after = if let Bound::Excluded(key) = low { everything().after(key) } else { everything() };
-            if let Bound::Excluded(key) = high { after.before(key) } else { after }
-        }
+        (Bounds::Chained, _) => before(after(everything())),
         // A cursor would forget the positions.
-        (Bounds::Sought, _) if !matches!(scan.walk, Walk::Cursor { .. }) => {
-            let mut iterator = everything();
-            iterator.seek(keys.bytes(span.start))?;
-            iterator.seek_for_prev(keys.bytes(span.end - 1))?;
-            iterator
-        }
+        _ if matches!(scan.walk, Walk::Cursor { .. }) => range((low, high)),
+        (Bounds::Sought, _) => seek_end(seek_start(everything())?)?,
+        (Bounds::SoughtBefore, _) => before(seek_start(everything())?),
+        (Bounds::SoughtAfter, _) => after(seek_end(everything())?),
         _ => range((low, high)),
     };
     Ok(if scan.skips_cache { iterator.without_caching() } else { iterator })
@@ -311,7 +317,7 @@ impl<H: Handle, B: Borrow<H>> Reader for HandleReader<'_, H, B> {
     }
 
     fn keys_reversed(&self, span: Span) -> Result<Vec<Bytes>> {
-        self.iterator(&Scan::of(span, Walk::Backward))?.keys().rev().collect()
+        keys_reversed(self.iterator(&Scan::of(span, Walk::Backward))?)
     }
 }
 
@@ -363,7 +369,7 @@ impl Reader for KeyspaceInTransaction<'_> {
     }
 
     fn keys_reversed(&self, span: Span) -> Result<Vec<Bytes>> {
-        self.iterator(&Scan::of(span, Walk::Backward))?.keys().rev().collect()
+        keys_reversed(self.iterator(&Scan::of(span, Walk::Backward))?)
     }
 }
 

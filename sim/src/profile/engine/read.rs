@@ -89,18 +89,19 @@ impl Caller<'_> {
         let content = self.scan_whole(held, part, false)?;
 
         let key_bytes = self.keys().bytes(pivot).len() as u8;
-        let [low, high, prefix] = match self.id % 3 {
+        let [low, high, prefix] = match self.id % 4 {
             0 => [Bounds::Closed, Bounds::Open, Bounds::Prefix(key_bytes)],
             1 => [Bounds::LeftOpen, Bounds::Sought, Bounds::Prefix(key_bytes - 1)],
+            2 => [Bounds::SoughtAfter, Bounds::SoughtBefore, Bounds::Prefix(key_bytes)],
             _ => [Bounds::Chained, Bounds::HalfOpen, Bounds::Prefix(key_bytes / 2)],
         };
         let whole = Span::half_open(start, end);
         for (span, walk) in [
             (whole, Walk::Backward),
-            (whole, Walk::Cursor { seek: pivot, moves: 0x3_3333_6db6 >> (self.id % 4) }),
+            (whole, Walk::Cursor { seek: pivot, moves: 0x3_3333_6db6 >> (self.id % 5) }),
             (Span { start, end: pivot + 1, bounds: low }, Walk::Inward),
-            (Span { start: pivot, end, bounds: high }, Walk::straight(self.id.is_multiple_of(2))),
-            (Span { start: pivot, end, bounds: prefix }, Walk::straight(self.id % 2 == 1)),
+            (Span { start: pivot, end, bounds: high }, Walk::straight(self.id % 8 < 4)),
+            (Span { start: pivot, end, bounds: prefix }, Walk::straight(self.id % 8 >= 4)),
         ] {
             self.scan(held, &Scan::of(span, walk))?;
         }

@@ -46,12 +46,15 @@ impl Span {
 
     /// Returns whether the bounds may also cover the gap below the first key.
     pub(super) fn covers_lower_gap(self) -> bool {
-        matches!(self.bounds, Bounds::Open | Bounds::LeftOpen | Bounds::Chained | Bounds::Prefix(_))
+        matches!(
+            self.bounds,
+            Bounds::Open | Bounds::LeftOpen | Bounds::Chained | Bounds::SoughtAfter | Bounds::Prefix(_)
+        )
     }
 
     /// Returns whether a scan starts with an iterator over the whole keyspace.
     pub(super) fn narrows_an_iterator(self) -> bool {
-        matches!(self.bounds, Bounds::Chained | Bounds::Sought)
+        matches!(self.bounds, Bounds::Chained | Bounds::Sought | Bounds::SoughtBefore | Bounds::SoughtAfter)
     }
 
     /// Returns the bounds among `count` keys. Only an empty span can have a bound of `count`.
@@ -59,11 +62,11 @@ impl Span {
         let low = match self.bounds {
             Bounds::Closed => Bound::Included(self.start),
             _ if self.start == 0 => Bound::Unbounded,
-            Bounds::Open | Bounds::LeftOpen | Bounds::Chained => Bound::Excluded(self.start - 1),
-            Bounds::HalfOpen | Bounds::Sought | Bounds::Prefix(_) => Bound::Included(self.start),
+            Bounds::Open | Bounds::LeftOpen | Bounds::Chained | Bounds::SoughtAfter => Bound::Excluded(self.start - 1),
+            Bounds::HalfOpen | Bounds::Sought | Bounds::SoughtBefore | Bounds::Prefix(_) => Bound::Included(self.start),
         };
         let high = match self.bounds {
-            Bounds::Closed | Bounds::LeftOpen => Bound::Included(self.end - 1),
+            Bounds::Closed | Bounds::LeftOpen | Bounds::SoughtAfter => Bound::Included(self.end - 1),
             _ if self.end == count => Bound::Unbounded,
             _ => Bound::Excluded(self.end),
         };
