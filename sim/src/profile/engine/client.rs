@@ -76,6 +76,8 @@ impl Client {
 
         if caller.workload().settings.is_dense {
             let pivot = (id % StepId::from(caller.keys().count())) as KeyId;
+            // The async API has a read path of its own for cached data.
+            let caller = Caller::new(&env, &shared, &opened, id, if id % 3 == 1 { Api::Async } else { op.api });
             for held in self.slots.all().map(Some).chain([None]) {
                 if let Err(error) = caller.read_all(held, pivot) {
                     shared.record_error(|| format!("reading everything after step {id}"), &error);

@@ -4,7 +4,7 @@
 //! recovery restores data in only one of them, it restored half a batch.
 
 use super::edits::Edit;
-use super::op::{Api, Scan, Span, Walk};
+use super::op::{Scan, Span, Walk};
 use super::raw::RawSpace;
 use super::recorder::DIR;
 use super::space::{Source, Space};
@@ -27,7 +27,7 @@ const SECOND_KEYSPACE: &str = "twin";
 
 pub(super) struct Opened {
     pub(super) engine: Engine<SimEnv>,
-    /// Present if the workload has async steps.
+    /// Present if the workload uses the async API.
     pub(super) db: Option<AsyncDb<SimEnv>>,
     pub(super) spaces: Spaces,
     /// The events that the engine's listener received, if it has one.
@@ -101,7 +101,7 @@ impl Opened {
         for (keyspace, filter) in prefix_filters(workload, opening) {
             builder = builder.prefix_filter(keyspace, filter);
         }
-        let (engine, db) = if workload.ops().all(|op| op.api == Api::Blocking) {
+        let (engine, db) = if !workload.uses_async() {
             (builder.open_in(env.clone())?, None)
         } else {
             let db = block_on(builder.open_async_in(env.clone()))?;

@@ -23,7 +23,7 @@ pub(super) struct RawSpace {
     pub(super) engine: Engine<SimEnv>,
     /// `None` for the default keyspace, which has calls of its own.
     pub(super) keyspace: Option<Keyspace<SimEnv>>,
-    /// Present if the workload has async steps.
+    /// Present if the workload uses the async API.
     pub(super) async_keyspace: Option<AsyncKeyspace<SimEnv>>,
     pub(super) keys: Arc<Keys>,
 }
@@ -88,7 +88,7 @@ macro_rules! add {
 
 impl RawSpace {
     fn async_keyspace(&self) -> &AsyncKeyspace<SimEnv> {
-        self.async_keyspace.as_ref().expect("the workload has async steps")
+        self.async_keyspace.as_ref().expect("the workload uses the async API")
     }
 
     fn events(&self, watcher: AnyWatcher<Bytes, Value>, buffer_bytes: usize) -> Box<dyn Events> {

@@ -1,6 +1,6 @@
 //! The engine workload as plain data: options, settings, keys and a flat list of steps.
 
-use super::op::{Call, Change, EngineOp, Level};
+use super::op::{Api, Call, Change, EngineOp, Level};
 use super::options::EngineOptions;
 use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape, Keys};
@@ -136,6 +136,10 @@ impl EngineWorkload {
     /// Returns the durability that a call uses instead of `wanted`.
     pub(super) fn level(&self, wanted: Level) -> Level {
         if self.has_wal() { wanted } else { Level::Buffered }
+    }
+
+    pub(super) fn uses_async(&self) -> bool {
+        self.settings.is_dense || self.ops().any(|op| op.api != Api::Blocking)
     }
 
     pub(crate) fn counts(&self) -> bool {

@@ -198,7 +198,10 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>) {
         }
     }
 
-    let ticks_per_fragment = random.pick(&TICKS_PER_FRAGMENT);
+    // A transfer rightly starts over if a probe and its answer wait behind the socket buffers for longer than this.
+    let idle_ms = env.limit("raft.snapshot_idle_ms", 30_000) as u32;
+    let ticks_max = idle_ms / TICK.as_millis() as u32 / (2 * (BUFFERED_FRAGMENTS + 1));
+    let ticks_per_fragment = random.pick(&TICKS_PER_FRAGMENT).min(ticks_max);
     env.tell(|| format!("from node {leader} to node {follower}, a fragment takes {:?}", TICK * ticks_per_fragment));
     shared.with(|state| state.slow_link = SlowLink { leader, follower, ticks_per_fragment, ..SlowLink::default() });
     let mut ticks = 0;

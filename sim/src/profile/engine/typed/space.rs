@@ -25,7 +25,7 @@ const CHANGED: &[u8] = b"changed";
 
 pub(super) struct TypedSpace<S: Schema> {
     map: Map<MapKey, S::Value, S::Codec, SimEnv>,
-    /// Present if the workload has async steps.
+    /// Present if the workload uses the async API.
     async_map: Option<AsyncMap<MapKey, S::Value, S::Codec, SimEnv>>,
     keys: Arc<Keys>,
 }
@@ -118,7 +118,7 @@ impl<S: Schema> TypedSpace<S> {
     }
 
     fn async_map(&self) -> &AsyncMap<MapKey, S::Value, S::Codec, SimEnv> {
-        self.async_map.as_ref().expect("the workload has async steps")
+        self.async_map.as_ref().expect("the workload uses the async API")
     }
 
     fn events(&self, watcher: AnyWatcher<MapKey, S::Value>, buffer_bytes: usize) -> Box<dyn Events> {
