@@ -197,7 +197,7 @@ impl Fading {
     /// Returns the result of writing `stamp` to a key that held `before`. An operand expires with the value that it was
     /// merged into, and begins a new value if that had already expired.
     pub(crate) fn apply(&self, key: KeyId, stamp: Stamp, before: Option<Stamp>) -> Stamp {
-        let expiry = before.filter(|_| stamp.is_operand()).and_then(|before| self.expiry(key, before));
+        let expiry = if stamp.is_operand() { before.and_then(|before| self.expiry(key, before)) } else { None };
         match expiry.zip(self.merge_times.get(&(key, stamp.step))) {
             Some(((_, expired), (earliest, _))) if expired <= *earliest => stamp.onto(None),
             Some(((alive, _), (_, latest))) if alive <= *latest => stamp.ambiguous(),
@@ -208,8 +208,9 @@ impl Fading {
     /// Returns whether an operand was written after the put below `stamp` had expired. A reader whose clock is behind,
     /// as after a crash, still sees that operand on top of the put.
     fn outlives_base(&self, key: KeyId, stamp: Stamp) -> bool {
-        let Some((expired, _)) = self.expiry(key, stamp).filter(|_| stamp.is_merged()) else { return false };
-        self.merge_times.range((key, 0)..=(key, StepId::MAX)).any(|(_, (_, written))| expired <= *written)
+        let Some((expired, _)) = self.expiry(key, stamp) else { return false };
+        let mut merges = self.merge_times.range((key, 0)..=(key, StepId::MAX));
+        stamp.is_merged() && merges.any(|(_, (_, written))| expired <= *written)
     }
 
     fn tick(&mut self, now: Time) {

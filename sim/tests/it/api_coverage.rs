@@ -19,6 +19,11 @@ const OPTION_TYPES: &str =
 const EXCLUDED_CALLS: &[(&str, &str)] = &[
     ("builder_in_memory open_in_memory open_async restore", "they use the real environment"),
     ("validate", "every open calls it"),
+    (
+        "memory compatible_with throughput cost compression_level encryption archive build",
+        "these builder methods only set options, which the workloads set directly",
+    ),
+    ("discard_corrupt_values", "it deletes data that the model expects, so `corrupt_value_scenarios.rs` tests it"),
     ("scrub_status", "the server calls it for `INFO`"),
 ];
 

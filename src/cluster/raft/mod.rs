@@ -7,7 +7,6 @@
 //! |---|---|
 //! | [`node`] | the node's public API |
 //! | `node/round`, `node/worker`, `outbox` | worker *rounds*: receive, propose, write, commit, apply |
-//! | `knobs` | thresholds that the simulator lowers |
 //! | `node/background` | background work: log segments, flushes, snapshots |
 //! | `group` | per-group work in a round: leadership, transfers, confirmation requests, truncation |
 //! | [`machine`] | the state machine trait |
@@ -19,7 +18,7 @@
 //! | `core/repair`, `group/repair` | resyncs a corrupt replica while it keeps appending and voting |
 //! | `group/splice`, `snapshot/relay` | assembles a snapshot from the readable parts of several corrupt replicas |
 //! | `log`, `replay`, `entries`, [`mod@format`] | durable state: terms, votes and entries of all groups, in one log |
-//! | `stopped` | reads the log of a stopped node |
+//! | `stopped`, `knobs` | reads the log of a stopped node; the thresholds that the simulator lowers |
 //! | `snapshot` | sends snapshots to nodes that are too far behind for entries |
 //! | [`wire`] | Raft messages and their format |
 //!

@@ -31,7 +31,9 @@ pub(super) fn check_running(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
         let history = &state.history;
         (history.first_min, history.durable, history.next_known(), history.pins.clone())
     });
-    let (first, durable, next) = (aof.first_id(), aof.durable_id(), aof.next_id());
+    let first = aof.first_id();
+    let durable = aof.durable_id();
+    let next = aof.next_id();
     let first_max = shared.oldest_required_id(env).max(first_min);
     let is_right =
         (first_min..=first_max).contains(&first) && (durable_min..=next).contains(&durable) && next >= next_min;

@@ -69,7 +69,9 @@ pub(super) fn check_maintenance(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>
     }
 
     // The background thread gives up after a permanent error.
-    if let Some(message) = unfinished().filter(|_| aof.background_errors().is_empty()) {
+    if let Some(message) = unfinished()
+        && aof.background_errors().is_empty()
+    {
         shared.fail_unless_damaged("kept", message);
     }
 }

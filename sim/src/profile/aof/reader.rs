@@ -143,7 +143,7 @@ impl Reading<'_> {
     pub(super) fn start(&self, log_position: LogPosition) -> ExpectedStart {
         let (from, id_max) = position(self.shared, log_position);
         let (id_min, durable) = self.shared.with(|state| (state.history.first_min, state.history.durable));
-        let id = id_max.filter(|_| !matches!(from, CursorStart::Time(_)));
+        let id = if matches!(from, CursorStart::Time(_)) { None } else { id_max };
         ExpectedStart { from, id, id_min, id_max, durable }
     }
 
@@ -338,7 +338,9 @@ pub(super) fn read_from_instance(
 ) -> bool {
     let max_first_id =
         || if shared.plan().workload.options.archive { u64::MAX } else { shared.oldest_required_id(env) };
-    while let Some(record) = read().filter(|_| !shared.failed()) {
+    while let Some(record) = read()
+        && !shared.failed()
+    {
         let got = match record {
             Ok(got) => got,
             Err(error) => {

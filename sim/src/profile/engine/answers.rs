@@ -45,14 +45,15 @@ fn baseline(twin: bool) -> EngineOptions {
     }
 }
 
-/// Returns random options that have a second keyspace exactly if `baseline` has one.
+/// Returns random options that have a second keyspace exactly if `baseline` has one, and no compaction filter, whose
+/// purpose is to change results.
 pub(crate) fn random_options(random: &mut Salted, baseline: &EngineOptions) -> EngineOptions {
     let generated = generate::options(&Combination::random((super::TABLE.rows)(), random.bits()));
     let twin_memtable_bytes = match baseline.twin_memtable_bytes {
         0 => 0,
         _ => generated.twin_memtable_bytes.max(TWIN_BYTES_MIN),
     };
-    EngineOptions { twin_memtable_bytes, ..generated }
+    EngineOptions { twin_memtable_bytes, filter: false, ..generated }
 }
 
 /// Builds the operation log for `seed`: the profile's usual workload, but with one client, only clean closes, and only

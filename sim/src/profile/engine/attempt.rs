@@ -104,7 +104,7 @@ impl Caller<'_> {
         let mut written = 0;
         for _ in 0..=tries {
             let mut attempt = Attempt::begin(self, manner, &mut written);
-            let result = acts.iter().try_for_each(|act| attempt.act(act).and_then(|()| attempt.read_if_dense()));
+            let result = attempt.run(acts);
             if self.shared.failed() {
                 return;
             }
@@ -235,7 +235,18 @@ impl<'a> Attempt<'a> {
         for walk in [Walk::Forward, Walk::Backward] {
             self.act(&Act::Scan(Scan::of(all, walk)))?;
         }
-        all.keys().try_for_each(|key| self.get(key, Lock::None).map(drop))
+        for key in all.keys() {
+            self.get(key, Lock::None)?;
+        }
+        Ok(())
+    }
+
+    fn run(&mut self, acts: &[Act]) -> Result<(), Aborted> {
+        for act in acts {
+            self.act(act)?;
+            self.read_if_dense()?;
+        }
+        Ok(())
     }
 
     /// Classifies a failed call, and records the error unless it is a conflict.

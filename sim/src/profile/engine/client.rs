@@ -67,7 +67,9 @@ impl Client {
     }
 
     pub(super) fn step(&mut self, id: StepId, op: &EngineOp) {
-        let (env, shared, opened) = (self.env.clone(), self.shared.clone(), Rc::clone(&self.opened));
+        let env = self.env.clone();
+        let shared = self.shared.clone();
+        let opened = Rc::clone(&self.opened);
         let caller = Caller::new(&env, &shared, &opened, id, op.api);
         shared.check_expiry_clock(&opened.engine);
         if let Err(error) = self.call(&caller, &op.call) {
@@ -157,9 +159,9 @@ impl Client {
         };
         scratch.note_write(caller.shared, caller.id);
         // A cancelled write could reach the keyspace after its drop.
-        if caller.write(changes, level, way, Some(&scratch.keyspace).filter(|_| !caller.poller.cancels()))
-            && !caller.poller.cancels()
-        {
+        if caller.poller.cancels() {
+            caller.write(changes, level, way, None);
+        } else if caller.write(changes, level, way, Some(&scratch.keyspace)) {
             scratch.acknowledged.insert(caller.id);
         }
     }
@@ -201,7 +203,7 @@ impl<'a> Caller<'a> {
 
     /// Returns the async database if this step uses it.
     pub(super) fn async_db(&self) -> Option<&'a AsyncDb<SimEnv>> {
-        self.opened.db.as_ref().filter(|_| self.api != Api::Blocking)
+        if self.api == Api::Blocking { None } else { self.opened.db.as_ref() }
     }
 
     /// Returns the keyspace in which this step reads `key`.

@@ -40,6 +40,10 @@ pub(super) struct Held {
 }
 
 impl Held {
+    fn is_read_only(&self) -> bool {
+        matches!(self.handle, Handle::ReadOnly(_))
+    }
+
     fn read_only((instance, view): (ReadOnly<SimEnv>, usize)) -> Held {
         Held { handle: Handle::ReadOnly(instance), view }
     }
@@ -72,7 +76,7 @@ impl Slots {
 
 impl Caller<'_> {
     pub(super) fn hold(&self, slots: &mut Slots, kind: HandleKind, slot: Slot) -> Result<()> {
-        let previous = slots.release(slot).filter(|_| kind == HandleKind::ReadOnly);
+        let previous = slots.release(slot).filter(|held| kind == HandleKind::ReadOnly && held.is_read_only());
         let held = match (kind, previous) {
             (HandleKind::CompactionPause, _) => {
                 slots.pauses[usize::from(slot) % SLOTS] = Some(self.pause_compactions()?);
@@ -139,9 +143,12 @@ impl Caller<'_> {
 
     /// Reads everything through a read-only instance, which usually is the `previous` one after a refresh.
     pub(super) fn look(&self, previous: Option<ReadOnly<SimEnv>>) -> Result<ReadOnly<SimEnv>> {
-        let (instance, view) = match previous.filter(|_| !self.id.is_multiple_of(3)) {
-            Some(instance) => self.read_only(|| instance.refresh().map(|_| instance))?,
-            None => self.open_read_only()?,
+        let (instance, view) = match previous {
+            Some(instance) if !self.id.is_multiple_of(3) => self.read_only(|| instance.refresh().map(|_| instance))?,
+            previous => {
+                drop(previous);
+                self.open_read_only()?
+            }
         };
         if let Some(content) = self.opened.read_content_of(self.shared, Source::ReadOnly(&instance), false)? {
             self.shared.saw(view, [Sight { start: 0, end: self.keys().count(), found: content.into_iter().collect() }]);

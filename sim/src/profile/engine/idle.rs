@@ -104,7 +104,10 @@ impl Caller<'_> {
     }
 
     fn apply_each(&self, edits: impl IntoIterator<Item = Edit>) -> Result<()> {
-        edits.into_iter().try_for_each(|edit| self.opened.engine.write(self.opened.spaces.batch(&[edit])?).map(drop))
+        for edit in edits {
+            self.opened.engine.write(self.opened.spaces.batch(&[edit])?)?;
+        }
+        Ok(())
     }
 
     /// To avoid extra syncs, the engine does not trim a WAL that fills at most an eighth of a segment.

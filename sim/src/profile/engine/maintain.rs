@@ -20,7 +20,8 @@ impl Caller<'_> {
     }
 
     pub(super) fn compact(&self) {
-        let (shared, id, engine) = (self.shared, self.id, &self.opened.engine);
+        let Caller { shared, id, .. } = *self;
+        let engine = &self.opened.engine;
         shared.durability_barrier(id, "force_compaction", Promise::None, || {
             let key = self.workload().options.key(self.env.incarnation());
             engine.force_compaction()?;
@@ -109,6 +110,12 @@ impl Caller<'_> {
         let keyspace = self.part_of(0).space.keyspace();
         let readers = (engine.snapshot(), engine.iter(), engine.transaction(TransactionOptions::default()));
         shared.expect("a key is printed", secrets::prints_key(&[engine, &keyspace, &readers, &statistics]), false);
+
+        let levels = keyspace.map_or(statistics.levels.len(), |keyspace| keyspace.levels().len());
+        shared.expect("levels", levels, statistics.levels.len());
+        let usage = engine.disk_usage();
+        let estimates = [engine.used_disk_bytes(), usage.live_bytes, usage.pinned_bytes];
+        shared.expect("an estimate has wrapped around", estimates.iter().any(|bytes| *bytes > 1 << 40), false);
 
         engine.prefetch(self.keys().bytes(0));
         engine.is_flush_overdue();

@@ -83,7 +83,10 @@ impl Spaces {
     }
 
     pub(super) fn fill(&self, batch: &mut WriteBatch, edits: &[Edit]) -> Result<()> {
-        edits.iter().flat_map(|edit| self.distribute(*edit)).try_for_each(|(space, edit)| space.add_to(batch, edit))
+        for (space, edit) in edits.iter().flat_map(|edit| self.distribute(*edit)) {
+            space.add_to(batch, edit)?;
+        }
+        Ok(())
     }
 }
 

@@ -183,7 +183,7 @@ fn shut_down(env: &SimEnv, shared: &Shared, opened: Rc<Opened>, close: bool, api
         caller.cancel_close();
         None
     });
-    let event_log = opened.event_log.clone().filter(|_| close);
+    let event_log = if close { opened.event_log.clone() } else { None };
     drop(opened);
 
     let Some(event_log) = event_log else { return };

@@ -37,7 +37,10 @@ impl Caller<'_> {
     /// Reads those of `keys` that are in the keyspace of the first one.
     pub(super) fn multi_get(&self, held: Option<&Held>, keys: &[KeyId]) -> Result<()> {
         if matches!(held, Some(Held { handle: Handle::Cursor(..), .. })) {
-            return keys.iter().try_for_each(|key| self.get(held, *key));
+            for key in keys {
+                self.get(held, *key)?;
+            }
+            return Ok(());
         }
 
         let part = self.part_of(keys.first().copied().unwrap_or(0));
@@ -123,7 +126,9 @@ impl Caller<'_> {
 
         let mismatch = self.compare_presence(&*reader, whole, keys, &content, held)?;
         let is_idle = commits.is_some() && commits == self.settled_commits() && !self.workload().values_can_vanish();
-        if let Some(mismatch) = mismatch.filter(|_| held.is_some() || is_idle) {
+        if let Some(mismatch) = mismatch
+            && (held.is_some() || is_idle)
+        {
             self.shared.fail("wrong-read", format!("step {}: {mismatch}, but a scan found {content:?}", self.id));
         }
         Ok(())

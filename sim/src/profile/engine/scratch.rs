@@ -71,9 +71,10 @@ pub(super) fn is_scratch(name: &str) -> bool {
 /// Checks the keyspaces that a recovery has found.
 pub(super) fn check_recovered(shared: &Shared, engine: &Engine<SimEnv>) -> Result<()> {
     let names = engine.keyspaces().into_iter().filter(|name| is_scratch(name));
-    names
-        .filter_map(|name| engine.find_keyspace(&name))
-        .try_for_each(|keyspace| read_steps(shared, &keyspace).map(drop))
+    for keyspace in names.filter_map(|name| engine.find_keyspace(&name)) {
+        read_steps(shared, &keyspace)?;
+    }
+    Ok(())
 }
 
 /// Returns the steps that wrote to `keyspace`, after checking that they did so since it was last dropped.

@@ -61,7 +61,7 @@ impl Caller<'_> {
 
         let level = self.workload().level(level);
         let way = self.possible_way(&edits, level, way);
-        let scratch = scratch.filter(|_| is_batch(way));
+        let scratch = if is_batch(way) { scratch } else { None };
         let pending = self.begin(&edits, level, way, u64::from(scratch.is_some()));
         let write = self.commit(&edits, level, way, scratch);
         let polls_max =
@@ -275,7 +275,11 @@ impl Caller<'_> {
 
     /// Infers a write's outcome from `seq_after`. Leaves it unknown if another commit overlapped with it.
     fn resolve(&self, pending: &PendingWrite, seq_after: u64, must_apply: bool) {
-        let Some(seq_before) = pending.seq_before.filter(|_| self.is_latest(pending)) else { return };
+        let Some(seq_before) = pending.seq_before else { return };
+        if !self.is_latest(pending) {
+            return;
+        }
+
         if seq_after > seq_before {
             self.shared.commit_acknowledged(pending.index, seq_after);
         } else if must_apply {
@@ -384,7 +388,11 @@ impl Caller<'_> {
 
     /// Sometimes cancels a close before an async database is dropped, and checks that the close happens anyway.
     pub(super) fn cancel_close(&self) {
-        let Some(db) = self.async_db().filter(|_| self.poller.one_in(2)) else { return };
+        let Some(db) = self.async_db() else { return };
+        if !self.poller.one_in(2) {
+            return;
+        }
+
         self.poller.drive(db.close(), Some(1));
         let later = block_on(db.default_keyspace().delete(self.keys().bytes(0)));
         if !later.as_ref().is_err_and(|error| *error.kind() == ErrorKind::Closed) {

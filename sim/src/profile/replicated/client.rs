@@ -286,7 +286,10 @@ impl MapClient {
             return Ok(());
         }
         self.run.with(|state| state.grows = true);
-        let Some(node) = forgets.filter(|_| self.run.members().len() == usize::from(JOINER)) else { return Ok(()) };
+        let Some(node) = forgets else { return Ok(()) };
+        if self.run.members().len() != usize::from(JOINER) {
+            return Ok(());
+        }
 
         // The final checks complete the removal if this step cannot.
         self.run.with(|state| {

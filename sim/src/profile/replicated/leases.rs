@@ -161,7 +161,7 @@ impl MapClient {
                 self.node.block_on(timed(delay).election(name).campaign("candidate", ttl)).map(Some)
             }
         })?;
-        let Some(hold) = hold.filter(|_| is_held) else { return Ok(()) };
+        let (Some(hold), true) = (hold, is_held) else { return Ok(()) };
 
         let fence = self.guard(Key::C, Test::Held(slot), false)?;
         self.sleep_ms(hold.get());

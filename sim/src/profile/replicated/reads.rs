@@ -258,8 +258,11 @@ impl MapClient {
 
     /// Checks the node's cache of `prefix`, and returns whether it has caught up.
     pub(super) fn inspect_cache(&self, prefix: Prefix, reopens: bool, api: Api) -> Result<bool> {
+        if reopens {
+            self.handles.caches.borrow_mut().remove(&prefix);
+        }
         let previous = self.handles.caches.borrow_mut().remove(&prefix);
-        let mut open = match previous.filter(|_| !reopens) {
+        let mut open = match previous {
             Some(open) => open,
             None => call!(self, api, cache(prefix.get()))
                 .map(|cache| OpenCache { reported: cache.current().revision(), cache })?,

@@ -195,7 +195,9 @@ impl ShapeGraph {
         mut visit: impl FnMut(usize, Encoding),
     ) -> Result<&'v [u8], Miss> {
         // The fields that are left of the current element, those of each element, and how many more elements follow.
-        let (mut remaining, mut element, mut repeats) = (fields, fields, 0);
+        let mut remaining = fields;
+        let mut element = fields;
+        let mut repeats = 0;
         let mut outer = SmallVec::<[_; 8]>::new();
         loop {
             while let Some(field) = remaining.split_off_first() {

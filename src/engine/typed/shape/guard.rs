@@ -144,10 +144,13 @@ impl ShapeGuard {
 
         // One corrupt value must not lock the application out of the others.
         let first = rows().ok().and_then(|mut rows| rows.next()?.ok());
-        if let Some(row) = first.filter(|_| old.is_empty()) {
+        if old.is_empty()
+            && let Some(row) = first
+        {
             // A map without a record must not adopt a type that evidently did not write it. A versioned one is refused
             // for that right away, which takes a full decode.
-            match self.trace_row(&row, survey.guide.as_ref().filter(|_| !self.is_strict)) {
+            let guide = if self.is_strict { None } else { survey.guide.as_ref() };
+            match self.trace_row(&row, guide) {
                 Trace { is_stopped: true, .. } => return Ok(self.postpone(recorded)),
                 Trace { is_decoded: true, parts, .. } => survey.checked = survey.checked.union(&parts),
                 _ if self.is_strict => return Err(self.refusal("its first value does not decode")),

@@ -265,7 +265,9 @@ impl Builder<'_> {
     /// Takes a field of the current struct from the guide instead of the input, if the guide shows where it ends.
     fn copy_field(&mut self, position: usize) -> Option<()> {
         let (_, layout, guide) = &self.layouts[self.depth - 1];
-        let (guide, start, next) = ((*guide)?, layout.fields.len(), self.parts.last()?.member(position + 1));
+        let guide = (*guide)?;
+        let start = layout.fields.len();
+        let next = self.parts.last()?.member(position + 1);
         let mut ends =
             guide.names.iter().filter(|(name, at)| *at > start && next.contains(&&**name)).map(|name| name.1);
         let end = ends.next().filter(|end| ends.all(|other| other == *end))?;
@@ -306,7 +308,7 @@ impl ReadObserver for Builder<'_> {
             Role::Element(position) => {
                 open.names = parent.member(position);
                 let is_followed = self.guide.is_some() && !parent.member(position + 1).is_empty();
-                open.field = parent.visitor.filter(|_| is_followed).map(|visitor| (visitor.id, position));
+                open.field = if is_followed { parent.visitor.map(|visitor| (visitor.id, position)) } else { None };
             }
             Role::Content | Role::Key => {}
         }

@@ -641,7 +641,8 @@ fn only_the_scalar_of_an_opaque_part_is_decoded() {
     }
     fn assert_not_decoded<C: Codec<Vec<Row<T>>>, T>(id: impl Fn(usize) -> T) {
         let rows = |len| Vec::from_iter((0..len).map(|at| Row { name: "Ada".into(), id: id(at) }));
-        let (first, rows, mut out) = (rows(1), rows(1000), Vec::with_capacity(1 << 20));
+        let (first, rows) = (rows(1), rows(1000));
+        let mut out = Vec::with_capacity(1 << 20);
         assert_eq!([rejection::<C, _>(&first), rejection::<C, _>(&rows)], [None, None]);
         let allocations = allocation_counter::measure(|| C::encode(&rows, &mut out).unwrap());
         assert!(allocations.count_total < 100, "{}: {allocations:?}", type_name::<T>());

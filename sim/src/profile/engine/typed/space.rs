@@ -53,7 +53,8 @@ macro_rules! apply_with_lossy_put {
     ($space:ident, $map:expr, $edit:expr) => {{
         apply!($space, $map, $edit)?;
         if let Edit::Put { key, stamp, .. } = $edit
-            && let Some(lossy) = S::lossy().filter(|_| stamp.step.is_multiple_of(3))
+            && stamp.step.is_multiple_of(3)
+            && let Some(lossy) = S::lossy()
             && !$map.put(&map_key(key), &lossy).is_err_and(|error| *error.kind() == ErrorKind::InvalidArgument)
         {
             SimEnv::RUNNING.violation("wrong-report", "a lossy value was not rejected");
