@@ -74,7 +74,9 @@ pub(crate) struct MapNode<P: Platform> {
     threads: Mutex<P, Vec<P::Join>>,
     /// The log's commit index when the node was opened, and whether the log had entries.
     committed: u64,
-    pub(crate) had_entries: bool,
+    had_entries: bool,
+    /// Whether the directory has been opened before.
+    pub(crate) is_restart: bool,
     pub(crate) term_state: Mutex<P, TermState>,
     pub(crate) commands: CommandRunner<P>,
     pub(crate) feed: Arc<Feed<P>>,
@@ -163,10 +165,13 @@ impl<P: Platform> MapNode<P> {
         membership.node.store(GROUP).allow_positioned_writes();
         let committed = membership.node.raft().serve_readers(GroupId::at(GROUP), cluster.history_bytes);
         let (_, last_index) = membership.node.progress(GROUP);
+        let had_entries = last_index > BASE.index;
 
         Ok(Arc::new(MapNode {
             committed,
-            had_entries: last_index > BASE.index,
+            had_entries,
+            // An empty log does not rule out a restart, because a node can make calls before it receives any entry.
+            is_restart: had_entries || !is_new,
             membership,
             cluster: cluster.clone(),
             shared: Arc::downgrade(shared),

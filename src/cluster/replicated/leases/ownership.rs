@@ -60,7 +60,7 @@ impl<P: Platform> Ownership<P> {
         match env.disk().create_dir_all(&path).and_then(|()| env.disk().lock_dir(&path)) {
             Ok(file_lock) => {
                 let owner = LockOwner { directory, incarnation: env.rand_u64() };
-                *self.0.lock() = Some(Claim { owner, is_restart: node.had_entries, _file_lock: file_lock });
+                *self.0.lock() = Some(Claim { owner, is_restart: node.is_restart, _file_lock: file_lock });
             }
             Err(error) => {
                 let path = path.display();
