@@ -29,6 +29,8 @@ const DISK_FAULT_TIME: Duration = Duration::from_secs(16);
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Transfers at this interval keep every leader from outlasting a lease.
 const CHURN_INTERVAL: Duration = Duration::from_millis(260);
+/// The production value of the knob `replicated.retry_ms`.
+const RETRY_TIMEOUT_MS: u64 = 1000;
 /// Enough to use up the space that a log has reserved.
 const FILLER_BYTES: u32 = 300_000;
 
@@ -165,15 +167,31 @@ impl MapClient {
 
         self.keep_only(|_| false);
         if is_prober {
-            let ttl = Duration::from_millis(LeaseTtl::Hour.get());
-            let outcome = self.db.to_async().with_timeout(GRANT_TIME).lock(LASTING_LOCK, ttl).wait();
+            let outcome = self.probe_lasting_lock();
             let is_excused = self.run.with(|state| state.may_block_lasting_lock);
             self.require(outcome.is_ok() || is_excused, "idle-lock", || {
-                format!("a healthy waiter did not get a free lock; {fault:?}")
+                format!("a healthy waiter did not get a free lock; {fault:?}, {outcome:?}")
             });
         }
         let outcome = self.meet(Stage::LockGranted);
         set_quota(None);
         outcome
+    }
+
+    /// Takes and releases the lasting lock, waiting for [`GRANT_TIME`] at most.
+    fn probe_lasting_lock(&self) -> Result<()> {
+        let ttl = Duration::from_millis(LeaseTtl::Hour.get());
+        let lock = |time| self.db.to_async().with_timeout(time).lock(LASTING_LOCK, ttl).wait().map(drop);
+        let deadline_ns = now_ns() + GRANT_TIME.as_nanos() as u64;
+        let resends_early = || self.node.env().limit("replicated.retry_ms", RETRY_TIMEOUT_MS) < RETRY_TIMEOUT_MS;
+
+        match lock(GRANT_TIME) {
+            // A call that was sent twice fails if its session has expired, because the first copy may have run. A
+            // healthy leader answers before the second copy unless the retry timeout is lowered.
+            Err(error) if error.to_string().contains("session has expired") && resends_early() => {
+                lock(Duration::from_nanos(deadline_ns.saturating_sub(now_ns())))
+            }
+            outcome => outcome,
+        }
     }
 }
