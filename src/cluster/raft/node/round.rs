@@ -18,7 +18,7 @@ use crate::raft::group::GroupDriver;
 use crate::raft::knobs;
 use crate::raft::outbox::Outbox;
 use crate::raft::types::{GroupId, ReplicaId};
-use crate::raft::wire::format::Message;
+use crate::raft::wire::format::{Message, MessageKind};
 use aidb_engine::internal::{ErrorExt, SortedMap};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -259,11 +259,15 @@ impl<E: Env> Node<E> {
         let mut outbox = Outbox::new(&*self.net);
         let mut bytes = Vec::new();
         let mut readies = Vec::new();
+        let mut has_heartbeats = false;
         for driver in drivers.iter_mut() {
             driver.complete_transfer_if_idle();
             driver.core.check_log()?;
             if driver.core.has_work() {
-                let ready = driver.begin_round(&mut bytes, &mut |group, message| outbox.send(group, message));
+                let ready = driver.begin_round(&mut bytes, &mut |group, message| {
+                    has_heartbeats |= message.kind == MessageKind::Heartbeat;
+                    outbox.send(group, message);
+                });
                 readies.push((driver.group.id, ready));
             }
         }
@@ -273,7 +277,12 @@ impl<E: Env> Node<E> {
 
         // Leaders send entries before the sync, so that followers write in parallel.
         outbox.flush();
-        self.repeat_announcement();
+
+        // Only a heartbeat cancels an announcement. If a round that merely answers one repeated this node's own, two
+        // nodes that lead different groups would keep triggering each other.
+        if has_heartbeats {
+            self.repeat_announcement();
+        }
 
         *pending = Some(PendingFrame { bytes, readies, renewed: Vec::new() });
         self.write_frame(pending, drivers)
