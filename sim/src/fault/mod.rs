@@ -697,14 +697,18 @@ impl Faults {
         if let Fault::WriteFail { salt } = self.inject(At::Io(io), generated, hits)? { Some(salt) } else { None }
     }
 
-    /// Returns a salt for the failure if the disk is full at mutating operation `io`.
-    pub(crate) fn no_space(&mut self, io: u64) -> Option<u64> {
+    /// Returns a salt for the failure if the disk is full at mutating operation `io`. It is if the workload has
+    /// denied the caller any space.
+    pub(crate) fn no_space(&mut self, io: u64, is_denied: bool) -> Option<u64> {
         if io < self.no_space_until && self.faults_on {
             return Some(self.no_space_salt.wrapping_add(io));
         }
         let salt = roll_at(self.sites.no_space ^ 1, io);
-        let generated = Fault::NoSpace { ios: 1 + salt % self.config.no_space_ios_max.max(1), salt };
-        let hits = self.hits(self.config.no_space, self.sites.no_space, io);
+        let generated = match is_denied {
+            true => Fault::NoSpace { ios: 1, salt: 0 },
+            false => Fault::NoSpace { ios: 1 + salt % self.config.no_space_ios_max.max(1), salt },
+        };
+        let hits = is_denied || self.hits(self.config.no_space, self.sites.no_space, io);
         let Fault::NoSpace { ios, salt } = self.inject(At::Io(io), generated, hits)? else { return None };
         self.no_space_until = io + ios;
         self.no_space_salt = salt;

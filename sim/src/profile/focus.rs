@@ -1,6 +1,6 @@
 //! Focused seeds, which concentrate on one scenario instead of mixing everything.
 //!
-//! Each focus gets one seed in fifteen. Five are common to the profiles that use this file, and a profile may add its own.
+//! Each focus gets one seed in sixteen. Five are common to the profiles that use this file, and a profile may add its own.
 
 use super::steps::{Ending, Step, add_reopens};
 use super::table::Combination;
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 /// The scheduler step limit, beyond which a run counts as a livelock. The longest valid runs need a tenth of it.
 const STEPS_MAX: u64 = 3_000_000;
 /// The number of equal shares into which the seeds are divided.
-const SHARES: usize = 15;
+const SHARES: usize = 16;
 
 /// The scenario that a seed concentrates on.
 #[derive(Clone, Copy)]

@@ -86,6 +86,20 @@ pub(super) fn workload(combination: &Combination) -> AofWorkload {
     workload
 }
 
+/// Leaves one client that only writes, and checks the deadline in place of its reads, because any later sync would hide
+/// a missed one.
+pub(super) fn check_each_deadline(workload: &mut AofWorkload) {
+    for step in &mut workload.steps {
+        let Step::Client { id, client, op } = step else { continue };
+        *client = 0;
+        match op {
+            LogOp::Append { wait, .. } if *id % 2 == 0 => *wait = Wait::Drop,
+            LogOp::Append { .. } | LogOp::Flush | LogOp::WaitForTicket | LogOp::Seal if *id % 5 > 0 => {}
+            _ => *op = LogOp::WaitForStrategy,
+        }
+    }
+}
+
 /// Builds the workload whose options are `combination`, and whose settings and steps are `input`.
 pub(super) fn decode(combination: &Combination, input: &mut Unstructured<'_>) -> AofWorkload {
     let settings = input.arbitrary().unwrap_or_default();

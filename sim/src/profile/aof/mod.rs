@@ -39,10 +39,10 @@ pub use crate::check::aof_record as record;
 pub use crate::compat::aof::fuzzed_case;
 pub use crate::compat::aof::{case, run};
 
-use super::focus::{focus, is_mixed, world};
+use super::focus::{Focus, focus, is_mixed, one_of, world};
 use super::table::{Combination, Table, rows};
 use super::{Run, drive};
-use crate::{Fault, FaultEvent, Harness, WorldConfig};
+use crate::{Fault, FaultConfig, FaultEvent, Harness, WorldConfig};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use arbitrary::Unstructured;
 use shared::Shared;
@@ -50,10 +50,19 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use workload::{AofWorkload, ManifestOutcome};
 
+/// Focused scenarios specific to this profile.
+#[derive(Clone, Copy)]
+enum LogFocus {
+    /// Appends that race with the flusher, whose deadline is checked every few steps.
+    Deadlines,
+}
+
+const FOCUSES: [LogFocus; 2] = [LogFocus::Deadlines; 2];
+
 pub(crate) const TABLE: Table = Table {
     name: "aof",
     rows: || [rows::FAULTS, rows::LIBRARY_FAULTS, rows::AOF].concat(),
-    is_mixed: |seed| is_mixed(seed, 0),
+    is_mixed: |seed| is_mixed(seed, FOCUSES.len()),
 };
 
 /// Generates the world and the workload of `seed`.
@@ -62,8 +71,12 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, A
     let mut world = world(&combination, planted);
     let mut workload = generate::workload(&combination);
 
-    let own_focuses: [(); 0] = [];
-    focus(seed, &own_focuses, &mut world, &mut workload.steps);
+    if let Focus::Own(LogFocus::Deadlines) = focus(seed, &FOCUSES, &mut world, &mut workload.steps) {
+        let latency_ns_max = world.faults.latency_ns_max;
+        let behind = one_of(seed, [5, 20]);
+        world.faults = FaultConfig { latency_ns_max, behind, behind_ns_max: 5_000_000, ..FaultConfig::default() };
+        generate::check_each_deadline(&mut workload);
+    }
     (with_capped_stalls(world, &workload), workload)
 }
 

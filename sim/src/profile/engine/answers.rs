@@ -59,7 +59,7 @@ pub(crate) fn random_options(random: &mut Salted, baseline: &EngineOptions) -> E
 /// Builds the operation log for `seed`: the profile's usual workload, but with one client, only clean closes, and only
 /// the calls whose answers do not depend on timing.
 pub(crate) fn generate_log(seed: u64) -> EngineWorkload {
-    let mut log = generate::workload(&super::TABLE.combination(seed), false, |_, _| {});
+    let mut log = generate::workload(&super::TABLE.combination(seed), false, |_| {});
     log.options = baseline(seed % 2 == 1);
     log.settings = Settings::default();
     log.has_disk_limit = false;
@@ -90,7 +90,7 @@ fn make_repeatable(call: &mut Call) -> bool {
             *end = (*end).min(*start + 20);
             *bytes = VALUE_BYTES_MIN;
         }
-        Call::Transaction { .. } | Call::Race { .. } | Call::Watch { .. } => return false,
+        Call::Transaction { .. } | Call::Race { .. } | Call::Watch { .. } | Call::FailJobs => return false,
         Call::Look | Call::Hold(HandleKind::ReadOnly, _) | Call::Checkpoint | Call::Backup => return false,
         _ => {}
     }

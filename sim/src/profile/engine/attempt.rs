@@ -15,7 +15,7 @@ use super::opened::Part;
 use super::space::{Reader, Source};
 use super::walk::Walker;
 use super::workload::{Layout, is_account};
-use super::{Shared, State};
+use super::{Shared, State, typed};
 use crate::SimEnv;
 use crate::check::bank::{self, Amounts};
 use crate::check::history::{Commit, Ending, Sight, Time};
@@ -163,7 +163,11 @@ impl<'a> Attempt<'a> {
             state.own.transactions.started
         });
         let pessimistic = options.pessimistic;
-        let accesses = Accesses::default();
+        let mut accesses = Accesses::default();
+        // An indexed write reads the old row, and the entries of other rows.
+        if caller.workload().is_indexed() {
+            accesses.unlocked_ranges.push(0..shared.keys().count());
+        }
         Attempt { caller, shared, id, number, pessimistic, txn: Some(txn), begun, view, accesses, written }
     }
 
@@ -192,6 +196,7 @@ impl<'a> Attempt<'a> {
                 self.set_balance(to, to_balance + i64::from(amount))?;
             }
             Act::Collect { start, end, into, back, clear } if is_account(into) => {
+                let clear = clear && !self.caller.workload().is_indexed();
                 let span = Span::half_open(start, end).resolve(self.shared.keys());
                 let found = self.all(span, back)?;
                 let mut sum = if span.keys().contains(&into) { 0 } else { self.amount(into)? };
@@ -267,7 +272,8 @@ impl<'a> Attempt<'a> {
     ) -> aidb::Result<T> {
         let txn_id = self.number;
         let held = self.shared.with(|state| state.own.transactions.locks.held(txn_id).get(&key).copied());
-        let requests_lock = self.pessimistic && held < Some(mode);
+        // The checker does not know the locks on index entries.
+        let requests_lock = self.pessimistic && held < Some(mode) && !self.caller.workload().is_indexed();
         if requests_lock {
             let now_ns = self.caller.env.now().0;
             self.shared
@@ -364,7 +370,12 @@ impl<'a> Attempt<'a> {
 
     fn reader(&self, part: &'a Part) -> Result<Box<dyn Reader + '_>, Aborted> {
         let txn = self.txn.as_ref().expect("the transaction is active");
-        part.space.reader(Source::Transaction(txn)).map_err(|error| self.abort_reason("a view", &error))
+        // A locked row can be newer than the snapshot, and so than its index entries.
+        let reader = match self.pessimistic || self.id.is_multiple_of(3) {
+            true => part.space.reader(Source::Transaction(txn)),
+            false => part.space.index_reader(Source::Transaction(txn)),
+        };
+        reader.map_err(|error| self.abort_reason("a view", &error))
     }
 
     /// Scans the keys of `scan` that are in `part`, and returns the entries seen.
@@ -487,22 +498,55 @@ impl<'a> Attempt<'a> {
     }
 
     fn write(&mut self, edit: Edit) -> Result<(), Aborted> {
+        // An indexed write reads the row under its lock.
+        if self.pessimistic && self.caller.workload().is_indexed() {
+            self.get(edit.keys().start, Lock::Update)?;
+        }
         for (space, edit) in self.caller.opened.spaces.distribute(edit) {
             let result = match edit {
                 Edit::DeleteRange(_) => space.apply_in(self.txn.as_mut().expect("the transaction is active"), edit),
                 _ => self.with_lock(edit.keys().start, Mode::Exclusive, |txn| space.apply_in(txn, edit)),
             };
-            result.map_err(|error| self.abort_reason("write", &error))?;
+            match result {
+                Err(error) if *error.kind() == ErrorKind::Duplicate => return self.check_duplicate(&error),
+                result => result.map_err(|error| self.abort_reason("write", &error))?,
+            }
         }
         self.accesses.edits.0.push(edit);
+
+        // The model needs no record of this write, as long as it commits with another and takes no lock.
+        if !self.pessimistic && self.id.is_multiple_of(2) {
+            let neighbor = edit.keys().start.saturating_sub(1);
+            let touched = self.caller.part_of(neighbor).space.touch(self.txn.as_mut().expect("it is active"), neighbor);
+            touched.map_err(|error| self.abort_reason("update", &error))?;
+        }
         Ok(())
     }
 
+    /// Checks that the row which `error` names has this step's seat. The transaction goes on without the failed write.
+    fn check_duplicate(&mut self, error: &aidb::Error) -> Result<(), Aborted> {
+        let owner = error.raw_key().and_then(<[u8]>::last_chunk).map(|id| KeyId::from_be_bytes(*id));
+        // A pessimistic write sees the latest owner, who may give up the seat at any moment.
+        let has_seat = match owner {
+            Some(_) if self.pessimistic => true,
+            Some(owner) => {
+                self.get(owner, Lock::None)?.is_some_and(|row| typed::seat(row.step) == typed::seat(self.id))
+            }
+            None => false,
+        };
+        if !has_seat || typed::seat(self.id).is_none() || error.index().is_none() {
+            self.shared.fail("error-without-cause", format!("step {} is not a duplicate: {error}", self.id));
+        }
+        // Half a transfer would change the total.
+        if self.caller.workload().has_accounts { Err(Aborted::Failed) } else { Ok(()) }
+    }
+
     /// Returns the commit's operation count: one per range delete, plus one per key whose last write is not a range
-    /// delete. Operands may be combined or not, so with them the last sequence number stands for all.
+    /// delete. Operands may be combined or not, and indexes add operations, so with them the last sequence number stands
+    /// for all.
     fn operations(&self) -> u64 {
         let edits = &self.accesses.edits.0;
-        if edits.iter().any(|edit| matches!(edit, Edit::Merge { .. })) {
+        if self.caller.workload().is_indexed() || edits.iter().any(|edit| matches!(edit, Edit::Merge { .. })) {
             return 1;
         }
         let is_kept = |(at, edit): &(usize, &Edit)| {

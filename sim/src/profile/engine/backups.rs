@@ -20,7 +20,6 @@ use crate::profile::shared::{ATTEMPTS, is_permanent};
 use crate::runtime::env::is_damaged;
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
 use aidb::env::{Disk, Env};
-use aidb::lsm::Engine;
 use aidb::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -36,6 +35,8 @@ pub(super) struct Copy {
     /// The acknowledgement time and the reported sequence number, once the call has succeeded.
     completed: Option<(Time, u64)>,
     kind: Kind,
+    /// The release of the application that made it.
+    release: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,11 +57,12 @@ fn checkpoint_dir(step: StepId) -> PathBuf {
     PathBuf::from(format!("/checkpoint-{step}"))
 }
 
-fn begin(shared: &Shared, step: StepId, kind: Kind) {
+fn begin(caller: &Caller<'_>, kind: Kind) {
+    let Caller { shared, id: step, opened, .. } = *caller;
     shared.with(|state| {
         let called = state.history.tick();
         state.own.backups |= kind != Kind::Checkpoint;
-        state.own.copies.push(Copy { step, called, completed: None, kind });
+        state.own.copies.push(Copy { step, called, completed: None, kind, release: opened.release });
     });
 }
 
@@ -77,7 +79,7 @@ fn record_completion(shared: &Shared, step: StepId, seq: u64, kind: Kind) {
 /// Creates a checkpoint.
 pub(super) fn checkpoint(caller: &Caller<'_>) {
     let Caller { shared, id: step, .. } = *caller;
-    begin(shared, step, Kind::Checkpoint);
+    begin(caller, Kind::Checkpoint);
     let dir = checkpoint_dir(step);
     match caller.async_db().map_or_else(|| caller.opened.engine.checkpoint(&dir), |db| block_on(db.checkpoint(&dir))) {
         Ok(report) => record_completion(shared, step, report.seq.0, Kind::Checkpoint),
@@ -87,9 +89,10 @@ pub(super) fn checkpoint(caller: &Caller<'_>) {
 
 /// Creates a backup, and usually purges the older ones. A `Locked` error is expected if another client is also backing
 /// up.
-pub(super) fn backup(env: &SimEnv, engine: &Engine<SimEnv>, shared: &Shared, step: StepId) {
-    begin(shared, step, Kind::Backup(None));
-    match engine.backup(BACKUP_DIR) {
+pub(super) fn backup(caller: &Caller<'_>) {
+    let Caller { env, shared, id: step, .. } = *caller;
+    begin(caller, Kind::Backup(None));
+    match caller.opened.engine.backup(BACKUP_DIR) {
         Ok(report) => record_completion(shared, step, report.seq.0, Kind::Backup(Some(report.number))),
         Err(error) if *error.kind() == ErrorKind::Locked => {}
         Err(error) => shared.record_side_error(|| format!("backup in step {step}"), &error),
@@ -232,7 +235,7 @@ fn record_view(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
 
 /// Returns the copy's contents and sequence number, or `None` if it contains a value that no client wrote.
 fn read(env: &SimEnv, shared: &Shared, copy: &Copy, dir: &Path) -> aidb::Result<Option<(Content, u64)>> {
-    let opened = Opened::open_copy(env, shared, dir)?;
+    let opened = Opened::open_copy(env, shared, dir, copy.release)?;
     let seq = opened.engine.visible_seq().0;
     let content = opened.read_content(shared, false)?;
     for problem in &opened.engine.validate_integrity()?.problems {

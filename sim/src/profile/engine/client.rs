@@ -114,6 +114,7 @@ impl Client {
 
             Call::Hold(kind, slot) => caller.hold(&mut self.slots, kind, slot)?,
             Call::Release(slot) => _ = self.slots.release(slot),
+            Call::Watch { slot, .. } if caller.workload().is_indexed() => self.slots.set(slot, caller.snapshot()?),
             Call::Watch { span, has_small_buffer, reaction, slot } => {
                 let (snapshot, watcher) = caller.watch(span, has_small_buffer, reaction)?;
                 self.watchers.borrow_mut().push(watcher);
@@ -132,12 +133,14 @@ impl Client {
             Call::CompactRange { start, end } => caller.compact_range(start, end),
             Call::Persist(level) => caller.persist(level),
             Call::Maintain(maintenance) => caller.maintain(maintenance),
-            Call::Verify => shared.verify(&opened.engine, &format!("in step {id}")),
+            Call::Verify => caller.verify(),
             Call::Checkpoint => backups::checkpoint(caller),
-            Call::Backup => backups::backup(env, &opened.engine, shared, id),
+            Call::Backup => backups::backup(caller),
 
             Call::Sleep { us } => env.sleep(Duration::from_micros(us.into())),
             Call::StallJobs { ios } => env.slow_engine_threads(ios.into(), HOLD_TIME),
+            Call::Overtake { skipped_ios } => stop_job(env, skipped_ios),
+            Call::FailJobs => env.deny_space_to_jobs(true),
             Call::Race { change, flushes_first, waits_first, skipped_ios, later_skipped_ios } => {
                 if flushes_first {
                     caller.flush();
@@ -174,16 +177,22 @@ impl Client {
     /// **Tripped by** `wal_trim_skips_recheck`.
     fn race(&mut self, caller: &Caller<'_>, change: Change, skipped_ios: u8, later_skipped_ios: Option<u8>) {
         let env = caller.env;
-        // This returns while a disk operation is held back, or when the engine has nothing left to do.
-        let stop_job = |skipped_ios: u8| (0..=skipped_ios).all(|_| env.intercept_disk_write(0, IDLE_TIME, HOLD_TIME));
-
-        stop_job(skipped_ios);
+        stop_job(env, skipped_ios);
         self.write(caller, &[change], Level::Sync, WriteWay::Batch);
         match later_skipped_ios {
-            Some(skipped_ios) => _ = stop_job(skipped_ios),
+            Some(skipped_ios) => stop_job(env, skipped_ios),
             None => env.sleep(IDLE_TIME),
         }
         env.crash_nodes(Some(0), Some(env.loss(caller.id.into())));
+    }
+}
+
+/// Returns while another thread's disk operation is held back, or when the engine has nothing left to do.
+fn stop_job(env: &SimEnv, skipped_ios: u8) {
+    for _ in 0..=skipped_ios {
+        if !env.intercept_disk_write(0, IDLE_TIME, HOLD_TIME) {
+            break;
+        }
     }
 }
 

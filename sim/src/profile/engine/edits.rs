@@ -5,7 +5,7 @@
 
 use super::op::{Change, Span};
 use super::workload::{EngineWorkload, is_account};
-use crate::check::value::{KeyId, Keys, Stamp, StepId};
+use crate::check::value::{KeyId, Keys, Stamp, StepId, VALUE_BYTES_MIN};
 use crate::check::watches::{Effect, Effects};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -69,11 +69,16 @@ impl Edits {
                 Edit::Merge { key, stamp: Stamp::operand(id, bytes) }
             }
             Change::Put { key, bytes } | Change::Merge { key, bytes } => Edit::put(key, put(bytes)),
+            // The indexes take their keys from the value.
+            Change::PutEmpty { key } if workload.is_indexed() => Edit::put(key, put(VALUE_BYTES_MIN)),
             Change::PutEmpty { key } => Edit::put(key, Stamp::EMPTY),
             Change::PutExpiring { key, bytes, ttl_us } => {
                 Edit::Put { key, stamp: put(bytes), ttl: Some(Duration::from_micros(ttl_us.into())) }
             }
             Change::Delete { key } => Edit::Delete { key },
+            Change::DeleteRange(span) if workload.is_indexed() => {
+                Edit::Delete { key: span.start.min(keys.count() - 1) }
+            }
             Change::DeleteRange(span) if workload.has_accounts => {
                 Edit::DeleteRange(Span::half_open(span.start, span.start + 1).resolve(keys))
             }

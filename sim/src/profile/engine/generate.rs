@@ -19,6 +19,7 @@ const STEPS_MAX: u64 = 130;
 /// For runs whose steps each make many calls.
 const HEAVY_STEPS_MAX: u64 = 60;
 const DENSE_KEYS_MAX: u64 = 16;
+const WIDE_KEYS_MAX: KeyId = 24;
 const RUN_BYTES_MAX: u32 = 400;
 const FUZZED_STEPS_MAX: usize = 200;
 const FUZZED_CLIENTS: u8 = 3;
@@ -26,15 +27,15 @@ const FUZZED_CLIENTS: u8 = 3;
 /// that limit enables sliced compaction.
 const SLICED_ONE_IN: u64 = 12;
 const SLICED_BYTES: usize = 32 << 10;
-/// The share of the typed runs that also evolve a map.
-const EVOLVING_ONE_IN: u64 = 4;
+/// The share of the typed runs whose map has indexes.
+const EVOLVING_ONE_IN: u64 = 2;
 
 /// What one seed's operations consist of.
-struct Mix<'a> {
+pub(super) struct Mix<'a> {
     combination: &'a Combination,
     pools: Pools,
-    calls: Swarm<Call>,
-    changes: Swarm<Change>,
+    pub(super) calls: Swarm<Call>,
+    pub(super) changes: Swarm<Change>,
     ways: Swarm<WriteWay>,
     acts: Swarm<Act>,
     handles: Swarm<HandleKind>,
@@ -42,13 +43,15 @@ struct Mix<'a> {
     levels: [u64; 3],
     batch_max: u64,
     single_percent: u64,
+    /// How many writes make a change of its own to each of many keys, so that one run holds many histories of a key.
+    pub(super) wide_percent: u64,
 }
 
 /// Builds the workload for a seed. `adjust` may change the weights of the calls and changes.
 pub(super) fn workload(
     combination: &Combination,
     has_accounts: bool,
-    adjust: impl FnOnce(&mut Swarm<Call>, &mut Swarm<Change>),
+    adjust: impl FnOnce(&mut Mix<'_>),
 ) -> EngineWorkload {
     let mut random = Salted::new(combination.seed ^ 0x776f_726b_6c6f_6164);
     let settings = settings(combination, &mut random);
@@ -60,7 +63,7 @@ pub(super) fn workload(
     }
 
     let mut mix = Mix::new(combination, &mut random, &workload);
-    adjust(&mut mix.calls, &mut mix.changes);
+    adjust(&mut mix);
 
     let clients = combination.get("clients");
     let readers = if has_accounts { 0 } else { random.below(clients) };
@@ -167,6 +170,7 @@ impl<'a> Mix<'a> {
             levels: level_weights(combination),
             batch_max: 2 + random.below(10),
             single_percent: random.pick(&[20, 75, 75, 100]),
+            wide_percent: if workload.has_accounts { 0 } else { random.pick(&[0, 0, 0, 30]) },
         };
 
         if workload.has_accounts {
@@ -216,7 +220,10 @@ impl<'a> Mix<'a> {
                 *changes = keys.take(random.pick(&[4, 6, 12])).map(chunk).collect();
             } else if random.below(100) < self.combination.find("run_percent").unwrap_or(0) {
                 let keys = keys.step_by(random.pick(&[1, 1, 3])).take(random.pick(&[5, 20, 60]));
-                *changes = repeat(changes[0], keys);
+                *changes = keys.map(|key| moved(changes[0], key)).collect();
+            } else if random.below(100) < self.wide_percent {
+                let change = |key| self.changes.draw(random).map(|change| moved(self.pools.fitted(change), key));
+                *changes = (0..self.pools.keys.min(WIDE_KEYS_MAX)).filter_map(change).collect();
             }
         }
         call
@@ -244,9 +251,9 @@ impl<'a> Mix<'a> {
     }
 }
 
-/// Returns `change` for each of `keys`, with a value that is not too large for that.
-fn repeat(change: Change, keys: impl Iterator<Item = KeyId>) -> Vec<Change> {
-    let at = |key| match change {
+/// Returns `change` for `key`, with a value that is small enough for a batch of many.
+fn moved(change: Change, key: KeyId) -> Change {
+    match change {
         Change::Put { bytes, .. } => Change::Put { key, bytes: bytes.min(RUN_BYTES_MAX) },
         Change::PutEmpty { .. } => Change::PutEmpty { key },
         Change::PutExpiring { bytes, ttl_us, .. } => {
@@ -255,8 +262,7 @@ fn repeat(change: Change, keys: impl Iterator<Item = KeyId>) -> Vec<Change> {
         Change::Merge { bytes, .. } => Change::Merge { key, bytes },
         Change::Delete { .. } => Change::Delete { key },
         Change::DeleteRange(_) => Change::DeleteRange(Span::half_open(key, key + 2)),
-    };
-    keys.map(at).collect()
+    }
 }
 
 /// Returns the calls of all clients, in order.
@@ -280,6 +286,7 @@ pub(super) fn stack_ingests(workload: &mut EngineWorkload) {
 /// Lets many small tables pile up in level 0, where tiered compaction also merges them.
 pub(super) fn pile_up_tables(workload: &mut EngineWorkload, is_tiered: bool) {
     workload.options.tiered = u8::from(is_tiered);
+    workload.options.memtable_bytes = 16 << 10;
     workload.options.l0_compaction_files = 4;
     workload.options.l0_stall_files = 24;
     workload.steps.retain(|step| matches!(step, Step::Client { op, .. } if !matches!(op.call, Call::Race { .. })));
@@ -300,6 +307,41 @@ pub(super) fn watch_ingests(workload: &mut EngineWorkload) {
             (_, _) => *call = Call::Scan { scan: Scan::of(Span::half_open(0, end), Walk::Forward), from: Some(0) },
         }
     }
+}
+
+/// Starts each open with a long call by one client, which another's writes to two keyspaces then overtake.
+pub(super) fn write_during_maintenance(workload: &mut EngineWorkload, seed: u64) {
+    const STEPS_PER_OPEN: StepId = 10;
+    let mut random = Salted::new(seed);
+    workload.settings.splits_keys = true;
+    workload.options.twin_memtable_bytes = 64 << 10;
+    workload.options.encryption = random.pick(&[0, 2, 2, 3]);
+
+    let end = workload.keys;
+    let mut steps = Vec::new();
+    for step in std::mem::take(&mut workload.steps) {
+        let Step::Client { id, mut op, .. } = step else { continue };
+        let client = match id % STEPS_PER_OPEN {
+            0 => {
+                steps.push(Step::Reopen(End::generate(&mut random)));
+                let calls = [Call::Compact, Call::Compact, Call::Flush, Call::Checkpoint, Call::Backup];
+                let others = [Call::CompactRange { start: 0, end }, Call::Maintain(grammar::draw(&mut random))];
+                op.call = [&calls[..], &others].concat().swap_remove(random.below(7) as usize);
+                0
+            }
+            1 => {
+                op.call = Call::Overtake { skipped_ios: random.below(16) as u8 };
+                1
+            }
+            last if last == STEPS_PER_OPEN - 1 && random.one_in(2) => {
+                op.call = Call::Flush;
+                1
+            }
+            _ => 1,
+        };
+        steps.push(Step::Client { id, client, op });
+    }
+    workload.steps = steps;
 }
 
 /// Keeps all data in the last log segment as consecutive synced commits, so that corruption hits there.

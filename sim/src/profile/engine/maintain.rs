@@ -46,6 +46,23 @@ impl Caller<'_> {
         );
     }
 
+    /// Runs the engine's integrity check and records every error.
+    pub(super) fn verify(&self) {
+        let problems = self.opened.engine.validate_integrity().map_or_else(|error| vec![error], |it| it.problems);
+        for problem in problems {
+            self.shared.record_error(|| format!("validate_integrity in step {}", self.id), &problem);
+        }
+        self.verify_indexes();
+    }
+
+    pub(super) fn verify_indexes(&self) {
+        match self.part_of(0).space.index_problems() {
+            Ok(problems) if problems.is_empty() => {}
+            Ok(problems) => self.shared.fail("wrong-read", format!("step {}: wrong index: {problems:?}", self.id)),
+            Err(error) => self.shared.record_error(|| format!("check_indexes in step {}", self.id), &error),
+        }
+    }
+
     pub(super) fn maintain(&self, maintenance: Maintenance) {
         let name = format!("{maintenance:?}");
         self.shared.durability_barrier(self.id, &name, Promise::None, || self.try_maintain(maintenance));

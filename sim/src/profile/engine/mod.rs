@@ -64,7 +64,6 @@ pub use crate::compat::engine::{case, meta, run};
 pub(crate) use typed::MAP_PLANTED_BUGS;
 
 use super::focus::{self, Focus, is_mixed, one_of, world};
-use super::grammar::Swarm;
 use super::table::{Combination, Table, rows};
 use super::{Run, drive, shared};
 use crate::check::watches::WatchHistory;
@@ -74,7 +73,6 @@ use arbitrary::Unstructured;
 use op::{Api, Call, Change};
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::rc::Rc;
 use workload::EngineWorkload;
 
 /// Coverage points of library features that no server uses.
@@ -102,7 +100,6 @@ struct Own {
     counted: counter::CounterHistory,
     watches: WatchHistory,
     scratch: scratch::ScratchHistory,
-    evolution: Rc<typed::Evolution>,
     /// Checkpoints and backups that have not been checked yet.
     copies: Vec<backups::Copy>,
     /// The repair being checked.
@@ -126,14 +123,17 @@ enum EngineFocus {
     ProcessCrashes,
     /// A flush after every few writes of most kinds, which spreads the versions of a key over many tables.
     ManyTables,
+    /// One client flushes, compacts and copies the database while another writes, with frequent restarts.
+    Maintenance,
 }
 
-const FOCUSES: [EngineFocus; 5] = [
+const FOCUSES: [EngineFocus; 6] = [
     EngineFocus::StackedIngests,
     EngineFocus::WatchedIngests,
     EngineFocus::ProcessCrashes,
     EngineFocus::ManyTables,
     EngineFocus::ManyTables,
+    EngineFocus::Maintenance,
 ];
 
 pub(crate) const TABLE: Table = Table {
@@ -153,23 +153,26 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
     let fails_reads = faults.read_error != Rate(0) || matches!(focus, Focus::FailingReads);
     let is_odd = roll(seed, "variant of the focus", 0) % 2 == 1;
 
-    let mut workload = generate::workload(&combination, false, |calls, changes| {
+    let mut workload = generate::workload(&combination, false, |mix| {
         if matches!(focus, Focus::Own(EngineFocus::ManyTables)) {
             let keeps = |name| u64::from(!roll(seed, name, 0).is_multiple_of(3));
-            changes.reweigh(|change, weight| match change {
+            mix.wide_percent = 100 * keeps("wide batches");
+            mix.changes.reweigh(|change, weight| match change {
                 Change::Merge { .. } => weight.max(30 * keeps("merges")),
                 Change::PutExpiring { .. } => weight.max(6 * keeps("expiry")),
                 Change::DeleteRange(_) => weight.max(6 * keeps("range deletes")),
                 _ => weight,
             });
         }
-        calls.reweigh(|call, weight| match (call, focus) {
+        mix.calls.reweigh(|call, weight| match (call, focus) {
             (Call::Ingest { .. }, Focus::Own(EngineFocus::StackedIngests)) => 40,
             (Call::Flush, Focus::Own(EngineFocus::ManyTables)) => 30,
             (Call::Write { .. }, Focus::Own(EngineFocus::ManyTables)) => 100,
-            (Call::Sleep { .. } | Call::Audit { .. }, Focus::Own(EngineFocus::ManyTables)) => 10,
+            (Call::Sleep { .. }, Focus::Own(EngineFocus::ManyTables)) => 30,
+            (Call::Audit { .. }, Focus::Own(EngineFocus::ManyTables)) => 20,
             (_, Focus::Own(EngineFocus::ManyTables)) => weight / 3,
-            (Call::StallJobs { .. }, Focus::Own(EngineFocus::ProcessCrashes)) => weight.max(6),
+            (Call::StallJobs { .. }, Focus::Own(EngineFocus::ProcessCrashes)) => weight.max(12),
+            (Call::Write { .. }, Focus::Own(EngineFocus::Maintenance)) => 200,
             // The next open removes the files that failed work has left behind.
             (Call::Verify, _) if fails_writes && is_odd => weight.max(8),
             (Call::Scan { .. } | Call::GetMany { .. } | Call::Flush, _) if fails_reads => weight.max(12),
@@ -183,15 +186,17 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
         Focus::Own(EngineFocus::StackedIngests) => generate::stack_ingests(&mut workload),
         Focus::Own(EngineFocus::WatchedIngests) => generate::watch_ingests(&mut workload),
         Focus::Own(EngineFocus::ManyTables) => {
-            world.faults = FaultConfig { buggify: true, low_limits: world.faults.low_limits, ..FaultConfig::default() };
+            world.faults = FaultConfig { buggify: true, low_limits: true, ..FaultConfig::default() };
             generate::pile_up_tables(&mut workload, is_odd);
         }
         Focus::Own(EngineFocus::ProcessCrashes) => {
             world.faults.crash = one_of(seed, [20, 60]);
             world.faults.crashes_max = 16;
             world.faults.crash_power_percent = 0;
+            world.faults.low_limits |= is_odd;
             generate::use_unsynced_writes(&mut workload, is_odd);
         }
+        Focus::Own(EngineFocus::Maintenance) => generate::write_during_maintenance(&mut workload, seed),
         _ => {}
     }
 
@@ -206,8 +211,8 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
 
 /// Generates a workload that consists mostly of transactions between accounts.
 pub(super) fn generate_transfers(combination: &Combination) -> EngineWorkload {
-    let adjust = |calls: &mut Swarm<Call>, _: &mut Swarm<Change>| {
-        calls.reweigh(|call, weight| match call {
+    let adjust = |mix: &mut generate::Mix<'_>| {
+        mix.calls.reweigh(|call, weight| match call {
             Call::Transaction { .. } => 200,
             Call::Write { .. } => weight / 2,
             Call::Count(_) | Call::Audit { .. } => weight * 6,

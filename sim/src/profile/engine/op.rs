@@ -138,6 +138,12 @@ pub(crate) enum Call {
     StallJobs {
         ios: u8,
     },
+    /// Waits until another thread is between two disk operations, and holds it there while this client goes on.
+    Overtake {
+        skipped_ios: u8,
+    },
+    /// Leaves no disk space for flushes and compactions until the clients have finished. No call may wait for it.
+    FailJobs,
     /// Stops a background job between two disk operations, commits `change`, and then cuts the power.
     Race {
         change: Change,
@@ -159,11 +165,12 @@ impl Grammar for Call {
             Call::Look
             | Call::Sleep { .. }
             | Call::StallJobs { .. }
+            | Call::Overtake { .. }
             | Call::Maintain(_)
             | Call::CompactRange { .. } => 6,
             Call::Compact | Call::Persist(_) | Call::Watch { .. } | Call::ToggleKeyspace { .. } => 4,
             Call::Release(_) | Call::Audit { .. } | Call::ReadAll { .. } | Call::Race { .. } => 3,
-            Call::Verify | Call::Checkpoint | Call::Backup => 2,
+            Call::Verify | Call::Checkpoint | Call::Backup | Call::FailJobs => 2,
             Call::Misuse(..) => 1,
         }
     }

@@ -32,6 +32,8 @@ pub(super) struct Opened {
     pub(super) spaces: Spaces,
     /// The events that the engine's listener received, if it has one.
     pub(super) event_log: Option<Told>,
+    /// The release of the application, which each recovery increments.
+    pub(super) release: u32,
     /// The separate database of `counter.rs`.
     pub(super) counter: Option<Engine<SimEnv>>,
 }
@@ -84,7 +86,7 @@ impl Spaces {
 
     pub(super) fn fill(&self, batch: &mut WriteBatch, edits: &[Edit]) -> Result<()> {
         for (space, edit) in edits.iter().flat_map(|edit| self.distribute(*edit)) {
-            space.add_to(batch, edit)?;
+            space.unindexed().expect("a batch cannot maintain indexes").add_to(batch, edit)?;
         }
         Ok(())
     }
@@ -111,22 +113,27 @@ impl Opened {
             (block_on(db.run(|engine| Ok(engine.clone())))?, Some(db))
         };
 
-        if let Layout::Typed(map) = workload.layout()
+        if let Layout::Typed(codec) = workload.layout()
             && had_data
         {
-            typed::check_catalog(env, shared, &engine, map.codec)?;
+            typed::check_catalog(env, shared, &engine, codec)?;
         }
-        Ok(Opened { event_log, ..Opened::with_spaces(shared, engine, db)? })
+        Ok(Opened { event_log, ..Opened::with_spaces(shared, engine, db, opening as u32)? })
     }
 
     /// Opens the checkpoint or restored backup in `dir`.
-    pub(super) fn open_copy(env: &SimEnv, shared: &Shared, dir: &Path) -> Result<Opened> {
+    pub(super) fn open_copy(env: &SimEnv, shared: &Shared, dir: &Path, release: u32) -> Result<Opened> {
         let options = Options { create_if_missing: false, ..shared.plan().workload.engine_options(env.incarnation()) };
         format_markers::check_dir(0, dir, options.encryption.as_ref());
-        Opened::with_spaces(shared, Engine::open_in(env.clone(), dir, options)?, None)
+        Opened::with_spaces(shared, Engine::open_in(env.clone(), dir, options)?, None, release)
     }
 
-    fn with_spaces(shared: &Shared, engine: Engine<SimEnv>, db: Option<AsyncDb<SimEnv>>) -> Result<Opened> {
+    fn with_spaces(
+        shared: &Shared,
+        engine: Engine<SimEnv>,
+        db: Option<AsyncDb<SimEnv>>,
+        release: u32,
+    ) -> Result<Opened> {
         let workload = &shared.plan().workload;
         let keys = &shared.plan().fixed;
         let raw = |keyspace, async_keyspace| -> Arc<dyn Space> {
@@ -145,10 +152,11 @@ impl Opened {
             Layout::Single => vec![(default(), 0..count)],
             Layout::Mirrored => vec![(default(), 0..count), (second()?, 0..count)],
             Layout::Split => vec![(default(), 0..count / 2), (second()?, count / 2..count)],
-            Layout::Typed(map) => vec![(typed::open(map.codec, &engine, db.as_ref(), Arc::clone(keys))?, 0..count)],
+            Layout::Typed(codec) => vec![(typed::open(codec, &engine, db.as_ref(), Arc::clone(keys))?, 0..count)],
+            Layout::Indexed => vec![(typed::open_indexed(&engine, db.as_ref(), Arc::clone(keys), release)?, 0..count)],
         };
         let spaces = Spaces(parts.into_iter().map(|(space, keys)| Part { space, keys }).collect());
-        Ok(Opened { engine, db, spaces, event_log: None, counter: None })
+        Ok(Opened { engine, db, spaces, event_log: None, release, counter: None })
     }
 
     /// Reads every entry. Reports a violation and returns `None` if one is invalid.

@@ -79,7 +79,6 @@ impl Poller {
         first.unwrap_or_else(|| block_on(call()))
     }
 
-    /// Reads a stream in pages and single entries. The first page is read at once, because it fixes the stream's view.
     pub(super) fn entries<'a, T: 'a>(
         &'a self,
         mut stream: aidb::async_db::Scan<T, SimEnv>,
@@ -92,7 +91,19 @@ impl Poller {
         if scan.skips_cache {
             stream = stream.without_caching();
         }
+        let read = async move |len| match len {
+            1 => stream.next().await.into_iter().collect(),
+            _ => stream.next_page(len).await,
+        };
+        self.pages(read, pair)
+    }
 
+    /// Reads a stream in pages and single entries. The first page is read at once, because it fixes the stream's view.
+    pub(super) fn pages<'a, T: 'a>(
+        &'a self,
+        mut read: impl AsyncFnMut(usize) -> Result<Vec<T>> + 'a,
+        mut pair: impl FnMut(T) -> Pair + 'a,
+    ) -> Result<Entries<'a>> {
         // The database is so small that, with the default chunk size, nearly every scan would have only one await
         // point.
         let chunk_bytes = self.pick(&[1, 1, 300, 1 << 20]);
@@ -103,11 +114,7 @@ impl Poller {
         let mut next_page = move || -> Result<Vec<T>> {
             // A short page must be the last one.
             let page_len = self.pick(&[1, 3, 20]);
-            let page = self.finish(async || match page_len {
-                _ if has_ended => Ok(Vec::new()),
-                1 => stream.next().await.into_iter().collect(),
-                _ => stream.next_page(page_len).await,
-            });
+            let page = if has_ended { Ok(Vec::new()) } else { self.finish(async || read(page_len).await) };
             has_ended = !page.as_ref().is_ok_and(|page| page.len() == page_len);
             page
         };

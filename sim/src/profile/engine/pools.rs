@@ -23,6 +23,8 @@ pub(super) struct Pools {
     value_bytes_max: u32,
     has_huge_values: bool,
     ttl_log2_max: u32,
+    /// If set, TTLs and sleeps are all close to this duration, so that values expire between one step and the next.
+    tick_us: Option<u32>,
 }
 
 impl Pools {
@@ -31,15 +33,16 @@ impl Pools {
         Pools {
             keys: workload.keys,
             names: workload.keys(),
-            hot_keys: if workload.has_accounts {
-                workload.keys
-            } else {
-                1 + random.below(workload.keys.into()) as KeyId
+            hot_keys: match random.below(4) {
+                _ if workload.has_accounts => workload.keys,
+                0 => 1 + random.below(2) as KeyId,
+                _ => 1 + random.below(workload.keys.into()) as KeyId,
             },
             has_accounts: workload.has_accounts,
             value_bytes_max: combination.select("value_size", &[20, 120, 600, half_memtable]),
             has_huge_values: combination.enables("huge_values") && !workload.settings.is_dense,
             ttl_log2_max: 8 + random.below(16) as u32,
+            tick_us: random.one_in(2).then(|| random.pick(&[20_000, 500_000])),
         }
     }
 
@@ -73,8 +76,9 @@ impl Pools {
             Call::Scan { scan, .. } => self.scan(scan),
             Call::Watch { span, .. } => self.span(span, 2),
             Call::CompactRange { start, end } => self.range(start, end),
-            Call::Sleep { us } => *us = 1 << (*us % 23),
+            Call::Sleep { us } => *us = self.tick_us.map_or(1 << (*us % 23), |tick_us| tick_us << (*us % 3)),
             Call::StallJobs { ios } => *ios = 1 << (*ios % 6),
+            Call::Overtake { skipped_ios } => *skipped_ios %= 16,
             Call::Race { change, skipped_ios, later_skipped_ios, .. } => {
                 self.change(change);
                 for ios in later_skipped_ios.iter_mut().chain([skipped_ios]) {
@@ -83,8 +87,13 @@ impl Pools {
             }
             Call::Count(_) | Call::Audit { .. } | Call::Look | Call::Hold(..) | Call::Release(_) => {}
             Call::ToggleKeyspace { .. } | Call::Flush | Call::Compact | Call::Persist(_) | Call::Maintain(_) => {}
-            Call::Verify | Call::Checkpoint | Call::Backup => {}
+            Call::Verify | Call::Checkpoint | Call::Backup | Call::FailJobs => {}
         }
+    }
+
+    pub(super) fn fitted(&self, mut change: Change) -> Change {
+        self.change(&mut change);
+        change
     }
 
     fn change(&self, change: &mut Change) {
@@ -96,7 +105,7 @@ impl Pools {
             Change::PutExpiring { key, bytes, ttl_us } => {
                 self.written_key(key);
                 self.bytes(bytes);
-                *ttl_us = 1 << (*ttl_us % self.ttl_log2_max);
+                *ttl_us = self.tick_us.map_or(1 << (*ttl_us % self.ttl_log2_max), |tick_us| tick_us << (*ttl_us % 3));
             }
             Change::Merge { key, bytes } => {
                 self.written_key(key);

@@ -59,6 +59,7 @@ impl shared::Subject for Subject {
         let Some(opened) = recover(env, shared, false) else { return true };
         let watchers = Rc::default();
         shared.run_clients(env, |number| Client::new(env, shared, &opened, number, &watchers), Client::step);
+        env.deny_space_to_jobs(false);
         watcher::check_delivery(env, shared);
 
         let is_done = if shared.failed() {
@@ -85,15 +86,15 @@ impl shared::Subject for Subject {
         let caller = Caller::new(env, shared, &opened, INTERNAL_STEP, Api::Blocking);
         caller.flush();
         caller.write(&[Change::Delete { key: 0 }], Level::Sync, WriteWay::Batch, None);
-        shared.verify(&opened.engine, "in the final open");
+        caller.verify();
         shared.verify_reads();
         shared.with(|state| {
             state.finished = true;
             answers::note(state, || "the end".into());
         });
 
-        if let Layout::Typed(map) = caller.workload().layout()
-            && let Err(error) = typed::check_repair(env, shared, &opened, map.codec)
+        if let Layout::Typed(codec) = caller.workload().layout()
+            && let Err(error) = typed::check_repair(env, shared, &opened, codec)
         {
             shared.record_side_error(|| "the repair of a typed map".into(), &error);
         }
@@ -127,7 +128,7 @@ impl shared::Subject for Subject {
 /// Opens the database, checks it against the oracle, and makes it the baseline for a new history. If that fails after
 /// the open, `closes_on_failure` decides whether the database is closed or dropped.
 fn recover(env: &SimEnv, shared: &Shared, closes_on_failure: bool) -> Option<Rc<Opened>> {
-    typed::evolve(env, shared);
+    env.deny_space_to_jobs(false);
     let opening = shared.with(|state| state.counts.recoveries);
     let mut opened = shared.open(env, || Opened::open(env, shared))?;
     // Separated chunks must also survive an open without the setting, as by the `aidb` CLI.
@@ -147,11 +148,12 @@ fn recover(env: &SimEnv, shared: &Shared, closes_on_failure: bool) -> Option<Rc<
     opened.counter = counter::open(env, shared);
 
     let opened = Rc::new(opened);
-    if shared.plan().workload.settings.is_dense {
-        let caller = Caller::new(env, shared, &opened, opening as StepId, Api::Blocking);
-        if let Err(error) = caller.read_all(None, (opening % u64::from(shared.keys().count())) as u16) {
-            shared.record_error(|| "reading everything after a recovery".into(), &error);
-        }
+    let caller = Caller::new(env, shared, &opened, opening as StepId, Api::Blocking);
+    caller.verify_indexes();
+    if caller.workload().settings.is_dense
+        && let Err(error) = caller.read_all(None, (opening % u64::from(shared.keys().count())) as u16)
+    {
+        shared.record_error(|| "reading everything after a recovery".into(), &error);
     }
     Some(opened)
 }

@@ -3,7 +3,7 @@
 use super::edits::Edit;
 use super::op::{Bounds, Lock, Scan, Span, Walk};
 use super::poller::Poller;
-use super::space::{Bytes, Entries, Event, Events, Pair, Reader, Source, Space, WriteFuture};
+use super::space::{Bytes, Entries, Event, Events, Pair, Reader, Source, Space, Unindexed, WriteFuture};
 use super::span::ByteBounds;
 use super::watcher::AnyWatcher;
 use crate::SimEnv;
@@ -114,11 +114,6 @@ impl Space for RawSpace {
         self.keyspace.as_ref()
     }
 
-    fn add_to(&self, batch: &mut WriteBatch, edit: Edit) -> Result<()> {
-        add!(batch, &self.keyspace, self.keys, edit, <_, &[u8]>);
-        Ok(())
-    }
-
     fn apply(&self, edit: Edit) -> Result<()> {
         on_keyspace!(&self.keyspace, &self.engine, handle => apply!(handle, self.keys, edit, <&[u8]>))
     }
@@ -129,11 +124,6 @@ impl Space for RawSpace {
 
     fn apply_in(&self, txn: &mut Transaction<SimEnv>, edit: Edit) -> Result<()> {
         add!(txn, &self.keyspace, self.keys, edit, <&[u8]>)
-    }
-
-    fn ingest(&self, keys: &[KeyId], stamp: Stamp) -> Result<CommitInfo> {
-        let entries = keys.iter().map(|key| (self.keys.bytes(*key), encode(*key, stamp)));
-        on_keyspace!(&self.keyspace, &self.engine, handle => handle.ingest(entries))
     }
 
     fn get_locked(&self, txn: &mut Transaction<SimEnv>, key: KeyId, lock: Lock) -> Result<Option<Bytes>> {
@@ -166,6 +156,22 @@ impl Space for RawSpace {
                 Box::new(AsyncReader { view, poller, keys })
             }
         })
+    }
+
+    fn unindexed(&self) -> Option<&dyn Unindexed> {
+        Some(self)
+    }
+}
+
+impl Unindexed for RawSpace {
+    fn add_to(&self, batch: &mut WriteBatch, edit: Edit) -> Result<()> {
+        add!(batch, &self.keyspace, self.keys, edit, <_, &[u8]>);
+        Ok(())
+    }
+
+    fn ingest(&self, keys: &[KeyId], stamp: Stamp) -> Result<CommitInfo> {
+        let entries = keys.iter().map(|key| (self.keys.bytes(*key), encode(*key, stamp)));
+        on_keyspace!(&self.keyspace, &self.engine, handle => handle.ingest(entries))
     }
 
     fn watch(&self, span: Span, buffer_bytes: usize) -> Result<(Snapshot<SimEnv>, Box<dyn Events>)> {

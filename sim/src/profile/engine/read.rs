@@ -231,7 +231,7 @@ impl Caller<'_> {
     }
 
     fn reader<'a>(&'a self, held: Option<&'a Held>, part: &'a Part) -> Result<Box<dyn Reader + 'a>> {
-        part.space.reader(match held.map(|held| &held.handle) {
+        let source = match held.map(|held| &held.handle) {
             None if self.async_db().is_some() => Source::Async(&self.poller, None),
             None => Source::Latest,
             Some(Handle::Snapshot(snapshot)) => Source::Snapshot(snapshot),
@@ -239,7 +239,8 @@ impl Caller<'_> {
             Some(Handle::Transaction(txn)) => Source::Transaction(txn),
             Some(Handle::ReadOnly(instance) | Handle::ReadOnlySnapshot(instance)) => Source::ReadOnly(instance),
             Some(Handle::Cursor(..)) => unreachable!("a cursor is moved directly"),
-        })
+        };
+        if self.id.is_multiple_of(3) { part.space.reader(source) } else { part.space.index_reader(source) }
     }
 
     /// Returns the view in the history that a read belongs to.

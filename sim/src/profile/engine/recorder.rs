@@ -268,13 +268,6 @@ impl Shared {
         }
     }
 
-    /// Runs the engine's integrity check and records every error.
-    pub(super) fn verify(&self, engine: &Engine<SimEnv>, who: &str) {
-        for problem in engine.validate_integrity().map_or_else(|error| vec![error], |report| report.problems) {
-            self.record_error(|| format!("validate_integrity {who}"), &problem);
-        }
-    }
-
     /// Reads every entry with `read`, whose argument says whether to go backwards, and retries after an error.
     pub(super) fn read_all(
         &self,

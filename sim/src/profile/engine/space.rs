@@ -1,6 +1,6 @@
 //! [`Space`]: a keyspace or typed map, addressed by key IDs, so that clients are the same for both.
 //!
-//! `raw.rs` and `typed/space.rs` implement it. They only translate calls, and leave all checks to the client.
+//! `raw.rs` and `typed/` implement it. They only translate calls, and leave all checks to the client.
 
 use super::edits::Edit;
 use super::op::{Lock, Scan, Span, Walk};
@@ -22,15 +22,35 @@ pub(super) trait Space: Send + Sync {
     /// Returns the keyspace, or `None` for the default one.
     fn keyspace(&self) -> Option<&Keyspace<SimEnv>>;
 
-    fn add_to(&self, batch: &mut WriteBatch, edit: Edit) -> Result<()>;
     fn apply(&self, edit: Edit) -> Result<()>;
     fn apply_async(&self, edit: Edit) -> WriteFuture<'_>;
     fn apply_in(&self, txn: &mut Transaction<SimEnv>, edit: Edit) -> Result<()>;
-    fn ingest(&self, keys: &[KeyId], stamp: Stamp) -> Result<CommitInfo>;
 
     fn get_locked(&self, txn: &mut Transaction<SimEnv>, key: KeyId, lock: Lock) -> Result<Option<Bytes>>;
     fn reader<'a>(&'a self, source: Source<'a>) -> Result<Box<dyn Reader + 'a>>;
 
+    /// Like `reader`, but reads through the indexes if there are any.
+    fn index_reader<'a>(&'a self, source: Source<'a>) -> Result<Box<dyn Reader + 'a>> {
+        self.reader(source)
+    }
+
+    /// Rewrites a row without changing its value or expiry, if the space has indexes.
+    fn touch(&self, _txn: &mut Transaction<SimEnv>, _key: KeyId) -> Result<()> {
+        Ok(())
+    }
+
+    /// Describes the differences between the indexes and the rows.
+    fn index_problems(&self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    fn unindexed(&self) -> Option<&dyn Unindexed>;
+}
+
+/// The calls that a map with indexes lacks.
+pub(super) trait Unindexed {
+    fn add_to(&self, batch: &mut WriteBatch, edit: Edit) -> Result<()>;
+    fn ingest(&self, keys: &[KeyId], stamp: Stamp) -> Result<CommitInfo>;
     fn watch(&self, span: Span, buffer_bytes: usize) -> Result<(Snapshot<SimEnv>, Box<dyn Events>)>;
     fn watch_async(&self, span: Span, buffer_bytes: usize) -> Result<(AsyncSnapshot<SimEnv>, Box<dyn Events>)>;
 }

@@ -79,11 +79,12 @@ impl Caller<'_> {
         let span = span.within(part.keys.clone());
         let buffer_bytes = if has_small_buffer { SMALL_BUFFER_BYTES } else { usize::MAX };
 
+        let space = part.space.unindexed().expect("an indexed map has no watches");
         let called = self.shared.tick();
         let (handle, events) = if self.async_db().is_some() {
-            part.space.watch_async(span, buffer_bytes).map(|(it, events)| (Handle::AsyncSnapshot(it), events))
+            space.watch_async(span, buffer_bytes).map(|(it, events)| (Handle::AsyncSnapshot(it), events))
         } else {
-            part.space.watch(span, buffer_bytes).map(|(it, events)| (Handle::Snapshot(it), events))
+            space.watch(span, buffer_bytes).map(|(it, events)| (Handle::Snapshot(it), events))
         }?;
         // The view checks that the snapshot is at the watcher's starting point.
         let (snapshot_seq, _) = events.position();

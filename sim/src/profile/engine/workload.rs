@@ -52,7 +52,7 @@ pub(crate) struct Settings {
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MapOptions {
     pub(crate) codec: MapCodec,
-    /// Whether the run also migrates and indexes a map in a second database.
+    /// Whether the map has indexes and is upgraded at each open, in which case its codec is fixed.
     pub(crate) evolves: bool,
 }
 
@@ -84,7 +84,9 @@ pub(super) enum Layout {
     Mirrored,
     /// The lower half in the default keyspace, and the rest in another.
     Split,
-    Typed(MapOptions),
+    Typed(MapCodec),
+    /// In a typed map with indexes.
+    Indexed,
 }
 
 /// Returns whether `key` is an account, whose balance counts towards the constant total. Other keys are called plain.
@@ -108,7 +110,8 @@ impl EngineWorkload {
 
     pub(super) fn layout(&self) -> Layout {
         match self.settings.map {
-            Some(map) => Layout::Typed(map),
+            Some(map) if map.evolves => Layout::Indexed,
+            Some(map) => Layout::Typed(map.codec),
             None if self.options.twin_memtable_bytes == 0 => Layout::Single,
             None if self.settings.splits_keys || self.has_accounts => Layout::Split,
             None => Layout::Mirrored,
@@ -117,6 +120,10 @@ impl EngineWorkload {
 
     pub(super) fn is_typed(&self) -> bool {
         self.settings.map.is_some()
+    }
+
+    pub(super) fn is_indexed(&self) -> bool {
+        self.layout() == Layout::Indexed
     }
 
     /// A database without a WAL has only the default keyspace.

@@ -10,9 +10,10 @@
 
 use super::client::Caller;
 use super::edits::{Edit, Edits};
-use super::op::{Change, Level, Misuse, WriteWay};
+use super::op::{Act, Change, Close, Level, Manner, Misuse, WriteWay};
 use super::raw::on_keyspace;
 use super::space::{Bytes, Source};
+use super::typed;
 use super::workload::Layout;
 use crate::check::history::{Ending, Promise};
 use crate::check::value::{KeyId, Stamp, VALUE_BYTES_MIN, encode};
@@ -26,6 +27,7 @@ use aidb::{ErrorKind, Keyspace, Result, Transaction, TransactionOptions, Value, 
 
 /// Limit on commits with unknown outcomes, because the durability checker tries every ordering of them.
 const UNKNOWN_COMMITS_MAX: usize = 3;
+const INDEXED_RETRIES: u8 = 2;
 /// The documented limit on the queued bytes of cancelled writes.
 const CANCELLED_BYTES_MAX: u64 = 16 << 20;
 
@@ -61,6 +63,13 @@ impl Caller<'_> {
 
         let level = self.workload().level(level);
         let way = self.possible_way(&edits, level, way);
+        // Only a transaction can change several indexed rows, and check why one is a duplicate.
+        if self.workload().is_indexed() && (way != WriteWay::Single || typed::seat(self.id).is_some()) {
+            let acts = Vec::from_iter(changes.iter().copied().map(Act::Change));
+            self.transaction(Manner::Optimistic, &acts, Close::Commit(level), INDEXED_RETRIES);
+            return false;
+        }
+
         let scratch = if is_batch(way) { scratch } else { None };
         let pending = self.begin(&edits, level, way, u64::from(scratch.is_some()));
         let write = self.commit(&edits, level, way, scratch);
@@ -310,10 +319,11 @@ impl Caller<'_> {
         let keys = keys.iter().copied().filter(|key| part.keys.contains(key));
         let changes = Vec::from_iter(keys.map(|key| Change::Put { key, bytes }));
         // An ingest is not atomic across keyspaces. Without a WAL, it is durable ahead of earlier commits.
-        if workload.layout() == Layout::Mirrored || !workload.has_wal() {
+        let (Some(space), true) = (part.space.unindexed(), workload.layout() != Layout::Mirrored && workload.has_wal())
+        else {
             self.write(&changes, Level::Sync, WriteWay::Batch, None);
             return;
-        }
+        };
 
         let edits = Edits::of(workload, self.keys(), self.id, &changes);
         let keys = Vec::from_iter(edits.0.iter().map(|edit| edit.keys().start));
@@ -322,7 +332,7 @@ impl Caller<'_> {
         // Each ingested table consumes a sequence number. The table count is unknown, so record only the last one.
         let events = Events { effects: vec![(first..last + 1, Effect::Ingest)], is_exact: true };
         let index = self.shared.edits_called(self.id, &edits, events, 1, Promise::Power, self.shared.tick());
-        self.shared.committed(|| format!("ingest in step {}", self.id), index, part.space.ingest(&keys, stamp));
+        self.shared.committed(|| format!("ingest in step {}", self.id), index, space.ingest(&keys, stamp));
     }
 
     /// Makes a call that writes `key` but is invalid as a whole. The model rejects any read that shows the value.
@@ -342,7 +352,10 @@ impl Caller<'_> {
                 txn.put(self.keys().bytes(key), encode(key, stamp))?;
                 txn.put("large", [0; 1000])
             }
-            Misuse::UnsortedIngest => space.ingest(&[key, key], stamp).map(drop),
+            Misuse::UnsortedIngest => match space.unindexed() {
+                Some(space) => space.ingest(&[key, key], stamp).map(drop),
+                None => return Ok(()),
+            },
         };
         self.shared.expect(&format!("{misuse:?} is accepted"), result.is_ok(), false);
         Ok(())

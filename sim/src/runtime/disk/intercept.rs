@@ -13,14 +13,22 @@ pub(crate) struct Interceptor {
     hold_ns: u64,
 }
 
-/// A delay for each of the next few disk writes of the engine's own threads.
+/// What holds up the engine's own threads: a delay for each of their next few disk writes, or a lack of space.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Slowdown {
     writes: u32,
     delay_ns: u64,
+    lacks_space: bool,
 }
 
 impl World {
+    /// Returns whether the current fiber is a flush or compaction for which the disk is full.
+    pub(super) fn is_job_without_space(&self) -> bool {
+        let Caller::Fiber(_, me) = caller() else { return false };
+        let is_job = |name: &str| name.starts_with("aidb-flush") || name.starts_with("aidb-compact");
+        self.slowdown.get().lacks_space && is_job(&self.core.borrow().threads[me as usize].name)
+    }
+
     /// Wakes the interceptor, if there is one, and holds fiber `me` back while it acts.
     pub(super) fn yield_to_interceptor(&self, node: u8, me: u32) {
         let slowdown = self.slowdown.get();
@@ -46,7 +54,13 @@ impl World {
 impl SimEnv {
     pub(crate) fn slow_engine_threads(&self, writes: u32, delay: Duration) {
         if let Caller::Fiber(world, _) = caller() {
-            world.slowdown.set(Slowdown { writes, delay_ns: delay.as_nanos() as u64 });
+            world.slowdown.update(|slowdown| Slowdown { writes, delay_ns: delay.as_nanos() as u64, ..slowdown });
+        }
+    }
+
+    pub(crate) fn deny_space_to_jobs(&self, lacks_space: bool) {
+        if let Caller::Fiber(world, _) = caller() {
+            world.slowdown.update(|slowdown| Slowdown { lacks_space, ..slowdown });
         }
     }
 

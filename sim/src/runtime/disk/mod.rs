@@ -161,7 +161,8 @@ impl Mutation {
             // With this salt, every operation that can run out of space does.
             return Some(0);
         }
-        let salt = world.core.borrow_mut().faults.no_space(io)?;
+        let is_denied = world.is_job_without_space();
+        let salt = world.core.borrow_mut().faults.no_space(io, is_denied)?;
         // A full-disk fault affects every node, not only the one it first fired on.
         add_exemption(Cause::DiskError, Nodes::One(self.process.node), Lasts::UntilRestart);
         Some(salt)

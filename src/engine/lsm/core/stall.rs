@@ -11,6 +11,7 @@ use super::state::{Core, State};
 use crate::base::{Error, Result};
 use crate::env::{Env, EnvCondvar, Mono, MutexGuard};
 use crate::lsm::parts::events::Event;
+use crate::lsm::parts::knobs;
 use crate::lsm::parts::l0_pacer::L0Pacer;
 use crate::lsm::parts::timings::Timed;
 use crate::lsm::versions::tree::TreeState;
@@ -119,8 +120,10 @@ impl<E: Env> Core<E> {
 
         let Some(budget) = self.budget() else { return false };
         let full_bytes = state.index.sizes.full_memtable_bytes;
+        let bytes_max = knobs::FULL_MEMTABLE_BYTES.lower(&self.env, budget.full_memtable_bytes());
         // Always allow one immutable memtable, or there would be no flush to wait for.
-        full_bytes > 0 && full_bytes + tree.memtable.entries.bytes() as u64 > budget.full_memtable_bytes()
+        let is_full = full_bytes > 0 && full_bytes + tree.memtable.entries.bytes() as u64 > bytes_max;
+        knobs::FULL_MEMTABLE_BYTES.record(&self.env, is_full)
     }
 
     /// Returns true if the tree's L0 has room for another sorted run.

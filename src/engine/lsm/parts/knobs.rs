@@ -14,6 +14,8 @@ crate::declare_knobs! {
     LOG_WAKE_BYTES: u64 = "lsm.log_wake_bytes", 1 << 20, min 1;
     /// Approximate memory limit for the recent commits that transactions are validated against.
     RECENT_BYTES_MAX: u64 = "lsm.recent", 256 << 10, min 1;
+    /// Memory for immutable memtables. The production value comes from the memory budget.
+    FULL_MEMTABLE_BYTES: u64 = "lsm.full_memtable_bytes", u64::MAX, min 1;
     /// Bytes written between memory and disk checks. A small budget shortens the interval.
     CHECK_BYTES: u64 = "lsm.check_bytes", 1 << 20, min 1;
     /// Minimum batch size for a follower to do its own inserts. The leader can insert a smaller batch in less time than

@@ -6,7 +6,9 @@
 //! - A map that holds data cannot be opened with other types, whether after a crash or a repair.
 //! - A type that would misread a rare variant of a `Postcard` value never returns it.
 
-mod evolution;
+mod index_reader;
+mod indexed;
+mod reader;
 mod schema;
 mod space;
 
@@ -21,13 +23,13 @@ use crate::host::{block_on, world};
 use aidb::env::{Disk, Env};
 use aidb::lsm::repair_in;
 use aidb::{AsyncDb, DB, Engine, ErrorKind, Json, MapDef, Plain, Postcard, RepairOptions, Result};
+use indexed::IndexedSpace;
 use schema::UnsignedRecord;
 use space::TypedSpace;
 use std::path::Path;
-use std::rc::Rc;
 use std::sync::Arc;
 
-pub(super) use evolution::Evolution;
+pub(super) use indexed::seat;
 
 pub(super) const MAP_NAME: &str = "typed";
 
@@ -56,24 +58,18 @@ pub(super) fn open(
     }
 }
 
-/// Starts the next releases of the evolving application, under the run's faults.
-pub(super) fn evolve(env: &SimEnv, shared: &Shared) {
-    let workload = &shared.plan().workload;
-    if !workload.settings.map.is_some_and(|map| map.evolves) {
-        return;
-    }
-    let batch_bytes = 1 << (env.rand_u64() % 8);
+/// Opens the indexed map as `release` of the application, which upgrades it in batches of any size.
+pub(super) fn open_indexed(
+    engine: &Engine<SimEnv>,
+    db: Option<&AsyncDb<SimEnv>>,
+    keys: Arc<Keys>,
+    release: u32,
+) -> Result<Arc<dyn Space>> {
+    let env = engine.env();
+    let batch_bytes = 1 << (env.rand_u64() % 16);
     world().machines.borrow_mut().get(env.process().node).limits.insert("map.batch_bytes", batch_bytes);
-
-    let evolution = shared.with(|state| Rc::clone(&state.own.evolution));
-    for _ in 0..2 {
-        // Corruption can take away acknowledged commits, which this model does not allow for.
-        if !has_injected_corruption()
-            && let Err(error) = evolution.start(env, "/evolving", &workload.options.options(env.incarnation()))
-        {
-            return shared.record_side_error(|| "a release of the evolving application".into(), &error);
-        }
-    }
+    let moves = crate::roll(world().seed(), "the map moves", 0).is_multiple_of(2);
+    IndexedSpace::open(engine, db, keys, release, moves)
 }
 
 /// Checks that a map which holds data rejects other types.
@@ -126,7 +122,7 @@ pub(super) fn check_repair(env: &SimEnv, shared: &Shared, opened: &Opened, codec
     shared.expect("a repair is needed", report.needed, true);
     shared.expect("the repair loses entries", report.loses_entries(), false);
 
-    let copy = Opened::open_copy(env, shared, COPY.as_ref())?;
+    let copy = Opened::open_copy(env, shared, COPY.as_ref(), opened.release)?;
     check_catalog(env, shared, &copy.engine, codec)?;
     if !workload.values_can_vanish() {
         shared.expect("the repaired map", copy.read_content(shared, false)?, opened.read_content(shared, true)?);

@@ -22,7 +22,7 @@ pub(super) trait Schema: 'static {
     type Value: PartialEq + Send + Sync + 'static;
     type Codec: Codec<Self::Value>;
 
-    fn wrap(payload: Vec<u8>) -> Self::Value;
+    fn wrap(payload: Vec<u8>, version: u32) -> Self::Value;
     fn payload(value: &Self::Value) -> &[u8];
     /// Returns a value that would not read back unchanged, if there is one.
     fn lossy() -> Option<Self::Value>;
@@ -32,7 +32,7 @@ impl Schema for Plain {
     type Value = Vec<u8>;
     type Codec = Plain;
 
-    fn wrap(payload: Vec<u8>) -> Vec<u8> {
+    fn wrap(payload: Vec<u8>, _version: u32) -> Vec<u8> {
         payload
     }
 
@@ -90,7 +90,7 @@ impl Schema for Json {
     type Value = Record;
     type Codec = Json;
 
-    fn wrap(payload: Vec<u8>) -> Record {
+    fn wrap(payload: Vec<u8>, _version: u32) -> Record {
         Record::new(payload)
     }
 
@@ -107,7 +107,7 @@ impl Schema for Postcard {
     type Value = Record;
     type Codec = Postcard;
 
-    fn wrap(payload: Vec<u8>) -> Record {
+    fn wrap(payload: Vec<u8>, _version: u32) -> Record {
         Record::new(payload)
     }
 

@@ -1,6 +1,5 @@
 //! Migrations, copies and index builds with a fault at each disk operation, and indexes under races and repairs.
 
-#[path = "../../src/profile/engine/typed/evolution.rs"]
 mod evolution;
 
 use super::support::{DIR, Db, finished, power_fails, run_fault_free, run_once, shuffled, small, sync_fails};
@@ -8,7 +7,6 @@ use super::support::{with_planted_bug, write_fails};
 use aidb::env::{Disk, Env, EnvJoin};
 use aidb::lsm::repair_in;
 use aidb::{ErrorKind, Index, IndexedMap, MapDef, Options, Plain, RepairOptions, Result, TransactionOptions, backup};
-use aidb_sim::host::block_on;
 use aidb_sim::story::{files, flip, healed, process, told, world};
 use aidb_sim::test_scale::sampled;
 use aidb_sim::{At, Fault, FaultEvent, Outcome, SimEnv, WorldConfig, run};

@@ -1,7 +1,7 @@
 //! An application whose releases take turns to migrate its map, copy it and change its indexes, checked against a model.
 //!
-//! A [`start`](Evolution::start) may fail or be killed anywhere, and the next one then runs the same release. The
-//! scenario tests include this file too, in order to inject a fault at every disk operation.
+//! A [`start`](Evolution::start) may fail or be killed anywhere, and the next one then runs the same release, so
+//! that a test can inject a fault at every disk operation.
 //!
 //! **Invariants**
 //! - Each release converts each row exactly once, and no row gains or loses an expiry.
@@ -11,11 +11,12 @@
 //! **Tripped by** `map_progress_committed_late`, `map_job_drops_expiry`, `map_update_drops_expiry`,
 //! `index_build_not_resumed`, `index_keeps_old_entry`, `index_keeps_old_expiry` and `index_allows_duplicate`.
 
-use super::{SimEnv, block_on};
 use aidb::env::Env;
 use aidb::typed::IndexView;
 use aidb::{AsyncDb, AsyncIndexedMap, DB, Durability, Engine, ErrorKind, Index, MapDef, Options, Postcard, Result};
 use aidb::{TransactionOptions, Unchecked};
+use aidb_sim::SimEnv;
+use aidb_sim::host::block_on;
 use std::cell::{Cell, RefCell};
 use std::convert::identity;
 use std::task::{Context, Waker};
@@ -38,7 +39,7 @@ const BY_FIRST_ADDRESS: Index<Account, u8> = Index::unique("first", |account| So
 
 /// The model, which outlives the processes.
 #[derive(Default)]
-pub(crate) struct Evolution {
+pub(super) struct Evolution {
     release: Cell<u32>,
     acknowledged: Cell<Model>,
     /// The results of later writes whose outcome is unknown.
