@@ -161,6 +161,7 @@ pub const MARKS: &[&str] = &[
 /// Planted bugs, as (name, effect), that need a scenario to delay a thread at a specific point.
 #[doc(hidden)]
 pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
+    ("expiry_overtakes_merge", "an expired value is dropped while an earlier merge into it is still being committed"),
     ("ingest_between_reads", "a read that races with an ingest sees later commits but not the ingested data"),
     (
         "snapshot_moment_first",

@@ -42,6 +42,7 @@ pub(super) use queue::CommitQueue;
 
 use super::isolation::reservations::Committer;
 use super::isolation::validation::Validation;
+use super::pending_merges::PendingMerge;
 use super::pipeline::follower_inserts;
 use super::state::Core;
 use crate::base::key::SeqNum;
@@ -171,11 +172,12 @@ impl<E: Env> Core<E> {
 
         self.prepare_clock(&commit.batch)?;
         let is_timed = self.clock.is_used();
+        let mut _pending_merge = None;
         if let Batch::Small(batch) = &mut commit.batch
             && is_timed
             && depends_on_time(batch)
         {
-            batch.set_time(self.clock.now(&self.env))?;
+            _pending_merge = self.set_commit_time(batch)?;
         }
 
         // Sort before joining the queue, so that the sort does not delay other writers.
@@ -202,7 +204,7 @@ impl<E: Env> Core<E> {
             // merged onto it, so they need a timestamp after all.
             drop(queue);
             let mut batch = WriteBatch::clone(&commit.batch);
-            batch.set_time(self.clock.now(&self.env))?;
+            _pending_merge = self.set_commit_time(&mut batch)?;
             commit.batch = Batch::Small(batch);
             queue = self.queue.lock();
         }
@@ -228,6 +230,13 @@ impl<E: Env> Core<E> {
             }
             WriterTurn::Done(result) => result,
         }
+    }
+
+    /// Stores the current time in `batch`. If it has merge operands, the result must be kept until they are visible.
+    fn set_commit_time(&self, batch: &mut WriteBatch) -> Result<Option<PendingMerge<'_>>> {
+        let pending = (!batch.merged().is_empty()).then(|| self.pending_merges.register(self.clock.now(&self.env)));
+        batch.set_time(self.clock.now(&self.env))?;
+        Ok(pending)
     }
 
     /// Records the TTL clock in the MANIFEST if `batch` is the first to use it, or the first after a clock jump.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `state`, `tree_index`, `recovery` | shared state, and its recovery on open |
 //! | `commit`, `pipeline` | how batches become visible and durable |
-//! | `isolation`, `snapshots` | the state of open transactions and snapshots |
+//! | `isolation`, `snapshots`, `pending_merges` | the state of open transactions, snapshots and merges |
 //! | `watch` | delivering commits to watchers |
 //! | `background`, `flusher`, `log_thread` | background threads |
 //! | `flush`, `compaction`, `value_separation`, `wal_trim` | background jobs |
@@ -33,6 +33,7 @@ pub(super) mod isolation;
 pub(super) mod log_thread;
 pub(super) mod memory;
 pub(super) mod overdraft;
+mod pending_merges;
 pub(super) mod pipeline;
 pub(super) mod recovery;
 pub(super) mod scrub;

@@ -25,6 +25,7 @@ use super::isolation::locks::LockTable;
 use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
 use super::overdraft::Overdraft;
+use super::pending_merges::PendingMerges;
 use super::pipeline::Pipeline;
 use super::snapshots::SnapshotRegistry;
 use super::stall::WriteStall;
@@ -830,6 +831,7 @@ impl<E: Env> Parts<'_, E> {
             events: self.events,
             gate: self.gate,
             snapshots: SnapshotRegistry::new(),
+            pending_merges: PendingMerges::default(),
             locks,
             watches: Arc::default(),
             checking: AtomicU64::new(0),

@@ -17,6 +17,7 @@ use super::isolation::locks::LockTable;
 use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
 use super::overdraft::Overdraft;
+use super::pending_merges::PendingMerges;
 use super::pipeline::Pipeline;
 use super::scrub::Scrub;
 use super::snapshots::SnapshotRegistry;
@@ -74,6 +75,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) events: Events<E>,
     pub(in crate::lsm) gate: Gate,
     pub(in crate::lsm) snapshots: SnapshotRegistry<E>,
+    pub(super) pending_merges: PendingMerges,
     pub(in crate::lsm) locks: Arc<LockTable<E>>,
     pub(in crate::lsm) watches: Arc<Watches>,
     /// Number of transactions between the start of their validation and their commit.
@@ -232,14 +234,21 @@ impl<E: Env> Core<E> {
     /// Returns the read points that a flush or compaction must preserve for current and future readers, oldest first.
     pub(in crate::lsm) fn readers(&self) -> Vec<ReadPoint> {
         let readers = self.snapshots.readers(|| self.at());
-        let leap = self.clock.leap();
-        readers.into_iter().map(|at| ReadPoint { time: at.time.saturating_sub(leap), ..at }).collect()
+        readers.into_iter().map(self.for_expiry()).collect()
     }
 
     /// Returns a lower bound on all the [`readers`](Self::readers).
     pub(in crate::lsm) fn oldest_reader(&self) -> ReadPoint {
         let oldest = self.snapshots.oldest(|| self.at());
-        ReadPoint { time: oldest.time.saturating_sub(self.clock.leap()), ..oldest }
+        self.for_expiry()(oldest)
+    }
+
+    /// Returns a function that moves a read point back to the time up to which its values may be dropped as expired.
+    fn for_expiry(&self) -> impl Fn(ReadPoint) -> ReadPoint {
+        let leap = self.clock.leap();
+        let time_max = self.pending_merges.expiry_time_max();
+        planted!(self.env, "expiry_overtakes_merge" => let time_max = u64::MAX);
+        move |at| ReadPoint { time: at.time.saturating_sub(leap).min(time_max), ..at }
     }
 
     /// Returns every keyspace's current version.
