@@ -33,6 +33,7 @@ mod map_evolution_scenarios;
 mod map_repair_scenarios;
 mod metamorphic;
 mod nodes;
+mod operator_scenarios;
 mod page;
 mod pipeline_scenarios;
 mod programs;

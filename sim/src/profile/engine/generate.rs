@@ -33,7 +33,7 @@ const EVOLVING_ONE_IN: u64 = 2;
 /// What one seed's operations consist of.
 pub(super) struct Mix<'a> {
     combination: &'a Combination,
-    pools: Pools,
+    pub(super) pools: Pools,
     pub(super) calls: Swarm<Call>,
     pub(super) changes: Swarm<Change>,
     ways: Swarm<WriteWay>,

@@ -19,7 +19,6 @@
 //! | `maintain.rs`, `scratch.rs`, `backups.rs`, `repair.rs` | compactions and tuning; keyspaces; copies and their repair |
 //! | `recorder.rs` | the history, and the checks after each recovery |
 //! | `idle.rs`, `starvation.rs` | what must eventually happen after the last step |
-//! | `operator_trial.rs` | interrupted repairs and quarantines, and wrong cold directories |
 //! | `answers.rs` | the runs that [`meta`] compares |
 
 pub(crate) mod answers;
@@ -34,7 +33,6 @@ mod idle;
 mod maintain;
 pub(crate) mod op;
 mod opened;
-mod operator_trial;
 pub(crate) mod options;
 mod poller;
 mod pools;
@@ -155,14 +153,25 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
 
     let mut workload = generate::workload(&combination, false, |mix| {
         if matches!(focus, Focus::Own(EngineFocus::ManyTables)) {
-            let keeps = |name| u64::from(!roll(seed, name, 0).is_multiple_of(3));
-            mix.wide_percent = 100 * keeps("wide batches");
+            // Half of these runs have every kind of change, and a history of its own for each key.
+            let is_wide = roll(seed, "wide batches", 0).is_multiple_of(2);
+            if is_wide {
+                mix.wide_percent = 100;
+                mix.pools.tick_us.get_or_insert(20_000);
+            }
+
+            let keeps = |name| u64::from(is_wide || !roll(seed, name, 0).is_multiple_of(3));
             mix.changes.reweigh(|change, weight| match change {
                 Change::Merge { .. } => weight.max(30 * keeps("merges")),
                 Change::PutExpiring { .. } => weight.max(6 * keeps("expiry")),
+                Change::DeleteRange(_) if is_wide => weight.min(1),
                 Change::DeleteRange(_) => weight.max(6 * keeps("range deletes")),
                 _ => weight,
             });
+        }
+        if matches!(focus, Focus::Own(EngineFocus::Maintenance)) {
+            mix.pools.is_split = true;
+            mix.wide_percent = 0;
         }
         mix.calls.reweigh(|call, weight| match (call, focus) {
             (Call::Ingest { .. }, Focus::Own(EngineFocus::StackedIngests)) => 40,

@@ -19,12 +19,14 @@ pub(super) struct Pools {
     names: Keys,
     /// Three in four keys are among this many.
     hot_keys: KeyId,
+    /// The hot keys lie in the middle if that is where a second keyspace begins.
+    pub(super) is_split: bool,
     has_accounts: bool,
     value_bytes_max: u32,
     has_huge_values: bool,
     ttl_log2_max: u32,
     /// If set, TTLs and sleeps are all close to this duration, so that values expire between one step and the next.
-    tick_us: Option<u32>,
+    pub(super) tick_us: Option<u32>,
 }
 
 impl Pools {
@@ -38,6 +40,7 @@ impl Pools {
                 0 => 1 + random.below(2) as KeyId,
                 _ => 1 + random.below(workload.keys.into()) as KeyId,
             },
+            is_split: workload.settings.splits_keys,
             has_accounts: workload.has_accounts,
             value_bytes_max: combination.select("value_size", &[20, 120, 600, half_memtable]),
             has_huge_values: combination.enables("huge_values") && !workload.settings.is_dense,
@@ -182,7 +185,8 @@ impl Pools {
     }
 
     fn key(&self, key: &mut KeyId) {
-        *key = *key / 4 % if key.is_multiple_of(4) { self.keys } else { self.hot_keys };
+        let first_hot = if self.is_split { (self.keys - self.hot_keys) / 2 } else { 0 };
+        *key = if key.is_multiple_of(4) { *key / 4 % self.keys } else { first_hot + *key / 4 % self.hot_keys };
     }
 
     fn written_key(&self, key: &mut KeyId) {

@@ -7,7 +7,7 @@ use super::op::{Api, Change, EngineOp, Level, WriteWay};
 use super::opened::{CHUNK_BYTES, Opened};
 use super::recorder::{DIR, INTERNAL_STEP, state_hash};
 use super::workload::{End, EngineWorkload, Layout, Step};
-use super::{Own, Shared, State, Subject, answers, backups, counter, idle, operator_trial};
+use super::{Own, Shared, State, Subject, answers, backups, counter, idle};
 use super::{scratch, starvation, typed, watcher};
 use crate::check::history::{History, Time};
 use crate::check::value::{Keys, StepId};
@@ -113,10 +113,6 @@ impl shared::Subject for Subject {
         format_markers::check_disk(0, options.keys(harness.incarnations()).as_ref());
         if let Err(message) = secrets::check(&harness.files(), DIR, matches!(options.encryption, 1 | 2)) {
             harness.violation("secrets", message);
-        }
-        // Shrinking a metamorphic run's log cannot minimize a failure there.
-        if shared.with(|state| state.own.answers.is_none()) {
-            operator_trial::check(harness, shared);
         }
     }
 
