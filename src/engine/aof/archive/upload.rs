@@ -342,8 +342,8 @@ impl<E: Env> Archiver<E> {
         }
     }
 
-    /// Returns the next segment to archive.
-    fn next_segment(&self) -> Option<(SegmentInfo, SegmentInfo)> {
+    /// Returns the next segment to archive, its successor, and the first ID that is not truncated.
+    fn next_segment(&self) -> Option<(SegmentInfo, SegmentInfo, u64)> {
         let (last, first_id) = self.manifest.with(|state| {
             let last = state.kept().next_back().map(|last| (last.number, last.status));
             (last, state.first_id)
@@ -355,15 +355,19 @@ impl<E: Env> Archiver<E> {
             None => segments.first()?.number,
         };
         let pair = segments.windows(2).find(|pair| pair[0].number == wanted)?;
-
-        // A truncated segment is dropped without being archived.
-        let is_kept = pair[1].base_id > first_id || first_id == 0;
-        is_kept.then(|| (pair[0].clone(), pair[1].clone()))
+        Some((pair[0].clone(), pair[1].clone(), first_id))
     }
 
     /// Builds the object for the next segment to archive.
     fn build(&mut self) -> Result<Progress> {
-        let Some((segment, next)) = self.next_segment() else { return Ok(Progress::Idle) };
+        let Some((segment, next, first_id)) = self.next_segment() else { return Ok(Progress::Idle) };
+        // A truncation leaves its segment behind if that was still active, or if it was interrupted. All later segments
+        // would wait for it.
+        if first_id > 0 && next.base_id <= first_id {
+            self.log.truncate_before(next.base_lsn)?;
+            return Ok(Progress::Worked);
+        }
+
         let reader = match self.log.open_segment(segment.number) {
             // The segment was truncated meanwhile.
             Err(error) if *error.kind() == crate::ErrorKind::NotFound => return Ok(Progress::Idle),

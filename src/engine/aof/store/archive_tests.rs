@@ -50,6 +50,20 @@ fn local_segments(aof: &Aof) -> usize {
 }
 
 #[test]
+fn a_segment_that_was_truncated_while_active_does_not_hold_up_archiving() {
+    let dir = tempfile::tempdir().unwrap();
+    let (aof, _) = Aof::open(StdEnv, dir.path().join("log"), config(&dir.path().join("archive"))).unwrap();
+    fill(&aof, 1, 3);
+    aof.truncate_before(3).unwrap();
+    aof.seal().unwrap();
+    fill(&aof, 3, 5);
+    aof.seal().unwrap();
+
+    eventually("archiving", || aof.segments()[0].status == SegmentStatus::Archived);
+    check(&aof, 3, 5);
+}
+
+#[test]
 #[ignore = "long: run with --ignored"]
 fn archived_segments_are_read_back_across_opens_and_expire() {
     let dir = tempfile::tempdir().unwrap();
