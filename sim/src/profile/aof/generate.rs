@@ -245,7 +245,7 @@ impl Pools {
     fn bytes(&self, bits: u32) -> u32 {
         match (bits >> 16) % 90 {
             // So large that the log writes it directly from the caller's buffer.
-            1 if self.has_huge_records => (256 << 10) + bits % 20_000,
+            0..2 if self.has_huge_records => (256 << 10) + bits % 20_000,
             2..7 if self.has_huge_records => 20_000 + bits % 20_000,
             _ => RECORD_BYTES_MIN + bits % self.bytes_max,
         }

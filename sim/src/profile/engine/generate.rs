@@ -57,9 +57,7 @@ pub(super) fn workload(
     let settings = settings(combination, &mut random);
     let mut workload = without_steps(combination, &mut random, settings, has_accounts);
     if !has_accounts && crate::roll(combination.seed, "sliced", 0).is_multiple_of(SLICED_ONE_IN) {
-        workload.options.memtable_bytes = SLICED_BYTES;
-        workload.options.table_bytes = SLICED_BYTES as u64;
-        workload.has_disk_limit = true;
+        use_slices(&mut workload);
     }
 
     let mut mix = Mix::new(combination, &mut random, &workload);
@@ -86,6 +84,12 @@ pub(super) fn workload(
     let reopen_one_in = combination.get("reopen_one_in");
     workload.steps = steps::generate(&mut random, 0..count as u32, clients, reopen_one_in, End::generate, op);
     workload
+}
+
+fn use_slices(workload: &mut EngineWorkload) {
+    workload.options.memtable_bytes = SLICED_BYTES;
+    workload.options.table_bytes = SLICED_BYTES as u64;
+    workload.has_disk_limit = true;
 }
 
 /// A step as a fuzzer describes it.
@@ -283,10 +287,19 @@ pub(super) fn stack_ingests(workload: &mut EngineWorkload) {
     }
 }
 
-/// Lets many small tables pile up in level 0, where tiered compaction also merges them.
-pub(super) fn pile_up_tables(workload: &mut EngineWorkload, is_tiered: bool) {
-    workload.options.tiered = u8::from(is_tiered);
+/// Lets many small tables pile up in level 0, where tiered and sliced compaction also merge them.
+pub(super) fn pile_up_tables(workload: &mut EngineWorkload, seed: u64) {
+    let mut random = Salted::new(seed);
+    workload.options.tiered = u8::from(random.one_in(2));
     workload.options.memtable_bytes = 16 << 10;
+    workload.has_disk_limit = false;
+    if random.one_in(4) {
+        use_slices(workload);
+        // The tables are only merged among themselves if they are small compared to the data below.
+        if let Some(first) = calls_mut(&mut workload.steps).next() {
+            *first = Call::Ingest { start: 0, end: workload.keys, every: 1, bytes: 32_000 / u32::from(workload.keys) };
+        }
+    }
     workload.options.l0_compaction_files = 4;
     workload.options.l0_stall_files = 24;
     workload.steps.retain(|step| matches!(step, Step::Client { op, .. } if !matches!(op.call, Call::Race { .. })));

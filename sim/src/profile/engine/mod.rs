@@ -196,7 +196,7 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, E
         Focus::Own(EngineFocus::WatchedIngests) => generate::watch_ingests(&mut workload),
         Focus::Own(EngineFocus::ManyTables) => {
             world.faults = FaultConfig { buggify: true, low_limits: true, ..FaultConfig::default() };
-            generate::pile_up_tables(&mut workload, is_odd);
+            generate::pile_up_tables(&mut workload, seed);
         }
         Focus::Own(EngineFocus::ProcessCrashes) => {
             world.faults.crash = one_of(seed, [20, 60]);
