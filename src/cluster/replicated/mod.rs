@@ -380,8 +380,9 @@ impl<P: Platform> Replicated<P> {
     /// handle, even on the same thread. For a deadline, use [`with_timeout`](AsyncReplicated::with_timeout).
     ///
     /// # Errors
-    /// Same as [`grant`](Self::grant). Once the caller is in the queue, it waits through outages, and fails only when the
-    /// node stops.
+    /// Same as [`grant`](Self::grant). Also fails while the node cannot create or open `node.lock` in its directory,
+    /// which a restart needs to release the lock. Once the caller is in the queue, it waits through outages, and fails
+    /// only when the node stops.
     pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock<P>> {
         self.calls.lock(name, ttl).wait()
     }
@@ -389,7 +390,7 @@ impl<P: Platform> Replicated<P> {
     /// Like [`lock`](Self::lock), but returns `None` at once if another caller holds the lock.
     ///
     /// # Errors
-    /// Same as [`grant`](Self::grant).
+    /// Same as [`lock`](Self::lock).
     pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Option<Lock<P>>> {
         self.calls.try_lock(name, ttl).wait()
     }

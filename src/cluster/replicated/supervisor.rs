@@ -12,7 +12,7 @@ use super::client::call_queue::CallQueue;
 use super::client::driver::Driver;
 use super::client::queries::QueryPermits;
 use super::leases::keeper::LeaseKeeper;
-use super::leases::ownership::Ownership;
+use super::leases::ownership::{CLAIM_RETRY_PAUSE, Ownership};
 use super::leases::revocations::Revocations;
 use super::leases::waiters::LockWaiters;
 use super::node::{GROUP, MapNode};
@@ -24,7 +24,7 @@ use super::{AsyncReplicated, Cluster};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Mutex, NodeId};
 use crate::lsm::Options;
-use crate::runtime::tasks::{Changes, Latch, timeout};
+use crate::runtime::tasks::{Changes, Latch, timeout, unblock};
 use crate::runtime::{Platform, Runtime};
 use aidb_engine::internal::ErrorExt;
 
@@ -295,13 +295,16 @@ async fn serve_once<P: Platform>(
         node => node?,
     };
 
-    shared.ownership.claim(&shared.dir, &node);
+    let is_claimed = shared.ownership.claim(&shared.dir, &node);
     let started = node.start();
     if started.is_ok() {
         node.replay().await;
         shared.publish(Some(node.clone()), None);
         if let Some(opened) = opened.take() {
             opened.keep(Ok(()));
+        }
+        if !is_claimed {
+            retry_claim(shared, &node, &stopping).await;
         }
         stopping.wait().await;
     }
@@ -320,5 +323,19 @@ async fn serve_once<P: Platform>(
         // Being removed from the cluster while running is not a failure.
         Some(failure) if !node.has_left() => Err(failure),
         _ => closed,
+    }
+}
+
+/// Tries to claim the directory until that succeeds or the node must stop.
+async fn retry_claim<P: Platform>(shared: &Arc<Shared<P>>, node: &Arc<MapNode<P>>, stopping: &Latch) {
+    while timeout::<P, _>(CLAIM_RETRY_PAUSE, stopping.wait()).await.is_err() {
+        let shared = shared.clone();
+        let node = node.clone();
+
+        // The attempt is awaited even if the node stops, so that it cannot outlive the release of the claim.
+        let claiming = unblock::<P, _, _>("claim", move || shared.ownership.claim(&shared.dir, &node));
+        if claiming.await.is_ok_and(|is_claimed| is_claimed) {
+            return;
+        }
     }
 }

@@ -463,6 +463,30 @@ fn a_lock_outlasts_a_restart_while_its_holder_may_be_alive() {
 }
 
 #[test]
+fn a_node_takes_no_lock_until_it_has_claimed_its_directory() {
+    scenario(1, |node, _: &()| {
+        let env = node.env();
+        let obstacle = "/db/node.lock".as_ref();
+        env.disk().create_dir_all("/db".as_ref()).unwrap();
+        drop(env.disk().open(obstacle, aidb::env::OpenMode::CreateNew).unwrap());
+
+        let db = open_alone(node, |cluster| cluster)?;
+        db.put("key", "value")?;
+        db.grant(SECOND)?.close()?;
+        assert!(db.try_lock("lock", 600 * SECOND).unwrap_err().to_string().contains("node.lock"));
+
+        env.disk().remove(obstacle).unwrap();
+        env.sleep(SECOND);
+        let _lock = db.lock("lock", 600 * SECOND)?;
+        db.close()?;
+
+        let db = open_alone(node, |cluster| cluster)?;
+        assert!(db.try_lock("lock", SECOND)?.is_some(), "the restart has released it");
+        db.close()
+    });
+}
+
+#[test]
 fn a_lease_takes_all_its_keys_and_no_other() {
     scenario(1, |node, _: &()| {
         let db = open_alone(node, |cluster| cluster)?;

@@ -203,12 +203,12 @@ pub(crate) fn begin_grant<P: Platform>(
         Ok(Some(NewLease { lease: Lease { calls: unlimited, held_lease }, granted, revision }))
     };
 
-    let owner = if lock.is_some() { calls.shared.ownership.owner() } else { None };
+    let owner = if lock.is_some() { calls.shared.ownership.owner() } else { Ok(None) };
     planted!(P::current(), "replicated_plain_lease_orphaned" => let owner = calls.shared.ownership.owner());
 
     // The call keeps running if the caller gives up, because the lease ID in its reply is needed to revoke the lease.
     // Otherwise the lease would block the lock until it expired.
-    let request = grant_request(ttl, lock, owner);
+    let request = owner.and_then(|owner| grant_request(ttl, lock, owner));
     let mut call = CancelOnDrop(calls.with_timeout(THROUGH_OUTAGES).begin_write(request, keep));
     let shared = calls.shared.clone();
     let has_deadline = calls.time.is_some();

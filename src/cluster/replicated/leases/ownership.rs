@@ -7,15 +7,20 @@
 //! A file lock proves that the previous incarnation has ended. The engine's own file lock cannot serve as that proof,
 //! because a handle gives it up while reopening after a disk error and keeps its leases meanwhile.
 //!
+//! Creating that file can fail, for example on a full disk. The node still opens and keeps trying, but refuses to take
+//! locks meanwhile, because a restart would not release them.
+//!
 //! **Invariants:**
 //! - A restart frees the node's locks and queue positions. **Tripped by** `replicated_orphans_kept` and
 //!   `replicated_lock_owner_not_loaded`.
 //! - Plain leases and the locks of a live handle are never orphans. **Tripped by** `replicated_plain_lease_orphaned`
 //!   and `replicated_live_lock_orphaned`.
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::base::{Error, Result};
 use crate::env::{Disk, Mutex};
 use crate::planted;
 use crate::replicated::AsyncReplicated;
@@ -30,6 +35,8 @@ const LOCK_DIR: &str = "node.lock";
 /// Timeout and retry delay for listing the orphans. Closing the handle waits for that call, so it is short.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Delay between attempts to claim the directory. Lock calls fail during it, so it is short.
+pub(crate) const CLAIM_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 struct Claim<P: Platform> {
     owner: LockOwner,
@@ -37,46 +44,76 @@ struct Claim<P: Platform> {
     _file_lock: <P::Disk as Disk>::DirLock,
 }
 
-/// A handle's exclusive claim to its directory. Without one, its locks have no owner and it revokes no orphans.
 #[derive(Default)]
-pub(crate) struct Ownership<P: Platform>(Mutex<P, Option<Claim<P>>>);
+enum State<P: Platform> {
+    /// The node is closed, or must stay compatible with a release whose locks have no owner.
+    #[default]
+    Unclaimed,
+    Claimed(Claim<P>),
+    /// Another handle of the directory is alive. Naming an owner would revoke its locks, so this one's have none.
+    Contended,
+    Failed(Error),
+}
+
+/// A handle's exclusive claim to its directory. Without one, it revokes no orphans.
+#[derive(Default)]
+pub(crate) struct Ownership<P: Platform>(Mutex<P, State<P>>);
 
 impl<P: Platform> Ownership<P> {
-    /// Claims `dir` each time that `node` has been opened in it. Blocks.
-    pub(crate) fn claim(&self, dir: &Path, node: &MapNode<P>) {
+    /// Claims `dir` each time that `node` has been opened in it. Returns false if the caller must try again. Blocks.
+    pub(crate) fn claim(&self, dir: &Path, node: &MapNode<P>) -> bool {
         if !node.has(node.membership.number, LOCK_OWNERS) {
-            return;
+            return true;
         }
 
         let directory = node.membership.node.identity();
-        if let Some(claim) = &mut *self.0.lock() {
-            // A node that rejoins its cluster starts a new log.
-            claim.owner.directory = directory;
-            return;
-        }
+        let is_first_attempt = match &mut *self.0.lock() {
+            State::Claimed(claim) => {
+                // A node that rejoins its cluster starts a new log.
+                claim.owner.directory = directory;
+                return true;
+            }
+            state => matches!(state, State::Unclaimed),
+        };
 
         let env = P::current();
         let path = dir.join(LOCK_DIR);
-        match env.disk().create_dir_all(&path).and_then(|()| env.disk().lock_dir(&path)) {
+        let error = match env.disk().create_dir_all(&path).and_then(|()| env.disk().lock_dir(&path)) {
             Ok(file_lock) => {
                 let owner = LockOwner { directory, incarnation: env.rand_u64() };
-                *self.0.lock() = Some(Claim { owner, is_restart: node.is_restart, _file_lock: file_lock });
+                *self.0.lock() = State::Claimed(Claim { owner, is_restart: node.is_restart, _file_lock: file_lock });
+                return true;
             }
-            Err(error) => {
-                let path = path.display();
-                logging::warn!(%error, %path, "cannot lock the directory; a restart will not release this node's locks");
-            }
+            Err(error) => error,
+        };
+
+        if is_first_attempt {
+            let path = path.display();
+            logging::warn!(%error, %path, "cannot lock the directory, so a restart could not release locks; retrying");
         }
+        *self.0.lock() = match error.kind() {
+            io::ErrorKind::WouldBlock => State::Contended,
+            _ => State::Failed(Error::io("lock", &path, error)),
+        };
+        false
     }
 
     /// Gives up the claim. All of the handle's leases must have ended.
     pub(crate) fn release(&self) {
-        let claim = self.0.lock().take();
-        drop(claim);
+        let state = std::mem::take(&mut *self.0.lock());
+        drop(state);
     }
 
-    pub(crate) fn owner(&self) -> Option<LockOwner> {
-        self.0.lock().as_ref().map(|claim| claim.owner)
+    /// Returns the owner to record in a new lock.
+    ///
+    /// # Errors
+    /// Fails if an I/O error has prevented the claim so far.
+    pub(crate) fn owner(&self) -> Result<Option<LockOwner>> {
+        match &*self.0.lock() {
+            State::Claimed(claim) => Ok(Some(claim.owner)),
+            State::Unclaimed | State::Contended => Ok(None),
+            State::Failed(error) => Err(error.clone()),
+        }
     }
 
     /// Asks the leader for this node's orphans and schedules their revocation.
@@ -90,9 +127,15 @@ impl<P: Platform> Ownership<P> {
 
         loop {
             shared.changes.until(|| shared.leader().is_some_and(|(node, leader)| node.has(leader, LOCK_OWNERS))).await;
-            let Some(Claim { owner, is_restart: true, .. }) = *self.0.lock() else { return };
+            let owner = match *self.0.lock() {
+                State::Claimed(Claim { owner, is_restart: true, .. }) => Some(owner),
+                State::Claimed(_) | State::Unclaimed => return,
+                State::Contended | State::Failed(_) => None,
+            };
 
-            if let Ok(orphans) = calls.begin(&shared.reads, Ok(Lookup::Orphans(owner).request()), decode).await {
+            if let Some(owner) = owner
+                && let Ok(orphans) = calls.begin(&shared.reads, Ok(Lookup::Orphans(owner).request()), decode).await
+            {
                 return shared.revocations.schedule(orphans);
             }
             sleep::<P>(RETRY_PAUSE).await;
