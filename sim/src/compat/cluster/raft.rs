@@ -16,7 +16,7 @@ use std::ops::Range;
 pub(crate) const SEEDS: Range<u64> = 900_000_000_000_000..replicated::FIRST_SEED;
 
 /// The action of each key. Keys beyond the table wrap around.
-const ACTIONS: [RaftAction; 12] = [
+const ACTIONS: [RaftAction; 13] = [
     RaftAction::Write,
     RaftAction::Reconfigure,
     RaftAction::Read,
@@ -29,6 +29,7 @@ const ACTIONS: [RaftAction; 12] = [
     RaftAction::Crash,
     RaftAction::Restart,
     RaftAction::Wipe,
+    RaftAction::Partition,
 ];
 
 pub(super) fn case(seed: u64, planted: &BTreeSet<String>, reconfigures: bool) -> Case {

@@ -23,6 +23,9 @@ const INTERRUPT_POLLS: u32 = 6;
 const LAG_WRITES: u32 = 5;
 const LAG_WRITE_INTERVAL: Duration = Duration::from_millis(180);
 const LAG_WRITE_BYTES: u32 = 6000;
+/// Each phase of a partition has fewer writes than this, far enough apart to become separate entries.
+const BURST_WRITES_MAX: u64 = 6;
+const BURST_WRITE_INTERVAL: Duration = Duration::from_millis(60);
 /// How long to wait for the reply to a batch if the membership changes.
 const REPLY_TIMEOUT_MS: u32 = 500;
 
@@ -78,6 +81,7 @@ impl Client {
             RaftAction::TransferLeader if self.random.one_in(3) => Request::TakeLead { group }.send(self.net, member),
             RaftAction::TransferLeader => self.send_to_leaders(group, Request::TransferLeader { group }),
             RaftAction::Lag => self.lag(member),
+            RaftAction::Partition => self.partition(&members),
             RaftAction::Interrupt => self.interrupt(),
             RaftAction::Resync => {
                 let request = Request::Resync { group, is_unreadable: self.random.one_in(4) };
@@ -158,6 +162,51 @@ impl Client {
             self.env.sleep(LAG_WRITE_INTERVAL);
         }
         self.shared.with(|state| state.lagging = None);
+    }
+
+    /// Leaves the leader with entries that it does not know to be committed, followed by entries that never will be.
+    fn partition(&mut self, members: &[u8]) {
+        let shared = self.shared.clone();
+        let group = self.group;
+        let Some(leader) = shared.leaders(group).pop() else { return };
+
+        // The link fails in one direction first, so the followers store entries whose acknowledgements are lost.
+        shared.with(|state| state.lagging = Some(leader));
+        self.write_burst();
+
+        // In a large group, a follower may share the leader's fate.
+        let mut minority = vec![leader];
+        if members.len() > 3 && self.random.one_in(2) {
+            minority.push(self.random.pick(members));
+        }
+        shared.with(|state| {
+            state.lagging = None;
+            state.minority.clone_from(&minority);
+        });
+        self.write_burst();
+
+        self.wait(POLLS_MAX, &|| shared.leaders(group).iter().any(|node| !minority.contains(node)));
+        shared.with(|state| state.minority.clear());
+        self.write_burst();
+
+        // What the overwritten entries left behind shows only when the node replays its log, or serves it to others.
+        match self.random.below(4) {
+            0 => {}
+            1 => Request::TakeLead { group }.send(self.net, leader),
+            _ => {
+                self.write_burst();
+                Request::Close.send(self.net, leader);
+            }
+        }
+    }
+
+    fn write_burst(&mut self) {
+        let ballast_bytes_max = self.random.pick(&[1, LAG_WRITE_BYTES / 2, LAG_WRITE_BYTES]);
+        for _ in 0..self.random.below(BURST_WRITES_MAX) {
+            let ballast_bytes = self.random.below(ballast_bytes_max.into()) as u32;
+            self.write(self.group, self.shared.shape.ballast_bytes.max(ballast_bytes));
+            self.env.sleep(BURST_WRITE_INTERVAL);
+        }
     }
 
     fn interrupt(&mut self) {

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::generate::interrupts_snapshots;
 use super::process::{self, Request};
 use super::shared::{DRIVER_ADDRESS, Shared};
-use super::workload::{Membership, RaftWorkload};
+use super::workload::{Membership, RaftAction, RaftWorkload};
 use super::{data, observe, recovery, slow_link};
 use crate::base::chooser::Salted;
 use crate::check::{errors, linear};
@@ -92,11 +92,11 @@ fn drive(env: &SimEnv, shared: &Rc<Shared>) {
     }
 }
 
-/// Makes log segments and snapshot chunks small.
+/// Makes log segments, snapshot chunks and the entry cache small.
 fn set_limits(shared: &Shared) {
     let mut random = Salted::new(roll(shared.seed, "chunks", 0));
     let chunks = random.pick(&[2, 4, 4, 16]);
-    let limits = match shared.membership {
+    let mut limits = match shared.membership {
         Membership::Changing { .. } => vec![
             ("raft.segment_divisor", SEGMENT_DIVISOR),
             ("cluster.part_bytes", shared.keys as u64 * data::ENTRY_BYTES / chunks),
@@ -107,6 +107,11 @@ fn set_limits(shared: &Shared) {
         }
         Membership::Fixed { .. } => Vec::new(),
     };
+
+    // In production the cache holds only the end of the log, which is the part that a new leader overwrites.
+    if shared.has_action(|action| *action == RaftAction::Partition) && random.one_in(2) {
+        limits.push(("raft.recent_bytes", shared.shape.log_bytes >> (1 + random.below(5))));
+    }
     for node in 1..=shared.shape.nodes {
         world().machines.borrow_mut().get(node).limits.extend(limits.iter().copied());
     }

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 const BATCH: RaftAction = RaftAction::Batch { key: 0, calls: Vec::new() };
 
 /// The weight of each action with fixed and with changing membership.
-const ACTIONS: [(RaftAction, u64, u64); 13] = [
+const ACTIONS: [(RaftAction, u64, u64); 14] = [
     (BATCH, 80, 16),
     (RaftAction::Reconfigure, 0, 16),
     (RaftAction::Write, 10, 10),
@@ -28,6 +28,7 @@ const ACTIONS: [(RaftAction, u64, u64); 13] = [
     (RaftAction::Crash, 2, 4),
     (RaftAction::Restart, 1, 2),
     (RaftAction::Wipe, 0, 2),
+    (RaftAction::Partition, 3, 8),
 ];
 
 /// The weights of GET, SET, INCR, APPEND and DEL. Each seed picks one of these mixes.

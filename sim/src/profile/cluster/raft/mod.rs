@@ -1,8 +1,9 @@
 //! The Raft workload: tests the production replication code on nodes with separate disks, without a server.
 //!
 //! Clients write directly to the groups' stores, and send batches of commands to the leaders. Meanwhile they transfer
-//! leadership, make followers lag, and crash or restart nodes. Every state that a node exposes is compared with the
-//! model in `check::versions`, including during a snapshot install, and the batches must be linearizable.
+//! leadership, make followers lag, cut leaders off, and crash or restart nodes. Every state that a node exposes is
+//! compared with the model in `check::versions`, including during a snapshot install, and the batches must be
+//! linearizable.
 //!
 //! Runs that reconfigure also move replicas between nodes behind a tiny log, request resyncs and replace nodes. Runs
 //! with fixed membership have longer faults instead, and their nodes may lose their disks.

@@ -182,6 +182,8 @@ impl Process {
                     Request::Close => return,
                     request => self.spawn(move |process| process.execute(request)),
                 }
+            } else if self.shared.are_partitioned(frame.from, self.number) {
+                continue;
             } else if self.shared.with(|state| state.lagging) == Some(self.number) {
                 delayed.push(frame.bytes);
                 delayed.truncate(DELAYED_FRAMES_MAX);

@@ -62,6 +62,8 @@ pub(super) struct State {
     pub(super) is_replacing: bool,
     /// The node that drops all messages from its peers.
     pub(super) lagging: Option<u8>,
+    /// The nodes that exchange no messages with the others.
+    pub(super) minority: Vec<u8>,
     /// The stage at which a node starts lagging, and that node if it is not the one that reaches the stage.
     pub(super) lags_at: Option<(Stage, Option<u8>)>,
     /// The default link connects no nodes.
@@ -186,6 +188,16 @@ impl Shared {
 
     pub(super) fn process(&self, node: u8) -> Option<Rc<Process>> {
         self.with(|state| state.processes[usize::from(node)].upgrade())
+    }
+
+    pub(super) fn are_partitioned(&self, first: u8, second: u8) -> bool {
+        self.with(|state| state.minority.contains(&first) != state.minority.contains(&second))
+    }
+
+    /// Returns whether any step's action satisfies `is_wanted`.
+    pub(super) fn has_action(&self, is_wanted: impl Fn(&RaftAction) -> bool) -> bool {
+        let mut steps = self.segments.iter().flat_map(|segment| segment.clients.iter().flatten());
+        steps.any(|(_, op)| is_wanted(&op.action))
     }
 
     /// Returns the nodes that claim to lead `group`, including deposed leaders that have not noticed yet.

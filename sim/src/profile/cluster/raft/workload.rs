@@ -80,4 +80,6 @@ pub(crate) enum RaftAction {
     Restart,
     /// Replaces a node with an empty one or, if the workload has no spare node, makes a replica discard its data.
     Wipe,
+    /// Cuts the leader off while it takes writes, so that the logs diverge and its successor overwrites its entries.
+    Partition,
 }
