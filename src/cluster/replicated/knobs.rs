@@ -54,6 +54,9 @@ aidb_engine::declare_knobs! {
     HOLDERS_MAX: usize = "replicated.cached_holders", 4096, min 1;
     /// Maximum number of leases that one probe expires or stores silence for.
     PROBE_LEASES_MAX: usize = "replicated.probe_leases", 4096, min 1;
+    /// A longer gap between confirmed probes means that the leader lost its quorum. Only this much of a gap counts as
+    /// silence, so the minimum keeps abandoned leases from lasting many times their TTL.
+    PROBE_GAP_MAX: Duration = "replicated.probe_gap_ms", 750, min 100;
 
     // Watches and caches
 

@@ -65,7 +65,12 @@ impl Action {
             MapOp::Watch { .. } => Action::Watch,
             MapOp::Cache { .. } => Action::Cache,
             MapOp::TransferLeadership { .. } | MapOp::Join { .. } => Action::HandOver,
-            MapOp::Restart { .. } | MapOp::Outage { .. } | MapOp::Isolate | MapOp::LoseDisk => Action::Abandon,
+            MapOp::Restart { .. }
+            | MapOp::Outage { .. }
+            | MapOp::Isolate
+            | MapOp::Flap { .. }
+            | MapOp::FillDisk
+            | MapOp::LoseDisk => Action::Abandon,
             _ => Action::Put,
         }
     }

@@ -4,14 +4,15 @@ use super::command::STALL;
 use super::leases::Holder;
 use super::reads::{OpenCache, OpenView};
 use super::shared::{INITIAL_NODES, JOINER, MapRun};
-use super::workload::{Api, ClockError, CommandEnding, Edit, ExitKind, Key, MapOp, MapStep, NodeNumber, Prefix};
+use super::workload::{Api, Blip, ClockError, CommandEnding, Edit, ExitKind, Key, MapOp, MapStep, NodeNumber, Prefix};
+use super::writes::add_ballast;
 use crate::check::replicated::{Finding, MapHistory, MapMoment};
 use crate::host::world;
 use crate::runtime::net::address_of;
 use crate::{SimEnv, SimNode};
 use aidb::env::Env;
 use aidb::replicated::{Replicated, Watch};
-use aidb::{Error, ErrorKind, Result};
+use aidb::{Error, ErrorKind, Result, WriteBatch};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -20,12 +21,19 @@ use std::time::Duration;
 
 /// How often a node checks its leases and the conditions that it waits for.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(40);
-/// Further restarts, outages and isolations do nothing, so that the run ends in time.
+/// Further restarts, outages, isolations and full disks do nothing, so that the run ends in time.
 const RESTARTS_MAX: u32 = 4;
 /// No call takes this long unless more goes wrong than one restart or outage.
 const AVAILABILITY_TIME: Duration = Duration::from_millis(9900);
 const OUTAGE: Duration = Duration::from_secs(120);
 const ISOLATION_SECONDS: u64 = 6;
+const FULL_DISK_TIME: Duration = Duration::from_secs(3);
+/// More than a small memtable holds, but less than the space that a log reserves.
+const FLUSH_TRIGGER_BYTES: u32 = 20_000;
+/// How long a flapping node stays connected between two outages.
+const FLAP_UPTIME_MS: u64 = 200;
+/// The longest additional outage of each of its links.
+const FLAP_STAGGER_MS: u64 = 300;
 /// How many polls a node waits between two transfers while a command stalls.
 const CHURN_POLLS: u32 = 22;
 /// How often a step tries to remove a node, which is refused until the new one has joined.
@@ -57,6 +65,8 @@ pub(super) struct NodeHandles {
     pub(super) keeps: Cell<fn(&Holder) -> bool>,
     /// The number of threads that wait for a lock.
     pub(super) waiters: Cell<u32>,
+    /// The simulated time until which a step keeps the node's disk full.
+    pub(super) full_until_ns: Cell<Option<u64>>,
     pub(super) views: [RefCell<Option<Rc<OpenView>>>; 2],
     pub(super) caches: RefCell<BTreeMap<Prefix, OpenCache>>,
     pub(super) watches: RefCell<BTreeMap<Prefix, Watch<SimEnv>>>,
@@ -73,6 +83,7 @@ impl NodeHandles {
             holders: Default::default(),
             keeps: Cell::new(|_| true),
             waiters: Cell::new(0),
+            full_until_ns: Cell::new(None),
             views: Default::default(),
             caches: RefCell::default(),
             watches: RefCell::default(),
@@ -118,7 +129,7 @@ impl MapClient {
         let has_waited = began_ns.is_some_and(|began_ns| now_ns() - began_ns >= AVAILABILITY_TIME.as_nanos() as u64);
         let is_disrupted = self.run.with(|state| {
             state.restarts > 1
-                || state.was_isolated
+                || state.was_impaired
                 || state.churns_until_ns.is_some()
                 || state.lost_disk.is_some()
                 || state.grows
@@ -159,6 +170,8 @@ impl MapClient {
             MapOp::Restart { exit } => self.restart(exit),
             MapOp::Outage { loses_power, late, clock_error } => self.outage(loses_power, late, clock_error),
             MapOp::Isolate => self.isolate(),
+            MapOp::Flap { hits_leader, outages } => self.flap(hits_leader, &outages.0),
+            MapOp::FillDisk => self.fill_disk(),
             MapOp::LoseDisk => self.lose_disk(),
             MapOp::Join { forgets, api } => self.join(forgets, api),
         }
@@ -197,6 +210,10 @@ impl MapClient {
                 return Err(error);
             }
             self.handles.audit_holders();
+            if self.handles.full_until_ns.get().is_some_and(|until_ns| until_ns <= now_ns()) {
+                self.handles.full_until_ns.set(None);
+                set_disk_full(self.node.number(), false);
+            }
 
             polls += 1;
             if polls % CHURN_POLLS == 0 && Some(now_ns()) < self.run.with(|state| state.churns_until_ns) {
@@ -261,10 +278,44 @@ impl MapClient {
 
     fn isolate(&self) -> Result<()> {
         if self.may_restart() {
-            self.run.with(|state| state.was_isolated = true);
+            self.run.with(|state| state.was_impaired = true);
             isolate_own_node(ISOLATION_SECONDS);
         }
         Ok(())
+    }
+
+    fn flap(&self, hits_leader: bool, outages: &[Blip]) -> Result<()> {
+        let leader = self.db.changes().next().and_then(|status| status.leader);
+        let leader = (1..=self.node.count()).find(|node| hits_leader && leader == Some(address_of(*node)));
+        let node = leader.unwrap_or(self.node.number());
+        if !self.may_restart() {
+            return Ok(());
+        }
+
+        self.run.with(|state| state.was_impaired = true);
+        for outage in outages {
+            // An isolation lasts whole seconds, so hold back the node's segments instead.
+            for peer in (1..=self.node.count()).filter(|peer| *peer != node) {
+                // The links return one by one, so a quorum can be back while a node is still cut off.
+                let until_ns = now_ns() + (outage.get() + self.node.env().below(FLAP_STAGGER_MS)) * 1_000_000;
+                world().tcp.borrow_mut().cuts.extend([((node, peer), until_ns), ((peer, node), until_ns)]);
+            }
+            self.sleep_ms(outage.get() + FLAP_STAGGER_MS + FLAP_UPTIME_MS);
+        }
+        Ok(())
+    }
+
+    fn fill_disk(&self) -> Result<()> {
+        if !self.may_restart() {
+            return Ok(());
+        }
+        self.run.with(|state| state.was_impaired = true);
+        self.handles.full_until_ns.set(Some(now_ns() + FULL_DISK_TIME.as_nanos() as u64));
+        set_disk_full(self.node.number(), true);
+
+        let mut filler = WriteBatch::new();
+        add_ballast(&mut filler, FLUSH_TRIGGER_BYTES);
+        self.db.write(filler).map(drop)
     }
 
     /// A run loses one disk at most, and none if its membership changes, because two such faults could lose a quorum.
@@ -317,6 +368,11 @@ pub(super) fn isolate_own_node(seconds: u64) {
     let node = SimEnv::RUNNING.process().node;
     let until_second = now_ns() / 1_000_000_000 + seconds;
     world().core.borrow_mut().faults.isolate(node, until_second);
+}
+
+/// Makes every write fail that would grow one of the node's files, or lifts that limit.
+pub(super) fn set_disk_full(node: u8, is_full: bool) {
+    world().disks[usize::from(node)].borrow_mut().quota = is_full.then_some(("/db/", 0));
 }
 
 pub(super) fn text(bytes: &[u8]) -> String {

@@ -1,6 +1,6 @@
 //! Drives a replicated-map run: feeds the log to the model, and runs each node's process.
 
-use super::client::{MapClient, NodeHandles, POLL_INTERVAL};
+use super::client::{MapClient, NodeHandles, POLL_INTERVAL, set_disk_full};
 use super::command::{self, STALL};
 use super::shared::{INITIAL_NODES, JOINER, MapRun, Stage};
 use super::workload::MapWorkload;
@@ -58,6 +58,7 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
     let env = node.env();
     let number = node.number();
     run.with(|state| state.stages.remove(&number));
+    set_disk_full(number, false);
     while number > INITIAL_NODES && !(number == JOINER && run.with(|state| state.grows)) {
         if run.have_all_reached(Stage::StepsDone) {
             return Ok(());

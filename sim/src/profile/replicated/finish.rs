@@ -10,12 +10,11 @@
 //! **Invariant,** reported as `idle-lock`: once its holders let go, the lock whose TTL is an hour reaches a healthy
 //! waiter within seconds, whichever nodes have restarted and even while another waiter's disk is hung or full.
 
-use super::client::{MapClient, now_ns};
+use super::client::{MapClient, now_ns, set_disk_full};
 use super::leases::{Holder, LASTING_LOCK};
 use super::shared::{INITIAL_NODES, Stage};
 use super::workload::{Api, BrokenDisk, LeaseTtl};
 use super::writes::add_ballast;
-use crate::host::world;
 use crate::runtime::net::address_of;
 use aidb::env::Env;
 use aidb::{Result, WriteBatch};
@@ -36,6 +35,9 @@ const FILLER_BYTES: u32 = 300_000;
 
 impl MapClient {
     pub(super) fn finish(&self) -> Result<()> {
+        if self.handles.full_until_ns.get().is_some() {
+            self.await_that("its disk has space", || self.handles.full_until_ns.get().is_none())?;
+        }
         self.meet(Stage::StepsDone)?;
         if !self.run.members().contains(&self.node.number()) {
             self.keep_only(|_| false);
@@ -146,14 +148,13 @@ impl MapClient {
         let fault = self.run.workload.settings.broken_disk;
         let victim = fault.map(|(BrokenDisk::Hung(node) | BrokenDisk::Full(node))| node.get());
         let is_prober = number == victim.map_or(1, |victim| victim % INITIAL_NODES + 1);
-        let set_quota = |quota| world().disks[usize::from(number)].borrow_mut().quota = quota;
 
         if victim == Some(number) {
             // A leader whose disk hangs cannot reach its successor, so its leases expire by their TTL instead.
             self.await_that("another node leads", || self.db.transfer_leadership().is_ok())?;
             self.node.env().sleep(SETTLE_TIME);
             match fault {
-                Some(BrokenDisk::Full(_)) => set_quota(Some(("/db/", 0))),
+                Some(BrokenDisk::Full(_)) => set_disk_full(number, true),
                 _ => self.node.env().delay_syncs(number, DISK_FAULT_TIME, DISK_FAULT_TIME),
             }
         }
@@ -174,7 +175,7 @@ impl MapClient {
             });
         }
         let outcome = self.meet(Stage::LockGranted);
-        set_quota(None);
+        set_disk_full(number, false);
         outcome
     }
 

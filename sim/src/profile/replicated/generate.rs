@@ -5,7 +5,7 @@
 
 use super::workload::{
     Api, ClockError, Expiry, Key, LeaseTtl, LockMethod, MapOp, MapSettings, MapStep, MapWorkload, NodeNumber,
-    ReleaseMethod, Ttl,
+    ReleaseMethod, Slot, Ttl,
 };
 use crate::base::chooser::Salted;
 use crate::profile::grammar::{Swarm, decode_all, draw, step_count};
@@ -31,7 +31,30 @@ pub(crate) fn generate(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, M
         let pause_ms = random.below(pause_ms_max) as u32;
         steps.extend(swarm.draw(random).map(|op| MapStep { id, client, pause_ms, op }));
     }
+    if random.one_in(2) {
+        open_standing_handles(&mut steps, random);
+    }
     around(steps, seed, planted, random)
+}
+
+/// Makes each node open handles early, as a service does that registers itself. Unless the seed's other steps replace
+/// them, they live through all of its faults, which is what wears out state that accumulates.
+fn open_standing_handles(steps: &mut Vec<MapStep>, random: &mut Salted) {
+    let at = steps.len() / 8;
+    for client in 0..3 {
+        let longer_ttl = random.pick(&[LeaseTtl::Medium, LeaseTtl::Long]);
+        let mut ops = Vec::new();
+        for (slot, ttl) in [(Slot::First, LeaseTtl::Short), (Slot::Second, longer_ttl)] {
+            ops.push(MapOp::Grant { slot, ttl, key: draw(random), api: Api::Blocking });
+        }
+        if random.one_in(3) {
+            ops.push(MapOp::Cache { prefix: draw(random), reopens: false, api: Api::Blocking });
+        }
+
+        for op in ops {
+            steps.insert(at, MapStep { id: steps.len() as u32, client, pause_ms: 0, op });
+        }
+    }
 }
 
 /// Decodes a seed, which chooses the faults and the settings, and then the steps.

@@ -2,8 +2,8 @@
 //! as an application's test, while the model in `check::replicated` checks each outcome.
 //!
 //! The steps cover the data operations, blocking and async, and the views, watches, caches, leases and locks that they
-//! return. They also restart nodes, lose a disk, stop the whole cluster, and add or remove a node. In a *dense* run,
-//! each step is followed by a check of everything that its node can show.
+//! return. They also restart nodes, cut them off, fill or lose a disk, stop the whole cluster, and add or remove a
+//! node. In a *dense* run, each step is followed by a check of everything that its node can show.
 //!
 //! These cases are the [`cluster`](super::cluster) profile's seeds starting at [`FIRST_SEED`], which `sweep` calls
 //! `replicated`. The fuzz target `replicated_ops` runs the same steps.

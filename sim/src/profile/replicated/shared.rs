@@ -34,7 +34,8 @@ pub(super) struct MapState {
     /// How far each node's process has come in the final checks.
     pub(super) stages: BTreeMap<u8, Stage>,
     pub(super) restarts: u32,
-    pub(super) was_isolated: bool,
+    /// Whether a step has cut a node off or filled its disk.
+    pub(super) was_impaired: bool,
     /// The simulated time until which leadership keeps moving, once a command has stalled.
     pub(super) churns_until_ns: Option<u64>,
     /// The node that returns late from an outage.

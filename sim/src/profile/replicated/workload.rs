@@ -182,6 +182,13 @@ pub(crate) enum MapOp {
     },
     /// Cuts the node off from the others for several seconds.
     Isolate,
+    /// Cuts the leader or this node off a few times, each so briefly that the leader usually keeps its term.
+    Flap {
+        hits_leader: bool,
+        outages: Several<Blip>,
+    },
+    /// Leaves the node without free space for a few seconds, and writes enough to start a flush.
+    FillDisk,
     /// Restarts the node with an empty directory.
     LoseDisk,
     /// Adds the fourth node, and perhaps removes one.
@@ -198,8 +205,8 @@ impl Grammar for MapOp {
             Get { .. } | Watch { .. } | Lock { .. } | Transact { .. } | Write { .. } | Command { .. } => 12,
             Put { .. } | Pipeline { .. } | Grant { .. } | Release { .. } | Queue { .. } => 8,
             Rewrite { .. } | Delete { .. } | CompareAndSet { .. } | OpenView { .. } | ReadView { .. } => 6,
-            Cache { .. } | Leader { .. } | TransferLeadership { .. } => 4,
-            Restart { .. } | StallCommand { .. } | Isolate => 2,
+            Cache { .. } | Leader { .. } | TransferLeadership { .. } | Flap { .. } => 4,
+            Restart { .. } | StallCommand { .. } | Isolate | FillDisk => 2,
             Backup | Outage { .. } | LoseDisk | Join { .. } => 1,
         }
     }
@@ -264,6 +271,10 @@ pool!(NodeNumber: u8 { One = 1, Two = 2, Three = 3, Four = 4 });
 pool!(
     /// In milliseconds, like the other durations.
     Delay: u64 { Zero = 0, Short = 20, Medium = 200, Long = 1500 }
+);
+pool!(
+    /// On both sides of a renewal period, of the gap that restarts the leases' timers, and of an election timeout.
+    Blip: u64 { Short = 200, Medium = 500, Long = 700, Longest = 900 }
 );
 pool!(Timeout: u64 { Short = 5, Medium = 100, Long = 1000 });
 pool!(Ttl: u64 { Zero = 0, Short = 50, Medium = 300, Long = 2000, Minute = 60_000 });

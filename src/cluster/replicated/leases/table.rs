@@ -25,8 +25,6 @@ use crate::replicated::format::LockOwner;
 /// Maximum and minimum interval between probes.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// A longer gap between confirmations means that the leader lost its quorum.
-const GAP_MAX: Duration = Duration::from_millis(750);
 /// Minimum silence worth storing. Holders renew immediately after a leader change.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
 
@@ -177,7 +175,7 @@ impl LeaseTable {
     /// Records that a majority confirmed the probe sent at `probed_at`. Expires the leases due by then, and returns the
     /// silences to store.
     pub(crate) fn confirm(&mut self, probed_at: Mono, now: Mono) -> Vec<(u64, Duration)> {
-        if now.since(self.confirmed_at) > GAP_MAX {
+        if knobs::PROBE_GAP_MAX.is_exceeded(&CurrentEnv, now.since(self.confirmed_at)) {
             self.restart_all(now);
         }
         self.confirmed_at = now;
@@ -208,7 +206,7 @@ impl LeaseTable {
     /// Restarts every TTL after a gap. The start of the gap counts as silence, so that leases expire even with slow
     /// disks.
     fn restart_all(&mut self, now: Mono) {
-        let counted_until = self.confirmed_at.after(GAP_MAX);
+        let counted_until = self.confirmed_at.after(knobs::PROBE_GAP_MAX.get(&CurrentEnv));
         for timer in self.leases.values_mut() {
             timer.earlier_silence += counted_until.since(timer.since);
             // A lease that has used up its silence keeps its past deadline, and ends with this probe.
