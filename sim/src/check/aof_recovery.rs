@@ -74,7 +74,7 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
     check_first_id(history, recovered, rules)?;
     check_order(recovered)?;
     let mut known = BTreeMap::new();
-    let mut matched: BTreeMap<StepId, (u64, u32)> = BTreeMap::new();
+    let mut matched = BTreeMap::from_iter(truncated_unacked_append(history, recovered));
     for record in &recovered.records {
         let stamp = if record.id < history.first_min {
             // This truncated record reappeared because the manifest was lost. The history no longer has its stamp, so
@@ -162,6 +162,27 @@ fn check_order(recovered: &Recovered) -> Result<(), Fault> {
         return Err(Fault::Wrong(format!("a full read ended before id {next}, but the log's next id is {reported}")));
     }
     Ok(())
+}
+
+/// Finds an unacknowledged batch of which the log has only the end, because another client truncated the rest. Returns
+/// its step, its first ID and the number of truncated records.
+fn truncated_unacked_append(history: &History, recovered: &Recovered) -> Option<(StepId, (u64, u32))> {
+    let records = &recovered.records[recovered.records.partition_point(|record| record.id < history.first_min)..];
+    let first = records.first()?.id;
+    let is_rest = |step: StepId, lengths: &[u32], truncated: u32| {
+        let rest = (0..).zip(lengths).skip(truncated as usize).map(|(index, &bytes)| Stamp { step, index, bytes });
+        let is_match =
+            |(stamp, record): (Stamp, &Got)| !history.known.contains_key(&record.id) && encode(stamp) == record.bytes;
+        u64::from(truncated) < first && rest.zip(records).all(is_match)
+    };
+
+    // Empty records match the end of several batches, so take the longest match.
+    let candidates = history.open.iter().filter_map(|(step, open)| {
+        let len = open.records.len() as u32;
+        let truncated = (1..len).find(|truncated| is_rest(*step, &open.records, *truncated))?;
+        Some((len - truncated, *step, truncated))
+    });
+    candidates.max().map(|(_, step, truncated)| (step, (first - u64::from(truncated), truncated)))
 }
 
 /// Matches a record to an unacknowledged append. Each append may appear only once, with its records in order.

@@ -241,6 +241,11 @@ fn read(env: &SimEnv, shared: &Shared, copy: &Copy, dir: &Path) -> aidb::Result<
     for problem in &opened.engine.validate_integrity()?.problems {
         shared.record_side_error(|| copy.name(), problem);
     }
+    // The restored database takes another course than the original, and both go on to use the same file numbers.
+    if copy.kind != Kind::Checkpoint && copy.step.is_multiple_of(2) {
+        opened.engine.force_compaction()?;
+        opened.engine.backup(BACKUP_DIR)?;
+    }
     opened.engine.close()?;
     Ok(content.map(|content| (content, seq)))
 }

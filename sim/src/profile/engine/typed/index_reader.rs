@@ -46,11 +46,12 @@ macro_rules! open_iterator {
     }};
 }
 
-type View<R> = MapView<MapKey, Row, Postcard, R>;
+/// The method `by`, which each kind of handle has its own copy of.
+type By<R> = fn(&MapView<MapKey, Row, Postcard, R>, RowIndex) -> IndexView<'_, IndexKey, MapKey, Row, Postcard>;
 
 pub(super) struct BlockingIndexes<'a, R> {
     pub(super) rows: MapReader<'a, Row, R>,
-    pub(super) by: fn(&View<R>, RowIndex) -> IndexView<'_, IndexKey, MapKey, Row, Postcard>,
+    pub(super) by: By<R>,
 }
 
 impl<R: Readable> Indexes for BlockingIndexes<'_, R> {

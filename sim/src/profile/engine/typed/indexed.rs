@@ -21,7 +21,9 @@ use crate::profile::engine::poller::Poller;
 use crate::profile::engine::recorder::DIR;
 use crate::profile::engine::space::{Bytes, Reader, Source, Space, Unindexed, WriteFuture};
 use aidb::async_db::AsyncIndexedView;
-use aidb::{AsyncDb, AsyncIndexedMap, Engine, Index, IndexedMap, Keyspace, MapDef, Postcard, Result, Transaction};
+use aidb::{
+    AsyncDb, AsyncIndexedMap, Engine, ErrorKind, Index, IndexedMap, Keyspace, MapDef, Postcard, Result, Transaction,
+};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
@@ -41,6 +43,8 @@ pub(super) const BY_GROUP: RowIndex = Index::multi("group", |row| vec![group(row
 const BY_SEAT: RowIndex = Index::unique_multi("seat", |row| Vec::from_iter(seat(row.step()).map(|seat| (0, seat))));
 /// Every other release has this one.
 const BY_LENGTH: RowIndex = Index::new("length", |row| Some((row.payload.len() as u16, 0)));
+/// Every third release first tries to add this one, which most sets of rows violate.
+const BY_STEP: RowIndex = Index::unique("step", |row| Some((row.step() as u16, 0)));
 
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct Row {
@@ -154,15 +158,25 @@ impl IndexedSpace {
         }
 
         // Opening a checkpoint must not commit anything.
-        let resets_shape = release % 4 == 3 && engine.path() == Path::new(DIR);
+        let is_original = engine.path() == Path::new(DIR);
+        let resets_shape = is_original && release % 4 == 3;
+        if is_original && release % 3 == 2 {
+            match upgrade!(engine, name, release, false).with(BY_STEP).open() {
+                Err(error) if *error.kind() == ErrorKind::Duplicate => {}
+                map => assert!(map?.check_indexes()?.is_ok(), "wrong index: a duplicate was accepted"),
+            }
+        }
 
         // A first attempt may be dropped at one of its await points.
         let poller = Poller::new(true, engine.visible_seq().0);
-        let async_map =
-            db.map(|db| poller.finish(async || upgrade!(db, name, release, resets_shape).open().await)).transpose()?;
+        let async_map = db
+            .map(|db| {
+                poller.finish(async || upgrade!(db, name, release, resets_shape).without(BY_STEP.name()).open().await)
+            })
+            .transpose()?;
         let map = match &async_map {
             Some(map) => map.as_ref().clone(),
-            None => upgrade!(engine, name, release, resets_shape).open()?,
+            None => upgrade!(engine, name, release, resets_shape).without(BY_STEP.name()).open()?,
         };
         let keyspace = engine.find_keyspace(name).expect("the map is open");
         Ok(Arc::new(IndexedSpace { map, async_map, keyspace, rows: Rows { keys, version: version(release) }, release }))
