@@ -84,8 +84,7 @@ impl MapContext {
     ) -> Result<PreparedValue> {
         let bytes = encode_value(&self.name, value)?;
         let new_parts = match &self.shape {
-            Some(guard) if guard.is_unchecked() => guard.unrecorded_emitted(&bytes, &|| value.emitted_value_parts()),
-            Some(guard) => guard.unrecorded(&bytes)?,
+            Some(guard) => guard.unrecorded(&bytes, &|| value.emitted_value_parts())?,
             None => None,
         };
         Ok(PreparedValue { bytes, new_parts: new_parts.map(Box::new), _write: write })
@@ -95,7 +94,7 @@ impl MapContext {
     #[inline]
     pub(super) fn record_shape<E: Env>(&self, rows: &Keyspace<E>, value: &PreparedValue) -> Result<()> {
         let (Some(guard), Some(parts)) = (&self.shape, &value.new_parts) else { return Ok(()) };
-        record_parts(guard, &value.bytes, parts, rows, &|| Ok(rows.iter()), &rows.lock_map_handles())
+        record_parts(guard, parts, rows, &|| Ok(rows.iter()), &rows.lock_map_handles())
     }
 
     /// Fails if the value type would take the stored `value` for something else.
@@ -150,7 +149,6 @@ fn misread(map: &str, shown_key: &str, key: &[u8], difference: &str) -> Error {
 #[inline(never)]
 pub(super) fn record_parts<E: Env>(
     guard: &ShapeGuard,
-    value: &[u8],
     parts: &ShapeGraph,
     map: &Keyspace<E>,
     rows: Rows<'_>,
@@ -162,7 +160,7 @@ pub(super) fn record_parts<E: Env>(
     }
     let recorded = read_shape(guard, map)?;
 
-    guard.record(value, parts, &recorded, rows, &Vec::from_iter(guards(handles)), &|graph| {
+    guard.record(parts, &recorded, rows, &Vec::from_iter(guards(handles)), &|graph| {
         planted!(map.engine().env(), "map_shape_not_extended" => if !recorded.graph.is_empty() { return Ok(()) });
         save_shape(guard, map, graph)
     })
@@ -172,8 +170,13 @@ pub(super) fn record_parts<E: Env>(
 #[cold]
 pub(super) fn record_pending<E: Env>(map: &Keyspace<E>, handles: &MapHandles) {
     for guard in guards(handles).filter(|guard| guard.take_pending()) {
+        // An unchecked write may wait for the map's lock while it holds one that `Deserialize` needs.
+        let sample_rows = if guard.is_unchecked() { 0 } else { sample_rows(map) };
+        let rows = || Ok(map.iter());
+        let all = Vec::from_iter(guards(handles));
+        let opened = read_shape(&guard, map).and_then(|recorded| guard.open(recorded, &rows, &all, sample_rows, true));
         // A type that is refused here fails at each row that it would misread.
-        let Ok(Some(graph)) = open_guard(&guard, map, &|| Ok(map.iter()), handles, true) else { continue };
+        let Ok(Some(graph)) = opened else { continue };
         for other in guards(handles) {
             other.reset(&graph);
         }
@@ -189,14 +192,11 @@ pub(super) fn open_guard<E: Env>(
     handles: &MapHandles,
     may_decode: bool,
 ) -> Result<Option<ShapeGraph>> {
-    let recorded = read_shape(guard, map)?;
-    guard.open(
-        recorded,
-        rows,
-        &Vec::from_iter(guards(handles)),
-        map.env().limit("map.sample_rows", SAMPLE_ROWS) as usize,
-        may_decode,
-    )
+    guard.open(read_shape(guard, map)?, rows, &Vec::from_iter(guards(handles)), sample_rows(map), may_decode)
+}
+
+fn sample_rows<E: Env>(map: &Keyspace<E>) -> usize {
+    map.env().limit("map.sample_rows", SAMPLE_ROWS) as usize
 }
 
 pub(super) fn read_shape<E: Env>(guard: &ShapeGuard, map: &Keyspace<E>) -> Result<RecordedShape> {

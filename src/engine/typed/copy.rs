@@ -3,6 +3,7 @@
 //! Neither map opens while the copy is unfinished. The last commit releases the target and empties the source.
 
 use super::catalog::MapTypes;
+use super::migrate::OnConverted;
 use super::open::{LockedMap, check_compatibility, check_definition};
 use super::record::{self, MapPhase, MapRecord};
 use super::{Codec, Key, KeyWriter, MapContext, MapDef, decode_entry, encode_value};
@@ -10,7 +11,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::lsm::{Durability, Engine, KeyspaceOptions, WriteBatch, WriteOptions};
 
-type ConvertEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(KeyWriter, Vec<u8>)>;
+type ConvertEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8], OnConverted<'_>) -> Result<(KeyWriter, Vec<u8>)>;
 
 impl<E: Env> Engine<E> {
     /// Moves all entries of `old` to the empty or missing map `new`, which can have another key type, value type and
@@ -43,10 +44,12 @@ impl<E: Env> Engine<E> {
     ) -> Result<bool> {
         // The job checks the shape of each row.
         let source = MapContext::unguarded(&old.name);
-        copy(self, old, new, &mut |key, value| {
+        copy(self, old, new, &mut |key, value, on_converted| {
             let (key, value) = decode_entry::<K, V, C>(&source, key, value)?;
             let (key, value) = convert(key, value);
-            Ok((KeyWriter::of(&key), encode_value::<NewV, NewC>(&new.name, &value)?))
+            let encoded = encode_value::<NewV, NewC>(&new.name, &value)?;
+            on_converted(&encoded, &|| NewC::emitted_parts(&value))?;
+            Ok((KeyWriter::of(&key), encoded))
         })
     }
 }
@@ -79,10 +82,12 @@ fn copy<E: Env>(db: &Engine<E>, old: &MapTypes, new: &MapTypes, convert: Convert
     target.make_exclusive("copy to")?;
     let moved_record = matches!(target.record.phase, MapPhase::MovedTo(_)).then(|| target.record_batch());
     let first = begin(&mut source, &mut target)?;
-    target.guard_rows(new.values.shape, true, true)?;
+    target.guard_rows(new.values.shape, true, false)?;
+    let written = || Ok(new_rows.iter());
+    let record_shape: OnConverted<'_> =
+        &|value, emit| target.record_shape(target.guard.as_deref(), value, emit, &written);
     let copied = source.run_job(&new_rows, &new.values.codec, first, &mut |row, output| {
-        let (key, value) = convert(row.key, row.value)?;
-        target.record_shape(target.guard.as_deref(), &value, &|| Ok(new_rows.iter()))?;
+        let (key, value) = convert(row.key, row.value, record_shape)?;
         if output.insert(key.as_ref(), &value)?.is_none() {
             return Ok(());
         }
@@ -126,7 +131,7 @@ fn begin<E: Env>(source: &mut LockedMap<'_, E>, target: &mut LockedMap<'_, E>) -
     let (old, new) = (source.types, target.types);
     let phase = MapPhase::CopyingFrom(old.name.clone());
     if target.record.phase == phase && source.record.phase != MapPhase::Ready {
-        target.check_types(true)?;
+        target.check_types(false)?;
         return Ok(WriteBatch::new());
     }
     if !target.is_empty()? || target.progress(target.rows)?.is_some() {

@@ -9,7 +9,7 @@ use super::catalog::{MapTypes, ValueType};
 use super::context::open_guard;
 use super::open::{LockedMap, MapRequest};
 use super::record::MapPhase;
-use super::shape::ShapeGuard;
+use super::shape::{Emit, ShapeGuard};
 use super::{Codec, CodecError};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::{Error, ErrorKind, Result, logging};
@@ -20,7 +20,11 @@ use std::any::{TypeId, type_name};
 use std::sync::Arc;
 
 type RustType = (TypeId, &'static str);
-type ConvertValue<'a> = Box<dyn Fn(&[u8], &mut Vec<u8>) -> Result<()> + Send + 'a>;
+/// Receives a converted value while it also exists in its decoded form.
+pub(super) type OnConverted<'a> = &'a dyn Fn(&[u8], Emit<'_>) -> Result<()>;
+type ConvertValue<'a> = Box<dyn Fn(&[u8], &mut Vec<u8>, OnConverted<'_>) -> Result<()> + Send + 'a>;
+
+const IGNORE: OnConverted<'_> = &|_, _| Ok(());
 
 /// Converts values of version `from` to the next version toward the declared one.
 struct MigrationStep<'a> {
@@ -42,10 +46,11 @@ impl<'a> MigrationSteps<'a> {
         from: u32,
         step: impl Fn(Old) -> Result<New, CodecError> + Send + 'a,
     ) {
-        let convert = move |value: &[u8], out: &mut Vec<u8>| {
+        let convert = move |value: &[u8], out: &mut Vec<u8>, on_converted: OnConverted<'_>| {
             let old = C::decode(value).map_err(|cause| step_error(ErrorKind::Decode, from, &cause))?;
-            let encoded = step(old).and_then(|new| C::encode(&new, out));
-            encoded.map_err(|cause| step_error(ErrorKind::InvalidArgument, from, &cause))
+            let encoded = step(old).and_then(|new| C::encode(&new, out).map(|()| new));
+            let new = encoded.map_err(|cause| step_error(ErrorKind::InvalidArgument, from, &cause))?;
+            on_converted(out, &|| C::emitted_parts(&new))
         };
         self.0.push(MigrationStep {
             from,
@@ -155,10 +160,10 @@ impl<E: Env> LockedMap<'_, E> {
         let mut first = WriteBatch::new();
         if self.record.phase == MapPhase::Ready {
             match &request.indexes {
-                Some(schema) => {
-                    self.dry_run_indexed(schema, &mut |row| schema.entries(row.key, converter.convert(row.value)?))?
-                }
-                None => self.dry_run(&mut |row, _| converter.convert(row.value).map(drop))?,
+                Some(schema) => self.dry_run_indexed(schema, &mut |row| {
+                    schema.entries(row.key, converter.convert(row.value, IGNORE)?)
+                })?,
+                None => self.dry_run(&mut |row, _| converter.convert(row.value, IGNORE).map(drop))?,
             }
             self.rows.drop_indexes()?;
             self.record.phase = MapPhase::MigratingTo(to);
@@ -168,12 +173,12 @@ impl<E: Env> LockedMap<'_, E> {
 
         let converted = || self.rows_by_progress(true);
         if let Some(guard) = &new_guard {
-            open_guard(guard, self.rows, &converted, &MapHandles::default(), true)?;
+            open_guard(guard, self.rows, &converted, &MapHandles::default(), false)?;
         }
+        let record_shape: OnConverted<'_> =
+            &|value, emit| self.record_shape(new_guard.as_ref(), value, emit, &converted);
         let mut last = self.run_job(self.rows, &new_values.codec, first, &mut |row, output| {
-            let value = converter.convert(row.value)?;
-            self.record_shape(new_guard.as_ref(), value, &converted)?;
-            output.put(row.key, value)
+            output.put(row.key, converter.convert(row.value, record_shape)?)
         })?;
 
         self.record.phase = MapPhase::Ready;
@@ -182,7 +187,13 @@ impl<E: Env> LockedMap<'_, E> {
         last.append(&self.record_batch());
         last.append(&self.forget_shape(from));
         self.replace_layout(&mut last, new_values);
-        self.commit(last)
+        self.commit(last)?;
+
+        // The map then opens without a sample of the rows that have just been written.
+        if let Some(guard) = new_guard {
+            self.adopt_guard(Arc::new(guard));
+        }
+        Ok(())
     }
 
     /// Returns the rows that the migration has converted, or the others.
@@ -204,11 +215,12 @@ struct Converter<'a> {
 }
 
 impl Converter<'_> {
-    fn convert(&mut self, value: &[u8]) -> Result<&[u8]> {
+    fn convert(&mut self, value: &[u8], on_converted: OnConverted<'_>) -> Result<&[u8]> {
         for (at, step) in self.chain.iter().enumerate() {
             std::mem::swap(&mut self.input, &mut self.output);
             self.output.clear();
-            (step.convert)(if at == 0 { value } else { &self.input }, &mut self.output)?;
+            let on_converted = if at + 1 == self.chain.len() { on_converted } else { IGNORE };
+            (step.convert)(if at == 0 { value } else { &self.input }, &mut self.output, on_converted)?;
         }
         let (bytes, bytes_max) = (self.output.len(), VALUE_BYTES_MAX - EXPIRY_BYTES);
         if bytes > bytes_max {

@@ -11,7 +11,7 @@ use super::context::{RecordRows, guards, open_guard, read_shape, record_parts, r
 use super::index::IndexSchema;
 use super::migrate::MigrationSteps;
 use super::record::{self, MapPhase, MapRecord};
-use super::shape::{Rows, Shape, ShapeGraph, ShapeGuard};
+use super::shape::{Emit, Rows, Shape, ShapeGraph, ShapeGuard};
 use super::{KeyWriter, MapContext, MapView};
 use crate::base::release::Release;
 use crate::base::{Error, Result};
@@ -256,17 +256,30 @@ impl<'a, E: Env> LockedMap<'a, E> {
                 other.reset(graph);
             }
         }
-        self.handles.guards.push(Arc::clone(&guard) as _);
-        self.guard = Some(guard);
+        self.adopt_guard(guard);
         let entries = |graph| record::shape_entries(self.rows.name(), self.rows.id(), version, &graph);
         Ok(changed.into_iter().flat_map(entries).collect())
     }
 
+    pub(super) fn adopt_guard(&mut self, guard: Arc<ShapeGuard>) {
+        self.handles.guards.push(Arc::clone(&guard) as _);
+        self.guard = Some(guard);
+        for guard in guards(&self.handles) {
+            guard.set_guard_count(self.handles.guards.len());
+        }
+    }
+
     /// Records any part of its type that `value`, which a job is about to write, is the first to use.
-    pub(super) fn record_shape(&self, guard: Option<&ShapeGuard>, value: &[u8], written: Rows<'_>) -> Result<()> {
+    pub(super) fn record_shape(
+        &self,
+        guard: Option<&ShapeGuard>,
+        value: &[u8],
+        emit: Emit<'_>,
+        written: Rows<'_>,
+    ) -> Result<()> {
         let Some(guard) = guard else { return Ok(()) };
-        let Some(parts) = guard.unrecorded(value)? else { return Ok(()) };
-        record_parts(guard, value, &parts, self.rows, written, &MapHandles::default())
+        let Some(parts) = guard.unrecorded(value, emit)? else { return Ok(()) };
+        record_parts(guard, &parts, self.rows, written, &MapHandles::default())
     }
 
     /// Returns a batch that deletes the shape records of `version`, and drops the guards that rely on them.

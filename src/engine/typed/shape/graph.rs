@@ -24,6 +24,9 @@ pub(in crate::typed) struct ShapeGraph {
     pub(super) is_sampled: bool,
     /// True if some parts are known only from `Serialize`.
     pub(super) is_emitted: bool,
+    /// True if an emitted layout has contradicted the record, so that the layouts of a variant may belong to different
+    /// types. A reader then has to account for each of them.
+    pub(super) is_disputed: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -68,8 +71,14 @@ pub(super) enum Miss {
 
 impl Default for ShapeGraph {
     fn default() -> ShapeGraph {
-        let (application_types, derived_types, is_sampled, is_emitted) = Default::default();
-        ShapeGraph { groups: vec![Group::default()], application_types, derived_types, is_sampled, is_emitted }
+        ShapeGraph {
+            groups: vec![Group::default()],
+            application_types: Vec::new(),
+            derived_types: Vec::new(),
+            is_sampled: false,
+            is_emitted: false,
+            is_disputed: false,
+        }
     }
 }
 
@@ -101,11 +110,6 @@ impl ShapeGraph {
     /// Returns true if application code chooses a layout, so that only decoding shows which one a value has.
     pub(super) fn may_vary(&self) -> bool {
         self.groups.iter().any(|group| group.layouts_max == 0 && !group.layouts.is_empty())
-    }
-
-    /// Returns true if the graph has one layout for whole values, and `value` follows it as far as it is known.
-    pub(super) fn resembles(&self, value: &[u8]) -> bool {
-        self.groups[0].layout(0).is_some() && matches!(self.walk(value, |_, _| {}), Ok(()) | Err(Miss::Unknown))
     }
 
     pub(super) fn has_gaps(&self) -> bool {

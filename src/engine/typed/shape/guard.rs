@@ -13,7 +13,7 @@ use crate::env::{RwLock, StdEnv};
 use crate::lsm::{DbIterator, Entry};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release, SeqCst};
-use std::sync::atomic::{AtomicBool, fence};
+use std::sync::atomic::{AtomicBool, AtomicUsize, fence};
 
 /// A sample has this many rows from each end of the map, unless they have more data than the limit below.
 pub(in crate::typed) const SAMPLE_ROWS: u64 = 256;
@@ -23,6 +23,8 @@ const STOPPED_ROWS_MAX: usize = 8;
 
 /// Starts a scan of the rows that the record describes.
 pub(in crate::typed) type Rows<'a> = &'a dyn Fn() -> Result<DbIterator>;
+/// Serializes the value that is being written once more.
+pub(in crate::typed) type Emit<'a> = &'a dyn Fn() -> Option<EmittedParts>;
 type Reload = Box<dyn Fn() -> Result<RecordedShape> + Send + Sync>;
 
 pub(in crate::typed) struct RecordedShape {
@@ -51,6 +53,9 @@ pub(crate) struct ShapeGuard {
     findings: RwLock<StdEnv, Findings>,
     /// Each write holds a clone until it has been committed or abandoned.
     writes: Arc<()>,
+    /// The number of guards that the map has, and the number that it had at the last write of this one.
+    guard_count: AtomicUsize,
+    guard_count_at_write: AtomicUsize,
 }
 
 /// The parts of the values that have been decoded. The size of the type thus bounds the number of undropped copies.
@@ -102,6 +107,8 @@ impl ShapeGuard {
             is_pending: AtomicBool::new(false),
             findings: RwLock::<StdEnv, _>::default(),
             writes: Arc::default(),
+            guard_count: AtomicUsize::new(0),
+            guard_count_at_write: AtomicUsize::new(0),
         }
     }
 
@@ -159,6 +166,8 @@ impl ShapeGuard {
             survey.guide = (!may_decode).then(|| survey.checked.clone());
         }
 
+        // A dispute is settled row by row.
+        let sample_rows = if old.is_disputed { 0 } else { sample_rows };
         let mut misses_rows = false;
         for is_reversed in [false, true] {
             if !survey.checked.is_complete() {
@@ -167,14 +176,14 @@ impl ShapeGuard {
         }
 
         survey.is_partial = true;
-        let must_finish = !survey.tolerated.is_empty();
-        if must_finish && self.block_other_types(guards) {
-            return Ok(self.postpone(recorded));
-        }
-        if survey.stopped_rows == 0
-            && (must_finish || misses_rows && self.is_strict && old.is_empty() && self.reload.is_none())
-        {
-            survey = self.scan(old, rows, must_finish, survey)?;
+        // A type that contradicts the record replaces it, unless it would misread some row.
+        if !survey.tolerated.is_empty() {
+            if self.block_other_types(guards) {
+                return Ok(self.postpone(recorded));
+            }
+            if survey.stopped_rows == 0 {
+                survey = self.scan(old, rows, survey)?;
+            }
         }
         if survey.stopped_rows > 0 {
             return Ok(self.postpone(recorded));
@@ -229,21 +238,15 @@ impl ShapeGuard {
         Ok(false)
     }
 
-    /// Adds every row to `survey`. Unless `must_finish`, a read error only ends the scan.
-    fn scan(&self, recorded: &ShapeGraph, rows: Rows<'_>, must_finish: bool, mut survey: Survey) -> Result<Survey> {
+    /// Adds every row to `survey`.
+    fn scan(&self, recorded: &ShapeGraph, rows: Rows<'_>, mut survey: Survey) -> Result<Survey> {
         survey.is_partial = false;
-        let mut rows = match rows() {
-            Err(_) if !must_finish => return Ok(Survey { is_partial: true, ..survey }),
-            rows => rows?.without_caching(),
-        };
-        loop {
-            match rows.next() {
-                Some(Ok(row)) if self.examine(recorded, &row, &mut survey)? => {}
-                Some(Err(error)) if must_finish => return Err(error),
-                Some(Err(_)) => return Ok(Survey { is_partial: true, ..survey }),
-                _ => return Ok(survey),
+        for row in rows()?.without_caching() {
+            if !self.examine(recorded, &row?, &mut survey)? {
+                break;
             }
         }
+        Ok(survey)
     }
 
     /// Adds a row to `survey`, and fails if it rules the type out. Returns false if no other row can add anything.
@@ -257,7 +260,7 @@ impl ShapeGuard {
         survey.is_partial |= !is_decoded;
         let checked = survey.checked.union(&parts);
         self.settle(recorded, &checked, &row.value, true);
-        let recorded = &self.with_accepted(recorded);
+        let recorded = &self.expected(recorded, &checked);
         let merge = Merge::of(recorded, &checked);
         match &merge.conflict {
             Some(conflict) if self.is_strict || is_decoded && misreads(recorded, &parts, &merge, &row.value) => {
@@ -304,14 +307,14 @@ impl ShapeGuard {
         Ok(trace)
     }
 
-    /// If `parts` contradict the record and either is inexact, finds out whether the type has really changed.
+    /// If `parts` contradict an inexact record, finds out whether the type has really changed.
     ///
     /// It has not if only the inside of a handwritten visitor differs, which may choose its layout by the data, or if
     /// the record agrees with one of the two ways in which the type reads and writes `value`. Nor has it if a stored
     /// value does not fit what was emitted, which shows that `Serialize` chooses its layout by the data.
     fn settle(&self, recorded: &ShapeGraph, parts: &ShapeGraph, value: &[u8], is_stored: bool) {
-        if !recorded.is_inexact() && !parts.is_inexact()
-            || !self.with_accepted(recorded).conflicts_with(parts)
+        if !recorded.is_inexact()
+            || !self.expected(recorded, parts).conflicts_with(parts)
             || self.findings.read().rejected.may_cover(value)
         {
             return;
@@ -320,20 +323,21 @@ impl ShapeGuard {
         let traces = catch_panic("a serde implementation", || decode(false).ok().zip(decode(true).ok()));
         let Ok(Some((exact, lenient))) = traces else { return };
 
-        let both = exact.parts.union(&lenient.emitted);
         let has_varied = is_stored && recorded.is_emitted && recorded.encodings(value).1 == Err(Miss::Invalid);
+        let agrees = |parts: &ShapeGraph| !layouts_to_match(recorded, parts).conflicts_with(parts);
+        let is_accepted =
+            has_varied && exact.is_decoded || agrees(&lenient.parts) || agrees(&exact.parts.union(&lenient.emitted));
         let mut findings = self.findings.write();
-        if has_varied && exact.is_decoded || !recorded.conflicts_with(&lenient.parts) || !recorded.conflicts_with(&both)
-        {
-            // A copy can differ from the value that is being written, and may not even decode.
-            findings.accepted = findings.accepted.union(if parts.is_emitted { parts } else { &exact.parts });
+        if is_accepted {
+            findings.accepted = findings.accepted.union(&exact.parts);
         } else if exact.is_decoded {
             findings.rejected = findings.rejected.union(&exact.parts);
         }
     }
 
-    fn with_accepted(&self, recorded: &ShapeGraph) -> ShapeGraph {
-        recorded.union(&self.findings.read().accepted)
+    /// Returns the graph that `parts` must not contradict.
+    fn expected(&self, recorded: &ShapeGraph, parts: &ShapeGraph) -> ShapeGraph {
+        layouts_to_match(recorded, parts).union(&self.findings.read().accepted)
     }
 
     /// The application has not asked for this row, so a panic only means that it does not decode.
@@ -367,10 +371,10 @@ impl ShapeGuard {
 
         let mut state = self.state.write();
         let checked = state.checked.union(&parts);
-        let recorded = self.with_accepted(&state.recorded);
+        let recorded = self.expected(&state.recorded, &checked);
         let merge = Merge::of(&recorded, &checked);
         if let Some(conflict) = &merge.conflict {
-            let is_refused = self.is_strict || misreads(&recorded, &parts, &merge, value);
+            let is_refused = self.is_strict && !recorded.is_disputed || misreads(&recorded, &parts, &merge, value);
             return Ok(if is_refused { Err(conflict.clone()) } else { Ok(()) });
         }
 
@@ -386,9 +390,26 @@ impl ShapeGuard {
     /// Announces a write, before the call to [`unrecorded`](Self::unrecorded). Keep the result until it is visible.
     #[inline]
     pub(in crate::typed) fn begin_write(&self) -> Arc<()> {
+        let guard_count = self.guard_count.load(Acquire);
+        if self.guard_count_at_write.load(Acquire) < guard_count {
+            self.guard_count_at_write.fetch_max(guard_count, Release);
+        }
+
         let write = Arc::clone(&self.writes);
         fence(SeqCst);
         write
+    }
+
+    pub(in crate::typed) fn set_guard_count(&self, count: usize) {
+        self.guard_count.store(count, Release);
+    }
+
+    /// Returns true if another type has written since this one was opened, and neither has a version. The application
+    /// then tells their rows apart itself. `guards` are in the order in which they have opened the map.
+    fn is_shared(&self, guards: &[Arc<ShapeGuard>]) -> bool {
+        let earlier_guards = guards.iter().take_while(|guard| !std::ptr::eq(&***guard, self)).count();
+        let mut others = guards.iter().filter(|other| !other.has_type(self.shape) && !other.is_strict);
+        !self.is_strict && others.any(|other| other.guard_count_at_write.load(Acquire) > earlier_guards)
     }
 
     /// Makes the later writes of other types wait for the map's lock. Returns true if an earlier one is in progress,
@@ -409,18 +430,32 @@ impl ShapeGuard {
 
     /// Returns the parts of a new `value`, unless they are known to be recorded.
     #[inline]
-    pub(in crate::typed) fn unrecorded(&self, value: &[u8]) -> Result<Option<ShapeGraph>> {
-        if self.skips_writes.load(Acquire) { Ok(None) } else { self.find_unrecorded(value) }
+    pub(in crate::typed) fn unrecorded(&self, value: &[u8], emit: Emit<'_>) -> Result<Option<ShapeGraph>> {
+        if self.skips_writes.load(Acquire) {
+            Ok(None)
+        } else if self.is_unchecked() {
+            Ok(self.emit_unrecorded(value, emit))
+        } else {
+            self.trace_unrecorded(value)
+        }
     }
 
-    fn find_unrecorded(&self, value: &[u8]) -> Result<Option<ShapeGraph>> {
+    fn emit_unrecorded(&self, value: &[u8], emit: Emit<'_>) -> Option<ShapeGraph> {
+        if self.state.read().emitted.may_cover(value) {
+            return None;
+        }
+        // The value has been encoded, so the write does not depend on whether it can be serialized twice.
+        let EmittedParts(parts) = catch_panic("a `Serialize` implementation", emit).ok()??;
+        Some(parts)
+    }
+
+    fn trace_unrecorded(&self, value: &[u8]) -> Result<Option<ShapeGraph>> {
         let state = self.state.read();
         if state.is_saved && !state.checked.may_vary() && state.checked.covers(value) {
             return Ok(None);
         }
         drop(state);
 
-        // Only `Unchecked` writes a value that does not decode.
         let trace = self.trace(value, None).map_err(|message| Error::new(ErrorKind::InvalidArgument, message))?;
         let Trace { parts, is_decoded: true, .. } = trace else { return Ok(None) };
         let state = self.state.read();
@@ -433,29 +468,9 @@ impl ShapeGuard {
         Ok(Some(parts))
     }
 
-    /// Like [`unrecorded`](Self::unrecorded), but decodes `value` only if it would otherwise have to be refused.
-    #[inline]
-    pub(in crate::typed) fn unrecorded_emitted(
-        &self,
-        value: &[u8],
-        emit: &dyn Fn() -> Option<EmittedParts>,
-    ) -> Option<ShapeGraph> {
-        if self.skips_writes.load(Acquire) || self.state.read().emitted.may_cover(value) {
-            return None;
-        }
-        // The value has been encoded, so the write does not depend on whether it can be serialized twice.
-        let EmittedParts(parts) = catch_panic("a `Serialize` implementation", emit).ok()??;
-        let state = self.state.read();
-        let (recorded, parts) = (state.recorded.clone(), state.emitted.union(&parts));
-        drop(state);
-        self.settle(&recorded, &parts, value, false);
-        Some(parts)
-    }
-
-    /// Adds the `parts` of `value` to the record, passes that to `save` if it has changed, and tells the other `guards`.
+    /// Adds `parts` to the record, passes that to `save` if it has changed, and tells the other `guards`.
     pub(in crate::typed) fn record(
         &self,
-        value: &[u8],
         parts: &ShapeGraph,
         RecordedShape { graph: recorded, is_partial }: &RecordedShape,
         rows: Rows<'_>,
@@ -469,27 +484,12 @@ impl ShapeGuard {
         };
         drop(state);
 
-        let allowed = self.with_accepted(recorded);
-        let merge = Merge::of(&allowed, if parts.is_emitted { &emitted } else { &checked });
-        // A strict guard scans the rows only to find out whether its own type has written the other layout.
-        let may_be_own =
-            !parts.is_emitted && checked.may_vary() && guards.iter().all(|guard| guard.has_type(self.shape));
-        let mut new = match &merge.conflict {
-            Some(conflict) if self.is_strict && !may_be_own => return Err(self.refusal(conflict)),
-            None => merge.graph.into_owned(),
-            Some(conflict) => {
-                let misses_rows = self.block_other_types(guards);
-                if misses_rows && recorded.resembles(value) {
-                    return Err(Error::invalid_argument(format_args!(
-                        "map {:?} is being written with another value type, which would misread this value: \
-                         {conflict}; use one type at a time, or `migrate` the map",
-                        self.map
-                    )));
-                }
-                let mut survey = self.scan(recorded, rows, true, Survey::default())?;
-                survey.is_partial |= misses_rows;
-                survey.record(recorded).union(&checked)
-            }
+        let mut new = if parts.is_emitted {
+            // Only decoding could tell a changed type from one that has several layouts, so that is left to the reads.
+            let is_disputed = recorded.is_disputed || recorded.conflicts_with(&emitted);
+            ShapeGraph { is_disputed, ..recorded.union(&emitted) }
+        } else {
+            self.admit(&checked, recorded, rows, guards)?
         };
         if new.encode() != recorded.encode() {
             new.is_sampled |= *is_partial && (!recorded.is_empty() || self.is_pending());
@@ -503,6 +503,29 @@ impl ShapeGuard {
         *state = GuardState { recorded: new, checked, is_saved: !parts.is_emitted, emitted };
         self.update_flags(&state);
         Ok(())
+    }
+
+    /// Returns a record that has the `checked` parts. Fails if they would misread a row of another type.
+    fn admit(
+        &self,
+        checked: &ShapeGraph,
+        recorded: &ShapeGraph,
+        rows: Rows<'_>,
+        guards: &[Arc<ShapeGuard>],
+    ) -> Result<ShapeGraph> {
+        let expected = self.expected(recorded, checked);
+        let conflict = if self.is_shared(guards) { None } else { Merge::of(&expected, checked).conflict };
+        let Some(conflict) = conflict else { return Ok(recorded.union(checked)) };
+
+        // A strict guard scans the rows only to find out whether its own type has written the other layout.
+        let may_be_own = checked.may_vary() && guards.iter().all(|guard| guard.has_type(self.shape));
+        if self.is_strict && !may_be_own {
+            return Err(self.refusal(&conflict));
+        }
+        let misses_rows = self.block_other_types(guards);
+        let mut survey = self.scan(recorded, rows, Survey::default())?;
+        survey.is_partial |= misses_rows;
+        Ok(survey.record(recorded).union(checked))
     }
 
     /// Starts over, because another type has changed the record.
@@ -546,6 +569,11 @@ impl Survey {
         let found = self.checked.union(&self.tolerated);
         if self.is_partial { old.union(&found) } else { found }
     }
+}
+
+/// Returns the layouts of which a reader with `parts` must have one for each variant.
+fn layouts_to_match(recorded: &ShapeGraph, parts: &ShapeGraph) -> ShapeGraph {
+    if recorded.is_disputed { recorded.rivals_of(parts) } else { recorded.clone() }
 }
 
 /// Returns true if a type that contradicts the record, and reads `value` as `parts`, sees other data than was written.

@@ -37,6 +37,22 @@ impl ShapeGraph {
     pub(in crate::typed) fn conflicts_with(&self, new: &ShapeGraph) -> bool {
         Merge::of(self, new).conflict.is_some()
     }
+
+    /// Returns the graph without the layouts of `reader`, wherever a variant has others too.
+    pub(super) fn rivals_of(&self, reader: &ShapeGraph) -> ShapeGraph {
+        let mut rivals = self.clone();
+        for (old_group, new_group) in Merge::of(self, reader).visited {
+            let (Some(old), new) = (rivals.groups.get_mut(old_group), &reader.groups[new_group]) else { continue };
+            let is_rival = |layout: &Layout| {
+                new.layouts_of(layout.variant).all(|at| difference(old, layout, new, &new.layouts[at]).is_some())
+            };
+            let is_kept = |layout: &&Layout| {
+                is_rival(layout) || !old.layouts[old.layouts_of(layout.variant)].iter().any(is_rival)
+            };
+            old.layouts = old.layouts.iter().filter(is_kept).cloned().collect();
+        }
+        rivals
+    }
 }
 
 impl<'a> Merge<'a> {
@@ -53,6 +69,9 @@ impl<'a> Merge<'a> {
         }
         if new.is_sampled && !old.is_sampled {
             merge.graph.to_mut().is_sampled = true;
+        }
+        if new.is_disputed && !old.is_disputed {
+            merge.graph.to_mut().is_disputed = true;
         }
         if new.is_emitted && !old.is_emitted && merge.adds_layouts {
             merge.graph.to_mut().is_emitted = true;

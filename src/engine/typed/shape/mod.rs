@@ -10,10 +10,12 @@
 //! The caller of `open` may hold a lock that application code needs, so the sample goes around such code, and an
 //! unversioned map that is known to have some has no sample. Recording the rows of an earlier release then waits for
 //! the first read or write. An `Unchecked` write must not run `Deserialize` either, so it records what `Serialize`
-//! [emits](emit).
+//! [emits](emit). If that contradicts the record, the write marks it as disputed, and the reads find out whether one type
+//! accounts for both layouts.
 //!
 //! **Invariant:** a read never silently takes a stored value for something else, and a type that reads all values
-//! correctly opens an unversioned map. **Checked by** `misreading_types_are_refused`, `harmless_changes_open` and
+//! correctly opens an unversioned map. The exceptions are a part that a sampled record lacks, and types that share an
+//! unversioned map by both writing to it. **Checked by** `misreading_types_are_refused`, `harmless_changes_open` and
 //! `a_part_outside_the_sample_is_checked_when_it_is_used`. **Tripped by** `map_shape_not_extended`.
 
 #[cfg(feature = "postcard")]
@@ -34,7 +36,7 @@ mod trace;
 pub(super) use encoding::{Encoding, FieldKind};
 pub(super) use graph::ShapeGraph;
 pub(crate) use guard::ShapeGuard;
-pub(super) use guard::{RecordedShape, Rows, SAMPLE_ROWS};
+pub(super) use guard::{Emit, RecordedShape, Rows, SAMPLE_ROWS};
 #[cfg(feature = "postcard")]
 pub(super) use merge::positions_conflict;
 pub use stored::StoredShapes;

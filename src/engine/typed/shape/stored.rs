@@ -1,8 +1,8 @@
 //! The stored forms of a shape, which use the [key encoding](crate::typed::format).
 //!
 //! A list is a `u32` count and then its items. A graph is a `bool`, which is true if the type runs application
-//! code, a list of groups, and in that case a list of the names of the types with such code. Unless all three are empty
-//! or false, the list of derived types and the flags `is_sampled` and `is_emitted` follow.
+//! code, a list of groups, and in that case a list of the names of the types with such code. Unless all four are empty
+//! or false, the list of derived types and the flags `is_sampled`, `is_emitted` and `is_disputed` follow.
 //!
 //! | Item | Content |
 //! |---|---|
@@ -77,6 +77,7 @@ impl ShapeGraph {
             put_list(&mut out, &self.derived_types, put_name);
             self.is_sampled.encode_key(&mut out);
             self.is_emitted.encode_key(&mut out);
+            self.is_disputed.encode_key(&mut out);
         }
         out.as_ref().to_vec()
     }
@@ -135,7 +136,7 @@ fn decode_graph(mut input: &[u8]) -> Option<ShapeGraph> {
     let mut graph = ShapeGraph { groups, application_types, ..ShapeGraph::default() };
     if !input.is_empty() {
         graph.derived_types = list(&mut input, name)?;
-        (graph.is_sampled, graph.is_emitted) = Key::decode_key(&mut input)?;
+        (graph.is_sampled, graph.is_emitted, graph.is_disputed) = Key::decode_key(&mut input)?;
     }
     if input.is_empty() { graph.validated() } else { None }
 }

@@ -1,10 +1,12 @@
 //! Which changes of a `Postcard` type open a map, and which are refused.
 
 use super::{SAMPLE_ROWS, Shape, ShapeGraph, StoredShapes, TraceLimits};
+use crate::typed::Codec;
 use crate::{DB, ErrorKind, Index, MapDef, Postcard, Result, Unchecked, WriteBatch};
 use proptest::prelude::*;
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -89,6 +91,25 @@ impl Serialize for Tagged {
             Err(_) => (true, self.0).serialize(serializer),
         }
     }
+}
+
+/// Stands for a type whose `Deserialize` takes a lock.
+#[derive(Debug, PartialEq, Serialize)]
+struct Counted<T>(T);
+
+thread_local!(static DECODES: Cell<u64> = const { Cell::new(0) });
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Counted<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        DECODES.set(DECODES.get() + 1);
+        T::deserialize(deserializer).map(Counted)
+    }
+}
+
+fn count_decodes(action: impl FnOnce()) -> u64 {
+    DECODES.set(0);
+    action();
+    DECODES.get()
 }
 
 fn or_default<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
@@ -270,10 +291,19 @@ fn other_handles_see_a_part_that_is_recorded_later() {
     reader.refresh().unwrap();
     assert_misread(signed.get(&1), ErrorKind::Decode);
     assert_misread(remote.get(&1), ErrorKind::Decode);
+}
 
-    // Once no row has the old type, the new one takes over.
-    unsigned.delete(&1).unwrap();
-    signed.put(&2, &Account { name: "Eve".into(), limit: Some(-1) }).unwrap();
+#[test]
+fn another_type_takes_over_an_unversioned_map_once_no_row_has_the_old_one() {
+    let db = open();
+    fill(&db, MapDef::new("map"));
+    let unsigned = db.map(Accounts::<u64>::new("map")).unwrap();
+    let signed = db.map(Accounts::<i64>::new("map")).unwrap();
+    let eve = Account { name: "Eve".into(), limit: Some(-1) };
+    assert_misread(signed.put(&2, &eve), ErrorKind::InvalidArgument);
+
+    unsigned.delete(&RARE_KEY).unwrap();
+    signed.put(&2, &eve).unwrap();
     unsigned.get(&2).unwrap_err();
 }
 
@@ -291,33 +321,32 @@ fn a_versioned_map_refuses_another_type_even_before_the_first_one_commits() {
 }
 
 #[test]
-fn an_unversioned_map_refuses_another_type_while_the_first_one_is_being_written() {
-    let db = open();
+fn types_that_both_write_an_unversioned_map_share_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let assert_own_rows_read = |db: &DB| {
+        assert_eq!(db.map(Accounts::<u64>::new("map")).unwrap().get(&1).unwrap().unwrap().limit, Some(6));
+        assert_eq!(db.map(Accounts::<i64>::new("map")).unwrap().get(&2).unwrap().unwrap().limit, Some(-1));
+    };
+    let db = DB::builder(&dir).open().unwrap();
     let unsigned = db.map(Accounts::<u64>::new("map")).unwrap();
     let signed = db.map(Accounts::<i64>::new("map")).unwrap();
-    let other = db.map(MapDef::<u64, f32, Postcard>::new("map")).unwrap();
-    let rows = [1, 2].into_iter().map(|id| {
-        if id == 2 {
-            assert_misread(signed.put(&3, &Account { name: "Bob".into(), limit: Some(0) }), ErrorKind::InvalidArgument);
-            // Neither type can read the other's rows, so they may share the map.
-            other.put(&4, &-1.0).unwrap();
-        }
-        (id, Account { name: "Ada".into(), limit: Some(6) })
-    });
-    unsigned.ingest(rows).unwrap();
+    unsigned.put(&1, &Account { name: "Ada".into(), limit: Some(6) }).unwrap();
+    assert_misread(signed.get(&1), ErrorKind::Decode);
 
-    assert!(signed.get(&1).is_err());
-    assert_eq!((unsigned.get(&1).unwrap().unwrap().limit, other.get(&4).unwrap()), (Some(6), Some(-1.0)));
+    db.map(MapDef::<u64, f32, Postcard>::new("map")).unwrap();
+    signed.put(&2, &Account { name: "Bob".into(), limit: Some(-1) }).unwrap();
+    assert_own_rows_read(&db);
+
+    drop((unsigned, signed, db));
+    assert_own_rows_read(&DB::builder(&dir).open().unwrap());
 }
 
 #[test]
-fn an_unversioned_map_refuses_another_type_until_a_batch_or_transaction_has_ended() {
+fn a_type_does_not_take_over_from_rows_in_an_open_batch_or_transaction() {
     let ada = || Account { name: "Ada".into(), limit: Some(6) };
-    let bob = Account { name: "Bob".into(), limit: Some(-1) };
     for case in 0..3 {
         let db = open();
         let unsigned = db.map(Accounts::<u64>::new("map")).unwrap();
-        let signed = db.map(Accounts::<i64>::new("map")).unwrap();
         let (mut batch, mut transaction) = (WriteBatch::new(), db.transaction(Default::default()));
         match case {
             0 => batch.append(&{
@@ -329,33 +358,24 @@ fn an_unversioned_map_refuses_another_type_until_a_batch_or_transaction_has_ende
             _ => drop(transaction.map(&unsigned).update(&1, |_| Some(ada())).unwrap()),
         }
 
-        assert_misread(signed.put(&2, &bob), ErrorKind::InvalidArgument);
+        let signed = db.map(Accounts::<i64>::new("map")).unwrap();
+        signed.put(&2, &Account { name: "Bob".into(), limit: Some(-1) }).unwrap();
         transaction.commit().unwrap();
         db.write(batch).unwrap();
-        assert_misread(signed.get(&1), ErrorKind::Decode);
-        unsigned.delete(&1).unwrap();
-        signed.put(&2, &bob).unwrap();
+        assert_eq!(unsigned.get(&1).unwrap().unwrap().limit, Some(6));
+        assert_eq!(signed.get(&2).unwrap().unwrap().limit, Some(-1));
     }
 }
 
 #[test]
 fn opening_an_unversioned_map_runs_no_application_code() {
-    static CALLS: AtomicU32 = AtomicU32::new(0);
-    fn counted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-        CALLS.fetch_add(1, Relaxed);
-        u64::deserialize(deserializer)
-    }
-    serde_types! { struct Counted(#[serde(deserialize_with = "counted")] u64); }
-
     let dir = tempfile::tempdir().unwrap();
-    let definition = Accounts::<Counted>::new("map");
+    let definition = Accounts::<Counted<u64>>::new("map");
     let account = Account { name: "Ada".into(), limit: Some(Counted(7)) };
     DB::builder(&dir).open().unwrap().map(definition).unwrap().put(&1, &account).unwrap();
 
-    CALLS.store(0, Relaxed);
     let db = DB::builder(&dir).open().unwrap();
-    db.map(definition).unwrap();
-    assert_eq!(CALLS.load(Relaxed), 0);
+    assert_eq!(count_decodes(|| drop(db.map(definition).unwrap())), 0);
     assert_misread(db.map(Accounts::<i64>::new("map")).unwrap().get(&1), ErrorKind::Decode);
 }
 
@@ -379,21 +399,15 @@ fn an_unchecked_map_drops_no_copy() {
 
 #[test]
 fn an_unchecked_map_records_new_parts_without_decoding() {
-    static DECODES: AtomicU32 = AtomicU32::new(0);
-    fn counted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tagged, D::Error> {
-        DECODES.fetch_add(1, Relaxed);
-        Tagged::deserialize(deserializer)
-    }
-    serde_types! { struct Varying(#[serde(deserialize_with = "counted")] Tagged); }
-    type Rows<T> = MapDef<'static, u8, (Vec<Varying>, Account<T>), Unchecked<Postcard>>;
+    type Rows<T> = MapDef<'static, u8, (Vec<Counted<Tagged>>, Account<T>), Unchecked<Postcard>>;
 
     let db = open();
     let map = db.map(Rows::<u64>::new("map").version(1)).unwrap();
-    let row = |name: String, limit| (vec![Varying(Tagged(1)), Varying(Tagged(-1))], Account { name, limit });
+    let row = |name: String, limit| (vec![Counted(Tagged(1)), Counted(Tagged(-1))], Account { name, limit });
     map.put(&1, &row("a".repeat(5 << 20), None)).unwrap();
     map.put(&1, &row("Ada".into(), None)).unwrap();
     map.put(&2, &row("Bob".into(), Some(1000))).unwrap();
-    assert_eq!(DECODES.load(Relaxed), 0);
+    assert_eq!(DECODES.get(), 0);
 
     assert_misread(db.map(Rows::<i64>::new("map").version(1)).unwrap().get(&2), ErrorKind::Decode);
     assert_eq!(map.get(&2).unwrap().unwrap().1.limit, Some(1000));
@@ -442,41 +456,31 @@ fn jobs_record_what_they_write() {
 }
 
 #[test]
-fn a_versioned_map_without_a_record_is_scanned_once() {
-    let db = open();
-    let unrecorded = db.map(MapDef::<u64, Account<u64>, Unchecked<Postcard>>::new("map")).unwrap();
-    let account = |id| Account { name: "Ada".into(), limit: (id == RARE_KEY).then_some(1000) };
-    unrecorded.ingest((0..2 * RARE_KEY).map(|id| (id, account(id)))).unwrap();
-
-    db.map(Accounts::<u64>::new("map").version(1)).unwrap();
-    assert_misread(db.map(Accounts::<i64>::new("map")).unwrap().get(&RARE_KEY), ErrorKind::Decode);
-}
-
-#[test]
-fn an_unversioned_map_without_a_record_is_sampled_and_then_extended_by_reads() {
-    static DECODES: AtomicU32 = AtomicU32::new(0);
-    fn counted<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Tagged, D::Error> {
-        DECODES.fetch_add(1, Relaxed);
-        Tagged::deserialize(deserializer)
+fn a_map_without_a_record_is_sampled_and_then_extended_by_reads() {
+    fn rows<T, C: Codec<(Counted<Tagged>, Account<T>)>>(
+        is_versioned: bool,
+    ) -> MapDef<'static, u64, (Counted<Tagged>, Account<T>), C> {
+        if is_versioned { MapDef::new("map").version(1) } else { MapDef::new("map") }
     }
-    serde_types! { struct Varying(#[serde(deserialize_with = "counted")] Tagged); }
-    type Rows<T, C = Postcard> = MapDef<'static, u64, (Varying, Account<T>), C>;
-
-    let dir = tempfile::tempdir().unwrap();
-    let open = || DB::builder(&dir).open().unwrap();
     let row = |id| {
         let account = Account { name: "Ada".into(), limit: (id == RARE_KEY).then_some(1000) };
-        (id, (Varying(Tagged(if id == RARE_KEY + 1 { -1 } else { 1 })), account))
+        (id, (Counted(Tagged(if id == RARE_KEY + 1 { -1 } else { 1 })), account))
     };
-    open().map(Rows::<u64, Unchecked<Postcard>>::new("map")).unwrap().ingest((0..8 * RARE_KEY).map(row)).unwrap();
 
-    open().map(Rows::<u64>::new("map")).unwrap().get(&0).unwrap();
-    assert!(u64::from(DECODES.load(Relaxed)) < 3 * SAMPLE_ROWS, "{DECODES:?}");
+    for is_versioned in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DB::builder(&dir).open().unwrap();
+        open().map(rows::<u64, Unchecked<Postcard>>(false)).unwrap().ingest((0..8 * RARE_KEY).map(row)).unwrap();
 
-    open().map(Rows::<u64>::new("map")).unwrap().get(&RARE_KEY).unwrap();
-    assert_misread(open().map(Rows::<i64>::new("map")).unwrap().get(&RARE_KEY), ErrorKind::Decode);
-    // The sample has missed this layout.
-    assert_eq!(open().map(Rows::<u64>::new("map")).unwrap().get(&(RARE_KEY + 1)).unwrap().unwrap().0.0, Tagged(-1));
+        let unsigned = || open().map(rows::<u64, Postcard>(is_versioned)).unwrap();
+        let decodes = count_decodes(|| drop(unsigned().get(&0).unwrap()));
+        assert!(decodes < 3 * SAMPLE_ROWS, "{decodes}");
+
+        unsigned().get(&RARE_KEY).unwrap();
+        assert_misread(open().map(rows::<i64, Postcard>(is_versioned)).unwrap().get(&RARE_KEY), ErrorKind::Decode);
+        // The sample has missed this layout.
+        assert_eq!(unsigned().get(&(RARE_KEY + 1)).unwrap().unwrap().0.0, Tagged(-1));
+    }
 }
 
 #[test]
@@ -489,8 +493,18 @@ fn an_unchecked_map_refuses_a_change_to_a_part_that_was_never_read() {
     db.map(Rows::<u64>::new("map").version(1)).unwrap().put(&1, &row(Some(1000))).unwrap();
 
     let signed = db.map(Rows::<i64>::new("map").version(1)).unwrap();
-    assert_misread(signed.put(&2, &row(Some(-1))), ErrorKind::InvalidArgument);
     assert_misread(signed.get(&1), ErrorKind::Decode);
+
+    // A write cannot tell the changed type from one with two layouts. Nothing shows which type a row has after that.
+    signed.put(&2, &row(Some(-1))).unwrap();
+    assert_misread(signed.get(&1), ErrorKind::Decode);
+    let unsigned = db.map(Rows::<u64>::new("map").version(1)).unwrap();
+    let checked = db.map(MapDef::<u64, (Money<u8>, Account<u64>), Postcard>::new("map")).unwrap();
+    unsigned.put(&3, &row(None)).unwrap();
+    checked.put(&4, &row(Some(1))).unwrap_err();
+    assert_eq!(*unsigned.get(&2).unwrap_err().kind(), ErrorKind::Decode);
+    assert_eq!(*checked.get(&2).unwrap_err().kind(), ErrorKind::Decode);
+    assert_eq!(unsigned.get(&3).unwrap().unwrap().1.limit, None);
 
     // The write cannot tell that a variant has moved, so it must not make the reads trust the type.
     type Roles<T> = MapDef<'static, u64, (Wrapped, T), Unchecked<Postcard>>;
@@ -518,17 +532,19 @@ fn an_unchecked_map_accepts_a_type_that_reads_by_other_layouts_than_it_has_writt
         *number == 0
     }
 
-    fn check<V: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(values: [V; 2], chunks: &[usize]) {
-        let definition = MapDef::<u8, V, Unchecked<Postcard>>::new("map").version(1);
-        // The same process writes both values, or each has its own.
-        for chunk in chunks {
+    /// The same process writes both values, or each has its own. The first may have been read before the second.
+    fn check<V: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(values: [V; 2]) {
+        let definition = MapDef::<u8, Counted<V>, Unchecked<Postcard>>::new("map").version(1);
+        let values = values.map(Counted);
+        for (chunk, is_read) in [(2, false), (2, true), (1, false), (1, true)] {
             let dir = tempfile::tempdir().unwrap();
             let open = || DB::builder(&dir).open().unwrap().map(definition).unwrap();
             let rows = Vec::from_iter((0..).zip(&values));
-            for rows in rows.chunks(*chunk) {
+            for rows in rows.chunks(chunk) {
                 let map = open();
                 for (key, value) in rows {
-                    map.put(key, *value).unwrap();
+                    assert_eq!(count_decodes(|| map.put(key, *value).unwrap()), 0, "{value:?}");
+                    assert!(!is_read || map.get(key).unwrap().as_ref() == Some(*value));
                 }
             }
             for (key, value) in rows.into_iter().rev() {
@@ -536,12 +552,36 @@ fn an_unchecked_map_accepts_a_type_that_reads_by_other_layouts_than_it_has_writt
             }
         }
     }
-    check([Tagged(2), Tagged(-2)], &[2, 1]);
-    check([Narrow(1), Narrow(2)], &[2, 1]);
-    check([ShortNamed { last: 0 }, ShortNamed { last: 7 }], &[2, 1]);
-    check([Short(1, 7), Short(1, 0)], &[2, 1]);
-    // A tuple struct does not report an omitted field, so to another process it looks like an added one.
-    check([Short(1, 0), Short(1, 7)], &[2]);
+    check([Tagged(2), Tagged(-2)]);
+    check([Narrow(1), Narrow(2)]);
+    check([ShortNamed { last: 0 }, ShortNamed { last: 7 }]);
+    check([Short(1, 7), Short(1, 0)]);
+    check([Short(1, 0), Short(1, 7)]);
+}
+
+#[test]
+fn jobs_do_not_decode_what_they_write_to_an_unchecked_map() {
+    type Rows<V> = MapDef<'static, u8, V, Unchecked<Postcard>>;
+    type New<T> = (Counted<Tagged>, Account<T>);
+    let convert = |old: i64| (Counted(Tagged(old)), Account { name: "Ada".into(), limit: u64::try_from(old).ok() });
+    let db = open();
+    for name in ["migrated", "old"] {
+        db.map(Rows::<i64>::new(name).version(1)).unwrap().ingest([(1, -2), (2, 1000)]).unwrap();
+    }
+
+    let [migrated, copied] = ["migrated", "copied"].map(|name| Rows::<New<u64>>::new(name).version(2));
+    let decodes = count_decodes(|| {
+        db.migrate(migrated).from(1, convert).open().unwrap();
+        db.copy_map(Rows::<i64>::new("old").version(1), copied, |key, old| (key, convert(old))).unwrap();
+    });
+    assert_eq!(decodes, 0);
+
+    for definition in [migrated, copied] {
+        let signed = db.map(Rows::<New<i64>>::new(definition.name()).version(2));
+        assert_misread(signed.unwrap().get(&2), ErrorKind::Decode);
+        let numbers = db.map(definition).unwrap().iter().map(|row| row.unwrap().1.0.0.0);
+        assert_eq!(Vec::from_iter(numbers), [-2, 1000]);
+    }
 }
 
 #[test]
