@@ -260,7 +260,7 @@ impl Group {
     }
 
     #[inline]
-    fn fields(&self, variant: u32) -> Result<&[Field], Miss> {
+    pub(super) fn fields(&self, variant: u32) -> Result<&[Field], Miss> {
         self.layout(variant).filter(|layout| layout.gap.is_none()).map(|layout| &*layout.fields).ok_or(Miss::Unknown)
     }
 }
@@ -317,7 +317,7 @@ fn skip_bytes(input: &mut &[u8], len: usize) -> Result<(), Miss> {
 
 /// Only lengths and tags are of interest, so the high bits of a wider number are lost.
 #[inline]
-fn varint(input: &[u8]) -> Result<(usize, &[u8]), Miss> {
+pub(super) fn varint(input: &[u8]) -> Result<(usize, &[u8]), Miss> {
     let mut number = 0;
     for (at, byte) in input.iter().enumerate().take(VARINT_BYTES_MAX) {
         number |= usize::from(byte & 0x7f).unbounded_shl(7 * at as u32);

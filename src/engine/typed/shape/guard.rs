@@ -6,6 +6,7 @@
 use super::encoding::Encoding;
 use super::graph::{Miss, ShapeGraph};
 use super::merge::Merge;
+use super::walker::Walker;
 use super::{DEPTH_MAX, EmittedParts, Shape, Trace, TraceLimits};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
@@ -77,6 +78,9 @@ struct GuardState {
     is_saved: bool,
     /// The parts that unchecked writes have emitted and recorded. They do not show how the type reads.
     emitted: ShapeGraph,
+    /// Accept values that have no new parts, for each kind of access. They leave any doubt to the graphs.
+    read_walker: Walker,
+    write_walker: Walker,
 }
 
 /// What a pass over some rows has found.
@@ -349,7 +353,7 @@ impl ShapeGuard {
     /// Fails with the difference if the type would take the stored `value` for something else.
     #[inline]
     pub(in crate::typed) fn check_read(&self, value: &[u8]) -> Result<Result<(), String>> {
-        if self.skips_reads.load(Acquire) || self.state.read().checked.covers(value) {
+        if self.skips_reads.load(Acquire) || self.state.read().read_walker.accepts(value) {
             return Ok(Ok(()));
         }
         self.check_new_read(value)
@@ -357,6 +361,9 @@ impl ShapeGuard {
 
     #[cold]
     fn check_new_read(&self, value: &[u8]) -> Result<Result<(), String>> {
+        if self.state.read().checked.covers(value) {
+            return Ok(Ok(()));
+        }
         let trace = self.trace(value, None).map_err(|message| Error::new(ErrorKind::Decode, message))?;
         let Trace { parts, is_decoded: true, .. } = trace else { return Ok(Ok(())) };
         if !Merge::of(&self.state.read().checked, &parts).has_changed() {
@@ -383,7 +390,7 @@ impl ShapeGuard {
             self.is_pending.fetch_or(state.recorded.is_inexact() && self.reload.is_none(), Release);
         }
         state.checked = checked;
-        self.update_flags(&state);
+        self.update_shortcuts(&mut state);
         Ok(Ok(()))
     }
 
@@ -419,7 +426,7 @@ impl ShapeGuard {
         for other in guards.iter().filter(|other| !other.has_type(self.shape)) {
             let mut state = other.state.write();
             (state.is_saved, state.emitted) = (false, ShapeGraph::default());
-            other.update_flags(&state);
+            other.update_shortcuts(&mut state);
             // Either that write finds the flags cleared, or this finds its clone.
             fence(SeqCst);
             is_writing |= Arc::strong_count(&other.writes) > 1;
@@ -431,7 +438,7 @@ impl ShapeGuard {
     /// Returns the parts of a new `value`, unless they are known to be recorded.
     #[inline]
     pub(in crate::typed) fn unrecorded(&self, value: &[u8], emit: Emit<'_>) -> Result<Option<ShapeGraph>> {
-        if self.skips_writes.load(Acquire) {
+        if self.skips_writes.load(Acquire) || self.state.read().write_walker.accepts(value) {
             Ok(None)
         } else if self.is_unchecked() {
             Ok(self.emit_unrecorded(value, emit))
@@ -500,8 +507,8 @@ impl ShapeGuard {
             other.reset(&new);
         }
         let mut state = self.state.write();
-        *state = GuardState { recorded: new, checked, is_saved: !parts.is_emitted, emitted };
-        self.update_flags(&state);
+        *state = GuardState { recorded: new, checked, is_saved: !parts.is_emitted, emitted, ..GuardState::default() };
+        self.update_shortcuts(&mut state);
         Ok(())
     }
 
@@ -535,18 +542,25 @@ impl ShapeGuard {
             *state = GuardState { recorded: recorded.clone(), ..GuardState::default() };
             let mut findings = self.findings.write();
             (findings.accepted, findings.rejected) = Default::default();
-            self.update_flags(&state);
+            self.update_shortcuts(&mut state);
         }
     }
 
     fn set_state(&self, recorded: ShapeGraph, checked: ShapeGraph, is_saved: bool) {
         let mut state = self.state.write();
-        *state = GuardState { recorded, checked, is_saved, emitted: ShapeGraph::default() };
-        self.update_flags(&state);
+        *state = GuardState { recorded, checked, is_saved, ..GuardState::default() };
+        self.update_shortcuts(&mut state);
     }
 
-    fn update_flags(&self, state: &GuardState) {
-        let GuardState { recorded, checked, is_saved, emitted } = state;
+    fn update_shortcuts(&self, state: &mut GuardState) {
+        let GuardState { recorded, checked, is_saved, emitted, read_walker, write_walker } = state;
+        let walker_if = |is_exact: bool| if is_exact { Walker::new(checked) } else { Walker::default() };
+        *read_walker = walker_if(!checked.is_ambiguous());
+        *write_walker = match self.is_unchecked() {
+            true => Walker::new(emitted),
+            false => walker_if(*is_saved && !checked.may_vary() && !checked.is_ambiguous()),
+        };
+
         let has_all_recorded = self.reload.is_none() && !Merge::of(checked, recorded).adds_layouts;
         // Reads extend a sampled record, unless that would take a trace of each value.
         let seeks_parts = recorded.is_sampled && !checked.is_ambiguous();

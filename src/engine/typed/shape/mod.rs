@@ -10,8 +10,8 @@
 //! The caller of `open` may hold a lock that application code needs, so the sample goes around such code, and an
 //! unversioned map that is known to have some has no sample. Recording the rows of an earlier release then waits for
 //! the first read or write. An `Unchecked` write must not run `Deserialize` either, so it records what `Serialize`
-//! [emits](emit). If that contradicts the record, the write marks it as disputed, and the reads find out whether one type
-//! accounts for both layouts.
+//! [emits](emit). If that contradicts the record, the write marks it as disputed, and the reads find out whether one
+//! type accounts for both layouts.
 //!
 //! **Invariant:** a read never silently takes a stored value for something else, and a type that reads all values
 //! correctly opens an unversioned map. The exceptions are a part that a sampled record lacks, and types that share an
@@ -31,6 +31,7 @@ mod stored;
 mod tests;
 #[cfg(feature = "postcard")]
 mod trace;
+mod walker;
 
 #[cfg(feature = "postcard")]
 pub(super) use encoding::{Encoding, FieldKind};

@@ -1,5 +1,6 @@
 //! Which changes of a `Postcard` type open a map, and which are refused.
 
+use super::walker::Walker;
 use super::{SAMPLE_ROWS, Shape, ShapeGraph, StoredShapes, TraceLimits};
 use crate::typed::Codec;
 use crate::{DB, ErrorKind, Index, MapDef, Postcard, Result, Unchecked, WriteBatch};
@@ -600,6 +601,29 @@ fn a_value_emits_the_parts_that_it_is_read_by() {
     check([MoreRoles::Bot, MoreRoles::Owner { id: 7 }]);
     check((Duration::ZERO, 1..2, Ok::<_, u8>(Box::new(point())), std::net::IpAddr::from([1, 2, 3, 4])));
     check((Money(1, Wrapped(2)), vec![(); 3]));
+}
+
+#[test]
+fn a_walker_accepts_exactly_the_short_values_that_its_graph_covers() {
+    fn check<V: Serialize + DeserializeOwned>() {
+        let digits =
+            |len, number: u32| Vec::from_iter((0..len).map(|at| [0, 1, 2, 0x81][(number >> (2 * at)) as usize % 4]));
+        let values = Vec::from_iter((0..6).flat_map(|len| (0..4u32.pow(len)).map(move |number| digits(len, number))));
+        for (graph, _) in values.iter().map(|value| trace::<V>(value)).filter(|trace| trace.1).step_by(3) {
+            let walker = Walker::new(&graph);
+            // The walker may leave an overlong number, which postcard never writes, to the graph.
+            let is_overlong = |value: &[u8]| value.windows(2).any(|pair| pair == [0x81, 0]);
+            for value in &values {
+                let (is_accepted, is_covered) = (walker.accepts(value), graph.covers(value));
+                assert!(is_accepted == is_covered || is_covered && is_overlong(value), "{value:?}, {graph:?}");
+            }
+        }
+    }
+    check::<Vec<Tree<Option<(i8, Role)>>>>();
+    check::<(Vec<Role>, Option<u32>)>();
+    check::<(Vec<(u8, bool)>, String)>();
+    check::<Vec<(Option<Role>, u16)>>();
+    check::<(Option<f32>, Vec<Option<u8>>)>();
 }
 
 #[test]
