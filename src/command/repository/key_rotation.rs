@@ -15,7 +15,7 @@
 //!
 //! **Invariant:** every file with keys, values or password hashes uses the current key or is reported. Each step is
 //! atomic, so a call that was interrupted can be repeated. **Checked by**
-//! `no_file_escapes_a_change_of_the_encryption_key`.
+//! `no_file_escapes_a_change_of_the_encryption_key` and `a_rotation_by_the_cli_survives_a_crash_at_any_step`.
 
 use std::fmt;
 use std::io;
@@ -97,6 +97,8 @@ pub fn rekey_server_files<E: Env>(env: &E, dir: &Path, keys: &KeyRing) -> Result
     if has_other_key(env, &backlog, keys)? {
         remove_files(env, &backlog)?;
     }
+    // An interrupted call may have removed the last segment without making that durable.
+    unless_missing(env.disk().sync_dir(&backlog), &backlog)?;
     uncovered_files(env, data_dir, keys)
 }
 
