@@ -19,6 +19,9 @@ pub extern "C" fn __asan_default_options() -> *const c_char {
 pub fn run(case: &Case) {
     let run = case.workload.profile().run(case);
     if let Some(violation) = &run.outcome.violation {
-        panic!("{violation}; the case is in {:?}", finished(case, &run).write_failure());
+        match finished(case, &run).write_failure() {
+            Ok(path) => panic!("{violation}; the case is in {}", path.display()),
+            Err(error) => panic!("{violation}; the case was not saved: {error}"),
+        }
     }
 }
