@@ -24,6 +24,7 @@ const EXCLUDED_CALLS: &[(&str, &str)] = &[
         "these builder methods only set options, which the workloads set directly",
     ),
     ("discard_corrupt_values", "it deletes data that the model expects, so `corrupt_value_scenarios.rs` tests it"),
+    ("is_sound", "it summarizes a report, whose problems the workloads check one by one"),
     ("scrub_status", "the server calls it for `INFO`"),
 ];
 

@@ -151,10 +151,17 @@ impl IndexedSpace {
         if name == MOVED_NAME {
             let (old, new) = (definition(MAP_NAME, 0), definition(MOVED_NAME, 1));
             let convert = |key, row: Row| (key, row.converted());
-            match db {
-                Some(db) => block_on(db.copy_map(old, new, convert))?,
-                None => engine.copy_map(old, new, convert)?,
+            let is_found = match db {
+                Some(db) => {
+                    block_on(db.copy_map(old, new, convert))?;
+                    block_on(db.find_map(old))?.is_some()
+                }
+                None => {
+                    engine.copy_map(old, new, convert)?;
+                    engine.find_map(old)?.is_some()
+                }
             };
+            assert!(!is_found, "wrong map: it is still found after it has moved");
         }
 
         // Opening a checkpoint must not commit anything.
