@@ -1,4 +1,4 @@
-//! Archives sealed segments to S3, or to any compatible server. Run with
+//! An async record log that archives its sealed segments to S3, or to any compatible server. Run with
 //!
 //! ```text
 //! AWS_ACCESS_KEY_ID=.. AWS_SECRET_ACCESS_KEY=.. AWS_REGION=.. \
@@ -9,12 +9,14 @@
 #![allow(clippy::disallowed_methods, reason = "clears a directory and waits, outside the log")]
 
 use aidb::aof::archive::s3::{S3ArchiveStorage, S3Config};
-use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart, SegmentStatus};
+use aidb::aof::{AofConfig, ArchiveConfig, CursorStart, SegmentStatus};
+use aidb::async_aof::Aof;
 use aidb::env::StdEnv;
 use std::sync::Arc;
 use std::time::Duration;
 
-fn main() -> aidb::Result<()> {
+#[tokio::main]
+async fn main() -> aidb::Result<()> {
     let mut arguments = std::env::args().skip(1);
     let Some(bucket) = arguments.next() else {
         println!(
@@ -37,27 +39,33 @@ fn main() -> aidb::Result<()> {
     let archive = ArchiveConfig { local_segments: 0, ..ArchiveConfig::new(storage) };
     let config = AofConfig::builder().segment_bytes(1 << 20).archive(archive).compression_level(3).build()?;
 
-    let (aof, _) = Aof::open(StdEnv, &dir, config)?;
+    let aof = Aof::open_in(StdEnv, &dir, config).await?;
     for number in 1..=5000 {
-        let _ticket = aof.append(format!("measurement {number:0500}").as_bytes())?;
+        aof.append(format!("measurement {number:0500}").as_bytes())?;
     }
+    aof.flush().await?;
 
-    aof.seal()?;
+    // `run` moves a call that waits for the disk or for S3 to a worker thread.
+    aof.run(|log| log.seal()).await?;
     // A failed upload is retried. The next call returns the error once, and `background_errors` keeps it.
-    let waits = |status| matches!(status, SegmentStatus::Sealed | SegmentStatus::UploadIntent);
-    while aof.segments().iter().any(|segment| waits(segment.status)) {
-        if let Some(error) = aof.background_errors().pop() {
+    let is_pending = |status| matches!(status, SegmentStatus::Sealed | SegmentStatus::UploadIntent);
+    while aof.log().segments().iter().any(|segment| is_pending(segment.status)) {
+        if let Some(error) = aof.log().background_errors().pop() {
             return Err(error);
         }
-        std::thread::sleep(Duration::from_millis(50));
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    for segment in aof.segments().iter().filter(|segment| !segment.archived_key.is_empty()) {
+    for segment in aof.log().segments().iter().filter(|segment| !segment.archived_key.is_empty()) {
         println!("{}: {} of {} bytes", segment.archived_key, segment.archived_bytes, segment.original_bytes);
     }
 
     // Only the required blocks are fetched.
-    println!("record 77: {} bytes", aof.read(77)?.bytes.len());
-    println!("{} records read back", aof.cursor(CursorStart::First)?.count());
-    aof.close()
+    println!("record 77: {} bytes", aof.run(|log| log.read(77)).await?.bytes.len());
+    let metrics = aof.performance_metrics();
+    println!("{} cache misses, p99 flush latency {:?}", metrics.cache_misses, metrics.flush_latency_p99);
+
+    let count = aof.run(|log| Ok(log.cursor(CursorStart::First)?.count())).await?;
+    println!("{count} records read back");
+    aof.close().await
 }

@@ -16,6 +16,7 @@ use crate::log::FlushControllerMetrics;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// A directory for a log or an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,6 +190,30 @@ impl From<FlushControllerMetrics> for FlushMetrics {
     }
 }
 
+/// A summary of the log's throughput and latency since it was opened. The [blocking log](Aof::log) has further counters.
+///
+/// Latencies are zero until the first flush, and percentiles have three significant digits.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct PerformanceMetrics {
+    /// Records appended, whether or not they are durable yet.
+    pub records_appended: u64,
+    /// Records appended per second.
+    pub records_per_second: f64,
+    /// Segments that were already open when a read needed them, and blocks of archived segments found in memory.
+    pub cache_hits: u64,
+    /// Segments that had to be opened, and blocks that had to be fetched.
+    pub cache_misses: u64,
+    /// The mean duration of a successful flush.
+    pub flush_latency_mean: Duration,
+    /// The median duration of a successful flush.
+    pub flush_latency_p50: Duration,
+    /// The 95th percentile of that duration.
+    pub flush_latency_p95: Duration,
+    /// The 99th percentile of that duration.
+    pub flush_latency_p99: Duration,
+}
+
 /// A record log with async methods for operations that wait for the disk. Clones are cheap and share the same log.
 ///
 /// ```
@@ -311,6 +336,24 @@ impl<E: Env> Aof<E> {
         self.log().flush_metrics().into()
     }
 
+    /// Returns a snapshot of the append, cache and flush latency statistics.
+    pub fn performance_metrics(&self) -> PerformanceMetrics {
+        let counters = self.log().performance_metrics();
+        let flush_nanos = self.log().flush_metrics().flush_nanos;
+        let percentile = |percentile: f64| Duration::from_nanos(flush_nanos.percentile(percentile));
+
+        PerformanceMetrics {
+            records_appended: counters.records_appended,
+            records_per_second: counters.records_per_second,
+            cache_hits: counters.cache_hits,
+            cache_misses: counters.cache_misses,
+            flush_latency_mean: Duration::from_nanos(flush_nanos.mean() as u64),
+            flush_latency_p50: percentile(50.0),
+            flush_latency_p95: percentile(95.0),
+            flush_latency_p99: percentile(99.0),
+        }
+    }
+
     /// Makes everything durable and closes the log for all clones.
     ///
     /// # Errors
@@ -348,6 +391,37 @@ mod tests {
         let aof = open(dir.path(), config).await.unwrap();
         assert_eq!(aof.read(first).unwrap().unwrap(), b"first");
         aof.close().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn performance_metrics_count_appends_reads_and_flushes() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = AofConfig {
+            segment_size: 8192,
+            flush_strategy: FlushStrategy::Batched(1000),
+            archive_enabled: false,
+            ..AofConfig::default()
+        };
+        let aof = open(dir.path(), config).await.unwrap();
+        assert_eq!(aof.performance_metrics(), PerformanceMetrics::default());
+
+        for _ in 0..10 {
+            aof.append_durable([7; 3000]).await.unwrap();
+        }
+        aof.read(1).unwrap().unwrap();
+        let first = aof.performance_metrics();
+        aof.read(1).unwrap().unwrap();
+        let second = aof.performance_metrics();
+        assert_eq!((second.records_appended, second.cache_misses), (10, first.cache_misses));
+        assert!(first.cache_misses > 0 && second.cache_hits > first.cache_hits, "{first:?}, then {second:?}");
+
+        aof.close().await.unwrap();
+        let metrics = aof.performance_metrics();
+        let flush_nanos = aof.log().flush_metrics().flush_nanos;
+        assert!(flush_nanos.count() >= 10);
+        assert_eq!(metrics.flush_latency_mean.as_nanos(), flush_nanos.sum() / u128::from(flush_nanos.count()));
+        assert!([metrics.flush_latency_p50, metrics.flush_latency_p95, metrics.flush_latency_p99].is_sorted());
+        assert!(metrics.flush_latency_p99.as_nanos() >= flush_nanos.min().into());
     }
 
     #[tokio::test(start_paused = true)]
