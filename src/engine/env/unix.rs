@@ -1,7 +1,6 @@
 //! Unix system calls for [`StdEnv`](super::StdEnv). `windows.rs` provides the same functions for Windows.
 #![expect(clippy::disallowed_methods, reason = "this file implements the real disk")]
 
-use crate::base::coding::get_u64;
 use rustix::io::Errno;
 use std::fs::{self, DirEntry, File, Metadata, OpenOptions, ReadDir};
 use std::io;
@@ -44,7 +43,7 @@ pub(super) fn random() -> io::Result<u64> {
         #[expect(unsafe_code, reason = "the standard library seeds only once per thread")]
         let filled = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
         if filled == bytes.len() as isize {
-            return Ok(get_u64(&bytes, 0).expect("eight bytes"));
+            return Ok(crate::base::coding::get_u64(&bytes, 0).expect("eight bytes"));
         }
         let error = io::Error::last_os_error();
         if error.kind() != io::ErrorKind::Interrupted {
@@ -53,11 +52,10 @@ pub(super) fn random() -> io::Result<u64> {
     }
 }
 
+/// Returns random bits from a system call, which works even if the process has run out of file descriptors.
 #[cfg(not(target_os = "linux"))]
 pub(super) fn random() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    File::open("/dev/urandom")?.read_exact_at(&mut bytes, 0)?;
-    Ok(get_u64(&bytes, 0).expect("eight bytes"))
+    getrandom::u64().map_err(io::Error::other)
 }
 
 /// Returns the number of files that this process may have open, if there is a limit.
