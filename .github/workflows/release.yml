@@ -68,7 +68,7 @@ jobs:
   crates:
     needs: release
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 60
     environment: crates-io
     steps:
       - uses: actions/checkout@v4
