@@ -19,6 +19,7 @@ use crate::base::key::Tag;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::logging;
 use crate::base::{Error, Result};
+use crate::lsm::data::ttl::format::EXPIRY_BYTES;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -115,7 +116,8 @@ impl Merger {
     pub(in crate::lsm) fn partial(&self, key: &[u8], older: &[u8], newer: &[u8]) -> Option<Vec<u8>> {
         let operator = self.operator.as_deref()?;
         let merged = catch_callback_panic(operator.name(), || operator.partial(key, older, newer));
-        merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX)
+        // The result may be stored with a commit time.
+        merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX - EXPIRY_BYTES)
     }
 
     /// Combines adjacent `operands`, given oldest first, wherever the operator allows. Each result takes the tag from
@@ -402,6 +404,33 @@ mod tests {
         let tagged = tagged.map(|(seq, one)| (Tag::new(SeqNum(seq), ValueKind::Merge), Value::from(&one[..])));
         let joined = merger.join(b"key", tagged).into_iter();
         (joined.map(|(tag, part)| (tag.seq().0, part.to_vec())).collect(), operator.0.load(Ordering::Relaxed))
+    }
+
+    /// Combines any two operands into this many zeros.
+    struct Zeros(usize);
+
+    impl MergeOperator for Zeros {
+        fn name(&self) -> &str {
+            "zeros"
+        }
+
+        fn full(&self, _key: &[u8], _base: Option<&[u8]>, _operands: &[&[u8]]) -> Option<Vec<u8>> {
+            None
+        }
+
+        fn partial(&self, _key: &[u8], _older: &[u8], _newer: &[u8]) -> Option<Vec<u8>> {
+            Some(vec![0; self.0])
+        }
+    }
+
+    #[test]
+    fn a_combined_operand_leaves_room_for_its_commit_time() {
+        let combines = |bytes: usize| {
+            let merger = Merger { operator: Some(Arc::new(Zeros(bytes))), name: None };
+            merger.partial(b"key", b"older", b"newer").is_some()
+        };
+        assert!(combines(VALUE_BYTES_MAX - EXPIRY_BYTES));
+        assert!(!combines(VALUE_BYTES_MAX - EXPIRY_BYTES + 1));
     }
 
     #[test]
