@@ -145,7 +145,8 @@ impl Keys {
 
     /// Returns the bytes of a key.
     pub fn bytes(&self, key: KeyId) -> &[u8] {
-        &self.0[usize::from(key)]
+        let bytes = self.0.get(usize::from(key));
+        bytes.unwrap_or_else(|| panic!("the case is invalid: it uses key {key}, but has only {} keys", self.count()))
     }
 
     /// Finds a key by its bytes.

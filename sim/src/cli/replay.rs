@@ -13,7 +13,8 @@ pub(crate) struct Command {
     /// The .simcase files
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Keep these knobs at their production values, to find out which ones a failure needs
+    /// Keep these knobs at their production values, to find out which ones a failure needs. This changes the
+    /// schedule too, so a failure that disappears may not need them
     #[arg(long, value_name = "KNOB", value_delimiter = ',')]
     keep: Vec<String>,
 }

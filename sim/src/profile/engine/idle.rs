@@ -27,6 +27,8 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(100);
 const TTL: Duration = Duration::from_secs(20);
 /// The amount of data that is added before everything is removed, so that there is always some.
 const BALLAST_BYTES: u32 = 32_000;
+/// A value of this size fills any memtable.
+const LARGE_VALUE_BYTES: u32 = 64 << 10;
 /// The values of an even step do not compress, and the compaction filter keeps them.
 const BALLAST_STEP: StepId = 0;
 
@@ -70,9 +72,10 @@ impl Caller<'_> {
         self.apply_each(keys.clone().map(|key| Edit::Put { key, stamp, ttl }))?;
         match job {
             IdleJob::Flush => {
+                self.add_idle_keyspace()?;
                 let seq = engine.visible_seq();
                 // Fill every keyspace's memtable, which the next write then replaces.
-                let large = Stamp::put(BALLAST_STEP, 64 << 10);
+                let large = Stamp::put(BALLAST_STEP, LARGE_VALUE_BYTES);
                 self.apply_each([0, keys.end - 1, 0, keys.end - 1].map(|key: KeyId| Edit::put(key, large)))?;
                 return Ok(Box::new(move || engine.flushed_seq() >= seq));
             }
@@ -105,6 +108,16 @@ impl Caller<'_> {
         }
         let data_bytes = || self.data_files().iter().map(|(_, bytes)| bytes).sum::<u64>();
         Ok(Box::new(move || data_bytes() < u64::from(BALLAST_BYTES) / 2))
+    }
+
+    /// Writes once to a new keyspace, if a large value elsewhere must get it flushed for pinning too much of the WAL.
+    fn add_idle_keyspace(&self) -> Result<()> {
+        if !self.workload().has_wal() || self.workload().options.wal_bytes_max >= LARGE_VALUE_BYTES.into() {
+            return Ok(());
+        }
+        let scratch = self.create_keyspace(0)?;
+        scratch.note_write(self.shared, BALLAST_STEP);
+        scratch.keyspace.put(BALLAST_STEP.to_be_bytes(), "")
     }
 
     fn apply_each(&self, edits: impl IntoIterator<Item = Edit>) -> Result<()> {

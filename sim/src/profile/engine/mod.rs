@@ -241,6 +241,11 @@ pub(crate) fn decode(input: &[u8], planted: &BTreeSet<String>) -> (WorldConfig, 
 
 /// Runs `workload` in `world`.
 pub(crate) fn run_workload(world: &WorldConfig, workload: &EngineWorkload) -> Run {
+    // In a case that was edited by hand, the model would take a write to an unknown key for a lost one.
+    for change in workload.ops().flat_map(|op| op.call.changes()) {
+        let is_valid = change.key().is_none_or(|key| key < workload.keys);
+        assert!(is_valid, "the case is invalid: it has {change:?}, but only {} keys", workload.keys);
+    }
     drive::run::<Subject>(world, workload)
 }
 

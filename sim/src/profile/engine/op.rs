@@ -206,6 +206,17 @@ pub(crate) enum Change {
     DeleteRange(Span),
 }
 
+impl Change {
+    /// Returns the key that this changes, unless it changes a range.
+    pub(super) fn key(self) -> Option<KeyId> {
+        match self {
+            Change::Put { key, .. } | Change::PutExpiring { key, .. } | Change::Merge { key, .. } => Some(key),
+            Change::PutEmpty { key } | Change::Delete { key } => Some(key),
+            Change::DeleteRange(_) => None,
+        }
+    }
+}
+
 impl Grammar for Change {
     fn weight(&self) -> u64 {
         match self {
