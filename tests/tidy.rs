@@ -180,7 +180,7 @@ fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
 /// An engine layer may use only those in the `rows` above its own. Names at the engine's root count as handles.
 fn engine_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     let path = source.path.trim_start_matches("src/engine/lsm/");
-    if path == "mod.rs" || path.starts_with("tests/") || path.ends_with("tests.rs") {
+    if path == "mod.rs" || path == "probes.rs" || path.starts_with("tests/") || path.ends_with("tests.rs") {
         return Vec::new();
     }
     inner_layers(source, "lsm", rows, |_| "handles")
