@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 const CODE: &[&str] = &["src", "sim", "tests", "benches", "examples", "fuzz"];
 
 /// The directories of the crates below `aidb`.
-const LOWER_CRATES: &[&str] = &["src/engine", "src/store", "src/command", "src/cluster"];
+const LOWER_CRATES: &[&str] = &["src/engine", "src/backends", "src/redis", "src/consensus"];
 
 const FILE_LINES_MAX: usize = 1000;
 const OPENING_LINES_MAX: usize = 60;
@@ -164,7 +164,7 @@ fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
 
 /// A command module may use only those in the `rows` above its own. Compatibility aliases are exempt.
 fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
-    let path = source.path.trim_start_matches("src/command/command/");
+    let path = source.path.trim_start_matches("src/redis/command/");
     if path == "mod.rs" || path.contains("test") || path.ends_with("aliases.rs") {
         return Vec::new();
     }
@@ -413,7 +413,7 @@ fn name_tests(source: &Source) -> Vec<String> {
 
 #[test]
 fn commands_are_described_by_their_rows() {
-    hold(&["src/server", "src/command"], name_tests);
+    hold(&["src/server", "src/redis"], name_tests);
     let text = "spec.name == \"exec\"\nALL.contains(&command.name)\ncount(command.name)".into();
     assert_eq!(name_tests(&Source { path: "src/x.rs".into(), text }).len(), 2);
 }
@@ -673,8 +673,8 @@ fn the_layers_of_the_server_are_kept() {
 
 #[test]
 fn the_commands_keep_their_layers() {
-    let opening = fs::read_to_string(root().join("src/command/command/mod.rs")).unwrap().replace("//! ", "");
-    hold(&["src/command/command"], |source| command_layers(source, &layer_rows(&opening)));
+    let opening = fs::read_to_string(root().join("src/redis/command/mod.rs")).unwrap().replace("//! ", "");
+    hold(&["src/redis/command"], |source| command_layers(source, &layer_rows(&opening)));
 }
 
 #[test]
@@ -764,7 +764,7 @@ fn only_std_env_uses_thread_locals() {
 
 #[test]
 fn the_server_does_not_bypass_its_host() {
-    hold(&["src/server", "src/cluster/membership", "src/cluster/replicated"], around_the_host);
+    hold(&["src/server", "src/consensus/membership", "src/consensus/replicated"], around_the_host);
 }
 
 #[test]
@@ -817,7 +817,7 @@ fn features(line: &str) -> Option<(&str, &str)> {
 #[test]
 fn the_suite_under_madsim_has_the_features_of_the_library() {
     let manifest = |path: &str| fs::read_to_string(root().join(path)).unwrap();
-    let own = manifest("Cargo.toml") + &manifest("src/cluster/Cargo.toml");
+    let own = manifest("Cargo.toml") + &manifest("src/consensus/Cargo.toml");
     let there = manifest("tests/front/madsim/Cargo.toml") + &manifest("tests/front/madsim/cluster/Cargo.toml");
     let differs =
         |(name, list): &(&str, &str)| own.lines().filter_map(features).any(|own| own.0 == *name && own.1 != *list);
@@ -939,7 +939,7 @@ fn rules_detect_violations() {
     assert_eq!(layers("src/engine/lsm/x.rs", "use aidb_sim::World;"), 1);
     assert_eq!(layers("src/engine/lsm/mod.rs", "//! Layer 2: the engine."), 1);
     assert_eq!(layers("src/engine/env/x.rs", "use aidb_engine::lsm::DB;"), 1);
-    assert_eq!(layers("src/cluster/new.rs", ""), 1);
+    assert_eq!(layers("src/consensus/new.rs", ""), 1);
     let events = "tracing::warn!();\nuse tracing::info;\nlogging::warn!(a = tracing::field::Empty);";
     assert_eq!(direct_tracing(&planted("src/engine/x.rs", events)).len(), 2);
     let exports = |tail| internal_exports(&planted("src/lib.rs", &format!("pub use aidb_engine{tail};"))).len();
@@ -951,7 +951,7 @@ fn rules_detect_violations() {
     assert_eq!(within("src/server/host.rs", "use crate::server::os::A;"), 1);
     assert_eq!(within("src/server/new.rs", ""), 1);
     let rows = layer_rows("| `model` | a |\n| `db` | b |\n| `types` | c |\n| `transfer` | d |");
-    let upwards = planted("src/command/command/db/x.rs", "use crate::command::{Ctx, list, types};");
+    let upwards = planted("src/redis/command/db/x.rs", "use crate::command::{Ctx, list, types};");
     assert_eq!(command_layers(&upwards, &rows).len(), 2);
     let rows = layer_rows("| `parts` | a |\n| `core` | b |\n| `handles` | c |");
     let upwards =

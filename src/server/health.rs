@@ -1,4 +1,4 @@
-//! The server's [`NodeHealth`]. A cluster node gets it from `src/cluster/membership`; other servers compute it here.
+//! The server's [`NodeHealth`]. A cluster node gets it from `src/consensus/membership`; other servers compute it here.
 //!
 //! This never blocks on I/O, so probes are answered even while the disk hangs.
 

@@ -97,7 +97,7 @@ struct DrawOptions {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(PROFILES))]
     profile: Vec<String>,
-    /// Mutate only files with these path prefixes, such as src/cluster/raft,src/engine/log [default: all]
+    /// Mutate only files with these path prefixes, such as src/consensus/raft,src/engine/log [default: all]
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     only: Vec<String>,
     /// Build without optimisation: the build is faster, and seeds are slower

@@ -16,7 +16,7 @@ use syn::visit::{self, Visit};
 use syn::{BinOp, Block, Expr, Ident, Pat, Signature, Stmt};
 
 /// The directories of the crates below `aidb`.
-const CRATES: [&str; 4] = ["src/cluster", "src/command", "src/engine", "src/store"];
+const CRATES: [&str; 4] = ["src/consensus", "src/redis", "src/engine", "src/backends"];
 
 /// The modules that the simulator is mainly responsible for.
 const CORE: [&str; 7] = [
@@ -25,8 +25,8 @@ const CORE: [&str; 7] = [
     "src/engine/aof",
     "src/engine/typed",
     "src/engine/async_db",
-    "src/cluster/raft",
-    "src/cluster/cluster",
+    "src/consensus/raft",
+    "src/consensus/cluster",
 ];
 
 /// Modules that are not mutated: OS wrappers, which the simulator replaces, and support code for builds, tests and
@@ -35,7 +35,7 @@ const SKIPPED_MODULES: [&str; 16] = [
     "src/bin/aidb/commit",
     "src/bin/aikv/commit",
     "src/engine/base/test_scale",
-    "src/command/command/db/batch/observed",
+    "src/redis/command/db/batch/observed",
     "src/engine/env/condvar",
     "src/engine/env/disks",
     "src/engine/env/memory",
@@ -46,8 +46,8 @@ const SKIPPED_MODULES: [&str; 16] = [
     "src/engine/env/window",
     "src/engine/log/test_env",
     "src/engine/precompiled",
-    "src/cluster/runtime/descriptors",
-    "src/cluster/runtime/system",
+    "src/consensus/runtime/descriptors",
+    "src/consensus/runtime/system",
 ];
 
 /// The functions through which the product talks to the simulator. Mutating these calls would change the checker, not

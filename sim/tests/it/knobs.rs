@@ -27,7 +27,7 @@ fn read_sources(dir: &Path, sources: &mut Vec<String>) {
 
 fn sources() -> Vec<String> {
     let mut sources = Vec::new();
-    for dir in ["../src/engine", "../src/cluster"] {
+    for dir in ["../src/engine", "../src/consensus"] {
         read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut sources);
     }
     sources

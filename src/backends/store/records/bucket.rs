@@ -11,7 +11,7 @@
 //! clone may see an older or newer value.
 //!
 //! **Invariants:** there is no free slot between an entry and its home slot. An allocated bucket has at least one free
-//! slot. **Checked by** `src/store/store/records/tests.rs`.
+//! slot. **Checked by** `src/backends/store/records/tests.rs`.
 
 use super::super::allocated;
 use super::{ROOT_BYTES, name_of};

@@ -15,7 +15,7 @@
 //! with a secret seed.
 //!
 //! **Invariants:** each entry is in the bucket for its path, no root is empty, and a branch's totals are the sum of its
-//! children's. **Checked by** `src/store/store/records/tests.rs`.
+//! children's. **Checked by** `src/backends/store/records/tests.rs`.
 
 mod bucket;
 mod cursor;
