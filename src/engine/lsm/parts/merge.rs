@@ -19,10 +19,12 @@ use crate::base::key::Tag;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::logging;
 use crate::base::{Error, Result};
-use crate::lsm::data::ttl::format::EXPIRY_BYTES;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+
+/// The limit for a combined operand, which may be stored together with a commit time.
+const OPERAND_BYTES_MAX: usize = VALUE_BYTES_MAX - size_of::<u64>();
 
 /// Maximum length of an operator's name in bytes.
 pub const OPERATOR_NAME_BYTES_MAX: usize = 255;
@@ -116,8 +118,7 @@ impl Merger {
     pub(in crate::lsm) fn partial(&self, key: &[u8], older: &[u8], newer: &[u8]) -> Option<Vec<u8>> {
         let operator = self.operator.as_deref()?;
         let merged = catch_callback_panic(operator.name(), || operator.partial(key, older, newer));
-        // The result may be stored with a commit time.
-        merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX - EXPIRY_BYTES)
+        merged.filter(|merged| merged.len() <= OPERAND_BYTES_MAX)
     }
 
     /// Combines adjacent `operands`, given oldest first, wherever the operator allows. Each result takes the tag from
@@ -425,6 +426,8 @@ mod tests {
 
     #[test]
     fn a_combined_operand_leaves_room_for_its_commit_time() {
+        use crate::lsm::data::ttl::format::EXPIRY_BYTES;
+
         let combines = |bytes: usize| {
             let merger = Merger { operator: Some(Arc::new(Zeros(bytes))), name: None };
             merger.partial(b"key", b"older", b"newer").is_some()
