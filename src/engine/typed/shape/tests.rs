@@ -641,6 +641,47 @@ fn a_type_may_choose_its_layout_by_the_data() {
 }
 
 #[test]
+fn a_type_may_read_nothing_after_a_tag() {
+    #[derive(Debug, PartialEq, Serialize)]
+    struct Maybe(bool, #[serde(skip_serializing_if = "Vec::is_empty")] Vec<u8>);
+    impl<'de> Visitor<'de> for Handwritten<Maybe> {
+        type Value = Maybe;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("a tag")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Maybe, A::Error> {
+            let tag = fields.next_element()? == Some(true);
+            Ok(Maybe(tag, if tag { fields.next_element()?.unwrap_or_default() } else { Vec::new() }))
+        }
+    }
+    impl<'de> Deserialize<'de> for Maybe {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            deserializer.deserialize_tuple(2, Handwritten::<Self>(PhantomData))
+        }
+    }
+
+    fn check<C: Codec<Maybe>>() {
+        for keys in [[0, 1], [1, 0]] {
+            let dir = tempfile::tempdir().unwrap();
+            let open = || DB::builder(&dir).open().unwrap().map(MapDef::<u8, Maybe, C>::new("map").version(1)).unwrap();
+            let value = |key| Maybe(key > 0, vec![7; usize::from(key)]);
+            let map = open();
+            for key in keys {
+                map.put(&key, &value(key)).unwrap();
+            }
+            drop(map);
+            for key in keys {
+                assert_eq!(open().get(&key).unwrap(), Some(value(key)));
+            }
+        }
+    }
+    check::<Postcard>();
+    check::<Unchecked<Postcard>>();
+}
+
+#[test]
 fn short_and_unreadable_rows_do_not_lock_out_the_type_that_is_recorded() {
     fn or_origin<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Point, D::Error> {
         Ok(Point::deserialize(deserializer).unwrap_or(Point { x: 0, y: 0 }))

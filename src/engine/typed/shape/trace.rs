@@ -144,11 +144,12 @@ struct OpenPart {
     /// The number of layouts that are open, including its own.
     depth: usize,
     ends_layout: bool,
-    /// True if its visitor has chosen what to read after seeing data.
+    /// True if its visitor may choose what to read after seeing data.
     is_varying: bool,
     /// These describe its request.
     visitor: Option<&'static VisitorInfo>,
     members: Names,
+    len: usize,
     content: usize,
     offset: usize,
 }
@@ -242,7 +243,7 @@ impl Builder<'_> {
         let members = parent.visitor.and_then(VisitorInfo::members);
         let variants = members.map_or(parent.members.len(), <[_]>::len);
         self.graph.groups[parent.content].layouts_max = variants;
-        if parent.is_handwritten() || variant as usize >= variants {
+        if variant as usize >= variants {
             self.note_varying(parent.content);
         }
         self.start_layout(parent.content, variant, parent.member(variant as usize));
@@ -312,12 +313,11 @@ impl ReadObserver for Builder<'_> {
             }
             Role::Content | Role::Key => {}
         }
-        let is_later_field = parent.content == 0 && matches!(part.role, Role::Element(1..));
-        if parent.is_handwritten() && (is_later_field || part.role == Role::ValueAfterKey) {
+        // The first field counts too, because it may be a tag that tells the visitor to read no others.
+        if parent.is_handwritten() && (parent.len > 1 || matches!(part.role, Role::ValueAfterKey | Role::Variant(_))) {
+            parent.is_varying = true;
             self.note_varying(self.layouts[self.depth - 1].0);
         }
-        parent.is_varying |=
-            parent.is_handwritten() && (is_later_field || matches!(part.role, Role::ValueAfterKey | Role::Variant(_)));
 
         open.position = self.layout().fields.len();
         open.depth = self.depth;
@@ -349,6 +349,7 @@ impl ReadObserver for Builder<'_> {
             }
             part.visitor = request.visitor;
             part.members = if request.kind == NodeKind::Tuple { &[] } else { request.names };
+            part.len = request.len.max(request.names.len());
             part.content = content;
             part.offset = self.input.offset.get();
         }
