@@ -521,13 +521,16 @@ impl ShapeGuard {
         guards: &[Arc<ShapeGuard>],
     ) -> Result<ShapeGraph> {
         let expected = self.expected(recorded, checked);
-        let conflict = if self.is_shared(guards) { None } else { Merge::of(&expected, checked).conflict };
-        let Some(conflict) = conflict else { return Ok(recorded.union(checked)) };
+        let merge = Merge::of(&expected, checked);
+        let Some(conflict) = merge.conflict.as_ref().filter(|_| !self.is_shared(guards)) else {
+            return Ok(recorded.union(checked));
+        };
 
         // A strict guard scans the rows only to find out whether its own type has written the other layout.
-        let may_be_own = checked.may_vary() && guards.iter().all(|guard| guard.has_type(self.shape));
+        let may_be_own =
+            (checked.may_vary() || merge.splits_group()) && guards.iter().all(|guard| guard.has_type(self.shape));
         if self.is_strict && !may_be_own {
-            return Err(self.refusal(&conflict));
+            return Err(self.refusal(conflict));
         }
         let misses_rows = self.block_other_types(guards);
         let mut survey = self.scan(recorded, rows, Survey::default())?;

@@ -4,6 +4,7 @@
 
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 /// A variant with this many layouts accepts any other, so that a type cannot make the record grow with its data.
 const LAYOUTS_MAX: usize = 64;
@@ -81,6 +82,12 @@ impl<'a> Merge<'a> {
 
     pub(super) fn has_changed(&self) -> bool {
         matches!(self.graph, Cow::Owned(_))
+    }
+
+    /// Returns true if the new graph has different types in places that share one in the old graph.
+    pub(super) fn splits_group(&self) -> bool {
+        let old_groups = BTreeSet::from_iter(self.visited.iter().map(|pair| pair.0));
+        old_groups.len() < self.visited.len()
     }
 
     fn groups(&mut self, old_group: usize, new_group: usize) {

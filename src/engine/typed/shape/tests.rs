@@ -682,6 +682,23 @@ fn a_type_may_read_nothing_after_a_tag() {
 }
 
 #[test]
+fn two_fields_of_one_enum_may_gain_different_variants() {
+    serde_types! { enum OtherRoles { Guest, Admin, Owner(u32), Service(String) } }
+    fn open_as<V: Serialize + DeserializeOwned>(dir: &tempfile::TempDir) -> crate::Map<u8, V, Postcard> {
+        DB::builder(dir).open().unwrap().map(Definition::new("map").version(1)).unwrap()
+    }
+    let dir = tempfile::tempdir().unwrap();
+    open_as::<(Role, Role)>(&dir).put(&0, &(Role::Admin, Role::Owner(1))).unwrap();
+    let open = || open_as::<(MoreRoles, OtherRoles)>(&dir);
+    open().put(&1, &(MoreRoles::Bot, OtherRoles::Guest)).unwrap();
+    open().put(&2, &(MoreRoles::Admin, OtherRoles::Service("mail".into()))).unwrap();
+    assert!(open().iter().all(|row| row.is_ok()));
+
+    let swapped = DB::builder(&dir).open().unwrap().map(Definition::<(OtherRoles, MoreRoles)>::new("map").version(1));
+    swapped.unwrap_err();
+}
+
+#[test]
 fn short_and_unreadable_rows_do_not_lock_out_the_type_that_is_recorded() {
     fn or_origin<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Point, D::Error> {
         Ok(Point::deserialize(deserializer).unwrap_or(Point { x: 0, y: 0 }))
