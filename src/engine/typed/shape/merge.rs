@@ -225,7 +225,8 @@ fn difference<'a>(old_group: &Group, old: &Layout, new_group: &Group, new: &'a L
     }
 
     if old.names != new.names || old.gap != new.gap {
-        for (name, _) in &old.names {
+        // Each element of an array repeats the same names.
+        for name in BTreeSet::from_iter(old.names.iter().map(|name| &name.0)) {
             let before = Vec::from_iter(positions(old, name).filter_map(|at| align(old, new, at)));
             let after = Vec::from_iter(positions(new, name).filter(|at| align(new, old, *at).is_some()));
             if positions_conflict(&sorted(before), &sorted(after)) {

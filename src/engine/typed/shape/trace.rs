@@ -156,7 +156,7 @@ struct OpenPart {
 
 impl OpenPart {
     fn is_handwritten(&self) -> bool {
-        self.visitor.is_some_and(|visitor| !visitor.is_from_serde)
+        self.visitor.is_some_and(|visitor| !visitor.has_fixed_layout)
     }
 
     fn runs_application_code(&self, request: &Request) -> bool {

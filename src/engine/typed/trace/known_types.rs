@@ -11,6 +11,8 @@ pub(in crate::typed) const MAPS: Names =
     &["alloc::collections::btree::map::BTreeMap<", "std::collections::hash::map::HashMap<"];
 pub(in crate::typed) const TUPLES: Names = &["(", "["];
 pub(in crate::typed) const JSON_TREES: Names = &["serde_json::value::Value", "serde_json::map::Map<"];
+pub(super) const FIXED_LAYOUT_VISITORS: Names =
+    &["serde::", "serde_core::", "serde_with::de::impls::", "time::serde::"];
 const POINTERS: Names = &["alloc::boxed::Box<", "alloc::sync::Arc<", "alloc::rc::Rc<"];
 
 const LOSSLESS: &[Names] = &[

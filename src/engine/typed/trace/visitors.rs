@@ -4,6 +4,7 @@
 //! which is decoded and checked on every write, so a change in the compiler or in serde cannot hide a bad value.
 
 use super::Names;
+use super::known_types::{FIXED_LAYOUT_VISITORS, is_one_of};
 use serde::de::value::{Error, StrDeserializer};
 use serde::de::{DeserializeSeed, Visitor};
 use std::any::{TypeId, type_name};
@@ -23,9 +24,9 @@ pub(in crate::typed) struct VisitorInfo {
     pub(in crate::typed) is_derived: bool,
     /// True if it is derived as part of an `impl Deserialize`, so that no application code runs around it.
     pub(in crate::typed) is_derived_impl: bool,
-    /// True if it is derived, or part of serde itself.
+    /// True if it is derived, or from a crate whose visitors never choose their layout by the data.
     #[cfg_attr(not(feature = "postcard"), expect(dead_code, reason = "only shapes need it"))]
-    pub(in crate::typed) is_from_serde: bool,
+    pub(in crate::typed) has_fixed_layout: bool,
     members: OnceLock<Vec<Member>>,
 }
 
@@ -47,9 +48,8 @@ impl VisitorInfo {
         let path = without_arguments(name);
         let is_derived = path.contains("::_::<impl ") && path.ends_with("::__Visitor");
         let is_derived_impl = is_derived && path.contains("::_::<impl serde") && path.contains("::Deserialize");
-        let is_serde = |prefix| path.trim_start_matches('<').starts_with(prefix);
-        let is_from_serde = is_derived || is_serde("serde::") || is_serde("serde_core::");
-        VisitorInfo { id, value_name, is_derived, is_derived_impl, is_from_serde, members: OnceLock::new() }
+        let has_fixed_layout = is_derived || is_one_of(path.trim_start_matches('<'), FIXED_LAYOUT_VISITORS);
+        VisitorInfo { id, value_name, is_derived, is_derived_impl, has_fixed_layout, members: OnceLock::new() }
     }
 
     /// Returns `None` until a derived visitor has asked for a name.
@@ -151,4 +151,17 @@ pub(in crate::typed) fn hash_bits(value: impl Hash) -> u64 {
     let mut bits = Bits(0);
     value.hash(&mut bits);
     bits.finish()
+}
+
+#[cfg(all(test, feature = "postcard"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_visitors_of_known_crates_have_a_fixed_layout() {
+        let is_fixed = |name| VisitorInfo::new(TypeId::of::<()>(), name, "").has_fixed_layout;
+        assert!(is_fixed("time::serde::visitor::Visitor<time::date::Date>"));
+        assert!(is_fixed("serde_with::de::impls::<impl DeserializeAs<'_, [_; N]> for [_; N]>::ArrayVisitor<u8>"));
+        assert!(!is_fixed("app::time::serde::Visitor<time::serde::visitor::Visitor<time::date::Date>>"));
+    }
 }
