@@ -65,9 +65,20 @@
 //! | `json` | with `server` | the server's `JSON.*` commands (not the codec) |
 //! | `replicated-map` | with `replicated` | the `replicated` module, on Linux; needs tokio and a C compiler |
 //! | `replicated` | with `server` | `replicated-map`, `cluster` and `command` |
-//! | `cluster` | with `replicated` | Raft without networking, on Linux |
+//! | `cluster` | with `replicated` | Raft without networking, on Linux; includes `command` |
 //! | `uuid` | no | `uuid::Uuid` as a map key |
 //! | `s3` | no | `aof::archive::s3`, which archives the record log to S3 |
+//!
+//! An application that embeds the server needs the following lines in its `Cargo.toml`. Without them, a script that
+//! returns many values trips a Lua assertion in debug builds.
+//!
+//! ```toml
+//! [profile.dev.package.lua-src]
+//! debug-assertions = false
+//! ```
+//!
+//! An embedded server also lacks the improved Lua string hash that the `aikv` binary links on Linux. Lua 5.1 hashes at
+//! most 32 bytes of a string, so a script that reads many long, nearly identical values can take quadratic time.
 //!
 //! # Stability
 //! Every released public path keeps compiling. That includes the items hidden from this documentation, which exist for
@@ -146,13 +157,9 @@ impl aidb_cluster::internal::ServerConfig for server::config::Config {
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 #[doc = include_str!("../docs/library/getting-started.md")]
-#[doc = include_str!("../docs/library/maps.md")]
 #[doc = include_str!("../docs/library/schemas.md")]
-#[doc = include_str!("../docs/library/async.md")]
-#[doc = include_str!("../docs/library/keyspaces.md")]
 #[doc = include_str!("../docs/library/transactions.md")]
-#[doc = include_str!("../docs/library/watches.md")]
-#[doc = include_str!("../docs/library/backups.md")]
+#[doc = include_str!("../docs/library/durability.md")]
 #[doc = include_str!("../docs/library/record-log.md")]
 struct Readme;
 

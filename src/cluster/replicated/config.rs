@@ -43,6 +43,10 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// The node list only matters until the cluster has formed. After that, membership is stored in the data directory, and
 /// changing the node's own address moves it.
 ///
+/// A cluster can grow to 16 nodes, each of which votes and stores all the data. With two nodes it is unavailable if
+/// either fails, and it cannot shrink to one. Every node needs a direct connection to the leader, because the others do
+/// not relay calls. `aikv` nodes cannot join the cluster.
+///
 /// ```
 /// # mod aidb { pub use {aidb_cluster::*, aidb_engine::*}; }
 /// use aidb::replicated::Cluster;
@@ -158,6 +162,10 @@ impl Cluster {
     /// is kept in the directory as `node.former`, so the disk needs space for both. The new cluster rejects nodes from
     /// the old one.
     ///
+    /// As after a [restore](Self::bootstrap_from), every key reports a new revision, and revisions and fencing tokens
+    /// exceed any that the surviving data had seen. They exceed those of lost writes only if the clock has not gone
+    /// backward.
+    ///
     /// [`Replicated::open`](super::Replicated::open) fails if a majority is still responding or this node has no copy
     /// of the data. After a recovery, the setting has no effect until the node has been opened once without it.
     pub fn recover(self) -> Cluster {
@@ -179,6 +187,8 @@ impl Cluster {
     ///
     /// A command may run again if the leader fails before its writes commit, so it should have no side effects outside
     /// its [`Data`]. It must not wait for a write to the same cluster.
+    ///
+    /// With `panic = "abort"`, a panicking command kills the leader's process, and is retried on the next leader.
     pub fn command(
         mut self,
         name: impl Into<String>,
@@ -209,6 +219,8 @@ impl Cluster {
     /// On timeout, the call fails and has no effect. If it was a command, the leader also transfers leadership and
     /// other writes continue. The function keeps its thread until it returns, and a node rejects a command that already
     /// has three stuck calls.
+    ///
+    /// The caller of such a command gets [`Unknown`](crate::ErrorKind::Unknown), unless its own timeout is longer.
     pub fn command_timeout(self, time: Duration) -> Cluster {
         Cluster { command_timeout: Some(time), ..self }
     }

@@ -125,6 +125,13 @@ use supervisor::{Shared, supervise};
 ///
 /// After a disk read, write or sync fails, the node tries to reopen its directory once a second. Calls wait for this
 /// until they time out.
+///
+/// # Full disks
+/// A full disk accepts at most 32 KiB of point deletes in total, so delete a range instead. Deletes reclaim space only
+/// after the memtables have been flushed, which can need up to three times `Options::memtable_bytes` of free space. If
+/// deleting old keys does not help, either free that much space or delete recently written keys too, which makes the
+/// flush smaller. If the disk is smaller than two log segments, new writes can keep it full, so you may need to repeat
+/// a delete.
 pub struct Replicated<P: Platform = StdEnv> {
     calls: AsyncReplicated<P>,
     /// The network thread and its result.
@@ -259,6 +266,9 @@ impl<P: Platform> Replicated<P> {
     /// On expiry the leader deletes the key, and watches see [`ChangeKind::Expire`]. Keys never expire while a command
     /// is running. The TTL keeps running during an outage, and if most clocks jump forward, keys expire early by the
     /// same amount. A [lease](Self::grant) has neither drawback.
+    ///
+    /// An expired key is hidden from commands, [`get`](Self::get) and [`snapshot`](Self::snapshot). After a failover, a
+    /// waiting `put_with_ttl` gets up to a second to refresh its key, during which reads of overdue keys wait.
     ///
     /// # Errors
     /// Fails if a node runs a release without TTL support, or with any of the [common

@@ -26,6 +26,8 @@ pub(super) type DecodeRow<T> = fn(&MapContext, ScanRow<'_>) -> Result<T>;
 /// scan starts reading, after its first poll. It holds no thread while it is idle, and buffers two chunks of about 1 MiB,
 /// or 1/512 of the memory budget if that is less.
 ///
+/// Those chunks are outside the budget, and an idle scan also keeps obsolete files from being deleted.
+///
 /// Call `rev`, `after`, `before`, `keys` and `without_caching` before the first poll; later they fail the scan. After an
 /// entry that does not [decode](crate::ErrorKind::Decode) the scan continues, and any other error ends it.
 ///

@@ -14,6 +14,13 @@ use std::marker::PhantomData;
 /// Collects migration steps and indexes, and then opens the map in the database `D`.
 ///
 /// Start with [`Engine::migrate`] or [`Engine::indexed`]. `docs/library/schemas.md` has complete examples.
+///
+/// A migration or an index build needs the map to itself, so it must have no live handle, iterator or watch. Other maps
+/// stay available. Snapshots, transactions and batches from before a migration fail when they use the map, as do
+/// read-only handles after a [`refresh`](ReadOnly::refresh).
+///
+/// Versions above 1 and indexes are refused while [`compatible_with`](crate::Options::compatible_with) is 0.3.0 or
+/// earlier.
 #[must_use = "call `open` to open the map"]
 pub struct MapBuilder<'a, D, K, V, C, const INDEXED: bool> {
     db: D,
@@ -120,6 +127,9 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
 
 impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &Engine<E>, K, V, C, false> {
     /// Opens the map, after migrating it if its stored version differs. Entries keep their expiry.
+    ///
+    /// A dry run converts every value first, and only then are they rewritten in place. The declared version can also
+    /// be lower than the stored one, which rolls a migration back. Migrating an indexed map rebuilds its indexes.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a step is missing or fails, or the map has a live

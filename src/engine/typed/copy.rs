@@ -20,6 +20,10 @@ impl<E: Env> Engine<E> {
     /// Entries keep their expiry. At the end `old` is emptied and marked as moved, so that opening it is an error until
     /// it is [dropped](Self::drop_keyspace).
     ///
+    /// If `old` needs a migration first, run that only while [`keyspaces`](Self::keyspaces) lacks the new name, because
+    /// a map that has moved no longer opens. A copy is refused while
+    /// [`compatible_with`](crate::Options::compatible_with) is 0.3.0 or earlier.
+    ///
     /// # Errors
     /// [`Duplicate`](ErrorKind::Duplicate) if two entries get the same key, [`Decode`](ErrorKind::Decode) if one does
     /// not fit `old`, and [`Panicked`](ErrorKind::Panicked) if `convert` panics: the copy is undone.

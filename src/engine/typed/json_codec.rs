@@ -10,6 +10,9 @@ use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 /// Finite floats are stored exactly. A write fails if the value
 /// [would not decode, or JSON would change it](super#checked-writes), for example because it contains NaN, infinity or
 /// `Some(None)`, or is nested 128 levels deep.
+///
+/// To read floats exactly, the feature turns on `float_roundtrip` in `serde_json`, which affects your whole
+/// application.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Json;

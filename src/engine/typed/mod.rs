@@ -10,8 +10,26 @@
 //! anything is written, if it would not decode or if the format would change it, as JSON does with NaN.
 //!
 //! What the type itself does to a value is up to the application: it may round, skip fields, or read one untagged
-//! variant as another. [`Verified`] rejects that too, and `Unchecked` turns the check off. The check may deserialize and
-//! drop copies of a value. `docs/library/maps.md` has the details.
+//! variant as another. [`Verified`] rejects that too, and `Unchecked` turns the check off. The check applies to every
+//! typed write, in debug and release builds, but your own [`Codec`] or [`Key`] is responsible for itself.
+//!
+//! | Codec | Commonly rejected |
+//! |---|---|
+//! | `Json` | NaN, infinity, `Some(None)` and `Some(())`, unless your type restores them; 128 levels of nesting |
+//! | `Json` | integer map keys and 128-bit integers under `tag`, `untagged` or `flatten` |
+//! | `Json` | `skip_serializing_if` on a non-`Option` without a `default` |
+//! | `Postcard` | `tag`, `untagged` and `flatten`; a field that only one direction skips or omits |
+//! | `Postcard` | variants after a skipped one |
+//! | `Postcard` | a number that is written as one type and read as another with a different encoding |
+//! | both | a value that your `try_from` or `deserialize_with` rejects |
+//!
+//! The check is cheap for derived structs and enums, standard types and collections, and common types such as `Uuid`,
+//! dates and `serde_json::Value`. If a field of any other type is stored as one string or one integer of up to 64 bits,
+//! like a `transparent` ID or a URL, only that field is decoded. A value that contains anything else, such as `tag`,
+//! `untagged`, `flatten` or `with`, is decoded whole, which makes a large buffered put several times as expensive.
+//!
+//! Decoding runs your `Deserialize` and `Drop` code on copies of real values, and `Serialize` may run more than once.
+//! If that has side effects, such as deleting a file, use `Unchecked`.
 
 mod builder;
 mod catalog;

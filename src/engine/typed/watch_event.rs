@@ -9,6 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 /// A committed change, from [`Map::watch`](super::Map::watch) or [`Keyspace::watch`](crate::Keyspace::watch).
+///
+/// Events omit the previous value. Expiry, compaction filters and writes that are overwritten within a transaction
+/// produce no event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent<K = Vec<u8>, V = Value> {
     /// The key was set, possibly to the same value.
@@ -37,7 +40,8 @@ pub enum WatchEvent<K = Vec<u8>, V = Value> {
         /// The operand as it was written.
         operand: Value,
     },
-    /// The watcher's buffer overflowed, or tables were ingested. No more changes follow, so start a new watch.
+    /// The watcher's buffer overflowed, or tables that overlap its range were ingested. No more changes follow, so
+    /// start a new watch. This never happens in the middle of a batch.
     Lagged,
 }
 

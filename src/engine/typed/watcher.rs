@@ -18,11 +18,16 @@ const BURST_DELAY: Duration = Duration::from_micros(500);
 
 /// An iterator that waits for committed changes, and yields them in commit order. Dropping it ends the watch.
 ///
-/// It never blocks a writer, and does not keep the database open. `docs/library/watches.md` is the guide.
+/// It never blocks a writer, and does not keep the database open. `docs/library/schemas.md` is the guide.
 ///
 /// # Errors
-/// It continues after an entry that does not [decode](crate::ErrorKind::Decode). Any other error is its last item: the
-/// database was closed or poisoned, the keyspace was dropped, or the previous item was [`WatchEvent::Lagged`].
+/// It continues after an entry that does not [decode](crate::ErrorKind::Decode). Any other error is its last item, and
+/// follows the changes that came before it:
+///
+/// - [`Closed`](crate::ErrorKind::Closed): the database was closed, or its last handle was dropped.
+/// - [`Poisoned`](crate::ErrorKind::Poisoned): a write or sync failed, and the database has to be reopened.
+/// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): the map or keyspace was dropped.
+/// - [`NotFound`](crate::ErrorKind::NotFound): the previous item was [`WatchEvent::Lagged`].
 ///
 /// # Durability
 /// A change is yielded once it is readable, and as durable as its writer requested.
@@ -68,6 +73,9 @@ impl<K, V, E: Env> Watcher<K, V, E> {
     /// Sets how many bytes of changes can be waiting before the watcher [lags](WatchEvent::Lagged).
     ///
     /// The default is 8 MiB, or an equal share of 256 MiB if there are more than 32 watchers, but at least 64 KiB.
+    ///
+    /// The buffer also has room for one value of any size, but a larger batch makes the watcher lag. A second buffer
+    /// holds the changes that are being read, and neither counts toward the memory budget.
     pub fn set_buffer_bytes(&mut self, bytes: usize) {
         self.subscription.set_buffer_bytes(bytes);
     }

@@ -50,9 +50,10 @@ impl Test {
     /// Runs each seed in its own process, so that ordinary code repeats exactly.
     ///
     /// `std::time` shows the simulated time, and the seed determines `HashMap` order, random numbers, UUIDs and
-    /// `select!`. A run fails if it spins, aborts, or uses real files, sockets or threads. Seeds run on all cores, or
-    /// on as many as the environment variable `SIM_JOBS` says, and a few are repeated to confirm that they are
-    /// deterministic. A service test also skips idle time, and gets long pauses, partitions and downtime.
+    /// `select!`. A run fails if it spins, aborts or exits, if it uses a real socket, thread, subprocess or
+    /// `thread::sleep`, or if a host writes a real file. Seeds run on all cores, or on as many as the environment
+    /// variable `SIM_JOBS` says, and a few are repeated, with a warning if they diverge. A service test also skips idle
+    /// time, and gets long pauses, partitions and downtime.
     ///
     /// The test function is started again in a second process, so **the code before the test runs twice, and changes
     /// that a run makes to captured variables or statics are lost.** Count events with [`aidb::sometimes!`] instead.

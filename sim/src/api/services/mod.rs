@@ -39,6 +39,17 @@ impl Test {
     /// clients start once the hosts are up, and a run passes when every client has returned `Ok`. Random faults stop
     /// when the clients call [`Sim::settle`].
     ///
+    /// # Limits
+    /// - Each host polls its tasks on one thread, so races between two `.await`s are not explored.
+    /// - Statics are shared by all hosts, and survive crashes.
+    /// - A hermetic test does not skip idle time if you or a dependency use `turmoil` instead of `aidb_sim::turmoil`.
+    /// - A `Sleep` that is shared between hosts, or with a thread other than a blocking job, may fire late.
+    /// - A [`spawn_blocking`](crate::spawn_blocking) job cannot wait on a std channel, or hold a std lock across a
+    ///   storage call.
+    /// - TCP data is never corrupted, UDP is not duplicated, and tokio's clocks do not drift.
+    /// - A writer blocks after 4 MiB or 4,096 unread writes, and in the second case it may miss its peer's crash.
+    /// - Each refused connection leaks one of about 16,000 ports, and plain sockets do not resolve `localhost`.
+    ///
     /// # Panics
     /// Panics with a shrunk, replayable report if any task panics, or if a client fails or does not finish. Also panics
     /// if no host ever uses its simulated disk.
@@ -158,8 +169,8 @@ impl Sim {
 
     /// Sets the length of a simulation step, in whole milliseconds. The default is 5 ms.
     ///
-    /// Tasks receive messages and storage results in steps, so a service with very short timeouts needs a shorter
-    /// one. A longer step speeds up tests whose tasks poll.
+    /// Tasks receive messages and storage results in steps, so a service with very short timeouts needs a shorter one.
+    /// Timers also fire within a step. A longer step speeds up tests whose tasks poll.
     pub fn set_tick(self, tick: Duration) {
         let is_valid = !tick.is_zero() && tick.subsec_nanos().is_multiple_of(1_000_000);
         assert!(is_valid, "the tick must be a positive number of whole milliseconds, not {tick:?}");

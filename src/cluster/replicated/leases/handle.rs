@@ -45,6 +45,14 @@ impl fmt::Display for LeaseId {
 ///
 /// When the lease ends, the leader deletes its keys. Dropping the handle revokes it, without waiting.
 ///
+/// A lease can have any number of keys. Their deletion is atomic up to 64 KiB of log, at three deletes per key, and
+/// otherwise happens in batches. It waits for a running command, and for disk space. Watches report `Expire` for the
+/// keys of an expired lease and `Delete` for those of a revoked one, unless a failover interrupts the revocation.
+///
+/// An outage does not expire a lease of a second or more, because a leader resets every TTL when it is elected or
+/// regains its quorum. Even with repeated elections, an abandoned lease expires within about three TTLs, not counting
+/// time without a leader.
+///
 /// | The lease | Meaning |
 /// |---|---|
 /// | [is valid](Self::is_valid) | its keys are guaranteed to exist |

@@ -32,6 +32,25 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 ///
 /// A process can be paused right after checking [`is_held`](Self::is_held), so guard writes to the map with
 /// [`held`](Self::held), and have external stores check the fencing [`token`](Self::token).
+///
+/// Waiters acquire the lock in FIFO order, and each release wakes only one. A waiter that is partitioned for longer
+/// than its TTL moves to the back of the queue.
+///
+/// # When a holder or waiter fails
+/// - **A process restarts with the same directory.** Its previous locks and queue positions are released as soon as it
+///   reaches the leader, and keys attached to those locks are deleted. Plain leases last until their TTL expires, and
+///   so does a lock if the node restarts with an empty directory.
+/// - **A waiter's node falls behind,** because its disk is full or hung or it is catching up. After about five seconds
+///   the waiter leaves the queue, so that healthy nodes can proceed. Its call keeps waiting: it takes the lock if
+///   nobody else wants it, and rejoins at the back once the node has caught up. A holder on such a node keeps its lock.
+/// - **A node dies or cannot reach the leader.** Its locks and queue positions expire after their TTL. This includes a
+///   node that cannot reopen its directory, and one whose hung disk keeps it from learning of a new Raft leader.
+/// - **The cluster is [recovered](crate::replicated::Cluster::recover).** Locks and queue positions, including the
+///   survivor's own, last for another TTL unless you revoke them. A restore from a backup starts with no locks.
+///
+/// To break a lock by hand, look up its holder with [`Election::leader`] under the lock's name, and
+/// [revoke](crate::replicated::Replicated::revoke) `LeaseId(holder.token)`. A live holder normally finds out within a
+/// third of the TTL.
 #[must_use = "dropping a lock releases it"]
 pub struct Lock<P: Platform = StdEnv> {
     lease: Lease<P>,

@@ -15,8 +15,8 @@ use crate::store::Store;
 /// A value with the revisions of its key; see
 /// [`Replicated::get_versioned`](crate::replicated::Replicated::get_versioned).
 ///
-/// A map starts tracking revisions at its first `get_versioned`, transaction or lease. Keys written earlier report the
-/// revision of that call.
+/// A map starts tracking revisions at its first `get_versioned`, `put_versioned`, transaction or lease. Keys written
+/// earlier report the revision of that call. From then on, every put reads and writes a small extra record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Versioned {

@@ -75,6 +75,8 @@ pub enum ChangeKind {
 /// - [`TimedOut`](ErrorKind::TimedOut): the node has no leader, and the watch [requires one](Self::require_leader).
 /// - Any other error: the handle was closed, the node stopped, or its disk failed. A new watch can resume from
 ///   [`revision`](Self::revision).
+///
+/// Writes to other keys never end a watch that has caught up, unless its node needs a full resync.
 #[must_use = "a watch reads nothing until it is iterated"]
 pub struct Watch<P: Platform = StdEnv> {
     shared: Arc<Shared<P>>,

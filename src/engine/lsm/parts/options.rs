@@ -123,6 +123,9 @@ pub struct Options {
     /// new tables use partitioned indexes and filters, which are loaded through the block cache. Releases before 0.2.0
     /// cannot open such a database, so set [`compatible_with`](Options::compatible_with) if you may need to downgrade.
     ///
+    /// An open iterator pins its memtables and the cache shrinks to compensate, so many long-lived iterators can exceed
+    /// the budget, as can one very large batch.
+    ///
     /// ```
     /// # use aidb_engine as aidb;
     /// # let dir = tempfile::tempdir()?;
@@ -199,6 +202,8 @@ pub struct Options {
     pub wal: bool,
     /// WAL segment size. A multiple of 4 KiB from 8 KiB to 4 GiB, default 16 MiB. The engine keeps an active segment
     /// and a recycled one until it is idle and fully flushed. Larger segments save a few syncs.
+    ///
+    /// On a disk smaller than 256 MiB, use a sixteenth of the disk's size.
     pub wal_segment_bytes: u64,
     /// How much WAL a rarely written keyspace may retain before its memtable is flushed early. 8 KiB to 1 TiB, default
     /// 1 GiB. Larger values lengthen WAL replay on open.

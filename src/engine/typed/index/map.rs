@@ -12,7 +12,8 @@ use std::time::Duration;
 /// A map with secondary [indexes](super::Index), from [`Engine::indexed`](crate::Engine::indexed). It is cheap to
 /// clone, and keeps the database open.
 ///
-/// It has all the reads of [`MapView`], and `by` reads through an index.
+/// It has all the reads of [`MapView`], and `by` reads through an index. Batches, range deletes and `ingest` are not
+/// available, and untyped writes to its keyspace are refused, because they would bypass the indexes.
 pub type IndexedMap<K, V, C = Plain, E = StdEnv> = MapView<K, V, C, Indexed<Keyspace<E>>>;
 
 /// The rows `S` of an indexed map, with handles `H` for its indexes. It allows no untyped writes, which would bypass

@@ -41,6 +41,10 @@ use std::fmt;
 ///
 /// Its name has 1 to 64 ASCII letters, digits, `_`, `-` or `.`. Its function must depend on nothing but the value.
 ///
+/// An encoded index key can have 65,533 bytes, which include the row key unless the index is unique. Backups and
+/// checkpoints include a map's indexes, and dropping the map removes them. A [repair](crate::repair) discards them,
+/// so that the next open rebuilds them.
+///
 /// ```
 /// # use aidb_engine as aidb;
 /// use aidb::{DB, Index, MapDef};
@@ -74,6 +78,8 @@ impl<V, I: Key> Index<V, I> {
 
     /// Like [`new`](Self::new), but a write fails with [`Duplicate`](crate::ErrorKind::Duplicate) if another row has
     /// the key.
+    ///
+    /// Uniqueness is checked at each write, so to swap the keys of two rows in a transaction, delete one row first.
     pub const fn unique(name: &'static str, key: fn(&V) -> Option<I>) -> Self {
         Index { is_unique: true, ..Index::new(name, key) }
     }
@@ -90,6 +96,8 @@ impl<V, I: Key> Index<V, I> {
 
     /// Sets the version, which is 1 by default. Change it whenever you change the function, to have the index rebuilt.
     /// Without that, a change is noticed only if it gives one of the first 64 rows a new key.
+    ///
+    /// Any other version rebuilds the index, even a lower one, and so does a change to its key encoding or uniqueness.
     #[must_use]
     pub const fn version(self, version: u32) -> Self {
         Index { version, ..self }

@@ -122,6 +122,9 @@ pub struct TransactionOptions {
     /// The default, false, suits rare conflicts.
     pub pessimistic: bool,
     /// Timeout for acquiring one lock. Default 1 s. With zero, a contended lock fails immediately.
+    ///
+    /// A manual pessimistic commit waits at most half as long for keys that a [retried closure](Engine::try_transact)
+    /// has reserved.
     pub lock_timeout: Duration,
     /// Approximate memory limit for the write set, read set and locks. Default 256 MiB. Regardless of this limit, a
     /// commit must write less than 2 GiB. Iterators use a second copy of the writes to their keyspace, which is not
@@ -148,6 +151,8 @@ pub struct Savepoint {
 ///
 /// Reads see the engine at the beginning of the transaction, plus the transaction's own writes. An iterator sees the
 /// writes made before its creation.
+///
+/// A transaction never conflicts if it only reads without locks, or only puts and deletes unindexed data.
 ///
 /// ```
 /// # use aidb_engine as aidb;

@@ -32,6 +32,8 @@ impl<E: Env> Engine<E> {
     /// transaction. Its error type can be your own; if the compiler cannot infer it, write `Ok::<_, aidb::Error>(..)`.
     ///
     /// After four conflicts, writes to the keys that `body` read wait while it runs again, so that it does not starve.
+    /// If that is not enough, it reserves those whole keyspaces. The wait is bounded and does not affect
+    /// [`ingest`](Self::ingest), and [`statistics`](Self::statistics) counts it as `transaction_reservations`.
     ///
     /// ```
     /// # use aidb_engine as aidb;

@@ -41,6 +41,9 @@ pub struct RepairReport {
     /// Inclusive sequence number ranges that may be missing from both the WAL and the tables.
     pub lost_seqs: Vec<(SeqNum, SeqNum)>,
     /// Describes each map or keyspace whose entries the application may no longer find under its name.
+    ///
+    /// These count as losses. If the MANIFEST is lost, for example, an untyped keyspace that was never flushed loses
+    /// its name, and its entries end up in `keyspace-N`.
     pub keyspace_problems: Vec<String>,
     /// Tables kept unchanged.
     pub tables_kept: u64,
