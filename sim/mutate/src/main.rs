@@ -4,6 +4,13 @@
 //! one simulator that contains them all. `run` starts with a survey: a baseline pass that records which cases reach
 //! each site. It then reruns those cases with one mutant enabled at a time.
 //!
+//! A mutant forces a condition to be true or false, or skips a call statement such as `file.sync()?;`. Constants,
+//! operators and return values are not mutated, and the server is mutated only for the profiles that run it. A mutant
+//! keeps its number as long as its file, function and code are unchanged.
+//!
+//! The cases come from the search corpus, and are also varied. A checker violation, a crash, a hang or using 3 GiB of
+//! memory kills the mutant. After `draw --tests`, a test kills it by failing twice with it and passing without it.
+//!
 //! | file | holds |
 //! |---|---|
 //! | `places.rs`, `cfg.rs` | finding mutation sites and functions |
@@ -42,7 +49,7 @@ use store::{Draw, Mutant, PROFILES, Store, Verdict};
 
 /// Mutation testing for the simulator: makes random code changes and counts how many the checkers detect.
 ///
-/// Start with `cargo mutate draw`, then `cargo mutate run`. See docs/testing/mutation.md.
+/// Start with `cargo mutate draw`, then `cargo mutate run`. See docs/testing/simulator.md.
 #[derive(Parser)]
 #[command(bin_name = "cargo mutate")]
 struct Cli {
@@ -65,7 +72,7 @@ enum Command {
     Report,
     /// Search for violations, guided by coverage, and list the functions that remain unreached
     ///
-    /// Continues from the stored corpus. Ctrl-C stops the search and prints its report. See docs/testing/search.md.
+    /// Continues from the stored corpus. Ctrl-C stops the search and prints its report. See docs/testing/simulator.md.
     #[command(hide = true)]
     Search(search::SearchOptions),
 }

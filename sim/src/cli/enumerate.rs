@@ -1,4 +1,16 @@
 //! `sim enum`: enumerates disk faults, pairs of them, and held messages and threads.
+//!
+//! **Pairs** combine two of a process crash, a total or partial power loss, a failed sync, a failed write and a full
+//! disk, at least one of which is a crash or a power loss. They are injected at operations that find or leave unsynced
+//! data or directory entries. The disk stages replace the case's random faults, but keep the restarts and power losses
+//! that are part of its workload.
+//!
+//! **Holds** keep the case's faults, because those cause the elections and snapshots. A state change is a leadership
+//! gained or lost, a membership change, or a Raft coverage point such as a stored snapshot chunk. A thread can be held
+//! at any lock, unlock, notification or disk operation. In whole servers, whose latency is checked, it is held only for
+//! milliseconds.
+//!
+//! A run counts as *effective* if all of its faults fired and, for a hold, a state change happened meanwhile.
 
 use super::swarm::summary;
 use super::{Common, Effort, Seeds, clear_progress, load_case, planted, progress};

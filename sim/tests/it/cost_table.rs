@@ -1,6 +1,6 @@
 //! Cost table rows that depend on the clock or on background threads: LSM tree costs and `Replicated` calls.
 //!
-//! Running them in the simulator makes them reproducible. See `docs/testing/costs.md` for the table.
+//! Running them in the simulator makes them reproducible. See `tests/costs/cost_table/mod.rs` for the table.
 
 mod amplification;
 #[allow(clippy::disallowed_methods, reason = "the figures are real files")]

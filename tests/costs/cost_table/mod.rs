@@ -1,8 +1,33 @@
 //! The cost table: event counts for every data command and for the library, compared with the baselines in
 //! `tests/costs/figures`.
 //!
-//! No figure is a time, so the machine may be busy. `docs/testing/costs.md` explains the columns, and how to rewrite
-//! the files.
+//! No figure is a time, so the machine may be busy. `docs/testing/suite.md` explains how to rewrite the files.
+//!
+//! | file | rows |
+//! |---|---|
+//! | `disk`, `memory` | the data commands, one file per type and size, on both sides of the main encoding limits |
+//! | `edited` | selected types and sizes on disk after 30 small updates; the last row is the mean of 300 more |
+//! | `library` | the engine and the record log, plus trees and `Replicated` under the simulator's clock |
+//! | `library/cold_get.txt` | read system calls and bytes for a lookup that misses the block cache |
+//! | `library/amplification.txt` | bytes written and disk space of six steady-state workloads |
+//! | `code_size.txt` | functions in the debug engine and the release server, checked by `.ci/run release-costs` |
+//! | `instructions.txt`, `release` | instruction counts for the debug and release builds |
+//!
+//! | column | counts, per step |
+//! |---|---|
+//! | allocations, allocated | allocations by the calling thread and their bytes, in the cheapest step |
+//! | gets | point reads from the engine, of which a cached record needs none |
+//! | operations, written | write batch entries and their bytes |
+//! | blocks | block cache lookups |
+//!
+//! Each [`Column`] tolerates a factor and a small absolute allowance. Except in `edited`, a write row starts from a
+//! freshly written key, so its mean includes the cost of the first update. `INFO` has rows only in `release`, and other
+//! server commands such as `EVAL` and `PUBLISH` have none.
+//!
+//! The debug instruction counts are relative, so they all rise when `GET` gets cheaper. The release counts are for
+//! x86-64, leave out the five commands that pick a random element, and can move with the compiler version. For
+//! `.ci/run release-costs`, `RELEASE_AIKV` names an existing, unstripped binary, and
+//! `AIDB_COST_RATIOS=1 RUST_TEST_NOCAPTURE=1` prints measured / recorded for each row.
 
 #[cfg(target_os = "linux")]
 mod code_size;

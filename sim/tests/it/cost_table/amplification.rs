@@ -2,6 +2,7 @@
 //!
 //! Each workload runs on an engine scaled to 1/256 of the default sizes, with writes paced so that compaction keeps up
 //! but the engine is never idle. Measurement starts once the data set has been loaded and replaced once.
+//! The figures are percentages of the size of the values, and exclude the WAL.
 
 use super::super::support::{DIR, Db, finished};
 use super::figures_path;
