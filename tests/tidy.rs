@@ -98,12 +98,8 @@ fn layers_of(document: &str) -> Vec<Layer> {
         let below = cells[3].split(", ").map(str::to_owned).collect();
         Some(Layer { number: cells[1].to_owned(), module: module.to_owned(), below })
     };
-    document
-        .lines()
-        .skip_while(|line| *line != "## Layers")
-        .take_while(|line| *line != "## Code map")
-        .filter_map(row)
-        .collect()
+    let section = document.lines().skip_while(|line| *line != "## Layers").skip(1);
+    section.take_while(|line| !line.starts_with("## ")).filter_map(row).collect()
 }
 
 /// Rewrites paths such as `aidb_engine::lsm` to the equivalent `crate::lsm`.
@@ -800,9 +796,14 @@ fn the_docs_have_no_broken_links() {
 }
 
 #[test]
-fn the_readme_lists_every_page() {
-    let readme = fs::read_to_string(root().join("README.md")).unwrap();
-    let unlisted = |page: &String| page.ends_with(".md") && !links(&readme).contains(&page.as_str());
+fn the_table_of_contents_lists_every_page() {
+    let contents = fs::read_to_string(root().join("docs/README.md")).unwrap();
+    // `dist/manual` renders only the pages that start a list item.
+    let items = contents.lines().filter(|line| line.starts_with("- ["));
+    let mut listed: Vec<String> = items.map(|item| format!("docs/{}", links(item)[0])).collect();
+    listed.push("docs/README.md".into());
+
+    let unlisted = |page: &String| page.ends_with(".md") && !listed.contains(page);
     assert_none(&files("docs").into_iter().filter(unlisted).collect::<Vec<_>>());
 }
 
