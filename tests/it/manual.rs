@@ -12,7 +12,7 @@ use crate::machines::{Machine, Network, TIMEOUT};
 
 const DEPLOYING: &str = include_str!("../../docs/cluster/deploying.md");
 /// The page that the deployment guide refers to for two of its steps.
-const SERVICE: &str = include_str!("../../docs/server/systemd.md");
+const SERVICE: &str = include_str!("../../docs/server/install.md");
 const PASSWORD: &str = "PASSWORD";
 /// How long the application waits for an answer before it tries the next machine.
 const ANSWER_TIME: Duration = Duration::from_secs(2);

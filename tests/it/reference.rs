@@ -17,14 +17,14 @@ const REWRITE: &str = "AIDB_REWRITE_GOLDEN=1 cargo test --test it reference::";
 
 const COMMANDS_OPENING: &str = "# Commands
 
-This page lists every command that `aikv` supports. See [Compatibility](compatibility.md) for differences from Redis,
+This page lists every command that `aikv` supports. See [Migrating](migrating.md) for differences from Redis,
 and run `COMMAND DOCS name` for the time complexity of a data command.
 ";
 
 const SETTINGS_OPENING: &str = "# Settings
 
 You can pass any setting as a flag (`--port 6380`), or put it in a `redis.conf` or in the TOML section shown below (in
-TOML, `dir` is called `data_dir`). See [Start and configure](configuration.md) for examples. Settings marked *live* can
+TOML, `dir` is called `data_dir`). See [Install and configure](install.md) for examples. Settings marked *live* can
 be changed at runtime with `CONFIG SET`. Sizes accept the suffixes `k`, `m`, `g` (powers of 1000) and `kb`, `mb`, `gb`
 (powers of 1024). With a `redis.conf`, `bind`, `dir`, `engine` and `save` follow Redis' defaults.
 A cluster node rejects or overrides some settings, and cannot change `port` or `bind` at runtime.

@@ -177,41 +177,28 @@ pages! {
     #[ignore = "needs Redis"]
     record_log: "library/record-log.md",
     #[ignore = "needs Redis"]
-    acl: "server/acl.md",
-    #[ignore = "needs Redis"]
-    configuration: "server/configuration.md",
-    #[ignore = "needs Redis"]
-    migrating_from_redis: "server/migrating-from-redis.md",
-    #[ignore = "needs Redis"]
-    persistence: "server/persistence.md",
-    #[ignore = "needs Redis"]
-    replication: "server/replication.md",
+    install: "server/install.md",
     #[ignore = "needs Redis"]
     sizing: "server/sizing.md",
     #[ignore = "needs Redis"]
-    tls: "server/tls.md",
+    security: "server/security.md",
     #[ignore = "needs Redis"]
-    tuning: "server/tuning.md",
-    #[ignore = "needs Redis"]
-    disk_cache: "server/disk-cache.md",
+    migrating: "server/migrating.md",
     #[cfg(target_os = "linux")]
     #[ignore = "needs Redis"]
-    backups: "server/backups.md",
+    persistence: "server/persistence.md",
     #[cfg(target_os = "linux")]
     #[ignore = "long: run with --ignored"]
-    cluster_backup_and_recovery: "cluster/backup-and-recovery.md",
+    cluster_deploying: "cluster/deploying.md",
     #[cfg(target_os = "linux")]
     #[ignore = "needs Redis"]
-    cluster_clients: "cluster/clients.md",
+    cluster_guarantees: "cluster/guarantees.md",
     #[cfg(target_os = "linux")]
     #[ignore = "long: run with --ignored"]
-    cluster_membership: "cluster/membership.md",
+    cluster_operating: "cluster/operating.md",
     #[cfg(target_os = "linux")]
     #[ignore = "long: run with --ignored"]
-    cluster_replicas: "cluster/replicas.md",
-    #[cfg(target_os = "linux")]
-    #[ignore = "long: run with --ignored"]
-    cluster_tutorial: "cluster/tutorial.md",
+    cluster_recovery: "cluster/recovery.md",
 }
 
 #[test]

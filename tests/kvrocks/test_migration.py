@@ -16,7 +16,7 @@ from typing import Any
 
 import redis
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs/server/migrating-from-kvrocks.md"
+GUIDE = Path(__file__).resolve().parents[2] / "docs/server/migrating.md"
 TIMEOUT_SECONDS = 600
 # The number of cursors that Kvrocks remembers. An older one silently restarts its scan.
 KVROCKS_CURSORS = 16_384

@@ -4,6 +4,11 @@
 //! snapshot, leaving no file that a later startup would prefer to a newer backup. The server inherits the backup's
 //! origin (the ID of its writer), and with it responsibility for retention.
 //!
+//! A standalone server that has no password of its own saves a password-protected backup's users to `restored-users`.
+//! Every such start loads them, or only `default` if other users are configured, and fails if an existing ACL file
+//! lacks `default`. Each start also encrypts the file with the current key, unless it is the `aclfile` or
+//! `compatible-with` is 0.4.0 or earlier.
+//!
 //! **Invariants:** a directory that contains data files is never overwritten, even if they hold no keys. The server
 //! starts empty only if the target has no backup; any other failure aborts startup. **Checked by**
 //! `a_server_without_files_starts_from_its_newest_backup_or_not_at_all`.

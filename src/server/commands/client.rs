@@ -1,4 +1,7 @@
 //! `CLIENT`: names, lists and closes connections.
+//!
+//! Once `CLIENT KILL` has replied, the killed client cannot modify data or pop from a queue. Its running script is
+//! rolled back, although a pipelined one may commit first.
 
 use std::sync::Arc;
 

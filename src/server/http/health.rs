@@ -1,4 +1,7 @@
 //! HTTP health checks, based on the server's health and command admission state. They never block on key locks or I/O.
+//!
+//! With a single group, `/readyz?clients` passes only once the leader has connected to this node. For `/stopz`, peers
+//! with a full disk count as ready if this node's disk is full too.
 
 use crate::base::health::HealthState;
 use crate::command::refusals::UNREADY_BY_MAXMEMORY;

@@ -7,6 +7,9 @@
 //! A session never blocks on the keys that it evicts. If all candidates are locked, its request queues for a lock on
 //! all keys and evicts afterwards. Script garbage and requests larger than the limit are not counted, since eviction
 //! need not compensate for them.
+//!
+//! Under `noeviction`, unread replies count for only a sixteenth of `maxmemory` while the process has room for the
+//! rest.
 
 use std::sync::Arc;
 

@@ -1,6 +1,9 @@
 //! Finds the log that a user has named as the source of an import, and the other logs that they may have overlooked.
 //!
 //! File names and times do not tell which of two logs is newer, so nothing here chooses between them.
+//!
+//! A directory with several logs is rejected, and so is one part of a multi-part log, except for a `.base.rdb` file
+//! that no commands follow. A symbolic link is followed, and if it leads to such a part, the whole log is loaded.
 
 use super::load::{begins_with_snapshot, len, log_of_part};
 use super::manifest::Manifest;

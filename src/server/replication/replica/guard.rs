@@ -14,6 +14,9 @@
 //! A node cannot see the keys of groups that it does not lead, so a cluster with several groups always counts as having
 //! keys. Once any group has refused a replaced master, [all groups do](super::cluster) until the next `REPLICAOF`.
 //!
+//! A refusal because of an unreadable answer is not stored. Repeating `REPLICAOF` while the link is up does not permit
+//! a later rollback.
+//!
 //! **Invariant:** only an operator can roll a replica back to a backup. **Tripped by**
 //! `replica_follows_restored_master` and `standby_forgets_its_source`.
 //!

@@ -6,7 +6,8 @@
 //! The commit deletes it.
 //!
 //! A large removal uses the same mechanism: it copies the remaining elements to a new id, and the commit drops the old
-//! id with one range deletion. [`StepPolicy::should_rewrite`] chooses between that and individual deletions.
+//! id with one range deletion. [`StepPolicy::should_rewrite`] chooses between that and individual deletions,
+//! which take about 350 bytes of memory for each short element, or more with replication.
 //!
 //! **Invariant:** elements without a record have a marker. A marker whose key is not locked belongs to a command that
 //! failed, was rolled back or was interrupted by a crash. [Maintenance](crate::command::db::upkeep::leftovers) deletes

@@ -1,4 +1,7 @@
 //! [`PartSizes`]: the thresholds at which a document's leaves and pages are split or merged.
+//!
+//! Updating a number or appending to an array rewrites up to 16 KiB of text, plus tens of KiB of index in a large
+//! object. Finding a member scans that index, which takes one read per 256 KiB of object.
 
 use super::format::{LEAF_BYTES, PAGE_LEAVES};
 use crate::command::Ctx;
