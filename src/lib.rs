@@ -67,7 +67,7 @@
 //! | `replicated` | with `server` | `replicated-map`, `cluster` and `command` |
 //! | `cluster` | with `replicated` | Raft without networking, on Linux; includes `command` |
 //! | `uuid` | no | `uuid::Uuid` as a map key |
-//! | `s3` | no | `aof::archive::s3`, which archives the record log to S3 |
+//! | `s3` | no | `aof::archive::s3`, which archives the record log to S3, and server backups in S3 |
 //!
 //! An application that embeds the server needs the following lines in its `Cargo.toml`. Without them, a script that
 //! returns many values trips a Lua assertion in debug builds.

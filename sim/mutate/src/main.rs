@@ -8,8 +8,9 @@
 //! operators and return values are not mutated, and the server is mutated only for the profiles that run it. A mutant
 //! keeps its number as long as its file, function and code are unchanged.
 //!
-//! The cases come from the search corpus, and are also varied. A checker violation, a crash, a hang or using 3 GiB of
-//! memory kills the mutant. After `draw --tests`, a test kills it by failing twice with it and passing without it.
+//! A mutant runs against the cases in the search corpus that reach it, and against variations of them. A checker
+//! violation, a crash, a hang or using 3 GiB of memory kills it. After `draw --tests`, a test kills it by failing twice
+//! with it and passing without it. Time limits are in CPU seconds, so machine load barely affects the score.
 //!
 //! | file | holds |
 //! |---|---|

@@ -163,8 +163,8 @@ impl Cluster {
     /// the old one.
     ///
     /// As after a [restore](Self::bootstrap_from), every key reports a new revision, and revisions and fencing tokens
-    /// exceed any that the surviving data had seen. They exceed those of lost writes only if the clock has not gone
-    /// backward.
+    /// exceed all those in the surviving data. They exceed those of lost writes only if the clock has not gone
+    /// backward, so correct the clocks first.
     ///
     /// [`Replicated::open`](super::Replicated::open) fails if a majority is still responding or this node has no copy
     /// of the data. After a recovery, the setting has no effect until the node has been opened once without it.
@@ -220,7 +220,7 @@ impl Cluster {
     /// other writes continue. The function keeps its thread until it returns, and a node rejects a command that already
     /// has three stuck calls.
     ///
-    /// The caller of such a command gets [`Unknown`](crate::ErrorKind::Unknown), unless its own timeout is longer.
+    /// The caller of a timed-out command gets [`Unknown`](crate::ErrorKind::Unknown), unless its own timeout is longer.
     pub fn command_timeout(self, time: Duration) -> Cluster {
         Cluster { command_timeout: Some(time), ..self }
     }

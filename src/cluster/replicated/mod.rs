@@ -267,8 +267,9 @@ impl<P: Platform> Replicated<P> {
     /// is running. The TTL keeps running during an outage, and if most clocks jump forward, keys expire early by the
     /// same amount. A [lease](Self::grant) has neither drawback.
     ///
-    /// An expired key is hidden from commands, [`get`](Self::get) and [`snapshot`](Self::snapshot). After a failover, a
-    /// waiting `put_with_ttl` gets up to a second to refresh its key, during which reads of overdue keys wait.
+    /// An expired key is hidden from commands, [`get`](Self::get) and [`snapshot`](Self::snapshot), except while an
+    /// earlier command is still running. After a failover, a waiting `put_with_ttl` gets up to a second to refresh its
+    /// key, during which reads of overdue keys wait.
     ///
     /// # Errors
     /// Fails if a node runs a release without TTL support, or with any of the [common

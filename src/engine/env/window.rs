@@ -65,7 +65,7 @@ static IS_DISABLED: AtomicBool = AtomicBool::new(false);
 /// another process truncated the file, the next write kills the process with SIGBUS. Without the mapping, a failing
 /// disk only causes errors. Durability and file formats are the same either way.
 ///
-/// The same applies to the Raft log and to the server's replication backlog.
+/// The Raft log and the server's replication backlog use the same kind of mapping.
 ///
 /// Any one log could raise the signal, so this applies to the whole process and cannot be undone. Call it before you
 /// open a database or log, because one that is already open may use its mapping for a few more milliseconds.

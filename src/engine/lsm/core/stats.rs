@@ -147,8 +147,8 @@ pub struct Statistics {
     pub partition_misses: u64,
     /// Estimated size of the deleted, overwritten and expired values in tables and blob files.
     ///
-    /// Compaction aims to keep it below 25% of the files or four memtables, whichever is larger. With tiered
-    /// compaction, that applies only to blob files.
+    /// Compaction aims to keep each keyspace's garbage below 25% of its files or four memtables, whichever is larger.
+    /// With tiered compaction, that applies only to blob files.
     pub garbage_bytes: u64,
     /// Free disk space that the engine needs for flushes and compactions.
     pub disk_reserve_bytes: u64,

@@ -32,8 +32,9 @@ impl<E: Env> Engine<E> {
     /// transaction. Its error type can be your own; if the compiler cannot infer it, write `Ok::<_, aidb::Error>(..)`.
     ///
     /// After four conflicts, writes to the keys that `body` read wait while it runs again, so that it does not starve.
-    /// If that is not enough, it reserves those whole keyspaces. The wait is bounded and does not affect
-    /// [`ingest`](Self::ingest), and [`statistics`](Self::statistics) counts it as `transaction_reservations`.
+    /// If that is not enough, all writes to those keyspaces wait. The wait is bounded and does not affect
+    /// [`ingest`](Self::ingest). [`statistics`](Self::statistics) counts these *reservations* in
+    /// `transaction_reservations`.
     ///
     /// ```
     /// # use aidb_engine as aidb;
