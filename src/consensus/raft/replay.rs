@@ -130,8 +130,9 @@ impl Replay {
         match &mut self.entries {
             // No entries were found yet, and the first ones may begin after this base.
             None => {}
-            // This STATE predates the first entries found. A later one will supply their base.
-            Some(entries) if state.base.index < entries.base().index => {}
+            // This STATE predates the first entries found, and a later one will supply their base. Terms never decrease
+            // along a log, so a base with a later term instead belongs to a snapshot that has replaced those entries.
+            Some(entries) if state.base.index < entries.base().index && state.base.term <= entries.base().term => {}
             Some(entries) => entries.move_base(state.base),
         }
     }

@@ -237,3 +237,23 @@ fn snapshot_replaces_all_entries() {
         assert_eq!(log.groups[1].entries().last().index, 4, "other groups are unaffected");
     }
 }
+
+#[test]
+fn snapshot_replaces_a_longer_log_whose_start_is_deleted() {
+    let env = TestEnv::below();
+    let mut log = open(&env, 1).unwrap();
+    log.fill(100);
+    let base = EntryId { index: 3, term: 500 };
+    let hard = HardState { term: 500, vote: 0, commit: 3 };
+    let mut frame = Vec::new();
+    log.groups[0].stage_restored(&mut frame, hard, (Generation(5), base), Vec::new());
+    log.written(&frame);
+
+    let (first, others) = log.groups.split_at_mut(1);
+    log.node.compact(0, vec![(&mut first[0], base.index)]).unwrap();
+    log.node.compact(1, others.iter_mut().map(|group| (group, 90)).collect()).unwrap();
+    log.node.delete_unneeded_files().unwrap();
+
+    let log = open(&env.fork_durable(), 1).unwrap();
+    assert_eq!((log.entries().base(), log.entries().last()), (base, base));
+}
