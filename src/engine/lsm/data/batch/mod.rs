@@ -48,14 +48,16 @@ pub struct WriteBatch {
 
 /// The tokens by which typed maps know that a batch or transaction may still write their values.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct TypedWrites(Vec<Arc<()>>);
+#[expect(clippy::box_collection, reason = "a batch of more than 128 bytes is moved by calls to `memcpy`")]
+pub(crate) struct TypedWrites(Option<Box<Vec<Arc<()>>>>);
 
 impl TypedWrites {
     #[inline]
     pub(crate) fn hold(&mut self, tokens: impl IntoIterator<Item = Arc<()>>) {
         for token in tokens {
-            if !self.0.iter().any(|held| Arc::ptr_eq(held, &token)) {
-                self.0.push(token);
+            let held = self.0.get_or_insert_default();
+            if !held.iter().any(|held| Arc::ptr_eq(held, &token)) {
+                held.push(token);
             }
         }
     }
@@ -330,7 +332,7 @@ impl WriteBatch {
         self.merged.clear();
         self.expiry_offsets.clear();
         self.encoded_before = 0;
-        self.typed_writes.0.clear();
+        self.typed_writes.0 = None;
     }
 
     /// Appends the operations in `other` to this batch.
@@ -341,7 +343,7 @@ impl WriteBatch {
         if let Some(seq) = other.encoded_at() {
             self.set_encoded_at(self.encoded_at().map_or(seq, |own| own.min(seq)));
         }
-        self.typed_writes.hold(other.typed_writes.0.iter().cloned());
+        self.typed_writes.hold(other.typed_writes.0.iter().flat_map(|held| held.iter().cloned()));
         for operation in other.iter() {
             self.push(operation);
         }
