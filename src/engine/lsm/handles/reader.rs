@@ -7,8 +7,8 @@ use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::Env;
 use crate::lsm::core::state::Core;
-use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::ttl::format::time_left;
+use crate::lsm::data::ttl::{self, ReadPoint};
 use crate::lsm::parts::swap_cell::SwapGuard;
 use crate::lsm::parts::timings::Timed;
 use crate::lsm::parts::value::Value;
@@ -121,6 +121,18 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
         let Some(found) = current.get(key, seq, &self.core.counters)? else { return Ok(None) };
         current.expiry(key, found, &self.view_at(seq))
+    }
+
+    /// Returns the value of `key` if it has expired, but is still stored.
+    pub(super) fn get_expired(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.check_open()?;
+        let (current, seq) = self.borrow_current();
+
+        let Some((tag, stored)) = current.get(key, seq, &self.core.counters)? else { return Ok(None) };
+        if !matches!(tag.kind(), ValueKind::PutTtl | ValueKind::PutTtlRef) || !ttl::has_expired(&stored, self.time()) {
+            return Ok(None);
+        }
+        current.resolve(key, (tag, stored), &ReadView { time: 0, ..self.view_at(seq) })
     }
 
     /// Returns the time from now until the [`expiry`](Self::expiry) of `key`.

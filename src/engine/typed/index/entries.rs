@@ -156,16 +156,14 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         let entries = |row: RowState<'_>| row.map_or(Ok(Vec::new()), |(value, _)| self.schema.entries(key, value));
         let new_entries = entries(new)?;
         let old_entries = entries(old).or_else(|_| self.search_entries(transaction, key))?;
+        if old.is_none() {
+            self.delete_expired_entries(transaction, key)?;
+        }
         let [old_lifetime, lifetime] = [old, new].map(|row| row.map_or(Lifetime::Forever, |(_, lifetime)| lifetime));
 
-        for (at, entry) in old_entries.iter().filter(|entry| !contains(&new_entries, entry)) {
+        for entry in old_entries.iter().filter(|entry| !contains(&new_entries, entry)) {
             planted!(env, "index_keeps_old_entry" => continue);
-            // If the row expires during this transaction, another row can take its unique key without writing to it.
-            let keyspace = &self.keyspaces[*at];
-            let may_be_taken = self.schema.specs[*at].is_unique && old_lifetime != Lifetime::Forever;
-            if !may_be_taken || transaction.get_for_update_in(keyspace, entry)?.is_none_or(|owner| *owner == *key) {
-                transaction.delete_in(keyspace, entry)?;
-            }
+            self.delete_entry(transaction, key, entry, old_lifetime != Lifetime::Forever)?;
         }
 
         planted!(env, "index_keeps_old_expiry" => let old_lifetime = lifetime);
@@ -173,15 +171,64 @@ impl<E: Env> IndexSet<Keyspace<E>> {
             let keyspace = &self.keyspaces[entry.0];
             let is_unique = self.schema.specs[entry.0].is_unique;
             planted!(env, "index_allows_duplicate" => let is_unique = false);
-            if is_unique
-                && let Some(owner) = transaction.get_for_update_in(keyspace, &entry.1)?
-                && *owner != *key
-            {
-                return Err(self.schema.duplicate(entry, &owner, key));
+            if is_unique {
+                self.claim(transaction, key, entry)?;
             }
             transaction.put_for(keyspace, entry.1.as_ref(), key, lifetime)?;
         }
         Ok(())
+    }
+
+    fn delete_entry(
+        &self,
+        transaction: &mut Transaction<E>,
+        key: &[u8],
+        (at, entry): &IndexEntry,
+        expires: bool,
+    ) -> Result<()> {
+        // If the row expires during this transaction, another row can take its unique key.
+        let keyspace = &self.keyspaces[*at];
+        let may_be_taken = self.schema.specs[*at].is_unique && expires;
+        if !may_be_taken || transaction.get_for_update_in(keyspace, entry)?.is_none_or(|owner| *owner == *key) {
+            transaction.delete_in(keyspace, entry)?;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that no other row than `key` has the unique `entry`, or can get it back.
+    fn claim(&self, transaction: &mut Transaction<E>, key: &[u8], entry: &IndexEntry) -> Result<()> {
+        let keyspace = &self.keyspaces[entry.0];
+        match transaction.get_for_update_in(keyspace, &entry.1)? {
+            Some(owner) if *owner != *key => return Err(self.schema.duplicate(entry, &owner, key)),
+            Some(_) => return Ok(()),
+            None => {}
+        }
+
+        if let Some(owner) = transaction.get_expired(keyspace, entry.1.as_ref())?
+            && *owner != *key
+            && transaction.get_for_update_in(&self.rows, &owner)?.is_none()
+            && self.delete_expired_entries(transaction, &owner)?
+        {
+            transaction.delete_row(&self.rows, &owner)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the entries of the row `key`, and returns true, if it has expired but is still stored.
+    ///
+    /// A crash can set the clock back, which revives whatever has expired since the last flush. A write that has taken
+    /// the row for absent must therefore not leave any part of it behind.
+    fn delete_expired_entries(&self, transaction: &mut Transaction<E>, key: &[u8]) -> Result<bool> {
+        let value = match transaction.get_expired(&self.rows, key) {
+            // A row that nobody can see must not make the write fail.
+            Err(error) if error.is_corruption() => None,
+            value => value?,
+        };
+        let Some(value) = value else { return Ok(false) };
+        for entry in self.schema.entries(key, &value).unwrap_or_default() {
+            self.delete_entry(transaction, key, &entry, true)?;
+        }
+        Ok(true)
     }
 
     /// Scans the indexes for the entries of a row that no longer decodes, so that it can be overwritten or deleted.

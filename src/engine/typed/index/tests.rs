@@ -171,3 +171,18 @@ async fn async_writes_keep_their_order_even_if_cancelled() {
     }
     assert_eq!(names.update(&1, |old| old).await.unwrap().unwrap(), "0123456789");
 }
+
+/// A crash can set the clock back, which would revive any expired part beside the new row.
+#[test]
+fn a_write_deletes_the_expired_rows_and_entries_that_it_replaces() {
+    let (db, names) = open();
+    names.put_with_ttl(&1, "Cy", Duration::ZERO).unwrap();
+    names.put_with_ttl(&2, "Di", Duration::ZERO).unwrap();
+    names.put(&1, "E").unwrap();
+    names.put(&3, "DI").unwrap();
+
+    let rows = db.find_keyspace("names").unwrap();
+    let stored = |name: &str| db.find_keyspace(name).unwrap().iter().including_expired().count();
+    let entries = |index: &str| stored(&crate::lsm::index_keyspace_name(rows.id(), index));
+    assert_eq!((stored("names"), entries("name"), entries("letter")), (2, 2, 3));
+}

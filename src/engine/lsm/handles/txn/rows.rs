@@ -38,6 +38,14 @@ impl<E: Env> Transaction<E> {
         Ok(Some((value, lifetime.unwrap_or(Lifetime::Forever))))
     }
 
+    /// Returns the committed value of `key` if it has expired, but is still stored. Call this after a read for update.
+    pub(crate) fn get_expired(&self, keyspace: &Keyspace<E>, key: &[u8]) -> Result<Option<Value>> {
+        if !self.engine.own().clock.is_used() || self.writes.get(keyspace.id(), key).is_some() {
+            return Ok(None);
+        }
+        keyspace.reader_at(self.held_locks.is_none().then_some(&self.snapshot))?.get_expired(key)
+    }
+
     /// Returns the tree for a write that does not maintain indexes.
     pub(super) fn unindexed_tree<'a>(&self, keyspace: &'a Keyspace<E>) -> Result<&'a Arc<Tree<E>>> {
         keyspace.tree().check_unindexed()?;
