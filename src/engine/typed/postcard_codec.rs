@@ -18,8 +18,8 @@ use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 /// variants, or widen an integer of 16 bits or more with the same signedness.
 ///
 /// A map with a declared version refuses other changes to a recorded part. Removing trailing variants or narrowing to
-/// 16 bits or more still opens, and values that do not fit fail with [`Decode`](crate::ErrorKind::Decode). A map
-/// without a version refuses a changed type only if it would silently misread a stored value. No shape reveals a new
+/// 16 bits or more still opens, and values that do not fit fail with [`Decode`](crate::ErrorKind::Decode). If two
+/// fields of one type get different types, the stored rows decide. A map without a version refuses a changed type only if it would silently misread a stored value. No shape reveals a new
 /// meaning for the same bytes, such as seconds in place of milliseconds.
 ///
 /// | When | What is checked | Error |
@@ -34,7 +34,8 @@ use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 ///
 /// # Handwritten `Deserialize` implementations
 /// The shape comes from decoding real values, so it covers handwritten code too, which includes `transparent`, `from`
-/// and `with`. If a visitor chooses between several layouts by the data, only one has to match.
+/// and `with`. If a visitor chooses between several layouts by the data, only one has to match. Any handwritten visitor
+/// that asks for several fields might do that, so a checked write decodes such a value a second time.
 ///
 /// Opening a map does not run such code, so you may hold a lock that it needs. A versioned map checks the fields around
 /// it, whereas an unversioned map with such parts, or with a shape from release 0.4.0, takes no sample. The rest is
@@ -51,7 +52,8 @@ use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 /// # Unchecked writes
 /// [`Unchecked<Postcard>`](Unchecked) has a shape only if the map has a version. It takes a new part from a second call
 /// of `Serialize`, and never decodes a value that it writes. The first read of each part decodes an extra copy, which
-/// is never dropped.
+/// is never dropped. If a value can be divided into parts in many ways, because its type chooses their layouts by the
+/// data, it is not searched for new parts.
 ///
 /// Such a write cannot tell a changed type from one that has several layouts, so it succeeds even if it contradicts the
 /// shape. From then on the map takes no sample, and a read fails with `Decode` if the row would mean something else in
@@ -71,7 +73,7 @@ use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 /// such a map.** A change to a part that is not recorded yet cannot be detected.
 ///
 /// A shape that comes from such a sample or from `Unchecked` writes is approximate: it allows any change inside a
-/// handwritten visitor that reads several fields or an enum.
+/// handwritten visitor that asks for several fields or an enum.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Postcard;

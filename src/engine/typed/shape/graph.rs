@@ -7,6 +7,7 @@ use std::borrow::Cow;
 /// The limits of the search in [`ShapeGraph::may_cover`].
 const DEPTH_MAX: usize = 128;
 const STEPS_PER_BYTE_MAX: usize = 256;
+const READINGS_MAX: usize = 16;
 const VARINT_BYTES_MAX: usize = 19;
 
 pub(super) type Name = Cow<'static, str>;
@@ -141,7 +142,8 @@ impl ShapeGraph {
         }
     }
 
-    /// Returns what can be left of `inputs` after a layout of `variant`, or `None` if a gap allows for anything.
+    /// Returns what can be left of `inputs` after a layout of `variant`, or `None` if anything can. That is so after a
+    /// gap, and once the layouts fit in so many ways that trying them all would take quadratic time.
     fn rests<'v>(
         &self,
         group: usize,
@@ -176,7 +178,7 @@ impl ShapeGraph {
         }
         all.sort_unstable_by_key(|rest| rest.len());
         all.dedup_by_key(|rest| rest.len());
-        Some(all)
+        (all.len() <= READINGS_MAX).then_some(all)
     }
 
     /// Returns the encoding that starts at each offset of `value`, as far as the graph describes it.

@@ -4,6 +4,7 @@
 //! cannot be suspended with it. The methods that return a new record run under the map's own lock.
 
 use super::encoding::Encoding;
+use super::fingerprint::Fingerprints;
 use super::graph::{Miss, ShapeGraph};
 use super::merge::Merge;
 use super::walker::Walker;
@@ -74,6 +75,8 @@ struct GuardState {
     recorded: ShapeGraph,
     /// The parts of the type that are known not to contradict `recorded`.
     checked: ShapeGraph,
+    /// Those of some values whose parts are all in `checked`.
+    fingerprints: Fingerprints,
     /// False if the catalog may lack some of `checked`.
     is_saved: bool,
     /// The parts that unchecked writes have emitted and recorded. They do not show how the type reads.
@@ -364,11 +367,8 @@ impl ShapeGuard {
         if self.state.read().checked.covers(value) {
             return Ok(Ok(()));
         }
-        let trace = self.trace(value, None).map_err(|message| Error::new(ErrorKind::Decode, message))?;
-        let Trace { parts, is_decoded: true, .. } = trace else { return Ok(Ok(())) };
-        if !Merge::of(&self.state.read().checked, &parts).has_changed() {
-            return Ok(Ok(()));
-        }
+        let parts = self.new_parts(value, |_| true).map_err(|message| Error::new(ErrorKind::Decode, message))?;
+        let Some(parts) = parts else { return Ok(Ok(())) };
         let reloaded = self.reload.as_ref().map(|reload| reload()).transpose()?;
         if let Some(RecordedShape { graph, .. }) = reloaded {
             self.state.write().recorded = graph;
@@ -392,6 +392,28 @@ impl ShapeGuard {
         state.checked = checked;
         self.update_shortcuts(&mut state);
         Ok(Ok(()))
+    }
+
+    /// Returns the parts of `value`, unless it does not decode, or all of them are checked in a state that `suffices`.
+    fn new_parts(&self, value: &[u8], suffices: fn(&GuardState) -> bool) -> Result<Option<ShapeGraph>, String> {
+        let may_vary = self.state.read().checked.may_vary();
+        let fingerprints = if may_vary && !self.is_unchecked() { (self.shape.fingerprints)(value) } else { None };
+        if let Some(fingerprints) = &fingerprints {
+            let state = self.state.read();
+            if suffices(&state) && state.fingerprints.includes(fingerprints) {
+                return Ok(None);
+            }
+        }
+
+        let Trace { parts, is_decoded: true, .. } = self.trace(value, None)? else { return Ok(None) };
+        let is_new = |state: &GuardState| !suffices(state) || Merge::of(&state.checked, &parts).has_changed();
+        let Some(fingerprints) = fingerprints else { return Ok(is_new(&self.state.read()).then_some(parts)) };
+        let mut state = self.state.write();
+        if is_new(&state) {
+            return Ok(Some(parts));
+        }
+        state.fingerprints.extend(&fingerprints);
+        Ok(None)
     }
 
     /// Announces a write, before the call to [`unrecorded`](Self::unrecorded). Keep the result until it is visible.
@@ -463,14 +485,11 @@ impl ShapeGuard {
         }
         drop(state);
 
-        let trace = self.trace(value, None).map_err(|message| Error::new(ErrorKind::InvalidArgument, message))?;
-        let Trace { parts, is_decoded: true, .. } = trace else { return Ok(None) };
-        let state = self.state.read();
-        if state.is_saved && !Merge::of(&state.checked, &parts).has_changed() {
+        let parts = self.new_parts(value, |state| state.is_saved);
+        let Some(parts) = parts.map_err(|message| Error::new(ErrorKind::InvalidArgument, message))? else {
             return Ok(None);
-        }
-        let recorded = state.recorded.clone();
-        drop(state);
+        };
+        let recorded = self.state.read().recorded.clone();
         self.settle(&recorded, &parts, value, false);
         Ok(Some(parts))
     }
@@ -522,8 +541,9 @@ impl ShapeGuard {
     ) -> Result<ShapeGraph> {
         let expected = self.expected(recorded, checked);
         let merge = Merge::of(&expected, checked);
-        let Some(conflict) = merge.conflict.as_ref().filter(|_| !self.is_shared(guards)) else {
-            return Ok(recorded.union(checked));
+        let conflict = match &merge.conflict {
+            Some(conflict) if !self.is_shared(guards) => conflict,
+            _ => return Ok(recorded.union(checked)),
         };
 
         // A strict guard scans the rows only to find out whether its own type has written the other layout.
@@ -556,7 +576,7 @@ impl ShapeGuard {
     }
 
     fn update_shortcuts(&self, state: &mut GuardState) {
-        let GuardState { recorded, checked, is_saved, emitted, read_walker, write_walker } = state;
+        let GuardState { recorded, checked, is_saved, emitted, read_walker, write_walker, .. } = state;
         let walker_if = |is_exact: bool| if is_exact { Walker::new(checked) } else { Walker::default() };
         *read_walker = walker_if(!checked.is_ambiguous());
         *write_walker = match self.is_unchecked() {

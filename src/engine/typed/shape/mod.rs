@@ -21,6 +21,7 @@
 #[cfg(feature = "postcard")]
 mod emit;
 mod encoding;
+mod fingerprint;
 mod graph;
 mod guard;
 mod merge;
@@ -42,6 +43,7 @@ pub(super) use guard::{Emit, RecordedShape, Rows, SAMPLE_ROWS};
 pub(super) use merge::positions_conflict;
 pub use stored::StoredShapes;
 
+use fingerprint::Fingerprints;
 use std::any::TypeId;
 
 /// The depth to which values are traced on the caller's thread, because tracing needs more stack space than decoding.
@@ -57,6 +59,8 @@ pub struct Shape {
     is_unchecked: bool,
     /// Decodes a value.
     trace: fn(&[u8], TraceLimits<'_>) -> Trace,
+    /// Decodes a value more cheaply, and drops the copy.
+    fingerprints: fn(&[u8]) -> Option<Fingerprints>,
 }
 
 /// The parts that the `Serialize` of a value emits. Applications cannot name it.

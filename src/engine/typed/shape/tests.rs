@@ -773,6 +773,30 @@ fn an_unknown_part_of_a_legacy_shape_hides_nothing_around_it() {
     assert!(!conflicts(&stored, MoreRoles::Bot) && conflicts(&stored, SwappedRoles::Admin));
 }
 
+#[test]
+fn a_longer_list_has_the_same_fingerprints() {
+    let of = |len: i64| {
+        let value = postcard::to_stdvec(&Vec::from_iter((0..len).map(|at| Tagged(at % 2 - 1)))).unwrap();
+        (Shape::of::<Vec<Tagged>, false>().fingerprints)(&value).unwrap()
+    };
+    assert!(of(2).includes(&of(1000)) && !of(1).includes(&of(2)));
+}
+
+#[test]
+fn a_long_list_with_several_layouts_is_not_searched_in_every_way() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Cell {
+        Number(u8, u32),
+        Text(u8, String),
+    }
+
+    let cell = |at: u32| if at.is_multiple_of(2) { Cell::Number(0, at) } else { Cell::Text(1, "text".into()) };
+    let value = Vec::from_iter((0..100_000).map(cell));
+    // A quadratic search would not end.
+    assert!(super::emit::emit(&value).may_cover(&postcard::to_stdvec(&value).unwrap()));
+}
+
 proptest! {
     /// The walk imitates postcard, so it has to agree with the real decoder on every input.
     #[test]
@@ -787,6 +811,37 @@ proptest! {
         if is_decoded {
             prop_assert_eq!(stored.covers(&second), !super::merge::Merge::of(&graph, &parts).adds_layouts);
             prop_assert_eq!(stored.may_cover(&second), stored.covers(&second));
+        }
+    }
+
+    #[test]
+    fn values_with_known_fingerprints_have_no_new_parts(
+        values in proptest::collection::vec(proptest::collection::vec((-1..1i64, 0..6u8), 0..3), 2..12),
+    ) {
+        type Element = (Tagged, Option<Tagged>, Tree<Tagged>, BTreeMap<u8, Tagged>);
+        let element = |&(number, choice): &(i64, u8)| -> Element {
+            let tagged = |choices: &[u8]| Tagged(-i64::from(choices.contains(&choice)));
+            let tree = if choice < 3 { Tree::Leaf } else { Tree::Node(vec![Tree::Leaf], tagged(&[4])) };
+            (Tagged(number), (choice % 2 == 0).then(|| tagged(&[2])), tree, [(0, tagged(&[1]))].into())
+        };
+
+        let mut known = super::Fingerprints::default();
+        let mut graph = ShapeGraph::default();
+        let encode = |list: &[(i64, u8)]| postcard::to_stdvec(&Vec::from_iter(list.iter().map(element))).unwrap();
+        for list in values {
+            let value = encode(&list);
+            let fingerprints = (Shape::of::<Vec<Element>, false>().fingerprints)(&value).unwrap();
+            let (parts, _) = trace::<Vec<Element>>(&value);
+            if known.includes(&fingerprints) {
+                prop_assert!(!graph.conflicts_with(&parts));
+                // A trace of the whole list would credit each layout with the contents of the others.
+                for one in list.chunks(1) {
+                    let (parts, _) = trace::<Vec<Element>>(&encode(one));
+                    prop_assert!(!super::merge::Merge::of(&graph, &parts).has_changed());
+                }
+            }
+            known.extend(&fingerprints);
+            graph = graph.union(&parts);
         }
     }
 

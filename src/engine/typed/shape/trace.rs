@@ -11,6 +11,7 @@
 
 use super::emit::emit;
 use super::encoding::FieldKind;
+use super::fingerprint::reader::fingerprints;
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
 use super::{EmittedParts, Shape, Trace, TraceLimits};
 use crate::base::coding::Decoder;
@@ -44,6 +45,7 @@ impl Shape {
                         Some(emitted)
                     })
                 },
+                fingerprints: |value| fingerprints(value, |input, tracer| decode::<V>(input, tracer).is_ok()),
             }
         }
     }
@@ -80,7 +82,7 @@ fn trace(value: &[u8], limits: TraceLimits<'_>, keeps_copies: bool, decode: Deco
             failed_field: None,
             is_stopped: !skipped.is_empty(),
         };
-        let tracer = || Tracer { may_skip: guide.is_some(), ..Tracer::new(new()) };
+        let tracer = || Tracer { is_guided: guide.is_some(), ..Tracer::new(new()) };
         let (emitted, mut builder) = input.observe(tracer, |input, tracer| {
             catch_unwind(AssertUnwindSafe(|| decode(input, tracer)))
                 .unwrap_or_else(|payload| if payload.is::<Stopped>() { None } else { resume_unwind(payload) })

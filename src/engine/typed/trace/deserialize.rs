@@ -77,8 +77,8 @@ impl Request {
 pub(in crate::typed) struct Tracer<O: ?Sized> {
     /// Set if a struct was read by name to learn its aliases. The outcome may then differ from that of a plain read.
     pub(in crate::typed) has_learned: Cell<bool>,
-    /// Whether the observer may skip fields.
-    pub(in crate::typed) may_skip: bool,
+    /// Whether the observer may stop the read and skip fields.
+    pub(in crate::typed) is_guided: bool,
     pub(in crate::typed) observer: RefCell<O>,
 }
 
@@ -86,7 +86,7 @@ type Shared<'a> = &'a Tracer<dyn ReadObserver + 'a>;
 
 impl<O> Tracer<O> {
     pub(in crate::typed) fn new(observer: O) -> Self {
-        Tracer { has_learned: Cell::new(false), may_skip: false, observer: RefCell::new(observer) }
+        Tracer { has_learned: Cell::new(false), is_guided: false, observer: RefCell::new(observer) }
     }
 }
 
@@ -95,16 +95,18 @@ impl<'a> Tracer<dyn ReadObserver + 'a> {
         TracedSeed(PhantomData, Role::Content, self)
     }
 
+    #[inline]
     fn enter(&self, role: Role, value_type: Option<ValueType>) -> bool {
         self.observer.borrow_mut().enter(&ValuePart { role, value_type })
     }
 
+    #[inline]
     fn request(&self, request: &Request) -> bool {
         self.observer.borrow_mut().request(request)
     }
 
     fn read<T, E: Error>(&self, read: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        let stops = self.observer.borrow_mut().stops();
+        let stops = self.is_guided && self.observer.borrow_mut().stops();
         self.leave(if stops { Err(E::custom("stopped")) } else { read() })
     }
 
@@ -272,7 +274,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Scoped<'_, V> {
         let Scoped(visitor, scope) = self;
         match scope.info.members() {
             None if scope.has_members() => scope.tracer.has_learned.set(true),
-            Some([_, ..]) if scope.tracer.may_skip => {}
+            Some([_, ..]) if scope.tracer.is_guided => {}
             _ => return visitor.visit_seq(Scoped(real, scope)),
         }
         visitor.visit_map(FieldsAsMap { fields: Scoped(real, scope), has_skipped: false })
