@@ -4,7 +4,7 @@
 //! recovery restores data in only one of them, it restored half a batch.
 
 use super::edits::Edit;
-use super::op::{Scan, Span, Walk};
+use super::op::{Call, Level, Scan, Span, Walk};
 use super::raw::RawSpace;
 use super::recorder::DIR;
 use super::space::{Source, Space};
@@ -16,7 +16,7 @@ use crate::check::events::Told;
 use crate::check::format_markers;
 use crate::check::value::{KeyId, KeyShape, StepId};
 use crate::host::block_on;
-use aidb::{AsyncDb, DB, Engine, Options, PrefixFilter, Result, WriteBatch};
+use aidb::{AsyncDb, DB, Durability, Engine, Options, PrefixFilter, Result, WriteBatch};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -155,6 +155,11 @@ impl Opened {
             Layout::Typed(codec) => vec![(typed::open(codec, &engine, db.as_ref(), Arc::clone(keys))?, 0..count)],
             Layout::Indexed => vec![(typed::open_indexed(&engine, db.as_ref(), Arc::clone(keys), release)?, 0..count)],
         };
+        // A read-only instance cannot open a map until the commits that have upgraded it are in a file.
+        let has_readers = || workload.ops().any(|op| matches!(op.call, Call::Look));
+        if workload.is_typed() && workload.default_level() == Level::Buffered && has_readers() {
+            engine.persist(Durability::Os)?;
+        }
         let spaces = Spaces(parts.into_iter().map(|(space, keys)| Part { space, keys }).collect());
         Ok(Opened { engine, db, spaces, event_log: None, release, counter: None })
     }

@@ -4,7 +4,8 @@
 //! be missing or stale. It opens and validates, and a second repair does nothing. This also holds if a crash or power
 //! loss interrupts the repair, in which case the next process repeats it.
 //!
-//! A corrupted log tail looks like a torn write, so data lost there cannot be detected.
+//! A corrupted log tail looks like a torn write, so data lost there cannot be detected. Without a WAL, the same holds
+//! for a truncated MANIFEST, because nothing else records the commits that it has lost.
 //!
 //! **Tripped by** `repair_counts_unfinished_manifest`, `repair_trusts_damaged_manifest`,
 //! `salvage_forgets_moved_tables`, `salvage_takes_named_tables_only`.
@@ -32,7 +33,7 @@ pub(super) struct Trial {
     step: StepId,
     /// The contents before corruption, or `None` while the checkpoint is still being prepared.
     before: Option<Content>,
-    /// Whether the checkpoint's WAL was corrupted.
+    /// Whether the checkpoint's only record of its last commits was corrupted.
     log_is_damaged: bool,
     /// The losses reported by the dry run.
     losses: Option<Losses>,
@@ -131,7 +132,10 @@ fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resu
         Some(losses) => losses,
         None => {
             let path = choose_file(env, step, dir)?;
-            let log_is_damaged = trial.log_is_damaged || path.starts_with(dir.join("wal"));
+            let is_manifest = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("MANIFEST"));
+            let cuts_only_log =
+                is_manifest && corruption(step) == Corruption::Truncate && !shared.plan().workload.has_wal();
+            let log_is_damaged = trial.log_is_damaged || path.starts_with(dir.join("wal")) || cuts_only_log;
             shared.with(|state| state.own.trial = Some(Trial { log_is_damaged, ..trial.clone() }));
             corrupt_file(env, step, &path).map_err(|error| Error::io("damage", &path, error))?;
             let losses = Losses::of(&repair(true)?, log_is_damaged);
@@ -222,7 +226,7 @@ fn choose_file(env: &SimEnv, step: StepId, dir: &Path) -> aidb::Result<PathBuf> 
 }
 
 /// Ways to corrupt a file.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 enum Corruption {
     Remove,
     Truncate,
@@ -232,11 +236,15 @@ enum Corruption {
 const CORRUPTIONS: [Corruption; 4] =
     [Corruption::Remove, Corruption::Truncate, Corruption::FlipBit, Corruption::FlipBit];
 
+fn corruption(step: StepId) -> Corruption {
+    CORRUPTIONS[random_below(step, 3, CORRUPTIONS.len())]
+}
+
 /// Deletes the file, truncates it or flips a bit in it, depending on `step`.
 fn corrupt_file(env: &SimEnv, step: StepId, path: &Path) -> std::io::Result<()> {
     let mut bytes = read_file(env.disk(), path)?;
     let at = random_below(step, 2, bytes.len());
-    match CORRUPTIONS[random_below(step, 3, CORRUPTIONS.len())] {
+    match corruption(step) {
         Corruption::Remove => return env.disk().remove(path),
         Corruption::Truncate => bytes.truncate(at),
         Corruption::FlipBit => bytes[at] ^= 1 << random_below(step, 4, 8),

@@ -186,7 +186,8 @@ pub struct Options {
     /// commit guaranteed to survive, and [`flush`](crate::lsm::Engine::flush) or closing the engine advances it.
     /// [Ingested](crate::lsm::Engine::ingest) data is durable immediately, possibly ahead of earlier commits. Without a
     /// WAL, [`durability`](Options::durability) must be [`Durability::Buffered`] and only the default keyspace is
-    /// available.
+    /// available. A MANIFEST that has lost its end then looks like one from before a crash, so always resume your own
+    /// log from a position that is stored in the database.
     ///
     /// ```
     /// # use aidb_engine as aidb;
