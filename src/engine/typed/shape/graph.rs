@@ -10,6 +10,8 @@ const STEPS_PER_BYTE_MAX: usize = 256;
 const READINGS_MAX: usize = 16;
 const VARINT_BYTES_MAX: usize = 19;
 
+/// What is left of a value, for each way to read it so far.
+type Rests<'v> = SmallVec<[&'v [u8]; 8]>;
 pub(super) type Name = Cow<'static, str>;
 
 /// The first group is the whole value. Each other one is the content of an option, list or enum.
@@ -151,8 +153,8 @@ impl ShapeGraph {
         inputs: &[&'v [u8]],
         depth: usize,
         steps: &mut usize,
-    ) -> Option<Vec<&'v [u8]>> {
-        let mut all = Vec::new();
+    ) -> Option<Rests<'v>> {
+        let mut all = Rests::new();
         if inputs.is_empty() || depth > DEPTH_MAX || *steps == 0 {
             return Some(all);
         }
@@ -160,11 +162,15 @@ impl ShapeGraph {
 
         let group = &self.groups[group];
         for layout in &group.layouts[group.layouts_of(variant)] {
-            let mut rests = inputs.to_vec();
+            let mut rests = Rests::from_slice(inputs);
             for field in layout.known_fields() {
                 for mut input in std::mem::take(&mut rests) {
                     let Ok((count, variant)) = field.read(&mut input) else { continue };
-                    let mut inner = vec![input];
+                    if count == 0 {
+                        rests.push(input);
+                        continue;
+                    }
+                    let mut inner = Rests::from_slice(&[input]);
                     for _ in 0..count.min(input.len() + 1) {
                         inner = self.rests(field.content, variant, &inner, depth + 1, steps)?;
                     }
