@@ -91,6 +91,10 @@ pub(super) struct LogInner<E: Env> {
     pub(super) durable: AtomicU64,
     pub(super) watch: Notifier<E>,
     pub(super) flushes: FlushStats<E>,
+    /// The end of the latest sync, and the number of records that were durable before it. Both are set before
+    /// `flushes` counts the sync, which happens before the durable position advances.
+    pub(super) last_sync_lsn: AtomicU64,
+    pub(super) records_before_sync: AtomicU64,
     /// Approximate number of bytes covered by a recent sync.
     pub(super) sync_bytes: AtomicU64,
     /// The LSN at which to request a spare (a file for the next segment), or the maximum value once it has been
@@ -195,6 +199,8 @@ impl<E: Env> Log<E> {
             durable: AtomicU64::new(position.end),
             watch: Notifier::default(),
             flushes: FlushStats::default(),
+            last_sync_lsn: AtomicU64::new(0),
+            records_before_sync: AtomicU64::new(0),
             sync_bytes: AtomicU64::new(0),
             spare_at: AtomicU64::new(0),
             stats: Counters::default(),
@@ -372,6 +378,13 @@ impl<E: Env> Log<E> {
     /// log is poisoned or closed.
     pub fn watch(&self) -> &Notifier<E> {
         &self.0.watch
+    }
+
+    /// Returns how many of the records that were appended since the log was opened precede the durable position.
+    pub(crate) fn durable_records(&self) -> u64 {
+        let counted = self.0.flushes.records();
+        let is_published = self.0.last_sync_lsn.load(Ordering::Acquire) <= self.durable().0;
+        if is_published { counted } else { self.0.records_before_sync.load(Ordering::Acquire) }
     }
 
     /// Returns the flush statistics.

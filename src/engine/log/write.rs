@@ -505,6 +505,8 @@ impl<E: Env> LogInner<E> {
         let start = self.env.now();
         let synced = sync();
         planted!(self.env, "aof_ignore_sync_error" => let synced = Ok(()));
+        self.records_before_sync.store(self.flushes.records(), Ordering::Release);
+        self.last_sync_lsn.store(target.lsn, Ordering::Release);
         self.flushes.record(&FlushSample {
             cause,
             ok: synced.is_ok(),

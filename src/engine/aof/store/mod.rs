@@ -357,7 +357,7 @@ impl<E: Env> Shared<E> {
 
     /// Returns the ID after the last durable record.
     fn durable_id(&self) -> u64 {
-        self.opened_id + self.log.flushes().records()
+        self.opened_id + self.log.durable_records()
     }
 
     /// Makes `edit` durable.
