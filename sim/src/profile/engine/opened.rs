@@ -113,12 +113,20 @@ impl Opened {
             (block_on(db.run(|engine| Ok(engine.clone())))?, Some(db))
         };
 
-        if let Layout::Typed(codec) = workload.layout()
-            && had_data
-        {
-            typed::check_catalog(env, shared, &engine, codec)?;
+        let open_maps = || {
+            if let Layout::Typed(codec) = workload.layout()
+                && had_data
+            {
+                typed::check_catalog(env, shared, &engine, codec)?;
+            }
+            Opened::with_spaces(shared, engine.clone(), db.clone(), opening as u32)
+        };
+        let opened = open_maps();
+        // A cancelled call may still be running, and would keep the directory locked. The first error is reported.
+        if let (Err(_), Some(db)) = (&opened, &db) {
+            let _ = block_on(db.close());
         }
-        Ok(Opened { event_log, ..Opened::with_spaces(shared, engine, db, opening as u32)? })
+        Ok(Opened { event_log, ..opened? })
     }
 
     /// Opens the checkpoint or restored backup in `dir`.
