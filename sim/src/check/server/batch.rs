@@ -95,6 +95,8 @@ struct Draft {
     unit: Time,
     /// Whether a database was flushed or swapped.
     has_flush_or_swap: bool,
+    /// Whether the server's own batch has any changes.
+    is_written: bool,
 }
 
 impl Draft {
@@ -274,6 +276,7 @@ impl ServerModel {
         commit: &ObservedCommit<'_>,
     ) -> Result<(Content, Vec<KeyChange>), (&'static str, String)> {
         let mut draft = Draft {
+            is_written: commit.has_changes,
             content,
             changes: Vec::new(),
             request: "expiry or eviction".into(),
@@ -495,8 +498,10 @@ impl ServerModel {
         }
 
         let is_time_ordered = *now_us > 0 && !self.is_cluster && !self.has_clock_stepped;
+        // A replica's reads share their locks, and leave the expired data that the reference removes.
+        let is_write = draft.is_written || !spec.has(READONLY);
         for (key, value) in expected.changes {
-            let last_us = self.copy(place).written_us.insert(key.clone(), *now_us);
+            let last_us = if is_write { self.copy(place).written_us.insert(key.clone(), *now_us) } else { None };
             if is_time_ordered && last_us.is_some_and(|last_us| last_us > *now_us) {
                 let why = format!("time went backwards between commands; {}", draft.request);
                 return Err(("time-goes-back", why));

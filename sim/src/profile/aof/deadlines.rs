@@ -17,7 +17,7 @@ use std::time::Duration;
 /// The time that a sync may take beyond the strategy's own delay, unless a fault holds it up.
 const SYNC_TIME: Duration = Duration::from_secs(1);
 const SYNC_POLLS: u32 = 20;
-/// How many seconds the background maintenance may take.
+/// How many seconds the background maintenance may take without archiving another segment.
 const MAINTENANCE_SECONDS_MAX: u32 = 60;
 
 /// Waits until the records appended so far are as durable as the flush strategy makes them.
@@ -61,11 +61,19 @@ pub(super) fn check_maintenance(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>
             (first < due).then(|| format!("the log begins with id {first}; everything before {due} should be gone"));
         kept.or_else(|| unarchived(shared, aof))
     };
-    for _ in 0..MAINTENANCE_SECONDS_MAX {
+    let mut backlog_min = u64::MAX;
+    let mut seconds_left = MAINTENANCE_SECONDS_MAX;
+    while seconds_left > 0 {
         if unfinished().is_none() {
             return;
         }
+        let backlog = aof.performance_metrics().segments_unarchived;
+        if backlog < backlog_min {
+            backlog_min = backlog;
+            seconds_left = MAINTENANCE_SECONDS_MAX;
+        }
         env.sleep(Duration::from_secs(1));
+        seconds_left -= 1;
     }
 
     // The background thread gives up after a permanent error.
