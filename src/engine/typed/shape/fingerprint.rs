@@ -1,133 +1,123 @@
-//! [`Fingerprints`]: hashes of the layouts that values have used.
+//! [`fingerprint`]: a hash of the layouts that a value uses.
 //!
 //! If a handwritten visitor may choose its layout by the data, only decoding shows which parts a value has. A
 //! [trace](super::trace) of every value would be slow, so the guard first hashes what the type asks for, and traces only
-//! a value with a hash that it has not seen.
+//! a value with a fingerprint that it has not seen.
 //!
-//! The whole value has a hash, and so does each element of an option, list, map or enum. An element's hash also covers
-//! the requests that lead to it, but not the elements of other fields.
+//! The whole value has a hash, and so does each element of an option, list, map or enum. The fingerprint covers the set
+//! of these, so it does not depend on the number or order of the elements.
 //!
-//! **Invariant:** unless two 64-bit hashes collide, a value has no other parts than the values that have its
-//! fingerprints. **Checked by** `values_with_known_fingerprints_have_no_new_parts`.
+//! **Invariant:** unless two 64-bit hashes collide, values with the same fingerprint have the same parts.
+//! **Checked by** `values_with_the_same_fingerprint_have_the_same_parts`.
 
+use super::DEPTH_MAX;
+use crate::base::coding::Decoder;
+use crate::typed::trace::postcard::Input;
+use crate::typed::trace::{NodeKind, ReadObserver, Request, Role, Tracer, ValuePart, hash_bits};
 use smallvec::SmallVec;
 
-/// A type with more layouts than this, such as one that reads a list as a tuple, has its values traced.
-const HASHES_MAX: usize = 1024;
+/// A value with more layouts than this, such as one that reads its lists as tuples, is traced.
+const LAYOUTS_MAX: usize = 1024;
 
-/// A sorted set.
-#[derive(Default)]
-pub(super) struct Fingerprints(SmallVec<[u64; 8]>);
+/// Decodes a value, and returns whether that succeeds.
+type Decode = for<'a> fn(&'a Input<'a>, &'a Tracer<dyn ReadObserver + 'a>) -> bool;
 
-impl Fingerprints {
-    pub(super) fn includes(&self, other: &Fingerprints) -> bool {
-        other.0.iter().all(|hash| self.0.binary_search(hash).is_ok())
+/// Returns `None` if `value` does not decode without any error, is too deep or has too many layouts.
+pub(super) fn fingerprint(value: &[u8], decode: Decode) -> Option<u64> {
+    let input = Input::new(value);
+    let new = || Hasher { input: &input, hash: 0, open: SmallVec::new(), layouts: SmallVec::new(), is_ok: true };
+    let (is_decoded, hasher) = input.observe(|| Tracer::new(new()), decode);
+    (is_decoded && hasher.is_ok).then(|| hasher.layouts.iter().copied().fold(hasher.hash, mix))
+}
+
+fn mix(hash: u64, bits: u64) -> u64 {
+    let product = u128::from(hash.rotate_left(26) ^ bits ^ 0x243f_6a88_85a3_08d3) * 0x9e37_79b9_7f4a_7c15;
+    product as u64 ^ (product >> 64) as u64
+}
+
+struct Hasher<'a> {
+    input: &'a Input<'a>,
+    /// Covers the current element so far.
+    hash: u64,
+    open: SmallVec<[OpenPart; 16]>,
+    /// The distinct hashes of the finished elements, sorted.
+    layouts: SmallVec<[u64; 8]>,
+    is_ok: bool,
+}
+
+struct OpenPart {
+    is_key: bool,
+    elements: Option<Elements>,
+}
+
+/// The content of an option, list, map or enum.
+#[derive(Clone, Copy)]
+struct Elements {
+    /// The hash with which each element starts.
+    start: u64,
+    /// The hash to continue with after the last one.
+    outer: u64,
+    offset: usize,
+}
+
+impl Hasher<'_> {
+    fn add(&mut self, bits: u64) {
+        self.hash = mix(self.hash, bits);
     }
 
-    /// Adds as many of `other` as fit.
-    pub(super) fn extend(&mut self, other: &Fingerprints) {
-        for hash in &other.0 {
-            self.insert(*hash);
-        }
+    fn elements(&self) -> Option<Elements> {
+        self.open.last()?.elements
     }
 
-    /// Returns false if the set has no room for `hash`.
-    fn insert(&mut self, hash: u64) -> bool {
-        match self.0.binary_search(&hash) {
+    fn end_element(&mut self, start: u64) {
+        match self.layouts.binary_search(&self.hash) {
             Ok(_) => {}
-            Err(_) if self.0.len() == HASHES_MAX => return false,
-            Err(position) => self.0.insert(position, hash),
+            Err(_) if self.layouts.len() == LAYOUTS_MAX => self.is_ok = false,
+            Err(position) => self.layouts.insert(position, self.hash),
         }
-        true
+        self.hash = start;
     }
 }
 
-#[cfg(feature = "postcard")]
-pub(super) mod reader {
-    use super::Fingerprints;
-    use crate::base::coding::Decoder;
-    use crate::typed::shape::DEPTH_MAX;
-    use crate::typed::trace::postcard::Input;
-    use crate::typed::trace::{NodeKind, ReadObserver, Request, Role, Tracer, ValuePart, hash_bits};
-    use smallvec::SmallVec;
-
-    /// Decodes a value, and returns whether that succeeds.
-    type Decode = for<'a> fn(&'a Input<'a>, &'a Tracer<dyn ReadObserver + 'a>) -> bool;
-
-    /// Returns `None` if `value` does not decode without any error, is too deep or has too many layouts.
-    pub(in crate::typed::shape) fn fingerprints(value: &[u8], decode: Decode) -> Option<Fingerprints> {
-        let input = Input::new(value);
-        let new =
-            || Hasher { input: &input, hash: 0, open: SmallVec::new(), found: Fingerprints::default(), is_ok: true };
-        let (is_decoded, mut hasher) = input.observe(|| Tracer::new(new()), decode);
-        (is_decoded && hasher.is_ok && hasher.found.insert(hasher.hash)).then_some(hasher.found)
-    }
-
-    struct Hasher<'a> {
-        input: &'a Input<'a>,
-        /// Covers the current element so far.
-        hash: u64,
-        open: SmallVec<[OpenPart; 16]>,
-        found: Fingerprints,
-        is_ok: bool,
-    }
-
-    #[derive(Clone, Copy)]
-    struct OpenPart {
-        is_key: bool,
-        /// If the part has elements, the hash with which each one starts, and the part's offset.
-        start: Option<(u64, usize)>,
-    }
-
-    impl Hasher<'_> {
-        fn add(&mut self, bits: u64) {
-            self.hash = (self.hash.rotate_left(26) ^ bits).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+impl ReadObserver for Hasher<'_> {
+    fn enter(&mut self, part: &ValuePart) -> bool {
+        if let Some((id, ..)) = part.value_type {
+            self.add(hash_bits(id));
+        } else if let (Role::Variant(_), Some(elements)) = (part.role, self.elements()) {
+            self.add(Decoder::new(&self.input.bytes[elements.offset..]).varint().unwrap_or(u64::MAX));
         }
+        self.open.push(OpenPart { is_key: part.role == Role::Key, elements: None });
+        true
+    }
 
-        fn end_element(&mut self, start: u64) {
-            self.is_ok &= self.found.insert(self.hash);
+    fn request(&mut self, request: &Request) -> bool {
+        self.add(request.kind as u64);
+        let Some(visitor) = request.visitor else { return true };
+        let names = mix(request.names.as_ptr().addr() as u64, request.names.len().max(request.len) as u64);
+        let start = mix(hash_bits(visitor.id) ^ request.kind as u64, names);
+        self.add(start);
+
+        let has_elements = matches!(request.kind, NodeKind::Some | NodeKind::Sequence | NodeKind::Map | NodeKind::Enum);
+        if has_elements && let Some(part) = self.open.last_mut() {
+            part.elements = Some(Elements { start, outer: self.hash, offset: self.input.offset.get() });
             self.hash = start;
         }
+        self.is_ok &= self.open.len() <= DEPTH_MAX;
+        self.is_ok
     }
 
-    impl ReadObserver for Hasher<'_> {
-        fn enter(&mut self, part: &ValuePart) -> bool {
-            match (&part.value_type, part.role, self.open.last()) {
-                (Some((id, ..)), ..) => self.add(hash_bits(id)),
-                (None, Role::Variant(_), Some(&OpenPart { start: Some((_, offset)), .. })) => {
-                    self.add(Decoder::new(&self.input.bytes[offset..]).varint().unwrap_or(u64::MAX) ^ (1 << 32));
-                }
-                _ => self.add(1),
-            }
-            self.open.push(OpenPart { is_key: part.role == Role::Key, start: None });
-            true
-        }
-
-        fn request(&mut self, request: &Request) -> bool {
-            self.add(2 + request.kind as u64);
-            let Some(visitor) = request.visitor else { return true };
-            self.add(hash_bits(visitor.id));
-            self.add(request.names.as_ptr().addr() as u64 ^ request.len as u64 ^ request.names.len() as u64);
-
-            let has_elements =
-                matches!(request.kind, NodeKind::Some | NodeKind::Sequence | NodeKind::Map | NodeKind::Enum);
-            if has_elements && let Some(part) = self.open.last_mut() {
-                part.start = Some((self.hash, self.input.offset.get()));
-            }
-            self.is_ok &= self.open.len() <= DEPTH_MAX;
-            self.is_ok
-        }
-
-        fn leave(&mut self, is_ok: bool) {
-            let Some(part) = self.open.pop() else { return };
+    fn leave(&mut self, is_ok: bool) {
+        let Some(part) = self.open.pop() else { return };
+        self.is_ok &= is_ok;
+        if let Some(elements) = part.elements {
             // A map whose last value was never read has an unfinished element.
-            self.is_ok &= is_ok && part.start.is_none_or(|(start, _)| start == self.hash);
-            self.add(u64::MAX);
-            if !part.is_key
-                && let Some(&OpenPart { start: Some((start, _)), .. }) = self.open.last()
-            {
-                self.end_element(start);
-            }
+            self.is_ok &= self.hash == elements.start;
+            self.hash = elements.outer;
+        }
+
+        self.add(u64::MAX);
+        if let (false, Some(elements)) = (part.is_key, self.elements()) {
+            self.end_element(elements.start);
         }
     }
 }

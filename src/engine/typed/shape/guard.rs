@@ -4,7 +4,6 @@
 //! cannot be suspended with it. The methods that return a new record run under the map's own lock.
 
 use super::encoding::Encoding;
-use super::fingerprint::Fingerprints;
 use super::graph::{Miss, ShapeGraph};
 use super::merge::Merge;
 use super::walker::Walker;
@@ -13,6 +12,7 @@ use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{RwLock, StdEnv};
 use crate::lsm::{DbIterator, Entry};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize, fence};
@@ -22,6 +22,7 @@ pub(in crate::typed) const SAMPLE_ROWS: u64 = 256;
 const SAMPLE_BYTES_MAX: usize = 1 << 20;
 /// A row that cannot be decoded without application code takes several passes, so the sample ends after a few.
 const STOPPED_ROWS_MAX: usize = 8;
+const FINGERPRINTS_MAX: usize = 4096;
 
 /// Starts a scan of the rows that the record describes.
 pub(in crate::typed) type Rows<'a> = &'a dyn Fn() -> Result<DbIterator>;
@@ -76,7 +77,7 @@ struct GuardState {
     /// The parts of the type that are known not to contradict `recorded`.
     checked: ShapeGraph,
     /// Those of some values whose parts are all in `checked`.
-    fingerprints: Fingerprints,
+    fingerprints: BTreeSet<u64>,
     /// False if the catalog may lack some of `checked`.
     is_saved: bool,
     /// The parts that unchecked writes have emitted and recorded. They do not show how the type reads.
@@ -397,22 +398,24 @@ impl ShapeGuard {
     /// Returns the parts of `value`, unless it does not decode, or all of them are checked in a state that `suffices`.
     fn new_parts(&self, value: &[u8], suffices: fn(&GuardState) -> bool) -> Result<Option<ShapeGraph>, String> {
         let may_vary = self.state.read().checked.may_vary();
-        let fingerprints = if may_vary && !self.is_unchecked() { (self.shape.fingerprints)(value) } else { None };
-        if let Some(fingerprints) = &fingerprints {
+        let fingerprint = if may_vary && !self.is_unchecked() { (self.shape.fingerprint)(value) } else { None };
+        if let Some(fingerprint) = &fingerprint {
             let state = self.state.read();
-            if suffices(&state) && state.fingerprints.includes(fingerprints) {
+            if suffices(&state) && state.fingerprints.contains(fingerprint) {
                 return Ok(None);
             }
         }
 
         let Trace { parts, is_decoded: true, .. } = self.trace(value, None)? else { return Ok(None) };
         let is_new = |state: &GuardState| !suffices(state) || Merge::of(&state.checked, &parts).has_changed();
-        let Some(fingerprints) = fingerprints else { return Ok(is_new(&self.state.read()).then_some(parts)) };
+        let Some(fingerprint) = fingerprint else { return Ok(is_new(&self.state.read()).then_some(parts)) };
         let mut state = self.state.write();
         if is_new(&state) {
             return Ok(Some(parts));
         }
-        state.fingerprints.extend(&fingerprints);
+        if state.fingerprints.len() < FINGERPRINTS_MAX {
+            state.fingerprints.insert(fingerprint);
+        }
         Ok(None)
     }
 

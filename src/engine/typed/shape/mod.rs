@@ -21,6 +21,7 @@
 #[cfg(feature = "postcard")]
 mod emit;
 mod encoding;
+#[cfg(feature = "postcard")]
 mod fingerprint;
 mod graph;
 mod guard;
@@ -43,7 +44,6 @@ pub(super) use guard::{Emit, RecordedShape, Rows, SAMPLE_ROWS};
 pub(super) use merge::positions_conflict;
 pub use stored::StoredShapes;
 
-use fingerprint::Fingerprints;
 use std::any::TypeId;
 
 /// The depth to which values are traced on the caller's thread, because tracing needs more stack space than decoding.
@@ -59,8 +59,8 @@ pub struct Shape {
     is_unchecked: bool,
     /// Decodes a value.
     trace: fn(&[u8], TraceLimits<'_>) -> Trace,
-    /// Decodes a value more cheaply, and drops the copy.
-    fingerprints: fn(&[u8]) -> Option<Fingerprints>,
+    /// Decodes a value more cheaply, and drops the copy. Values with the same result have the same parts.
+    fingerprint: fn(&[u8]) -> Option<u64>,
 }
 
 /// The parts that the `Serialize` of a value emits. Applications cannot name it.

@@ -774,12 +774,12 @@ fn an_unknown_part_of_a_legacy_shape_hides_nothing_around_it() {
 }
 
 #[test]
-fn a_longer_list_has_the_same_fingerprints() {
+fn a_longer_list_has_the_same_fingerprint() {
     let of = |len: i64| {
         let value = postcard::to_stdvec(&Vec::from_iter((0..len).map(|at| Tagged(at % 2 - 1)))).unwrap();
-        (Shape::of::<Vec<Tagged>, false>().fingerprints)(&value).unwrap()
+        (Shape::of::<Vec<Tagged>, false>().fingerprint)(&value).unwrap()
     };
-    assert!(of(2).includes(&of(1000)) && !of(1).includes(&of(2)));
+    assert!(of(2) == of(1000) && of(1) != of(2));
 }
 
 #[test]
@@ -815,8 +815,8 @@ proptest! {
     }
 
     #[test]
-    fn values_with_known_fingerprints_have_no_new_parts(
-        values in proptest::collection::vec(proptest::collection::vec((-1..1i64, 0..6u8), 0..3), 2..12),
+    fn values_with_the_same_fingerprint_have_the_same_parts(
+        values in proptest::collection::vec(proptest::collection::vec((-1..1i64, 0..6u8), 0..3), 30),
     ) {
         type Element = (Tagged, Option<Tagged>, Tree<Tagged>, BTreeMap<u8, Tagged>);
         let element = |&(number, choice): &(i64, u8)| -> Element {
@@ -825,23 +825,15 @@ proptest! {
             (Tagged(number), (choice % 2 == 0).then(|| tagged(&[2])), tree, [(0, tagged(&[1]))].into())
         };
 
-        let mut known = super::Fingerprints::default();
-        let mut graph = ShapeGraph::default();
-        let encode = |list: &[(i64, u8)]| postcard::to_stdvec(&Vec::from_iter(list.iter().map(element))).unwrap();
+        let mut seen = BTreeMap::new();
         for list in values {
-            let value = encode(&list);
-            let fingerprints = (Shape::of::<Vec<Element>, false>().fingerprints)(&value).unwrap();
+            let value = postcard::to_stdvec(&Vec::from_iter(list.iter().map(element))).unwrap();
+            let fingerprint = (Shape::of::<Vec<Element>, false>().fingerprint)(&value).unwrap();
             let (parts, _) = trace::<Vec<Element>>(&value);
-            if known.includes(&fingerprints) {
-                prop_assert!(!graph.conflicts_with(&parts));
-                // A trace of the whole list would credit each layout with the contents of the others.
-                for one in list.chunks(1) {
-                    let (parts, _) = trace::<Vec<Element>>(&encode(one));
-                    prop_assert!(!super::merge::Merge::of(&graph, &parts).has_changed());
-                }
+            let first = seen.entry(fingerprint).or_insert(parts.clone());
+            for merge in [super::merge::Merge::of(first, &parts), super::merge::Merge::of(&parts, first)] {
+                prop_assert!(!merge.has_changed() && merge.conflict.is_none());
             }
-            known.extend(&fingerprints);
-            graph = graph.union(&parts);
         }
     }
 

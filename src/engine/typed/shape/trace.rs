@@ -11,7 +11,7 @@
 
 use super::emit::emit;
 use super::encoding::FieldKind;
-use super::fingerprint::reader::fingerprints;
+use super::fingerprint::fingerprint;
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
 use super::{EmittedParts, Shape, Trace, TraceLimits};
 use crate::base::coding::Decoder;
@@ -45,7 +45,7 @@ impl Shape {
                         Some(emitted)
                     })
                 },
-                fingerprints: |value| fingerprints(value, |input, tracer| decode::<V>(input, tracer).is_ok()),
+                fingerprint: |value| fingerprint(value, |input, tracer| decode::<V>(input, tracer).is_ok()),
             }
         }
     }
