@@ -320,7 +320,9 @@ impl<E: Env> RaftCore<E> {
         }
         if self.suspended_ticks > 0 {
             self.suspended_ticks -= 1;
-            self.node.raft.election_elapsed = 0;
+            // A follower only pauses its timer, or other groups' large entries could keep it from ever replacing a leader.
+            let paused = self.node.raft.election_elapsed.saturating_sub(1);
+            self.node.raft.election_elapsed = if self.is_leader() { 0 } else { paused };
         }
 
         self.tick_repair();

@@ -309,6 +309,22 @@ fn each_read_index_has_a_unique_context() {
 }
 
 #[test]
+fn repeated_suspensions_only_delay_an_election() {
+    let mut follower = core(3);
+    follower.step(message(MessageKind::Heartbeat, 2)).unwrap();
+    settle(&mut follower);
+
+    let campaigns = (0..100).any(|tick| {
+        if tick % 8 == 0 {
+            follower.suspend_timeouts(4);
+        }
+        follower.tick();
+        settle(&mut follower).0.iter().any(|message| message.kind == MessageKind::PreVote)
+    });
+    assert!(campaigns);
+}
+
+#[test]
 fn writing_a_large_entry_suspends_timeouts() {
     let mut leader = elected();
     confirm(&mut leader);
