@@ -91,7 +91,8 @@ pub fn log(line: impl FnOnce() -> String) {
 fn check_logged_error(world: &World, node: u8, error: &str) {
     let causes = [Cause::DiskError, Cause::Damage, Cause::Stall, Cause::OtherData];
     // A backup depends on its target, while a join and a cluster's save depend on nodes that may be down.
-    let may_need_peers = error.starts_with("cannot save the data") && world.machines.borrow().nodes > 1;
+    let is_failed_save = error.trim_start_matches("shutdown aborted: ").starts_with("cannot save the data");
+    let may_need_peers = is_failed_save && world.machines.borrow().nodes > 1;
     let has_outside_cause = may_need_peers || error.contains("/backups") || error.starts_with("CLUSTER MEET failed");
     // An operator has removed this node, or started it on a release that cannot read the data.
     let is_rejected = error.starts_with("the cluster has let this node go")
