@@ -606,8 +606,11 @@ impl<E: Env> ScanContext<'_, E> {
         let named = trees.values().filter(|tree| tree.id != DEFAULT_KEYSPACE);
         let names = Arc::new(named.map(|tree| (tree.name.clone(), tree.id)).collect());
 
-        // Time never goes backward between two scans.
-        let before = self.known.map(|known| &known.clock).filter(|clock| clock.is_used());
+        // Time never goes backward between two scans. Nor may it precede the writer's last flush, which may have dropped
+        // the expired half of a batch.
+        let recorded = replayed.clock.and_then(|reading| reading.fields().0).unwrap_or(0);
+        let before = self.known.map(|known| &known.clock);
+        let before = before.filter(|clock| clock.is_used() && clock.now(self.env) >= recorded);
         let clock = before.map_or_else(|| Arc::new(Clock::new(self.env, replayed.clock)), Arc::clone);
         let at = ReadPoint { seq: replayed.seen(), time: clock.now(self.env) };
         let log_keys = log.as_ref().map(|(chain, _)| chain.key_ids()).unwrap_or_default();
