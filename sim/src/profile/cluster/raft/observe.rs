@@ -162,7 +162,10 @@ fn on_confirmed(process: &Process, confirmed: &Confirmed) {
         }
     }
 
+    // A former leader that has discarded its data can still learn that its entry was committed, but serves no reads.
+    let has_discarded = shared.group(group, |group| group.without_copy.contains(number));
     match data::version_of(&*node.store(group).applied_data()) {
+        Ok(0) if has_discarded && !is_leader => {}
         Ok(applied) if applied < version => {
             env.violation("unsaved-reply", format!("node {number} confirms version {version} before applying it"))
         }
