@@ -217,8 +217,9 @@ impl Shared {
                 state.history.commits[index].promise = Promise::Power;
             }
 
-            let needed =
-                check_recovery(&state.history, Recovered { content: &content, seq: visible }, stop, &mut state.counts)?;
+            let recovered = Recovered { content: &content, seq: visible };
+            let has_wal = self.plan().workload.has_wal();
+            let needed = check_recovery(&state.history, recovered, stop, has_wal, &mut state.counts)?;
             let damages = |deferred: &Option<(usize, Violation)>| deferred.as_ref().map(|(damages, _)| *damages);
             let kept = &mut state.own.kept;
             if damages(&kept.deferred_violation) < damages(&needed) {
@@ -376,11 +377,14 @@ fn check_recovery(
     history: &History,
     recovered: Recovered<'_>,
     stop: Stop,
+    has_wal: bool,
     counts: &mut Counts,
 ) -> Result<Option<(usize, Violation)>, Violation> {
     let mut first_violation = None;
     for damages in [0, 1, 2, 4, 8] {
-        match durability::check_within(history, recovered, stop, damages, durability::ARRANGEMENTS_MAX) {
+        // Without a WAL, the log whose tail is lost is the MANIFEST, in which one edit holds any number of commits.
+        let reach = if has_wal || damages == 0 { damages } else { usize::MAX };
+        match durability::check_within(history, recovered, stop, reach, durability::ARRANGEMENTS_MAX) {
             Ok(thoroughness) => {
                 counts.note(thoroughness, history.commits.len());
                 return Ok(first_violation.map(|first_violation| (damages, first_violation)));
