@@ -38,7 +38,7 @@ pub struct WriteBatch {
     engine: Option<Arc<()>>,
     keyspaces: Vec<u32>,
     /// IDs of the keyspaces that this batch merges into.
-    merged: Vec<u32>,
+    merged: Box<[u32]>,
     /// Offsets of the expiring values.
     expiry_offsets: Vec<usize>,
     /// One more than [`encoded_at`](Self::encoded_at), or 0.
@@ -46,9 +46,12 @@ pub struct WriteBatch {
     pub(crate) typed_writes: TypedWrites,
 }
 
+// A larger batch would be moved by calls to `memcpy`, which add 2% to the instructions of a put.
+const _: () = assert!(size_of::<WriteBatch>() <= 128);
+
 /// The tokens by which typed maps know that a batch or transaction may still write their values.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::box_collection, reason = "a batch of more than 128 bytes is moved by calls to `memcpy`")]
+#[expect(clippy::box_collection, reason = "keeps `WriteBatch` small")]
 pub(crate) struct TypedWrites(Option<Box<Vec<Arc<()>>>>);
 
 impl TypedWrites {
@@ -151,7 +154,7 @@ impl WriteBatch {
         }
 
         if operation.kind == ValueKind::Merge && !self.merged.contains(&operation.keyspace) {
-            self.merged.push(operation.keyspace);
+            self.merged = self.merged.iter().copied().chain([operation.keyspace]).collect();
         }
         put_operation(&mut self.operations, operation);
         if operation.kind == ValueKind::PutTtl {
@@ -302,6 +305,7 @@ impl WriteBatch {
 
         timed.accepted()?;
         timed.encoded_before = self.encoded_before;
+        timed.typed_writes = std::mem::take(&mut self.typed_writes);
         *self = timed;
         Ok(())
     }
@@ -329,7 +333,7 @@ impl WriteBatch {
         self.first_error = None;
         self.engine = None;
         self.keyspaces.clear();
-        self.merged.clear();
+        self.merged = Box::default();
         self.expiry_offsets.clear();
         self.encoded_before = 0;
         self.typed_writes.0 = None;
