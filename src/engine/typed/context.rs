@@ -66,6 +66,9 @@ impl MapContext {
         rows: &Keyspace<E>,
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<Vec<u8>> {
+        if self.shape.is_none() {
+            return encode_value(&self.name, value);
+        }
         let value = self.prepare_within(None, value)?;
         self.record_shape(rows, &value).map(|()| value.bytes)
     }
@@ -100,7 +103,14 @@ impl MapContext {
     /// Fails if the value type would take the stored `value` for something else.
     #[inline]
     pub(super) fn check_shape(&self, show_key: fn(&[u8]) -> String, key: &[u8], value: &[u8]) -> Result<()> {
-        let Some(guard) = &self.shape else { return Ok(()) };
+        match &self.shape {
+            Some(guard) => self.check_with(guard, show_key, key, value),
+            None => Ok(()),
+        }
+    }
+
+    #[inline(never)]
+    fn check_with(&self, guard: &ShapeGuard, show_key: fn(&[u8]) -> String, key: &[u8], value: &[u8]) -> Result<()> {
         self.record_if_pending(guard);
         check_row(guard, &self.name, show_key, key, value)?;
         // The row may have been the first to show a part.

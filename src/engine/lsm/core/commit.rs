@@ -166,8 +166,8 @@ impl<E: Env> Core<E> {
 
         // A large batch lives on in the memtable, so its tokens are kept here instead.
         let _typed_writes = match &mut commit.batch {
-            Batch::Small(batch) => Some(std::mem::take(&mut batch.typed_writes)),
-            Batch::Large(_) | Batch::Deletes(_) => None,
+            Batch::Small(batch) => std::mem::take(&mut batch.typed_writes),
+            Batch::Large(_) | Batch::Deletes(_) => Default::default(),
         };
 
         self.prepare_clock(&commit.batch)?;

@@ -49,16 +49,16 @@ pub struct WriteBatch {
 // A larger batch would be moved by calls to `memcpy`, which add 2% to the instructions of a put.
 const _: () = assert!(size_of::<WriteBatch>() <= 128);
 
-/// The tokens by which typed maps know that a batch or transaction may still write their values.
+/// The tokens by which typed maps know that a batch or transaction may still write their values. They are behind
+/// a pointer that is small and cheap to drop, because most batches have none.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::box_collection, reason = "keeps `WriteBatch` small")]
-pub(crate) struct TypedWrites(Option<Box<Vec<Arc<()>>>>);
+pub(crate) struct TypedWrites(Option<Arc<Vec<Arc<()>>>>);
 
 impl TypedWrites {
     #[inline]
     pub(crate) fn hold(&mut self, tokens: impl IntoIterator<Item = Arc<()>>) {
         for token in tokens {
-            let held = self.0.get_or_insert_default();
+            let held = Arc::make_mut(self.0.get_or_insert_default());
             if !held.iter().any(|held| Arc::ptr_eq(held, &token)) {
                 held.push(token);
             }
