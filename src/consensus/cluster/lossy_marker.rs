@@ -6,13 +6,13 @@
 //! **Invariant:** lossy tables are served only if the node has no peers or an operator has requested a recovery.
 //! **Tripped by** `repair_trusts_lossy_tables`.
 
-use super::file_check::exists;
 use super::stopped::find_node;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env, write_file_atomic};
 use crate::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
 use crate::lsm::set_aside::{DAMAGED_DIR, LOSSY};
 use crate::planted;
+use aidb_engine::internal::exists;
 use std::path::Path;
 
 /// Returns whether the tables in `dir` are marked lossy.
@@ -62,4 +62,21 @@ pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions
         unmark(env, dir)?;
     }
     repaired
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+
+    #[test]
+    fn an_unreadable_marker_is_not_a_missing_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let marker = dir.path().join(LOSSY);
+        assert!(!exists(&StdEnv, &marker).unwrap());
+
+        // Not even root can open a link to itself.
+        std::os::unix::fs::symlink(&marker, &marker).unwrap();
+        assert!(is_lossy(&StdEnv, dir.path()).is_err());
+    }
 }

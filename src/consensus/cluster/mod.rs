@@ -20,7 +20,6 @@
 //! | `repair` | finds the groups in corrupt tables, and drops the tables once those groups are resynced |
 //! | `unquarantine` | restores a quarantined engine that turns out to be readable |
 //! | `lossy_marker` | marks tables from which a manual repair has dropped entries |
-//! | `file_check` | tells a missing file from an unreadable one |
 //! | [`mod@format`] | the format of entries and of the engine's keys |
 //! | [`metadata`] | the nodes of the cluster, and the replicas that each group should have |
 //! | `knobs` | thresholds that the simulator lowers |
@@ -42,7 +41,6 @@ pub mod cut;
 #[cfg(feature = "databases")]
 mod databases;
 mod features;
-pub(crate) mod file_check;
 pub mod format;
 mod frozen;
 mod generations;

@@ -9,7 +9,6 @@
 //! election rule, that replica has every committed entry that any of them has. The other replicas are rolled forward to
 //! the same entry and used wherever the latest is corrupt.
 
-use super::file_check::{exists, is_absent};
 use super::frozen::Frozen;
 use super::lossy_marker::is_lossy;
 use super::metadata::stored;
@@ -22,6 +21,7 @@ use crate::lsm::{Durability, Engine, Options};
 use crate::raft::{EntryId, StoppedGroup, StoppedLog};
 use crate::store::Store;
 use aidb_engine::internal::SharedSort;
+use aidb_engine::internal::{exists, is_absent};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use super::Failure;
 use crate::base::Error;
 use crate::base::hash::hash64;
-use crate::cluster::file_check::exists;
 use crate::env::{Disk, read_file, write_file_atomic};
 use crate::failure;
 use crate::lsm::set_aside::DAMAGED_DIR;
 use crate::runtime::Platform;
+use aidb_engine::internal::exists;
 
 /// A state file in the directory. Each variant names the module that defines its format.
 #[derive(Clone, Copy, PartialEq, Eq)]

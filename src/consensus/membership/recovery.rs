@@ -30,7 +30,6 @@ use super::node_list::NodeList;
 use super::repair::try_restore_quarantined;
 use super::settings::SettingNames;
 use super::{Failure, Program};
-use crate::cluster::file_check::{exists, is_absent};
 use crate::cluster::format::{APPLIED, Applied, CUT};
 use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
 use crate::cluster::metadata::{ClusterMetadata, stored};
@@ -46,6 +45,7 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::Latch;
 use crate::store::Store;
 use aidb_engine::internal::logging;
+use aidb_engine::internal::{exists, is_absent};
 use aidb_store::key_layout::{RECEIPT_KEYS, slots_of};
 
 pub(super) const RECOVERED: &str = "RECOVERED";

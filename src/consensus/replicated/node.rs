@@ -24,7 +24,6 @@ use crate::base::coding::get_u64;
 use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::bus::format::FrameKind;
-use crate::cluster::file_check::exists;
 use crate::cluster::format::{APPLIED, Applied};
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
 use crate::env::{EnvJoin, Mutex, Net, NodeId};
@@ -42,6 +41,7 @@ use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
 use crate::runtime::tasks::{Instant, Latch, sleep};
 use crate::runtime::{Platform, Runtime};
 use crate::store::Store;
+use aidb_engine::internal::exists;
 
 /// Index of the group that holds the map. The meta group follows it.
 pub(crate) const GROUP: usize = 0;

@@ -20,6 +20,7 @@ mod condvar;
 mod cpu_sharing;
 pub(crate) mod disk;
 mod disks;
+pub(crate) mod file_check;
 pub(crate) mod knob;
 mod memory;
 #[doc(hidden)]

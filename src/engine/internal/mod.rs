@@ -14,6 +14,7 @@ pub use crate::base::sort::SharedSort;
 pub use crate::base::sorted_map::SortedMap;
 pub use crate::blocking::JobEvent;
 pub use crate::env::disk::{insist, write_beside};
+pub use crate::env::file_check::{exists, is_absent};
 pub use crate::env::knob::{CurrentEnv, Knob, KnobCrossed, KnobSource, KnobSpec, KnobValue};
 pub use crate::env::probes::ProbeHooks;
 pub use crate::env::wait_hook::set_read_hook;

@@ -2,7 +2,8 @@
 //! duplicates, delays and blocks frames.
 //!
 //! The seeds run the workload in `raft`. Those from 900,000,000,000,000 reconfigure the groups, and `sweep` calls them
-//! `raft`. Seeds starting at [`FIRST_SEED`](replicated::FIRST_SEED) test a [replicated map](replicated) instead.
+//! `raft`. Seeds starting at [`FIRST_SEED`](super::replicated::FIRST_SEED) test a
+//! [replicated map](super::replicated) instead.
 //! Backups are server operations, so the [`node`](super::node) profile generates them.
 //!
 //! **Limits:** no at-rest corruption is injected. Like the cluster itself, this profile runs only on Linux.
@@ -10,8 +11,6 @@
 pub(crate) mod raft;
 
 pub use crate::compat::cluster::{case, run};
-
-use super::replicated;
 
 /// Planted bugs that are left to `aidb`'s own tests, because they require a failing device, a precisely timed crash
 /// during a snapshot or membership change, a delayed rejection, or a lost replica that votes again.
@@ -60,6 +59,6 @@ pub(crate) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
         raft::PLANTED.contains(bug) || !(BUGS_COVERED_BY_TESTS.contains(bug) || BY_SERVERS.contains(bug))
     });
     #[cfg(target_os = "linux")]
-    bugs.extend(aidb::replicated::PLANTED_BUGS.iter().filter(|(bug, _)| replicated::PLANTED.contains(bug)));
+    bugs.extend(aidb::replicated::PLANTED_BUGS.iter().filter(|(bug, _)| super::replicated::PLANTED.contains(bug)));
     bugs
 }
