@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::backup::found;
 use super::client::retransmissions::Retransmissions;
-use super::format::{Answer, Attempt, DEADLINE_KEYS, EXPIRY, LEASES, Lookup, RECORDING, SILENCE_KEYS, TIME};
+use super::format::{Answer, Attempt, DEADLINE_KEYS, EXPIRY, LEASES, Lookup, RECORDING, SILENCE_KEYS, TIME, Verdict};
 use super::leader::command_runner::CommandRunner;
 use super::leader::executor::Executor;
 use super::leader::term::TermState;
@@ -454,7 +454,13 @@ impl<P: Platform> MapNode<P> {
     /// Sends an answer to the node that made the attempt. Delivery is not guaranteed.
     pub(crate) fn send_answer(&self, to: NodeId, answer: Answer) {
         if to != self.membership.number {
-            return self.transmit(to, FrameKind::Told, answer.encode());
+            if answer.verdict == Verdict::Queued {
+                // A progress notice has the same attempt number as the final answer, which would pass for its repeat.
+                self.membership.links.ask(to, FrameKind::Told, answer.encode());
+            } else {
+                self.transmit(to, FrameKind::Told, answer.encode());
+            }
+            return;
         }
 
         // Offer the answer to each queue in turn. A queue that is not waiting for it hands it back.
