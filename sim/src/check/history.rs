@@ -9,7 +9,7 @@
 //! have lost the newest of them.
 
 pub use super::evidence::{Stop, Time};
-use crate::check::value::{KeyId, Stamp, StepId, filtered_step};
+use crate::check::value::{KeyId, Stamp, StepId, filtered_step, operand_steps};
 use crate::runtime::env::{Shown, clock_restarts, expiry_clock_bounds, is_damaged};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -132,6 +132,8 @@ pub struct Fading {
     expiries: BTreeMap<(KeyId, StepId), (u64, u64)>,
     /// Bounds on the time at which each merge operand was written, by key and step.
     merge_times: BTreeMap<(KeyId, StepId), (u64, u64)>,
+    /// The steps of the operands in each value that was read and is based on an expiring put.
+    operands: BTreeMap<(KeyId, Stamp), Vec<StepId>>,
     /// The puts that were absent after a reopen, perhaps because they had expired. A crash can set the clock back, so
     /// they may reappear.
     may_reappear: BTreeSet<(KeyId, StepId)>,
@@ -192,6 +194,27 @@ impl Fading {
     /// Returns bounds on the expiry time of a value, if it has one.
     pub(crate) fn expiry(&self, key: KeyId, stamp: Stamp) -> Option<(u64, u64)> {
         self.expiries.get(&(key, stamp.put_step()?)).copied()
+    }
+
+    /// Records that a read of `key` returned `value`, which decodes to `stamp`.
+    pub(crate) fn note_read(&mut self, key: KeyId, stamp: Stamp, value: &[u8]) {
+        if stamp.is_merged() && self.expiry(key, stamp).is_some() {
+            self.operands.entry((key, stamp)).or_insert_with(|| operand_steps(value));
+        }
+    }
+
+    /// Returns what may become of `key`, which was [read](Self::note_read) as `stamp`, once its put has expired.
+    ///
+    /// The key remains if one of its operands was written after the expiry. Only a reader whose clock is behind, as
+    /// after a crash, sees such an operand on top of the put.
+    pub(crate) fn may_after_expiry(&self, key: KeyId, stamp: Stamp) -> May {
+        let Some((from, to)) = self.expiry(key, stamp) else { return May { there: true, absent: false } };
+        let steps = self.operands.get(&(key, stamp)).into_iter().flatten();
+        let times = Vec::from_iter(steps.filter_map(|step| self.merge_times.get(&(key, *step))));
+        May {
+            there: times.iter().any(|(_, latest)| from <= *latest),
+            absent: times.iter().all(|(earliest, _)| *earliest < to),
+        }
     }
 
     /// Returns the result of writing `stamp` to a key that held `before`. An operand expires with the value that it was
@@ -313,5 +336,39 @@ impl History {
         let persisted =
             self.persists.iter().filter(|(called, _)| *called > acknowledged).map(|(_, promise)| *promise).max();
         commit.promise.max(persisted.unwrap_or(Promise::None))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::value::{decode, encode};
+
+    const KEY: KeyId = 7;
+
+    /// Reads a put that expires between 100 and 105, below the first `count` of the operands written at `times`.
+    fn after_expiry(times: &[(u64, u64)], count: usize) -> May {
+        let mut fading = Fading::default();
+        fading.expiries.insert((KEY, 0), (100, 105));
+        fading.merge_times.extend((1..).zip(times).map(|(step, time)| ((KEY, step), *time)));
+
+        let mut value = encode(KEY, Stamp::put(0, 30));
+        value.extend((1..).take(count).flat_map(|step| encode(KEY, Stamp::operand(step, 20))));
+        let stamp = decode(KEY, &value).unwrap();
+        fading.note_read(KEY, stamp, &value);
+        fading.may_after_expiry(KEY, stamp)
+    }
+
+    #[test]
+    fn only_an_operand_from_after_the_expiry_keeps_a_key_alive() {
+        let expires = May { there: false, absent: true };
+        let remains = May { there: true, absent: false };
+
+        assert_eq!(after_expiry(&[], 0), expires);
+        assert_eq!(after_expiry(&[(90, 99)], 1), expires);
+        assert_eq!(after_expiry(&[(105, 110)], 1), remains);
+        assert_eq!(after_expiry(&[(99, 101)], 1), May { there: true, absent: true }, "the bounds overlap");
+        assert_eq!(after_expiry(&[(105, 110), (90, 99)], 2), remains, "the clock went back between the merges");
+        assert_eq!(after_expiry(&[(90, 99), (105, 110)], 1), expires, "the value lacks the late operand");
     }
 }

@@ -257,6 +257,20 @@ pub fn decode(key: KeyId, value: &[u8]) -> Result<Stamp, String> {
     }
 }
 
+/// Returns the steps that wrote the operands in `value`, oldest first. [`decode`] must have accepted the value.
+pub(crate) fn operand_steps(value: &[u8]) -> Vec<StepId> {
+    let mut steps = Vec::new();
+    let mut rest = value;
+    loop {
+        let mut header = Decoder::new(rest);
+        let (Some(step), Some(_), Some(length)) = (header.u32(), header.u32(), header.u32()) else { return steps };
+        if length & OPERAND_FLAG != 0 {
+            steps.push(step);
+        }
+        rest = &rest[(length & !OPERAND_FLAG) as usize..];
+    }
+}
+
 /// Decodes the first write in `value`, with `base` as its base.
 fn decode_first(key: KeyId, value: &[u8], base: Option<Stamp>) -> Result<Stamp, String> {
     let mut header = Decoder::new(value);

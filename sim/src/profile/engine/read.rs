@@ -163,11 +163,14 @@ impl Caller<'_> {
             let ttl_us = reader.ttl(key)?.map(|ttl| ttl.as_micros() as u64);
             let latest = expiry_clock_bounds().ever;
             let expiry = stamp.and_then(|stamp| self.shared.with(|state| state.history.fading.expiry(key, stamp)));
-            let is_right = match (ttl_us, expiry) {
-                (Some(ttl_us), Some((from, to))) if shares_clock => {
-                    (from.saturating_sub(latest)..=to.saturating_sub(earliest)).contains(&ttl_us)
+            let may = stamp.map(|stamp| self.shared.with(|state| state.history.fading.may_after_expiry(key, stamp)));
+            let is_right = match (ttl_us, expiry.zip(may)) {
+                (Some(ttl_us), Some(((from, to), may))) => {
+                    let left_us = from.saturating_sub(latest)..=to.saturating_sub(earliest);
+                    may.absent && (!shares_clock || left_us.contains(&ttl_us))
                 }
-                _ => ttl_us.is_some() == expiry.is_some(),
+                (None, Some((_, may))) => may.there,
+                (_, None) => ttl_us.is_none(),
             };
             if !is_right {
                 return Ok(Some(format!("key {key} has {ttl_us:?} us left at {earliest} and expires in {expiry:?}")));

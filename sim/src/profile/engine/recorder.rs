@@ -66,7 +66,9 @@ impl Shared {
             return Some((id, Stamp::EMPTY));
         }
         let fail = |what| self.fail("wrong-bytes", format!("step {step} read a wrong value for key {id}: {what}"));
-        Some((id, decode(id, value).map_err(fail).ok()?))
+        let stamp = decode(id, value).map_err(fail).ok()?;
+        self.with(|state| state.history.fading.note_read(id, stamp, value));
+        Some((id, stamp))
     }
 
     /// Records an error from another directory, such as a checkpoint. Write rejections there do not affect the main

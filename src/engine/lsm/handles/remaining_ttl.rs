@@ -13,6 +13,9 @@ impl<E: Env> Engine<E> {
     /// See [`put_with_ttl`](Engine::put_with_ttl). Use [`contains_key`](Engine::contains_key) to distinguish the two
     /// cases of `None`.
     ///
+    /// If an expired value reappears after a crash, below an operand that was merged after its expiry, the result is
+    /// `None`, because that operand keeps the key alive when the value expires again.
+    ///
     /// ```
     /// # use aidb_engine as aidb;
     /// # use std::time::Duration;
