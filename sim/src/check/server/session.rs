@@ -192,6 +192,11 @@ impl ServerModel {
         self.sessions.get(&port).is_none_or(|session| session.requests.is_empty() && session.unread.is_empty())
     }
 
+    /// Returns the requests that no session has replied to, even if their clients have given up.
+    pub(crate) fn unanswered_requests(&self) -> impl Iterator<Item = &Words> {
+        self.sessions.values().flat_map(|session| &session.requests).map(|(_, args)| args)
+    }
+
     /// Records that the client at `port` is about to be killed.
     pub(crate) fn note_kill(&mut self, port: u16) {
         self.killed_ports.insert(port);

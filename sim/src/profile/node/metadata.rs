@@ -131,7 +131,8 @@ impl Client {
         self.env.violation("stale-metadata", message);
     }
 
-    fn allowed(&self, kind: Metadata, node: u8, called: Time) -> Vec<Option<u32>> {
+    /// Lists the legal results for a read that started at `called` and ends now.
+    pub(super) fn allowed(&self, kind: Metadata, node: u8, called: Time) -> Vec<Option<u32>> {
         self.with_register(kind, node, |register| register.allowed(called))
     }
 

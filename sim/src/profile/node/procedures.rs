@@ -10,6 +10,7 @@ use super::backups::{HTTP_FLAG, TARGET, TARGET_FLAG};
 use super::case::{Action, Flag, MASTER, Metadata, Op, Procedure, Step, Topology, Workload};
 use super::client::{Client, command};
 use super::disks::SECOND;
+use super::metadata::version_of;
 use super::operator::POLL_INTERVAL;
 use super::production;
 use super::shared::{now_ns, ns_after, world};
@@ -72,12 +73,13 @@ impl Client {
                 version = Some(step);
             }
             self.settle();
+            let libraries = self.libraries_to_keep(version);
             self.env.tell(|| format!("node {node}: operator starts a procedure: {procedure:?}"));
             self.follow(procedure, node, interruption);
 
             self.settle();
             count("a procedure keeps everything that a user owns", true);
-            self.check_version(procedure, version);
+            self.check_version(procedure, version, &libraries);
             self.check_data();
             self.check_metadata();
             self.check_backups();
@@ -96,16 +98,47 @@ impl Client {
         }
     }
 
+    /// Returns the library versions that may be in effect after a procedure that starts now.
+    ///
+    /// A load whose client has timed out keeps running, and may replace the operator's `version`. In that case the
+    /// procedure must keep the library that is in effect, unless a load that is still running replaces it too.
+    fn libraries_to_keep(&mut self, version: Option<StepId>) -> Vec<Option<StepId>> {
+        let called = self.shared.with(|state| state.tick());
+        let allowed = self.allowed(Metadata::Library, self.shared.pick(MASTER), called);
+        if allowed == [version] {
+            return allowed;
+        }
+
+        // List the running loads before the read, so that one which ends in between is not missed.
+        let mut libraries: Vec<_> = self.shared.with(|state| {
+            let requests = state.model.unanswered_requests();
+            let loads = requests.filter(|args| args.first().is_some_and(|name| name == b"FUNCTION"));
+            loads.map(|args| version_of(args.last()?)).filter(|load| allowed.contains(load)).collect()
+        });
+
+        let current = self.retry_until_ok(|client| {
+            client.library(client.shared.pick(MASTER), 0).ok_or_else(|| "reads are not served".to_owned())
+        });
+        if !allowed.contains(&current) {
+            let reason = format!("a library was lost before a procedure; its version is {current:?}, not {version:?}");
+            self.env.violation("lost-write", reason);
+        }
+        libraries.push(current);
+        libraries
+    }
+
     /// Checks the last key and library directly, because the model allows a killed standalone server to lose writes.
-    fn check_version(&mut self, procedure: Procedure, version: Option<StepId>) {
-        let found = self.retry_until_ok(|client| {
+    fn check_version(&mut self, procedure: Procedure, version: Option<StepId>, libraries: &[Option<StepId>]) {
+        let (key, library) = self.retry_until_ok(|client| {
             let master = client.shared.pick(MASTER);
             let key = client.route_one(master, command("GET version")).reply().as_ref().map(super::data::number);
             key.zip(client.library(master, 0)).ok_or_else(|| "reads are not served".to_owned())
         });
-        if found != (version, version) {
-            let reason =
-                format!("{procedure:?} lost a key or a library; their versions are {found:?}, not {version:?}");
+        if key != version || !libraries.contains(&library) {
+            let reason = format!(
+                "{procedure:?} lost a key or a library; their versions are {key:?} and {library:?}, expected \
+                 {version:?} and one of {libraries:?}"
+            );
             self.env.violation("lost-write", reason);
         }
     }
