@@ -89,7 +89,7 @@ pub mod server;
 
 // The `internal` modules of these crates are never re-exported, so that they do not become released API.
 #[doc(inline)]
-pub use aidb_engine::{aof, async_db, buggify, env, key_newtype, lsm, sometimes, typed};
+pub use aidb_engine::{aof, async_db, buggify, env, key_enum, key_newtype, lsm, sometimes, typed};
 #[cfg(feature = "async")]
 #[doc(inline)]
 pub use aidb_engine::{async_aof, storage_engine};
@@ -129,7 +129,7 @@ pub use lsm::{
     ReadOnly, Readable, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions,
     Value, WriteBatch, WriteOptions,
 };
-pub use lsm::{CompactionPause, CorruptValue, KeyIterator, KeyspaceStatistics, PrefixFilter};
+pub use lsm::{CompactionPause, CorruptValue, IngestBatch, KeyIterator, KeyspaceStatistics, PrefixFilter};
 #[cfg(feature = "async")]
 pub use storage_engine::{CompactionConfig, LSMStorageEngine};
 #[cfg(feature = "serde-json")]
@@ -138,7 +138,7 @@ pub use typed::Json;
 pub use typed::Postcard;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 pub use typed::Unchecked;
-pub use typed::{Index, IndexedMap, Map, MapDef, Plain, Verified};
+pub use typed::{Index, IndexedMap, Map, MapDef, Plain, Sequence, Verified};
 pub use typed::{WatchEvent, Watcher};
 
 // This crate builds the server against the real operating system; see `runtime`.

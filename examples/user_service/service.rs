@@ -84,7 +84,7 @@ pub(crate) struct Store<E: Env> {
 
 impl<E: Env> Store<E> {
     pub(crate) async fn open(db: AsyncDb<E>) -> aidb::Result<Store<E>> {
-        let users = db.indexed(USERS).with(BY_EMAIL).open().await?;
+        let users = db.migrate(USERS).with(BY_EMAIL).open().await?;
         Ok(Store { users, last_id: db.map(LAST_ID).await?, db })
     }
 }

@@ -39,7 +39,7 @@ pub use lsm::{
     ReadOnly, Readable, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions,
     Value, WriteBatch, WriteOptions,
 };
-pub use lsm::{CompactionPause, KeyIterator, KeyspaceStatistics, PrefixFilter};
+pub use lsm::{CompactionPause, IngestBatch, KeyIterator, KeyspaceStatistics, PrefixFilter};
 #[cfg(feature = "async")]
 pub use storage_engine::{CompactionConfig, LSMStorageEngine};
 #[cfg(feature = "serde-json")]
@@ -48,5 +48,5 @@ pub use typed::Json;
 pub use typed::Postcard;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 pub use typed::Unchecked;
-pub use typed::{Index, IndexedMap, Map, MapDef, Plain, Verified};
+pub use typed::{Index, IndexedMap, Map, MapDef, Plain, Sequence, Verified};
 pub use typed::{WatchEvent, Watcher};

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
 use aidb::{DB, Index, Json, MapDef, Postcard};
+use std::cmp::Reverse;
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -132,6 +133,24 @@ fn a_malformed_line_imports_nothing() {
     assert_eq!(shell.aidb("scan db --map cities").unwrap(), r#"{"key":"ada","value":"London"}"#);
     assert!(shell.import("new cities", r#"{"key":1,"value":2}"#).unwrap_err().contains("header"));
     assert!(!shell.0.path().join("new").exists());
+}
+
+#[test]
+fn an_incomplete_export_is_noticed() {
+    const EVENTS: MapDef<(Reverse<String>, Reverse<u8>), u8> = MapDef::new("events");
+    let shell = Shell::new();
+    let events = shell.open("db").map(EVENTS).unwrap();
+    for number in 0..200 {
+        events.put(&(Reverse("ada".to_owned()), Reverse(number)), &number).unwrap();
+    }
+    let export = shell.aidb("export-map db events").unwrap();
+    let (short, last) = export.rsplit_once('\n').unwrap();
+    assert_eq!(last, r#"{"key":["ada",0],"value":0}"#);
+
+    let error = shell.import("--require-complete copy events", short).unwrap_err();
+    assert!(error.contains("1 of the entries") && !shell.0.path().join("copy").exists(), "{error}");
+    shell.import("--require-complete copy events", &export).unwrap();
+    assert_eq!(shell.aidb("export-map copy events").unwrap(), export);
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub(crate) struct Events {
 
 impl Events {
     pub(crate) fn is_ingest(&self) -> bool {
-        matches!(self.effects[..], [(_, Effect::Ingest)])
+        matches!(self.effects[..], [(_, Effect::Ingest), ..])
     }
 
     fn within(&self, range: &Range<KeyId>) -> Effects {

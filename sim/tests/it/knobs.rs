@@ -9,8 +9,7 @@ const UNDECLARED: &[&str] = &[
     // Not thresholds: workloads set these to play an older release, and to shrink the Raft log's segments.
     "cluster_version",
     "raft.segment_divisor",
-    // The workload of typed maps chooses these itself.
-    "map.batch_bytes",
+    // The workload of typed maps chooses this itself.
     "map.sample_rows",
 ];
 

@@ -7,9 +7,10 @@ use crate::blocking::Deferred;
 use crate::env::{Env, StdEnv};
 use crate::lsm::Keyspace;
 use crate::lsm::db_iter::Bounds;
-use crate::typed::{Codec, EncodeKey, Index, IndexSet, Key, KeyPrefix, KeyRange, KeyWriter, Plain};
+use crate::typed::{Codec, EncodeKey, Index, IndexSet, IndexSpec, Key, KeyPrefix, KeyRange, KeyWriter, Plain};
 use crate::typed::{between_prefixes, decode_entry, encode_prefix, encode_prefixes};
 use std::fmt;
+use std::marker::PhantomData;
 use std::ops::{Deref, RangeBounds};
 use std::sync::Arc;
 
@@ -27,13 +28,19 @@ pub struct AsyncIndexedView<K, V, C = Plain, E: Env = StdEnv> {
 /// Each call fails like the blocking one on [`IndexView`](crate::typed::IndexView). Cancelling it has no effect.
 pub struct AsyncIndexView<'a, I, K, V, C = Plain, E: Env = StdEnv> {
     map: &'a AsyncIndexedView<K, V, C, E>,
-    index: Index<V, I>,
+    spec: IndexSpec,
+    key_type: PhantomData<fn(&V) -> I>,
 }
 
 impl<K, V, C, E: Env> AsyncIndexedView<K, V, C, E> {
     /// Returns a view that finds rows by the keys of `index`.
     pub fn by<I: Key>(&self, index: Index<V, I>) -> AsyncIndexView<'_, I, K, V, C, E> {
-        AsyncIndexView { map: self, index }
+        AsyncIndexView { map: self, spec: index.spec(), key_type: PhantomData }
+    }
+
+    /// Like [`by`](Self::by), for an index whose function [sees the key](crate::typed::MapBuilder::with_keyed).
+    pub fn by_keyed<I: Key>(&self, index: Index<(K, V), I>) -> AsyncIndexView<'_, I, K, V, C, E> {
+        AsyncIndexView { map: self, spec: index.spec(), key_type: PhantomData }
     }
 }
 
@@ -41,7 +48,7 @@ impl<I: Key, K: Key, V, C: Codec<V>, E: Env> AsyncIndexView<'_, I, K, V, C, E> {
     /// Returns the row with the index key `key`. If several rows have it, returns the one with the smallest key.
     pub async fn get(&self, key: &(impl EncodeKey<I> + ?Sized)) -> Result<Option<(K, V)>> {
         let (view, key) = (self.map.rows.0.raw(), KeyWriter::of(key));
-        let at = self.map.indexes.schema.position(&self.index.spec())?;
+        let at = self.map.indexes.schema.position(&self.spec)?;
         let cached = view.read_in_place(|| self.map.indexes.find_cached(view.source.snapshot(), at, key.as_ref()));
         let row = match cached.await {
             Some(row) => row,
@@ -79,7 +86,7 @@ impl<I: Key, K: Key, V, C: Codec<V>, E: Env> AsyncIndexView<'_, I, K, V, C, E> {
     }
 
     fn scan(&self, bounds: Bounds) -> IndexScan<I, K, V, (K, V), E> {
-        let (view, spec) = (self.map.rows.0.raw(), self.index.spec());
+        let (view, spec) = (self.map.rows.0.raw(), self.spec);
         let (indexes, source) = (Arc::clone(&self.map.indexes), view.source.clone());
         let open: OpenIndex =
             Box::new(move |bounds| indexes.scan_at(source.snapshot(), indexes.schema.position(&spec)?, bounds));
@@ -110,6 +117,6 @@ impl<K, V, C, E: Env> fmt::Debug for AsyncIndexedView<K, V, C, E> {
 
 impl<I, K, V, C, E: Env> fmt::Debug for AsyncIndexView<'_, I, K, V, C, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AsyncIndexView").field("map", self.map).field("index", &self.index).finish()
+        f.debug_struct("AsyncIndexView").field("map", self.map).field("index", &self.spec.name).finish()
     }
 }

@@ -6,6 +6,7 @@ use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::Lifetime;
 use crate::typed::{Codec, EncodeKey, EncodeValue, IndexReport, IndexedMap, Key, KeyWriter, MapView, Plain};
+use crate::typed::{KeyPrefix, KeyRange, prefix_range, row_bounds};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 /// A map with secondary [indexes](crate::Index), for async code. It is cheap to clone, and keeps the database open.
 ///
-/// Open it with [`AsyncDb::indexed`]. Its reads come from [`AsyncIndexedView`], and each call fails like the one with
+/// Open it with [`AsyncDb::migrate`]. Its reads come from [`AsyncIndexedView`], and each call fails like the one with
 /// the same name on [`IndexedMap`]. Writes are ordered and [cancelled](super#cancellation) like those of any map.
 pub struct AsyncIndexedMap<K, V, C = Plain, E: Env = StdEnv>(Arc<IndexedHandles<K, V, C, E>>);
 
@@ -88,6 +89,21 @@ impl<K: Key, V, C: Codec<V>, E: Env> AsyncIndexedMap<K, V, C, E> {
     /// Removes `key`, if it exists.
     pub async fn delete(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<()> {
         self.row_writer(self.maintained()).delete(KeyWriter::of(key)).await
+    }
+
+    /// Removes every key in `range`.
+    pub async fn delete_range(&self, range: impl KeyRange<K>) -> Result<()> {
+        self.row_writer(self.maintained()).delete_range(row_bounds(range.encode_bounds())).await
+    }
+
+    /// Removes every key that starts with `prefix`.
+    pub async fn delete_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Result<()> {
+        self.row_writer(self.maintained()).delete_range(row_bounds(prefix_range(prefix))).await
+    }
+
+    /// Removes every row.
+    pub async fn clear(&self) -> Result<()> {
+        self.delete_range(..).await
     }
 
     /// Estimates the number of rows without a scan. Cancelling it has no effect.

@@ -9,7 +9,7 @@ use crate::blocking::OnCancel;
 use crate::env::Env;
 use crate::lsm::txn::TxnAttempt;
 use crate::lsm::{Lifetime, Transaction, TransactionOptions};
-use crate::typed::{Codec, Key, KeyWriter, MapContext, PreparedValue, RowWriter};
+use crate::typed::{Codec, Key, KeyWriter, MapContext, PreparedValue, RowBounds, RowWriter};
 use std::sync::Arc;
 
 pub(super) struct AsyncRowWriter<'a, E: Env> {
@@ -31,6 +31,10 @@ impl<E: Env> AsyncRowWriter<'_, E> {
 
     pub(super) async fn delete(self, key: KeyWriter) -> Result<()> {
         self.run(key.as_ref().len(), move |writer| writer.delete(&key)).await
+    }
+
+    pub(super) async fn delete_range(self, range: RowBounds) -> Result<()> {
+        self.run(0, move |writer| writer.delete_range(&range)).await
     }
 
     pub(super) async fn put_if_absent(self, key: KeyWriter, value: PreparedValue) -> Result<bool> {

@@ -43,6 +43,7 @@ mod map_open;
 mod map_view;
 mod map_writer;
 mod scan;
+mod sequence;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -57,6 +58,7 @@ pub use map_index_view::{AsyncIndexView, AsyncIndexedView};
 pub use map_indexed::AsyncIndexedMap;
 pub use map_view::AsyncMapView;
 pub use scan::Scan;
+pub use sequence::AsyncSequence;
 pub use snapshot::AsyncSnapshot;
 pub use view::AsyncView;
 pub use watcher::AsyncWatcher;

@@ -48,8 +48,10 @@ pub use self::handles::db::{CommitInfo, DB, Engine};
 #[doc(hidden)]
 pub use self::handles::disk_usage::DiskUsage;
 pub use self::handles::keyspace::Keyspace;
-pub(crate) use self::handles::map_support::{FormatFence, Lifetime, index_keyspace_name};
+pub(crate) use self::handles::map_support::{FormatFence, Lifetime};
 pub use self::handles::ops::checkpoint::CheckpointReport;
+pub use self::handles::ops::ingest::IngestBatch;
+pub(crate) use self::handles::ops::ingest::{BulkLoad, Duplicate, LoadTarget, OnDuplicate};
 pub use self::handles::ops::read_only::ReadOnly;
 pub use self::handles::ops::repair::{Lost, RepairOptions, RepairReport, repair_in};
 pub use self::handles::pause::CompactionPause;
@@ -65,6 +67,7 @@ pub use self::handles::txn::{TXN_MARKS, TXN_PLANTED_BUGS};
 pub use self::parts::budget::MEMORY_BYTES_MIN;
 pub use self::parts::cold::ColdStorage;
 pub use self::parts::compaction_filter::{CompactionFilter, Verdict};
+pub(crate) use self::parts::declarations::check_keyspace_name;
 #[doc(hidden)]
 pub use self::parts::disk_limit::DiskLimit;
 pub use self::parts::events::{CompactionReason, Event, Listener};
@@ -77,8 +80,10 @@ pub use self::parts::prefix_filter::PrefixFilter;
 pub use self::parts::timings::Latencies;
 pub use self::parts::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
+pub(crate) use self::versions::internal_keyspaces::{
+    CATALOG_KEYSPACE, REVERSE_INDEX, index_keyspace_name, is_internal_keyspace, replaced_name, version_keyspace_name,
+};
 pub(crate) use self::versions::tree::MapHandles;
-pub(crate) use self::versions::tree::{CATALOG_KEYSPACE, is_internal_keyspace};
 #[doc(hidden)]
 pub use self::{
     handles::repair_by_copy::DamagedTable, parts::corruption::WAY_OUT, parts::corruption::WAY_OUT_BY_FAILOVER,

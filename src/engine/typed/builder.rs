@@ -1,36 +1,39 @@
 //! [`MapBuilder`]: declares the migration steps and indexes with which a map is opened.
 
 use super::catalog::MapTypes;
-use super::index::{IndexSchema, IndexSet, TypedIndex};
+use super::index::{IndexFunction, IndexSchema, IndexSet, TypedIndex};
 use super::open::MapRequest;
+use super::upgrade::MigrationStep;
 use super::view::Types;
-use super::{Codec, CodecError, Index, Indexed, IndexedMap, Key, Map, MapDef, MapView};
+use super::{Codec, CodecError, Index, Indexed, IndexedMap, Key, Map, MapDef, MapView, StepOutput};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::{Engine, ReadOnly};
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 /// Collects migration steps and indexes, and then opens the map in the database `D`.
 ///
-/// Start with [`Engine::migrate`] or [`Engine::indexed`]. `docs/library/schemas.md` has complete examples.
+/// Start with [`Engine::migrate`]. End with `open`, or pass several builders to [`Engine::upgrade`] so that their maps
+/// change together. `docs/library/schemas.md` has complete examples.
 ///
 /// A migration or an index build needs the map to itself, so it must have no live handle, iterator or watch. Other maps
-/// stay available. Snapshots, transactions and batches from before a migration fail when they use the map, as do
-/// read-only handles after a [`refresh`](ReadOnly::refresh).
+/// stay available, and untyped writes to this one fail meanwhile. Snapshots, transactions and batches from before a
+/// migration fail when they use the map, as do read-only handles after a [`refresh`](ReadOnly::refresh).
 ///
 /// Versions above 1 and indexes are refused while [`compatible_with`](crate::Options::compatible_with) is 0.3.0 or
 /// earlier.
-#[must_use = "call `open` to open the map"]
+#[must_use = "call `open`, or pass it to `upgrade`"]
 pub struct MapBuilder<'a, D, K, V, C, const INDEXED: bool> {
     db: D,
     request: MapRequest<'a>,
-    indexes: Vec<TypedIndex<V>>,
+    indexes: Vec<TypedIndex<K, V>>,
     types: Types<K, V, C>,
 }
 
 impl<E: Env> Engine<E> {
-    /// Prepares to open a map that may be stored at another [version](MapDef::version).
+    /// Prepares to open a map that has [indexes](Index), or may be stored at another [version](MapDef::version).
     ///
     /// ```
     /// # use aidb_engine as aidb;
@@ -50,7 +53,7 @@ impl<E: Env> Engine<E> {
         MapBuilder::new(self, definition)
     }
 
-    /// Prepares to open a map with secondary indexes; see [`Index`].
+    /// Like [`migrate`](Self::migrate), but the map opens as an [`IndexedMap`] even if no index is declared.
     pub fn indexed<'a, K: Key, V: 'static, C: Codec<V>>(
         &self,
         definition: MapDef<'_, K, V, C>,
@@ -76,7 +79,8 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
 
     /// Adds the step that converts a value of `version` to the next version toward the declared one.
     ///
-    /// It runs twice for each value, first in a dry run, so it should have no side effects.
+    /// It runs once for each row, in key order. An upgrade that fails or is interrupted starts over. Both versions have
+    /// the declared name and codec, so a step that precedes a change of those must be a [`convert`](Self::convert).
     pub fn from<Old: 'static, New: 'static>(self, version: u32, step: impl Fn(Old) -> New + Send + 'a) -> Self
     where
         C: Codec<Old> + Codec<New>,
@@ -93,13 +97,78 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
     where
         C: Codec<Old> + Codec<New>,
     {
-        self.request.steps.push::<Old, New, V, C>(version, step);
+        self.request.steps.push(MigrationStep::of_values::<K, Old, New, V, C>(&self.request.types, version, step));
+        self
+    }
+
+    /// Adds the step from the definition `from` to `to`, which may differ in version, key type, value type, codec and
+    /// name. `to` is the declared definition, or one that another step starts from.
+    ///
+    /// The step gets each old row, and [writes](StepOutput::put) any number of new ones, in any order. It can also
+    /// [read](StepOutput::old) other maps.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// # use aidb::MapDef;
+    /// # let db = aidb::DB::builder_in_memory().open()?;
+    /// const TAGS_V1: MapDef<u64, String> = MapDef::new("tags").version(1);
+    /// const TAGS: MapDef<(String, u64), ()> = MapDef::new("tags").version(2);
+    /// db.map(TAGS_V1)?.put(&7, "red,sale")?;
+    ///
+    /// let builder = db.migrate(TAGS).convert(TAGS_V1, TAGS, |id, tags, rows| {
+    ///     for tag in tags.split(',') {
+    ///         rows.put(&(tag, id), &())?;
+    ///     }
+    ///     Ok(())
+    /// });
+    /// assert!(builder.open()?.contains_key(&("sale", 7))?);
+    /// # Ok::<(), aidb::Error>(())
+    /// ```
+    ///
+    /// If `from` has another name, its rows *move* to the declared map. The old map is emptied and marked as moved, so
+    /// that a previous release gets an error. Steps from several maps merge them. The declared map must be empty, unless
+    /// its own rows are converted too.
+    ///
+    /// To split a map instead, declare it with a new version in the same [upgrade](Engine::upgrade). Each of its rows
+    /// then goes through all the steps that start at its old version.
+    pub fn convert<OldK: Key, OldV: 'static, OldC: Codec<OldV>, NewK: Key, NewV: 'static, NewC: Codec<NewV>>(
+        mut self,
+        from: MapDef<'_, OldK, OldV, OldC>,
+        to: MapDef<'_, NewK, NewV, NewC>,
+        step: impl Fn(OldK, OldV, &mut StepOutput<'_, NewK, NewV, NewC>) -> Result<(), CodecError> + Send + 'a,
+    ) -> Self {
+        self.request.steps.push(MigrationStep::of_rows::<_, _, _, _, _, _, V>(from, to, step));
         self
     }
 
     /// Declares an index, which is built if it is missing or has changed.
-    pub fn with<I: Key>(mut self, index: Index<V, I>) -> MapBuilder<'a, D, K, V, C, true> {
-        self.indexes.push(index.erase_key());
+    pub fn with<I: Key>(self, index: Index<V, I>) -> MapBuilder<'a, D, K, V, C, true> {
+        self.with_typed((index.spec(), IndexFunction::OfValue(index.erase_key())))
+    }
+
+    /// Like [`with`](Self::with), for an index whose function sees the row's key too. Read it with `by_keyed`.
+    ///
+    /// ```
+    /// # use aidb_engine as aidb;
+    /// # use aidb::{Index, MapDef};
+    /// # let db = aidb::DB::builder_in_memory().open()?;
+    /// // Each name is unique within its tenant, which is the first field of the key.
+    /// const USERS: MapDef<(u32, u64), String> = MapDef::new("users");
+    /// const BY_NAME: Index<((u32, u64), String), (u32, String)> =
+    ///     Index::unique("name", |((tenant, _), name)| Some((*tenant, name.clone())));
+    ///
+    /// let users = db.migrate(USERS).with_keyed(BY_NAME).open()?;
+    /// users.put(&(1, 10), "Ada")?;
+    /// users.put(&(2, 11), "Ada")?;
+    /// assert_eq!(users.by_keyed(BY_NAME).get(&(2, "Ada"))?, Some(((2, 11), "Ada".into())));
+    /// # Ok::<(), aidb::Error>(())
+    /// ```
+    pub fn with_keyed<I: Key>(self, index: Index<(K, V), I>) -> MapBuilder<'a, D, K, V, C, true> {
+        self.with_typed((index.spec(), IndexFunction::OfRow(index.erase_key())))
+    }
+
+    fn with_typed(mut self, index: TypedIndex<K, V>) -> MapBuilder<'a, D, K, V, C, true> {
+        self.indexes.push(index);
         MapBuilder { db: self.db, request: self.request, indexes: self.indexes, types: PhantomData }
     }
 
@@ -119,7 +188,7 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
 
     pub(crate) fn into_request(mut self) -> (D, MapRequest<'a>) {
         if INDEXED {
-            self.request.indexes = Some(IndexSchema::new::<K, V, C>(&self.request.types, self.indexes));
+            self.request.indexes = Some(Arc::new(IndexSchema::new::<K, V, C>(&self.request.types, self.indexes)));
         }
         (self.db, self.request)
     }
@@ -128,17 +197,18 @@ impl<'a, D, K: Key, V: 'static, C: Codec<V>, const INDEXED: bool> MapBuilder<'a,
 impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &Engine<E>, K, V, C, false> {
     /// Opens the map, after migrating it if its stored version differs. Entries keep their expiry.
     ///
-    /// A dry run converts every value first, and only then are they rewritten in place. The declared version can also
-    /// be lower than the stored one, which rolls a migration back. Migrating an indexed map rebuilds its indexes.
+    /// This is an [upgrade](Engine::upgrade) of one map. The declared version can also be lower than the stored one,
+    /// which rolls a migration back. Migrating an indexed map rebuilds its indexes.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a step is missing or fails, or the map has a live
     /// handle. [`Decode`](crate::ErrorKind::Decode) if a value does not fit its step, and
-    /// [`Panicked`](crate::ErrorKind::Panicked) if a step panics. The map is then unchanged, and
-    /// [`Error::key`](crate::Error::key) names the entry. Otherwise as [`Engine::map`].
+    /// [`Panicked`](crate::ErrorKind::Panicked) if a step panics. [`Duplicate`](crate::ErrorKind::Duplicate) if two rows
+    /// get the same key. [`Error::key`](crate::Error::key) names the old entry. Otherwise as [`Engine::map`], or
+    /// [`NoSpace`](crate::ErrorKind::NoSpace). A failure never leaves the map partly migrated.
     ///
     /// # Durability
-    /// After a crash or a failed write, the same call resumes the migration. Nothing else opens the map until then.
+    /// Same as [`Engine::upgrade`].
     pub fn open(self) -> Result<Map<K, V, C, E>> {
         Ok(self.request.open(self.db)?.typed())
     }
@@ -149,14 +219,14 @@ impl<K: Key, V: 'static, C: Codec<V>, E: Env> MapBuilder<'_, &Engine<E>, K, V, C
     ///
     /// # Errors
     /// Those of a migration. [`Duplicate`](crate::ErrorKind::Duplicate) if rows share a key of a new unique index, in
-    /// which case no index is added. [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the map has an index
+    /// which case the old indexes stay. [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the map has an index
     /// that is neither declared nor removed, or a compaction filter.
     ///
     /// # Durability
-    /// After a crash or a failed write, the same call resumes the build.
+    /// Same as [`Engine::upgrade`].
     pub fn open(self) -> Result<IndexedMap<K, V, C, E>> {
         let (db, request) = self.into_request();
-        IndexSet::open(db, request).map(|(context, indexed)| MapView::new(context, indexed))
+        Ok(request.open(db)?.indexed())
     }
 }
 

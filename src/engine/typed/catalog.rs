@@ -9,7 +9,7 @@ use super::format::decode_exact;
 use super::layout::ValueLayout;
 use super::record::{self, MapPhase, MapRecord};
 use super::shape::{SAMPLE_ROWS, Shape, ShapeGuard, StoredShapes};
-use super::{Codec, Key, KeyWriter, MapContext, MapDef, decode_entry};
+use super::{Codec, Key, KeyWriter, MapContext, MapDef, MapMismatch, decode_entry};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::lsm::{CATALOG_KEYSPACE, ReadOnly, Readable};
@@ -83,30 +83,24 @@ impl MapTypes {
         }))
     }
 
-    /// Fails unless the map has this key type, and `codec`.
-    pub(super) fn check_formats(&self, record: &MapRecord, codec: &str) -> Result<()> {
-        if record.keys == self.keys && record.codec == codec {
+    pub(super) fn check_version(&self, stored: u32) -> Result<()> {
+        let declared = self.version();
+        if stored == declared {
             return Ok(());
         }
-        Err(Error::invalid_argument(format_args!(
-            "map {:?} has `{}` keys and `{}` values, but was opened with `{}` keys and `{codec}` values; use the \
-             original types, or convert the entries with `migrate` or `copy_map`",
-            self.name, record.keys, record.codec, self.keys
-        )))
+        let newer = if stored > declared { "run the newer program, or " } else { "" };
+        let what = format!(
+            "map {:?} is at version {stored}, but was opened as version {declared}; {newer}open it with `migrate` and a \
+             step from version {stored}",
+            self.name
+        );
+        Err(Error::mismatch(MapMismatch::Version { stored, declared }, what))
     }
 
     /// Fails unless the map has this version and these types, apart from their [shape](super::shape).
     pub(super) fn check(&self, map: &StoredMap<'_, impl Readable>, record: &MapRecord) -> Result<NewRecords> {
-        let (stored, wanted) = (record.version, self.version());
-        if stored != wanted {
-            let newer = if stored > wanted { "run the newer program, or " } else { "" };
-            return Err(Error::invalid_argument(format_args!(
-                "map {:?} is at version {stored}, but was opened as version {wanted}; {newer}open it with `migrate` \
-                 and a step from version {stored}",
-                self.name
-            )));
-        }
-        self.check_formats(record, &self.values.codec)?;
+        self.check_version(record.version)?;
+        check_formats(&self.name, [&record.keys, &record.codec], [&self.keys, &self.values.codec])?;
         map.check_layout(&self.values)
     }
 
@@ -116,7 +110,8 @@ impl MapTypes {
         for entry in [rows.iter().next(), rows.iter().next_back()].into_iter().flatten() {
             let entry = entry?;
             (self.check_entry)(&MapContext::unguarded(name), &entry.key, &entry.value).map_err(|error| {
-                Error::invalid_argument(format_args!("keyspace {name:?} already holds data in another format: {error}"))
+                let what = format!("keyspace {name:?} already holds data in another format: {error}");
+                Error::mismatch(MapMismatch::Types, what)
             })?;
         }
         Ok(())
@@ -133,6 +128,7 @@ impl MapTypes {
             record.check_ready(name)?;
             self.check(&StoredMap { name, id, rows: &rows, catalog }, &record)?;
         } else {
+            rows.recorded_version().map_or(Ok(()), |stored| self.check_version(stored))?;
             self.check_existing_data(&rows)?;
         }
 
@@ -167,6 +163,19 @@ impl MapTypes {
         guard.open(recorded, &|| Ok(rows.iter()), &[], SAMPLE_ROWS as usize, false)?;
         Ok(Arc::new(guard))
     }
+}
+
+/// Fails unless the `stored` key and value format IDs of the map `name` are the `declared` ones.
+pub(super) fn check_formats(name: &str, stored: [&str; 2], declared: [&str; 2]) -> Result<()> {
+    if stored == declared {
+        return Ok(());
+    }
+    let what = format!(
+        "map {name:?} has `{}` keys and `{}` values, but was opened with `{}` keys and `{}` values; use the original \
+         types, or convert the entries with `migrate`",
+        stored[0], stored[1], declared[0], declared[1]
+    );
+    Err(Error::mismatch(MapMismatch::Types, what))
 }
 
 impl<R: Readable> StoredMap<'_, R> {

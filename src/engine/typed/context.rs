@@ -97,7 +97,7 @@ impl MapContext {
     #[inline]
     pub(super) fn record_shape<E: Env>(&self, rows: &Keyspace<E>, value: &PreparedValue) -> Result<()> {
         let (Some(guard), Some(parts)) = (&self.shape, &value.new_parts) else { return Ok(()) };
-        record_parts(guard, parts, rows, &|| Ok(rows.iter()), &rows.lock_map_handles())
+        record_parts(guard, parts, rows, &rows.lock_map_handles())
     }
 
     /// Fails if the value type would take the stored `value` for something else.
@@ -157,20 +157,14 @@ fn misread(map: &str, shown_key: &str, key: &[u8], difference: &str) -> Error {
 /// Adds `parts` to the catalog. Recovery restores a prefix of the commits, so a later row cannot outlive this write.
 #[cold]
 #[inline(never)]
-pub(super) fn record_parts<E: Env>(
-    guard: &ShapeGuard,
-    parts: &ShapeGraph,
-    map: &Keyspace<E>,
-    rows: Rows<'_>,
-    handles: &MapHandles,
-) -> Result<()> {
+fn record_parts<E: Env>(guard: &ShapeGuard, parts: &ShapeGraph, map: &Keyspace<E>, handles: &MapHandles) -> Result<()> {
     map.check_not_dropped()?;
     if !guard.is_unchecked() {
         record_pending(map, handles);
     }
     let recorded = read_shape(guard, map)?;
 
-    guard.record(parts, &recorded, rows, &Vec::from_iter(guards(handles)), &|graph| {
+    guard.record(parts, &recorded, &|| Ok(map.iter()), &Vec::from_iter(guards(handles)), &|graph| {
         planted!(map.engine().env(), "map_shape_not_extended" => if !recorded.graph.is_empty() { return Ok(()) });
         save_shape(guard, map, graph)
     })

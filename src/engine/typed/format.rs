@@ -10,6 +10,7 @@
 //! | `bool` | `bool` | `00` or `01` |
 //! | `String`, `Vec<u8>` | `string`, `bytes` | the bytes, with `00` as `01 01` and `01` as `01 02`; then `00` |
 //! | `Option<K>` | `option<K>` | `00`, or `01` and the key |
+//! | `Reverse<K>` | `reverse<K>` | the key, with all bits flipped |
 //! | `[K; N]` | `[K; N]` | the elements in order |
 //! | `()`, `(A, B)`, .. | `()`, `(A, B)`, .. | the fields in order |
 //!
@@ -23,6 +24,7 @@
 //! another key's. **Checked by** `encoded_keys_sort_and_round_trip` and `encodings_match_the_golden_bytes`.
 
 use super::key::{EncodeKey, Key, KeyPrefix, KeyWriter};
+use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
 
 const TERMINATOR: u8 = 0;
@@ -251,6 +253,35 @@ impl<K: Key> Key for Option<K> {
     fn decode_key(input: &mut &[u8]) -> Option<Option<K>> {
         if bool::decode_key(input)? { K::decode_key(input).map(Some) } else { Some(None) }
     }
+}
+
+// No encoding is a prefix of another, so two keys differ in some byte, and flipping it reverses their order.
+impl<K, Q: EncodeKey<K>> EncodeKey<Reverse<K>> for Reverse<Q> {
+    fn encode_key(&self, out: &mut KeyWriter) {
+        out.write(flipped(KeyWriter::of(&self.0).as_ref()).as_ref());
+    }
+}
+
+impl<K: Key> Key for Reverse<K> {
+    fn format_id() -> String {
+        format!("reverse<{}>", K::format_id())
+    }
+
+    fn decode_key(input: &mut &[u8]) -> Option<Reverse<K>> {
+        let restored = flipped(input);
+        let mut rest = restored.as_ref();
+        let key = K::decode_key(&mut rest)?;
+        *input = &input[input.len() - rest.len()..];
+        Some(Reverse(key))
+    }
+}
+
+fn flipped(bytes: &[u8]) -> KeyWriter {
+    let mut out = KeyWriter::default();
+    for byte in bytes {
+        out.write(&[!byte]);
+    }
+    out
 }
 
 impl<K, Q: EncodeKey<K>, const N: usize> EncodeKey<[K; N]> for [Q; N] {

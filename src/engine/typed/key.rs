@@ -7,11 +7,12 @@ use std::fmt::Debug;
 ///
 /// It is implemented for fixed-width integers, floats, `bool`, `String`, `Vec<u8>`, `SystemTime`, `()`, `Uuid` (with the
 /// `uuid` feature), and for options, arrays and tuples of keys. A map sorts them the same way as [`Ord`] does. Floats sort
-/// by [`total_cmp`](f64::total_cmp), so `0.0` and `-0.0` are different keys.
+/// by [`total_cmp`](f64::total_cmp), so `0.0` and `-0.0` are different keys. Wrap a key or one of its fields in
+/// [`Reverse`](std::cmp::Reverse) to sort it in descending order.
 ///
 /// # Implementing it
-/// Delegate to one of those types, which [`key_newtype!`](crate::key_newtype) does for a struct with one field. If
-/// you write your own bytes, they must sort in key order, and no encoded key may be a prefix of another.
+/// Delegate to one of those types, which [`key_newtype!`](crate::key_newtype) does for a struct with one field, and
+/// [`key_enum!`](crate::key_enum) for an enum without fields. If you write your own bytes, they must sort in key order, and no encoded key may be a prefix of another.
 ///
 /// As a key, such a newtype is interchangeable with its inner type. As a [`Plain`](super::Plain) value, a newtype around
 /// `String` or `Vec<u8>` is not, and a map that was created with one of the two does not open with the other.
@@ -41,7 +42,7 @@ use std::fmt::Debug;
 /// ```
 #[diagnostic::on_unimplemented(
     note = "keys are fixed-width numbers, `bool`, `String`, `Vec<u8>`, `SystemTime`, and options, arrays and tuples",
-    note = "`Uuid` needs the `uuid` feature, and a newtype needs `aidb::key_newtype!`",
+    note = "`Uuid` needs the `uuid` feature, a newtype needs `aidb::key_newtype!`, and an enum `aidb::key_enum!`",
     note = "if this is the value type, give the map a codec: `MapDef<_, {Self}, aidb::Json>`"
 )]
 pub trait Key: EncodeKey + Debug + Sized + 'static {
@@ -89,6 +90,57 @@ macro_rules! key_newtype {
 
             fn decode_key(input: &mut &[u8]) -> ::std::option::Option<Self> {
                 <$inner as $crate::typed::Key>::decode_key(input).map(Self)
+            }
+        }
+    };
+}
+
+/// Implements [`Key`] for an enum without fields. Each variant is stored as the `u8` that is given here, and sorts by it.
+///
+/// The numbers are explicit so that reordering or inserting variants cannot change the meaning of stored keys.
+///
+/// ```
+/// # use aidb_engine as aidb;
+/// #[derive(Debug)]
+/// enum Status { Open, Shipped }
+/// aidb::key_enum!(Status { Open = 0, Shipped = 1 });
+///
+/// const ORDERS: aidb::MapDef<(Status, u64), String> = aidb::MapDef::new("orders");
+/// ```
+///
+/// A missing variant or a repeated number does not compile:
+///
+/// ```compile_fail
+/// # use aidb_engine as aidb;
+/// # #[derive(Debug)]
+/// # enum Status { Open, Shipped }
+/// aidb::key_enum!(Status { Open = 0, Shipped = 0 });
+/// ```
+#[macro_export]
+macro_rules! key_enum {
+    ($name:ident { $($variant:ident = $number:literal),+ $(,)? }) => {
+        const _: () = {
+            #[allow(dead_code, reason = "the compiler rejects equal discriminants")]
+            #[repr(u8)]
+            enum DistinctNumbers { $($variant = $number),+ }
+        };
+
+        impl $crate::typed::EncodeKey for $name {
+            fn encode_key(&self, out: &mut $crate::typed::KeyWriter) {
+                out.write(&[match self { $($name::$variant => $number),+ }]);
+            }
+        }
+
+        impl $crate::typed::Key for $name {
+            fn format_id() -> ::std::string::String {
+                <u8 as $crate::typed::Key>::format_id()
+            }
+
+            fn decode_key(input: &mut &[u8]) -> ::std::option::Option<Self> {
+                match <u8 as $crate::typed::Key>::decode_key(input)? {
+                    $($number => ::std::option::Option::Some($name::$variant),)+
+                    _ => ::std::option::Option::None,
+                }
             }
         }
     };

@@ -1,4 +1,4 @@
-//! Tests the encodings of floats, times, UUIDs and newtypes.
+//! Tests the encodings of floats, times, UUIDs, newtypes, enums and descending keys.
 
 use crate::typed::format::decode_exact;
 use crate::typed::{Key, KeyWriter};
@@ -48,4 +48,25 @@ fn a_newtype_has_the_encoding_of_its_field() {
 
     assert_ascending(&["", "a", "a\0", "b"].map(|text| Email(text.into())));
     assert_eq!((encode(&Email("a".into())), Email::format_id()), (b"a\0".to_vec(), "string".into()));
+}
+
+#[test]
+fn reversed_keys_and_fields_descend() {
+    use std::cmp::Reverse;
+    assert_ascending(&["b", "ab", "a\u{1}", "a\0", "a", ""].map(|text| Reverse(text.to_owned())));
+    assert_ascending(&[(0, 9, 0), (0, 9, 1), (0, -1, 0), (1, 9, 0)].map(|(a, b, c): (u8, i64, u8)| (a, Reverse(b), c)));
+    assert_ascending(&[Some(vec![1u8, 0]), Some(vec![1]), None].map(|bytes| (Reverse(bytes), 0u8)));
+    assert_ne!(Reverse::<u8>::format_id(), u8::format_id());
+}
+
+#[test]
+fn an_enum_sorts_by_its_declared_numbers() {
+    #[derive(Debug)]
+    enum Status {
+        Shipped,
+        Open,
+    }
+    crate::key_enum!(Status { Shipped = 7, Open = 2 });
+    assert_ascending(&[Status::Open, Status::Shipped]);
+    assert!(Status::decode_key(&mut &[3][..]).is_none());
 }

@@ -4,7 +4,6 @@ use crate::base::fixtures::read_golden;
 use crate::{
     DB, Error, ErrorKind, Index, KeyspaceOptions, Map, MapDef, Release, Result, TransactionOptions, WriteBatch,
 };
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 const V1: MapDef<u32, u32> = MapDef::new("map");
@@ -26,7 +25,6 @@ fn to_v2(db: &DB) -> Result<Map<u32, i64>> {
     db.migrate(V2).from(1, |old: u32| -i64::from(old)).open()
 }
 
-/// Two such values fill a batch.
 fn padded(value: impl ToString) -> String {
     value.to_string() + &" ".repeat(150_000)
 }
@@ -192,25 +190,52 @@ fn an_ingest_with_a_rejected_value_loads_nothing() {
     assert!(map.is_empty().unwrap());
 }
 
-/// Leaves a map of four rows with two of them at version 2, whose values are strings.
-fn interrupted() -> DB {
-    let db = filled(4);
-    let calls = AtomicU32::new(0);
-    let step = |old: u32| if calls.fetch_add(1, Ordering::Relaxed) < 7 { Ok(padded(old)) } else { Err("stop".into()) };
-    assert_fails(db.migrate(V3.version(2)).try_from(1, step).open(), "stop");
+/// Stores the entries of a golden file, whose keyspaces get the IDs that its records name.
+fn load_golden(file: &str) -> DB {
+    fn unescape(text: &str) -> Vec<u8> {
+        let mut chunks = text.split("\\x");
+        let first = chunks.next().unwrap().bytes();
+        let escaped = |chunk: &str| [&[u8::from_str_radix(&chunk[..2], 16).unwrap()], &chunk.as_bytes()[2..]].concat();
+        first.chain(chunks.flat_map(escaped)).collect()
+    }
+
+    let db = DB::builder_in_memory().open().unwrap();
+    db.keyspace("map", KeyspaceOptions::default()).unwrap();
+    let mut keyspace = db.catalog().unwrap();
+    let golden = String::from_utf8(read_golden(file)).unwrap();
+    for line in golden.lines() {
+        match line.split_once(" = ") {
+            Some((key, value)) => keyspace.put(unescape(key), unescape(value)).unwrap(),
+            None => keyspace = db.internal_keyspace(line.trim_matches(['[', ']'])).unwrap(),
+        }
+    }
     db
 }
 
 #[test]
-fn a_later_release_finishes_an_interrupted_migration_first() {
-    let db = interrupted();
+fn a_migration_that_release_0_4_0_left_half_done_is_finished() {
+    // Two of the four rows are at version 2, whose values are strings.
+    let db = load_golden("map_migrating.txt");
     assert_fails(db.map(V1), "partly migrated");
-    assert_fails(to_v2(&db), "partly converted to `plain string`");
+    assert_fails(to_v2(&db), "`plain string`");
     let map = db.migrate(V3).from(1, |old: u32| padded(old)).from(2, |old: String| format!("{}!", old.trim()));
     assert!(map.open().unwrap().iter().map(|entry| entry.unwrap().1).eq(["0!", "1!", "2!", "3!"]));
 
     db.keyspace("copy", KeyspaceOptions::default()).unwrap().put([0; 8], "untyped").unwrap();
     assert_fails(db.migrate(COPY.version(2)).from(1, |old: String| old).open(), "unknown version");
+}
+
+#[test]
+fn indexes_that_release_0_4_0_built_are_kept_and_maintained() {
+    const IS_ODD: Index<u32, bool> = Index::new("odd", |value| Some(value % 2 == 1)).version(2);
+    let db = load_golden("map_indexed.txt");
+    let id = |name| db.find_keyspace(name).unwrap().id();
+    let old_id = id("__aidb_index/1/value");
+
+    let map = db.indexed(V1).with(BY_VALUE).with(IS_ODD).open().unwrap();
+    map.put(&1, &2).unwrap();
+    assert_eq!((map.by(BY_VALUE).get(&1).unwrap(), map.by(IS_ODD).get_all(&false).count()), (None, 2));
+    assert_eq!((map.check_indexes().unwrap().is_ok(), id("__aidb_index/1/value")), (true, old_id));
 }
 
 /// Compares the entries of some keyspaces with a golden file.
@@ -229,14 +254,10 @@ fn assert_golden(db: &DB, file: &str, keyspaces: &[&str]) {
 
 #[test]
 fn stored_maps_match_the_golden_files() {
-    // Release 0.4.0 also wrote an empty list of shapes for codecs that have none.
-    let db = interrupted();
-    db.catalog().unwrap().put(super::record::legacy_shapes_key("map", 2), [0, 0, 0, 1]).unwrap();
-    assert_golden(&db, "map_migrating.txt", &["__aidb_maps", "map"]);
-
     let db = filled(2);
     db.indexed(V1).with(BY_VALUE).with(Index::new("odd", |value| Some(value % 2 == 1)).version(2)).open().unwrap();
-    assert_golden(&db, "map_indexed.txt", &["__aidb_maps", "map", "__aidb_index/1/value", "__aidb_index/1/odd"]);
+    let indexes = ["__aidb_index/1/value", "__aidb_index/1/odd", "__aidb_index/1/by row"];
+    assert_golden(&db, "map_reverse_index.txt", &[&["__aidb_maps", "map"][..], &indexes].concat());
 
     #[cfg(feature = "postcard")]
     {
@@ -250,28 +271,11 @@ fn stored_maps_match_the_golden_files() {
 #[cfg(feature = "postcard")]
 #[test]
 fn the_shape_that_release_0_4_0_recorded_is_still_checked() {
-    fn unescape(text: &str) -> Vec<u8> {
-        let mut chunks = text.split("\\x");
-        let first = chunks.next().unwrap().bytes();
-        first
-            .chain(chunks.flat_map(|chunk| {
-                [u8::from_str_radix(&chunk[..2], 16).unwrap()].into_iter().chain(chunk.bytes().skip(2))
-            }))
-            .collect()
-    }
     fn definition<V: serde::Serialize + serde::de::DeserializeOwned>() -> MapDef<'static, u32, V, crate::Postcard> {
         MapDef::new("new").version(3)
     }
 
-    // The keyspaces get the IDs that the records name.
-    let db = filled(0);
-    let (catalog, rows) = (db.catalog().unwrap(), db.keyspace("new", KeyspaceOptions::default()).unwrap());
-    let golden = String::from_utf8(read_golden("map_versioned.txt")).unwrap();
-    for (key, value) in golden.lines().filter_map(|line| line.split_once(" = ")) {
-        let keyspace = if key.starts_with("\\x") { &rows } else { &catalog };
-        keyspace.put(unescape(key), unescape(value)).unwrap();
-    }
-
+    let db = load_golden("map_versioned.txt");
     assert_fails(db.map(definition::<Result<Option<(i64, u32)>, String>>()), "has i64 in place of u64");
     let seq = db.visible_seq();
     let map = db.map(definition::<Result<Option<Duration>, String>>()).unwrap();

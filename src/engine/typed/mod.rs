@@ -3,7 +3,8 @@
 //! Describe a map with a [`MapDef`], and open it with [`DB::map`](crate::Engine::map) or
 //! [`AsyncDb::map`](crate::AsyncDb::map). Keys implement [`Key`], whose encoding preserves their order, and a [`Codec`]
 //! encodes the values. Batches, snapshots and transactions reach a map through their own `map` methods, which return a
-//! [`MapView`]. A [`MapBuilder`] migrates a map to another version, and declares its [indexes](Index).
+//! [`MapView`]. A [`MapBuilder`] migrates a map to another version and declares its [indexes](Index), and
+//! [`DB::upgrade`](crate::Engine::upgrade) does that for several maps at once.
 //!
 //! # Checked writes
 //! The `Json` and `Postcard` codecs reject a value with [`InvalidArgument`](crate::ErrorKind::InvalidArgument), before
@@ -40,7 +41,6 @@ mod copy;
 pub mod format;
 mod index;
 mod iter;
-mod job;
 #[cfg(feature = "serde-json")]
 mod json_codec;
 mod key;
@@ -48,7 +48,6 @@ mod key;
 mod key_tests;
 mod layout;
 mod map;
-mod migrate;
 #[cfg(test)]
 mod migrate_tests;
 mod open;
@@ -58,12 +57,14 @@ mod range;
 mod record;
 mod row_writer;
 mod scoped;
+mod sequence;
 mod shape;
 #[cfg(test)]
 mod tests;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 mod trace;
 pub(crate) mod transfer;
+mod upgrade;
 mod verified;
 mod view;
 mod watch_event;
@@ -73,6 +74,7 @@ mod watcher;
 #[cfg(any(feature = "serde-json", feature = "postcard"))]
 mod write_check;
 
+pub use crate::base::map_mismatch::MapMismatch;
 pub use builder::MapBuilder;
 pub use codec::{Codec, CodecError, EncodeValue, Plain};
 pub use index::{Index, IndexIter, IndexReport, IndexView, Indexed, IndexedMap};
@@ -84,6 +86,8 @@ pub use map::{Map, MapDef};
 #[cfg(feature = "postcard")]
 pub use postcard_codec::Postcard;
 pub use range::KeyRange;
+pub use sequence::Sequence;
+pub use upgrade::{MapSet, OldRows, StepOutput};
 pub use verified::Verified;
 pub use view::MapView;
 pub use watch_event::{DeletedRange, WatchEvent};
@@ -95,8 +99,9 @@ pub(crate) use catalog::MapTypes;
 use codec::encode_value;
 pub(crate) use codec::{decode_entry, decode_key, decode_value};
 pub(crate) use context::{MapContext, PreparedValue};
-pub(crate) use index::{IndexCursor, IndexSet, decode_indexed, entry_position};
+pub(crate) use index::{IndexCursor, IndexSet, IndexSpec, RowBounds, decode_indexed, entry_position};
 pub(crate) use open::MapRequest;
 pub(crate) use range::{between_prefixes, encode_prefix, encode_prefixes, prefix_range};
-pub(crate) use row_writer::RowWriter;
+pub(crate) use row_writer::{RowWriter, row_bounds};
+pub(crate) use upgrade::{AssembleMaps, MapRequests};
 pub(crate) use watch_event::EventDecoder;

@@ -1,4 +1,4 @@
-//! Opens a map: registers or migrates it, checks its types, and brings its indexes up to date.
+//! Opens maps: checks their types, registers them, and first [upgrades](super::upgrade) them if necessary.
 //!
 //! Runs on the caller's thread, under a lock per keyspace. All handles and iterators of a map share one `Arc` of its
 //! name, whose count tells whether any are alive.
@@ -6,54 +6,54 @@
 //! **Invariant:** nothing that was created under one version or set of indexes reads or writes the map under another.
 //! **Checked by** `nothing_from_before_a_migration_reaches_the_map`.
 
-use super::catalog::{MapTypes, NewRecords, StoredMap, ValueType};
-use super::context::{RecordRows, guards, open_guard, read_shape, record_parts, record_pending};
-use super::index::IndexSchema;
-use super::migrate::MigrationSteps;
+use super::catalog::{MapTypes, NewRecords, StoredMap};
+use super::context::{RecordRows, guards, open_guard, read_shape, record_pending};
+use super::index::{IndexSchema, IndexSet};
 use super::record::{self, MapPhase, MapRecord};
-use super::shape::{Emit, Rows, Shape, ShapeGraph, ShapeGuard};
-use super::{KeyWriter, MapContext, MapView};
+use super::shape::{Shape, ShapeGraph, ShapeGuard};
+use super::upgrade::{self, MapDeclaration, MigrationStep};
+use super::{Indexed, IndexedMap, Map, MapContext, MapView};
 use crate::base::release::Release;
 use crate::base::{Error, Result};
 use crate::env::{Env, MutexGuard};
-use crate::lsm::{Engine, FormatFence, Keyspace, KeyspaceOptions, MapHandles, WriteBatch, is_internal_keyspace};
+use crate::lsm::{CATALOG_KEYSPACE, Engine, FormatFence, Keyspace, MapHandles, ReadOnly, WriteBatch};
+use crate::lsm::{check_keyspace_name, is_internal_keyspace, version_keyspace_name};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 
 /// Everything that a program declares about a map.
 pub(crate) struct MapRequest<'a> {
     pub(super) types: MapTypes,
-    pub(super) steps: MigrationSteps<'a>,
-    pub(super) indexes: Option<IndexSchema>,
+    pub(super) steps: Vec<MigrationStep<'a>>,
+    pub(super) indexes: Option<Arc<IndexSchema>>,
     pub(super) removed_indexes: Vec<String>,
     pub(super) resets_shape: bool,
 }
 
 /// An open map, without its types.
 pub(crate) struct OpenedMap<E: Env> {
-    pub(super) context: Arc<MapContext>,
-    pub(super) rows: Keyspace<E>,
-    pub(super) indexes: Vec<Keyspace<E>>,
+    context: Arc<MapContext>,
+    rows: Keyspace<E>,
+    indexes: Option<IndexSet<Keyspace<E>>>,
     record_rows: Option<Arc<RecordRows>>,
 }
 
 impl<E: Env> OpenedMap<E> {
-    pub(crate) fn typed<K, V, C>(self) -> super::Map<K, V, C, E> {
+    pub(crate) fn typed<K, V, C>(self) -> Map<K, V, C, E> {
         let mut map = MapView::new(self.context, self.rows);
         map.record_rows = self.record_rows;
         map
+    }
+
+    pub(crate) fn indexed<K, V, C>(self) -> IndexedMap<K, V, C, E> {
+        let set = Arc::new(self.indexes.expect("the builder is for an indexed map"));
+        MapView::new(self.context, Indexed { rows: self.rows, set })
     }
 }
 
 impl MapRequest<'_> {
     pub(crate) fn new(types: MapTypes) -> Self {
-        MapRequest {
-            types,
-            steps: MigrationSteps::default(),
-            indexes: None,
-            removed_indexes: Vec::new(),
-            resets_shape: false,
-        }
+        MapRequest { types, steps: Vec::new(), indexes: None, removed_indexes: Vec::new(), resets_shape: false }
     }
 
     /// Opens the map unless it is missing or has moved.
@@ -69,66 +69,61 @@ impl MapRequest<'_> {
 
     #[inline(never)]
     pub(crate) fn open<E: Env>(&self, db: &Engine<E>) -> Result<OpenedMap<E>> {
-        let types = &self.types;
-        self.validate(db)?;
-        let rows = db.keyspace(&types.name, KeyspaceOptions::default())?;
-        // A plain open may hold up the async write queue, so it must not wait for a long job.
-        if self.steps.is_empty() && self.indexes.is_none() && rows.is_fenced() {
-            return Err(Error::invalid_argument(format_args!(
-                "map {:?} is being migrated, copied or indexed; open it when that has finished",
-                types.name
-            )));
-        }
-
-        let mut map = LockedMap::new(db, &rows, types)?;
-        if !map.is_recorded && !self.steps.is_empty() && !map.is_empty()? {
-            return Err(Error::invalid_argument(format_args!(
-                "keyspace {:?} has data of an unknown version; open it once with `map` and that version's definition",
-                types.name
-            )));
-        }
-        if self.resets_shape {
-            db.write(map.forget_shape(map.record.version))?;
-        }
-        if !self.steps.is_empty() {
-            map.check_declared_indexes(self)?;
-            map.migrate(self)?;
-        }
-        map.record.check_ready(&types.name)?;
-        // An index decodes rows anyway, and a reset asks for them to be recorded.
-        let new_records = map.check_types(self.indexes.is_some() || self.resets_shape)?;
-        map.check_declared_indexes(self)?;
-        map.register(new_records)?;
-
-        let indexes = map.open_indexes(self)?;
-        let name = map.handles.name.as_ref().and_then(Weak::upgrade).unwrap_or_else(|| types.name.as_str().into());
-        map.handles.name = Some(Arc::downgrade(&name));
-        let record_rows = map.guard.is_some().then(|| {
-            let rows = AssertUnwindSafe(rows.clone());
-            Arc::new(move || record_pending(&rows, &rows.lock_map_handles())) as Arc<RecordRows>
-        });
-        let context =
-            MapContext { name, shape: map.guard.clone(), record_rows: record_rows.as_ref().map(Arc::downgrade) };
-        Ok(OpenedMap { context: Arc::new(context), rows: rows.clone(), indexes, record_rows })
+        Ok(upgrade::open_all(db, &[self.declaration()])?.pop().expect("one map was declared"))
     }
 
-    /// Finds the mistakes that do not depend on the stored data, so that they also show on an empty database.
-    fn validate<E: Env>(&self, db: &Engine<E>) -> Result<()> {
-        check_definition(&self.types)?;
-        self.steps.validate(&self.types)?;
-        if self.types.version() > 1 {
-            check_compatibility(db, &self.types.name, "a version above 1")?;
+    pub(super) fn declaration(&self) -> MapDeclaration<'_> {
+        MapDeclaration {
+            types: &self.types,
+            steps: self.steps.iter().map(MigrationStep::borrow).collect(),
+            indexes: self.indexes.as_ref(),
+            removed_indexes: &self.removed_indexes,
+            resets_shape: self.resets_shape,
+            is_copy: false,
         }
-        if let Some(schema) = self.indexes.as_ref().filter(|schema| !schema.specs.is_empty()) {
-            schema.validate()?;
-            check_compatibility(db, &self.types.name, "an index")?;
+    }
+}
+
+impl<E: Env> Engine<E> {
+    /// Returns the [version](super::MapDef::version) at which the map `name` is stored, without opening it.
+    ///
+    /// Returns `None` if there is no such map, if it has moved, or if `name` is an untyped keyspace. During an upgrade,
+    /// it returns the old version.
+    ///
+    /// # Errors
+    /// The catalog cannot be read.
+    pub fn map_version(&self, name: &str) -> Result<Option<u32>> {
+        let (Some(rows), Some(catalog)) = (self.find_keyspace(name), self.find_keyspace(CATALOG_KEYSPACE)) else {
+            return Ok(None);
+        };
+        // A step may call this, so it cannot wait for the lock of a running upgrade.
+        loop {
+            let id = rows.id();
+            let record = MapRecord::read(&catalog, name, id)?;
+            let in_manifest = rows.recorded_version();
+            if rows.id() == id {
+                return Ok(record.map_or(in_manifest, MapRecord::live_version));
+            }
         }
-        Ok(())
+    }
+}
+
+impl<E: Env> ReadOnly<E> {
+    /// Returns the version of the map `name` at the last refresh; see [`Engine::map_version`].
+    ///
+    /// # Errors
+    /// The catalog cannot be read.
+    pub fn map_version(&self, name: &str) -> Result<Option<u32>> {
+        let db = self.snapshot();
+        let (Ok(rows), Ok(catalog)) = (db.keyspace(name), db.keyspace(CATALOG_KEYSPACE)) else { return Ok(None) };
+        Ok(MapRecord::read(&catalog, name, rows.keyspace_id())?
+            .map_or(rows.recorded_version(), MapRecord::live_version))
     }
 }
 
 pub(super) fn check_definition(types: &MapTypes) -> Result<()> {
     let name = &types.name;
+    check_keyspace_name(name)?;
     if is_internal_keyspace(name) {
         return Err(Error::invalid_argument(format_args!("the map name {name:?} is reserved; choose another")));
     }
@@ -155,12 +150,15 @@ pub(super) struct LockedMap<'a, E: Env> {
     pub(super) rows: &'a Keyspace<E>,
     pub(super) catalog: Keyspace<E>,
     pub(super) types: &'a MapTypes,
+    /// Unless `is_recorded`, this has the declared types.
     pub(super) record: MapRecord,
-    is_recorded: bool,
+    pub(super) is_recorded: bool,
+    /// True if the catalog or the MANIFEST says which version the rows have.
+    pub(super) has_version: bool,
     /// Checks the stored rows against the type that is about to read them.
     pub(super) guard: Option<Arc<ShapeGuard>>,
     /// Lifted before the lock is released.
-    fence: Option<FormatFence<'a, E>>,
+    pub(super) fence: Option<FormatFence<E>>,
     handles: MutexGuard<'a, E, MapHandles>,
 }
 
@@ -170,8 +168,13 @@ impl<'a, E: Env> LockedMap<'a, E> {
         let handles = rows.lock_map_handles();
         let stored = types.read_record(&catalog, rows.id())?;
         let is_recorded = stored.is_some();
-        let record = stored.unwrap_or_else(|| types.new_record());
-        Ok(LockedMap { db, rows, catalog, types, record, is_recorded, guard: None, fence: None, handles })
+
+        // The MANIFEST still has the version after a repair has lost the record.
+        let version = if is_recorded { None } else { rows.recorded_version() };
+        let record =
+            stored.unwrap_or_else(|| MapRecord { version: version.unwrap_or(types.version()), ..types.new_record() });
+        let has_version = is_recorded || version.is_some();
+        Ok(LockedMap { db, rows, catalog, types, record, is_recorded, has_version, guard: None, fence: None, handles })
     }
 
     pub(super) fn stored(&self) -> StoredMap<'_, Keyspace<E>> {
@@ -184,6 +187,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
 
     /// Unless `may_decode`, this keeps out of application code [where it can](ShapeGuard::open).
     pub(super) fn check_types(&mut self, may_decode: bool) -> Result<NewRecords> {
+        self.types.check_version(self.record.version)?;
         if !self.is_recorded {
             self.types.check_existing_data(self.rows)?;
         }
@@ -192,20 +196,56 @@ impl<'a, E: Env> LockedMap<'a, E> {
         Ok(new_records)
     }
 
-    fn register(&self, new_records: NewRecords) -> Result<()> {
-        let mut batch = if self.is_recorded { WriteBatch::new() } else { self.record_batch() };
+    pub(super) fn register(&mut self, new_records: NewRecords) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        if !self.is_recorded {
+            batch.put_in(&self.catalog, record::main_key(self.rows.name()), self.record.encode(self.rows.id()));
+        }
         for (key, value) in new_records {
             batch.put_in(&self.catalog, key, value);
         }
-        if batch.is_empty() {
-            return Ok(());
+
+        // An existing map must open even on a full disk. The next open adds what is missing.
+        if !batch.is_empty() {
+            match self.db.write(batch) {
+                Ok(_) => self.catalog.start_flush(),
+                Err(error) if !self.is_recorded => return Err(error),
+                Err(_) => {}
+            }
         }
-        // An existing map must open even on a full disk. The next open adds the missing records.
-        let committed = self.commit(batch);
-        if self.is_recorded { Ok(()) } else { committed }
+        self.is_recorded = true;
+        let _ = self.record_version();
+        Ok(())
     }
 
-    /// Fails if the map has live handles, and otherwise shuts out older snapshots, transactions and batches.
+    /// Makes the MANIFEST agree with the catalog about the version, which release 0.4.0 changed without it.
+    fn record_version(&self) -> Result<()> {
+        let (id, version) = (self.rows.id(), self.record.version);
+        match self.rows.recorded_version() {
+            Some(recorded) if recorded == version => return Ok(()),
+            Some(outdated) => _ = self.db.drop_keyspace(&version_keyspace_name(id, outdated))?,
+            None => {}
+        }
+        if version > 1 {
+            self.db.internal_keyspace(&version_keyspace_name(id, version))?;
+        }
+        Ok(())
+    }
+
+    /// Returns a handle for the map, whose types have been checked.
+    pub(super) fn into_opened(mut self, indexes: Option<IndexSet<Keyspace<E>>>) -> OpenedMap<E> {
+        let name = self.handles.name.as_ref().and_then(Weak::upgrade).unwrap_or_else(|| self.rows.name().into());
+        self.handles.name = Some(Arc::downgrade(&name));
+        let record_rows = self.guard.is_some().then(|| {
+            let rows = AssertUnwindSafe(self.rows.clone());
+            Arc::new(move || record_pending(&rows, &rows.lock_map_handles())) as Arc<RecordRows>
+        });
+        let context =
+            MapContext { name, shape: self.guard.take(), record_rows: record_rows.as_ref().map(Arc::downgrade) };
+        OpenedMap { context: Arc::new(context), rows: self.rows.clone(), indexes, record_rows }
+    }
+
+    /// Fails if the map has live handles, and otherwise shuts out all writers, and older snapshots.
     pub(super) fn make_exclusive(&mut self, action: &str) -> Result<()> {
         if self.handles.name.as_ref().is_some_and(|name| name.strong_count() > 0) {
             return Err(Error::invalid_argument(format_args!(
@@ -217,20 +257,8 @@ impl<'a, E: Env> LockedMap<'a, E> {
         Ok(())
     }
 
-    /// Returns a batch that stores `self.record`.
-    pub(super) fn record_batch(&self) -> WriteBatch {
-        let mut batch = WriteBatch::new();
-        batch.put_in(&self.catalog, record::main_key(self.rows.name()), self.record.encode(self.rows.id()));
-        batch
-    }
-
-    /// Compares the stored values with `shape`, and checks the rows of later jobs against it. Returns a changed record.
-    pub(super) fn guard_rows(
-        &mut self,
-        shape: Option<&'static Shape>,
-        is_strict: bool,
-        may_decode: bool,
-    ) -> Result<NewRecords> {
+    /// Compares the stored values with `shape`, and keeps the guard for the handle. Returns a changed record.
+    fn guard_rows(&mut self, shape: Option<&'static Shape>, is_strict: bool, may_decode: bool) -> Result<NewRecords> {
         let version = self.record.version;
         self.guard = None;
         let Some(shape) = shape else { return Ok(Vec::new()) };
@@ -256,56 +284,29 @@ impl<'a, E: Env> LockedMap<'a, E> {
                 other.reset(graph);
             }
         }
-        self.adopt_guard(guard);
+        adopt_guard(&mut self.handles, Arc::clone(&guard));
+        self.guard = Some(guard);
         let entries = |graph| record::shape_entries(self.rows.name(), self.rows.id(), version, &graph);
         Ok(changed.into_iter().flat_map(entries).collect())
     }
 
-    pub(super) fn adopt_guard(&mut self, guard: Arc<ShapeGuard>) {
-        self.handles.guards.push(Arc::clone(&guard) as _);
-        self.guard = Some(guard);
-        for guard in guards(&self.handles) {
-            guard.set_guard_count(self.handles.guards.len());
-        }
-    }
-
-    /// Records any part of its type that `value`, which a job is about to write, is the first to use.
-    pub(super) fn record_shape(
-        &self,
-        guard: Option<&ShapeGuard>,
-        value: &[u8],
-        emit: Emit<'_>,
-        written: Rows<'_>,
-    ) -> Result<()> {
-        let Some(guard) = guard else { return Ok(()) };
-        let Some(parts) = guard.unrecorded(value, emit)? else { return Ok(()) };
-        record_parts(guard, &parts, self.rows, written, &MapHandles::default())
-    }
-
-    /// Returns a batch that deletes the shape records of `version`, and drops the guards that rely on them.
-    pub(super) fn forget_shape(&mut self, version: u32) -> WriteBatch {
+    /// Deletes the shape records, and drops the guards that rely on them.
+    pub(super) fn forget_shape(&mut self) -> Result<()> {
         for guard in guards(&self.handles) {
             guard.reset(&ShapeGraph::default());
         }
         self.handles.guards.clear();
 
         let mut batch = WriteBatch::new();
-        batch.delete_in(&self.catalog, record::shape_key(self.rows.name(), version));
-        batch.delete_in(&self.catalog, record::legacy_shapes_key(self.rows.name(), version));
-        batch
+        batch.delete_in(&self.catalog, record::shape_key(self.rows.name(), self.record.version));
+        batch.delete_in(&self.catalog, record::legacy_shapes_key(self.rows.name(), self.record.version));
+        self.db.write(batch).map(drop)
     }
+}
 
-    pub(super) fn replace_layout(&self, batch: &mut WriteBatch, values: &ValueType) {
-        if let Some(layout) = &values.layout {
-            let key = record::layout_key(self.rows.name());
-            batch.put_in(&self.catalog, key, KeyWriter::of(&(self.rows.id(), layout.is_terminated)));
-        }
-    }
-
-    /// Commits a batch that changes the catalog.
-    pub(super) fn commit(&self, batch: WriteBatch) -> Result<()> {
-        self.db.write(batch)?;
-        self.catalog.start_flush();
-        Ok(())
+pub(super) fn adopt_guard(handles: &mut MapHandles, guard: Arc<ShapeGuard>) {
+    handles.guards.push(guard as _);
+    for guard in guards(handles) {
+        guard.set_guard_count(handles.guards.len());
     }
 }

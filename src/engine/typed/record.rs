@@ -6,7 +6,7 @@
 //! | (name, `"layout"`) | see [`layout`](super::layout) |
 //! | (name, `"shape v<version>"`, `"layout"`) | a byte string with the [shape](super::shape) of the values |
 //! | (name, `"shapes v<version>"`, `"layout"`) | byte strings, each a shape that release 0.4.0 has recorded |
-//! | (name, `"progress"`, `"layout"`) | the codec ID that an unfinished job writes, and the last key it has processed |
+//! | (name, `"progress"`, `"layout"`) | the codec ID that an unfinished job of release 0.4.0 wrote, and its last key |
 //!
 //! IDs are never reused, so a record with another ID was left by a dropped keyspace and is ignored. Secondary keys end
 //! in `"layout"` because that is how `repair`, in 0.3.0 too, recognizes a catalog that has lost its name.
@@ -18,12 +18,13 @@
 //! <codec> @v<version>[ indexed(<index>,..)][ migrating to v<version>| moving to <map>| copying from <map>| moved to <map>]
 //! ```
 //!
-//! An example is `postcard @v1 indexed(email,team) migrating to v3`. The list has the indexes whose first build has
-//! finished. Each index has records of its own, with the codec ID `index` or `unique index`.
+//! An example is `postcard @v2 indexed(email,team)`. Each index has a record of its own, with the codec ID `index`,
+//! `unique index` or `reverse index`. Only release 0.4.0, which changed maps in place, left them `migrating`, `moving`
+//! or `copying`.
 
 use super::format::decode_exact;
 use super::shape::{ShapeGraph, StoredShapes};
-use super::{EncodeKey, Key, KeyWriter};
+use super::{EncodeKey, Key, KeyWriter, MapMismatch};
 use crate::base::{Error, ErrorKind, Result};
 use crate::lsm::Readable;
 
@@ -103,6 +104,11 @@ impl MapRecord {
         KeyWriter::of::<(u32, String, String)>(&(id, &self.keys, self.value_format_id()))
     }
 
+    /// Returns the version of the rows, unless they have moved.
+    pub(super) fn live_version(self) -> Option<u32> {
+        (!matches!(self.phase, MapPhase::MovedTo(_))).then_some(self.version)
+    }
+
     /// Fails unless the map `name` is [ready](MapPhase::Ready).
     pub(crate) fn check_ready(&self, name: &str) -> Result<()> {
         let problem = match &self.phase {
@@ -116,7 +122,9 @@ impl MapRecord {
                 format!("has moved to {other:?}; open that map, or free this name with `drop_keyspace`")
             }
         };
-        Err(Error::invalid_argument(format_args!("map {name:?} {problem}")))
+        let has_moved = matches!(self.phase, MapPhase::MovedTo(_));
+        let mismatch = if has_moved { MapMismatch::Moved } else { MapMismatch::Unfinished };
+        Err(Error::mismatch(mismatch, format_args!("map {name:?} {problem}")))
     }
 }
 
@@ -146,6 +154,10 @@ fn secondary_key(name: &str, kind: &str) -> KeyWriter {
 
 /// The content of a progress record: a codec ID and a key.
 pub(super) type JobProgress = (String, Vec<u8>);
+
+pub(super) fn read_progress(catalog: &impl Readable, name: &str, id: u32) -> Result<Option<JobProgress>> {
+    read(catalog, &progress_key(name), id)
+}
 
 pub(super) fn read_shapes(catalog: &impl Readable, name: &str, id: u32, version: u32) -> Result<StoredShapes> {
     let graph = read(catalog, &shape_key(name, version), id)?;

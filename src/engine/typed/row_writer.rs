@@ -1,12 +1,13 @@
-//! [`RowWriter`]: the writes that first read the old row, because of a condition, its expiry or an index.
+//! [`RowWriter`]: the writes that need a transaction, because of a condition, the old row's expiry or an index.
 
-use super::index::IndexSet;
+use super::index::{IndexSet, RowBounds};
 use super::{Codec, Key, KeyWriter, MapContext, PreparedValue, decode_value};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::{Keyspace, Lifetime, Transaction};
 use crate::planted;
 use std::borrow::Cow;
+use std::ops::RangeBounds;
 
 /// Writes one row, with its index entries.
 pub(crate) struct RowWriter<'a, E: Env> {
@@ -28,17 +29,28 @@ enum RowChange<'a> {
 
 type Decide<'a, 'v> = &'a mut dyn FnMut(RowState<'_>) -> Result<RowChange<'v>>;
 
+/// Whether a write depends on the old row. One that does not can replace a corrupt row.
+#[derive(PartialEq, Eq)]
+enum OldRow {
+    Read,
+    Ignored,
+}
+
+pub(crate) fn row_bounds<T: AsRef<[u8]>>(range: impl RangeBounds<T>) -> RowBounds {
+    (range.start_bound().map(|key| key.as_ref().to_vec()), range.end_bound().map(|key| key.as_ref().to_vec()))
+}
+
 impl<E: Env> RowWriter<'_, E> {
     pub(crate) fn put(self, key: &KeyWriter, value: &PreparedValue, lifetime: Lifetime) -> Result<()> {
-        self.write(key.as_ref(), &mut |_| Ok(RowChange::Put(Cow::Borrowed(value), lifetime))).map(drop)
+        self.write(key.as_ref(), OldRow::Ignored, &mut |_| Ok(RowChange::Put(Cow::Borrowed(value), lifetime))).map(drop)
     }
 
     pub(crate) fn delete(self, key: &KeyWriter) -> Result<()> {
-        self.write(key.as_ref(), &mut |_| Ok(RowChange::Delete)).map(drop)
+        self.write(key.as_ref(), OldRow::Ignored, &mut |_| Ok(RowChange::Delete)).map(drop)
     }
 
     pub(crate) fn put_if_absent(self, key: &KeyWriter, value: &PreparedValue) -> Result<bool> {
-        self.write(key.as_ref(), &mut |old| {
+        self.write(key.as_ref(), OldRow::Read, &mut |old| {
             Ok(if old.is_some() { RowChange::Keep } else { RowChange::Put(Cow::Borrowed(value), Lifetime::Forever) })
         })
     }
@@ -50,7 +62,7 @@ impl<E: Env> RowWriter<'_, E> {
     ) -> Result<Option<V>> {
         let (context, key) = (self.context, key.as_ref());
         let mut updated = None;
-        self.write(key, &mut |old| {
+        self.write(key, OldRow::Read, &mut |old| {
             updated = update(old.map(|(value, _)| decode_value::<K, V, C>(context, key, value)).transpose()?);
             let lifetime = old.map_or(Lifetime::Forever, |(_, lifetime)| lifetime);
             Ok(match &updated {
@@ -62,12 +74,18 @@ impl<E: Env> RowWriter<'_, E> {
         Ok(updated)
     }
 
-    /// Returns true if the row was written. After an error, the transaction has none of the writes.
     #[inline(never)]
-    fn write(self, key: &[u8], decide: Decide<'_, '_>) -> Result<bool> {
-        let RowWriter { context, transaction, rows, indexes } = self;
-        let mut body = |transaction: &mut Transaction<E>| {
-            let old = transaction.get_with_lifetime(rows, key)?;
+    pub(crate) fn delete_range(self, range: &RowBounds) -> Result<()> {
+        let indexes = self.indexes.expect("other maps delete ranges without a transaction");
+        self.run(&mut |transaction| indexes.delete_range(transaction, range).map(|()| true)).map(drop)
+    }
+
+    /// Returns true if the row was written.
+    #[inline(never)]
+    fn write(self, key: &[u8], old_row: OldRow, decide: Decide<'_, '_>) -> Result<bool> {
+        let RowWriter { context, rows, indexes, .. } = self;
+        self.run(&mut |transaction| {
+            let old = if old_row == OldRow::Read { transaction.get_with_lifetime(rows, key)? } else { None };
             let old = old.as_ref().map(|(value, lifetime)| (&**value, *lifetime));
             let change = decide(old)?;
             let new = match &change {
@@ -84,23 +102,24 @@ impl<E: Env> RowWriter<'_, E> {
             });
 
             if let Some(indexes) = indexes {
-                if let Some((value, _)) = old {
-                    context.check_shape(indexes.schema.show_row_key, key, value)?;
-                }
-                indexes.replace_entries(transaction, key, old, new)?;
+                indexes.replace_entries(transaction, key, new)?;
             }
             match new {
                 Some((value, lifetime)) => transaction.put_for(rows, key, value, lifetime)?,
                 None => transaction.delete_row(rows, key)?,
             }
             Ok(true)
-        };
-        match transaction {
+        })
+    }
+
+    /// After an error, the transaction has none of the writes of `body`.
+    fn run(self, body: &mut dyn FnMut(&mut Transaction<E>) -> Result<bool>) -> Result<bool> {
+        match self.transaction {
             Some(transaction) => {
-                transaction.typed_writes.hold(context.begin_write());
-                transaction.atomically(&mut body)
+                transaction.typed_writes.hold(self.context.begin_write());
+                transaction.atomically(body)
             }
-            None => rows.engine().try_transact(body),
+            None => self.rows.engine().try_transact(body),
         }
     }
 }

@@ -3,13 +3,10 @@
 use super::KeyWriter;
 use super::record::{self, EncodedShapes, MapRecord};
 pub use super::shape::StoredShapes;
+use super::upgrade::MapSwitch;
 use crate::base::{Error, Result};
 use crate::env::StdEnv;
-use crate::lsm::{
-    CATALOG_KEYSPACE, DB, Keyspace, KeyspaceOptions, Lifetime, ReadOnly, WriteBatch, is_internal_keyspace,
-};
-
-const BATCH_BYTES: usize = 1 << 20;
+use crate::lsm::{CATALOG_KEYSPACE, DB, LoadTarget, OnDuplicate, ReadOnly, check_keyspace_name, is_internal_keyspace};
 
 /// Everything in the catalog that determines how a map's entries are read.
 #[derive(Clone, Debug)]
@@ -71,7 +68,9 @@ impl MapFormats {
             }
             return Ok(());
         };
-        Err(Error::invalid_argument(format_args!("map {name:?} has {difference}; import into a new map")))
+        Err(Error::invalid_argument(format_args!(
+            "map {name:?} has {difference}; import into a new database, and let the application upgrade that"
+        )))
     }
 
     fn record(&self) -> MapRecord {
@@ -79,60 +78,65 @@ impl MapFormats {
     }
 }
 
-/// Writes encoded entries to a map in batches. Nothing else may use the database meanwhile.
-pub struct MapImport {
-    rows: Keyspace<StdEnv>,
-    batch: WriteBatch,
+/// Adds encoded entries to a map, all of them or none. Nothing else may use the database meanwhile.
+pub struct MapImport<'a> {
+    switch: MapSwitch<'a, StdEnv>,
+    rows: LoadTarget,
     clock_skew: i64,
 }
 
-impl MapImport {
-    /// Creates the map if necessary. Drops the keyspaces of its indexes, so that the next open rebuilds them.
-    pub fn begin(db: &DB, name: &str, formats: &MapFormats) -> Result<MapImport> {
+impl<'a> MapImport<'a> {
+    /// The commit creates the map if necessary. It drops the keyspaces of its indexes, so that the next open rebuilds them.
+    pub fn begin(db: &'a DB, name: &str, formats: &MapFormats) -> Result<MapImport<'a>> {
         let refuse = |problem: &str| Err(Error::invalid_argument(format_args!("{name:?} {problem}")));
+        check_keyspace_name(name)?;
         if is_internal_keyspace(name) {
             return refuse("is a reserved name; choose another");
         }
         formats.check_ready(name)?;
-        let rows = db.keyspace(name, KeyspaceOptions::default())?;
-        let catalog = db.catalog()?;
-        let id = rows.id();
         let main = formats.record();
+        let existing = db.find_keyspace(name);
+        let stored = existing.as_ref().map(|rows| MapRecord::read(&db.catalog()?, name, rows.id())).transpose()?;
 
-        let mut batch = WriteBatch::new();
-        match MapRecord::read(&catalog, name, id)? {
-            Some(stored) if stored == main => rows.drop_indexes()?,
-            Some(_) => return refuse("changed while the input was checked; try again"),
-            None if !rows.is_empty()? => return refuse("is an untyped keyspace with data; choose another name"),
-            None => {
-                batch.put_in(&catalog, record::main_key(name), main.encode(id));
-                if let Some(is_terminated) = formats.is_terminated {
-                    batch.put_in(&catalog, record::layout_key(name), KeyWriter::of(&(id, is_terminated)));
+        let mut switch = MapSwitch::new(db);
+        let rows = match (&existing, stored.flatten()) {
+            (Some(rows), Some(stored)) if stored == main => {
+                for index in rows.index_names().iter().filter_map(|index| rows.find_index(index)) {
+                    switch.load.drop_keyspace(&index);
                 }
+                switch.put_main_record(name, rows.id(), &main);
+                switch.load.add_to(rows, OnDuplicate::KeepLast)?
             }
-        }
+            (_, Some(_)) => return refuse("changed while the input was checked; try again"),
+            (Some(rows), None) if !rows.is_empty()? => {
+                return refuse("is an untyped keyspace with data; choose another name");
+            }
+            (_, None) => {
+                let rows = switch.create(name, &main, existing.as_ref(), OnDuplicate::KeepLast)?;
+                switch.put_version(rows.id, main.version)?;
+                let layout = formats.is_terminated.map(|is_terminated| KeyWriter::of(&(rows.id, is_terminated)));
+                switch.put_records(layout.map(|layout| (record::layout_key(name), layout)));
+                rows
+            }
+        };
 
         if !formats.shapes.legacy.is_empty() {
-            let shapes = EncodedShapes(formats.shapes.legacy.clone());
-            batch.put_in(&catalog, record::legacy_shapes_key(name, main.version), KeyWriter::of(&(id, shapes)));
+            let shapes = KeyWriter::of(&(rows.id, EncodedShapes(formats.shapes.legacy.clone())));
+            switch.put_records([(record::legacy_shapes_key(name, main.version), shapes)]);
         } else if formats.shapes.graph.is_some() {
-            for (key, value) in record::shape_entries(name, id, main.version, &formats.shapes.decode()?.graph) {
-                batch.put_in(&catalog, key, value);
-            }
+            switch.put_records(record::shape_entries(name, rows.id, main.version, &formats.shapes.decode()?.graph));
         }
-        Ok(MapImport { clock_skew: db.clock_skew().unwrap_or(0), rows, batch })
+        Ok(MapImport { switch, rows, clock_skew: db.clock_skew().unwrap_or(0) })
     }
 
     /// Adds an entry. `expires_at` is by the wall clock, in microseconds since 1970.
     pub fn put(&mut self, key: &[u8], value: &[u8], expires_at: Option<u64>) -> Result<()> {
-        let lifetime =
-            expires_at.map_or(Lifetime::Forever, |time| Lifetime::Until(time.saturating_sub_signed(self.clock_skew)));
-        self.batch.put_for(&self.rows, key, value, lifetime);
-        if self.batch.bytes() >= BATCH_BYTES { self.commit() } else { Ok(()) }
+        let expiry = expires_at.map(|time| time.saturating_sub_signed(self.clock_skew));
+        self.switch.load.put(self.rows, (key, value), expiry, &[])
     }
 
-    /// Writes the entries that were added so far.
-    pub fn commit(&mut self) -> Result<()> {
-        self.rows.engine().write(std::mem::take(&mut self.batch)).map(drop)
+    /// Makes all entries visible at once, durably.
+    pub fn commit(self) -> Result<()> {
+        self.switch.commit().map(drop)
     }
 }

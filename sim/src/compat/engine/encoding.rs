@@ -104,7 +104,9 @@ impl Released for Op {
             Op::Flush => Call::Flush,
             Op::Compact => Call::Compact,
             Op::CompactRange { key, until } => Call::CompactRange { start: key, end: until },
-            Op::Ingest { key, until, every, bytes } => Call::Ingest { start: key, end: until, every, bytes },
+            Op::Ingest { key, until, every, bytes } => {
+                Call::Ingest { start: key, end: until, every, bytes, is_unsorted: false }
+            }
             Op::Persist { level } => Call::Persist(level),
             Op::Verify => Call::Verify,
             Op::Checkpoint => Call::Checkpoint,
@@ -126,7 +128,7 @@ impl Released for Op {
             Call::Flush => Op::Flush,
             Call::Compact => Op::Compact,
             Call::CompactRange { start, end } => Op::CompactRange { key: start, until: end },
-            Call::Ingest { start, end, every, bytes } => Op::Ingest { key: start, until: end, every, bytes },
+            Call::Ingest { start, end, every, bytes, .. } => Op::Ingest { key: start, until: end, every, bytes },
             Call::Persist(level) => Op::Persist { level },
             Call::Verify => Op::Verify,
             Call::Checkpoint => Op::Checkpoint,

@@ -164,7 +164,7 @@ impl<'a> Attempt<'a> {
         });
         let pessimistic = options.pessimistic;
         let mut accesses = Accesses::default();
-        // An indexed write reads the old row, and the entries of other rows.
+        // An indexed write reads the list of the row's entries, and the entries of other rows.
         if caller.workload().is_indexed() {
             accesses.unlocked_ranges.push(0..shared.keys().count());
         }
@@ -196,7 +196,6 @@ impl<'a> Attempt<'a> {
                 self.set_balance(to, to_balance + i64::from(amount))?;
             }
             Act::Collect { start, end, into, back, clear } if is_account(into) => {
-                let clear = clear && !self.caller.workload().is_indexed();
                 let span = Span::half_open(start, end).resolve(self.shared.keys());
                 let found = self.all(span, back)?;
                 let mut sum = if span.keys().contains(&into) { 0 } else { self.amount(into)? };
@@ -498,8 +497,8 @@ impl<'a> Attempt<'a> {
     }
 
     fn write(&mut self, edit: Edit) -> Result<(), Aborted> {
-        // An indexed write reads the row under its lock.
-        if self.pessimistic && self.caller.workload().is_indexed() {
+        // An indexed write may read the row under its lock.
+        if self.pessimistic && self.caller.workload().is_indexed() && !matches!(edit, Edit::DeleteRange(_)) {
             self.get(edit.keys().start, Lock::Update)?;
         }
         for (space, edit) in self.caller.opened.spaces.distribute(edit) {

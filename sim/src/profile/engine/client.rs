@@ -93,14 +93,19 @@ impl Client {
         let Caller { env, shared, opened, id, .. } = *caller;
         match *call {
             Call::Write { ref changes, level, way } => self.write(caller, changes, level, way),
-            Call::Ingest { start, end, every, bytes } => {
+            Call::Ingest { start, end, every, bytes, is_unsorted } => {
                 let keys = (start..end.min(caller.keys().count())).step_by(every.max(1).into());
-                caller.ingest(&Vec::from_iter(keys), bytes);
+                caller.ingest(&Vec::from_iter(keys), bytes, is_unsorted);
             }
             Call::Transaction { manner, ref acts, close, tries } => caller.transaction(manner, acts, close, tries),
             Call::Count(way) => {
                 if let Some(counter) = &opened.counter {
                     counter::increment(shared, counter, id, way);
+                }
+            }
+            Call::Shop(call) => {
+                if let Some(shop) = &opened.shop {
+                    shop.call(shared, id, call);
                 }
             }
             Call::Misuse(misuse, key) => caller.misuse(misuse, key)?,

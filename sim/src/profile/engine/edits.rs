@@ -76,9 +76,6 @@ impl Edits {
                 Edit::Put { key, stamp: put(bytes), ttl: Some(Duration::from_micros(ttl_us.into())) }
             }
             Change::Delete { key } => Edit::Delete { key },
-            Change::DeleteRange(span) if workload.is_indexed() => {
-                Edit::Delete { key: span.start.min(keys.count() - 1) }
-            }
             Change::DeleteRange(span) if workload.has_accounts => {
                 Edit::DeleteRange(Span::half_open(span.start, span.start + 1).resolve(keys))
             }

@@ -297,7 +297,8 @@ pub(super) fn pile_up_tables(workload: &mut EngineWorkload, seed: u64) {
         use_slices(workload);
         // The tables are only merged among themselves if they are small compared to the data below.
         if let Some(first) = calls_mut(&mut workload.steps).next() {
-            *first = Call::Ingest { start: 0, end: workload.keys, every: 1, bytes: 32_000 / u32::from(workload.keys) };
+            let bytes = 32_000 / u32::from(workload.keys);
+            *first = Call::Ingest { start: 0, end: workload.keys, every: 1, bytes, is_unsorted: false };
         }
     }
     workload.options.l0_compaction_files = 4;
@@ -314,7 +315,7 @@ pub(super) fn watch_ingests(workload: &mut EngineWorkload) {
         let Step::Client { id, client, op: EngineOp { call, .. } } = step else { continue };
         *client = (*id % 3) as u8;
         match (*client, *id / 3 % 2) {
-            (0, 0) => *call = Call::Ingest { start: 0, end, every: 1, bytes: VALUE_BYTES_MIN },
+            (0, 0) => *call = Call::Ingest { start: 0, end, every: 1, bytes: VALUE_BYTES_MIN, is_unsorted: false },
             (0, _) => {}
             (_, 0) => *call = Call::Hold(HandleKind::Snapshot, 0),
             (_, _) => *call = Call::Scan { scan: Scan::of(Span::half_open(0, end), Walk::Forward), from: Some(0) },

@@ -34,7 +34,7 @@ const BALLAST_STEP: StepId = 0;
 
 pub(super) fn check(caller: &Caller<'_>) {
     let Some(job) = caller.workload().settings.idle_job else { return };
-    // The rows of an indexed map cannot be deleted by range, and are not its only data.
+    // The rows of an indexed map are not its only data.
     if caller.workload().is_indexed() {
         return;
     }

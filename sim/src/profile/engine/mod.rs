@@ -15,6 +15,7 @@
 //! | `space.rs`, `raw.rs`, `typed/`, `poller.rs` | the same calls on raw keys and typed maps, blocking or async |
 //! | `client.rs` | one client, which dispatches to the files below |
 //! | `write.rs`, `edits.rs`, `attempt.rs`, `counter.rs` | writes and transactions |
+//! | `upgrades/` | an application that upgrades several maps together |
 //! | `read.rs`, `walk.rs`, `handles.rs`, `watcher.rs` | reads, the handles that they use, and watches |
 //! | `maintain.rs`, `scratch.rs`, `backups.rs`, `repair.rs` | compactions and tuning; keyspaces; copies and their repair |
 //! | `recorder.rs` | the history, and the checks after each recovery |
@@ -47,6 +48,7 @@ mod space;
 mod span;
 mod starvation;
 mod typed;
+mod upgrades;
 mod walk;
 mod watcher;
 pub(crate) mod workload;
@@ -75,7 +77,7 @@ use workload::EngineWorkload;
 
 /// Coverage points of library features that no server uses.
 pub(crate) const LIBRARY_MARKS: &[&str] =
-    &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered", "map.job_resumed"];
+    &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered", "lsm.sort_spilled", "map.upgraded"];
 
 /// A disk with less free space counts as small.
 const FREE_BYTES_MIN: u64 = 64 << 20;
@@ -96,6 +98,7 @@ struct Own {
     synced_later: Vec<usize>,
     transactions: attempt::TransactionHistory,
     counted: counter::CounterHistory,
+    shop: upgrades::ShopHistory,
     watches: WatchHistory,
     scratch: scratch::ScratchHistory,
     /// Checkpoints and backups that have not been checked yet.

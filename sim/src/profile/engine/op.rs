@@ -66,6 +66,9 @@ pub(crate) enum Call {
         end: KeyId,
         every: KeyId,
         bytes: u32,
+        /// Whether raw keys go through an `IngestBatch`, in any order and into all keyspaces.
+        #[serde(default)]
+        is_unsorted: bool,
     },
     /// Runs `acts`, and again after a conflict, up to `tries` more times.
     Transaction {
@@ -76,6 +79,8 @@ pub(crate) enum Call {
     },
     /// Increments the counter in `counter.rs`.
     Count(Way),
+    /// Uses the shop in `upgrades/`.
+    Shop(ShopCall),
     /// Makes a call with an invalid argument, which must change nothing.
     Misuse(Misuse, KeyId),
 
@@ -163,6 +168,7 @@ impl Grammar for Call {
             Call::Get { .. } | Call::Scan { .. } => 16,
             Call::Count(_) | Call::GetMany { .. } | Call::Hold(..) | Call::Ingest { .. } | Call::Flush => 10,
             Call::Look
+            | Call::Shop(_)
             | Call::Sleep { .. }
             | Call::StallJobs { .. }
             | Call::Overtake { .. }
@@ -193,6 +199,24 @@ impl Call {
             _ => Vec::new(),
         }
     }
+}
+
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum ShopCall {
+    /// Opens the maps as a release, unless another client is doing so.
+    Start(Release),
+    Order,
+}
+
+/// A release of the shop, relative to the newest one that has been tried.
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Release {
+    Previous,
+    Same,
+    Newer,
+    AfterNext,
+    /// A newer one whose step rejects a row.
+    Broken,
 }
 
 /// A part of a batch or transaction. `bytes` is the length of the value.

@@ -8,6 +8,7 @@ use super::op::{Call, Level, Scan, Span, Walk};
 use super::raw::RawSpace;
 use super::recorder::DIR;
 use super::space::{Source, Space};
+use super::upgrades::Shop;
 use super::workload::{EngineWorkload, Layout};
 use super::{Shared, typed};
 use crate::SimEnv;
@@ -36,6 +37,7 @@ pub(super) struct Opened {
     pub(super) release: u32,
     /// The separate database of `counter.rs`.
     pub(super) counter: Option<Engine<SimEnv>>,
+    pub(super) shop: Option<Shop>,
 }
 
 /// A keyspace, and the keys that it stores.
@@ -169,7 +171,7 @@ impl Opened {
             engine.persist(Durability::Os)?;
         }
         let spaces = Spaces(parts.into_iter().map(|(space, keys)| Part { space, keys }).collect());
-        Ok(Opened { engine, db, spaces, event_log: None, release, counter: None })
+        Ok(Opened { engine, db, spaces, event_log: None, release, counter: None, shop: None })
     }
 
     /// Reads every entry. Reports a violation and returns `None` if one is invalid.

@@ -56,7 +56,7 @@ impl Pools {
                     self.change(change);
                 }
             }
-            Call::Ingest { start, end, every, bytes } => {
+            Call::Ingest { start, end, every, bytes, .. } => {
                 self.range(start, end);
                 *every = [1, 1, 2, 7][usize::from(*every % 4)];
                 *bytes = VALUE_BYTES_MIN + *bytes % self.value_bytes_max.min(INGESTED_BYTES_MAX);
@@ -90,7 +90,7 @@ impl Pools {
             }
             Call::Count(_) | Call::Audit { .. } | Call::Look | Call::Hold(..) | Call::Release(_) => {}
             Call::ToggleKeyspace { .. } | Call::Flush | Call::Compact | Call::Persist(_) | Call::Maintain(_) => {}
-            Call::Verify | Call::Checkpoint | Call::Backup | Call::FailJobs => {}
+            Call::Verify | Call::Checkpoint | Call::Backup | Call::FailJobs | Call::Shop(_) => {}
         }
     }
 

@@ -6,6 +6,7 @@ use super::client::{Caller, Client};
 use super::op::{Api, Change, EngineOp, Level, WriteWay};
 use super::opened::{CHUNK_BYTES, Opened};
 use super::recorder::{DIR, INTERNAL_STEP, state_hash};
+use super::upgrades::Shop;
 use super::workload::{End, EngineWorkload, Layout, Step};
 use super::{Own, Shared, State, Subject, answers, backups, counter, idle};
 use super::{scratch, starvation, typed, watcher};
@@ -142,6 +143,7 @@ fn recover(env: &SimEnv, shared: &Shared, closes_on_failure: bool) -> Option<Rc<
         return None;
     }
     opened.counter = counter::open(env, shared);
+    opened.shop = Shop::open(env, shared, opening);
 
     let opened = Rc::new(opened);
     let caller = Caller::new(env, shared, &opened, opening as StepId, Api::Blocking);

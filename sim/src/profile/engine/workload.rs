@@ -153,6 +153,10 @@ impl EngineWorkload {
         self.ops().any(|op| matches!(op.call, Call::Count(_)))
     }
 
+    pub(super) fn has_shop(&self) -> bool {
+        self.ops().any(|op| matches!(op.call, Call::Shop(_)))
+    }
+
     /// Returns whether values can expire or be filtered out, so that two reads of an idle database may differ.
     pub(super) fn values_can_vanish(&self) -> bool {
         self.has_filter() || self.has_change(|change| matches!(change, Change::PutExpiring { .. }))

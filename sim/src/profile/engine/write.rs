@@ -11,6 +11,7 @@
 use super::client::Caller;
 use super::edits::{Edit, Edits};
 use super::op::{Act, Change, Close, Level, Manner, Misuse, WriteWay};
+use super::opened::Part;
 use super::raw::on_keyspace;
 use super::space::{Bytes, Source};
 use super::typed;
@@ -312,27 +313,52 @@ impl Caller<'_> {
         }
     }
 
-    /// Ingests those of `keys` that are in the keyspace of the first one.
-    pub(super) fn ingest(&self, keys: &[KeyId], bytes: u32) {
+    /// Ingests `keys`. A sorted ingest takes only those that are in the keyspace of the first one.
+    pub(super) fn ingest(&self, keys: &[KeyId], bytes: u32, is_unsorted: bool) {
         let workload = self.workload();
         let Some(part) = keys.first().map(|key| self.part_of(*key)) else { return };
-        let keys = keys.iter().copied().filter(|key| part.keys.contains(key));
+        let uses_batch = is_unsorted && !workload.is_typed();
+        let keys = keys.iter().copied().filter(|key| uses_batch || part.keys.contains(key));
         let changes = Vec::from_iter(keys.map(|key| Change::Put { key, bytes }));
-        // An ingest is not atomic across keyspaces. Without a WAL, it is durable ahead of earlier commits.
-        let (Some(space), true) = (part.space.unindexed(), workload.layout() != Layout::Mirrored && workload.has_wal())
-        else {
+        // A sorted ingest is not atomic across keyspaces. Without a WAL, any ingest is durable ahead of earlier commits.
+        let is_possible = (uses_batch || workload.layout() != Layout::Mirrored) && workload.has_wal();
+        let (Some(space), true) = (part.space.unindexed(), is_possible) else {
             self.write(&changes, Level::Sync, WriteWay::Batch, None);
             return;
         };
 
         let edits = Edits::of(workload, self.keys(), self.id, &changes);
         let keys = Vec::from_iter(edits.0.iter().map(|edit| edit.keys().start));
-        let (Some(&Edit::Put { key: first, stamp, .. }), Some(last)) = (edits.0.first(), keys.last()) else { return };
+        let Some(&Edit::Put { stamp, .. }) = edits.0.first() else { return };
+        let effect = |part: &Part| {
+            let in_part = || keys.iter().filter(|key| part.keys.contains(key));
+            Some((*in_part().min()?..in_part().max()? + 1, Effect::Ingest))
+        };
+        let effects = self.opened.spaces.read_by(self.id).iter().filter_map(effect).collect();
 
         // Each ingested table consumes a sequence number. The table count is unknown, so record only the last one.
-        let events = Events { effects: vec![(first..last + 1, Effect::Ingest)], is_exact: true };
+        let events = Events { effects, is_exact: true };
         let index = self.shared.edits_called(self.id, &edits, events, 1, Promise::Power, self.shared.tick());
-        self.shared.committed(|| format!("ingest in step {}", self.id), index, space.ingest(&keys, stamp));
+        let ingested = if uses_batch { self.ingest_unsorted(&keys, stamp) } else { space.ingest(&keys, stamp) };
+        self.shared.committed(|| format!("ingest in step {}", self.id), index, ingested);
+    }
+
+    /// Adds a wrong value for every other key in ascending order, and then all the right ones in another order.
+    fn ingest_unsorted(&self, keys: &[KeyId], stamp: Stamp) -> Result<CommitInfo> {
+        let mut shuffled = keys.to_vec();
+        shuffled.sort_by_key(|key| crate::roll(self.id.into(), "ingest order", (*key).into()));
+        let superseded = keys.iter().step_by(2).map(|key| (*key, b"superseded".to_vec()));
+
+        let mut batch = self.opened.engine.ingest_batch();
+        for (key, value) in superseded.chain(shuffled.into_iter().map(|key| (key, encode(key, stamp)))) {
+            for part in self.opened.spaces.all().iter().filter(|part| part.keys.contains(&key)) {
+                match part.space.keyspace() {
+                    Some(keyspace) => batch.put_in(keyspace, self.keys().bytes(key), &value)?,
+                    None => batch.put(self.keys().bytes(key), &value)?,
+                }
+            }
+        }
+        batch.commit()
     }
 
     /// Makes a call that writes `key` but is invalid as a whole. The model rejects any read that shows the value.

@@ -8,8 +8,8 @@
 //! - Every index returns exactly the model's rows, through every kind of handle.
 //! - A write fails as a duplicate if and only if the model has one.
 //!
-//! **Tripped by** `map_progress_committed_late`, `map_job_drops_expiry`, `map_update_drops_expiry`,
-//! `index_build_not_resumed`, `index_keeps_old_entry`, `index_keeps_old_expiry` and `index_allows_duplicate`.
+//! **Tripped by** `map_job_drops_expiry`, `map_update_drops_expiry`, `index_keeps_old_entry`, `index_keeps_old_expiry`
+//! and `index_allows_duplicate`.
 
 use aidb::env::Env;
 use aidb::typed::IndexView;

@@ -1,8 +1,9 @@
 //! Migrations, copies and index builds with a fault at each disk operation, and indexes under races and repairs.
 
 mod evolution;
+mod recovery;
 
-use super::support::{DIR, Db, finished, power_fails, run_fault_free, run_once, shuffled, small, sync_fails};
+use super::support::{DIR, Db, power_fails, run_fault_free, run_once, shuffled, small, sync_fails};
 use super::support::{with_planted_bug, write_fails};
 use aidb::env::{Disk, Env, EnvJoin};
 use aidb::lsm::repair_in;
@@ -15,15 +16,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Returns a configuration in which a batch holds only a few rows.
-fn small_batches() -> WorldConfig {
+fn low_limits() -> WorldConfig {
     let mut config = world(Vec::new());
     config.faults.low_limits = true;
-    let mut bytes = 0;
-    while bytes != 32 {
-        config.seed += 1;
-        run(&config, |harness| bytes = finished(harness, |env| env.limit("map.batch_bytes", 256 << 10)));
-    }
     config
 }
 
@@ -43,7 +38,7 @@ fn evolve(config: &WorldConfig, upgrades: u32, events: Vec<FaultEvent>) -> Outco
 }
 
 fn survives_everywhere(fault: fn(u64) -> FaultEvent) {
-    let config = small_batches();
+    let config = low_limits();
     // These are the operations of a first release, a migration, a new index and a copy.
     let baseline = evolve(&config, 2, Vec::new());
     assert_eq!(baseline.violation, None);
@@ -53,51 +48,37 @@ fn survives_everywhere(fault: fn(u64) -> FaultEvent) {
 }
 
 #[test]
-fn upgrades_resume_after_a_process_crash() {
+fn upgrades_survive_a_process_crash() {
     survives_everywhere(|io| FaultEvent::process_crash(io, true));
 }
 
 #[test]
-fn upgrades_resume_after_a_power_loss() {
+fn upgrades_survive_a_power_loss() {
     survives_everywhere(|io| power_fails(io, true));
 }
 
 #[test]
-fn upgrades_resume_after_a_full_disk() {
+fn upgrades_survive_a_full_disk() {
     survives_everywhere(|io| FaultEvent { at: At::Io(io), fault: Fault::NoSpace { ios: 40, salt: io } });
 }
 
 #[test]
-fn upgrades_resume_after_a_failed_write() {
+fn upgrades_survive_a_failed_write() {
     survives_everywhere(|io| if io.is_multiple_of(2) { write_fails(io) } else { sync_fails(io) });
 }
 
 #[test]
 fn the_model_detects_planted_write_bugs() {
-    let config = small_batches();
+    let config = low_limits();
     for (bug, finding) in [
         ("map_job_drops_expiry", "wrong rows"),
         ("map_update_drops_expiry", "wrong rows"),
         ("index_keeps_old_entry", "wrong index"),
         ("index_keeps_old_expiry", "the wrong expiry"),
-        ("index_allows_duplicate", "a duplicate was accepted"),
+        ("index_allows_duplicate", "wrong index"),
     ] {
         let violation = evolve(&with_planted_bug(Some(bug), config.clone()), 12, Vec::new()).violation.expect(bug);
         assert!(violation.message.contains(finding), "{bug}: {violation}");
-    }
-}
-
-#[test]
-fn the_model_detects_planted_resume_bugs() {
-    for (bug, finding) in [("map_progress_committed_late", "exactly once"), ("index_build_not_resumed", "wrong index")]
-    {
-        let config = with_planted_bug(Some(bug), small_batches());
-        let first_release =
-            run(&config, |harness| healed(harness, |env| Evolution::default().start(env, DIR, &small())));
-        let migration = first_release.mutating_ios..evolve(&config, 0, Vec::new()).mutating_ios;
-        let mut found =
-            migration.filter_map(|io| evolve(&config, 1, vec![FaultEvent::process_crash(io, true)]).violation);
-        assert!(found.any(|violation| violation.message.contains(finding)), "{bug}");
     }
 }
 
@@ -170,6 +151,13 @@ fn checkpoints_backups_and_repairs_keep_versions_and_indexes() {
                 env.disk().remove(&Path::new(DIR).join(&file.name)).unwrap();
             }
             let report = repair_in(env, DIR, RepairOptions { dry_run: false, options: small() })?;
+            if lost.contains(&".sst") {
+                // An upgrade writes its records straight to a table, so nothing names the rows in the WAL any more.
+                assert!(report.loses_entries() && report.to_string().contains("keyspace-1"), "{report}");
+                let db = Db::open_in(env.clone(), DIR, small())?;
+                assert_eq!(db.find_keyspace("keyspace-1").unwrap().get([1])?.unwrap(), [7]);
+                return Ok(());
+            }
             assert!(!report.loses_entries() && report.to_string().contains("rebuilds the index"), "{report}");
 
             for dir in ["/checkpoint", "/restored", DIR] {

@@ -1,9 +1,10 @@
 //! `aidb import-map`: adds JSON lines to a typed map.
 //!
-//! **Invariant:** malformed input changes nothing, because all of it is checked before the database is opened for
-//! writing. **Checked by** `a_malformed_line_imports_nothing`.
+//! All of the input is checked before the database is opened for writing, and its entries take effect together.
+//!
+//! **Invariant:** malformed input changes nothing. **Checked by** `a_malformed_line_imports_nothing`.
 
-use super::lines::{Entry, Fields, LineFormat, read_header};
+use super::lines::{Entry, Fields, Header, LineFormat, read_header};
 use super::{error_text, json};
 use crate::inspect::open_view;
 use crate::keys::KeyFile;
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const IMPORT_HELP: &str =
     "Entries replace those with the same key, and expired ones are skipped. A new map needs the header line that
-export-map writes. If an import is interrupted, run it again.
+export-map writes. An import that fails or is interrupted changes nothing.
 
 Examples:
   aidb import-map /srv/db users users.jsonl
@@ -35,6 +36,9 @@ pub(crate) struct Import {
     /// Drops the map's indexes, which the application rebuilds when it next opens the map.
     #[arg(long)]
     rebuild_indexes: bool,
+    /// Fails, instead of warning, if the input has fewer entries than its header announces, as after a killed export.
+    #[arg(long)]
+    require_complete: bool,
     #[command(flatten)]
     keys: KeyFile,
 }
@@ -45,7 +49,7 @@ trait Input: BufRead + Seek {}
 impl<T: BufRead + Seek> Input for T {}
 
 pub(crate) fn import(options: &Import) -> Result<(), String> {
-    let Import { dir, map, file, rebuild_indexes, keys } = options;
+    let Import { dir, map, file, rebuild_indexes, require_complete, keys } = options;
     let mut input = open_input(file).map_err(|error| format!("{}: {error}", file.display()))?;
     let is_new = !dir.exists() || fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
     let stored = if is_new { None } else { MapFormats::read(&open_view(dir, None, keys)?, map).map_err(error_text)? };
@@ -55,8 +59,19 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
              again when it next opens the map, which fails if a unique index has duplicates"
         ));
     }
-    let formats = read_entries(&mut *input, map, stored, &mut |_| Ok(()))
+    let InputSummary { formats, missing_entries } = read_entries(&mut *input, map, stored, &mut |_| Ok(()))
         .map_err(|error| format!("{}: {error}; nothing was imported", file.display()))?;
+    if missing_entries > 0 {
+        let problem = format!(
+            "{}: {missing_entries} of the entries that the header announces are missing, so the export was interrupted or \
+             edited",
+            file.display()
+        );
+        if *require_complete {
+            return Err(format!("{problem}; nothing was imported"));
+        }
+        eprintln!("warning: {problem}; --require-complete makes this an error");
+    }
 
     let db =
         if is_new { DB::open(dir, keys.options()?).map_err(error_text)? } else { crate::operate::open(dir, keys)? };
@@ -72,34 +87,46 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
         imported += 1;
         import.put(&key, &value, expires_at).map_err(error_text)
     });
-    written
-        .and_then(|_| import.commit().and_then(|()| db.close()).map_err(error_text))
-        .map_err(|error| format!("{error}; the import is incomplete, so run it again"))?;
+    written.map_err(|error| format!("{error}; nothing was imported"))?;
+    import.commit().and_then(|()| db.close()).map_err(|error| format!("{error}; run the import again"))?;
     print_line(&format!("map {map:?}: {imported} imported, {expired} skipped as expired"))
 }
 
-/// Calls `visit` for each entry. Returns the map's formats, which are `known` or else those of the first header.
+struct InputSummary {
+    formats: MapFormats,
+    /// How many fewer entries follow the headers than they announce.
+    missing_entries: u64,
+}
+
+/// Calls `visit` for each entry. The map's formats are `known`, or else those of the first header.
 fn read_entries(
     input: &mut dyn Input,
     map: &str,
     mut known: Option<MapFormats>,
     visit: &mut dyn FnMut(Entry) -> Result<(), String>,
-) -> Result<MapFormats, String> {
+) -> Result<InputSummary, String> {
     let no_header = || {
         let example = r#"{"key_format":"u64","value_format":"json"}"#;
         format!("there is no map {map:?}; to create it, start with a header such as {example}")
     };
     let mut lines = known.as_ref().map(LineFormat::new);
+    let mut missing_entries = 0u64;
+    let mut expected = 0u64;
     input.rewind().map_err(error_text)?;
     json::read_objects(input, &mut |object| {
         let mut fields = Fields::new(object);
-        let Some(header) = read_header(&mut fields)? else {
+        let Some(Header { formats: header, entries }) = read_header(&mut fields)? else {
+            expected = expected.saturating_sub(1);
             return visit(lines.as_ref().ok_or_else(no_header)?.read(fields)?);
         };
+        missing_entries = missing_entries.saturating_add(std::mem::replace(&mut expected, entries.unwrap_or(0)));
         lines.get_or_insert_with(|| LineFormat::new(&header));
         known.get_or_insert_with(|| header.clone()).accept(map, &header).map_err(error_text)
     })?;
-    known.ok_or_else(no_header)
+    Ok(InputSummary {
+        formats: known.ok_or_else(no_header)?,
+        missing_entries: missing_entries.saturating_add(expected),
+    })
 }
 
 fn open_input(path: &Path) -> io::Result<Box<dyn Input>> {

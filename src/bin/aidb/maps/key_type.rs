@@ -21,6 +21,8 @@ pub(super) enum KeyType {
         encode: fn(&str) -> Option<KeyWriter>,
     },
     Option(Box<KeyType>),
+    /// Has the JSON of the key that it wraps.
+    Reverse(Box<KeyType>),
     Array(Box<KeyType>, usize),
     Tuple(Vec<KeyType>),
 }
@@ -39,6 +41,10 @@ impl KeyType {
         if let Some(rest) = id.strip_prefix("option<") {
             let (inner, rest) = KeyType::parse(rest)?;
             return Some((KeyType::Option(inner.into()), rest.strip_prefix('>')?));
+        }
+        if let Some(rest) = id.strip_prefix("reverse<") {
+            let (inner, rest) = KeyType::parse(rest)?;
+            return Some((KeyType::Reverse(inner.into()), rest.strip_prefix('>')?));
         }
         if let Some(rest) = id.strip_prefix('[') {
             let (element, rest) = KeyType::parse(rest)?;
@@ -60,7 +66,10 @@ impl KeyType {
 
     /// Returns true if its JSON is always a string, which the command line then takes without quotes.
     pub(super) fn is_text(&self) -> bool {
-        matches!(self, KeyType::Scalar { is_text: true, .. })
+        match self {
+            KeyType::Reverse(inner) => inner.is_text(),
+            _ => matches!(self, KeyType::Scalar { is_text: true, .. }),
+        }
     }
 
     /// Decodes a key from the front of `input`, as JSON.
@@ -73,6 +82,13 @@ impl KeyType {
                 } else {
                     Some("null".into())
                 }
+            }
+            KeyType::Reverse(inner) => {
+                let restored = flipped(input);
+                let mut rest = &restored[..];
+                let json = inner.show(&mut rest)?;
+                *input = &input[input.len() - rest.len()..];
+                Some(json)
             }
             KeyType::Array(..) | KeyType::Tuple(_) => {
                 let fields = self.fields().into_iter().map(|field| field.show(input)).collect::<Option<Vec<_>>>()?;
@@ -93,6 +109,11 @@ impl KeyType {
                 true.encode_key(out);
                 inner.encode(json, is_partial, out)?;
             }
+            KeyType::Reverse(inner) => {
+                let mut ascending = KeyWriter::default();
+                inner.encode(json, is_partial, &mut ascending)?;
+                out.write(&flipped(ascending.as_ref()));
+            }
             KeyType::Array(..) | KeyType::Tuple(_) => {
                 let fields = self.fields();
                 let parts = json::parts(json, '[')?;
@@ -111,9 +132,13 @@ impl KeyType {
         match self {
             KeyType::Array(element, len) => vec![element; *len],
             KeyType::Tuple(fields) => fields.iter().collect(),
-            KeyType::Scalar { .. } | KeyType::Option(_) => Vec::new(),
+            KeyType::Scalar { .. } | KeyType::Option(_) | KeyType::Reverse(_) => Vec::new(),
         }
     }
+}
+
+fn flipped(bytes: &[u8]) -> Vec<u8> {
+    bytes.iter().map(|byte| !byte).collect()
 }
 
 fn scalar(name: &str) -> Option<KeyType> {

@@ -71,7 +71,13 @@ impl LineFormat {
     }
 }
 
-pub(super) fn write_header(formats: &MapFormats) -> String {
+pub(super) struct Header {
+    pub(super) formats: MapFormats,
+    /// The number of entries that follow, which shows whether an export is complete. Short exports have none.
+    pub(super) entries: Option<u64>,
+}
+
+pub(super) fn write_header(formats: &MapFormats, entries: Option<u64>) -> String {
     let mut fields = vec![
         format!("\"key_format\":{}", quote(&formats.keys)),
         format!("\"value_format\":{}", quote(&formats.values)),
@@ -83,20 +89,22 @@ pub(super) fn write_header(formats: &MapFormats) -> String {
     } else if let Some(graph) = &formats.shapes.graph {
         fields.push(format!("\"shape\":{}", quote(&hex(graph))));
     }
+    fields.extend(entries.map(|entries| format!("\"entries\":{entries}")));
     format!("{{{}}}", fields.join(","))
 }
 
 /// Returns `None` if the object is an entry.
-pub(super) fn read_header(fields: &mut Fields<'_>) -> Result<Option<MapFormats>, String> {
+pub(super) fn read_header(fields: &mut Fields<'_>) -> Result<Option<Header>, String> {
     let Some(keys) = fields.parse("key_format", "a string", unquote)? else { return Ok(None) };
     let values = fields.parse("value_format", "a string", unquote)?.ok_or("\"value_format\" is missing")?;
     let is_terminated = fields.parse("newtype", "true or false", |json| json.parse().ok())?;
     let graph = fields.parse("shape", "as exported", unhex)?;
     let legacy =
         fields.parse("shapes", "as exported", |json| json::parts(json, '[')?.into_iter().map(unhex).collect())?;
+    let entries = fields.parse("entries", "a number", |json| json.parse().ok())?;
     fields.finish()?;
     let shapes = StoredShapes { graph, legacy: legacy.unwrap_or_default() };
-    Ok(Some(MapFormats { keys, values, is_terminated, shapes }))
+    Ok(Some(Header { formats: MapFormats { keys, values, is_terminated, shapes }, entries }))
 }
 
 /// The keys or the values of a map.

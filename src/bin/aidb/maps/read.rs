@@ -14,7 +14,8 @@ pub(crate) const LIST_HELP: &str = "Examples:
   aidb scan /srv/db --map users --limit 10     then look at the entries of one";
 
 pub(crate) const EXPORT_HELP: &str =
-    "The first line has the map's formats. Each further line has a key, a value, and expires_at if the entry expires.
+    "The first line has the map's formats, and in a long export its number of entries. Each further line has a key, a
+value, and expires_at if the entry expires.
 Data without a JSON form, such as a Postcard value, is written as key_hex or value_hex. The output is not encrypted.
 
 Examples:
@@ -44,8 +45,12 @@ pub(crate) fn list(dir: &Path, keys: &KeyFile) -> Result<(), String> {
 pub(crate) fn export(dir: &Path, name: &str, keys: &KeyFile) -> Result<(), String> {
     let map = MapReader::open(&open_view(dir, None, keys)?, name)?;
     let mut out = Output::new();
-    out.line(&write_header(&map.formats))?;
-    map.print(&mut map.rows.iter(), false, out)
+    // Entries only expire, so a count that starts later is never too high.
+    let mut entries = map.rows.iter();
+    let count = || map.rows.iter().without_caching().keys().try_fold(0, |count, key| key.map(|_| count + 1));
+    let announced = if map.is_short_export().map_err(error_text)? { None } else { Some(count().map_err(error_text)?) };
+    out.line(&write_header(&map.formats, announced))?;
+    map.print(&mut entries, false, out)
 }
 
 /// A typed map in a read-only database.
@@ -86,6 +91,22 @@ impl MapReader {
         };
         let ordered = std::iter::from_fn(|| if options.reverse { entries.next_back() } else { entries.next() });
         self.print(&mut ordered.take(options.limit.unwrap_or(usize::MAX)), options.keys, Output::new())
+    }
+
+    /// Returns true if the export takes a single atomic write, so that a kill cannot cut it short. It then needs no
+    /// count, and is exactly what release 0.4.0 writes and reads.
+    fn is_short_export(&self) -> aidb::Result<bool> {
+        /// `PIPE_BUF` on Linux.
+        const ATOMIC_WRITE_BYTES: usize = 4096;
+        let mut bytes = write_header(&self.formats, None).len() + 1;
+        for entry in self.rows.iter() {
+            let Entry { key, value } = entry?;
+            bytes += self.lines.write(&key, Some(&value), Some(0)).len() + ".000000\n".len();
+            if bytes > ATOMIC_WRITE_BYTES {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     fn print(

@@ -170,7 +170,7 @@ impl<E: Env> Core<E> {
             Batch::Large(_) | Batch::Deletes(_) => Default::default(),
         };
 
-        self.prepare_clock(&commit.batch)?;
+        self.prepare_clock(commit.batch.expires(), || depends_on_time(&commit.batch))?;
         let is_timed = self.clock.is_used();
         let mut _pending_merge = None;
         if let Batch::Small(batch) = &mut commit.batch
@@ -241,15 +241,15 @@ impl<E: Env> Core<E> {
 
     /// Records the TTL clock in the MANIFEST if `batch` is the first to use it, or the first after a clock jump.
     #[inline]
-    fn prepare_clock(&self, batch: &WriteBatch) -> Result<()> {
-        if batch.expires() {
+    pub(in crate::lsm) fn prepare_clock(&self, expires: bool, depends_on_time: impl FnOnce() -> bool) -> Result<()> {
+        if expires {
             self.clock.start(&self.env, |(clock, wall)| {
                 let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
                 self.commit_edit(&mut self.manifest.lock(), &edit, |_| {})
             })?;
         }
 
-        if self.clock.leap() > 0 && depends_on_time(batch) {
+        if self.clock.leap() > 0 && depends_on_time() {
             let (clock, wall) = self.clock.with_leap(&self.env);
             let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
             self.commit_edit(&mut self.manifest.lock(), &edit, |_| self.clock.trust())?;

@@ -97,6 +97,8 @@ pub(in crate::lsm) struct MemoryAccount {
     spare_cache_bytes: AtomicU64,
     /// Memory that the embedding application has charged to the budget.
     charged_bytes: AtomicU64,
+    /// The sort buffers of bulk loads.
+    sort_bytes: AtomicU64,
     /// Active memtable size at the leader's last check, minus the memtables switched since.
     active_memtable_bytes: AtomicU64,
     /// Flushed memtables that readers still hold.
@@ -147,6 +149,11 @@ impl MemoryAccount {
         self.charged_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Changes one bulk load's share of the budget from `old` to `new` bytes.
+    pub(in crate::lsm) fn replace_sort_bytes(&self, old: u64, new: u64) {
+        self.sort_bytes.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
+    }
+
     /// Sets whether any cluster node may run an older release. Returns true if the value changed.
     pub(in crate::lsm) fn set_has_older_peers(&self, has_older_peers: bool) -> bool {
         self.has_older_peers.swap(has_older_peers, Ordering::Relaxed) != has_older_peers
@@ -181,7 +188,8 @@ impl MemoryAccount {
     fn fit_cache(&self, cache: &BlockCache, options: &Options) {
         let wanted_bytes = self.wanted_cache_bytes.load(Ordering::Relaxed);
         let partition_bytes = self.sizes().partition_bytes.next_multiple_of(PARTITION_STEP_BYTES);
-        let used_bytes = cache.pinned_bytes() + self.held_memtable_bytes() + self.charged_bytes.load(Ordering::Relaxed);
+        let charged_bytes = self.charged_bytes.load(Ordering::Relaxed) + self.sort_bytes.load(Ordering::Relaxed);
+        let used_bytes = cache.pinned_bytes() + self.held_memtable_bytes() + charged_bytes;
         let allowed_bytes = self.budget(options).map_or(u64::MAX, |budget| budget.cache_bytes(used_bytes));
         let capacity_bytes = wanted_bytes.saturating_add(partition_bytes).min(allowed_bytes);
 

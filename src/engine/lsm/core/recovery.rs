@@ -57,6 +57,7 @@ use crate::lsm::parts::gate::{Gate, GateEvent, Mark};
 use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::timings::Timings;
+use crate::lsm::versions::internal_keyspaces::staged_name;
 use crate::lsm::versions::tree::{
     ActiveMemtable, CommitPosition, ImmutableMemtable, RecoveredTree as FoundTree, Tree, TreeState,
 };
@@ -74,7 +75,8 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let dir = &*env.disk().absolute(dir);
     let dir_lock = lock(&env, dir, &options)?;
     let mut found = Found::list(&env, dir)?;
-    let durable = found.read_manifest(&env, &options)?;
+    let mut durable = found.read_manifest(&env, &options)?;
+    durable.trees.retain(|id, tree| tree.name != staged_name(*id));
     if durable.mark.is_some() {
         env.observe(&GateEvent::FoundMark);
     }
@@ -805,6 +807,7 @@ impl<E: Env> Parts<'_, E> {
             options,
             flushed_memtables: Vec::new(),
             next_keyspace,
+            staged: SortedMap::new(),
             compactions: CompactionSchedule::default(),
             pending: BTreeSet::new(),
             obsolete: Vec::new(),

@@ -46,6 +46,7 @@ use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::lsm::parts::timings::Timings;
+use crate::lsm::versions::internal_keyspaces::staged_edit;
 use crate::lsm::versions::tree::{CommitPosition, ImmutableMemtable, Tree, TreeState};
 use crate::lsm::versions::version::Version;
 use crate::planted;
@@ -129,6 +130,8 @@ pub(in crate::lsm) struct State<E: Env> {
     pub(super) flushed_memtables: Vec<(Weak<dyn Send + Sync>, u64)>,
     /// The next unused keyspace ID.
     pub(in crate::lsm) next_keyspace: u32,
+    /// The IDs and future names of the keyspaces whose tables are being written.
+    pub(in crate::lsm) staged: SortedMap<u32, String>,
     pub(in crate::lsm) compactions: CompactionSchedule<E>,
     /// File numbers that are not in a version yet, or whose files could not be deleted.
     pub(in crate::lsm) pending: BTreeSet<u64>,
@@ -199,7 +202,7 @@ pub(in crate::lsm) struct Change<E: Env> {
 
 impl<E: Env> Change<E> {
     /// Returns the newly written file numbers, which excludes tables that were only moved.
-    fn new_numbers(&self) -> Vec<u64> {
+    pub(in crate::lsm) fn new_numbers(&self) -> Vec<u64> {
         let moved = |number: &u64| self.removed.iter().any(|(_, removed)| removed == number);
         let numbers = self.added.iter().map(|(_, table)| table.info().file_no);
         let values = self.values.iter().map(|file| file.info().file_no);
@@ -207,7 +210,7 @@ impl<E: Env> Change<E> {
     }
 
     /// Converts the change to a MANIFEST edit.
-    fn edit(&self) -> TreeEdit {
+    pub(in crate::lsm) fn edit(&self) -> TreeEdit {
         TreeEdit {
             keyspace: self.tree.id,
             flushed: self.flushed.last().map(|full| full.end.seq),
@@ -495,19 +498,8 @@ impl<E: Env> Core<E> {
             return running.map(|()| false);
         }
 
-        let position = self.replay_position_after(&change, manifest.position());
+        let edit = VersionEdit { trees: vec![change.edit()], ..self.edit_for(&change, &manifest) };
         planted!(self.env, "value_file_removed_early" => self.remove_values_early(&change));
-        let (clock, wall) = self.clock.to_record(&self.env);
-        let edit = VersionEdit {
-            next_file: Some(self.next_file.load(Ordering::Relaxed)),
-            last_seq: position.map(|position| position.seq),
-            wal_lsn: position.map(|position| position.lsn),
-            clock,
-            wall,
-            settled: change.ingested,
-            trees: vec![change.edit()],
-            ..VersionEdit::default()
-        };
 
         let committed = self.commit_edit(&mut manifest, &edit, |state| {
             self.publish_change(state, &change, &new);
@@ -521,8 +513,23 @@ impl<E: Env> Core<E> {
         Err(error)
     }
 
+    /// Returns the fields of an edit that go with `change`, apart from its tables.
+    pub(in crate::lsm) fn edit_for(&self, change: &Change<E>, manifest: &Manifest<E>) -> VersionEdit {
+        let position = self.replay_position_after(change, manifest.position());
+        let (clock, wall) = self.clock.to_record(&self.env);
+        VersionEdit {
+            next_file: Some(self.next_file.load(Ordering::Relaxed)),
+            last_seq: position.map(|position| position.seq),
+            wal_lsn: position.map(|position| position.lsn),
+            clock,
+            wall,
+            settled: change.ingested,
+            ..VersionEdit::default()
+        }
+    }
+
     /// Publishes a durable `change` to readers and writers. `new` lists its newly written file numbers.
-    fn publish_change(&self, state: &mut State<E>, change: &Change<E>, new: &[u64]) {
+    pub(in crate::lsm) fn publish_change(&self, state: &mut State<E>, change: &Change<E>, new: &[u64]) {
         let Change { tree, removed, added, values, flushed, filtered_after, .. } = change;
         let changed = state.trees.get_mut(&tree.id).expect("dropping takes the manifest lock");
         let version = Arc::new(changed.version.apply(&self.env, removed, added, values));
@@ -709,7 +716,7 @@ impl<E: Env> Core<E> {
                 clock,
                 wall,
                 settled: manifest.settled(),
-                trees: whole(&state.trees),
+                trees: whole(&state.trees).into_iter().chain(state.staged.keys().copied().map(staged_edit)).collect(),
                 mark,
             }
         };

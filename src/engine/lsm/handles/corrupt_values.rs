@@ -158,8 +158,9 @@ impl<E: Env> Engine<E> {
                     deleted.push(value.clone());
                 }
             }
-            for (index, key) in &entries {
-                if transaction.get_in(index, key)?.is_some_and(|row| deleted.iter().any(|value| *value.key == *row)) {
+            // A row that is still corrupt has not been written since the search, so it still has these entries.
+            for (index, key, row) in &entries {
+                if deleted.iter().any(|value| value.key == *row) {
                     transaction.delete_in(index, key)?;
                 }
             }

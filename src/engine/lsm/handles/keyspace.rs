@@ -5,10 +5,10 @@
 //! created and dropped by the commit leader, and the change is durable before the call returns.
 
 use super::db::Engine;
-use super::map_support::note_indexes;
+use super::map_support::{dependent_trees, note_indexes};
 use super::reader::TreeReader;
 use super::snapshot::Snapshot;
-use crate::base::key::ValueKind;
+use crate::base::key::{SeqNum, ValueKind};
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
 use crate::lsm::core::commit::{Leader, LeaderMemtable};
@@ -53,12 +53,13 @@ use std::time::Duration;
 /// ```
 pub struct Keyspace<E: Env = StdEnv> {
     engine: Engine<E>,
+    /// An upgrade may have replaced it, so use [`tree`](Self::tree).
     tree: Arc<Tree<E>>,
 }
 
 impl<E: Env> Clone for Keyspace<E> {
     fn clone(&self) -> Keyspace<E> {
-        Keyspace { engine: self.engine.clone(), tree: Arc::clone(&self.tree) }
+        Keyspace { engine: self.engine.clone(), tree: Arc::clone(self.tree()) }
     }
 }
 
@@ -74,9 +75,10 @@ impl<E: Env> Keyspace<E> {
         &self.tree.name
     }
 
-    /// Returns the keyspace ID, which is never reused within a database.
+    /// Returns the keyspace ID, which is never reused within a database. A map gets a new one when its rows are
+    /// [migrated](Engine::migrate).
     pub fn id(&self) -> u32 {
-        self.tree.id
+        self.tree().id
     }
 
     pub(in crate::lsm) fn identity(&self) -> &Arc<()> {
@@ -92,22 +94,23 @@ impl<E: Env> Keyspace<E> {
     }
 
     pub(super) fn reader(&self) -> TreeReader<'_, E> {
-        TreeReader::new(self.core(), &self.tree, None)
+        TreeReader::new(self.core(), self.tree(), None)
     }
 
     /// Returns a reader for this keyspace as of `snapshot`, or for its latest state if that is `None`.
     #[inline]
     pub(crate) fn reader_at<'a>(&'a self, snapshot: Option<&'a Snapshot<E>>) -> Result<TreeReader<'a, E>> {
+        let tree = self.tree();
         match snapshot {
             Some(snapshot) => {
                 snapshot.check_engine(self)?;
-                self.tree.check_format_at(snapshot.seq())?;
+                tree.check_format_at(snapshot.seq())?;
             }
             // Only the default keyspace remains usable in a forked child.
-            None if self.id() == DEFAULT_KEYSPACE => return Ok(self.engine.reader()),
+            None if tree.id == DEFAULT_KEYSPACE => return Ok(self.engine.reader()),
             None => {}
         }
-        Ok(TreeReader::new(self.core(), &self.tree, snapshot))
+        Ok(TreeReader::new(self.core(), tree, snapshot))
     }
 
     /// Starts a flush without waiting for it, so that a rare write does not keep the log from being trimmed.
@@ -126,8 +129,9 @@ impl<E: Env> Keyspace<E> {
         self.engine.write(batch).map(|_| ())
     }
 
+    #[inline]
     pub(in crate::lsm) fn tree(&self) -> &Arc<Tree<E>> {
-        &self.tree
+        self.tree.latest()
     }
 
     /// Sets `key` to `value`.
@@ -247,7 +251,7 @@ impl<E: Env> Keyspace<E> {
     /// # Errors
     /// Same as [`Engine::flush`].
     pub fn flush(&self) -> Result<()> {
-        self.engine.own().flush_and_wait(Some(self.tree.id))
+        self.engine.own().flush_and_wait(Some(self.id()))
     }
 
     /// Flushes, then compacts every table down to the last level in use, and waits for it.
@@ -257,7 +261,7 @@ impl<E: Env> Keyspace<E> {
     #[inline(never)]
     pub fn force_compaction(&self) -> Result<()> {
         self.flush()?;
-        ManualCompaction::of_all(self.core(), std::slice::from_ref(&self.tree))
+        ManualCompaction::of_all(self.core(), std::slice::from_ref(self.tree()))
     }
 
     /// Like [`Engine::compact_range`], for this keyspace.
@@ -266,12 +270,12 @@ impl<E: Env> Keyspace<E> {
     /// Same as [`Engine::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
     /// dropped.
     pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
-        ManualCompaction::of_range(self.core(), &self.tree, &Bounds::from_range(&range))
+        ManualCompaction::of_range(self.core(), self.tree(), &Bounds::from_range(&range))
     }
 
     /// Returns per-level table statistics, starting with level 0.
     pub fn levels(&self) -> Vec<LevelStatistics> {
-        self.tree.current().version.level_statistics()
+        self.tree().current().version.level_statistics()
     }
 }
 
@@ -283,8 +287,8 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the name is empty or over 255 bytes, an option is out
-    /// of range, or the merge operator differs from that of the keyspace's earlier merges. If the MANIFEST could not be
-    /// written, the engine is poisoned.
+    /// of range, the merge operator differs from that of the keyspace's earlier merges, or a compaction filter is given
+    /// for a map with indexes. If the MANIFEST could not be written, the engine is poisoned.
     ///
     /// # Durability
     /// A new keyspace is on disk when the call returns.
@@ -319,7 +323,7 @@ impl<E: Env> Engine<E> {
         Ok(Keyspace { engine: self.here().clone(), tree })
     }
 
-    /// Returns the names of all maps and keyspaces except the default one, in creation order.
+    /// Returns the names of all maps and keyspaces except the default one, in the order of their [IDs](Keyspace::id).
     pub fn keyspaces(&self) -> Vec<String> {
         let state = self.core().state.lock();
         let named = state.trees.values().filter(|state| state.tree.is_listed());
@@ -337,10 +341,6 @@ impl<E: Env> Engine<E> {
     /// # Durability
     /// When the call returns, the removal survives any crash. A later keyspace with this name is empty.
     pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
-        // If a crash leaves the map without its indexes, they are rebuilt.
-        if let Some(keyspace) = self.find_keyspace(name) {
-            keyspace.drop_indexes()?;
-        }
         let dropped = Keyspace::remove(self.core(), name)?;
         self.core().purge_obsolete();
         Ok(dropped)
@@ -364,6 +364,15 @@ impl<E: Env> Keyspace<E> {
             core.check_running()?;
             let existing = find(&core.state.lock(), name);
             let supplied = existing.as_ref().and_then(|tree| leader.memtables.overrides(tree.id));
+            if let Some(tree) = existing.as_ref().filter(|tree| tree.check_accepts_untyped_writes().is_err())
+                && options.compaction_filter.is_some()
+            {
+                return Err(Error::invalid_argument(format_args!(
+                    "a compaction filter would bypass the indexes or the running upgrade of map {:?}; set filters only \
+                     for other keyspaces",
+                    tree.name
+                )));
+            }
             let options = options.or(supplied.or(engine.0.declarations.options(name)));
             let tree = match existing {
                 Some(tree) => {
@@ -380,26 +389,11 @@ impl<E: Env> Keyspace<E> {
 
     /// Persists a new keyspace and then makes it visible. Running as the commit leader excludes concurrent creation.
     fn create(core: &Core<E>, leader: &mut Leader<E>, name: &str) -> Result<Arc<Tree<E>>> {
-        if !core.options.wal {
-            return Err(no_log_for_keyspaces());
-        }
-
         let mut manifest = core.manifest.lock();
-        let id = core.state.lock().next_keyspace;
-        let Some(next) = id.checked_add(1).filter(|next| *next < NOWHERE) else {
-            return Err(Error::invalid_argument("keyspace IDs are exhausted"));
-        };
-
+        let id = core.next_keyspace_id(Some(name))?;
+        let next = id + 1;
         let last_seq = leader.last_seq();
-        let options = core.options_with(&KeyspaceOptions::default());
-        let empty_tree = RecoveredTree {
-            version: Version::empty(core.options.levels_max),
-            flushed: last_seq,
-            merge_operator: None,
-            memtable: ActiveMemtable::new(&core.env, options.memtable, options.memtable_bytes),
-            immutables: VecDeque::new(),
-        };
-        let state = Tree::open(id, name.to_owned(), options, empty_tree);
+        let state = core.empty_tree(id, name, last_seq);
         let tree = Arc::clone(&state.tree);
         let leader_memtable = LeaderMemtable::new(&state);
 
@@ -411,9 +405,7 @@ impl<E: Env> Keyspace<E> {
         let edit = VersionEdit { next_keyspace: Some(next), trees: vec![created], ..VersionEdit::default() };
         core.commit_edit(&mut manifest, &edit, |engine_state| {
             engine_state.next_keyspace = next;
-            engine_state.index.add(&state, &engine_state.options);
-            engine_state.trees.insert(id, state);
-            note_indexes(engine_state, name);
+            add_tree(engine_state, state);
         })?;
 
         core.env.reached("lsm.keyspace_created");
@@ -421,7 +413,7 @@ impl<E: Env> Keyspace<E> {
         Ok(tree)
     }
 
-    /// Durably drops the keyspace `name`. Returns false if it does not exist.
+    /// Durably drops the keyspace `name` and those that belong to it. Returns false if it does not exist.
     #[inline(never)]
     fn remove(core: &Core<E>, name: &str) -> Result<bool> {
         core.check_caller()?;
@@ -429,28 +421,88 @@ impl<E: Env> Keyspace<E> {
         core.run_as_leader(|leader| {
             core.check_running()?;
             let mut manifest = core.manifest.lock();
-            let existing = find(&core.state.lock(), name);
-            let Some(tree) = existing else { return Ok(false) };
-            let dropped = TreeEdit { keyspace: tree.id, dropped: true, ..TreeEdit::default() };
-            let edit = VersionEdit { trees: vec![dropped], ..VersionEdit::default() };
+            let trees = {
+                let state = core.state.lock();
+                let Some(tree) = find(&state, name) else { return Ok(false) };
+                [dependent_trees(&state, tree.id), vec![tree]].concat()
+            };
+
+            let dropped = |tree: &Arc<Tree<E>>| TreeEdit { keyspace: tree.id, dropped: true, ..TreeEdit::default() };
+            let edit = VersionEdit { trees: trees.iter().map(dropped).collect(), ..VersionEdit::default() };
             core.commit_edit(&mut manifest, &edit, |state| {
-                tree.set_dropped();
-                state.index.names.remove(name);
-                note_indexes(state, name);
-                if let Some(TreeState { version, .. }) = state.trees.remove(&tree.id) {
-                    state.obsolete.extend(version.tables().map(|(_, table)| Arc::clone(table)));
-                    state.obsolete_values.extend(version.values().files().map(Arc::clone));
+                for tree in &trees {
+                    tree.set_dropped();
+                    remove_tree(core, state, tree);
                 }
-                core.publish(state, tree.id);
             })?;
 
-            let error = tree.check_not_dropped().expect_err("it was dropped above");
-            core.watches.end(tree.id, &Bounds::default(), &WatchEnd::Failed(error));
-            tree.forget(&core.env);
-            leader.memtables.remove(tree.id);
+            for tree in &trees {
+                release_tree(core, leader, tree);
+            }
             Ok(true)
         })
     }
+}
+
+impl<E: Env> Core<E> {
+    /// Returns the ID for a new keyspace, after checking that `name` is free. The caller must be the commit leader.
+    pub(super) fn next_keyspace_id(&self, name: Option<&str>) -> Result<u32> {
+        if !self.options.wal {
+            return Err(no_log_for_keyspaces());
+        }
+        let state = self.state.lock();
+        if let Some(name) = name
+            && (state.index.names.contains_key(name) || state.staged.values().any(|staged| staged == name))
+        {
+            return Err(Error::invalid_argument(format_args!(
+                "another call is creating the keyspace {name:?}; try again when that has finished"
+            )));
+        }
+        if state.next_keyspace >= NOWHERE - 1 {
+            return Err(Error::invalid_argument("keyspace IDs are exhausted"));
+        }
+        Ok(state.next_keyspace)
+    }
+
+    /// Returns a tree that has no entries up to `flushed`.
+    pub(super) fn empty_tree(&self, id: u32, name: &str, flushed: SeqNum) -> TreeState<E> {
+        let options = self.options_with(&KeyspaceOptions::default());
+        let empty = RecoveredTree {
+            version: Version::empty(self.options.levels_max),
+            flushed,
+            merge_operator: None,
+            memtable: ActiveMemtable::new(&self.env, options.memtable, options.memtable_bytes),
+            immutables: VecDeque::new(),
+        };
+        Tree::open(id, name.to_owned(), options, empty)
+    }
+}
+
+/// Makes a keyspace visible whose creation is in the MANIFEST.
+pub(super) fn add_tree<E: Env>(state: &mut State<E>, tree_state: TreeState<E>) {
+    let tree = Arc::clone(&tree_state.tree);
+    state.index.add(&tree_state, &state.options);
+    state.trees.insert(tree.id, tree_state);
+    note_indexes(state, &tree.name);
+}
+
+/// Forgets a keyspace whose removal is in the MANIFEST, and makes its files obsolete.
+pub(super) fn remove_tree<E: Env>(core: &Core<E>, state: &mut State<E>, tree: &Tree<E>) {
+    state.index.names.remove(&tree.name);
+    note_indexes(state, &tree.name);
+    if let Some(TreeState { version, .. }) = state.trees.remove(&tree.id) {
+        state.obsolete.extend(version.tables().map(|(_, table)| Arc::clone(table)));
+        state.obsolete_values.extend(version.values().files().map(Arc::clone));
+    }
+    core.publish(state, tree.id);
+}
+
+/// Ends the watches of a dropped keyspace, and frees its memory.
+pub(super) fn release_tree<E: Env>(core: &Core<E>, leader: &mut Leader<E>, tree: &Tree<E>) {
+    let error = tree.check_not_dropped().expect_err("the keyspace was dropped");
+    core.watches.end(tree.id, &Bounds::default(), &WatchEnd::Failed(error));
+    tree.forget(&core.env);
+    leader.memtables.remove(tree.id);
 }
 
 impl WriteBatch {
@@ -498,14 +550,12 @@ impl WriteBatch {
     }
 
     fn push_in<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
-        match keyspace.tree.check_unindexed() {
-            Ok(()) => self.push_row(keyspace, operation),
+        match keyspace.tree().check_unindexed() {
+            Ok(()) => {
+                self.join(keyspace.identity(), &[operation.keyspace]);
+                self.push(operation);
+            }
             Err(error) => self.reject(error),
         }
-    }
-
-    pub(super) fn push_row<E: Env>(&mut self, keyspace: &Keyspace<E>, operation: Operation<'_>) {
-        self.join(keyspace.identity(), &[keyspace.id()]);
-        self.push(operation);
     }
 }

@@ -9,11 +9,15 @@ use crate::base::sort::SharedSort;
 use crate::env::{Env, MutexGuard};
 use crate::lsm::core::state::State;
 use crate::lsm::data::batch::WriteBatch;
-use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ttl::format;
-use crate::lsm::versions::tree::{CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, MapHandles};
+use crate::lsm::parts::options::KeyspaceOptions;
+use crate::lsm::versions::internal_keyspaces::{
+    CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, REVERSE_INDEX, index_keyspace_name, recorded_version, version_prefix,
+    with_prefix,
+};
+use crate::lsm::versions::tree::{MapHandles, Tree};
 use std::borrow::Cow;
-use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -37,9 +41,8 @@ impl Lifetime {
     }
 }
 
-pub(crate) fn index_keyspace_name(map_id: u32, index: &str) -> String {
-    format!("{INDEX_KEYSPACE_PREFIX}{map_id}/{index}")
-}
+/// An index, the key of an entry in it, and the key of that entry's row.
+type FoundEntry<E> = (Keyspace<E>, Vec<u8>, Vec<u8>);
 
 /// Updates `has_indexes` for the keyspace `name`, or for its map if it is an index.
 pub(super) fn note_indexes<E: Env>(state: &State<E>, name: &str) {
@@ -50,21 +53,37 @@ pub(super) fn note_indexes<E: Env>(state: &State<E>, name: &str) {
     let Some(map) = map_id.and_then(|id| state.trees.get(&id)) else { return };
 
     // Most databases have no index, and `find_keyspace` should stay cheap for them.
-    let has_name = |prefix: &str| {
-        let mut names = state.index.names.range::<str>((Bound::Included(prefix), Bound::Unbounded));
-        names.next().is_some_and(|(name, _)| name.starts_with(prefix))
-    };
+    let has_name = |prefix: &str| with_prefix(&state.index.names, prefix).next().is_some();
     let has_indexes = has_name(INDEX_KEYSPACE_PREFIX) && has_name(&index_keyspace_name(map.tree.id, ""));
     map.tree.has_indexes.store(has_indexes, Ordering::Release);
 }
 
-/// Keeps transactions, typed batches and typed snapshot reads out of a keyspace. Once it is dropped, those that begin
-/// later work again.
-pub(crate) struct FormatFence<'a, E: Env>(&'a Keyspace<E>);
+/// Returns the keyspaces that are dropped with the map `id`.
+pub(super) fn dependent_trees<E: Env>(state: &State<E>, id: u32) -> Vec<Arc<Tree<E>>> {
+    let prefixes = [index_keyspace_name(id, ""), version_prefix(id)];
+    let ids = prefixes.iter().flat_map(|prefix| with_prefix(&state.index.names, prefix));
+    ids.map(|(_, id)| Arc::clone(&state.trees[&id].tree)).collect()
+}
 
-impl<E: Env> Drop for FormatFence<'_, E> {
+/// Keeps all writes, transactions and typed snapshot reads out of a keyspace until it is dropped.
+pub(crate) struct FormatFence<E: Env> {
+    tree: Arc<Tree<E>>,
+    /// What began before this sequence number stays shut out.
+    format_seq: u64,
+}
+
+impl<E: Env> FormatFence<E> {
+    /// Notes that the map has changed its format with the commit `seq`.
+    pub(crate) fn set_changed_at(&mut self, seq: SeqNum) {
+        self.format_seq = seq.0;
+    }
+}
+
+impl<E: Env> Drop for FormatFence<E> {
     fn drop(&mut self) {
-        self.0.tree().format_seq.store(self.0.core().visible().0, Ordering::Release);
+        if !self.tree.is_dropped() {
+            self.tree.format_seq.store(self.format_seq, Ordering::Release);
+        }
     }
 }
 
@@ -72,6 +91,19 @@ impl<E: Env> Engine<E> {
     /// Returns how far the wall clock is ahead of the TTL clock in microseconds, or `None` if nothing can expire.
     pub(crate) fn clock_skew(&self) -> Option<i64> {
         self.core().clock.skew(self.env())
+    }
+
+    /// Returns true if the keyspace `name` has a filter, or would get one. It is not applied while the map has indexes.
+    pub(crate) fn has_compaction_filter(&self, name: &str) -> bool {
+        let core = self.core();
+        let id = core.state.lock().index.names.get(name).copied();
+        let supplied = core.run_as_leader(|leader| leader.memtables.overrides(id?).cloned());
+        let options = supplied.as_ref().or(self.0.declarations.options(name));
+        options.unwrap_or(&KeyspaceOptions::default()).over(&core.options).compaction_filter.is_some()
+    }
+
+    pub(crate) fn is_same(&self, other: &Engine<E>) -> bool {
+        Arc::ptr_eq(&self.core().identity, &other.core().identity)
     }
 
     /// Returns the catalog of typed maps, creating it if necessary.
@@ -82,7 +114,14 @@ impl<E: Env> Engine<E> {
 
 impl<E: Env> Keyspace<E> {
     pub(crate) fn lock_map_handles(&self) -> MutexGuard<'_, E, MapHandles> {
-        self.tree().map_handles.lock()
+        loop {
+            // The holder of the lock may be an upgrade that replaces the tree.
+            let tree = self.tree();
+            let handles = tree.map_handles.lock();
+            if Arc::ptr_eq(tree, self.tree()) {
+                return handles;
+            }
+        }
     }
 
     pub(crate) fn check_not_dropped(&self) -> Result<()> {
@@ -90,42 +129,54 @@ impl<E: Env> Keyspace<E> {
     }
 
     /// Raises the fence, after the commits that are in progress.
-    pub(crate) fn fence(&self) -> FormatFence<'_, E> {
-        self.core().run_as_leader(|_| self.tree().format_seq.store(u64::MAX, Ordering::Release));
-        FormatFence(self)
+    pub(crate) fn fence(&self) -> FormatFence<E> {
+        let tree = Arc::clone(self.tree());
+        let format_seq = self.core().run_as_leader(|_| tree.format_seq.swap(u64::MAX, Ordering::AcqRel));
+        FormatFence { tree, format_seq }
     }
 
-    pub(crate) fn is_fenced(&self) -> bool {
-        self.tree().format_seq.load(Ordering::Acquire) == u64::MAX
+    pub(crate) fn check_not_fenced(&self) -> Result<()> {
+        let tree = self.tree();
+        if tree.is_fenced() && !tree.is_dropped() { Err(tree.upgrading_error()) } else { Ok(()) }
     }
 
     pub(crate) fn check_format_at(&self, seq: SeqNum) -> Result<()> {
         self.tree().check_format_at(seq)
     }
 
-    pub(crate) fn has_compaction_filter(&self) -> bool {
-        self.tree().options().compaction_filter.is_some()
-    }
-
-    /// Returns the names of the indexes that have a keyspace.
+    /// Returns the names of the indexes that have a keyspace, including the reverse index.
     pub(crate) fn index_names(&self) -> Vec<String> {
         let prefix = index_keyspace_name(self.id(), "");
-        let state = self.core().state.lock();
-        let names = state.index.names.range(prefix.clone()..);
-        names.map_while(|(name, _)| Some(name.strip_prefix(&prefix)?.to_owned())).collect()
+        with_prefix(&self.core().state.lock().index.names, &prefix).map(|(name, _)| name.to_owned()).collect()
     }
 
-    /// Scans the indexes for the entries of `rows`, whose values are unreadable. An entry's value is its row's key.
-    pub(super) fn index_entries(&self, mut rows: Vec<&[u8]>) -> Result<Vec<(Keyspace<E>, Vec<u8>)>> {
+    pub(crate) fn find_index(&self, name: &str) -> Option<Keyspace<E>> {
+        self.engine().find_keyspace(&index_keyspace_name(self.id(), name))
+    }
+
+    /// Returns the map's version according to the MANIFEST, which records only those above 1.
+    pub(crate) fn recorded_version(&self) -> Option<u32> {
+        recorded_version(&self.core().state.lock().index.names, self.id())
+    }
+
+    /// Finds the index entries of `rows`, whose values are unreadable.
+    pub(super) fn index_entries(&self, mut rows: Vec<&[u8]>) -> Result<Vec<FoundEntry<E>>> {
         rows.order();
         let mut found = Vec::new();
         for name in self.index_names() {
-            let Some(index) = self.engine().find_keyspace(&index_keyspace_name(self.id(), &name)) else { continue };
+            let Some(index) = self.find_index(&name) else { continue };
+            if name == REVERSE_INDEX {
+                found.extend(rows.iter().map(|row| (index.clone(), row.to_vec(), row.to_vec())));
+                continue;
+            }
+
             let mut entries = index.iter().without_caching().into_cursor()?;
             entries.seek_to_first()?;
             while entries.valid() {
-                if entries.value().is_ok_and(|row| rows.binary_search(&row).is_ok()) {
-                    found.push((index.clone(), entries.key().to_vec()));
+                if let Ok(row) = entries.value()
+                    && rows.binary_search(&row).is_ok()
+                {
+                    found.push((index.clone(), entries.key().to_vec(), row.to_vec()));
                 }
                 entries.next()?;
             }
@@ -143,17 +194,6 @@ impl<E: Env> Keyspace<E> {
 }
 
 impl WriteBatch {
-    /// Writes a row even if it is indexed. The caller maintains the indexes.
-    pub(crate) fn put_for<E: Env>(&mut self, keyspace: &Keyspace<E>, key: &[u8], value: &[u8], lifetime: Lifetime) {
-        let (kind, value) = lifetime.encode(value);
-        self.push_row(keyspace, Operation { keyspace: keyspace.id(), kind, key, value: &value });
-    }
-
-    /// Deletes a row even if it is indexed.
-    pub(crate) fn delete_row<E: Env>(&mut self, keyspace: &Keyspace<E>, key: &[u8]) {
-        self.push_row(keyspace, Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value: &[] });
-    }
-
     /// Makes the commit fail if one of the batch's keyspaces changes its format from now on.
     #[inline]
     pub(crate) fn pin_formats<E: Env>(&mut self, keyspace: &Keyspace<E>) {

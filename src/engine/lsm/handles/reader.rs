@@ -46,8 +46,8 @@ impl<'a, E: Env> TreeReader<'a, E> {
     #[inline]
     fn look_up(&self, key: &[u8]) -> Result<Option<Value>> {
         let core = self.core;
-        self.check_open()?;
-        let (current, seq) = self.borrow_current();
+        self.core.check_open()?;
+        let (current, seq) = self.borrow_current()?;
 
         match current.get(key, seq, &core.counters)? {
             None => Ok(None),
@@ -61,9 +61,9 @@ impl<'a, E: Env> TreeReader<'a, E> {
     #[inline(never)]
     pub(crate) fn get_cached(&self, key: &[u8]) -> Option<Option<Value>> {
         let core = self.core;
-        self.check_open().ok()?;
+        self.core.check_open().ok()?;
         let started = core.timings.begin_uncounted_get(&core.env);
-        let (current, seq) = self.borrow_current();
+        let (current, seq) = self.borrow_current().ok()?;
         let value = current.get_cached(key, seq, &core.counters, || self.time())?;
 
         core.timings.count_get(&core.env);
@@ -74,8 +74,8 @@ impl<'a, E: Env> TreeReader<'a, E> {
     /// Returns the first or last key and its value, without any I/O. The outer `None` means that a scan is needed.
     #[inline(never)]
     pub(crate) fn end_cached(&self, at_front: bool) -> Option<Option<(Value, Value)>> {
-        self.check_open().ok()?;
-        let (current, seq) = self.borrow_current();
+        self.core.check_open().ok()?;
+        let (current, seq) = self.borrow_current().ok()?;
         let Some(key) = current.outermost_key(at_front).ok()? else { return Some(None) };
         let value = current.get_cached(&key, seq, &self.core.counters, || self.time())??;
         Some(Some((key, value)))
@@ -83,31 +83,32 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
     /// Like [`current`](Self::current), but only borrows the super-version, which is cheaper for point lookups.
     #[inline(always)]
-    fn borrow_current(&self) -> (SwapGuard<'a, E, SuperVersion<E>>, SeqNum) {
+    fn borrow_current(&self) -> Result<(SwapGuard<'a, E, SuperVersion<E>>, SeqNum)> {
         let TreeReader { core, tree, snapshot } = *self;
         let (current, seq) = match snapshot {
             Some(snapshot) => (SwapGuard::Counted(snapshot.current(tree)), snapshot.at().seq),
             None => self.load_latest(|| tree.load(&core.env)),
         };
+        tree.check_not_dropped()?;
         core.report_debt(tree, &current.version);
-        (current, seq)
+        Ok((current, seq))
     }
 
     /// Returns the values of `keys`; see [`multi_get`](super::multi_get).
     pub(crate) fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Value>>> {
         let core = self.core;
-        self.check_open()?;
+        self.core.check_open()?;
         planted!(core.env, "multi_get_not_at_once" => return keys.iter().map(|key| self.get(key.as_ref())).collect());
 
-        let (current, seq) = self.borrow_current();
+        let (current, seq) = self.borrow_current()?;
         current.get_many(keys, seq, &core.counters, || self.view_at(seq))
     }
 
     /// Returns true if `key` has a value.
     #[inline(never)]
     pub(crate) fn contains(&self, key: &[u8]) -> Result<bool> {
-        self.check_open()?;
-        let (current, seq) = self.current();
+        self.core.check_open()?;
+        let (current, seq) = self.current()?;
         self.core.report_debt(self.tree, &current.version);
 
         let Some(found) = current.get(key, seq, &self.core.counters)? else { return Ok(false) };
@@ -116,8 +117,8 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
     /// Returns when `key` expires, or `None` if it has no TTL or does not exist.
     pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
-        self.check_open()?;
-        let (current, seq) = self.current();
+        self.core.check_open()?;
+        let (current, seq) = self.current()?;
 
         let Some(found) = current.get(key, seq, &self.core.counters)? else { return Ok(None) };
         current.expiry(key, found, &self.view_at(seq))
@@ -125,8 +126,8 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
     /// Returns the value of `key` if it has expired, but is still stored.
     pub(super) fn get_expired(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.check_open()?;
-        let (current, seq) = self.borrow_current();
+        self.core.check_open()?;
+        let (current, seq) = self.borrow_current()?;
 
         let Some((tag, stored)) = current.get(key, seq, &self.core.counters)? else { return Ok(None) };
         if !matches!(tag.kind(), ValueKind::PutTtl | ValueKind::PutTtlRef) || !ttl::has_expired(&stored, self.time()) {
@@ -148,13 +149,13 @@ impl<'a, E: Env> TreeReader<'a, E> {
     #[inline(never)]
     pub(crate) fn iter(&self, bounds: Bounds) -> DbIterator {
         let TreeReader { core, tree, snapshot } = *self;
-        if let Err(error) = self.check_open() {
+        if let Err(error) = self.core.check_open() {
             return DbIterator::failed(error, bounds);
         }
 
         // Load this first, because later commits may go to a memtable that is not part of `current`.
         let visible_seq = snapshot.map_or_else(|| core.visible(), |snapshot| snapshot.at().seq);
-        let open = |current: Arc<SuperVersion<E>>, at| {
+        let open = |current: Arc<SuperVersion<E>>, at, bounds: Bounds| {
             current.version.count_scan(&bounds);
             core.report_debt(tree, &current.version);
             let view = ReadView { skip_ranges: tree.skip_range_reader(visible_seq), ..ReadView::at(at, tree.merger()) };
@@ -164,40 +165,41 @@ impl<'a, E: Env> TreeReader<'a, E> {
         planted!(core.env, "iterator_moment_first" => if snapshot.is_none() {
             let at = core.at();
             core.env.race_point();
-            return open(self.current().0, at);
+            return match self.current() {
+                Ok((current, _)) => open(current, at, bounds),
+                Err(error) => DbIterator::failed(error, bounds),
+            };
         });
         core.env.race_point();
-        let (current, seq) = self.current();
-        open(current, ReadPoint { seq, time: self.time() })
+        match self.current() {
+            Ok((current, seq)) => open(current, ReadPoint { seq, time: self.time() }, bounds),
+            Err(error) => DbIterator::failed(error, bounds),
+        }
     }
 
     /// Estimates the number of keys.
     pub(crate) fn approximate_len(&self) -> Result<u64> {
-        self.check_open()?;
-        let (current, seq) = self.current();
+        self.core.check_open()?;
+        let (current, seq) = self.current()?;
         current.approximate_len(ReadPoint { seq, time: self.time() }, &self.core.counters)
     }
 
     /// Estimates the stored size of the entries within `bounds`.
     pub(crate) fn approximate_bytes(&self, bounds: &Bounds) -> Result<u64> {
-        self.check_open()?;
-        self.current().0.approximate_bytes(bounds)
-    }
-
-    /// Fails if the engine was closed, or the keyspace dropped.
-    #[inline]
-    fn check_open(&self) -> Result<()> {
         self.core.check_open()?;
-        self.tree.check_not_dropped()
+        self.current()?.0.approximate_bytes(bounds)
     }
 
     /// Returns the super-version to read, and the sequence number to read it at.
+    ///
+    /// Fails if the keyspace was dropped. That is checked last, because a dropped tree then gets an empty super-version.
     #[inline]
-    fn current(&self) -> (Arc<SuperVersion<E>>, SeqNum) {
-        match self.snapshot {
+    fn current(&self) -> Result<(Arc<SuperVersion<E>>, SeqNum)> {
+        let current = match self.snapshot {
             Some(snapshot) => (snapshot.current(self.tree), snapshot.at().seq),
             None => self.load_latest(|| self.tree.current()),
-        }
+        };
+        self.tree.check_not_dropped().map(|()| current)
     }
 
     /// Calls `load` to get the latest super-version, and returns it with the sequence number to read at.

@@ -69,11 +69,13 @@ impl<E: Env> Snapshot<E> {
     /// Returns a snapshot of `keyspace`, a keyspace of the same engine, at the same point in time.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace belongs to another engine.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace belongs to another engine, or its map has
+    /// been migrated or copied since the snapshot was taken.
     pub fn of(&self, keyspace: &Keyspace<E>) -> Result<Snapshot<E>> {
         self.check_engine(keyspace)?;
         let mut snapshot = self.clone();
         snapshot.tree = Arc::clone(keyspace.tree());
+        snapshot.tree.check_existed_at(self.seq())?;
         Ok(snapshot)
     }
 

@@ -62,7 +62,7 @@ impl Declarations {
     }
 }
 
-pub(in crate::lsm) fn check_keyspace_name(name: &str) -> Result<()> {
+pub(crate) fn check_keyspace_name(name: &str) -> Result<()> {
     let len = name.len();
     if (1..=KEYSPACE_NAME_BYTES_MAX).contains(&len) {
         return Ok(());

@@ -209,6 +209,10 @@ crate::declare_knobs! {
     SCRUB_STEP_BYTES: u64 = "lsm.scrub_step_bytes", 64 << 10, min 1;
     /// How long the scrub reads files before it saves its progress.
     SCRUB_SLICE: Duration = "lsm.scrub_slice_ms", 5000, min 0;
+    /// Memory for the unsorted entries of a bulk load. The production value is half the memtable size.
+    SORT_BUFFER_BYTES: usize = "lsm.sort_buffer_bytes", u64::MAX, min 1;
+    /// Number of sorted runs of similar size that a bulk load merges into one.
+    SORT_FAN_IN: usize = "lsm.sort_fan_in", 16, min 2;
     /// Maximum number of corrupt values that one transaction deletes.
     DISCARDED_KEYS_MAX: usize = "lsm.discarded_keys", 256, min 1;
     /// Size of the write buffer for a backup's log.

@@ -226,3 +226,47 @@ fn repair_preserves_ingested_data() {
         assert_eq!(to_map(open(&dir).iter()), before, "{report}");
     }
 }
+
+#[test]
+fn an_ingest_batch_matches_a_btreemap() {
+    for (count, value_bytes) in [(0, 1), (5, 0), (40, 30_000), (300, 10), (6000, 3)] {
+        let db = DB::builder_in_memory().options(tiny()).open().unwrap();
+        let keyspaces = [db.default_keyspace(), db.keyspace("other", KeyspaceOptions::default()).unwrap()];
+        keyspaces[1].put(key(1), "older").unwrap();
+        let mut expected = [Map::new(), Map::from([(key(1), b"older".to_vec())])];
+
+        // The first third ascends, and the rest repeats keys in any order.
+        let mut batch = db.ingest_batch();
+        for step in 0..count {
+            let number = if step < count / 3 { step } else { step * 7919 % (count / 2) };
+            let (at, value) = (usize::from(step % 5 < 2), vec![step as u8; value_bytes]);
+            batch.put_in(&keyspaces[at], key(number), &value).unwrap();
+            expected[at].insert(key(number), value);
+        }
+        assert!(db.is_empty().unwrap());
+        batch.commit().unwrap();
+        assert_eq!(keyspaces.map(|keyspace| to_map(keyspace.iter())), expected);
+        assert!(db.validate_integrity().unwrap().is_sound());
+    }
+}
+
+#[test]
+fn an_ingest_batch_that_fails_or_is_dropped_leaves_nothing() {
+    let dir = TempDir::new().unwrap();
+    let db = DB::open(dir.path(), tiny()).unwrap();
+    let file_count = || std::fs::read_dir(dir.path()).unwrap().count();
+    let before = file_count();
+    for fails in [false, true] {
+        let mut batch = db.ingest_batch();
+        for number in (0..2000).rev() {
+            batch.put(key(number), value(number)).unwrap();
+        }
+        assert!(file_count() > before);
+        if fails {
+            assert!(batch.put(vec![0; 1 << 20], "").is_err() && batch.put("", "").is_err() && batch.commit().is_err());
+        } else {
+            drop(batch);
+        }
+        assert_eq!((file_count(), db.is_empty().unwrap()), (before, true));
+    }
+}

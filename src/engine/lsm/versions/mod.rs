@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `version` | the tables and memtables in use |
 //! | `tree` | mutable per-keyspace state |
+//! | `internal_keyspaces` | the names of the catalog and the indexes of typed maps |
 //! | `estimate` | key count and range size estimates |
 //! | `prefix_scan` | the tables that a scan within one key prefix has to read |
 //! | `read_debt` | read-triggered compaction |
@@ -14,6 +15,7 @@ mod cached;
 #[doc(hidden)]
 pub mod db_iter;
 mod estimate;
+pub(super) mod internal_keyspaces;
 mod prefix_scan;
 pub(super) mod read_debt;
 pub(super) mod skip_ranges;

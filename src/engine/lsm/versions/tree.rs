@@ -14,6 +14,7 @@
 //!   memtables.
 //! - The log is kept from the smallest [`CommitPosition`] at which a memtable of any tree begins.
 
+use super::internal_keyspaces::{INDEX_KEYSPACE_PREFIX, is_internal_keyspace};
 use super::skip_ranges::{SkipRangeReader, SkipRanges};
 use super::version::{SuperVersion, Version};
 use crate::base::key::SeqNum;
@@ -28,15 +29,6 @@ use crate::lsm::parts::swap_cell::{SwapCell, SwapGuard};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-
-/// The internal keyspace that records the formats of typed maps. It is never given options, so it is never filtered.
-pub(crate) const CATALOG_KEYSPACE: &str = "__aidb_maps";
-/// Starts the name of each keyspace that holds a secondary index. These are never given options either.
-pub(in crate::lsm) const INDEX_KEYSPACE_PREFIX: &str = "__aidb_index/";
-
-pub(crate) fn is_internal_keyspace(name: &str) -> bool {
-    name == CATALOG_KEYSPACE || name.starts_with(INDEX_KEYSPACE_PREFIX)
-}
 
 /// A point in commit order. Every commit after `seq` is in the WAL at or after `lsn`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,6 +66,10 @@ pub(in crate::lsm) struct Tree<E: Env> {
     pub(in crate::lsm) format_seq: AtomicU64,
     /// Whether the map has an index keyspace. Valid once the keyspace has a handle.
     pub(in crate::lsm) has_indexes: AtomicBool,
+    /// The sequence number at which an upgrade created this tree. Older snapshots would take it for empty.
+    first_seq: AtomicU64,
+    /// The tree that an upgrade has put in this one's place.
+    successor: OnceLock<Arc<Tree<E>>>,
 }
 
 impl<E: Env> Tree<E> {
@@ -88,18 +84,40 @@ impl<E: Env> Tree<E> {
         };
         let tree = Arc::new(Tree {
             id,
+            options: RwLock::<E, _>::new(Arc::new(provisional_options(&name, options))),
             name,
-            options: RwLock::<E, _>::new(Arc::new(provisional_options(id, options))),
             super_version: SwapCell::new(super_version),
             dropped: AtomicBool::new(false),
             map_handles: Mutex::<E, _>::new(MapHandles::default()),
             format_seq: AtomicU64::new(0),
             has_indexes: AtomicBool::new(false),
+            first_seq: AtomicU64::new(0),
+            successor: OnceLock::new(),
             ingests: AtomicU64::new(0),
             dead: Arc::new(SkipRanges::new()),
             merged_by: merge_operator.map_or_else(OnceLock::new, |name| OnceLock::from(Arc::from(name))),
         });
         TreeState { tree, memtable, immutables, version, flushed, damage: None }
+    }
+
+    /// Returns this tree, or the one that upgrades have put in its place.
+    #[inline]
+    pub(in crate::lsm) fn latest(self: &Arc<Self>) -> &Arc<Tree<E>> {
+        let mut tree = self;
+        while let Some(successor) = tree.successor.get() {
+            tree = successor;
+        }
+        tree
+    }
+
+    pub(in crate::lsm) fn set_successor(&self, successor: Arc<Tree<E>>) {
+        assert!(self.successor.set(successor).is_ok(), "a tree is replaced only once");
+    }
+
+    /// Shuts out snapshots, transactions and batches from before `seq`.
+    pub(in crate::lsm) fn begin_at(&self, seq: SeqNum) {
+        self.first_seq.store(seq.0, Ordering::Release);
+        self.format_seq.store(seq.0, Ordering::Release);
     }
 
     /// Returns an owned reference to the current super-version, for long-lived readers.
@@ -224,6 +242,30 @@ impl<E: Env> Tree<E> {
         if seq.0 < self.format_seq.load(Ordering::Acquire) { Err(self.format_changed_error()) } else { Ok(()) }
     }
 
+    /// Fails if an upgrade has created this tree since `seq`.
+    pub(in crate::lsm) fn check_existed_at(&self, seq: SeqNum) -> Result<()> {
+        if seq.0 < self.first_seq.load(Ordering::Acquire) { Err(self.format_changed_error()) } else { Ok(()) }
+    }
+
+    pub(in crate::lsm) fn is_fenced(&self) -> bool {
+        self.format_seq.load(Ordering::Acquire) == u64::MAX
+    }
+
+    /// Fails if the map is being upgraded, which would miss a write, or if the write would bypass its indexes. The
+    /// result holds for as long as the caller is the commit leader.
+    #[inline]
+    pub(in crate::lsm) fn check_accepts_untyped_writes(&self) -> Result<()> {
+        if self.is_fenced() { Err(self.upgrading_error()) } else { self.check_unindexed() }
+    }
+
+    #[cold]
+    pub(in crate::lsm) fn upgrading_error(&self) -> Error {
+        Error::invalid_argument(format_args!(
+            "map {:?} is being migrated, copied or indexed; use it when that has finished",
+            self.name
+        ))
+    }
+
     /// Fails if a write that does not maintain indexes would leave some out of date.
     #[inline]
     pub(in crate::lsm) fn check_unindexed(&self) -> Result<()> {
@@ -233,7 +275,7 @@ impl<E: Env> Tree<E> {
     #[cold]
     fn indexed_error(&self) -> Error {
         Error::invalid_argument(format_args!(
-            "an untyped write would bypass the indexes of map {:?}; write through the handle that `indexed` returns",
+            "an untyped write would bypass the indexes of map {:?}; write through its `IndexedMap`",
             self.name
         ))
     }
@@ -274,16 +316,26 @@ impl<E: Env> Tree<E> {
 
     #[cold]
     fn dropped_error(&self) -> Error {
-        Error::invalid_argument(format_args!("keyspace {:?} was dropped", self.name))
+        match self.successor.get() {
+            Some(_) => self.format_changed_error(),
+            None => Error::invalid_argument(format_args!("keyspace {:?} was dropped", self.name)),
+        }
     }
 }
 
-/// Returns the options that `keyspace` has until the application supplies its own.
+/// Returns the options that the keyspace `name` has until the application supplies its own.
 ///
 /// **Invariant:** a named keyspace is not filtered before then, because it may override the database's filter.
 /// **Checked by** `a_keyspace_is_not_filtered_before_its_options_are_supplied`.
-pub(in crate::lsm) fn provisional_options(keyspace: u32, database: Options) -> Options {
-    if keyspace == DEFAULT_KEYSPACE { database } else { Options { compaction_filter: None, ..database } }
+pub(in crate::lsm) fn provisional_options(name: &str, database: Options) -> Options {
+    match name {
+        "" => database,
+        // A corrupt blob is discarded on its own, which would leave an index incomplete.
+        _ if name.starts_with(INDEX_KEYSPACE_PREFIX) => {
+            Options { compaction_filter: None, separated_value_bytes_min: None, ..database }
+        }
+        _ => Options { compaction_filter: None, ..database },
+    }
 }
 
 /// A tree's state as recovered on open.

@@ -1,29 +1,29 @@
-//! Makes the stored indexes of a map match the declared ones.
+//! Makes the stored indexes of a map match the declared ones, as part of an [upgrade](crate::typed::upgrade).
 //!
-//! The map's record is marked as indexed before the first index keyspace is created, and until the last is dropped. No
-//! handle is returned while an undeclared or unfinished index exists, so no write can bypass one. A missing keyspace is
-//! always safe, because it is rebuilt.
+//! All indexes that are missing or have changed are built in one pass over the rows, into new keyspaces. No handle is
+//! returned while an undeclared index exists, so no write can bypass one. A missing keyspace is always safe, because it
+//! is rebuilt.
 
-use super::entries::{IndexEntry, IndexSchema, IndexSet, IndexSpec};
+use super::entries::{IndexSchema, IndexSet, IndexSpec};
 use super::map::Indexed;
-use crate::base::{Error, Result, logging};
+use super::reverse;
+use crate::base::{Error, Result};
 use crate::env::Env;
-use crate::lsm::{CATALOG_KEYSPACE, Engine, Keyspace, ReadOnly, Readable, WriteBatch, index_keyspace_name};
+use crate::lsm::{BulkLoad, CATALOG_KEYSPACE, Duplicate, Engine, Keyspace, LoadTarget, OnDuplicate, REVERSE_INDEX};
+use crate::lsm::{ReadOnly, Readable, index_keyspace_name};
 use crate::planted;
-use crate::typed::job::JobRow;
-use crate::typed::open::{LockedMap, MapRequest, OpenedMap};
-use crate::typed::record::{self, JobProgress, MapRecord};
-use crate::typed::{KeyWriter, MapContext};
+use crate::typed::open::{LockedMap, MapRequest};
+use crate::typed::record::{self, MapRecord};
+use crate::typed::upgrade::{EarlierPass, MapDeclaration, MapSwitch};
+use crate::typed::{MapContext, MapMismatch};
 use std::sync::Arc;
 
-/// The scratch index of a dry run. No declared index can have this name.
-const DRY_RUN_INDEX: &str = "dry run";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 enum BuildState {
     /// Missing, or built for another declaration.
     Unusable,
-    Unfinished,
+    /// Release 0.4.0 was interrupted after the row with this key.
+    Unfinished(Vec<u8>),
     Finished,
 }
 
@@ -32,17 +32,264 @@ impl BuildState {
         if MapRecord::read(catalog, keyspace, id)? != Some(spec.record()) {
             return Ok(BuildState::Unusable);
         }
-        let progress = record::read::<JobProgress>(catalog, &record::progress_key(keyspace), id)?;
-        Ok(if progress.is_some() { BuildState::Unfinished } else { BuildState::Finished })
+        let progress = record::read_progress(catalog, keyspace, id)?;
+        Ok(progress.map_or(BuildState::Finished, |(_, last)| BuildState::Unfinished(last)))
     }
 }
 
-impl<E: Env> IndexSet<Keyspace<E>> {
-    pub(crate) fn open(db: &Engine<E>, request: MapRequest<'_>) -> Result<(Arc<MapContext>, Indexed<Keyspace<E>>)> {
-        let OpenedMap { context, rows, indexes: keyspaces, .. } = request.open(db)?;
-        let schema = request.indexes.expect("the builder is for an indexed map");
-        Ok((context, Indexed { rows: rows.clone(), set: Arc::new(IndexSet { schema, rows, keyspaces }) }))
+/// How the stored indexes of a map differ from the declared ones.
+pub(in crate::typed) struct IndexPlan<E: Env> {
+    /// The keyspace and state of each declared index.
+    declared: Vec<(Option<Keyspace<E>>, BuildState)>,
+    reverse: Option<Keyspace<E>>,
+    builds_reverse: bool,
+    undeclared: Vec<Keyspace<E>>,
+    /// Whether the list in the map's record is out of date.
+    changes_list: bool,
+}
+
+impl<E: Env> Default for IndexPlan<E> {
+    fn default() -> Self {
+        IndexPlan {
+            declared: Vec::new(),
+            reverse: None,
+            builds_reverse: false,
+            undeclared: Vec::new(),
+            changes_list: false,
+        }
     }
+}
+
+impl<E: Env> IndexPlan<E> {
+    pub(in crate::typed) fn for_new_rows(declaration: &MapDeclaration<'_>) -> Self {
+        let declared = vec![(None, BuildState::Unusable); declaration.specs().len()];
+        IndexPlan { builds_reverse: !declared.is_empty(), declared, ..IndexPlan::default() }
+    }
+
+    pub(in crate::typed) fn has_changes(&self) -> bool {
+        self.builds_reverse || self.changes_declared_indexes()
+    }
+
+    pub(in crate::typed) fn only_adds_reverse_index(&self) -> bool {
+        self.builds_reverse && !self.changes_declared_indexes()
+    }
+
+    fn changes_declared_indexes(&self) -> bool {
+        self.changes_list || !self.undeclared.is_empty() || self.reads_rows()
+    }
+
+    fn reads_rows(&self) -> bool {
+        self.declared.iter().any(|(_, state)| *state != BuildState::Finished)
+    }
+}
+
+impl MapDeclaration<'_> {
+    fn declares(&self, index: &str) -> bool {
+        self.specs().iter().any(|spec| spec.name == index)
+    }
+
+    fn removes(&self, index: &str) -> bool {
+        self.removed_indexes.iter().any(|removed| removed == index)
+    }
+}
+
+pub(in crate::typed) fn check_no_filter<E: Env>(db: &Engine<E>, declaration: &MapDeclaration<'_>) -> Result<()> {
+    let name = &declaration.types.name;
+    if !declaration.specs().is_empty() && db.has_compaction_filter(name) {
+        return Err(Error::invalid_argument(format_args!(
+            "map {name:?} has a compaction filter, which would bypass its indexes; set filters only for other keyspaces"
+        )));
+    }
+    Ok(())
+}
+
+impl<E: Env> LockedMap<'_, E> {
+    pub(in crate::typed) fn check_declared_indexes(&self, declaration: &MapDeclaration<'_>) -> Result<()> {
+        let mut stored = self.record.indexes.iter().flatten();
+        if let Some(index) = stored.find(|index| !declaration.declares(index) && !declaration.removes(index)) {
+            let what = format!(
+                "map {:?} at version {} has the index {index:?}, which this program would not maintain; declare the \
+                 index with `with`, or remove it with `without({index:?})`",
+                self.types.name, self.record.version
+            );
+            return Err(Error::mismatch(MapMismatch::Indexes, what));
+        }
+        check_no_filter(self.db, declaration)
+    }
+
+    pub(in crate::typed) fn plan_indexes(
+        &self,
+        declaration: &MapDeclaration<'_>,
+        earlier: &EarlierPass,
+    ) -> Result<IndexPlan<E>> {
+        let specs = declaration.specs();
+        if specs.is_empty() && self.record.indexes.is_none() {
+            return Ok(IndexPlan::default());
+        }
+
+        let mut declared = Vec::new();
+        for (at, spec) in specs.iter().enumerate() {
+            let keyspace = self.rows.find_index(spec.name);
+            let state = match &keyspace {
+                Some(keyspace) => BuildState::read(&self.catalog, keyspace.name(), keyspace.id(), spec)?,
+                None => BuildState::Unusable,
+            };
+            let has_changed = |(schema, keyspace): (&Arc<IndexSchema>, _)| {
+                state == BuildState::Finished && schema.sample_has_changed(at, self.rows, keyspace)
+            };
+            let is_outdated = matches!(earlier, EarlierPass::None)
+                && (declaration.removes(spec.name)
+                    || declaration.indexes.zip(keyspace.as_ref()).is_some_and(has_changed));
+            declared.push((keyspace, if is_outdated { BuildState::Unusable } else { state }));
+        }
+
+        let is_declared = |index: &str| declaration.declares(index) || index == REVERSE_INDEX && !specs.is_empty();
+        let names = self.rows.index_names().into_iter().filter(|index| !is_declared(index));
+        let undeclared = names.filter_map(|index| self.rows.find_index(&index)).collect();
+        let listed = self.record.indexes.as_deref().unwrap_or_default();
+        let changes_list = specs.is_empty() || listed.len() != specs.len() || !listed.iter().all(|it| is_declared(it));
+
+        let reverse = self.rows.find_index(REVERSE_INDEX);
+        let lacks_reverse =
+            reverse.is_none() && !specs.is_empty() && !matches!(earlier, EarlierPass::LacksReverseIndex(_));
+        let plan = IndexPlan { declared, reverse, builds_reverse: lacks_reverse, undeclared, changes_list };
+        Ok(IndexPlan { builds_reverse: lacks_reverse || plan.reads_rows(), ..plan })
+    }
+
+    /// Returns the declared indexes, which are up to date.
+    pub(in crate::typed) fn open_indexes(
+        &self,
+        declaration: &MapDeclaration<'_>,
+        earlier: &EarlierPass,
+    ) -> Result<Option<IndexSet<Keyspace<E>>>> {
+        if declaration.specs().is_empty() {
+            // Release 0.4.0 may have left a scratch keyspace behind, which would block plain writes.
+            self.rows.drop_indexes()?;
+        }
+        let Some(schema) = declaration.indexes else { return Ok(None) };
+
+        let dropped = || Error::invalid_argument(format_args!("map {:?} was dropped while it was opened", schema.map));
+        let keyspaces = schema.specs.iter().map(|spec| self.rows.find_index(spec.name).ok_or_else(dropped));
+        let keyspaces = keyspaces.collect::<Result<_>>()?;
+        let reverse = match (self.rows.find_index(REVERSE_INDEX), earlier) {
+            _ if schema.specs.is_empty() => None,
+            (Some(reverse), _) => Some(Ok(reverse)),
+            (None, EarlierPass::LacksReverseIndex(cause)) => Some(Err(reverse::missing_error(&schema.map, cause))),
+            (None, _) => return Err(dropped()),
+        };
+        Ok(Some(IndexSet { schema: Arc::clone(schema), rows: self.rows.clone(), keyspaces, reverse }))
+    }
+}
+
+/// Writes the entries of the indexes that are being built, and the new reverse index.
+pub(in crate::typed) struct IndexBuilder<'a> {
+    schema: &'a IndexSchema,
+    /// For each index that is built, its new keyspace and the last row whose entries that already has.
+    targets: Vec<Option<(LoadTarget, Option<Vec<u8>>)>>,
+    reverse: LoadTarget,
+    /// The reverse index's value for the current row.
+    listed: Vec<u8>,
+}
+
+impl<'a> IndexBuilder<'a> {
+    /// Does all that `plan` requires for the map `map_id` without its rows. Returns `None` if they are not needed.
+    pub(in crate::typed) fn start<E: Env>(
+        switch: &mut MapSwitch<'a, E>,
+        map_id: u32,
+        declaration: &'a MapDeclaration<'a>,
+        plan: &IndexPlan<E>,
+    ) -> Result<Option<Self>> {
+        for keyspace in &plan.undeclared {
+            switch.load.drop_keyspace(keyspace);
+        }
+        let (Some(schema), true) = (declaration.indexes, plan.builds_reverse) else { return Ok(None) };
+
+        let mut targets = Vec::new();
+        for (at, (spec, (old, state))) in schema.specs.iter().zip(&plan.declared).enumerate() {
+            if *state == BuildState::Finished {
+                targets.push(None);
+                continue;
+            }
+            let duplicate =
+                move |Duplicate { key, values: [owner, row], .. }: Duplicate<'_>| schema.duplicate(at, key, owner, row);
+            // Other entries are equal only if their rows have the same key, which is reported for the rows.
+            let on_duplicate =
+                if spec.is_unique { OnDuplicate::Fail(Box::new(duplicate)) } else { OnDuplicate::KeepLast };
+            let target =
+                switch.create(&index_keyspace_name(map_id, spec.name), &spec.record(), old.as_ref(), on_duplicate)?;
+            targets
+                .push(Some((target, if let BuildState::Unfinished(last) = state { Some(last.clone()) } else { None })));
+        }
+
+        let (name, record) = (index_keyspace_name(map_id, REVERSE_INDEX), MapRecord::new("bytes", "reverse index", 1));
+        let reverse = switch.create(&name, &record, plan.reverse.as_ref(), OnDuplicate::Concatenate)?;
+        let mut builder = IndexBuilder { schema, targets, reverse, listed: Vec::new() };
+        builder.add_existing_entries(&mut switch.load, plan)?;
+        Ok(plan.reads_rows().then_some(builder))
+    }
+
+    /// Carries over the entries that are not computed again.
+    fn add_existing_entries<E: Env>(&mut self, load: &mut BulkLoad<'a, E>, plan: &IndexPlan<E>) -> Result<()> {
+        let keeps_some = plan.declared.iter().any(|(_, state)| *state == BuildState::Finished);
+        if let (Some(old), true) = (&plan.reverse, keeps_some) {
+            planted!(old.engine().env(), "index_build_forgets_other_indexes" => return Ok(()));
+            for_each_entry(old, &mut |row, listed, expiry| load.put(self.reverse, (row, listed), expiry, &[]))?;
+        }
+
+        for ((spec, (old, state)), target) in self.schema.specs.iter().zip(&plan.declared).zip(&self.targets) {
+            let old = match (old, state) {
+                (Some(old), BuildState::Unfinished(_)) => old,
+                (Some(old), BuildState::Finished) if plan.reverse.is_none() => old,
+                _ => continue,
+            };
+            let target = target.as_ref().map(|(target, _)| *target);
+            for_each_entry(old, &mut |entry, row, expiry| {
+                target.map_or(Ok(()), |target| load.put(target, (entry, row), expiry, &[]))?;
+                self.listed.clear();
+                reverse::put_entry(&mut self.listed, target.map_or(old.id(), |new| new.id), spec, entry, row);
+                load.put(self.reverse, (row, &self.listed), expiry, &[])
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the last row that no index needs to see.
+    pub(in crate::typed) fn indexed_up_to(&self) -> Option<Vec<u8>> {
+        self.targets.iter().flatten().map(|(_, last)| last.clone()).min().flatten()
+    }
+
+    pub(in crate::typed) fn add_row<E: Env>(
+        &mut self,
+        load: &mut BulkLoad<'a, E>,
+        key: &[u8],
+        value: &[u8],
+        expiry: Option<u64>,
+    ) -> Result<()> {
+        self.listed.clear();
+        for (at, entry) in self.schema.entries(key, value)? {
+            match &self.targets[at] {
+                Some((target, last)) if last.as_deref().is_none_or(|last| last < key) => {
+                    load.put(*target, (entry.as_ref(), key), expiry, &[])?;
+                    reverse::put_entry(&mut self.listed, target.id, &self.schema.specs[at], entry.as_ref(), key);
+                }
+                _ => {}
+            }
+        }
+        if self.listed.is_empty() { Ok(()) } else { load.put(self.reverse, (key, &self.listed), expiry, &[]) }
+    }
+}
+
+type VisitEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8], Option<u64>) -> Result<()>;
+
+/// Passes the key, value and expiry of each live entry to `visit`.
+fn for_each_entry<E: Env>(keyspace: &Keyspace<E>, visit: VisitEntry<'_>) -> Result<()> {
+    let mut cursor = keyspace.iter().without_caching().into_cursor()?;
+    cursor.seek_to_first()?;
+    while cursor.valid() {
+        visit(cursor.key(), cursor.value()?, cursor.expires_at())?;
+        cursor.next()?;
+    }
+    Ok(())
 }
 
 impl<E: Env> IndexSet<ReadOnly<E>> {
@@ -66,169 +313,9 @@ impl<E: Env> IndexSet<ReadOnly<E>> {
                 }
             }
         }
-        Ok((context, Indexed { rows: rows.clone(), set: Arc::new(IndexSet { schema, rows, keyspaces }) }))
-    }
-}
-
-impl MapRequest<'_> {
-    fn specs(&self) -> &[IndexSpec] {
-        self.indexes.as_ref().map_or(&[], |schema| &schema.specs)
-    }
-
-    fn declares(&self, index: &str) -> bool {
-        self.specs().iter().any(|spec| spec.name == index)
-    }
-
-    fn removes(&self, index: &str) -> bool {
-        self.removed_indexes.iter().any(|removed| removed == index)
-    }
-}
-
-impl<E: Env> LockedMap<'_, E> {
-    pub(in crate::typed) fn check_declared_indexes(&self, request: &MapRequest<'_>) -> Result<()> {
-        let name = &self.types.name;
-        let mut stored = self.record.indexes.iter().flatten();
-        if let Some(index) = stored.find(|index| !request.declares(index) && !request.removes(index)) {
-            return Err(Error::invalid_argument(format_args!(
-                "map {name:?} at version {} has the index {index:?}, which this program would not maintain; open the \
-                 map with `indexed`, and declare the index with `with` or remove it with `without({index:?})`",
-                self.record.version
-            )));
-        }
-        if !request.specs().is_empty() && self.rows.has_compaction_filter() {
-            return Err(Error::invalid_argument(format_args!(
-                "map {name:?} has a compaction filter, which would bypass its indexes; set filters only for other keyspaces"
-            )));
-        }
-        Ok(())
-    }
-
-    /// Drops and builds indexes as necessary, and returns the keyspaces of the declared ones.
-    pub(in crate::typed) fn open_indexes(&mut self, request: &MapRequest<'_>) -> Result<Vec<Keyspace<E>>> {
-        let specs = request.specs();
-        if specs.is_empty() && self.record.indexes.is_none() {
-            // An interrupted dry run leaves its keyspace behind, which would block plain writes.
-            self.rows.drop_indexes()?;
-            return Ok(Vec::new());
-        }
-
-        let states = self.build_states(request)?;
-        let is_usable = |index: &str| {
-            specs.iter().zip(&states).any(|(spec, state)| spec.name == index && *state != BuildState::Unusable)
-        };
-        let listed = self.record.indexes.clone().unwrap_or_default();
-        let is_current = !specs.is_empty()
-            && listed.len() == specs.len()
-            && states.iter().all(|state| *state == BuildState::Finished)
-            && listed.iter().chain(&self.rows.index_names()).all(|index| is_usable(index));
-
-        if !is_current {
-            self.make_exclusive("change the indexes of")?;
-            self.retain_indexes(&is_usable)?;
-            if let Some(schema) = &request.indexes {
-                self.build_all(schema, &states, listed)?;
-            }
-            self.list_indexes(specs.iter().map(|spec| spec.name.to_owned()).collect())?;
-        }
-        specs.iter().map(|spec| self.db.internal_keyspace(&self.keyspace_name(spec.name))).collect()
-    }
-
-    /// Fails if the indexes could not be built from the `entries` that the rows will have after a migration.
-    pub(in crate::typed) fn dry_run_indexed(
-        &self,
-        schema: &IndexSchema,
-        entries: &mut dyn FnMut(JobRow<'_>) -> Result<Vec<IndexEntry>>,
-    ) -> Result<()> {
-        // The rows may have changed since an interrupted run.
-        self.db.drop_keyspace(&self.keyspace_name(DRY_RUN_INDEX))?;
-        let (scratch, first) = self.index_keyspace(DRY_RUN_INDEX, &MapRecord::new("bytes", "index", 1))?;
-        let checked = self.run_job(&scratch, "index", first, &mut |row, output| {
-            for entry in entries(row)?.iter().filter(|entry| schema.specs[entry.0].is_unique) {
-                let mut key = KeyWriter::of(&(entry.0 as u16));
-                key.write(entry.1.as_ref());
-                if let Some(owner) = output.insert(key.as_ref(), row.key)? {
-                    return Err(schema.duplicate(entry, &owner, row.key));
-                }
-            }
-            Ok(())
-        });
-        checked.and(self.db.drop_keyspace(scratch.name())).map(drop)
-    }
-
-    /// Returns the keyspace of an index, and the batch that records it in the catalog.
-    fn index_keyspace(&self, index: &str, record: &MapRecord) -> Result<(Keyspace<E>, WriteBatch)> {
-        let keyspace = self.db.internal_keyspace(&self.keyspace_name(index))?;
-        let mut batch = WriteBatch::new();
-        batch.put_in(&self.catalog, record::main_key(keyspace.name()), record.encode(keyspace.id()));
-        Ok((keyspace, batch))
-    }
-
-    fn keyspace_name(&self, index: &str) -> String {
-        index_keyspace_name(self.rows.id(), index)
-    }
-
-    fn build_states(&self, request: &MapRequest<'_>) -> Result<Vec<BuildState>> {
-        let Some(schema) = &request.indexes else { return Ok(Vec::new()) };
-        let mut states = vec![BuildState::Unusable; schema.specs.len()];
-        for (at, spec) in schema.specs.iter().enumerate().filter(|(_, spec)| !request.removes(spec.name)) {
-            let Some(keyspace) = self.db.find_keyspace(&self.keyspace_name(spec.name)) else { continue };
-            let state = BuildState::read(&self.catalog, keyspace.name(), keyspace.id(), spec)?;
-            if state != BuildState::Finished || !schema.sample_has_changed(at, self.rows, &keyspace) {
-                states[at] = state;
-            }
-            planted!(self.db.env(), "index_build_not_resumed" => if state == BuildState::Unfinished {
-                states[at] = BuildState::Finished;
-            });
-        }
-        Ok(states)
-    }
-
-    fn retain_indexes(&self, keep: &dyn Fn(&str) -> bool) -> Result<()> {
-        for index in self.rows.index_names().iter().filter(|index| !keep(index)) {
-            self.db.drop_keyspace(&self.keyspace_name(index))?;
-        }
-        Ok(())
-    }
-
-    fn list_indexes(&mut self, names: Vec<String>) -> Result<()> {
-        self.record.indexes = (!names.is_empty()).then_some(names);
-        self.commit(self.record_batch())
-    }
-
-    /// Builds the unfinished indexes. If a row prevents that, the map goes back to the `listed` ones.
-    fn build_all(&mut self, schema: &IndexSchema, states: &[BuildState], listed: Vec<String>) -> Result<()> {
-        if self.record.indexes.is_none() {
-            self.record.indexes = Some(Vec::new());
-            self.db.write(self.record_batch())?;
-        }
-        for at in (0..states.len()).filter(|at| states[*at] != BuildState::Finished) {
-            let Err(error) = self.build(schema, at) else { continue };
-            if error.raw_key().is_some() {
-                self.retain_indexes(&|index| {
-                    index != schema.specs[at].name && listed.iter().any(|name| name == index)
-                })?;
-                self.list_indexes(listed)?;
-            }
-            return Err(error);
-        }
-        Ok(())
-    }
-
-    fn build(&self, schema: &IndexSchema, at: usize) -> Result<()> {
-        let spec = &schema.specs[at];
-        logging::info!(map = %schema.map, index = %spec.name, "building an index");
-        let record = spec.record();
-        let (keyspace, first) = self.index_keyspace(spec.name, &record)?;
-        let last = self.run_job(&keyspace, &record.codec, first, &mut |row, output| {
-            for entry in schema.entries(row.key, row.value)?.iter().filter(|entry| entry.0 == at) {
-                if !spec.is_unique {
-                    output.put(entry.1.as_ref(), row.key)?;
-                } else if let Some(owner) = output.insert(entry.1.as_ref(), row.key)? {
-                    return Err(schema.duplicate(entry, &owner, row.key));
-                }
-            }
-            Ok(())
-        })?;
-        self.db.write(last).map(drop)
+        Ok((
+            context,
+            Indexed { rows: rows.clone(), set: Arc::new(IndexSet { schema, rows, keyspaces, reverse: None }) },
+        ))
     }
 }

@@ -1,10 +1,10 @@
 //! Compares indexes with the rows, at one snapshot and in constant memory.
 
-use super::entries::{IndexSchema, IndexSet, contains, raw_key};
+use super::entries::{IndexEntry, IndexSchema, IndexSet, contains, raw_key};
 use crate::base::Result;
 use crate::base::panics::catch_panic;
 use crate::env::Env;
-use crate::lsm::{Keyspace, Snapshot};
+use crate::lsm::{Cursor, Keyspace, Snapshot};
 
 const PROBLEMS_MAX: usize = 100;
 /// The number of rows that opening a map compares with each index.
@@ -77,6 +77,9 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         while rows.valid() {
             report.rows += 1;
             let entries = self.schema.entries(rows.key(), rows.value()?);
+            if let Ok(entries) = &entries {
+                self.check_listed(snapshot, &rows, entries, report)?;
+            }
             for (at, entry) in entries.inspect_err(|error| report.add(error.to_string())).unwrap_or_default() {
                 let index = self.keyspaces[at].reader_at(Some(snapshot))?;
                 if index.get(entry.as_ref())?.as_deref() != Some(rows.key()) {
@@ -91,6 +94,25 @@ impl<E: Env> IndexSet<Keyspace<E>> {
             rows.next()?;
         }
         Ok(matched)
+    }
+
+    /// Checks that a write to the row at `row` would find its `entries`.
+    fn check_listed(
+        &self,
+        snapshot: &Snapshot<E>,
+        row: &Cursor,
+        entries: &[IndexEntry],
+        report: &mut IndexReport,
+    ) -> Result<()> {
+        let Some(Ok(reverse)) = &self.reverse else { return Ok(()) };
+        let reverse = reverse.reader_at(Some(snapshot))?;
+        let listed = reverse.get(row.key())?.map(|listed| self.decode_listed(row.key(), &listed)).transpose()?;
+        let is_listed = |entry| contains(listed.as_deref().unwrap_or_default(), entry);
+        let has_expiry = reverse.expiry(row.key())? == row.expires_at();
+        if let Some((at, _)) = entries.iter().find(|entry| !has_expiry || !is_listed(entry)) {
+            report.add(self.schema.describe(*at, "an entry that a write would not find", row.key()));
+        }
+        Ok(())
     }
 
     fn find_stale_entries(&self, snapshot: &Snapshot<E>, at: usize, report: &mut IndexReport) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Computes the index entries of a row, and replaces them when the row changes.
 
-use super::TypedIndex;
+use super::{IndexFunction, TypedIndex};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, ErrorKind, Result};
@@ -10,18 +10,20 @@ use crate::planted;
 use crate::typed::catalog::MapTypes;
 use crate::typed::record::MapRecord;
 use crate::typed::row_writer::RowState;
-use crate::typed::{Codec, Key, KeyWriter, MapContext, decode_value};
+use crate::typed::{Codec, Key, KeyWriter, MapContext, decode_key, decode_value};
 use std::any::TypeId;
 use std::cmp::Ordering;
+use std::ops::Bound;
+use std::sync::Arc;
 
 const NAME_BYTES_MAX: usize = 64;
-/// Leaves room for the prefix that a dry run adds.
+/// Release 0.4.0 needs two more bytes to migrate the map.
 const ENTRY_BYTES_MAX: usize = KEY_BYTES_MAX - size_of::<u16>();
 
 /// An [`Index`](super::Index) without its types and function.
 #[derive(Clone, Copy)]
 pub(crate) struct IndexSpec {
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
     pub(crate) is_unique: bool,
     pub(super) version: u32,
     pub(super) key_type: TypeId,
@@ -37,6 +39,7 @@ impl IndexSpec {
 
 /// The position of an index in the schema, and a key in its keyspace.
 pub(super) type IndexEntry = (usize, KeyWriter);
+pub(crate) type RowBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 /// Appends the index keys for a row key and value.
 type ExtractKeys = Box<dyn Fn(&[u8], &[u8], &mut Vec<IndexEntry>) -> Result<()> + Send + Sync>;
 
@@ -50,23 +53,39 @@ pub(crate) struct IndexSchema {
 
 /// The declared indexes of a map, with handles of type `H` for the keyspaces.
 pub(crate) struct IndexSet<H> {
-    pub(crate) schema: IndexSchema,
+    pub(crate) schema: Arc<IndexSchema>,
     pub(crate) rows: H,
     pub(crate) keyspaces: Vec<H>,
+    /// The [reverse index](super::reverse), or why it is missing. `None` if nothing is written to any index.
+    pub(super) reverse: Option<Result<H>>,
 }
 
 impl IndexSchema {
     pub(in crate::typed) fn new<K: Key, V: 'static, C: Codec<V>>(
         types: &MapTypes,
-        indexes: Vec<TypedIndex<V>>,
+        indexes: Vec<TypedIndex<K, V>>,
     ) -> Self {
         let specs = indexes.iter().map(|(spec, _)| *spec).collect();
         // A new value has no recorded shape yet, so the callers check those that are stored.
         let map = MapContext::unguarded(&types.name);
         let extract: ExtractKeys = Box::new(move |key, value, entries| {
             let value = decode_value::<K, V, C>(&map, key, value)?;
-            for (at, (_, keys)) in indexes.iter().enumerate() {
-                keys(&value, &mut |key| entries.push((at, key)));
+            let mut has_keyed = false;
+            for (at, (_, function)) in indexes.iter().enumerate() {
+                match function {
+                    IndexFunction::OfValue(keys) => keys(&value, &mut |key| entries.push((at, key))),
+                    IndexFunction::OfRow(_) => has_keyed = true,
+                }
+            }
+            if !has_keyed {
+                return Ok(());
+            }
+
+            let row = (decode_key::<K>(&map, key)?, value);
+            for (at, (_, function)) in indexes.iter().enumerate() {
+                if let IndexFunction::OfRow(keys) = function {
+                    keys(&row, &mut |key| entries.push((at, key)));
+                }
             }
             Ok(())
         });
@@ -119,13 +138,13 @@ impl IndexSchema {
         Ok(entries)
     }
 
-    /// Reports that the row `key` needs a unique entry that the row `owner` has.
+    /// Reports that the row `key` needs the `entry` of the unique index `at` that the row `owner` has.
     #[cold]
-    pub(super) fn duplicate(&self, (at, entry): &IndexEntry, owner: &[u8], key: &[u8]) -> Error {
-        let spec = &self.specs[*at];
+    pub(super) fn duplicate(&self, at: usize, entry: &[u8], owner: &[u8], key: &[u8]) -> Error {
+        let spec = &self.specs[at];
         let message = format!(
             "duplicate key {} in the unique index {:?} of map {:?}: rows {} and {} cannot both have it",
-            (spec.show_key)(entry.as_ref()),
+            (spec.show_key)(entry),
             spec.name,
             self.map,
             (self.show_row_key)(owner),
@@ -135,7 +154,7 @@ impl IndexSchema {
     }
 }
 
-fn compare(a: &IndexEntry, b: &IndexEntry) -> Ordering {
+pub(super) fn compare(a: &IndexEntry, b: &IndexEntry) -> Ordering {
     (a.0, a.1.as_ref()).cmp(&(b.0, b.1.as_ref()))
 }
 
@@ -144,22 +163,37 @@ pub(super) fn contains(sorted: &[IndexEntry], entry: &IndexEntry) -> bool {
 }
 
 impl<E: Env> IndexSet<Keyspace<E>> {
-    /// Updates the indexes for a change of the row `key` from `old` to `new`.
+    /// Updates the indexes for a change of the row `key` to `new`.
     pub(in crate::typed) fn replace_entries(
         &self,
         transaction: &mut Transaction<E>,
         key: &[u8],
-        old: RowState<'_>,
         new: RowState<'_>,
     ) -> Result<()> {
+        let Some(reverse) = self.reverse()? else { return Ok(()) };
         let env = self.rows.engine().env();
-        let entries = |row: RowState<'_>| row.map_or(Ok(Vec::new()), |(value, _)| self.schema.entries(key, value));
-        let new_entries = entries(new)?;
-        let old_entries = entries(old).or_else(|_| self.search_entries(transaction, key))?;
-        if old.is_none() {
-            self.delete_expired_entries(transaction, key)?;
+        let new_entries = new.map_or(Ok(Vec::new()), |(value, _)| self.schema.entries(key, value))?;
+        let listed = self.encode_listed(key, &new_entries);
+        let lifetime = new.map_or(Lifetime::Forever, |(_, lifetime)| lifetime);
+
+        // Every writer locks the row first, so that two of them cannot deadlock on it.
+        transaction.lock_row(&self.rows, key)?;
+        let (old_entries, old_lifetime) = match transaction.get_with_lifetime(reverse, key)? {
+            Some((old, old_lifetime)) if *old == *listed && old_lifetime == lifetime => return Ok(()),
+            Some((old, old_lifetime)) => {
+                if listed.is_empty() {
+                    transaction.delete_in(reverse, key)?;
+                }
+                (self.decode_listed(key, &old)?, old_lifetime)
+            }
+            None => {
+                self.delete_expired_entries(transaction, reverse, key)?;
+                (Vec::new(), Lifetime::Forever)
+            }
+        };
+        if !listed.is_empty() {
+            transaction.put_for(reverse, key, &listed, lifetime)?;
         }
-        let [old_lifetime, lifetime] = [old, new].map(|row| row.map_or(Lifetime::Forever, |(_, lifetime)| lifetime));
 
         for entry in old_entries.iter().filter(|entry| !contains(&new_entries, entry)) {
             planted!(env, "index_keeps_old_entry" => continue);
@@ -172,11 +206,30 @@ impl<E: Env> IndexSet<Keyspace<E>> {
             let is_unique = self.schema.specs[entry.0].is_unique;
             planted!(env, "index_allows_duplicate" => let is_unique = false);
             if is_unique {
-                self.claim(transaction, key, entry)?;
+                self.claim(transaction, reverse, key, entry)?;
             }
             transaction.put_for(keyspace, entry.1.as_ref(), key, lifetime)?;
         }
         Ok(())
+    }
+
+    /// Deletes the rows in `range` with their index entries. Only clearing the map takes constant time.
+    pub(in crate::typed) fn delete_range(&self, transaction: &mut Transaction<E>, range: &RowBounds) -> Result<()> {
+        transaction.delete_rows(&self.rows, range)?;
+        let Some(reverse) = self.reverse()? else { return Ok(()) };
+        if *range == (Bound::Unbounded, Bound::Unbounded) {
+            for keyspace in &self.keyspaces {
+                transaction.delete_rows(keyspace, range)?;
+            }
+        } else {
+            for row in transaction.range_in(reverse, range.clone()).including_expired() {
+                let row = row?;
+                for entry in self.decode_listed(&row.key, &row.value)? {
+                    self.delete_entry(transaction, &row.key, &entry, true)?;
+                }
+            }
+        }
+        transaction.delete_rows(reverse, range)
     }
 
     fn delete_entry(
@@ -196,10 +249,16 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     }
 
     /// Makes sure that no other row than `key` has the unique `entry`, or can get it back.
-    fn claim(&self, transaction: &mut Transaction<E>, key: &[u8], entry: &IndexEntry) -> Result<()> {
+    fn claim(
+        &self,
+        transaction: &mut Transaction<E>,
+        reverse: &Keyspace<E>,
+        key: &[u8],
+        entry: &IndexEntry,
+    ) -> Result<()> {
         let keyspace = &self.keyspaces[entry.0];
         match transaction.get_for_update_in(keyspace, &entry.1)? {
-            Some(owner) if *owner != *key => return Err(self.schema.duplicate(entry, &owner, key)),
+            Some(owner) if *owner != *key => return Err(self.schema.duplicate(entry.0, entry.1.as_ref(), &owner, key)),
             Some(_) => return Ok(()),
             None => {}
         }
@@ -207,7 +266,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         if let Some(owner) = transaction.get_expired(keyspace, entry.1.as_ref())?
             && *owner != *key
             && transaction.get_for_update_in(&self.rows, &owner)?.is_none()
-            && self.delete_expired_entries(transaction, &owner)?
+            && self.delete_expired_entries(transaction, reverse, &owner)?
         {
             transaction.delete_row(&self.rows, &owner)?;
         }
@@ -218,32 +277,17 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     ///
     /// A crash can set the clock back, which revives whatever has expired since the last flush. A write that has taken
     /// the row for absent must therefore not leave any part of it behind.
-    fn delete_expired_entries(&self, transaction: &mut Transaction<E>, key: &[u8]) -> Result<bool> {
-        let value = match transaction.get_expired(&self.rows, key) {
-            // A row that nobody can see must not make the write fail.
-            Err(error) if error.is_corruption() => None,
-            value => value?,
-        };
-        let Some(value) = value else { return Ok(false) };
-        for entry in self.schema.entries(key, &value).unwrap_or_default() {
+    fn delete_expired_entries(
+        &self,
+        transaction: &mut Transaction<E>,
+        reverse: &Keyspace<E>,
+        key: &[u8],
+    ) -> Result<bool> {
+        let Some(listed) = transaction.get_expired(reverse, key)? else { return Ok(false) };
+        for entry in self.decode_listed(key, &listed)? {
             self.delete_entry(transaction, key, &entry, true)?;
         }
-        Ok(true)
-    }
-
-    /// Scans the indexes for the entries of a row that no longer decodes, so that it can be overwritten or deleted.
-    #[cold]
-    fn search_entries(&self, transaction: &Transaction<E>, key: &[u8]) -> Result<Vec<IndexEntry>> {
-        let mut entries = Vec::new();
-        for (at, keyspace) in self.keyspaces.iter().enumerate() {
-            for entry in transaction.iter_in(keyspace).without_caching() {
-                let entry = entry?;
-                if *entry.value == *key {
-                    entries.push((at, raw_key(&entry.key)));
-                }
-            }
-        }
-        Ok(entries)
+        transaction.delete_in(reverse, key).map(|()| true)
     }
 }
 

@@ -4,15 +4,16 @@ use super::{IndexReport, IndexSet};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::{ByteRange, DbIterator, Keyspace, Lifetime, Readable, Scoped, Sealed, Snapshot, Transaction, Value};
-use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyWriter, MapView, Plain, RowWriter};
+use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, MapView, Plain, RowWriter};
+use crate::typed::{prefix_range, row_bounds};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A map with secondary [indexes](super::Index), from [`Engine::indexed`](crate::Engine::indexed). It is cheap to
+/// A map with secondary [indexes](super::Index), from [`MapBuilder::with`](crate::typed::MapBuilder::with). It is cheap to
 /// clone, and keeps the database open.
 ///
-/// It has all the reads of [`MapView`], and `by` reads through an index. Batches, range deletes and `ingest` are not
+/// It has all the reads of [`MapView`], and `by` reads through an index. Batches and `ingest` are not
 /// available, and untyped writes to its keyspace are refused, because they would bypass the indexes.
 pub type IndexedMap<K, V, C = Plain, E = StdEnv> = MapView<K, V, C, Indexed<Keyspace<E>>>;
 
@@ -141,6 +142,22 @@ impl<K: Key, V, C: Codec<V>, E: Env> IndexedMap<K, V, C, E> {
         self.writer().delete(&KeyWriter::of(key))
     }
 
+    /// Removes every key in `range`. The transaction holds a delete for each of their index entries, and fails if that
+    /// exceeds its [size limit](crate::TransactionOptions::bytes_max).
+    pub fn delete_range(&self, range: impl KeyRange<K>) -> Result<()> {
+        self.writer().delete_range(&row_bounds(range.encode_bounds()))
+    }
+
+    /// Removes every key that starts with `prefix`; see [`delete_range`](Self::delete_range).
+    pub fn delete_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Result<()> {
+        self.writer().delete_range(&row_bounds(prefix_range(prefix)))
+    }
+
+    /// Removes every row. The cost does not depend on their number.
+    pub fn clear(&self) -> Result<()> {
+        self.delete_range(..)
+    }
+
     /// Estimates the number of rows without a scan; see [`Keyspace::approximate_len`].
     pub fn approximate_len(&self) -> Result<u64> {
         self.raw.rows.approximate_len()
@@ -207,6 +224,17 @@ impl<K: Key, V, C: Codec<V>, E: Env> ScopedMap<'_, K, V, C, &mut Transaction<E>,
     /// Removes `key`, if it exists.
     pub fn delete(&mut self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<()> {
         self.writer().delete(&KeyWriter::of(key))
+    }
+
+    /// Removes every key in `range`. Unless that is the whole map, the transaction conflicts with any write that
+    /// changes an index entry of such a key.
+    pub fn delete_range(&mut self, range: impl KeyRange<K>) -> Result<()> {
+        self.writer().delete_range(&row_bounds(range.encode_bounds()))
+    }
+
+    /// Removes every key that starts with `prefix`; see [`delete_range`](Self::delete_range).
+    pub fn delete_prefix(&mut self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Result<()> {
+        self.writer().delete_range(&row_bounds(prefix_range(prefix)))
     }
 
     fn writer(&mut self) -> RowWriter<'_, E> {

@@ -9,6 +9,7 @@
 //!
 //! A unique lookup or check is therefore a point read, which a Bloom filter can answer. Entries expire with their row.
 //! Index keys are always computed from the stored bytes, so a field that the codec skips cannot affect them.
+//! They are computed once, when the row is written, and the [`reverse`] index remembers them.
 //!
 //! **Invariant:** at every commit, a finished index has exactly the entries of the live rows, and a unique one has no
 //! key for two rows. **Tripped by** `index_keeps_old_entry`, `index_keeps_old_expiry` and `index_allows_duplicate`.
@@ -19,6 +20,7 @@ mod cursor;
 mod entries;
 mod iter;
 mod map;
+mod reverse;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -28,18 +30,20 @@ pub use iter::IndexIter;
 pub use map::{Indexed, IndexedMap};
 pub use view::IndexView;
 
+pub(super) use build::{IndexBuilder, IndexPlan, check_no_filter};
 pub(crate) use cursor::{IndexCursor, entry_position};
-pub(crate) use entries::{IndexSchema, IndexSet};
+pub(crate) use entries::{IndexSchema, IndexSet, IndexSpec, RowBounds};
 pub(crate) use iter::decode_indexed;
 
 use super::codec::show_key;
 use super::{Key, KeyWriter};
-use entries::IndexSpec;
 use std::fmt;
 
 /// A secondary index, which finds values of type `V` by keys of type `I`. Usually a constant.
 ///
-/// Its name has 1 to 64 ASCII letters, digits, `_`, `-` or `.`. Its function must depend on nothing but the value.
+/// Its name has 1 to 64 ASCII letters, digits, `_`, `-` or `.`. Its function should depend on nothing but the value,
+/// which it sees when the row is written. To index the row's key too, define the index on pairs of key and value; see
+/// [`with_keyed`](super::MapBuilder::with_keyed).
 ///
 /// An encoded index key can have 65,533 bytes, which include the row key unless the index is unique. Backups and
 /// checkpoints include a map's indexes, and dropping the map removes them. A [repair](crate::repair) discards them,
@@ -68,7 +72,14 @@ pub struct Index<V, I> {
 }
 
 /// An index without its key type.
-pub(super) type TypedIndex<V> = (IndexSpec, Box<dyn Fn(&V, &mut dyn FnMut(KeyWriter)) + Send + Sync>);
+pub(super) type TypedIndex<K, V> = (IndexSpec, IndexFunction<K, V>);
+/// Passes each index key of a `T` to a callback.
+type EmitKeys<T> = Box<dyn Fn(&T, &mut dyn FnMut(KeyWriter)) + Send + Sync>;
+
+pub(super) enum IndexFunction<K, V> {
+    OfValue(EmitKeys<V>),
+    OfRow(EmitKeys<(K, V)>),
+}
 
 impl<V, I: Key> Index<V, I> {
     /// Defines an index in which rows may share a key. It leaves out the rows for which `key` returns `None`.
@@ -114,16 +125,15 @@ impl<V, I: Key> Index<V, I> {
         IndexSpec { name, is_unique, version, key_type, key_format: I::format_id, show_key: show_key::<I> }
     }
 
-    pub(super) fn erase_key(self) -> TypedIndex<V>
+    pub(super) fn erase_key(self) -> EmitKeys<V>
     where
         V: 'static,
     {
-        let keys = move |value: &V, emit: &mut dyn FnMut(KeyWriter)| {
+        Box::new(move |value: &V, emit: &mut dyn FnMut(KeyWriter)| {
             for key in (self.one_key)(value).iter().chain(&(self.many_keys)(value)) {
                 emit(KeyWriter::of::<I>(key));
             }
-        };
-        (self.spec(), Box::new(keys))
+        })
     }
 }
 

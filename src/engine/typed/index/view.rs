@@ -1,7 +1,7 @@
 //! [`IndexView`]: typed reads through one index.
 
 use super::cursor::{IndexCursor, IndexSource};
-use super::{Index, IndexIter, Indexed};
+use super::{Index, IndexIter, IndexSpec, Indexed};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::db_iter::Bounds;
@@ -31,8 +31,12 @@ macro_rules! index_sources {
         impl<K, V, C, E: Env> MapView<K, V, C, $source> {
             /// Returns a view that finds rows by the keys of `index`.
             pub fn by<I: Key>(&self, index: Index<V, I>) -> IndexView<'_, I, K, V, C> {
-                let position = self.raw.schema().position(&index.spec());
-                IndexView { source: &self.raw, map: &self.context, position, types: PhantomData }
+                IndexView::new(&self.raw, &self.context, &index.spec())
+            }
+
+            /// Like [`by`](Self::by), for an index whose function [sees the key](crate::typed::MapBuilder::with_keyed).
+            pub fn by_keyed<I: Key>(&self, index: Index<(K, V), I>) -> IndexView<'_, I, K, V, C> {
+                IndexView::new(&self.raw, &self.context, &index.spec())
             }
         }
     )*};
@@ -45,6 +49,12 @@ index_sources!(
     Indexed<Scoped<'_, &Transaction<E>, E>, Keyspace<E>>,
     Indexed<Scoped<'_, &mut Transaction<E>, E>, Keyspace<E>>
 );
+
+impl<'a, I, K, V, C> IndexView<'a, I, K, V, C> {
+    fn new(source: &'a dyn IndexSource, map: &'a Arc<MapContext>, spec: &IndexSpec) -> Self {
+        IndexView { source, map, position: source.schema().position(spec), types: PhantomData }
+    }
+}
 
 impl<I: Key, K: Key, V, C: Codec<V>> IndexView<'_, I, K, V, C> {
     /// Returns the row with the index key `key`. If several rows have it, returns the one with the smallest key.

@@ -12,6 +12,7 @@ use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{RwLock, StdEnv};
 use crate::lsm::{DbIterator, Entry};
+use crate::typed::MapMismatch;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release, SeqCst};
@@ -595,11 +596,12 @@ impl ShapeGuard {
     }
 
     fn refusal(&self, difference: &str) -> Error {
-        Error::invalid_argument(format_args!(
+        let what = format!(
             "version {} of map {:?} is recorded with another value type: {difference}; restore the original type, and \
              `migrate` from it to a new version, or use `reset_shape` if the record is wrong",
             self.version, self.map
-        ))
+        );
+        Error::mismatch(MapMismatch::Types, what)
     }
 }
 

@@ -5,18 +5,18 @@
 //! - An index returns exactly the rows that have its keys, through every kind of handle.
 //! - No two rows have the same [`seat`].
 //!
-//! **Tripped by** `map_progress_committed_late`, `map_job_drops_expiry`, `map_update_drops_expiry`,
-//! `index_build_not_resumed`, `index_keeps_old_entry`, `index_keeps_old_expiry` and `index_allows_duplicate`.
+//! **Tripped by** `map_job_drops_expiry`, `map_update_drops_expiry`, `index_keeps_old_entry`, `index_keeps_old_expiry`
+//! and `index_allows_duplicate`.
 
 use super::MAP_NAME;
 use super::index_reader::{AsyncIndexes, BlockingIndexes, IndexReader};
-use super::reader::{AsyncMapReader, MapReader, Rows};
+use super::reader::{self, AsyncMapReader, MapReader, Rows, bounds};
 use super::schema::{GROUP_KEYS, MapKey, Schema, map_key};
 use crate::SimEnv;
 use crate::check::value::{KeyId, Keys, Stamp, StepId};
 use crate::host::block_on;
 use crate::profile::engine::edits::Edit;
-use crate::profile::engine::op::Lock;
+use crate::profile::engine::op::{Lock, Span};
 use crate::profile::engine::poller::Poller;
 use crate::profile::engine::recorder::DIR;
 use crate::profile::engine::space::{Bytes, Reader, Source, Space, Unindexed, WriteFuture};
@@ -178,7 +178,9 @@ impl IndexedSpace {
         let poller = Poller::new(true, engine.visible_seq().0);
         let async_map = db
             .map(|db| {
-                poller.finish(async || upgrade!(db, name, release, resets_shape).without(BY_STEP.name()).open().await)
+                let builder = || upgrade!(db, name, release, resets_shape).without(BY_STEP.name());
+                poller
+                    .finish(async || if release % 4 < 2 { builder().open().await } else { db.upgrade(builder()).await })
             })
             .transpose()?;
         let map = match &async_map {
@@ -240,7 +242,12 @@ macro_rules! apply {
                 $map.put_with_ttl(&map_key(key), &$space.row(key, stamp), ttl)$(.$await)?
             }
             Edit::Delete { key } => $map.delete(&map_key(key))$(.$await)?,
-            Edit::Merge { .. } | Edit::DeleteRange(_) => unreachable!("an indexed map has no such call"),
+            Edit::DeleteRange(span) if span == Span::all(&$space.rows.keys) => $map.delete_range(..)$(.$await)?,
+            Edit::DeleteRange(span) => match reader::group(span) {
+                Some(group) => $map.delete_prefix(&group)$(.$await)?,
+                None => $map.delete_range(bounds(span, &$space.rows.keys))$(.$await)?,
+            },
+            Edit::Merge { .. } => unreachable!("a typed map has no merges"),
         }
     };
 }

@@ -33,16 +33,19 @@ pub(super) use indexed::seat;
 
 pub(super) const MAP_NAME: &str = "typed";
 
-/// The bugs in migrations, indexes and shapes that the simulator can switch on: name and effect.
+/// The bugs in upgrades, indexes and shapes that the simulator can switch on: name and effect.
 pub(crate) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
     ("index_allows_duplicate", "a write takes a unique key from another row"),
-    ("index_build_not_resumed", "an interrupted index build counts as finished"),
+    ("index_build_forgets_other_indexes", "building an index removes the other indexes from the reverse index"),
     ("index_keeps_old_entry", "a write leaves the row's previous index entries in place"),
     ("index_keeps_old_expiry", "an index entry keeps its expiry when the row gets a new one"),
+    ("ingest_sort_reorders_duplicates", "an ingest that is sorted on disk keeps the earlier value of a key"),
+    ("ingest_switches_keyspaces_apart", "an ingest or upgrade records its keyspaces in two MANIFEST edits"),
     ("map_job_drops_expiry", "migrations, copies and index builds write entries without their expiry"),
-    ("map_progress_committed_late", "a migration commits its progress separately from the rows"),
     ("map_shape_not_extended", "a value that uses a new part of its type is written without recording that"),
     ("map_update_drops_expiry", "`update` removes the expiry"),
+    ("map_upgrade_commits_each_map", "an upgrade switches each map as soon as it is built"),
+    ("sequence_block_not_synced", "a sequence returns IDs before their reservation is durable"),
 ];
 
 pub(super) fn open(
@@ -58,16 +61,13 @@ pub(super) fn open(
     }
 }
 
-/// Opens the indexed map as `release` of the application, which upgrades it in batches of any size.
+/// Opens the indexed map as `release` of the application.
 pub(super) fn open_indexed(
     engine: &Engine<SimEnv>,
     db: Option<&AsyncDb<SimEnv>>,
     keys: Arc<Keys>,
     release: u32,
 ) -> Result<Arc<dyn Space>> {
-    let env = engine.env();
-    let batch_bytes = 1 << (env.rand_u64() % 16);
-    world().machines.borrow_mut().get(env.process().node).limits.insert("map.batch_bytes", batch_bytes);
     let moves = crate::roll(world().seed(), "the map moves", 0).is_multiple_of(2);
     IndexedSpace::open(engine, db, keys, release, moves)
 }

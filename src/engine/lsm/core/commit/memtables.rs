@@ -63,10 +63,15 @@ impl<E: Env> LeaderMemtable<E> {
     }
 
     fn configure(&mut self, core: &Core<E>, overrides: Option<KeyspaceOptions>) {
-        self.tree.configure(match &overrides {
+        let mut options = match &overrides {
             Some(overrides) => core.options_with(overrides),
-            None => provisional_options(self.tree.id, core.options_with(&KeyspaceOptions::default())),
-        });
+            None => provisional_options(&self.tree.name, core.options_with(&KeyspaceOptions::default())),
+        };
+        // A filter would bypass the indexes. The map then refuses to open with them, but they stay correct.
+        if self.tree.check_unindexed().is_err() {
+            options.compaction_filter = None;
+        }
+        self.tree.configure(options);
         self.bytes_max = self.tree.options().memtable_bytes;
         self.overrides = overrides;
     }
@@ -103,6 +108,17 @@ impl<E: Env> LeaderMemtables<E> {
     /// Registers a new keyspace's memtable.
     pub(in crate::lsm) fn add(&mut self, active: LeaderMemtable<E>) {
         self.by_keyspace.insert(active.tree.id, active);
+    }
+
+    /// Like [`add`](Self::add), with the options that were supplied for the keyspace `replaced`.
+    pub(in crate::lsm) fn add_in_place_of(
+        &mut self,
+        core: &Core<E>,
+        mut active: LeaderMemtable<E>,
+        replaced: Option<u32>,
+    ) {
+        active.configure(core, replaced.and_then(|keyspace| self.overrides(keyspace)).cloned());
+        self.add(active);
     }
 
     /// Removes a dropped keyspace's memtable.
@@ -155,14 +171,21 @@ impl<E: Env> LeaderMemtables<E> {
         fills.fold(0.0, f64::max)
     }
 
-    /// Fails if `batch` writes to a dropped keyspace, or merges into one that lacks the right merge operator.
+    /// Fails if `batch` writes to a keyspace that was dropped or whose map has changed, or merges into one that lacks
+    /// the right merge operator.
     pub(super) fn check(&self, batch: &WriteBatch) -> Result<()> {
         for keyspace in batch.keyspaces() {
             let Some(active) = self.by_keyspace.get(keyspace) else {
-                return Err(Error::invalid_argument("the batch writes to a keyspace that was dropped"));
+                return Err(Error::invalid_argument(
+                    "the batch writes to a keyspace that was dropped, or began before its map was migrated or copied",
+                ));
             };
             if let Some(seq) = batch.encoded_at() {
                 active.tree.check_format_at(seq)?;
+            }
+            // A transaction has checked each of its writes, and the format has not changed since.
+            if !batch.is_transaction() {
+                active.tree.check_accepts_untyped_writes()?;
             }
         }
         for tree in self.merged_trees(batch) {

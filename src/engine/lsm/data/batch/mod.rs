@@ -43,6 +43,7 @@ pub struct WriteBatch {
     expiry_offsets: Vec<usize>,
     /// One more than [`encoded_at`](Self::encoded_at), or 0.
     encoded_before: u64,
+    is_transaction: bool,
     pub(crate) typed_writes: TypedWrites,
 }
 
@@ -267,6 +268,18 @@ impl WriteBatch {
         self.encoded_before = seq.0 + 1;
     }
 
+    #[inline]
+    pub(in crate::lsm) fn is_transaction(&self) -> bool {
+        self.is_transaction
+    }
+
+    /// Marks the batch as the writes of a transaction that began at `seq`.
+    #[inline]
+    pub(in crate::lsm) fn set_transaction(&mut self, seq: SeqNum) {
+        self.set_encoded_at(seq);
+        self.is_transaction = true;
+    }
+
     /// Returns true if the batch contains expiring values.
     pub(in crate::lsm) fn expires(&self) -> bool {
         !self.expiry_offsets.is_empty()
@@ -305,6 +318,7 @@ impl WriteBatch {
 
         timed.accepted()?;
         timed.encoded_before = self.encoded_before;
+        timed.is_transaction = self.is_transaction;
         timed.typed_writes = std::mem::take(&mut self.typed_writes);
         *self = timed;
         Ok(())

@@ -5,7 +5,7 @@
 //! | [`backup`] | incremental backup and restore |
 //! | [`checkpoint`] | creates a point-in-time copy that opens as a database |
 //! | [`read_only`] | reads a directory while another process writes it |
-//! | [`ingest`] | loads sorted entries straight into tables |
+//! | [`ingest`] | loads entries straight into tables |
 //! | [`repair`] | salvages a corrupt database and reports what was lost |
 //! | `live_files` | captures the tables and WAL at one point in time |
 //! | `pinned` | pins the live files while a caller copies them |

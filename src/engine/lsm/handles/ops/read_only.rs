@@ -43,7 +43,8 @@ use crate::lsm::parts::file_names::{WAL_DIR, manifest_name};
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator, ReadView};
-use crate::lsm::versions::tree::{CATALOG_KEYSPACE, Tree};
+use crate::lsm::versions::internal_keyspaces::{CATALOG_KEYSPACE, recorded_version};
+use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::{ReplayedTree, SuperSource, SuperVersion};
 use crate::planted;
 use std::io;
@@ -285,6 +286,11 @@ impl<E: Env> ReadOnly<E> {
         self.keyspace
     }
 
+    /// See [`Keyspace::recorded_version`](crate::Keyspace::recorded_version).
+    pub(crate) fn recorded_version(&self) -> Option<u32> {
+        recorded_version(&self.seen().names, self.keyspace)
+    }
+
     pub(crate) fn keyspace_by_id(&self, keyspace: u32) -> ReadOnly<E> {
         ReadOnly { keyspace, guard: None, ..self.clone() }
     }
@@ -314,7 +320,10 @@ impl<E: Env> ReadOnly<E> {
                 }
                 Ok((tree.current(), ReadView::at(at, tree.merger())))
             }
-            None => Err(Error::invalid_argument(format_args!("keyspace {} was dropped", self.keyspace))),
+            None => Err(Error::invalid_argument(format_args!(
+                "keyspace {} was dropped, or its map was migrated, copied or indexed; open it again by its name",
+                self.keyspace
+            ))),
         }
     }
 
@@ -332,7 +341,7 @@ impl<E: Env> ReadOnly<E> {
         }
     }
 
-    /// Returns the names of all keyspaces except the default one, in creation order.
+    /// Returns the names of all keyspaces except the default one, in the order of their IDs.
     pub fn keyspaces(&self) -> Vec<String> {
         let seen = self.seen();
         let named = seen.trees.values().filter(|tree| tree.is_listed());

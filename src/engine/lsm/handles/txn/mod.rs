@@ -612,7 +612,7 @@ impl<E: Env> Transaction<E> {
         }
 
         let mut batch = writes.into_batch(&core.identity)?;
-        batch.set_encoded_at(snapshot.seq());
+        batch.set_transaction(snapshot.seq());
         let commit = PendingCommit { batch: Batch::Small(batch), durability, check };
         committer.locks = held_locks;
         planted!(core.env, "txn_lock_released_early" => committer.locks = None);

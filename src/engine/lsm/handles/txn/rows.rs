@@ -4,12 +4,14 @@ use super::Transaction;
 use crate::base::Result;
 use crate::base::key::ValueKind;
 use crate::env::Env;
+use crate::lsm::core::isolation::locks::Mode;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ttl::format;
 use crate::lsm::handles::keyspace::Keyspace;
 use crate::lsm::handles::map_support::Lifetime;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::tree::Tree;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 impl<E: Env> Transaction<E> {
@@ -58,6 +60,16 @@ impl<E: Env> Transaction<E> {
             self.tree_of(keyspace)?,
             Operation { keyspace: keyspace.id(), kind: ValueKind::Delete, key, value: &[] },
         )
+    }
+
+    /// Deletes a range of rows even if they are indexed.
+    pub(crate) fn delete_rows(&mut self, keyspace: &Keyspace<E>, range: &impl RangeBounds<Vec<u8>>) -> Result<()> {
+        self.write_range(self.tree_of(keyspace)?, range)
+    }
+
+    /// Locks a row without reading it, if the transaction is pessimistic.
+    pub(crate) fn lock_row(&mut self, keyspace: &Keyspace<E>, key: &[u8]) -> Result<()> {
+        self.lock(self.tree_of(keyspace)?, key, Mode::Exclusive)
     }
 
     /// Writes a row even if it is indexed. The caller maintains the indexes.

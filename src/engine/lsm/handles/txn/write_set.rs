@@ -23,20 +23,28 @@ use std::sync::{Arc, OnceLock};
 
 /// Approximate index and history overhead per operation, excluding the key.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
+/// The batch starts with room for a typical row and its index entries.
+const INITIAL_BATCH_BYTES: usize = 512;
 
 /// A transaction's buffered operations, indexed by key.
 #[derive(Debug, Default)]
 pub(super) struct WriteSet {
     batch: WriteBatch,
-    /// Maps each keyspace and key to its latest operation's offset in the batch.
-    index: BTreeMap<u32, BTreeMap<Vec<u8>, usize>>,
-    /// A view for each indexed keyspace, built when an iterator first needs it.
-    views: BTreeMap<u32, OnceLock<WriteView>>,
+    index: BTreeMap<u32, KeyIndex>,
     deleted: BTreeMap<u32, RangeDeletes>,
     history: Vec<UndoRecord>,
     bytes: usize,
     /// True if the batch may hold superseded operations, or list keyspaces whose writes were rolled back.
     needs_rebuild: bool,
+}
+
+/// One keyspace's operations by key.
+#[derive(Debug, Default)]
+struct KeyIndex {
+    /// The offset of each key's latest operation in the batch.
+    keys: BTreeMap<Vec<u8>, usize>,
+    /// Built when an iterator first needs it.
+    view: OnceLock<WriteView>,
 }
 
 #[derive(Clone, Debug)]
@@ -67,8 +75,11 @@ impl WriteSet {
     /// # Errors
     /// The operation exceeds a limit. Nothing was added.
     pub(super) fn push(&mut self, engine: &Arc<()>, operation: Operation<'_>) -> Result<()> {
+        if self.index.is_empty() {
+            self.batch.reserve(INITIAL_BATCH_BYTES);
+        }
         let at = self.batch.try_push(engine, operation)?;
-        let keys = self.index.entry(operation.keyspace).or_default();
+        let KeyIndex { keys, view } = self.index.entry(operation.keyspace).or_default();
         let replaced = if operation.kind == ValueKind::RangeDelete {
             let deleted = self.deleted.entry(operation.keyspace).or_default();
             deleted.at.push(at);
@@ -83,7 +94,7 @@ impl WriteSet {
             })
         };
 
-        match (self.views.entry(operation.keyspace).or_default().get_mut(), &replaced) {
+        match (view.get_mut(), &replaced) {
             (Some(view), PriorEntries::Key(_)) => view.insert(operation),
             (Some(view), PriorEntries::Range(covered, _)) => {
                 for (key, _) in covered {
@@ -107,14 +118,15 @@ impl WriteSet {
 
     /// Returns a snapshot of the latest operation on each key in `keyspace`, or `None` if it was never written.
     pub(super) fn view(&self, keyspace: u32) -> Option<WriteView> {
+        let index = self.index.get(&keyspace)?;
         let build = || {
             let mut view = WriteView::default();
-            for at in self.index[&keyspace].values() {
+            for at in index.keys.values() {
                 view.insert(self.batch.operation_at(*at));
             }
             view
         };
-        Some(self.views.get(&keyspace)?.get_or_init(build).clone())
+        Some(index.view.get_or_init(build).clone())
     }
 
     /// Returns true if `keyspace` has range deletes.
@@ -143,7 +155,7 @@ impl WriteSet {
 
     /// Returns the last operation on `key`.
     pub(super) fn get(&self, keyspace: u32, key: &[u8]) -> Option<Operation<'_>> {
-        let at = self.index.get(&keyspace)?.get(key)?;
+        let at = self.index.get(&keyspace)?.keys.get(key)?;
         Some(self.batch.operation_at(*at))
     }
 
@@ -164,8 +176,8 @@ impl WriteSet {
             let Some(UndoRecord { at, replaced }) = self.history.pop() else { return };
             let operation = self.batch.operation_at(at);
             self.bytes -= WriteSet::cost(&operation);
-            let keys = self.index.get_mut(&operation.keyspace).expect("the operation was indexed");
-            match (self.views.get_mut(&operation.keyspace).and_then(OnceLock::get_mut), &replaced) {
+            let KeyIndex { keys, view } = self.index.get_mut(&operation.keyspace).expect("the operation was indexed");
+            match (view.get_mut(), &replaced) {
                 (Some(view), PriorEntries::Key(Some(before))) => view.insert(self.batch.operation_at(*before)),
                 (Some(view), PriorEntries::Key(None)) => view.remove(operation.key),
                 (Some(view), PriorEntries::Range(covered, _)) => {
@@ -207,7 +219,7 @@ impl WriteSet {
         }
         let mut last = WriteBatch::with_capacity(self.batch.bytes());
         let ranges = self.deleted.values().flat_map(|deleted| &deleted.at);
-        for at in ranges.chain(self.index.values().flat_map(BTreeMap::values)) {
+        for at in ranges.chain(self.index.values().flat_map(|index| index.keys.values())) {
             last.try_push(engine, self.batch.operation_at(*at))?;
         }
         Ok(last)

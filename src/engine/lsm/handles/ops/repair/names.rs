@@ -1,7 +1,8 @@
 //! [`NameRecovery`] restores the keyspace names that were lost with the MANIFEST. It modifies no files.
 //!
 //! Tables record their keyspace's name, but the WAL only has its ID. For a typed map, the catalog (`typed::catalog`)
-//! links the two. If the catalog was never flushed it has lost its own name too, and is recognized by its records.
+//! links the two. It also names the tables that an upgrade wrote, so an unfinished one cannot take a map's place.
+//! If the catalog was never flushed it has lost its own name too, and is recognized by its records.
 //!
 //! **Invariant:** a map has its entries under its name after a repair, or the report says that entries may be missing.
 //! **Checked by** `maps_keep_their_names_without_a_manifest` and `repair_reports_every_keyspace_that_comes_up_empty`.
@@ -18,13 +19,10 @@ use crate::lsm::data::batch::format::{DEFAULT_KEYSPACE, NOWHERE, Operation};
 use crate::lsm::data::table::salvage::Salvage;
 use crate::lsm::parts::declarations::check_keyspace_name;
 use crate::lsm::parts::options::Options;
-use crate::lsm::versions::tree::{CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, is_internal_keyspace};
+use crate::lsm::versions::internal_keyspaces::{
+    CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, generated_name, is_internal_keyspace,
+};
 use std::collections::BTreeSet;
-
-/// Returns the name for a keyspace whose real name is unknown or taken.
-pub(super) fn generated_name(keyspace: u32) -> String {
-    format!("keyspace-{keyspace}")
-}
 
 /// What the WAL and the catalog reveal about the keyspaces.
 #[derive(Default)]
@@ -44,6 +42,14 @@ struct MapRecord {
     is_logged: bool,
     name: String,
     keyspace: u32,
+    /// True if the map's entries have moved to another one.
+    has_moved: bool,
+}
+
+impl MapRecord {
+    fn is_same_map(&self, other: &MapRecord) -> bool {
+        (self.source, self.keyspace) == (other.source, other.keyspace)
+    }
 }
 
 impl NameRecovery {
@@ -55,9 +61,9 @@ impl NameRecovery {
 
         self.logged.insert(source);
         if kind == ValueKind::Put
-            && let Some((name, keyspace)) = decode_record(key, value)
+            && let Some(record) = decode_record(source, key, value)
         {
-            self.records.push(MapRecord { source, is_logged: true, name, keyspace });
+            self.records.push(MapRecord { is_logged: true, ..record });
         } else if !key.ends_with(b"\0layout\0") {
             // All secondary records of the catalog end like this.
             self.ordinary.insert(source);
@@ -86,10 +92,10 @@ impl NameRecovery {
                 for at in 0..block.len() {
                     let Ok((tag, stored)) = block.read(at, &mut key) else { break };
                     if let Some(value) = values.load(&key, tag, &block.bytes()[stored])
-                        && let Some((name, keyspace)) = decode_record(&key, &value)
-                        && !self.records.iter().any(|known| known.source == source && known.keyspace == keyspace)
+                        && let Some(record) = decode_record(source, &key, &value)
+                        && !self.records.iter().any(|known| known.is_same_map(&record))
                     {
-                        self.records.push(MapRecord { source, is_logged: false, name, keyspace });
+                        self.records.push(record);
                     }
                 }
                 Ok(())
@@ -111,7 +117,11 @@ impl NameRecovery {
             scan.tree(catalog, None).name = CATALOG_KEYSPACE.into();
         }
         self.records.retain(|record| Some(record.source) == catalog && !scan.is_dropped(record.keyspace));
-        for MapRecord { name, keyspace, .. } in &self.records {
+        for MapRecord { name, keyspace, has_moved, .. } in &self.records {
+            // It has no tables, but must keep refusing the application's previous release.
+            if *has_moved && !self.is_replaced(scan, *keyspace, name) {
+                scan.tree(*keyspace, None);
+            }
             // A new keyspace must not inherit the ID in a record.
             scan.next_keyspace = scan.next_keyspace.max(keyspace + 1);
             if is_unnamed(scan, *keyspace) {
@@ -138,8 +148,10 @@ impl NameRecovery {
 
     fn report_missing_entries(&self, scan: &RepairScan, report: &mut RepairReport) {
         // If the WAL still has a map's record, it also has every write to that map.
-        for MapRecord { name, keyspace, .. } in
-            self.records.iter().filter(|record| !record.is_logged && !is_internal_keyspace(&record.name))
+        for MapRecord { name, keyspace, .. } in self
+            .records
+            .iter()
+            .filter(|record| !record.is_logged && !record.has_moved && !is_internal_keyspace(&record.name))
         {
             let has_tables = scan.trees.get(keyspace).is_some_and(|tree| !tree.tables.is_empty());
             if !has_tables && !self.logged.contains(keyspace) && !self.is_replaced(scan, *keyspace, name) {
@@ -192,11 +204,11 @@ fn named_catalog(scan: &RepairScan) -> Option<u32> {
 
 /// Returns true if `keyspace` has a generated name, which may also come from the tables of an interrupted repair.
 fn is_unnamed(scan: &RepairScan, keyspace: u32) -> bool {
-    keyspace >= scan.known_below && scan.trees.get(&keyspace).is_some_and(|tree| tree.name == generated_name(keyspace))
+    scan.is_unlisted(keyspace) && scan.trees.get(&keyspace).is_some_and(|tree| tree.name == generated_name(keyspace))
 }
 
-/// Decodes a catalog record into the map's name and keyspace ID. The encoding is specified in `typed::format`.
-fn decode_record(key: &[u8], value: &[u8]) -> Option<(String, u32)> {
+/// Decodes a catalog record that was found in the keyspace `source`. The encoding is specified in `typed::format`.
+fn decode_record(source: u32, key: &[u8], value: &[u8]) -> Option<MapRecord> {
     let mut key = Decoder::new(key);
     let name = decode_string(&mut key)?;
     check_keyspace_name(&name).ok()?;
@@ -205,10 +217,10 @@ fn decode_record(key: &[u8], value: &[u8]) -> Option<(String, u32)> {
     let mut value = Decoder::new(value);
     let keyspace = value.u32()?.swap_bytes();
     decode_string(&mut value)?;
-    decode_string(&mut value)?;
+    let has_moved = decode_string(&mut value)?.contains(" moved to ");
 
     let is_valid = key.is_empty() && value.is_empty() && (DEFAULT_KEYSPACE + 1..NOWHERE - 1).contains(&keyspace);
-    is_valid.then_some((name, keyspace))
+    is_valid.then_some(MapRecord { source, is_logged: false, name, keyspace, has_moved })
 }
 
 fn decode_string(input: &mut Decoder<'_>) -> Option<String> {

@@ -2,7 +2,7 @@
 
 use super::dirs::Dirs;
 use super::ingests::Ingests;
-use super::names::{NameRecovery, generated_name};
+use super::names::NameRecovery;
 use super::report::{Lost, RepairReport};
 use super::state::State;
 use super::values::SalvageBlobs;
@@ -27,6 +27,9 @@ use crate::lsm::parts::cold::explained_mark;
 use crate::lsm::parts::file_names::{FileType, INCOMPLETE, LOST_DIR, WAL_DIR, parse_number};
 use crate::lsm::parts::gate::Mark;
 use crate::lsm::parts::options::Options;
+use crate::lsm::versions::internal_keyspaces::{
+    INDEX_KEYSPACE_PREFIX, SORT_KEYSPACE, generated_name, is_version_keyspace, staged_name,
+};
 use crate::lsm::versions::tree::CommitPosition;
 use crate::lsm::versions::version::{ReplayedTree, Version};
 use crate::planted;
@@ -75,6 +78,8 @@ pub(super) struct RepairScan {
     pub(super) mark: Option<Mark>,
     /// The MANIFEST's next keyspace ID. Any lower ID that is missing from `trees` was dropped.
     pub(super) known_below: u32,
+    /// The keyspaces that an upgrade was building where the readable part of a corrupt MANIFEST ends.
+    pub(super) staged: BTreeSet<u32>,
     /// The latest known TTL clock reading.
     pub(super) clock: Option<Reading>,
     /// The sequence number up to which the MANIFEST records the outcome of ingests.
@@ -153,6 +158,7 @@ impl RepairScan {
             trees: SortedMap::from([(DEFAULT_KEYSPACE, SalvageTree::default())]),
             next_keyspace: known_below,
             known_below,
+            staged: BTreeSet::new(),
             clock: state.durable.as_ref().and_then(|durable| durable.clock),
             settled: state.durable.as_ref().and_then(|durable| durable.settled),
             next_file: in_manifest.max(highest + 1),
@@ -202,6 +208,7 @@ impl RepairScan {
         report: &mut RepairReport,
     ) -> Result<()> {
         for (keyspace, tree) in &durable.trees {
+            let earlier_losses = report.lost.len();
             let mut saved = SalvageTree { flushed: tree.flushed, ..SalvageTree::of(tree, false) };
             let deepest = tree.tables.values().map(|(level, _)| *level + 1).max().unwrap_or(0);
             let mut levels: Vec<Vec<Arc<Table<E>>>> =
@@ -227,6 +234,9 @@ impl RepairScan {
                 ));
                 saved.merge = true;
             }
+            if is_discarded(&tree.name) {
+                mark_as_rebuildable(report, earlier_losses);
+            }
             self.last_seq = self.last_seq.max(tree.flushed);
             self.trees.insert(*keyspace, saved);
         }
@@ -242,6 +252,10 @@ impl RepairScan {
         report: &mut RepairReport,
     ) {
         for (keyspace, tree) in state.durable.iter().flat_map(|durable| &durable.trees) {
+            if tree.name == staged_name(*keyspace) {
+                self.staged.insert(*keyspace);
+                continue;
+            }
             self.trees.insert(*keyspace, SalvageTree::of(tree, true));
             for (number, (_, info)) in tree.tables.iter().filter(|(number, _)| !tables.contains(*number)) {
                 let what = "the table is listed in the readable part of the MANIFEST but is missing: it was either \
@@ -272,6 +286,7 @@ impl RepairScan {
                 in_manifest.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
             planted!(env, "salvage_takes_named_tables_only" => if listed_in.is_none() { continue });
             let path = dirs.table(*number);
+            let earlier_losses = report.lost.len();
             let intact = check_table(env, &path, *number, None, options, report)?;
             let mut salvage = Salvage::open(env, &path, *number, options.encryption.as_ref())?;
             let mut has_blocks = false;
@@ -288,6 +303,13 @@ impl RepairScan {
             self.last_seq = self.last_seq.max(salvage.footer().map_or(SeqNum(0), |footer| footer.seq_max));
             let recorded = salvage.properties().and_then(|properties| properties.keyspace.clone());
             let keyspace = listed_in.or(recorded.as_ref().map(|(number, _)| *number)).unwrap_or(DEFAULT_KEYSPACE);
+            let name = self.trees.get(&keyspace).map(|tree| &tree.name).or(recorded.as_ref().map(|(_, name)| name));
+            if name.is_some_and(|name| is_discarded(name)) {
+                mark_as_rebuildable(report, earlier_losses);
+            }
+            if name.is_some_and(|name| name == SORT_KEYSPACE.1) {
+                continue;
+            }
             if self.is_dropped(keyspace) {
                 report.notes.push(format!("{number:06}.sst belongs to dropped keyspace {keyspace} and is quarantined"));
                 continue;
@@ -337,17 +359,32 @@ impl RepairScan {
 
     /// Returns true if the readable part of the MANIFEST shows that `keyspace` was dropped.
     pub(super) fn is_dropped(&self, keyspace: u32) -> bool {
-        keyspace < self.known_below && !self.trees.contains_key(&keyspace)
+        !self.is_unlisted(keyspace) && !self.trees.contains_key(&keyspace)
+    }
+
+    /// Returns true if the readable part of the MANIFEST ends before `keyspace` gets its name.
+    pub(super) fn is_unlisted(&self, keyspace: u32) -> bool {
+        keyspace >= self.known_below || self.staged.contains(&keyspace)
     }
 
     /// Returns the entry for `keyspace`, creating it if necessary. A name is generated if `name` is missing.
     pub(super) fn tree(&mut self, keyspace: u32, name: Option<String>) -> &mut SalvageTree {
+        self.next_keyspace = self.next_keyspace.max(keyspace + 1);
+        let is_unlisted = self.is_unlisted(keyspace);
         if !self.trees.contains_key(&keyspace) {
-            let name = name.unwrap_or_else(|| generated_name(keyspace));
-            self.next_keyspace = self.next_keyspace.max(keyspace + 1);
+            let name = generated_name(keyspace);
             self.trees.insert(keyspace, SalvageTree { name, merge: true, ..SalvageTree::default() });
         }
-        self.trees.get_mut(&keyspace).expect("created above")
+
+        // The tables that an upgrade wrote have the generated name, but later ones have the real one.
+        let tree = self.trees.get_mut(&keyspace).expect("created above");
+        if let Some(name) = name
+            && is_unlisted
+            && tree.name == generated_name(keyspace)
+        {
+            tree.name = name;
+        }
+        tree
     }
 
     /// Returns true if the log can be opened and continues where `durable` ends.
@@ -430,6 +467,18 @@ impl RepairScan {
     /// Returns the sequence number up to which all commits are in tables.
     fn flushed(&self) -> Option<SeqNum> {
         self.exact.then_some(self.position.seq)
+    }
+}
+
+/// Returns true if a repair leaves the keyspace `name` out, because opening its map rebuilds it if it is needed.
+pub(super) fn is_discarded(name: &str) -> bool {
+    name.starts_with(INDEX_KEYSPACE_PREFIX) && !is_version_keyspace(name)
+}
+
+/// Notes that the corruption from `report.lost[from]` on affects nothing that the application has written.
+fn mark_as_rebuildable(report: &mut RepairReport, from: usize) {
+    for lost in &mut report.lost[from..] {
+        lost.loses_entries = false;
     }
 }
 

@@ -8,7 +8,7 @@
 
 use super::dirs::Dirs;
 use super::report::RepairReport;
-use super::scan::{RepairScan, SalvageTable, SalvageTree};
+use super::scan::{RepairScan, SalvageTable, SalvageTree, is_discarded};
 use super::values::SalvageBlobs;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::sorted_map::SortedMap;
@@ -32,7 +32,6 @@ use crate::lsm::handles::ops::files::link_or_copy;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::file_names::{CURRENT, FileType, LOST_DIR, REPAIRING, WAL_DIR, manifest_name};
 use crate::lsm::parts::options::Options;
-use crate::lsm::versions::tree::INDEX_KEYSPACE_PREFIX;
 use crate::planted;
 use std::collections::BTreeSet;
 use std::io;
@@ -82,8 +81,10 @@ pub(super) fn write<E: Env>(
     let mut trees = Vec::new();
     for (keyspace, tree) in &scan.trees {
         // The rows or the index may have lost entries.
-        if tree.name.starts_with(INDEX_KEYSPACE_PREFIX) {
-            writer.report.notes.push(format!("{:?} is discarded: opening its map rebuilds the index", tree.name));
+        if is_discarded(&tree.name) {
+            if !tree.name.contains('@') {
+                writer.report.notes.push(format!("{:?} is discarded: opening its map rebuilds the index", tree.name));
+            }
             continue;
         }
         let operations = operations.remove(keyspace).unwrap_or_default();

@@ -1,0 +1,185 @@
+//! Upgrades: migrates, moves and indexes any number of maps, completely or not at all.
+//!
+//! An upgrade runs on the caller's thread, and never changes a row in place:
+//!
+//! 1. Lock the maps, and compare them with their declarations (`plan`). Usually nothing differs, and they just open.
+//! 2. Shut out all writers of the maps that change. Pass each of their rows through its steps once (`steps`, `graph`),
+//!    and `build` writes the results and their index entries to the tables of new keyspaces.
+//! 3. Switch to those keyspaces, and add the new catalog records, in one MANIFEST edit (`switch`).
+//!
+//! Rows of different versions therefore never share a keyspace ID, and each catalog record names the ID that it
+//! describes. A repair that brings back an old record or old rows cannot combine them with new ones.
+//!
+//! **Invariant:** after a crash or a failure, all maps are as they were before the upgrade, or all are upgraded.
+//! **Tripped by** `ingest_switches_keyspaces_apart` and `map_upgrade_commits_each_map`.
+
+mod build;
+mod graph;
+mod old_state;
+mod plan;
+mod set;
+mod steps;
+mod switch;
+#[cfg(test)]
+mod tests;
+
+pub use old_state::OldRows;
+pub use set::MapSet;
+pub use steps::StepOutput;
+
+pub(crate) use set::{AssembleMaps, MapRequests};
+pub(super) use steps::{MigrationStep, RowSink, StepRef, StepTypes, convert_row};
+pub(super) use switch::MapSwitch;
+
+use super::catalog::MapTypes;
+use super::index::{IndexSchema, IndexSpec};
+use super::open::{LockedMap, OpenedMap, check_compatibility, check_definition};
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::Env;
+use crate::lsm::{Engine, Keyspace, KeyspaceOptions};
+use graph::StepGraph;
+use plan::{MapPlan, Planner, UpgradePlan};
+use std::sync::Arc;
+
+/// What a program declares about a map.
+pub(super) struct MapDeclaration<'a> {
+    pub(super) types: &'a MapTypes,
+    pub(super) steps: Vec<StepRef<'a>>,
+    pub(super) indexes: Option<&'a Arc<IndexSchema>>,
+    pub(super) removed_indexes: &'a [String],
+    pub(super) resets_shape: bool,
+    /// True for `copy_map`, which does not open the map and knows nothing of its indexes.
+    pub(super) is_copy: bool,
+}
+
+/// What an earlier pass of the same call has done.
+#[derive(Clone)]
+pub(super) enum EarlierPass {
+    None,
+    /// It has upgraded the maps, so explicit requests to rebuild something are fulfilled.
+    Upgraded,
+    /// It has failed to add the reverse indexes that release 0.4.0 did not have. Only writes need them.
+    LacksReverseIndex(Error),
+}
+
+/// The maps that a call involves. The declared ones come first, and those that do not exist are `None`.
+type LockedMaps<'a, E> = Vec<Option<LockedMap<'a, E>>>;
+
+impl MapDeclaration<'_> {
+    pub(super) fn specs(&self) -> &[IndexSpec] {
+        self.indexes.map_or(&[], |schema| &schema.specs)
+    }
+
+    /// Returns the list for the map's record.
+    fn index_names(&self) -> Option<Vec<String>> {
+        let names = Vec::from_iter(self.specs().iter().map(|spec| spec.name.to_owned()));
+        (!names.is_empty()).then_some(names)
+    }
+
+    fn converts_rows(&self) -> bool {
+        self.steps.iter().any(|step| !step.types.keeps_keys)
+    }
+
+    fn has_step_from(&self, name: &str) -> bool {
+        self.steps.iter().any(|step| step.types.from.name == name)
+    }
+
+    /// Finds the mistakes that do not depend on the stored data, so that they also show on an empty database.
+    fn validate<E: Env>(&self, db: &Engine<E>) -> Result<()> {
+        let name = &self.types.name;
+        check_definition(self.types)?;
+        if self.types.version() > 1 {
+            check_compatibility(db, name, "a version above 1")?;
+        }
+        if let Some(schema) = self.indexes.filter(|schema| !schema.specs.is_empty()) {
+            schema.validate()?;
+            check_compatibility(db, name, "an index")?;
+        }
+        Ok(())
+    }
+}
+
+/// Opens the declared maps, after upgrading them together if necessary.
+pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapDeclaration<'_>]) -> Result<Vec<OpenedMap<E>>> {
+    for declaration in declarations {
+        declaration.validate(db)?;
+    }
+    let graph = StepGraph::new(declarations)?;
+
+    // An upgrade replaces the keyspaces and their locks, so the maps are opened in another pass.
+    let mut earlier = EarlierPass::None;
+    loop {
+        let opened = with_plan(db, &graph, &earlier.clone(), &mut |maps, plan| {
+            if !plan.maps.iter().any(MapPlan::changes_map) {
+                let pairs = plan.maps.into_iter().zip(maps);
+                let opened = pairs.map(|(plan, map)| plan.open(map.expect("it exists"), &earlier));
+                return opened.collect::<Result<_>>().map(Some);
+            }
+
+            let is_optional = plan.maps.iter().all(|plan| !plan.changes_map() || plan.only_adds_reverse_index());
+            earlier = match build::upgrade(db, maps, plan) {
+                Ok(()) => EarlierPass::Upgraded,
+                Err(error) if is_optional && leaves_reads_possible(&error) => EarlierPass::LacksReverseIndex(error),
+                Err(error) => return Err(error),
+            };
+            Ok(None)
+        })?;
+        if let Some(opened) = opened {
+            return Ok(opened);
+        }
+    }
+}
+
+/// Runs the steps of a [copy](MapDeclaration::is_copy). Returns false if there are no rows to move.
+pub(super) fn copy<E: Env>(db: &Engine<E>, declaration: MapDeclaration<'_>) -> Result<bool> {
+    let declarations = [declaration];
+    let graph = StepGraph::new(&declarations)?;
+    with_plan(db, &graph, &EarlierPass::None, &mut |maps, plan| match plan.maps[0].changes_map() {
+        true => build::upgrade(db, maps, plan).map(|()| true),
+        false => Ok(false),
+    })
+}
+
+fn leaves_reads_possible(error: &Error) -> bool {
+    error.damaged_file().is_some() || matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::InvalidArgument)
+}
+
+type UsePlan<'f, E, T> = &'f mut dyn for<'a> FnMut(LockedMaps<'a, E>, UpgradePlan<'a, E>) -> Result<T>;
+
+/// Locks the declared maps and those that their steps start from, and calls `body` with the plan for them.
+fn with_plan<E: Env, T>(
+    db: &Engine<E>,
+    graph: &StepGraph<'_>,
+    earlier: &EarlierPass,
+    body: UsePlan<'_, E, T>,
+) -> Result<T> {
+    let declarations = graph.declarations;
+    let mut involved = Vec::from_iter(declarations.iter().map(|declaration| declaration.types));
+    for step in declarations.iter().flat_map(|declaration| &declaration.steps) {
+        if !involved.iter().any(|types| types.name == step.types.from.name) {
+            involved.push(&step.types.from);
+        }
+    }
+
+    // Two calls that lock the same maps in opposite orders would deadlock.
+    let catalog = (involved.len() > 1).then(|| db.catalog()).transpose()?;
+    let _only_call = catalog.as_ref().map(Keyspace::lock_map_handles);
+
+    // A new map that is opened together with others must not exist unless their upgrade succeeds.
+    let exists = |name: &str| involved.len() == 1 || db.find_keyspace(name).is_some();
+    let open = |types: &&MapTypes| exists(&types.name).then(|| db.keyspace(&types.name, KeyspaceOptions::default()));
+    let keyspaces = involved.iter().map(|types| open(types).transpose()).collect::<Result<Vec<_>>>()?;
+
+    // A plain open may hold up the async write queue, so it must not wait for a long job.
+    if let ([Some(rows)], [declaration]) = (&keyspaces[..], declarations)
+        && declaration.steps.is_empty()
+        && declaration.indexes.is_none()
+    {
+        rows.check_not_fenced()?;
+    }
+
+    let locked = keyspaces.iter().zip(&involved).map(|(rows, types)| Some(LockedMap::new(db, rows.as_ref()?, types)));
+    let mut maps = locked.map(Option::transpose).collect::<Result<LockedMaps<'_, E>>>()?;
+    let plan = Planner { db, graph, maps: &mut maps, earlier }.plan()?;
+    body(maps, plan)
+}

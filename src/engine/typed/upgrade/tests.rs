@@ -1,0 +1,226 @@
+//! Upgrades of several maps, and steps that see keys.
+
+use crate::typed::migrate_tests::assert_fails;
+use crate::typed::{CodecError, MapMismatch, StepOutput};
+use crate::{DB, ErrorKind, Index, KeyspaceOptions, MapDef, Options, WriteBatch};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+const PRICES_V1: MapDef<u32, u32> = MapDef::new("prices");
+const PRICES: MapDef<u32, u64> = MapDef::new("prices").version(2);
+const STOCK_V1: MapDef<u32, u32> = MapDef::new("stock");
+const STOCK: MapDef<u32, u8> = MapDef::new("stock").version(2);
+const BY_VALUE: Index<u32, u32> = Index::unique("value", |value| Some(*value));
+
+/// Returns a database whose two maps take each key to itself.
+fn filled(rows: u32) -> DB {
+    let options = Options { memtable_bytes: 16 << 10, ..Options::default() };
+    let db = DB::builder_in_memory().options(options).open().unwrap();
+    for map in [PRICES_V1, STOCK_V1] {
+        db.map(map).unwrap().ingest((0..rows).map(|key| (key, key))).unwrap();
+    }
+    db
+}
+
+fn versions(db: &DB) -> [Option<u32>; 2] {
+    ["prices", "stock"].map(|name| db.map_version(name).unwrap())
+}
+
+#[test]
+fn maps_are_upgraded_together_or_not_at_all() {
+    let db = filled(300);
+    let upgrade = || {
+        let prices = db.migrate(PRICES).from(1, |euros: u32| u64::from(euros) * 100);
+        let stock = db.migrate(STOCK).try_from(1, |count: u32| Ok(u8::try_from(count)?));
+        db.upgrade((prices, (stock, vec![db.migrate(MapDef::<u8, u8>::new("new"))])))
+    };
+    assert_eq!(assert_fails(upgrade(), "of map \"stock\"").key(), Some(256u32));
+    assert_eq!((versions(&db), db.keyspaces().len()), ([Some(1); 2], 2));
+    assert_eq!(db.map(PRICES_V1).unwrap().get(&3).unwrap(), Some(3));
+
+    db.map(STOCK_V1).unwrap().delete_range(256..).unwrap();
+    for _ in 0..2 {
+        let (prices, (stock, _)) = upgrade().unwrap();
+        assert_eq!((prices.get(&3).unwrap(), stock.last().unwrap()), (Some(300), Some((255, 255))));
+        assert_eq!((versions(&db), db.map_version("new").unwrap()), ([Some(2); 2], Some(1)));
+    }
+    let mismatch = db.map(PRICES_V1).unwrap_err().map_mismatch();
+    assert_eq!(mismatch, Some(MapMismatch::Version { stored: 2, declared: 1 }));
+}
+
+#[test]
+fn a_step_runs_once_per_row_and_may_change_drop_or_add_keys() {
+    const SPREAD: MapDef<(u8, u32), u32> = MapDef::new("stock").version(2);
+    for rows in [3, 100, 5000] {
+        let db = filled(rows);
+        db.map(STOCK_V1).unwrap().put_with_ttl(&2, &2, Duration::from_secs(3600)).unwrap();
+        let calls = AtomicU32::new(0);
+        let builder = db.migrate(SPREAD).convert(STOCK_V1, SPREAD, |key, value, output| {
+            calls.fetch_add(1, Ordering::Relaxed);
+            for copy in 0..key % 3 {
+                output.put(&(copy as u8, rows - key), &value)?;
+            }
+            Ok(())
+        });
+        let map = builder.open().unwrap();
+
+        let copies = |copy: u8| (0..rows).rev().filter(move |key| u32::from(copy) < key % 3);
+        let expected = (0..2).flat_map(|copy| copies(copy).map(move |key| ((copy, rows - key), key)));
+        assert!(map.iter().map(Result::unwrap).eq(expected));
+        assert_eq!(calls.into_inner(), rows);
+        assert_eq!([1, 2].map(|key| map.ttl(&(0, rows - key)).unwrap().is_some()), [false, true]);
+    }
+}
+
+#[test]
+fn equal_new_keys_fail_even_if_they_are_far_apart() {
+    let db = filled(5000);
+    let builder = db.migrate(STOCK).convert(STOCK_V1, STOCK, |key, _, output| Ok(output.put(&(key % 4999), &0)?));
+    let error = assert_fails(builder.open(), "new key 0");
+    assert_eq!((error.kind(), error.key(), versions(&db)), (&ErrorKind::Duplicate, Some(4999u32), [Some(1); 2]));
+}
+
+#[test]
+fn a_step_reads_the_old_state_of_any_map() {
+    let db = filled(10);
+    let prices = || db.migrate(PRICES).from(1, |euros: u32| u64::from(euros) * 100);
+    let stock = db.migrate(STOCK).convert(STOCK_V1, STOCK, |key, _, output| {
+        output.old(PRICES)?;
+        Ok(output.put(&key, &0)?)
+    });
+    assert_fails(db.upgrade((prices(), stock)), "is at version 1");
+
+    let stock = db.migrate(STOCK).convert(STOCK_V1, STOCK, |key, _, output| {
+        assert_eq!(versions(&db), [Some(1); 2]);
+        assert!(output.old(MapDef::<u8, u8>::new("missing"))?.is_empty()?);
+        let sum = output.old(PRICES_V1)?.get(&key)?.unwrap() + output.old(STOCK_V1)?.last()?.unwrap().1;
+        Ok(output.put(&key, &u8::try_from(sum)?)?)
+    });
+    assert_eq!(db.upgrade((prices(), stock)).unwrap().1.get(&4).unwrap(), Some(13));
+}
+
+fn unchanged(key: u32, value: u32, output: &mut StepOutput<'_, u32, u32>) -> Result<(), CodecError> {
+    Ok(output.put(&key, &value)?)
+}
+
+#[test]
+fn steps_merge_maps_into_a_new_or_an_existing_one() {
+    for name in ["both", "stock"] {
+        let db = filled(10);
+        let both = MapDef::<(u32, bool), u32>::new(name).version(2);
+        for _ in 0..2 {
+            let builder = db
+                .migrate(both)
+                .convert(PRICES_V1, both, |key, value, output| Ok(output.put(&(key, false), &value)?))
+                .convert(STOCK_V1, both, |key, value, output| Ok(output.put(&(key, true), &value)?));
+            assert_eq!(builder.open().unwrap().iter().count(), 20);
+        }
+        assert_eq!((versions(&db)[0], db.map(PRICES_V1).unwrap_err().map_mismatch()), (None, Some(MapMismatch::Moved)));
+    }
+}
+
+#[test]
+fn a_split_runs_exactly_when_its_source_leaves_that_version() {
+    const PART: MapDef<u32, u32> = MapDef::new("part");
+    const RENAMED: MapDef<u32, u32> = MapDef::new("renamed");
+    let [second, third] = [2, 3].map(|version| STOCK_V1.version(version));
+    let db = filled(3);
+    db.map(PART).unwrap();
+    let same_version = (db.migrate(STOCK_V1), db.migrate(PART).convert(STOCK_V1, PART, unchanged));
+    assert_fails(db.upgrade(same_version), "starts at the declared version");
+
+    // The step of a skipped release runs once for both maps.
+    let calls = AtomicU32::new(10);
+    let stock = || db.migrate(third).from(1, |_: u32| calls.fetch_add(1, Ordering::Relaxed)).from(2, |n: u32| n + 1);
+    let split = || db.upgrade((stock(), db.migrate(PART).convert(second, PART, unchanged)));
+    let (rest, part) = split().unwrap();
+    assert_eq!((rest.get(&2).unwrap(), part.get(&2).unwrap()), (Some(13), Some(12)));
+    part.delete(&2).unwrap();
+    drop((rest, part));
+
+    // After a rollback, the rows of the first split are in the way.
+    db.migrate(second).from(3, |n: u32| n - 1).open().unwrap();
+    assert_fails(split(), "not empty");
+    stock().open().unwrap();
+
+    let renamed = db.migrate(RENAMED).convert(second, PART, unchanged).convert(PART, RENAMED, unchanged);
+    assert_eq!(db.upgrade((stock(), renamed)).unwrap().1.iter().count(), 2);
+}
+
+#[test]
+fn an_empty_map_under_the_old_name_does_not_block_a_rename() {
+    const RENAMED: MapDef<u32, u32> = MapDef::new("renamed");
+    let db = DB::builder_in_memory().open().unwrap();
+    let rename = || db.migrate(RENAMED).convert(STOCK_V1, RENAMED, unchanged).open().unwrap();
+    rename().put(&1, &1).unwrap();
+    db.map(STOCK_V1).unwrap();
+    assert_eq!(rename().get(&1).unwrap(), Some(1));
+    assert_fails(db.map(STOCK_V1), "has moved");
+}
+
+#[test]
+fn a_failed_index_change_keeps_the_old_index() {
+    const BY_LAST_DIGIT: Index<u32, u32> = Index::unique("value", |value| Some(value % 10)).version(2);
+    let db = filled(20);
+    db.migrate(STOCK_V1).with(BY_VALUE).open().unwrap();
+    assert_fails(db.migrate(STOCK_V1).with(BY_LAST_DIGIT).open(), "duplicate key");
+
+    let seq = db.visible_seq();
+    let stock = db.migrate(STOCK_V1).with(BY_VALUE).open().unwrap();
+    assert_eq!((stock.by(BY_VALUE).get(&13).unwrap(), db.visible_seq()), (Some((13, 13)), seq));
+    drop(stock);
+    assert_eq!(db.map(STOCK_V1).unwrap_err().map_mismatch(), Some(MapMismatch::Indexes));
+}
+
+#[test]
+fn untyped_handles_follow_the_map_but_cannot_bypass_its_indexes() {
+    let db = filled(2);
+    let raw = db.keyspace("stock", KeyspaceOptions::default()).unwrap();
+    let mut batch = WriteBatch::new();
+    batch.put_in(&raw, [0; 4], [0; 4]);
+    let mut ingest = db.ingest_batch();
+    ingest.put_in(&raw, [0; 4], [0; 4]).unwrap();
+
+    db.migrate(STOCK_V1).with(BY_VALUE).open().unwrap();
+    assert!(db.write(batch).is_err() && ingest.commit().is_err() && raw.put([0; 4], [0; 4]).is_err());
+
+    db.migrate(STOCK).from(1, |count: u32| count as u8 + 7).without("value").open().unwrap();
+    assert_eq!(raw.get([0, 0, 0, 1]).unwrap().unwrap(), [8]);
+    raw.put([0; 4], [9]).unwrap();
+    assert_eq!(db.map(STOCK).unwrap().get(&0).unwrap(), Some(9));
+}
+
+#[test]
+fn mistakes_in_an_upgrade_are_named() {
+    let (db, other) = (filled(1), filled(1));
+    assert_fails(db.upgrade((db.migrate(STOCK_V1), db.migrate(STOCK_V1))), "declared twice");
+    let renamed = MapDef::<u32, u32>::new("renamed").version(3);
+    let builder = db.migrate(renamed).from(1, |n: u32| n).convert(STOCK_V1.version(2), renamed, unchanged);
+    assert_fails(builder.open(), "write `from` as `convert`");
+    let builder = db.migrate(renamed).convert(STOCK_V1, PRICES_V1, unchanged).convert(PRICES_V1, STOCK_V1, unchanged);
+    assert_fails(builder.open(), "leads back");
+    assert_fails(db.upgrade(other.migrate(STOCK_V1)), "another database");
+    let mismatch = db.map(MapDef::<u32, u8>::new("stock")).unwrap_err().map_mismatch();
+    assert_eq!((mismatch, db.map(STOCK.version(0)).unwrap_err().map_mismatch()), (Some(MapMismatch::Types), None));
+}
+
+#[test]
+fn indexed_ranges_are_deleted_with_their_entries() {
+    const PAIRS: MapDef<(u8, u8), u32> = MapDef::new("pairs");
+    const BY_SUM: Index<((u8, u8), u32), u32> = Index::new("sum", |((a, b), value)| Some((a + b) as u32 + value));
+    let db = filled(0);
+    let pairs = db.migrate(PAIRS).with(BY_VALUE).with_keyed(BY_SUM).open().unwrap();
+    for value in 0..9 {
+        pairs.put(&(value / 3, value % 3), &u32::from(value)).unwrap();
+    }
+
+    pairs.delete_prefix(&(1,)).unwrap();
+    pairs.delete_range((2, 1)..).unwrap();
+    pairs.put(&(7, 7), &4).unwrap();
+    let sums = pairs.by_keyed(BY_SUM).iter().keys().map(|entry| entry.unwrap().0);
+    assert!(sums.eq([0, 2, 4, 8, 18]) && pairs.check_indexes().unwrap().is_ok());
+
+    pairs.clear().unwrap();
+    pairs.put(&(8, 8), &0).unwrap();
+    assert!(pairs.by(BY_VALUE).iter().count() == 1 && pairs.check_indexes().unwrap().is_ok());
+}
