@@ -153,6 +153,38 @@ fn an_interrupted_repair_keeps_the_server_from_starting() {
 }
 
 #[test]
+fn a_corrupt_name_index_is_rebuilt_and_is_no_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = || Process::start(dir.path(), &["--compression", "none", "--name-index", "yes"]);
+    let name = |number: u32| format!("{number:04}{}", doomed(200));
+    let server = start();
+    let mut client = server.connect();
+    for number in 0..200 {
+        run(&mut client, &["SET", &name(number), "1"]);
+    }
+    server.kill();
+    open(dir.path(), false).force_compaction().unwrap();
+
+    // The name index follows everything else in the table.
+    let [table] = &files(dir.path(), "sst")[..] else { panic!("there is one table") };
+    let mut bytes = std::fs::read(table).unwrap();
+    let names = Vec::from_iter((0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"doomed")));
+    bytes[names[300]] ^= 1;
+    std::fs::write(table, bytes).unwrap();
+
+    let options = RepairOptions { dry_run: true, ..RepairOptions::default() };
+    assert!(!repair_directory(&StdEnv, dir.path(), options, &mut |_| Ok(())).unwrap());
+    let report = repair(dir.path(), &[], 200);
+    assert!(report.contains("the server rebuilds") && !report.contains("are lost"), "{report}");
+    assert!(!report.contains("full resync"), "{report}");
+
+    let server = start();
+    let mut client = server.connect();
+    client.send(request(&["KEYS", "01*"]));
+    assert!(client.line().starts_with("*100"));
+}
+
+#[test]
 fn a_corrupt_journal_puts_every_large_string_in_doubt() {
     for len in [0, 7, 50] {
         let dir = tempfile::tempdir().unwrap();

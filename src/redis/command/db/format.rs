@@ -176,7 +176,7 @@ pub(super) fn feature_name(key: &[u8]) -> Option<&[u8]> {
 /// The first byte of the name index's keys. It follows the last [`Zone`], which cannot gain a variant.
 const NAME_ZONE: u8 = 5;
 /// The half-open store key range of the name index.
-pub(super) const NAME_KEYS: (&[u8], &[u8]) = (&[NAME_ZONE], &[NAME_ZONE + 1]);
+pub(in crate::command) const NAME_KEYS: (&[u8], &[u8]) = (&[NAME_ZONE], &[NAME_ZONE + 1]);
 
 /// Appends the store key of a name index entry.
 #[inline]

@@ -114,7 +114,7 @@ pub use upkeep::maintain::Maintained;
 pub use upkeep::maxmemory::{Eviction, bytes_of};
 #[doc(hidden)]
 pub use upkeep::recount::recount;
-pub(crate) use upkeep::recount::recount_copy;
+pub(crate) use upkeep::recount::{discard_name_index, recount_copy};
 pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
 
 use self::batch::changed_records::Delta;

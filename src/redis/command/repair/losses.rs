@@ -1,9 +1,9 @@
 //! [`Losses`]: the ranges of store keys and sequence numbers in which an engine repair has dropped entries.
 
 use crate::base::key::SeqNum;
-use crate::command::db::format::LAYOUT_KEY;
+use crate::command::db::format::{LAYOUT_KEY, NAME_KEYS};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, RECORD_PREFIX_BYTES, Zone};
-use crate::lsm::RepairReport;
+use crate::lsm::{Lost, RepairReport};
 use aidb_engine::internal::{SharedSort, lost_seqs};
 
 /// The start of a store key, padded with zeros. It identifies a record or a collection without any user data.
@@ -35,14 +35,20 @@ impl Loss {
     pub(super) const UNKNOWN: Loss = Loss { first: [0; _], last: [0xff; _], oldest: SeqNum(0), newest: SeqNum(0) };
 
     pub(super) fn all_in(report: &RepairReport) -> Vec<Loss> {
-        let in_files = report.lost.iter().filter(|lost| lost.loses_entries).map(|lost| {
-            let first = lost.keys.0.as_deref().map_or(Loss::UNKNOWN.first, prefix_of);
-            let last = lost.keys.1.as_deref().map_or(Loss::UNKNOWN.last, prefix_of);
-            let (oldest, newest) = lost_seqs(lost).unwrap_or_default();
-            Loss { first, last, oldest, newest }
-        });
+        let in_files = report.lost.iter().filter(|lost| lost.loses_entries).map(Loss::of);
         let in_log = report.lost_seqs.iter().map(|&(oldest, newest)| Loss { oldest, newest, ..Loss::UNKNOWN });
         in_files.chain(in_log).collect()
+    }
+
+    pub(super) fn of(lost: &Lost) -> Loss {
+        let first = lost.keys.0.as_deref().map_or(Loss::UNKNOWN.first, prefix_of);
+        let last = lost.keys.1.as_deref().map_or(Loss::UNKNOWN.last, prefix_of);
+        let (oldest, newest) = lost_seqs(lost).unwrap_or_default();
+        Loss { first, last, oldest, newest }
+    }
+
+    pub(super) fn is_within_name_index(&self) -> bool {
+        self.first.starts_with(NAME_KEYS.0) && self.last.starts_with(NAME_KEYS.0)
     }
 
     /// Returns whether a lost entry may have replaced one that was written at `seq`.

@@ -17,7 +17,7 @@ mod sweep;
 mod verdict;
 
 use super::db::format::{LAYOUT_KEY, Layout};
-use super::db::{features, recount};
+use super::db::{discard_name_index, features, recount};
 use super::store::{EngineStore, Store};
 use super::types::upkeep_of;
 use crate::base::key::SeqNum;
@@ -99,23 +99,37 @@ pub fn repair_directory<E: Env>(env: &E, dir: &Path, options: RepairOptions, not
             .map_err(|error| Error::io("write", &journal, error))
     };
 
-    let report = repair_dir(env, dir, options.clone(), &mut |report| {
+    let mut report = repair_dir(env, dir, options.clone(), &mut |report| {
         losses.extend(Loss::all_in(report));
         write_journal(&losses)
     })?;
+    let RepairOptions { dry_run, options } = options;
+    let options = Options { create_if_missing: false, ..options };
+
+    // The name index can be rebuilt, but in an application's database the same keys are data.
+    let has_index_loss = losses.iter().chain(&Loss::all_in(&report)).any(Loss::is_within_name_index)
+        && belongs_to_server(env, dir, &options)?;
+    let is_rebuildable = |loss: &Loss| has_index_loss && loss.is_within_name_index();
+    for lost in report.lost.iter_mut().filter(|lost| lost.loses_entries && is_rebuildable(&Loss::of(lost))) {
+        lost.loses_entries = false;
+        lost.what += " in the name index, which the server rebuilds";
+    }
+
     notify(Finding::Engine(&report))?;
-    let mut has_lost = report.loses_entries() || !losses.is_empty();
-    if options.dry_run {
+    let mut has_lost = report.loses_entries() || !losses.iter().all(is_rebuildable);
+    if dry_run {
         return Ok(has_lost);
     }
 
-    let options = Options { create_if_missing: false, ..options.options };
     if belongs_to_server(env, dir, &options)? {
         let store = EngineStore::new(Engine::open_among_peers(env.clone(), dir, options)?);
         // This includes directories that an earlier release has repaired.
         if !losses.is_empty() || list(env.disk(), &dir.join(LOST_DIR))?.is_some() {
             features::stored_needs(&store, upkeep_of)?;
             write_journal(&losses)?;
+            if has_index_loss {
+                discard_name_index(&store)?;
+            }
             has_lost |= repair_keys(env, &store, &Losses::new(losses), notify)?;
         }
         let keys = recount(&store, has_lost, ReplicationId::random(|| env.rand_u64()))?;

@@ -53,6 +53,14 @@ pub fn recount(store: &dyn Store, lost_entries: bool, id: ReplicationId) -> Resu
     Ok(total_keys)
 }
 
+/// Durably deletes the name index of a store whose databases are not open. A server that wants one builds it again.
+pub(crate) fn discard_name_index(store: &dyn Store) -> Result<()> {
+    let mut writes = WriteBatch::new();
+    names::delete_all(&mut writes);
+    store.write(&mut writes)?;
+    store.sync()
+}
+
 /// Like [`recount`], for a copy that may or may not have lost entries.
 pub(crate) fn recount_copy(env: &impl crate::env::Env, store: &dyn Store) -> Result<u64> {
     recount(store, false, ReplicationId::random(|| env.rand_u64()))
