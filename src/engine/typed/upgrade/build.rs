@@ -32,7 +32,7 @@ pub(super) fn upgrade<'a, E: Env>(
     mut maps: LockedMaps<'a, E>,
     plan: UpgradePlan<'a, E>,
 ) -> Result<()> {
-    let UpgradePlan { maps: plans, sources } = plan;
+    let UpgradePlan { maps: plans, sources, unused_names } = plan;
     let declared = plans.len();
     for (plan, map) in plans.iter().zip(&mut maps).filter(|(plan, _)| plan.indexes.has_changes()) {
         if let (RowPlan::Keep { .. }, Some(map)) = (&plan.rows, map) {
@@ -45,7 +45,8 @@ pub(super) fn upgrade<'a, E: Env>(
     }
 
     let mut switch = MapSwitch::new(db);
-    let old_state = OldState::new(db);
+    let new_names = sources.iter().flat_map(|source| source.route.map_names());
+    let old_state = OldState::new(db, new_names.collect());
     let rebuild = Rebuild { db, maps: &maps, plans: &plans, sources: &sources, old_state: &old_state };
     let mut new_guards = Vec::new();
     let mut is_built = Vec::from_iter(plans.iter().map(|plan| !plan.changes_map()));
@@ -70,11 +71,20 @@ pub(super) fn upgrade<'a, E: Env>(
     }
     drop(old_state);
 
+    // A marker has the last version of its name, so that no older release takes it for the source of a split.
+    let moved = |name: &str, record: MapRecord, to: usize| {
+        let starts = plans.iter().flat_map(|plan| &plan.declaration.steps).map(|step| &step.types.from);
+        let version = starts.filter(|from| from.name == name).map(MapTypes::version).fold(record.version, u32::max);
+        let phase = MapPhase::MovedTo(plans[to].declaration.types.name.clone());
+        MapRecord { version, indexes: None, phase, ..record }
+    };
     for source in sources.iter().filter(|source| source.map >= declared) {
         let map = maps[source.map].as_ref().expect("the map exists");
-        let phase = MapPhase::MovedTo(plans[source.targets[0]].declaration.types.name.clone());
-        let record = MapRecord { indexes: None, phase, ..map.record.clone() };
+        let record = moved(map.rows.name(), map.record.clone(), source.targets[0]);
         switch.create(map.rows.name(), &record, Some(map.rows), OnDuplicate::KeepLast)?;
+    }
+    for (types, at) in unused_names {
+        switch.create(&types.name, &moved(&types.name, types.new_record(), at), None, OnDuplicate::KeepLast)?;
     }
 
     let seq = switch.commit()?;

@@ -22,13 +22,19 @@ pub(super) enum Route<'a> {
     Steps(Vec<(StepRef<'a>, Route<'a>)>),
 }
 
-impl Route<'_> {
+impl<'a> Route<'a> {
     /// Returns the positions of the declared maps at which it ends.
     pub(super) fn targets(&self) -> Vec<usize> {
         match self {
             Route::Output(at) => vec![*at],
             Route::Steps(steps) => steps.iter().flat_map(|(_, rest)| rest.targets()).collect(),
         }
+    }
+
+    /// Returns the names of the maps that it leads through or to.
+    pub(super) fn map_names(&self) -> Vec<&'a str> {
+        let Route::Steps(steps) = self else { return Vec::new() };
+        steps.iter().flat_map(|(step, rest)| rest.map_names().into_iter().chain([&*step.types.to.name])).collect()
     }
 
     pub(super) fn keeps_keys(&self) -> bool {
@@ -87,8 +93,12 @@ impl<'a> StepGraph<'a> {
         if self.declared_at(from).is_some() {
             return Err(invalid_step(from, "starts at the declared version; raise that with `MapDef::version`"));
         }
-        if self.steps_from(from).iter().any(|(owner, other)| *owner == at || definition(&other.types.to) == to) {
-            return Err(invalid_step(from, "is declared twice"));
+        if self.steps_from(from).iter().any(|(_, other)| other.types.to.name == to.0) {
+            let problem = format!(
+                "to map {:?} is declared twice; each row goes through every step, so declare it on only one builder",
+                to.0
+            );
+            return Err(invalid_step(from, &problem));
         }
         check_definition(&step.types.from)?;
         self.steps.entry(from).or_default().push((at, step));
@@ -172,8 +182,17 @@ impl<'a> StepGraph<'a> {
         if route.targets().contains(&at) {
             return Ok(route);
         }
-        let mismatch = MapMismatch::Version { stored: from.1, declared: self.declarations[at].types.version() };
-        Err(Error::mismatch(mismatch, self.describe_missing_step(at, from)))
+
+        let MapDeclaration { types, steps, .. } = &self.declarations[at];
+        let known = steps.iter().map(|step| &step.types.from).chain([*types]).filter(|types| types.name == from.0);
+        let declared = known.last().unwrap_or(types).version();
+        Err(Error::mismatch(MapMismatch::Version { stored: from.1, declared }, self.describe_missing_step(at, from)))
+    }
+
+    /// Returns true if steps lead from `from` both to the declaration `at` and to another one.
+    pub(super) fn splits(&self, at: usize, from: Definition<'a>) -> bool {
+        let targets = self.route(from).targets();
+        targets.contains(&at) && targets.iter().any(|target| *target != at)
     }
 
     fn route(&self, from: Definition<'a>) -> Route<'a> {
@@ -185,7 +204,9 @@ impl<'a> StepGraph<'a> {
         let (target, declared) = definition(self.declarations[at].types);
         let (goal, remedy) = if name == target {
             let newer = if from > declared { "run the newer program, or " } else { "" };
-            (format!("version {declared}"), format!("{newer}add one with `.from({from}, ..)`"))
+            let has_moved = !self.steps_from((target, from)).is_empty();
+            let moved = if has_moved { ", or a `convert` that writes nothing if all its rows move" } else { "" };
+            (format!("version {declared}"), format!("{newer}add one with `.from({from}, ..)`{moved}"))
         } else {
             (format!("map {target:?}"), "add one with `convert`, or declare both maps in one `upgrade`".into())
         };

@@ -5,15 +5,17 @@ use crate::env::Env;
 use crate::lsm::MapHandles;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{ByteRange, DbIterator, Engine, Readable, Sealed, Snapshot, Value};
-use crate::typed::MapContext;
 use crate::typed::catalog::{MapTypes, StoredMap};
 use crate::typed::context::open_guard;
 use crate::typed::shape::ShapeGuard;
+use crate::typed::{MapContext, MapMismatch};
 use std::any::TypeId;
 use std::cell::{OnceCell, RefCell};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+
+const REMEDY: &str = "give `old` the definition that is stored, which `map_version` finds";
 
 /// The name, declared version and Rust types of a definition.
 type DefinitionId<Name> = (Name, Option<u32>, TypeId);
@@ -86,20 +88,27 @@ impl fmt::Debug for OldRows {
 
 pub(super) struct OldState<'a, E: Env> {
     db: &'a Engine<E>,
+    /// The maps that rows pass through or reach in this upgrade.
+    new_names: Vec<&'a str>,
     /// Taken on first use, because it keeps the old versions of other maps' rows on disk.
     snapshot: OnceCell<Snapshot<E>>,
     opened: RefCell<Vec<(DefinitionId<String>, OldMap)>>,
 }
 
 impl<'a, E: Env> OldState<'a, E> {
-    pub(super) fn new(db: &'a Engine<E>) -> Self {
-        OldState { db, snapshot: OnceCell::new(), opened: RefCell::default() }
+    pub(super) fn new(db: &'a Engine<E>, new_names: Vec<&'a str>) -> Self {
+        OldState { db, new_names, snapshot: OnceCell::new(), opened: RefCell::default() }
     }
 
     fn check_and_open(&self, types: &MapTypes) -> Result<OldMap> {
         let name = &*types.name;
         let snapshot = self.snapshot.get_or_init(|| self.db.snapshot());
         let Some(keyspace) = self.db.find_keyspace(name) else {
+            // Had the user not skipped a release, the map would have rows.
+            if self.new_names.contains(&name) {
+                let what = format!("map {name:?} does not exist yet, because this upgrade makes it from another one");
+                return Err(Error::mismatch(MapMismatch::Moved, format_args!("{what}; {REMEDY}")));
+            }
             let rows = SnapshotRows { snapshot: snapshot.clone(), exists: false };
             return Ok((Arc::new(MapContext::unguarded(name)), OldRows(Arc::new(rows))));
         };
@@ -107,6 +116,14 @@ impl<'a, E: Env> OldState<'a, E> {
         let (rows, catalog) = (snapshot.of(&keyspace)?, snapshot.of(&self.db.catalog()?)?);
         if let Some(record) = types.read_record(&catalog, keyspace.id())? {
             record.check_ready(name)?;
+            let (stored, declared) = (record.version, types.version());
+            if stored != declared {
+                let what = format!("map {name:?} is at version {stored}, but a step reads it as version {declared}");
+                return Err(Error::mismatch(
+                    MapMismatch::Version { stored, declared },
+                    format_args!("{what}; {REMEDY}"),
+                ));
+            }
             types.check(&StoredMap { name, id: keyspace.id(), rows: &rows, catalog: &catalog }, &record)?;
         } else {
             keyspace.recorded_version().map_or(Ok(()), |stored| types.check_version(stored))?;

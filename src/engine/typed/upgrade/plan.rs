@@ -9,7 +9,7 @@ use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::{DbIterator, Engine, Keyspace, MapHandles};
 use crate::typed::MapMismatch;
-use crate::typed::catalog::{NewRecords, check_formats};
+use crate::typed::catalog::{MapTypes, NewRecords, check_formats};
 use crate::typed::context::open_guard;
 use crate::typed::index::{IndexPlan, check_no_filter};
 use crate::typed::open::{LockedMap, OpenedMap, check_compatibility};
@@ -22,6 +22,9 @@ pub(super) struct UpgradePlan<'a, E: Env> {
     /// One for each declared map.
     pub(super) maps: Vec<MapPlan<'a, E>>,
     pub(super) sources: Vec<RowSource<'a, E>>,
+    /// The earlier names of the new maps that this database has never had, each with its declared map. They are marked
+    /// as moved too, or else an older release would start over with an empty map.
+    pub(super) unused_names: Vec<(&'a MapTypes, usize)>,
 }
 
 /// What has to happen to one declared map.
@@ -130,7 +133,35 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
             }
             maps.push(self.plan_map(at, has_sources)?);
         }
-        Ok(UpgradePlan { maps, sources })
+        let unused_names = self.unused_names(&maps)?;
+        Ok(UpgradePlan { maps, sources, unused_names })
+    }
+
+    fn unused_names(&self, plans: &[MapPlan<'a, E>]) -> Result<Vec<(&'a MapTypes, usize)>> {
+        let mut unused: Vec<(&MapTypes, usize)> = Vec::new();
+        for (at, MapPlan { declaration, rows, .. }) in plans.iter().enumerate() {
+            let steps = if matches!(rows, RowPlan::Rebuild) { &declaration.steps[..] } else { &[] };
+            for from in steps.iter().map(|step| &step.types.from) {
+                let is_used = self.graph.position(&from.name).is_some() || self.is_involved(&from.name);
+                if !is_used && unused.iter().all(|(known, _)| known.name != from.name) {
+                    check_compatibility(self.db, &from.name, "a move to another name")?;
+                    unused.push((from, at));
+                }
+            }
+        }
+        Ok(unused)
+    }
+
+    fn is_involved(&self, name: &str) -> bool {
+        self.maps.iter().flatten().any(|map| map.rows.name() == name)
+    }
+
+    /// Returns true if the declared map `at` takes over the name of one whose rows have moved as the steps say.
+    fn reuses_name(&self, at: usize) -> bool {
+        let name = &self.graph.declarations[at].types.name;
+        self.maps[at].as_ref().is_some_and(|map| {
+            matches!(map.record.phase, MapPhase::MovedTo(_)) && self.graph.splits(at, (name, map.record.version))
+        })
     }
 
     fn plan_map(&mut self, at: usize, has_sources: bool) -> Result<MapPlan<'a, E>> {
@@ -141,8 +172,12 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
         }
 
         let is_alone = self.maps.len() == 1;
+        let reuses_name = self.reuses_name(at);
+        if let (true, Some(map)) = (reuses_name, &mut self.maps[at]) {
+            map.make_exclusive("replace")?;
+        }
         let map = match &mut self.maps[at] {
-            Some(map) if !has_sources => map,
+            Some(map) if !has_sources && !reuses_name => map,
             map => {
                 match map {
                     Some(map) if !declaration.is_copy => map.check_declared_indexes(declaration)?,
@@ -203,10 +238,9 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
         let mut declarations = self.graph.declarations.iter().enumerate();
         let (at, declaration) = declarations.find(|(_, it)| it.has_step_from(rows.name())).expect("a step reads it");
 
-        let is_involved = |name: &str| self.maps.iter().flatten().any(|map| map.rows.name() == name);
         let has_target = !declaration.is_copy && self.maps[at].as_ref().is_some_and(|map| map.is_recorded);
         match &record.phase {
-            MapPhase::MovedTo(to) if *to == declaration.types.name || has_target || is_involved(to) => {
+            MapPhase::MovedTo(to) if *to == declaration.types.name || has_target || self.is_involved(to) => {
                 return Ok(Vec::new());
             }
             MapPhase::MovingTo(to) if *to == declaration.types.name => {}
@@ -238,8 +272,8 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
         for source in incoming {
             if !source.rows.is_empty()? {
                 return Err(Error::invalid_argument(format_args!(
-                    "cannot copy map {:?} to {:?}, which is not empty; choose another name, or merge both by raising \
-                     its version and converting its own rows too",
+                    "cannot copy map {:?} to {:?}, which is not empty; choose another name, drop it if a rollback \
+                     has left it behind, or merge both by raising its version and converting its own rows too",
                     source.rows.keyspace.name(),
                     rows.name()
                 )));

@@ -70,12 +70,13 @@ impl<K: Key, V, C: Codec<V>> StepOutput<'_, K, V, C> {
         written.inspect_err(|error| self.failure = Some(error.clone()))
     }
 
-    /// Returns any map of the database without the changes of this upgrade. A map that does not exist is empty. All
-    /// calls read one snapshot, which the first one takes, and they are cheap enough to repeat for every row.
+    /// Returns any map of the database without the changes of this upgrade. All calls read one snapshot, which the
+    /// first one takes, and they are cheap enough to repeat for every row.
     ///
     /// # Errors
     /// Those of [`Engine::map`](crate::Engine::map). `definition` must be that of the *stored* version, even if earlier
-    /// steps of this upgrade lead to a later one. [`map_version`](crate::Engine::map_version) returns it.
+    /// steps of this upgrade lead to a later one. [`map_version`](crate::Engine::map_version) returns it. A map
+    /// that does not exist is empty, unless this upgrade makes it from the rows of another one, which is an error.
     pub fn old<OldK: Key, OldV: 'static, OldC: Codec<OldV>>(
         &self,
         definition: MapDef<'_, OldK, OldV, OldC>,

@@ -10,6 +10,8 @@ const PRICES_V1: MapDef<u32, u32> = MapDef::new("prices");
 const PRICES: MapDef<u32, u64> = MapDef::new("prices").version(2);
 const STOCK_V1: MapDef<u32, u32> = MapDef::new("stock");
 const STOCK: MapDef<u32, u8> = MapDef::new("stock").version(2);
+const PART: MapDef<u32, u32> = MapDef::new("part");
+const RENAMED: MapDef<u32, u32> = MapDef::new("renamed");
 const BY_VALUE: Index<u32, u32> = Index::unique("value", |value| Some(*value));
 
 /// Returns a database whose two maps take each key to itself.
@@ -121,8 +123,6 @@ fn steps_merge_maps_into_a_new_or_an_existing_one() {
 
 #[test]
 fn a_split_runs_exactly_when_its_source_leaves_that_version() {
-    const PART: MapDef<u32, u32> = MapDef::new("part");
-    const RENAMED: MapDef<u32, u32> = MapDef::new("renamed");
     let [second, third] = [2, 3].map(|version| STOCK_V1.version(version));
     let db = filled(3);
     db.map(PART).unwrap();
@@ -149,13 +149,82 @@ fn a_split_runs_exactly_when_its_source_leaves_that_version() {
 
 #[test]
 fn an_empty_map_under_the_old_name_does_not_block_a_rename() {
-    const RENAMED: MapDef<u32, u32> = MapDef::new("renamed");
     let db = DB::builder_in_memory().open().unwrap();
     let rename = || db.migrate(RENAMED).convert(STOCK_V1, RENAMED, unchanged).open().unwrap();
     rename().put(&1, &1).unwrap();
+    assert_fails(db.map(STOCK_V1), "has moved");
+
+    db.drop_keyspace("stock").unwrap();
     db.map(STOCK_V1).unwrap();
     assert_eq!(rename().get(&1).unwrap(), Some(1));
     assert_fails(db.map(STOCK_V1), "has moved");
+}
+
+/// Runs `last` on databases at the first release, and at the second, which has renamed `stock` to `part`.
+fn with_and_without_the_rename(last: impl Fn(&DB)) {
+    let db = filled(3);
+    db.migrate(PART).convert(STOCK_V1, PART, unchanged).open().unwrap();
+    for db in [filled(3), db] {
+        last(&db);
+        last(&db);
+    }
+}
+
+#[test]
+fn the_name_of_a_skipped_release_is_marked_as_moved() {
+    with_and_without_the_rename(|db| {
+        let renamed = db.migrate(RENAMED).convert(STOCK_V1, PART, unchanged).convert(PART, RENAMED, unchanged);
+        assert_eq!(renamed.open().unwrap().iter().count(), 3);
+        assert_fails(db.migrate(PART).convert(STOCK_V1, PART, unchanged).open(), "has moved");
+    });
+}
+
+#[test]
+fn a_new_map_takes_the_name_of_one_that_has_moved() {
+    with_and_without_the_rename(|db| {
+        let new = db.migrate(STOCK).convert(STOCK_V1, STOCK, |_, _, _| Ok(()));
+        let (new, part) = db.upgrade((new, db.migrate(PART).convert(STOCK_V1, PART, unchanged))).unwrap();
+        assert_eq!((new.iter().count(), part.iter().count()), (0, 3));
+    });
+
+    // A release that does not know of the move must not start over.
+    let db = filled(3);
+    db.migrate(PART).convert(STOCK_V1, PART, unchanged).open().unwrap();
+    assert_fails(db.upgrade((db.migrate(STOCK).from(1, |n: u32| n as u8), db.migrate(PART))), "has moved");
+}
+
+#[test]
+fn an_older_split_does_not_start_over_after_its_source_has_moved() {
+    let (db, second) = (filled(3), STOCK_V1.version(2));
+    let part = || db.migrate(PART).convert(STOCK_V1, PART, unchanged);
+    let renamed = db.migrate(RENAMED).convert(STOCK_V1, second, unchanged).convert(second, RENAMED, unchanged);
+    db.upgrade((part(), renamed)).unwrap();
+    assert_fails(db.upgrade((part(), db.migrate(second).convert(STOCK_V1, second, unchanged))), "has moved");
+}
+
+#[test]
+fn a_split_map_is_merged_again() {
+    let [second, third] = [2, 3].map(|version| STOCK_V1.version(version));
+    let shifted = |key, value, output: &mut StepOutput<'_, u32, u32>| unchanged(key + 10, value, output);
+    for has_split in [false, true] {
+        let db = filled(3);
+        let stock = |declared| db.migrate(declared).convert(STOCK_V1, second, unchanged);
+        if has_split {
+            db.upgrade((stock(second), db.migrate(PART).convert(STOCK_V1, PART, shifted))).unwrap();
+        }
+        let merged = stock(third).convert(STOCK_V1, PART, shifted).convert(PART, third, unchanged);
+        let keys = merged.convert(second, third, unchanged).open().unwrap().iter().keys().map(Result::unwrap);
+        assert_eq!(Vec::from_iter(keys), [0, 1, 2, 10, 11, 12]);
+
+        assert_fails(stock(third).convert(STOCK_V1, third, unchanged).open(), "declared twice");
+    }
+}
+
+#[test]
+fn a_step_cannot_read_a_map_that_the_upgrade_makes() {
+    let db = filled(3);
+    let prices = db.migrate(PRICES).convert(PRICES_V1, PRICES, |_, _, output| Ok(output.old(PART).map(drop)?));
+    assert_fails(db.upgrade((prices, db.migrate(PART).convert(STOCK_V1, PART, unchanged))), "does not exist yet");
 }
 
 #[test]
