@@ -24,6 +24,7 @@ GROUPS_BY_REASON = {
     "needs valgrind and a release build": "release-costs",
     "needs valgrind": "instructions",
     "needs an optimized binary": "release-memory",
+    "needs root and loop devices": "file-systems",
     "needs RELEASED_EXAMPLE": "released-example",
     "minutes.*kept-cases": "kept-cases",
 }

@@ -13,6 +13,7 @@
 //! | test a tokio service under crashes, disk faults and partitions | `Test::services` (feature `turmoil`) |
 //! | test code that uses `std::time`, `HashMap`, UUIDs or `select!` | `Test::hermetic` (feature `hermetic`) |
 //! | test a program under crashes and disk faults | [`test`](test()) |
+//! | cut the power under unmodified code, such as SQLite or a binary | `record` (feature `record`) |
 //! | test a program on several nodes, under partitions too | [`Test::nodes`] |
 //! | view a run in a browser | [`page`](page()) |
 //! | run a program in a world, restart it after crashes | [`run`], [`Harness`] |
@@ -114,6 +115,8 @@ pub mod dose {
 
 #[cfg(feature = "axum")]
 pub use api::http;
+#[cfg(feature = "record")]
+pub use api::record::{AckLog, FileSystem, RecordError, RecordedTest, record};
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
 pub use api::replicated_map::{map, map_with};
 pub use api::scenario as story;

@@ -8,9 +8,13 @@ mod hermetic;
 pub mod http;
 #[cfg(feature = "turmoil")]
 pub(crate) mod jobs;
+#[cfg(feature = "record")]
+pub(crate) mod record;
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
 pub(crate) mod replicated_map;
 pub mod scenario;
 #[cfg(feature = "turmoil")]
 pub(crate) mod services;
+#[cfg(all(any(feature = "hermetic", feature = "record"), target_os = "linux"))]
+mod supervisor;
 pub(crate) mod test;

@@ -4,8 +4,8 @@
 #![expect(unsafe_code, reason = "lends the test's closures to another thread, and sends that thread a signal")]
 
 use super::death::{self, Remains};
-use super::forks::Mailbox;
 use super::sandbox;
+use crate::api::supervisor::{Mailbox, raise_file_limit};
 use crate::api::test::runner::{Isolation, RunFn};
 use crate::runtime::survey::DiskPoint;
 use crate::runtime::watchdog::{Heartbeat, is_sleeping};
@@ -83,6 +83,7 @@ pub(super) fn run_here(run: RunFn<'_>, world: &WorldConfig, isolation: Isolation
 }
 
 fn run_sandboxed(job: Job<'_>, world: &WorldConfig, isolation: Isolation) -> Ending<'static> {
+    // Each host's runtime has up to four file descriptors.
     raise_file_limit();
     sandbox::enter(world.seed, isolation.allows_escapes);
     let result = catch_unwind(AssertUnwindSafe(|| job(world)));
@@ -90,18 +91,6 @@ fn run_sandboxed(job: Job<'_>, world: &WorldConfig, isolation: Isolation) -> End
     match result {
         Ok((outcome, points)) => Ending::Finished { outcome: Box::new(outcome), points, escape },
         Err(panic) => Ending::Panicked(message(&*panic).to_owned()),
-    }
-}
-
-/// Each host's runtime has up to four file descriptors, so a large test would exceed the usual limit of 1,024.
-fn raise_file_limit() {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` outlives both calls.
-    unsafe {
-        if libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 {
-            limit.rlim_cur = limit.rlim_max;
-            libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit);
-        }
     }
 }
 

@@ -4,7 +4,7 @@
 #![expect(unsafe_code, reason = "installs signal handlers")]
 
 use super::child::{Ending, Reply};
-use super::forks::Mailbox;
+use crate::api::supervisor::Mailbox;
 use super::sandbox;
 use crate::api::services::state;
 use crate::runtime::world;

@@ -5,19 +5,18 @@
 #![expect(unsafe_code, reason = "std cannot fork")]
 
 use super::child::{self, Ending, Job, Reply};
+use crate::api::supervisor::{Mailbox, die_with_parent};
 use crate::api::test::coverage::note_escape;
 use crate::api::test::runner::{Isolation, RunFn, Runner, Runs, Worlds};
 use crate::runtime::survey::{DiskPoint, DiskSurvey};
 use crate::{Outcome, REPLAY, Violation, WorldConfig};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write};
 use std::num::NonZero;
-use std::os::fd::{AsRawFd, FromRawFd};
-use std::os::unix::fs::FileExt;
+use std::os::fd::AsRawFd;
 use std::os::unix::process::ExitStatusExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::ExitStatus;
@@ -29,38 +28,6 @@ const JOBS: &str = "SIM_JOBS";
 const AHEAD_MAX: usize = 256;
 /// Once a run has hung, its variants get only this long, plus a multiple of the longest computation that did finish.
 const REPEATED_HANG_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// An in-memory file that carries one message between processes. Unlike a pipe, it never blocks the writer.
-pub(super) struct Mailbox(pub(super) File);
-
-impl Mailbox {
-    pub(super) fn new() -> io::Result<Mailbox> {
-        // SAFETY: the name is a C string.
-        match unsafe { libc::memfd_create(c"aidb-sim".as_ptr(), libc::MFD_CLOEXEC) } {
-            -1 => Err(io::Error::last_os_error()),
-            // SAFETY: the descriptor is new, so it has no other owner.
-            descriptor => Ok(Mailbox(unsafe { File::from_raw_fd(descriptor) })),
-        }
-    }
-
-    pub(super) fn write(&self, message: &impl Serialize) {
-        let bytes = serde_json::to_vec(message).expect("messages are plain data");
-        self.0.set_len(0).and_then(|()| self.0.write_all_at(&bytes, 0)).expect("out of memory");
-    }
-
-    /// Returns `None` unless the file holds a complete `T`.
-    pub(super) fn read<T: DeserializeOwned>(&self) -> Option<T> {
-        let mut bytes = vec![0; self.0.metadata().ok()?.len() as usize];
-        self.0.read_exact_at(&mut bytes, 0).ok()?;
-        serde_json::from_slice(&bytes).ok()
-    }
-}
-
-/// Ensures that killing a test leaves no process behind.
-pub(super) fn die_with_parent() {
-    // SAFETY: this request takes no pointers.
-    unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong) };
-}
 
 /// The run that `SIM_REPLAY` selects.
 #[derive(Serialize, Deserialize)]

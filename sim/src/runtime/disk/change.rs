@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::ops::Range;
 
 /// An unsynced file change.
 #[derive(Clone, Debug)]
@@ -60,7 +61,7 @@ impl Pending {
 
 impl Change {
     /// Splits a write at offset `end`. A truncation counts as lying before it.
-    pub(super) fn split_at(self, end: u64) -> (Option<Change>, Option<Change>) {
+    fn split_at(self, end: u64) -> (Option<Change>, Option<Change>) {
         match self {
             Change::Write { offset, .. } if offset >= end => (None, Some(self)),
             Change::Write { offset, mut bytes } if offset + bytes.len() as u64 > end => {
@@ -69,6 +70,16 @@ impl Change {
             }
             change => (Some(change), None),
         }
+    }
+
+    /// Returns the part of a write inside `range`, and the parts before and after it. A truncation counts as inside.
+    pub(super) fn split_off(self, range: &Range<u64>) -> (Option<Change>, [Option<Change>; 2]) {
+        let (rest, after) = self.split_at(range.end);
+        let (before, inside) = match rest {
+            Some(write @ Change::Write { .. }) => write.split_at(range.start),
+            rest => (None, rest),
+        };
+        (inside, [before, after])
     }
 
     pub(super) fn is_zero_fill(&self) -> bool {

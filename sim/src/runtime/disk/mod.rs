@@ -26,6 +26,8 @@ mod crash;
 #[cfg(feature = "turmoil")]
 mod dirs;
 mod intercept;
+#[cfg(all(feature = "record", target_os = "linux"))]
+pub(crate) mod recorded;
 mod state;
 mod targeted_faults;
 #[cfg(test)]
@@ -452,7 +454,7 @@ fn sync_effect(
         }
     }
 
-    let count = mutation.disk(world).borrow_mut().sync_before(inode, until, end);
+    let count = mutation.disk(world).borrow_mut().sync_range(inode, until, 0..end);
     let mut core = world.core.borrow_mut();
     core.event_named(event, u64::from(inode), count, || mutation.disk(world).borrow().path_of(inode));
     Ok(())

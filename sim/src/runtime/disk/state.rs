@@ -11,6 +11,7 @@ use aidb::env::DirEntry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::{OsStr, OsString};
 use std::io;
+use std::ops::Range;
 use std::path::{Component, Path};
 
 use super::change::{Change, DirChange, DirPending, Pending, put, set_len};
@@ -170,7 +171,7 @@ impl DiskState {
         self.seq
     }
 
-    fn dir(&self, inode: u32) -> io::Result<&DirNode> {
+    pub(super) fn dir(&self, inode: u32) -> io::Result<&DirNode> {
         match &self.nodes[inode as usize] {
             Node::Dir(dir) => Ok(dir),
             _ => Err(io::ErrorKind::NotADirectory.into()),
@@ -227,7 +228,7 @@ impl DiskState {
     }
 
     /// Applies `change` to the cached entries in `dir`, queues it for the next sync, and returns its sequence number.
-    fn change_dir(&mut self, dir: u32, change: DirChange) -> u64 {
+    pub(super) fn change_dir(&mut self, dir: u32, change: DirChange) -> u64 {
         let seq = self.next_seq();
         let node = self.dir_mut(dir);
         change.apply(&mut node.cached);
@@ -473,11 +474,11 @@ impl DiskState {
 
     /// Makes the changes to `inode` durable up to sequence number `until`, and returns how many there were.
     pub(super) fn sync(&mut self, inode: u32, until: u64) -> u64 {
-        self.sync_before(inode, until, u64::MAX)
+        self.sync_range(inode, until, 0..u64::MAX)
     }
 
-    /// Like [`sync`](Self::sync), but bytes that were written at or after offset `end` stay pending.
-    pub(super) fn sync_before(&mut self, inode: u32, until: u64, end: u64) -> u64 {
+    /// Like [`sync`](Self::sync), but bytes that were written outside `range` stay pending.
+    pub(super) fn sync_range(&mut self, inode: u32, until: u64, range: Range<u64>) -> u64 {
         let mut adds = Vec::new();
         let count = match &mut self.nodes[inode as usize] {
             Node::File(file) => {
@@ -487,8 +488,8 @@ impl DiskState {
                     if let Change::Truncate { bytes } = change {
                         unsynced = unsynced.into_iter().filter_map(|pending| pending.before(bytes)).collect();
                     }
-                    let (inside, outside) = change.split_at(end);
-                    unsynced.extend(outside.map(|change| Pending { seq, change }));
+                    let (inside, outside) = change.split_off(&range);
+                    unsynced.extend(outside.into_iter().flatten().map(|change| Pending { seq, change }));
                     if let Some(change) = inside {
                         record_history(&mut self.history, inode, &file.durable, &change);
                         change.apply(&mut file.durable);
