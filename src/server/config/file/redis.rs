@@ -165,9 +165,9 @@ impl<E: Env> Reader<'_, E> {
             }
         };
         if parameter.name == "save" && std::mem::replace(&mut self.has_saves, true) && !value.is_empty() {
-            value = format!("{} {value}", self.config.get(parameter));
+            value = format!("{} {value}", self.config.get(parameter)).trim_start().to_owned();
         }
-        self.config.set(parameter.name, value.trim_start()).map_err(|why| failure!("{name}: {why}"))
+        self.config.set(parameter.name, &value).map_err(|why| failure!("{name}: {why}"))
     }
 
     /// Expands an `include` path, whose last component may contain `*`, `?` and `[..]`.

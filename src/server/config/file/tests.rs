@@ -200,6 +200,14 @@ fn a_password_counts_however_its_file_was_saved() {
 }
 
 #[test]
+fn a_quoted_password_keeps_its_spaces() {
+    let file = ConfigFile::new("requirepass \" x y \"\n");
+    assert_eq!(file.read().unwrap().requirepass.reveal(), " x y ");
+    file.changed(&[("requirepass", " z ")]);
+    assert_eq!(file.read().unwrap().requirepass.reveal(), " z ");
+}
+
+#[test]
 fn errors_name_the_line_and_the_remedy() {
     for (text, expected) in [
         ("port 1\n\nprot 1", ": line 3: there is no setting \"prot\"; did you mean \"port\"?"),
