@@ -4,6 +4,9 @@
 //! rustls has nine suites, all AEAD with forward secrecy. `HIGH` and `DEFAULT` select all of them, a keyword such as
 //! `AES256` selects a subset, and a full name selects one. As in OpenSSL, `A+B` is an intersection, `-A` removes
 //! suites and `!A` excludes them for good. Suites are preferred in the order listed, ignoring `+A` and `@STRENGTH`.
+//!
+//! In OpenSSL, `RSA` means RSA key exchange, which no suite uses. Here it adds the suites for RSA certificates, because
+//! earlier releases accepted such lists, and it removes none.
 
 use rustls::crypto::ring::cipher_suite::{
     TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
@@ -20,22 +23,30 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 
 /// Keywords that select every suite.
-const ALL: [&str; 7] = ["ALL", "DEFAULT", "HIGH", "ECDHE", "KECDHE", "EECDH", "KEECDH"];
+const ALL: [&str; 9] = ["ALL", "DEFAULT", "HIGH", "TLSV1.2", "ECDH", "ECDHE", "KECDHE", "EECDH", "KEECDH"];
 /// TLS 1.2 cipher suites, each with its OpenSSL name and matching keywords.
 const CIPHERS: [(&str, &[&str], SupportedCipherSuite); 6] = [
     (
         "ECDHE-ECDSA-AES256-GCM-SHA384",
-        &["AES256", "AES", "AESGCM", "ECDSA", "AECDSA"],
+        &["AES256", "AES", "AESGCM", "FIPS", "ECDSA", "AECDSA"],
         TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
     ),
     (
         "ECDHE-ECDSA-AES128-GCM-SHA256",
-        &["AES128", "AES", "AESGCM", "ECDSA", "AECDSA"],
+        &["AES128", "AES", "AESGCM", "FIPS", "ECDSA", "AECDSA"],
         TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,
     ),
     ("ECDHE-ECDSA-CHACHA20-POLY1305", &["CHACHA20", "ECDSA", "AECDSA"], TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256),
-    ("ECDHE-RSA-AES256-GCM-SHA384", &["AES256", "AES", "AESGCM", "RSA", "ARSA"], TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384),
-    ("ECDHE-RSA-AES128-GCM-SHA256", &["AES128", "AES", "AESGCM", "RSA", "ARSA"], TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
+    (
+        "ECDHE-RSA-AES256-GCM-SHA384",
+        &["AES256", "AES", "AESGCM", "FIPS", "RSA", "ARSA"],
+        TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+    ),
+    (
+        "ECDHE-RSA-AES128-GCM-SHA256",
+        &["AES128", "AES", "AESGCM", "FIPS", "RSA", "ARSA"],
+        TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+    ),
     ("ECDHE-RSA-CHACHA20-POLY1305", &["CHACHA20", "RSA", "ARSA"], TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 /// TLS 1.3 cipher suites.
@@ -72,8 +83,7 @@ fn select_suites(
     let mut banned = Vec::new();
     for word in list.split([':', ',', ' ', ';']).filter(|word| !word.is_empty() && !word.starts_with(['+', '@'])) {
         let (adds, kinds) = word.strip_prefix(['!', '-']).map_or((true, word), |rest| (false, rest));
-        // This excludes RSA key exchange, which no suite uses, rather than RSA certificates.
-        if !adds && kinds.eq_ignore_ascii_case("RSA") {
+        if !adds && kinds.split('+').any(|kind| kind.eq_ignore_ascii_case("RSA")) {
             continue;
         }
 
@@ -150,7 +160,8 @@ mod tests {
             ("AES256:-ECDSA", 1),
             ("!AES256:ALL", 4),
             ("-AES256:ALL", 6),
-            ("HIGH:!RSA", 6),
+            ("HIGH:!RSA:!RSA+AES", 6),
+            ("ECDH+AESGCM:DH+AESGCM:RSA+AESGCM:!aNULL:!MD5", 4),
         ] {
             assert_eq!(count("tls-ciphers", words), Ok(expected), "{words}");
         }
@@ -163,6 +174,27 @@ mod tests {
         );
         let suites = provider(&config_with("tls-ciphersuites", "TLS_AES_128_GCM_SHA256")).unwrap().cipher_suites;
         assert_eq!(suites.len(), 7);
+    }
+
+    #[test]
+    #[ignore = "long: runs openssl for several hundred lists"]
+    fn lists_select_the_same_ciphers_as_in_openssl() {
+        let keywords = "ALL COMPLEMENTOFDEFAULT COMPLEMENTOFALL HIGH MEDIUM LOW FIPS eNULL aNULL NULL kRSA aRSA DH kDHE kEDH \
+            DHE EDH ADH aDSS DSS ECDH kECDH kECDHE kEECDH ECDHE EECDH AECDH aECDH aECDSA ECDSA TLSv1.2 TLSv1.0 TLSv1 SSLv3 \
+            AES AES128 AES256 AESGCM AESCCM ARIA CAMELLIA CHACHA20 3DES RC4 MD5 SHA SHA1 SHA256 SHA384 PSK kECDHEPSK SRP";
+        let lists = keywords.split(' ').flat_map(|word| {
+            ["*", "ALL:!*", "ALL:-*:AES128", "*+AES256", "ALL:!*+aRSA", "DEFAULT:+*"]
+                .map(|list| list.replace('*', word))
+        });
+        for list in lists {
+            let output = std::process::Command::new("openssl").args(["ciphers", &list]).output().expect("openssl runs");
+            let names = String::from_utf8(output.stdout).unwrap();
+            let ours =
+                provider(&config_with("tls-ciphers", &list)).map_or(Vec::new(), |provider| provider.cipher_suites);
+            for (name, _, suite) in &CIPHERS {
+                assert_eq!(ours.contains(suite), names.trim().split(':').any(|it| it == *name), "{name} in {list}");
+            }
+        }
     }
 
     #[test]
