@@ -152,6 +152,21 @@ fn exceeding_the_normal_output_buffer_limit_closes_the_connection() {
 }
 
 #[test]
+fn a_sync_client_needs_to_send_no_acknowledgements() {
+    let server = InProcess::start(&[("repl-timeout", "1"), ("repl-ping-replica-period", "1")]);
+    let mut tool = server.connect();
+    tool.send("SYNC\r\n");
+    let mut received = Vec::new();
+    for _ in 0..4 {
+        while !received.to_ascii_lowercase().ends_with(b"ping\r\n") {
+            received.extend(tool.read(1));
+        }
+        received.clear();
+    }
+    assert!(text(&mut server.connect(), "INFO replication").contains("connected_slaves:1"));
+}
+
+#[test]
 fn a_snapshot_alone_begins_no_backlog() {
     let server = InProcess::start(&[]);
     let mut tool = server.connect();

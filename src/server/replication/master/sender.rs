@@ -83,7 +83,8 @@ pub(crate) async fn serve(
     let registration = replication.replicas.add(client.clone(), options);
     let link = &registration.link;
     client.notes(|notes| notes.is_replica = true);
-    let mut sender = Sender { replication, client, link, options, writer, gate: gate.clone() };
+    let mut sender =
+        Sender { replication, client, link, options, writer, gate: gate.clone(), sends_acks: !request.is_sync };
 
     // Without a cluster leader's last writes, the replica could not resume on the next leader.
     let owes_last_writes = || gate.as_ref().is_some_and(|gate| !gate.is_leading() || replication.stopping.is_set());
@@ -198,6 +199,8 @@ struct Sender<'s> {
     writer: WriteHalf<'s>,
     /// Set in a cluster.
     gate: Option<CommitGate<'s>>,
+    /// False for a `SYNC` client, which only reads.
+    sends_acks: bool,
 }
 
 impl Sender<'_> {
@@ -429,7 +432,7 @@ impl Sender<'_> {
     /// Fails if the replica has sent nothing for `repl-timeout`.
     fn check_timeout(&self) -> Result<(), ServerError> {
         let silence = self.replication.env.now().since(Mono(self.link.heard.load(Ordering::Relaxed))).as_secs();
-        if silence > self.replication.settings.value(setting::REPL_TIMEOUT).as_secs() {
+        if self.sends_acks && silence > self.replication.settings.value(setting::REPL_TIMEOUT).as_secs() {
             return Err(failure!("it has been silent for {silence} s"));
         }
         Ok(())
