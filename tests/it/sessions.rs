@@ -3,7 +3,7 @@
 
 use std::io::ErrorKind;
 
-use crate::support::{InProcess, Raw, request, until_blocked};
+use crate::support::{InProcess, Raw, eventually, request, until_blocked};
 
 #[test]
 fn a_transaction_is_executed_at_once_with_session_commands_in_between() {
@@ -267,6 +267,19 @@ fn an_element_passes_through_a_chain_of_moves_at_once() {
     waiters[1].expect("$1\r\n1\r\n");
     waiters[2].expect("*2\r\n$1\r\nc\r\n*1\r\n$1\r\n1\r\n");
     client.ask("EXISTS a b c", ":0\r\n");
+}
+
+#[test]
+fn a_pause_replies_only_after_a_running_script_has_ended() {
+    let server = InProcess::start(&[("busy-reply-threshold", "1")]);
+    let [mut script, mut pauser, mut admin] = [(); 3].map(|()| server.connect());
+    script.send(request(&["EVAL", "redis.call('SET', KEYS[1], 1) while true do end", "1", "k"]));
+    eventually("the script runs", || admin.line_after("EXISTS k").starts_with("-BUSY"));
+
+    pauser.send("SET arrived 1\r\nCLIENT PAUSE 0 WRITE\r\nEXISTS k\r\n");
+    eventually("the pause has arrived", || admin.line_after("EXISTS arrived").starts_with(":1"));
+    admin.ask("SCRIPT KILL", "+OK\r\n");
+    pauser.expect("+OK\r\n+OK\r\n:0\r\n");
 }
 
 #[test]

@@ -102,7 +102,8 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
         Task::SaveUsers => write_file(server, auth::file::save),
         Task::Drain => {
             server.env.reached("server.pause_draining");
-            while server.pause.blocks_writes(&server.env) && !server.pause.is_drained(&server.clients) {
+            // This may outlast the pause, because the reply promises that no earlier request can still write.
+            while !server.pause.is_drained(&server.clients) {
                 server.env.sleep(DRAIN_INTERVAL);
             }
             Ok(())
