@@ -14,6 +14,7 @@
 //! | test code that uses `std::time`, `HashMap`, UUIDs or `select!` | `Test::hermetic` (feature `hermetic`) |
 //! | test a program under crashes and disk faults | [`test`](test()) |
 //! | test a program on several nodes, under partitions too | [`Test::nodes`] |
+//! | generate and shrink the workload, also under `cargo fuzz` | [`Test::input`], [`fuzz`] |
 //! | view a run in a browser | [`page`](page()) |
 //! | run a program in a world, restart it after crashes | [`run`], [`Harness`] |
 //! | choose schedule and faults, store them, replay them | [`WorldConfig`], [`Schedule`], [`FaultPlan`], [`FaultConfig`] |
@@ -119,7 +120,7 @@ pub use api::replicated_map::{map, map_with};
 pub use api::scenario as story;
 #[cfg(feature = "turmoil")]
 pub use api::services::{Sim, SimResult, net, signal, turmoil};
-pub use api::test::{NodesTest, SimNode, Test, test};
+pub use api::test::{InputTest, NodesTest, SimNode, Test, fuzz, test};
 #[cfg(feature = "turmoil")]
 pub use api::{fs, jobs::block_on, jobs::spawn_blocking};
 pub use base::chooser::{Chooser, ChooserConfig, Draw, Explorer, Stream, roll};

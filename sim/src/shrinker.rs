@@ -122,13 +122,21 @@ impl<T: Trial> Shrinker<T> {
         self.runs >= self.bounds.runs_max || self.start.elapsed() >= self.bounds.time_max
     }
 
-    /// Runs a candidate and keeps it if it fails in the same way.
-    pub(crate) fn keep(&mut self, candidate: &T) -> bool {
-        if self.is_out_of_budget() || *candidate == self.best {
-            return false;
+    /// Runs a trial at the expense of the budget. Returns `None` if the budget is used up.
+    pub(crate) fn run(&mut self, trial: &T) -> Option<Outcome> {
+        if self.is_out_of_budget() {
+            return None;
         }
         self.runs += 1;
-        let outcome = candidate.run();
+        Some(trial.run())
+    }
+
+    /// Runs a candidate and keeps it if it fails in the same way.
+    pub(crate) fn keep(&mut self, candidate: &T) -> bool {
+        if *candidate == self.best {
+            return false;
+        }
+        let Some(outcome) = self.run(candidate) else { return false };
         let still_fails = outcome
             .violation
             .as_ref()

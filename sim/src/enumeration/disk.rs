@@ -16,7 +16,7 @@ const RECOVERY_IOS: usize = 48;
 
 /// A disk fault without its position and random details.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum DiskFault {
+pub(super) enum DiskFault {
     ProcessCrash,
     /// A power loss that takes every unsynced change.
     TotalLoss,
@@ -30,10 +30,10 @@ enum DiskFault {
 }
 
 impl DiskFault {
-    const CRASHES: [DiskFault; 3] = [DiskFault::ProcessCrash, DiskFault::TotalLoss, DiskFault::PartialLoss];
+    pub(super) const CRASHES: [DiskFault; 3] = [DiskFault::ProcessCrash, DiskFault::TotalLoss, DiskFault::PartialLoss];
 
     /// Returns the ways in which `op` can fail.
-    fn errors(op: DiskOp) -> &'static [DiskFault] {
+    pub(super) fn errors(op: DiskOp) -> &'static [DiskFault] {
         match op {
             DiskOp::Write => &[DiskFault::WriteFail, DiskFault::NoSpace],
             DiskOp::Sync => &[DiskFault::SyncFailCached, DiskFault::SyncFailEvicted, DiskFault::NoSpace],
@@ -52,7 +52,7 @@ impl DiskFault {
         crashes.iter().chain(errors).copied()
     }
 
-    fn event(self, point: &DiskPoint, seed: u64) -> FaultEvent {
+    pub(super) fn event(self, point: &DiskPoint, seed: u64) -> FaultEvent {
         let salt = mix(roll(seed, "enum fault", point.io), self as u64);
         let fault = match self {
             DiskFault::ProcessCrash => return FaultEvent::process_crash(point.io, false),

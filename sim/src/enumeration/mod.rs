@@ -1,13 +1,15 @@
 //! Plans the runs of a fault enumeration from a [survey](crate::runtime::survey), independently of the workload.
 //!
 //! [`disk`] plans single disk faults and pairs of them, and [`holds`] plans delayed messages and threads. `sim enum` and
-//! [`Test::fault_pairs`](crate::Test::fault_pairs) execute the plans.
+//! [`Test::fault_pairs`](crate::Test::fault_pairs) execute the plans. [`spread`] fits the faults of an application's
+//! test to the length of its program.
 //!
 //! **Limits:** pairs and holds are pruned by class, and a class ignores the data. Two states in one class can therefore
 //! behave differently. Another seed picks other members of each class.
 
 pub(crate) mod disk;
 pub(crate) mod holds;
+pub(crate) mod spread;
 
 use crate::fault::{FaultEvent, FaultPlan};
 use crate::runtime::config::WorldConfig;

@@ -85,6 +85,9 @@ impl FaultEvent {
         match self.fault {
             Fault::Crash { power: false, after, .. } => format!("process crash {} {at}", side(after)),
             Fault::Crash { after, loss, .. } => format!("power loss {} {at}: {}", side(after), describe_loss(loss)),
+            Fault::Outage { loss, .. } if self.at == At::End => {
+                format!("power loss after the workload: {}", describe_loss(loss))
+            }
             Fault::Outage { after, loss } => {
                 format!("power loss everywhere {} {at}: {}", side(after), describe_loss(loss))
             }

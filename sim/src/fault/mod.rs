@@ -295,6 +295,11 @@ impl FaultEvent {
         FaultEvent { at: At::Io(io), fault: Fault::Crash { power: true, after, loss } }
     }
 
+    /// Creates the power loss that hits every node between a test's workload and its check.
+    pub(crate) const fn final_power_loss(loss: Loss) -> FaultEvent {
+        FaultEvent { at: At::End, fault: Fault::Outage { after: true, loss } }
+    }
+
     /// Returns a hash that identifies this event in the trace.
     pub(crate) fn hash(&self) -> u64 {
         let at = match self.at {
@@ -474,6 +479,16 @@ pub struct FaultConfig {
     pub low_limits: bool,
 }
 
+impl FaultConfig {
+    /// Returns a [`Loss`] whose mode `salt` picks from the configured modes.
+    pub(crate) fn loss(&self, salt: u64) -> Loss {
+        const ALL_MODES: [LossMode; 5] =
+            [LossMode::All, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage, LossMode::Nothing];
+        let modes = if self.loss_modes.is_empty() { &ALL_MODES[..] } else { &self.loss_modes };
+        Loss { mode: modes[Salted::new(salt).below(modes.len() as u64) as usize], salt }
+    }
+}
+
 /// The kind of archive operation, which determines the faults that can apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RemoteOp {
@@ -519,6 +534,8 @@ pub(crate) struct Faults {
     pub(crate) faults_on: bool,
     /// Whether this is a service test, other than the replay of a failure that version 0.3.0 saved.
     pub(crate) is_service: bool,
+    /// Whether this is an application's test, other than the replay of a failure that 0.4.0 or earlier saved.
+    pub(crate) is_current_test: bool,
     /// True while a service test holds back seeded disk errors and crashes at disk operations.
     pub(crate) spares_disk: bool,
     listed: BTreeMap<At, Vec<Fault>>,
@@ -660,27 +677,30 @@ impl Faults {
         Some(Fault::Crash { power, after, loss })
     }
 
-    /// Fires the power loss that ends half of the service tests, which exposes acknowledged writes that were not
-    /// synced.
+    /// Returns the final power loss that the seed chooses for a service test, which half of the seeds have.
     #[cfg(feature = "turmoil")]
-    pub(crate) fn final_outage(&mut self) -> Option<Loss> {
+    pub(crate) fn final_loss_of_service(&self) -> Option<Loss> {
         let bits = roll_at(self.sites.crash, u64::MAX);
-        let is_enabled = self.seeded && self.config.crash != Rate(0) && self.config.crash_power_percent > 0;
+        let is_enabled = self.config.crash != Rate(0) && self.config.crash_power_percent > 0;
+        (is_enabled && bits.is_multiple_of(2)).then(|| self.loss(bits))
+    }
+
+    /// Fires the power loss that precedes a test's check, which exposes acknowledged writes that were not synced. A
+    /// seeded plan fires `generated`.
+    pub(crate) fn final_outage(&mut self, generated: Option<Loss>) -> Option<Loss> {
         let listed = self.listed.get(&At::End).into_iter().flatten().find_map(|fault| match fault {
             Fault::Outage { loss, .. } => Some(*loss),
             _ => None,
         });
-        let loss = listed.or((is_enabled && bits.is_multiple_of(2)).then(|| self.loss(bits)))?;
-        self.fire(At::End, Fault::Outage { after: true, loss });
+        let loss = if self.seeded { listed.or(generated) } else { listed }?;
+        let event = FaultEvent::final_power_loss(loss);
+        self.fire(event.at, event.fault);
         Some(loss)
     }
 
     /// Returns a [`Loss`] whose mode `salt` picks from the configured modes.
     pub(crate) fn loss(&self, salt: u64) -> Loss {
-        const ALL_MODES: [LossMode; 5] =
-            [LossMode::All, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage, LossMode::Nothing];
-        let modes = if self.config.loss_modes.is_empty() { &ALL_MODES[..] } else { &self.config.loss_modes };
-        Loss { mode: modes[Salted::new(salt).below(modes.len() as u64) as usize], salt }
+        self.config.loss(salt)
     }
 
     /// Returns the sync failure to inject at mutating operation `io`, if any.

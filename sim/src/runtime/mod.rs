@@ -16,6 +16,7 @@ pub(crate) mod knobs;
 pub(crate) mod net;
 pub(crate) mod nodes;
 pub(crate) mod probes;
+mod sanitizer;
 pub(crate) mod scheduler;
 pub(crate) mod server_program;
 pub(crate) mod survey;

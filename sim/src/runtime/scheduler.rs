@@ -11,7 +11,7 @@ use crate::base::chooser::{Chooser, Stream, roll, roll_at};
 use crate::base::trace::{Event, Trace};
 use crate::fault::Faults;
 use crate::runtime::call_sites::CallSites;
-use crate::runtime::config::{Schedule, Switch, WorldConfig};
+use crate::runtime::config::{Schedule, Switch, TEST_RULES, WorldConfig};
 use crate::runtime::exemptions::Exemptions;
 use crate::runtime::fiber::Fiber;
 use crate::runtime::probes::Probes;
@@ -203,11 +203,13 @@ impl Core {
             }
         };
 
+        let mut faults = Faults::new(seed, &config.faults, &config.plan, &config.also, nodes);
+        faults.is_current_test = config.planted.contains(TEST_RULES);
         Core {
             seed,
             trace: Trace::new(config.record_trace),
             chooser: Chooser::new(seed, &config.chooser),
-            faults: Faults::new(seed, &config.faults, &config.plan, &config.also, nodes),
+            faults,
             paused: vec![None; nodes + 1],
             started: vec![0; nodes + 1],
             crashed: vec![None; nodes + 1],

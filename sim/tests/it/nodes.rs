@@ -33,7 +33,7 @@ fn each_fault_is_injected_and_shrinks_to_one_event() {
     let no_faults = FaultConfig::default;
     let rate = Rate::one_in(5);
     let late = || FaultConfig { frame_late_ns_max: 2_000_000_000, ..no_faults() };
-    aidb_sim::test(0..10).faults(move |_| no_faults()).nodes(2).run(send_sequence, no_check);
+    aidb_sim::test(0..10).quiet().faults(move |_| no_faults()).nodes(2).run(send_sequence, no_check);
     for (faults, line) in [
         (FaultConfig { frame_lost: rate, ..no_faults() }, "from node 1 to node 2 is lost"),
         (FaultConfig { frame_twice: rate, ..late() }, "arrives again"),
@@ -76,7 +76,7 @@ fn finished_node_waits_for_others() {
         assert_eq!(*order.borrow(), [1, 2, 3]);
         Ok(())
     };
-    aidb_sim::test(0..5).faults(|_| FaultConfig::default()).nodes(3).run(program, no_check);
+    aidb_sim::test(0..5).quiet().faults(|_| FaultConfig::default()).nodes(3).run(program, no_check);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]
 mod replicated;
+mod saved;
 mod shop;
 mod supervisor;
 mod tcp;
@@ -207,9 +208,9 @@ fn faults_that_cannot_be_injected_cause_warnings() {
 }
 
 #[test]
-fn failures_saved_by_0_3_0_replay_exactly() {
+fn failures_saved_by_releases_replay_exactly() {
     if let Ok(expected) = std::env::var("EXPECTED") {
-        assert_fails(&[&expected], || quiet_test(0..0).services(shop::setup));
+        assert_fails(&[&expected], || saved::run(&std::env::var("FILE").unwrap()));
         return;
     }
 
@@ -218,8 +219,12 @@ fn failures_saved_by_0_3_0_replay_exactly() {
     assert_eq!(index.lines().count() + 1, std::fs::read_dir(dir).unwrap().count());
     for line in index.lines() {
         let (file, expected) = line.split_once(": ").unwrap();
-        let variables = [(aidb_sim::REPLAY, &*format!("{dir}/{file}")), ("EXPECTED", expected)];
-        run_child("failures_saved_by_0_3_0_replay_exactly", &variables);
+        // This failure depends on a hermetic clock.
+        if file.starts_with("stamps") && !cfg!(all(target_os = "linux", target_env = "gnu")) {
+            continue;
+        }
+        let variables = [(aidb_sim::REPLAY, &*format!("{dir}/{file}")), ("FILE", file), ("EXPECTED", expected)];
+        run_child("failures_saved_by_releases_replay_exactly", &variables);
     }
 }
 

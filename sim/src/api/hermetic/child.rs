@@ -6,8 +6,8 @@
 use super::death::{self, Remains};
 use super::forks::Mailbox;
 use super::sandbox;
-use crate::api::test::runner::{Isolation, RunFn};
-use crate::runtime::survey::DiskPoint;
+use crate::api::test::runner::{Isolation, RunFn, Runner};
+use crate::runtime::survey::{DiskPoint, DiskSurvey};
 use crate::runtime::watchdog::{Heartbeat, is_sleeping};
 use crate::{Outcome, WorldConfig};
 use aidb_engine::internal::message;
@@ -73,12 +73,31 @@ pub(super) fn run_forked(job: Job<'_>, world: &WorldConfig, isolation: Isolation
     mailbox.write(&Reply::new(ending));
 }
 
-/// Runs `world` without protection against hangs and aborts, and returns its hash.
-pub(super) fn run_here(run: RunFn<'_>, world: &WorldConfig, isolation: Isolation) -> Option<u64> {
-    let job = |world: &WorldConfig| (run(world), Vec::new());
-    match on_new_thread(Box::new(|| run_sandboxed(&job, world, isolation)), &|| ()) {
-        Ending::Finished { outcome, .. } => Some(outcome.hash),
-        Ending::Panicked(_) | Ending::Died(_) => None,
+/// Runs `job` in this process, without protection against hangs and aborts.
+pub(super) fn run_here(job: Job<'_>, world: &WorldConfig, isolation: Isolation) -> Ending<'static> {
+    on_new_thread(Box::new(|| run_sandboxed(job, world, isolation)), &|| ())
+}
+
+/// Executes each run on a new thread of this process, where a fuzzer can see its coverage.
+pub(super) struct Threads<'a>(pub(super) RunFn<'a>, pub(super) Isolation);
+
+impl Threads<'_> {
+    fn finish(&self, job: Job<'_>, world: &WorldConfig) -> (Outcome, Vec<DiskPoint>) {
+        match run_here(job, world, self.1) {
+            Ending::Finished { outcome, points, .. } => (*outcome, points),
+            Ending::Panicked(message) => panic!("{message}"),
+            Ending::Died(_) => unreachable!("only a forked run reports its death"),
+        }
+    }
+}
+
+impl Runner for Threads<'_> {
+    fn run(&self, world: &WorldConfig) -> Outcome {
+        self.finish(&|world| ((self.0)(world), Vec::new()), world).0
+    }
+
+    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
+        self.finish(&|world| DiskSurvey::record(first_fault, || (self.0)(world)), world)
     }
 }
 

@@ -104,7 +104,7 @@ pub(super) fn report(cause: Cause) {
     };
 
     // Inside the sandbox, writing to the mailbox would be an escape.
-    std::mem::forget(sandbox::leave());
+    sandbox::abandon();
     let _ = serde_json::to_writer(&mut *mailbox, &Reply::new(Ending::Died(remains)));
     let _ = mailbox.flush();
     // SAFETY: the call is async-signal-safe.

@@ -201,7 +201,13 @@ impl Runner for Forks<'_> {
 
     fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
         let job = |world: &WorldConfig| DiskSurvey::record(first_fault, || (self.run)(world));
-        self.finish(self.start(world.clone(), &job, false))
+        let is_first = self.first_run.borrow().is_none();
+        let (outcome, points) = self.finish(self.start(world.clone(), &job, false));
+        // A measurement that passes is not the run that a replay has asked for.
+        if is_first && outcome.violation.is_none() {
+            self.first_run.take();
+        }
+        (outcome, points)
     }
 
     fn run_all<'a>(&'a self, mut worlds: Worlds<'a>) -> Runs<'a> {

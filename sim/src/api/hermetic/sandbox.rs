@@ -10,6 +10,7 @@ use crate::runtime::scheduler::{Core, wall_start_us};
 use crate::runtime::tasks::TaskMode;
 use crate::runtime::world::{self, World};
 use std::cell::Cell;
+use std::mem::ManuallyDrop;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ const NODES: usize = u8::MAX as usize + 1;
 thread_local! {
     /// Empty while it is in use, so that our own calls reach the real libc. It has no destructor, because every thread
     /// of the process reads it, even while it exits.
-    static SANDBOX: Cell<Option<&'static mut Sandbox>> = const { Cell::new(None) };
+    static SANDBOX: Cell<Option<ManuallyDrop<Box<Sandbox>>>> = const { Cell::new(None) };
 }
 
 struct Sandbox {
@@ -69,7 +70,7 @@ impl Escape {
 pub(super) fn enter(seed: u64, allows_escapes: bool) {
     let sandbox =
         Sandbox { seed, origin: None, latest_ns: [0; NODES], random_words: [0; NODES], allows_escapes, escape: None };
-    SANDBOX.set(Some(Box::leak(Box::new(sandbox))));
+    SANDBOX.set(Some(ManuallyDrop::new(Box::new(sandbox))));
     let origin = Instant::now();
     with_sandbox(|sandbox| sandbox.origin = Some(origin));
     aidb::env::set_open_hook(Some(|path| {
@@ -79,7 +80,12 @@ pub(super) fn enter(seed: u64, allows_escapes: bool) {
 
 /// Ends the sandbox, and returns the first escape that it allowed.
 pub(super) fn leave() -> Option<String> {
-    SANDBOX.take()?.escape.take()
+    ManuallyDrop::into_inner(SANDBOX.take()?).escape
+}
+
+/// Ends the sandbox without calling the allocator, for a signal handler.
+pub(super) fn abandon() {
+    SANDBOX.set(None);
 }
 
 pub(super) fn is_active() -> bool {
@@ -87,8 +93,8 @@ pub(super) fn is_active() -> bool {
 }
 
 fn with_sandbox<R>(access: impl FnOnce(&mut Sandbox) -> R) -> Option<R> {
-    let sandbox = SANDBOX.take()?;
-    let result = access(sandbox);
+    let mut sandbox = SANDBOX.take()?;
+    let result = access(&mut sandbox);
     SANDBOX.set(Some(sandbox));
     Some(result)
 }

@@ -4,7 +4,7 @@
 //! call. Earlier hermetic calls in that function are not searched again: they repeat their recorded results.
 #![expect(unsafe_code, reason = "passes a file descriptor to a child process")]
 
-use super::child;
+use super::child::{self, Ending, Threads};
 use super::forks::{FirstRun, Forks, Mailbox, die_with_parent};
 use crate::api::test::coverage::WARNING;
 use crate::api::test::runner::RunFn;
@@ -47,6 +47,10 @@ struct Verdict {
 
 /// Returns a description of the test's first failure.
 pub(super) fn search(test: &Test, name: &str, caller: &Location<'_>, run: RunFn<'_>, view: View) -> Option<String> {
+    if test.fuzz_data.is_some() {
+        return test.first_failure(name, test.seeds.clone(), &Threads(run, test.isolation), view);
+    }
+
     let own = Request {
         call: format!("{name} at {caller}"),
         seeds: test.seeds.clone(),
@@ -158,7 +162,11 @@ fn replay_here(test: &Test, name: &str, first: &FirstRun, run: RunFn<'_>) {
         return;
     }
 
-    if child::run_here(run, &first.world, test.isolation) != first.hash {
+    let hash = match child::run_here(&|world| (run(world), Vec::new()), &first.world, test.isolation) {
+        Ending::Finished { outcome, .. } => Some(outcome.hash),
+        Ending::Panicked(_) | Ending::Died(_) => None,
+    };
+    if hash != first.hash {
         test.warn(&format!(
             "{name} ran differently in this process than in its report. If other tests or runs came first, replay it \
              alone with `-- --exact`"

@@ -400,7 +400,8 @@ impl Driver {
         });
         self.stop_faults(recovery);
 
-        let loss = self.world.core.borrow_mut().faults.final_outage();
+        let generated = self.world.core.borrow().faults.final_loss_of_service();
+        let loss = self.world.core.borrow_mut().faults.final_outage(generated);
         if loss.is_some() {
             self.world.core.borrow_mut().trace_faults();
             self.env.crash_nodes(None, loss);

@@ -23,7 +23,7 @@ pub(crate) use state::{allows_panics, is_client};
 pub(crate) use {net::endpoints::Owner, state::check_name};
 
 use crate::report::page;
-use crate::{FaultConfig, Loss, SimEnv, Test, host, roll};
+use crate::{FaultConfig, Loss, SimEnv, Test, WorldConfig, host, roll};
 use state::{Phase, Program, RestartPolicy, Status, with_state};
 use std::ops::Range;
 use std::rc::Rc;
@@ -87,12 +87,17 @@ impl Test {
     /// });
     /// ```
     #[track_caller]
-    pub fn services(mut self, setup: impl Fn(Sim)) {
+    pub fn services(self, setup: impl Fn(Sim)) {
+        self.run_services(&|sim, _| setup(sim));
+    }
+
+    #[track_caller]
+    pub(crate) fn run_services(mut self, setup: &dyn Fn(Sim, &WorldConfig)) {
         self = self.plant(state::CURRENT_RULES);
-        self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_services));
+        self.default_faults = FaultConfig::survivable_by_services;
         self.is_service_test = true;
         let _logs = logs::capture(self.is_hermetic());
-        self.search(&|config| driver::run(config, self.isolation, || setup(Sim(()))), page::nodes::VIEW);
+        self.search(&|config| driver::run(config, self.isolation, || setup(Sim(()), config)), page::nodes::VIEW);
     }
 }
 

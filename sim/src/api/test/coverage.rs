@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io::Write;
 
+const UNUSED: &str = "never used the simulated disk, so no fault could reach its data";
 const REMEDY: &str = "Open the store in the environment that the test passes in: \
     `DB::builder(path).open_in(env)`, or `open_async_in(env)` in a service.";
 
@@ -113,21 +114,38 @@ impl Coverage {
     }
 
     /// Fails if no fault could reach the test's data, and warns if only part of it was simulated.
-    pub(super) fn check(&self, test: &Test, name: &str, needs_disk: bool) -> Result<(), String> {
-        const UNUSED: &str = "never used the simulated disk, so no fault could reach its data";
+    pub(super) fn check(&self, test: &Test, name: &str, has_passed: bool) -> Result<(), String> {
         for gap in &self.gaps {
             test.warn(&format!("{name} {gap}"));
         }
         match (ESCAPE.take(), self.disk_ops) {
-            (Some(escape), 0) => Err(format!("the test {escape} and {UNUSED}.\n  {REMEDY}")),
-            (None, 0) if needs_disk && self.seeds > 0 => Err(format!("the test {UNUSED}.\n  {REMEDY}")),
-            (Some(escape), _) => {
-                test.warn(&format!("{name} {escape}, which simulated faults do not reach"));
-                Ok(())
+            (Some(escape), 0) => return Err(only_outside(&escape)),
+            (Some(escape), _) => test.warn(&format!("{name} {escape}, which simulated faults do not reach")),
+            (None, 0) if has_passed && self.seeds > 0 && test.is_service_test => {
+                return Err(format!("the test {UNUSED}.\n  {REMEDY}"));
             }
-            (None, _) => Ok(()),
+            // A blocking program need not store anything.
+            (None, 0) if has_passed && self.seeds > 0 => {
+                test.warn(&format!(
+                    "{name} {UNUSED}. If it has files, replace std::fs with aidb_sim::fs or the Env's disk"
+                ));
+            }
+            (None, _) => {}
+        }
+        Ok(())
+    }
+
+    /// Like [`check`](Self::check) for a fuzzer's run, which may have an empty workload and must not flood the output.
+    pub(super) fn check_single_run(&self) -> Result<(), String> {
+        match ESCAPE.take() {
+            Some(escape) if self.disk_ops == 0 => Err(only_outside(&escape)),
+            _ => Ok(()),
         }
     }
+}
+
+fn only_outside(escape: &str) -> String {
+    format!("the test {escape} and {UNUSED}.\n  {REMEDY}")
 }
 
 impl Drop for Coverage {

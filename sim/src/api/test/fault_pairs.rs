@@ -3,7 +3,7 @@
 use super::runner::Runner;
 use crate::enumeration::disk::FaultPairs;
 use crate::enumeration::{Planner, with_only};
-use crate::{Outcome, WorldConfig};
+use crate::{FaultEvent, Loss, Outcome, WorldConfig};
 
 /// Runs `world` under no fault, each first fault and each pair, until `check` rejects an outcome.
 pub(super) fn check_all<E>(
@@ -19,8 +19,12 @@ pub(super) fn check_all<E>(
 
     let mut planner = Planner::new(world.seed, 1);
     let mut pairs = FaultPairs::default();
+    // A restart that writes nothing has no operation at which a second fault could strike.
+    let final_loss = FaultEvent::final_power_loss(Loss::ALL);
+    pairs.on_leftovers.push(vec![final_loss]);
     for first in planner.first_faults(&points) {
         let points = survey(with_only(world, &[first.event]), Some(first.point))?;
+        pairs.on_leftovers.push(vec![first.event, final_loss]);
         planner.pairs(&first, &points, &mut pairs);
     }
 

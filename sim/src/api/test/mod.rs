@@ -3,34 +3,34 @@
 
 pub(crate) mod coverage;
 mod crashes;
+mod failure;
 mod fault_pairs;
+mod fuzz;
+mod input;
 mod nodes;
 pub(crate) mod runner;
+mod search;
 
 #[cfg(all(feature = "turmoil", tokio_unstable))]
 pub(crate) use coverage::note_escape;
+pub use fuzz::fuzz;
+pub use input::InputTest;
 #[cfg(all(feature = "profiles", target_os = "linux"))]
 pub(crate) use nodes::run_until_done;
 pub use nodes::{NodesTest, SimNode};
 
 use crate::report::page::{self, View};
-use crate::report::write;
-use crate::runtime::watchdog::{Watchdog, unwatched};
-use crate::runtime::world::was_called_from_outside;
-use crate::shrinker::{Bounds, Shrinker, Trial};
+use crate::runtime::config::TEST_RULES;
+use crate::runtime::watchdog::Watchdog;
 use crate::story::process;
-use crate::{
-    Event, Exit, FaultConfig, FaultPlan, Harness, Outcome, REPLAY, Schedule, SimEnv, Violation, WorldConfig, roll,
-};
-use coverage::Coverage;
+use crate::{Exit, FaultConfig, Harness, Loss, SimEnv, WorldConfig, host, roll};
 use crashes::CrashSnapshots;
-use runner::{InProcess, Isolation, RunFn, Runner};
-use serde::{Deserialize, Serialize};
+use input::InputType;
+use runner::{InProcess, Isolation, RunFn};
 use std::collections::BTreeSet;
-use std::fmt::{Display, Write};
+use std::fmt::Display;
 use std::ops::Range;
 use std::panic::Location;
-use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Once;
 use std::time::Duration;
@@ -39,13 +39,6 @@ use std::time::Duration;
 const STARTS_MAX: u32 = 40;
 /// The default limit on runs spent shrinking a failure.
 const SHRINK_RUNS: u64 = 1_000;
-/// Limits the shrinking of a hang, because each attempt has to be timed out.
-const HANG_SHRINK_TIME: Duration = Duration::from_secs(60);
-/// A hermetic test repeats at most one seed in this many, and at most [`REPEATS_MAX`] in total.
-const REPEAT_ONE_IN: u64 = 50;
-const REPEATS_MAX: u64 = 8;
-/// The format version for saved failures.
-const FORMAT: u32 = 1;
 
 /// Creates a crash test over these seeds. Call [`Test::run`] to run it.
 ///
@@ -59,7 +52,10 @@ const FORMAT: u32 = 1;
 ///    This phase is skipped if the check fails on an empty disk or depends on acknowledged writes. See also
 ///    [`Test::only_at_the_end`].
 ///
-/// [`Test::nodes`] runs a program on several nodes instead.
+/// [`Test::nodes`] runs a program on several nodes instead, and [`Test::input`] generates its workload.
+///
+/// Unless you set [`Test::faults`], the test first runs without faults, and then spreads each seed's faults over the
+/// measured length. If the program has few disk operations, further runs crash it at each of them.
 ///
 /// Panics, deadlocks, threads that never exit and errors returned by the check are all violations. The exception is a
 /// panic in a `Replicated` command or query, which only fails that call.
@@ -97,7 +93,10 @@ pub fn test(seeds: Range<u64>) -> Test {
     Test {
         seeds,
         faults: None,
-        planted: BTreeSet::new(),
+        default_faults: FaultConfig::survivable,
+        input: None,
+        fuzz_data: None,
+        planted: BTreeSet::from([TEST_RULES.to_owned()]),
         checks_each_crash: true,
         enumerates_pairs: false,
         shrink_runs: SHRINK_RUNS,
@@ -119,7 +118,11 @@ pub fn test(seeds: Range<u64>) -> Test {
 #[must_use = "a test does nothing until it is run"]
 pub struct Test {
     pub(crate) seeds: Range<u64>,
-    pub(crate) faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
+    faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
+    pub(crate) default_faults: fn(u64) -> FaultConfig,
+    input: Option<InputType>,
+    /// The fuzzer's bytes, which take the place of the seeds.
+    pub(crate) fuzz_data: Option<Vec<u8>>,
     planted: BTreeSet<String>,
     checks_each_crash: bool,
     enumerates_pairs: bool,
@@ -138,6 +141,8 @@ type Phase<K> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), String>>;
 
 impl Test {
     /// Sets the function that returns each seed's fault configuration. The default is [`FaultConfig::survivable`].
+    ///
+    /// Unlike the default rates, these are not adjusted to the length of the program.
     pub fn faults(mut self, faults: impl Fn(u64) -> FaultConfig + 'static) -> Test {
         self.faults = Some(Box::new(faults));
         self
@@ -168,7 +173,9 @@ impl Test {
     /// Also enumerates two disk faults in a row for each seed, wherever the disk holds unsynced changes.
     ///
     /// This finds a recovery that trusts data which is only in the page cache, because a process crash or a failed sync
-    /// is followed by a power loss during and after the restart. The pairs consist of crashes, power losses, failed
+    /// is followed by a power loss during and after the restart, and by one before the check.
+    ///
+    /// The pairs consist of crashes, power losses, failed
     /// writes and syncs, and full disks, whatever rates [`faults`](Self::faults) sets. A program with a database
     /// takes thousands of runs per seed, so keep it short and use few seeds.
     pub fn fault_pairs(mut self) -> Test {
@@ -204,7 +211,7 @@ impl Test {
     /// For each seed, runs `program` until it is done and then runs `check`. Both receive the test state, which
     /// survives crashes, so use it to record what the program has acknowledged.
     ///
-    /// If [`REPLAY`] is set, only that run is repeated.
+    /// If [`REPLAY`](crate::REPLAY) is set, only that run is repeated.
     ///
     /// # Panics
     /// Panics if a run fails, after shrinking it. The message gives the failure, the faults that caused it, a replay
@@ -219,22 +226,29 @@ impl Test {
         K: Default + 'static,
         E: Display + 'static,
     {
-        let program: Phase<K> = Rc::new(move |env, state| program(env, state).map_err(|error| error.to_string()));
-        let check: Phase<K> = Rc::new(move |env, state| check(env, state).map_err(|error| error.to_string()));
-        let each_crash = self.checks_each_crash;
-        let run =
-            |world: &WorldConfig| crate::run(world, |harness| drive(harness, world.seed, &program, &check, each_crash));
+        let phases = [phase(program), phase(check)];
+        self.run_phases(&|_| phases.clone());
+    }
+
+    /// Tests the program and the check that `phases` returns for each run.
+    #[track_caller]
+    fn run_phases<K: Default + 'static>(self, phases: &dyn Fn(&WorldConfig) -> [Phase<K>; 2]) {
+        let run = |world: &WorldConfig| {
+            let [program, check] = phases(world);
+            crate::run(world, |harness| drive(harness, &program, &check, self.checks_each_crash))
+        };
         self.search(&run, page::VIEW);
     }
 
     /// Runs the seeds, and panics with the first failure.
     #[track_caller]
     pub(crate) fn search(&self, run: RunFn<'_>, view: View) {
-        let name = test_name();
+        let name = if self.fuzz_data.is_some() { fuzz::target_name() } else { test_name() };
         let failure = if let Some(search) = self.isolation.search {
             search(self, &name, Location::caller(), run, view)
         } else {
-            let _watchdog = Watchdog::begin(&name);
+            // A fuzzer has its own timeout.
+            let _watchdog = self.fuzz_data.is_none().then(|| Watchdog::begin(&name));
             if self.is_service_test && !self.isolation.is_requested {
                 // A quiet test must not use up the warning that the others would show.
                 static WARNED: [Once; 2] = [Once::new(), Once::new()];
@@ -255,88 +269,10 @@ impl Test {
             panic!("{failure}");
         }
     }
+}
 
-    /// Returns a description of the first failure.
-    pub(crate) fn first_failure(
-        &self,
-        name: &str,
-        seeds: Range<u64>,
-        runner: &dyn Runner,
-        view: View,
-    ) -> Option<String> {
-        let run = &|world: &WorldConfig| runner.run(world);
-        let hint = self.nondeterminism_hint();
-        let world = |seed| WorldConfig {
-            faults: self.faults.as_ref().map_or_else(|| FaultConfig::survivable(seed), |faults| faults(seed)),
-            planted: self.planted.clone(),
-            ..WorldConfig::calm(seed)
-        };
-        let replay = std::env::var(REPLAY).ok();
-        let seeds = match replay.as_deref().map(|text| (text, text.parse())) {
-            None => seeds,
-            Some((_, Ok(seed))) => seed..seed + 1,
-            Some((file, Err(_))) => {
-                let saved = SavedFailure::read(Path::new(file)).unwrap_or_else(|message| panic!("{REPLAY}: {message}"));
-                let trial = TestTrial { world: saved.world, run, violation: None };
-                let outcome = trial.run();
-                if outcome.violation.is_none() {
-                    if trial.run().hash != outcome.hash {
-                        return Some(format!("{file} cannot be replayed\n{hint}"));
-                    }
-                    eprintln!(
-                        "{file} no longer fails. Changed code can shift the faults, so run all seeds to confirm a fix."
-                    );
-                }
-                return outcome.violation.is_some().then(|| report(name, &trial.finished(&outcome), None, view, hint));
-            }
-        };
-
-        let mut coverage = Coverage::start();
-        let repeat_every = REPEAT_ONE_IN.max(seeds.end.saturating_sub(seeds.start).div_ceil(REPEATS_MAX));
-        // Other tests may count their runs, so only hermetic ones are repeated.
-        let mut repeats = self.is_hermetic();
-        let failure = runner.run_all(Box::new(seeds.map(world))).find_map(|(world, outcome)| {
-            let is_repeated = repeats && outcome.violation.is_none() && coverage.seeds.is_multiple_of(repeat_every);
-            if is_repeated && run(&world) != outcome {
-                self.warn(&format!("seed {} of {name} may not replay. {}", world.seed, hint.trim_start()));
-                repeats = false;
-            }
-
-            coverage.seeds += 1;
-            let mut check = |world: WorldConfig, outcome: Outcome| {
-                coverage.add(&outcome);
-                outcome.violation.map_or(Ok(()), |violation| Err(Box::new((world, outcome.fired.len(), violation))))
-            };
-            let mut result = check(world.clone(), outcome);
-            if result.is_ok() && self.enumerates_pairs {
-                result = fault_pairs::check_all(runner, &world, &mut check);
-            }
-            result.err().map(|failure| *failure)
-        });
-        if let Err(problem) = coverage.check(self, name, self.is_service_test && failure.is_none()) {
-            let first =
-                failure.map(|(world, _, violation)| format!("\n  seed {} also failed: {violation}", world.seed));
-            return Some(problem + &first.unwrap_or_default());
-        }
-        let Some((world, faults, violation)) = failure else {
-            eprintln!("{coverage}");
-            return if replay.is_some() { None } else { coverage.missed(&self.required, &self.optional) };
-        };
-        let seed = world.seed;
-
-        // Shrinking a long run takes minutes, so print the failure now for anyone running with `--nocapture`.
-        eprintln!("seed {seed} failed, shrinking: {violation}");
-        Some(match shrink(&TestTrial { world, run, violation: Some(violation.clone()) }, self) {
-            Ok((shrunk, runs)) => report(name, &shrunk, Some((faults, runs)), view, hint),
-            Err(_) => {
-                format!("seed {seed}: {violation}\n{hint}\n  replay:  {REPLAY}={seed} cargo test {name}")
-            }
-        })
-    }
-
-    fn nondeterminism_hint(&self) -> &'static str {
-        if self.is_hermetic() { HERMETIC_NONDETERMINISM_HINT } else { NONDETERMINISM_HINT }
-    }
+fn phase<K, E: Display>(phase: impl Fn(&SimEnv, &K) -> Result<(), E> + 'static) -> Phase<K> {
+    Rc::new(move |env, state| phase(env, state).map_err(|error| error.to_string()))
 }
 
 /// The test harness names each thread after its test.
@@ -348,26 +284,8 @@ const NOT_HERMETIC: &str = "is not hermetic: std::time shows the real clock, Has
     tokio::fs, std::fs and threads run outside the simulation, and no fault is long. Enable the `hermetic` feature of \
     aidb-sim, and call `.hermetic()` before `.services(..)`.";
 
-const HERMETIC_NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. Look for real files \
-    or threads, the process ID, and memory addresses, which also seed ahash and hashbrown's default hasher.";
-
-/// Printed when a failure cannot be reproduced.
-const NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. The likely causes are:
-    - tokio::select! or tokio::sync::watch, which are randomized: add `biased;`, or build with --cfg tokio_unstable
-    - iterating over a std HashMap or HashSet: use a BTreeMap, or aidb::base::hash::Map
-    - real clocks, random numbers or UUIDs: take them from the Env, or from tokio::time in a service
-    - std::thread, tokio's spawn_blocking or tokio::fs, which run outside the simulation
-    - state that outlives a run, such as a static
-  `hermetic()`, behind the feature of that name, removes or reports all of these.";
-
 /// Takes the program through the phases described in [`test`](test()).
-fn drive<K: Default + 'static>(
-    harness: &mut Harness,
-    seed: u64,
-    program: &Phase<K>,
-    check: &Phase<K>,
-    each_crash: bool,
-) {
+fn drive<K: Default + 'static>(harness: &mut Harness, program: &Phase<K>, check: &Phase<K>, each_crash: bool) {
     let state = Rc::new(K::default());
     let mut crashes = CrashSnapshots::default();
     for start in 0.. {
@@ -392,8 +310,7 @@ fn drive<K: Default + 'static>(
         }
     }
 
-    if roll(seed, "power loss at the end", 0).is_multiple_of(2) {
-        let loss = harness.loss(u64::MAX);
+    if let Some(loss) = final_power_loss() {
         harness.power_loss(loss);
     }
 
@@ -415,146 +332,18 @@ fn run_phase<K: 'static>(harness: &mut Harness, phase: &Phase<K>, state: &Rc<K>)
     process(harness, move |env| phase(env, &state))
 }
 
-/// A world configuration together with the program to run in it.
-#[derive(Clone)]
-struct TestTrial<'a> {
-    world: WorldConfig,
-    run: &'a dyn Fn(&WorldConfig) -> Outcome,
-    violation: Option<Violation>,
-}
-
-impl PartialEq for TestTrial<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.world == other.world
-    }
-}
-
-impl Trial for TestTrial<'_> {
-    fn world(&self) -> &WorldConfig {
-        &self.world
+/// Returns the power loss that precedes the check of a blocking program, which half of the seeds have.
+fn final_power_loss() -> Option<Loss> {
+    let world = host::world();
+    let mut core = world.core.borrow_mut();
+    let is_due = roll(world.seed(), "power loss at the end", 0).is_multiple_of(2);
+    let generated = is_due.then(|| core.faults.loss(roll(world.seed(), "loss", u64::MAX)));
+    // The failures that earlier versions saved do not list this fault.
+    if !core.faults.is_current_test {
+        return generated;
     }
 
-    fn world_mut(&mut self) -> &mut WorldConfig {
-        &mut self.world
-    }
-
-    fn run(&self) -> Outcome {
-        (self.run)(&self.world)
-    }
-
-    fn finished(&self, outcome: &Outcome) -> Self {
-        TestTrial { violation: outcome.violation.clone(), ..self.clone() }
-    }
-}
-
-/// Returns the smallest failing configuration found, and how many runs the search took.
-fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64), String> {
-    let mut bounds = Bounds::runs(test.shrink_runs);
-    if trial.violation.as_ref().is_some_and(|violation| violation.kind == Violation::HANGS) {
-        bounds.time_max = HANG_SHRINK_TIME;
-    }
-    Ok(Shrinker::new(trial, bounds)?.exhaust(|shrinker| {
-        let before = shrinker.best.clone();
-        if test.is_service_test {
-            shrinker.isolate_host_fault();
-        }
-        shrinker.conditions();
-        shrinker.faults();
-        shrinker.losses();
-        shrinker.preemptions();
-        if test.is_service_test && shrinker.best == before {
-            shrinker.lengthen_pause();
-            shrinker.relocate();
-        }
-    }))
-}
-
-/// Formats a failure report with the cause, the faults and a replay command. `shrink_stats` holds the original fault
-/// count and the number of shrinking runs.
-fn report(name: &str, trial: &TestTrial<'_>, shrink_stats: Option<(usize, u64)>, view: View, hint: &str) -> String {
-    let seed = trial.world.seed;
-    let traced = (trial.run)(&WorldConfig { record_trace: true, ..trial.world.clone() });
-    // The traced run's message may include a source line.
-    let violation = traced.violation.as_ref().or(trial.violation.as_ref());
-    let mut text = format!("seed {seed}: {}\n", violation.map(ToString::to_string).unwrap_or_default());
-    let events = crate::shrinker::events(&trial.world);
-    match (events.is_empty(), shrink_stats) {
-        (true, _) if trial.world.plan == FaultPlan::Seeded => text.push_str("  its faults could not be listed\n"),
-        (true, _) => text.push_str("  it fails without any random fault\n"),
-        (false, Some((before, runs))) => {
-            let _ = writeln!(text, "  shrunk from {before} faults to {} in {runs} runs:", events.len());
-        }
-        (false, None) => text.push_str("  with:\n"),
-    }
-
-    for event in &events {
-        // Only the trace knows which host a fault hit.
-        let entry = traced.trace.iter().find(|entry| entry.event == Event::Fault && entry.b == event.hash());
-        let _ = writeln!(text, "    {}", entry.map_or_else(|| event.to_string(), |entry| entry.note.clone()));
-    }
-    if let Schedule::Explicit(switches) = &trial.world.schedule
-        && !switches.is_empty()
-    {
-        let _ = writeln!(text, "  and {} thread switches", switches.len());
-    }
-
-    let buggified = traced.trace.iter().filter(|entry| entry.event == Event::Buggify && !entry.note.is_empty());
-    for site in buggified.map(|entry| entry.note.clone()).collect::<BTreeSet<String>>() {
-        let _ = writeln!(text, "  buggify! was true at {site}");
-    }
-
-    let short_name = name.rsplit("::").next().unwrap_or(name);
-    let file = |suffix: &str| PathBuf::from("failures").join(format!("{short_name}-{seed}.{suffix}"));
-    text.push_str(&(view.summary)(&traced));
-    if traced.hash != (trial.run)(&trial.world).hash {
-        let _ = writeln!(text, "{hint}");
-    }
-
-    if was_called_from_outside() {
-        let _ = writeln!(
-            text,
-            "  A thread of the program was started with std::thread or spawn_blocking, which the simulator cannot run: use env.spawn."
-        );
-    }
-
-    let saved = SavedFailure { format: FORMAT, test: name.to_owned(), world: trial.world.clone() };
-    let page = unwatched(|| (view.page)(name, &traced));
-    match saved.write(&file("json")).and_then(|()| write(&file("html"), &page)) {
-        Ok(()) => {
-            let _ = writeln!(text, "  report:  {}", file("html").display());
-            let _ = writeln!(text, "  replay:  {REPLAY}={} cargo test {name}", file("json").display());
-        }
-        Err(message) => {
-            let _ = writeln!(text, "  replay:  {REPLAY}={seed} cargo test {name}\n  ({message})");
-        }
-    }
-    text
-}
-
-/// A failure as it is stored in a file. It contains the events, not only the seed, because a seed produces a different
-/// run as soon as the program consumes random numbers differently.
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct SavedFailure {
-    format: u32,
-    test: String,
-    world: WorldConfig,
-}
-
-impl SavedFailure {
-    #[expect(clippy::disallowed_methods, reason = "real file I/O, outside the simulated world")]
-    fn read(path: &Path) -> Result<SavedFailure, String> {
-        let fail = |error: &dyn Display| format!("{} is neither a seed nor a saved failure: {error}", path.display());
-        let text = std::fs::read_to_string(path).map_err(|error| fail(&error))?;
-        let saved: SavedFailure = serde_json::from_str(&text).map_err(|error| fail(&error))?;
-        match saved.format {
-            FORMAT => Ok(saved),
-            other => Err(format!("{} has format {other}, this version reads {FORMAT}", path.display())),
-        }
-    }
-
-    fn write(&self, path: &Path) -> Result<(), String> {
-        let text = serde_json::to_string_pretty(self).map_err(|error| format!("cannot encode the failure: {error}"))?;
-        write(path, &(text + "\n"))
-    }
+    let loss = core.faults.final_outage(generated);
+    core.trace_faults();
+    loss
 }

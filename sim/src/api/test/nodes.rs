@@ -1,6 +1,6 @@
 //! [`NodesTest`]: tests for multi-node applications. See [`Test::nodes`] for the phases of a run.
 
-use super::Test;
+use super::{Test, final_power_loss};
 use crate::report::page;
 use crate::runtime::net::{Message, SimNet};
 use crate::runtime::scheduler::NODES_MAX;
@@ -61,7 +61,7 @@ impl Test {
     #[track_caller]
     pub fn nodes(mut self, count: u8) -> NodesTest {
         assert!((1..=NODES_MAX).contains(&count.into()), "a test has 1 to {NODES_MAX} nodes, not {count}");
-        self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_nodes));
+        self.default_faults = FaultConfig::survivable_by_nodes;
         NodesTest { test: self, count, timeout: COMPLETION_TIMEOUT }
     }
 }
@@ -69,7 +69,7 @@ impl Test {
 /// A multi-node test, created by [`Test::nodes`].
 #[must_use = "a test does nothing until it is run"]
 pub struct NodesTest {
-    test: Test,
+    pub(super) test: Test,
     count: u8,
     timeout: Duration,
 }
@@ -103,20 +103,24 @@ impl NodesTest {
         K: Default + 'static,
         E: Display + 'static,
     {
+        let (program, check) = (Rc::new(program), Rc::new(check));
+        self.run_phases(&|_| {
+            let (program, check) = (Rc::clone(&program), Rc::clone(&check));
+            phases(move |node, state| program(node, state), move |disks, state| check(disks, state))
+        });
+    }
+
+    /// Tests the program and the check that `phases` returns for each run.
+    #[track_caller]
+    pub(super) fn run_phases(self, phases: &dyn Fn(&WorldConfig) -> (Program, Check)) {
         let NodesTest { test, count, timeout } = self;
-        let program = Rc::new(program);
-        let check = Rc::new(check);
         let run = |world: &WorldConfig| {
-            let state = Rc::new(K::default());
-            let program = program.clone();
-            let check = check.clone();
-            let shared = state.clone();
-            let program: Program = Rc::new(move |node| program(node, &shared).map_err(|error| error.to_string()));
+            let (program, check) = phases(world);
             let progress = Rc::new(Progress::new(world.seed, count));
             let driver = move |env: SimEnv| {
                 run_nodes(&env, &progress, &program, timeout);
-                if let Err(error) = check(&healthy_disks(&env, &progress), &state) {
-                    env.violation("check", error.to_string());
+                if let Err(error) = check(&healthy_disks(&env, &progress)) {
+                    env.violation("check", error);
                 }
             };
             crate::run(world, |harness| {
@@ -125,6 +129,19 @@ impl NodesTest {
         };
         test.search(&run, page::nodes::VIEW);
     }
+}
+
+/// Gives a program and its check a new test state to share.
+pub(super) fn phases<K: Default + 'static, E: Display>(
+    program: impl Fn(&SimNode, &K) -> Result<(), E> + 'static,
+    check: impl Fn(&[SimEnv], &K) -> Result<(), E> + 'static,
+) -> (Program, Check) {
+    let state = Rc::new(K::default());
+    let shared = Rc::clone(&state);
+    (
+        Rc::new(move |node| program(node, &shared).map_err(|error| error.to_string())),
+        Box::new(move |disks| check(disks, &state).map_err(|error| error.to_string())),
+    )
 }
 
 /// A program's handle to the node it runs on, valid for one process lifetime.
@@ -195,6 +212,7 @@ impl SimNode {
 
 /// The program under test. Errors are returned as text, because their values may belong to killed fibers.
 type Program = Rc<dyn Fn(&SimNode) -> Result<(), String>>;
+type Check = Box<dyn Fn(&[SimEnv]) -> Result<(), String>>;
 
 /// Per-run state that survives node crashes.
 struct Progress {
@@ -322,9 +340,9 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
 
 /// Returns each node's environment for the check phase. Half of the seeds inject a final power loss first.
 fn healthy_disks(env: &SimEnv, progress: &Progress) -> Vec<SimEnv> {
-    if roll(progress.seed, "power loss at the end", 0).is_multiple_of(2) {
+    if let Some(loss) = final_power_loss() {
         env.tell(|| "all nodes lose power".to_owned());
-        env.crash_nodes(None, Some(env.loss(roll(progress.seed, "loss", u64::MAX))));
+        env.crash_nodes(None, Some(loss));
     }
     env.tell(|| "the check starts".to_owned());
     (1..=progress.count()).map(|node| host::world().begin(node)).collect()

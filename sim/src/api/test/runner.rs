@@ -35,7 +35,9 @@ pub(crate) trait Runner {
     fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>);
 
     /// Yields the outcomes in order. It may work ahead.
-    fn run_all<'a>(&'a self, worlds: Worlds<'a>) -> Runs<'a>;
+    fn run_all<'a>(&'a self, worlds: Worlds<'a>) -> Runs<'a> {
+        Box::new(worlds.map(|world| (world.clone(), self.run(&world))))
+    }
 }
 
 /// Runs everything on the test's own thread.
@@ -48,9 +50,5 @@ impl Runner for InProcess<'_> {
 
     fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
         DiskSurvey::record(first_fault, || self.run(world))
-    }
-
-    fn run_all<'a>(&'a self, worlds: Worlds<'a>) -> Runs<'a> {
-        Box::new(worlds.map(|world| (world.clone(), self.run(&world))))
     }
 }
