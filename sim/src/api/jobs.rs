@@ -14,6 +14,8 @@ use tokio::task::JoinHandle;
 /// `job` runs on a simulated thread, so it dies with its host, and may use [`fs::blocking`](crate::fs::blocking) and
 /// the blocking calls of a store. It must not hold a std lock across those, and needs [`block_on`] to wait for a task.
 ///
+/// As with tokio, a process whose main function has returned waits for its jobs. It is killed after 30 seconds.
+///
 /// # Panics
 /// Panics if it is not called from a task. A panic in `job` fails the test, unless the host
 /// [may panic](crate::Sim::allow_panics).
@@ -71,9 +73,12 @@ fn start(job: Box<dyn FnOnce() + Send>) {
     let env = host::env();
     let id = (&raw const *job).addr();
     env.observe(&JobEvent::Submitted(id));
+    let node = env.process().node;
+    host::world().machines.borrow_mut().get(node).unfinished_jobs += 1;
     // This fails only while the host is being killed.
     let _ = env.spawn_blocking(Box::new(move || {
         host::env().observe(&JobEvent::Started(id));
         job();
+        host::world().machines.borrow_mut().get(node).unfinished_jobs -= 1;
     }));
 }

@@ -60,10 +60,11 @@ impl fmt::Display for FaultEvent {
 impl FaultEvent {
     /// Describes a fault that hit a thread on `node`, using `names` to refer to nodes.
     pub(crate) fn describe(&self, node: u8, names: &[String]) -> String {
-        if !names.is_empty()
+        // Without names, this may be one of AiDb's own workloads, in which node 0 does receive frames.
+        if (!names.is_empty() || matches!(self.fault, Fault::WallStep { .. } | Fault::WriteFail { .. }))
             && let Some((victim, text)) = super::service::describe(self)
         {
-            return format!("{}: {text}", Names(names).node(victim));
+            return if victim == 0 { text } else { format!("{}: {text}", Names(names).node(victim)) };
         }
         let victim = match (self.at, self.fault) {
             (At::Frame { from, .. }, Fault::Crash { .. }) => from,
@@ -77,10 +78,6 @@ impl FaultEvent {
         let at = names.position(self.at);
         let side = |after: bool| if after { "after" } else { "before" };
         let time = |ns: u64| format!("{:.1?}", Duration::from_nanos(ns));
-        let jump = |micros: i64| {
-            let direction = if micros < 0 { "back" } else { "ahead" };
-            format!("jumps {direction} by {:?}", Duration::from_micros(micros.unsigned_abs()))
-        };
 
         match self.fault {
             Fault::Crash { power: false, after, .. } => format!("process crash {} {at}", side(after)),
@@ -102,7 +99,7 @@ impl FaultEvent {
             Fault::BitRot { bits, .. } => format!("{bits} bits of a file flip before {at}"),
             Fault::Misdirected { .. } => format!("misdirected write before {at}"),
             Fault::LostWrite { .. } => format!("a synced write is lost before {at}"),
-            Fault::WallStep { micros } => format!("the clock {} at {at}", jump(micros)),
+            Fault::WallStep { micros } => format!("the clock {} at {at}", describe_jump(micros)),
             Fault::Behind { ns } => format!("a thread is delayed by {} at {at}", time(ns)),
             Fault::FrameLost => format!("{at} is lost"),
             Fault::FrameTwice { ns } => format!("{at} arrives again after {}", time(ns)),
@@ -115,7 +112,11 @@ impl FaultEvent {
                 format!("{} pauses for {}, {steps} steps into {at}", names.node(node), time(ns))
             }
             Fault::Clock { node, drift_ppm, ahead_us } => {
-                format!("the clock of {} {} at {at}, then drifts by {drift_ppm} ppm", names.node(node), jump(ahead_us))
+                format!(
+                    "the clock of {} {} at {at}, then drifts by {drift_ppm} ppm",
+                    names.node(node),
+                    describe_jump(ahead_us)
+                )
             }
             Fault::Left { nodes, dead } => {
                 let status = if dead { "down" } else { "unreachable" };
@@ -131,6 +132,11 @@ impl FaultEvent {
             Fault::RemoteRot { .. } => format!("{at} finds its object corrupt"),
         }
     }
+}
+
+pub(super) fn describe_jump(micros: i64) -> String {
+    let direction = if micros < 0 { "back" } else { "ahead" };
+    format!("jumps {direction} by {:?}", Duration::from_micros(micros.unsigned_abs()))
 }
 
 /// Describes what a power loss does to unsynced data.

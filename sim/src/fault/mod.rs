@@ -383,7 +383,7 @@ pub struct FaultConfig {
     pub loss_modes: Vec<LossMode>,
     /// Probability that a file or directory sync fails.
     pub sync_fail: Rate,
-    /// Probability that a write fails.
+    /// Probability that a write fails. Any rate also makes `write` on an application's files and sockets short at times.
     pub write_fail: Rate,
     /// Probability that the disk becomes full, per mutating operation.
     pub no_space: Rate,
@@ -489,6 +489,12 @@ impl FaultConfig {
     }
 }
 
+/// Turns random bits into a jump of the wall clock in either direction.
+fn jump_micros(bits: u64, micros_max: u64) -> i64 {
+    let magnitude = 1 + (bits >> 1) % micros_max.max(1);
+    if bits & 1 == 0 { magnitude as i64 } else { -(magnitude as i64) }
+}
+
 /// The kind of archive operation, which determines the faults that can apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RemoteOp {
@@ -547,6 +553,8 @@ pub(crate) struct Faults {
     pub(crate) restarts: u64,
     pub(crate) crashes: u64,
     wall_reads: u64,
+    /// The counts behind the faults of `service.rs` that the injector places itself, for each node.
+    event_counts: BTreeMap<(u8, service::Counter), u64>,
     remote_ops: u64,
     waits: u64,
     notifications: u64,
@@ -791,9 +799,7 @@ impl Faults {
     pub(crate) fn wall_step(&mut self) -> Option<i64> {
         let index = self.wall_reads;
         self.wall_reads += 1;
-        let bits = roll_at(self.sites.wall_step ^ 1, index);
-        let magnitude = 1 + (bits >> 1) % self.config.wall_step_us_max.max(1);
-        let micros = if bits & 1 == 0 { magnitude as i64 } else { -(magnitude as i64) };
+        let micros = jump_micros(roll_at(self.sites.wall_step ^ 1, index), self.config.wall_step_us_max);
         let hits = self.hits(self.config.wall_step, self.sites.wall_step, index);
         let fault = self.inject(At::WallRead(index), Fault::WallStep { micros }, hits)?;
         if let Fault::WallStep { micros } = fault { Some(micros) } else { None }

@@ -1,15 +1,19 @@
-//! Finds the line of a service that a fault has hit.
+//! Finds the line of an application that a fault has hit.
 //!
 //! A fault strikes a worker thread, whose stack does not show the task that is waiting for it, and `#[track_caller]`
 //! does not work on an `async fn`. The one run that is traced for a report therefore captures a backtrace whenever a
 //! task submits a job, and resolves only those that a fault needs. Other runs do nothing.
+//!
+//! A blocking program is on the stack of the thread that is hit, unless that is one of the store's own. For that case,
+//! the traced run captures a backtrace whenever one of the program's threads waits for another.
 
 use crate::fault::{At, Fault, FaultEvent};
-use crate::runtime::scheduler::Core;
+use crate::runtime::scheduler::{Core, Reason, State};
 use crate::runtime::watchdog::unwatched;
 use crate::runtime::world::World;
 use aidb_engine::internal::JobEvent;
 use std::backtrace::Backtrace;
+use std::collections::BTreeMap;
 
 /// Recognizes library frames in a build without debug information, where they have no file name.
 const LIBRARY_CRATES: [&str; 10] =
@@ -23,9 +27,56 @@ struct Call {
     backtrace: Backtrace,
 }
 
-/// The storage calls of a traced service test, oldest first.
+/// Where the application is during a traced run.
 #[derive(Default)]
-pub(crate) struct CallSites(Vec<Call>);
+pub(crate) struct CallSites {
+    /// The storage calls of a service test, oldest first.
+    calls: Vec<Call>,
+    /// Where the threads of a blocking program are waiting, by fiber.
+    waits: BTreeMap<u32, Backtrace>,
+}
+
+impl Core {
+    fn is_blocking_test(&self) -> bool {
+        self.faults.is_current_test && self.names.is_empty()
+    }
+
+    /// Records where `fiber` begins to wait, if a fault might need that. Returns whether it did.
+    pub(crate) fn track_wait(&mut self, fiber: u32, reason: Reason) -> bool {
+        let is_needed = self.is_blocking_test()
+            && matches!(reason, Reason::Condvar { .. } | Reason::Join { .. } | Reason::Task)
+            && !self.threads[fiber as usize].name.starts_with("aidb-");
+        if is_needed {
+            self.call_sites.waits.insert(fiber, Backtrace::force_capture());
+        }
+        is_needed
+    }
+
+    /// Returns the text to append to the description of a fault that has just fired on `node`.
+    pub(crate) fn locate(&self, event: &FaultEvent, node: u8) -> String {
+        if !self.is_blocking_test() {
+            return self.call_sites.locate_in_service(event, node, self.current);
+        }
+        let hits_a_call = matches!(
+            (event.at, event.fault),
+            (At::Io(_) | At::Op(_) | At::Frame { to: 0, .. }, _) | (_, Fault::Crash { .. })
+        );
+        if !hits_a_call {
+            return String::new();
+        }
+
+        let mut sites = Vec::from_iter(describe(&Backtrace::force_capture()));
+        if sites.is_empty() {
+            for (fiber, backtrace) in &self.call_sites.waits {
+                let thread = &self.threads[*fiber as usize];
+                if thread.node == node && thread.state != State::Ended {
+                    sites.extend(describe(backtrace).filter(|site| !sites.contains(site)));
+                }
+            }
+        }
+        if sites.is_empty() { String::new() } else { format!(", during {}", sites.join(" and ")) }
+    }
+}
 
 impl World {
     pub(crate) fn track_job(&self, node: u8, event: JobEvent) {
@@ -34,7 +85,7 @@ impl World {
             return;
         }
 
-        let calls = &mut core.call_sites.0;
+        let calls = &mut core.call_sites.calls;
         match event {
             JobEvent::Submitted(job) => {
                 calls.push(Call { node, job, worker: None, backtrace: Backtrace::force_capture() });
@@ -54,13 +105,17 @@ impl World {
 }
 
 impl CallSites {
-    /// Returns the text to append to the description of a fault that fired on `fiber`, which belongs to `node`.
-    pub(crate) fn locate(&self, event: &FaultEvent, node: u8, fiber: Option<u32>) -> String {
+    pub(crate) fn end_wait(&mut self, fiber: u32) {
+        self.waits.remove(&fiber);
+    }
+
+    /// Like [`Core::locate`], for a fault that fired on `fiber`.
+    fn locate_in_service(&self, event: &FaultEvent, node: u8, fiber: Option<u32>) -> String {
         let victim = match (event.at, event.fault) {
             (At::Frame { from, .. }, Fault::Crash { .. } | Fault::Outage { .. } | Fault::Pause { .. }) => from,
             _ => node,
         };
-        let mut calls = self.0.iter().filter(|call| call.node == victim);
+        let mut calls = self.calls.iter().filter(|call| call.node == victim);
 
         // Concurrent writes share a sync, so one fault can hit several calls.
         let mut sites = Vec::new();
@@ -114,7 +169,9 @@ fn describe_text(backtrace: &str) -> Option<String> {
     // With line tables only, functions lack their crate's name, so recognize our own by their directories.
     let root_of = |file: &str| frames.iter().find_map(|frame| Some(frame.location.split_once(file)?.0));
     let simulator = concat!(env!("CARGO_MANIFEST_DIR"), "/src/").replace('\\', "/");
-    let roots = [Some(simulator.as_str()), root_of("runtime/fiber.rs"), root_of("blocking/queue.rs")];
+    let library = root_of("sim/src/runtime/fiber.rs").map(|repository| format!("{repository}src/"));
+    let roots =
+        [Some(simulator.as_str()), library.as_deref(), root_of("runtime/fiber.rs"), root_of("blocking/queue.rs")];
     let is_ours = |frame: &Frame<'_>| roots.iter().flatten().any(|root| frame.location.starts_with(root));
 
     // The frames beyond the fiber's entry point belong to the test function.
@@ -180,6 +237,9 @@ mod tests {
         assert_eq!(with("3: pool::get\n4: shop::sell\nat ./src/main.rs:9:5").unwrap(), "`get` at src/main.rs:9");
         let unnamed = concat!("3: {async_fn#0}\nat ", env!("CARGO_MANIFEST_DIR"), "/src/a.rs:1\n4: f\nat ./b.rs:9");
         assert_eq!(with(unnamed).unwrap(), "a call at b.rs:9");
+        let blocking =
+            "0: put\nat /aidb/src/engine/lsm/a.rs:1\n1: f\nat ./b.rs:9\n2: g\nat /aidb/sim/src/runtime/fiber.rs:1";
+        assert_eq!(describe_text(blocking).unwrap(), "a call at b.rs:9");
         assert_eq!(with("3: turmoil::rt::Rt::tick\n4: shop::test\nat ./src/main.rs:70:5"), None);
     }
 }

@@ -235,10 +235,7 @@ impl Env for SimEnv {
                 let node = self.process().node;
                 let mut core = world.core.borrow_mut();
                 if let Some(micros) = core.faults.wall_step() {
-                    let clock = &mut core.faults.clocks[usize::from(node)];
-                    clock.ahead_us = clock.ahead_us.saturating_add(micros);
-                    core.wall_jumps_us += u64::try_from(micros).unwrap_or(0);
-                    core.trace_faults();
+                    core.jump_wall_clock(node, micros);
                 }
                 let wall = core.wall_us(node);
                 core.wall_peak_us = core.wall_peak_us.max(wall);

@@ -93,7 +93,7 @@ impl Fiber {
         });
     }
 
-    /// Abandons a fiber that blocked while it was being killed, leaking its stack and everything on it.
+    /// Abandons a fiber that cannot be unwound, leaking its stack and everything on it.
     #[expect(unsafe_code, reason = "the one way to give up a coroutine without unwinding it")]
     pub(crate) fn leak(mut self) {
         // SAFETY: the stack is forgotten with everything on it, so no value on it is used or freed again.

@@ -246,8 +246,8 @@ impl Core {
         while let Some(fired) = self.faults.fired.get(self.faults_traced).copied() {
             self.faults_traced += 1;
             let node = self.current.map_or(0, |fiber| self.threads[fiber as usize].node);
-            let text = || fired.describe(node, &self.names) + &self.call_sites.locate(&fired, node, self.current);
-            self.trace.add(self.now_ns, self.current, Event::Fault, (self.faults_traced as u64, fired.hash()), text);
+            let text = self.trace.recording.then(|| fired.describe(node, &self.names) + &self.locate(&fired, node));
+            self.event_named(Event::Fault, self.faults_traced as u64, fired.hash(), || text.unwrap_or_default());
 
             // Only multi-node runs use exemptions.
             let started: Vec<u8> = self.nodes().collect();
@@ -552,6 +552,14 @@ impl Core {
         let drift = elapsed * i128::from(self.faults.config.wall_drift_ppm) / 1_000_000;
         let wall = i128::from(self.wall_start_us) + elapsed + drift + i128::from(clock.ahead_us);
         u64::try_from(wall.max(0)).expect("dates fit 64 bits of microseconds")
+    }
+
+    /// Makes the wall clock on `node` jump, because of a fault that has just fired.
+    pub(crate) fn jump_wall_clock(&mut self, node: u8, micros: i64) {
+        let clock = &mut self.faults.clocks[usize::from(node)];
+        clock.ahead_us = clock.ahead_us.saturating_add(micros);
+        self.wall_jumps_us += u64::try_from(micros).unwrap_or(0);
+        self.trace_faults();
     }
 
     /// Returns the time since the run started, as measured by node 0's clock.

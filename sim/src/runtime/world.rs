@@ -28,8 +28,8 @@ use crate::runtime::watchdog::Heartbeat;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// A killed fiber is abandoned if its destructors perform more operations than this.
 const DYING_OPS_MAX: u32 = 100_000;
@@ -37,8 +37,15 @@ const DYING_OPS_MAX: u32 = 100_000;
 pub(crate) const LINGER_NS: u64 = 60_000_000_000;
 /// Part of tokio's panic message outside a runtime.
 pub(crate) const NO_RUNTIME: &str = "there is no reactor running";
+/// Part of the panic message of `lock().unwrap()` on a poisoned lock.
+pub(crate) const POISONED: &str = "PoisonError";
 const NO_RUNTIME_HINT: &str = "\n  A simulated job has no tokio runtime. Pass it a Handle, and replace \
     `handle.block_on(future)` with `aidb_sim::block_on(handle.spawn(future))`.";
+
+/// Among the planted bugs, this makes a crash abandon its threads instead of unwinding them, which leaks their memory.
+pub(crate) const NO_UNWINDING: &str = "aidb-sim: crashes do not unwind";
+/// Called if a destructor panics during a crash. A process that can start the run again does not return from it.
+pub(crate) static ON_PANIC_IN_CRASH: OnceLock<fn()> = OnceLock::new();
 
 mod current {
     use super::{Cell, Rc, RefCell, World};
@@ -166,19 +173,34 @@ pub(crate) fn current() -> Option<Rc<World>> {
     current::WORLD.with(|world| world.borrow().clone())
 }
 
+/// Like [`current`], but it works anywhere, even while the thread exits.
+#[allow(dead_code, reason = "only some systems and features wrap libc")]
+pub(crate) fn try_current() -> Option<Rc<World>> {
+    current::WORLD.try_with(|world| world.try_borrow().ok()?.clone()).ok()?
+}
+
 /// Records a panic that occurred inside a simulation. Returns false if the previous panic hook should handle it.
 pub(crate) fn note_panic(message: String) -> bool {
     let Some(world) = current() else { return false };
     if world.killing.get() {
         // A destructor panicked during unwinding. The process is about to abort, so this is the last chance to report
         // the cause.
-        eprintln!("seed {}: a destructor panics while its process is killed", world.seed);
+        if let Some(start_again) = ON_PANIC_IN_CRASH.get() {
+            start_again();
+        }
+        eprintln!(
+            "seed {}: a destructor panics while its process is killed. A simulated crash unwinds, which poisons std's \
+             locks. A `hermetic()` test avoids that.",
+            world.seed
+        );
         return false;
     }
 
     if let Some(describe_panic) = world.tasks.describe_panic.get() {
         // Tokio catches the panic, so the fiber that polls the task does not unwind.
-        if !world.tasks.survives_panic.get().is_some_and(|survives| survives(&message)) {
+        // A real crash runs no destructor, and so none finds a lock that the killed threads have poisoned.
+        let is_artifact = world.tasks.mode.get() == TaskMode::Dropping && message.contains(POISONED);
+        if !is_artifact && !world.tasks.survives_panic.get().is_some_and(|survives| survives(&message)) {
             world.violate(Violation::PANIC, describe_panic(&message));
         }
         return true;
@@ -368,8 +390,15 @@ impl World {
 
     /// Blocks fiber `me` until it is woken.
     pub(crate) fn block(&self, me: u32, reason: Reason) {
-        self.core.borrow_mut().threads[me as usize].state = State::Blocked(reason);
+        let mut core = self.core.borrow_mut();
+        core.threads[me as usize].state = State::Blocked(reason);
+        let is_tracked = core.trace.recording && core.track_wait(me, reason);
+        drop(core);
+
         self.suspend(me, false);
+        if is_tracked {
+            self.core.borrow_mut().call_sites.end_wait(me);
+        }
     }
 
     /// Blocks fiber `me` for `ns`.
@@ -559,6 +588,9 @@ impl World {
 
     /// Resumes a killed fiber so that its destructors run.
     fn unwind(&self, mut fiber: Fiber, id: u32, name: &str) {
+        if self.planted(NO_UNWINDING) {
+            return fiber.leak();
+        }
         self.dying_ops.set(0);
         self.running.set(Some(id));
         let status = fiber.resume();

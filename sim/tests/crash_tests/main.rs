@@ -1,7 +1,10 @@
 //! Tests what applications' crash tests generate, reach and report, in every mode.
 #![expect(clippy::disallowed_methods, reason = "reads reports from the real disk")]
 
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod hermetic;
 mod inputs;
+mod processes;
 mod reach;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -2,7 +2,8 @@
 //!
 //! Every item works and fails like its namesake in std. The [parent module](super) says what survives a power loss.
 
-use crate::api::services::is_client;
+use crate::api::services::{accepted_bytes, is_client};
+use crate::fault::service::Counter;
 use crate::runtime::tasks::BLOCKING_CALL;
 use crate::runtime::{call_sites, host, world};
 use crate::{SimDisk, SimFile};
@@ -322,6 +323,16 @@ impl File {
         if let Target::File(file) = &self.target { Ok(file) } else { Err(ErrorKind::IsADirectory.into()) }
     }
 
+    fn write_whole(&self, bytes: &[u8]) -> io::Result<()> {
+        let offset = self.file()?.write_at_or_end(bytes, (!self.flags.append).then(|| self.position()))?;
+        self.position.store(offset + bytes.len() as u64, Relaxed);
+        Ok(())
+    }
+
+    pub(super) fn appends(&self) -> bool {
+        self.flags.append
+    }
+
     pub(super) fn position(&self) -> u64 {
         self.position.load(Relaxed)
     }
@@ -345,9 +356,13 @@ impl Read for &File {
 
 impl Write for &File {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let offset = self.file()?.write_at_or_end(bytes, (!self.flags.append).then(|| self.position()))?;
-        self.position.store(offset + bytes.len() as u64, Relaxed);
-        Ok(bytes.len())
+        let length = accepted_bytes(Counter::FileWrites, bytes.len());
+        self.write_whole(&bytes[..length]).map(|()| length)
+    }
+
+    /// This is one write, because programs rely on real systems not to split an append.
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.is_empty() { Ok(()) } else { self.write_whole(bytes) }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -376,6 +391,10 @@ impl Read for File {
 impl Write for File {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         (&*self).write(bytes)
+    }
+
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        (&*self).write_all(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -2,6 +2,8 @@
 
 use super::blocking::{self, Flags};
 use super::{Metadata, offload};
+use crate::api::services::accepted_bytes;
+use crate::fault::service::Counter;
 use std::fmt;
 use std::future::poll_fn;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -155,6 +157,8 @@ impl AsyncWrite for File {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.as_mut().poll_flush(context))?;
         let count = bytes.len().min(CHUNK_BYTES_MAX);
+        // `write_all` would split an append, which lets another one in between.
+        let count = if self.file.appends() { count } else { accepted_bytes(Counter::FileWrites, count) };
         let bytes = bytes[..count].to_vec();
         let (file, progress) = self.parts();
         progress.start(file, move |mut file| Completed::Write(file.write_all(&bytes)));

@@ -3,6 +3,7 @@
 //! The run gets a new thread, because std and `rand` keep their random state in thread-locals.
 #![expect(unsafe_code, reason = "lends the test's closures to another thread, and sends that thread a signal")]
 
+use super::addresses;
 use super::death::{self, Remains};
 use super::forks::Mailbox;
 use super::sandbox;
@@ -58,11 +59,13 @@ impl Reply<'_> {
 
 /// Runs `job` in a process that exists only for it.
 pub(super) fn run_forked(job: Job<'_>, world: &WorldConfig, isolation: Isolation, mailbox: &Mailbox) {
+    addresses::occupy_main_heap();
     let heartbeat = Arc::new(Heartbeat::default());
     let (started, running) = channel();
     let run = || {
         // Dropping the sender ends the watch, also after a panic.
         let started = started;
+        addresses::prepare_run();
         heartbeat.install();
         death::prepare(mailbox);
         // SAFETY: the call takes no arguments.
@@ -103,7 +106,7 @@ impl Runner for Threads<'_> {
 
 fn run_sandboxed(job: Job<'_>, world: &WorldConfig, isolation: Isolation) -> Ending<'static> {
     raise_file_limit();
-    sandbox::enter(world.seed, isolation.allows_escapes);
+    sandbox::enter(world, isolation.allows_escapes);
     let result = catch_unwind(AssertUnwindSafe(|| job(world)));
     let escape = sandbox::leave();
     match result {

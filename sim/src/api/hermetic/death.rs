@@ -34,6 +34,8 @@ pub(super) enum Cause {
     Signal(c_int),
     Exit(c_int),
     JobWaits,
+    /// A destructor has panicked during a simulated crash.
+    Destructor,
     /// The world already has a violation.
     Violation,
 }
@@ -42,6 +44,8 @@ pub(super) enum Cause {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Remains<'a> {
     cause: Cause,
+    /// Whether a simulated crash was unwinding its threads.
+    pub(super) is_in_crash: bool,
     culprit: Cow<'a, str>,
     earlier: Option<Cow<'a, Violation>>,
     disk_ops: u64,
@@ -54,6 +58,7 @@ pub(super) struct Remains<'a> {
 pub(super) fn prepare(mailbox: &Mailbox) {
     let file = mailbox.0.try_clone().expect("out of file descriptors");
     MAILBOX.set(Some(Box::leak(Box::new(BufWriter::new(file)))));
+    world::ON_PANIC_IN_CRASH.get_or_init(|| || report(Cause::Destructor));
 
     let stack = Box::leak(Box::<[u8]>::new_uninit_slice(HANDLER_STACK_BYTES));
     let stack = libc::stack_t { ss_sp: stack.as_mut_ptr().cast(), ss_flags: 0, ss_size: stack.len() };
@@ -95,6 +100,7 @@ pub(super) fn report(cause: Cause) {
     let core = borrowed.as_ref().map(|(core, _)| &**core);
     let remains = Remains {
         cause,
+        is_in_crash: world.as_ref().is_some_and(|world| world.killing()),
         culprit: core.map_or("the setup closure", sandbox::culprit).into(),
         earlier: borrowed.as_ref().and_then(|(_, violation)| violation.as_ref()).map(Cow::Borrowed),
         disk_ops: core.map_or(0, |core| core.faults.ops),
@@ -135,6 +141,7 @@ impl Remains<'_> {
             Cause::Signal(libc::SIGSEGV) => "overflowed its stack or used a bad pointer",
             Cause::Signal(signal) => &format!("was killed by signal {signal}"),
             Cause::Exit(code) => &format!("called process::exit({code})\n  Return from its main function instead."),
+            Cause::Destructor => "panicked in a destructor while it was killed",
             Cause::Violation => return None,
         };
         Some(format!("{} {what}", self.culprit))

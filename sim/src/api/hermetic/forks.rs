@@ -2,12 +2,17 @@
 //!
 //! The supervisor never runs the application or tokio itself, so every copy starts from the same state. Its only other
 //! thread is that of the test harness, which is waiting for the test and holds no lock.
+//!
+//! A simulated crash unwinds its threads, so that they release whatever they have borrowed from the test's state. That
+//! also runs destructors and poisons locks, which no real crash does. If a run dies of it, it is repeated with crashes
+//! that abandon their threads instead.
 #![expect(unsafe_code, reason = "std cannot fork")]
 
 use super::child::{self, Ending, Job, Reply};
 use crate::api::test::coverage::note_escape;
 use crate::api::test::runner::{Isolation, RunFn, Runner, Runs, Worlds};
 use crate::runtime::survey::{DiskPoint, DiskSurvey};
+use crate::runtime::world::NO_UNWINDING;
 use crate::{Outcome, REPLAY, Violation, WorldConfig};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -83,6 +88,7 @@ struct Fork {
     pid: libc::pid_t,
     world: WorldConfig,
     mailbox: Mailbox,
+    shows_output: bool,
     status: Option<ExitStatus>,
 }
 
@@ -128,7 +134,7 @@ impl<'a> Forks<'a> {
         let pid = unsafe { libc::fork() };
         assert!(pid >= 0, "cannot start a run: {}; lower {JOBS}", io::Error::last_os_error());
         if pid > 0 {
-            return Fork { pid, world, mailbox, status: None };
+            return Fork { pid, world, mailbox, shows_output, status: None };
         }
 
         // The child must not unwind into its copy of the search.
@@ -143,11 +149,16 @@ impl<'a> Forks<'a> {
         std::process::exit(result.is_err().into())
     }
 
-    fn start_plain(&self, world: WorldConfig, shows_output: bool) -> Fork {
-        self.start(world, &|world| ((self.run)(world), Vec::new()), shows_output)
+    fn plain_job(&self) -> impl Fn(&WorldConfig) -> (Outcome, Vec<DiskPoint>) {
+        |world| ((self.run)(world), Vec::new())
     }
 
-    fn finish(&self, mut fork: Fork) -> (Outcome, Vec<DiskPoint>) {
+    fn execute(&self, world: WorldConfig, job: Job<'_>, shows_output: bool) -> (Outcome, Vec<DiskPoint>) {
+        self.finish(self.start(world, job, shows_output), job)
+    }
+
+    /// Returns the result of `fork`, which runs `job`.
+    fn finish(&self, mut fork: Fork, job: Job<'_>) -> (Outcome, Vec<DiskPoint>) {
         let status = *fork.status.get_or_insert_with(|| wait(fork.pid).1);
         let reply: Option<Reply<'_>> = fork.mailbox.read();
         if let Some(reply) = &reply {
@@ -169,6 +180,10 @@ impl<'a> Forks<'a> {
                     let hang_timeout = isolation.hang_timeout.min(REPEATED_HANG_TIMEOUT + 4 * self.longest_stall.get());
                     self.isolation.set(Isolation { hang_timeout, ..isolation });
                 }
+                let mut world = fork.world.clone();
+                if remains.is_in_crash && world.planted.insert(NO_UNWINDING.to_owned()) {
+                    return self.execute(world, job, fork.shows_output);
+                }
                 remains.into_outcome()
             }
             None => {
@@ -189,20 +204,20 @@ impl<'a> Forks<'a> {
 
         // A replay's output normally comes from the test's own process, which would not survive this run.
         if self.is_replay && hash.is_none() {
-            self.finish(self.start_plain(world.clone(), true));
+            self.execute(world.clone(), &self.plain_job(), true);
         }
     }
 }
 
 impl Runner for Forks<'_> {
     fn run(&self, world: &WorldConfig) -> Outcome {
-        self.finish(self.start_plain(world.clone(), false)).0
+        self.execute(world.clone(), &self.plain_job(), false).0
     }
 
     fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
         let job = |world: &WorldConfig| DiskSurvey::record(first_fault, || (self.run)(world));
         let is_first = self.first_run.borrow().is_none();
-        let (outcome, points) = self.finish(self.start(world.clone(), &job, false));
+        let (outcome, points) = self.execute(world.clone(), &job, false);
         // A measurement that passes is not the run that a replay has asked for.
         if is_first && outcome.violation.is_none() {
             self.first_run.take();
@@ -211,13 +226,14 @@ impl Runner for Forks<'_> {
     }
 
     fn run_all<'a>(&'a self, mut worlds: Worlds<'a>) -> Runs<'a> {
+        let job = self.plain_job();
         let jobs = parallel_jobs();
         let mut forks: VecDeque<Fork> = VecDeque::new();
         Box::new(std::iter::from_fn(move || {
             while forks.front().is_none_or(|first| first.status.is_none()) {
                 let running = forks.iter().filter(|fork| fork.status.is_none()).count();
                 let room = (jobs - running).min(AHEAD_MAX.min(8 * jobs) - forks.len());
-                forks.extend(worlds.by_ref().take(room).map(|world| self.start_plain(world, !self.is_replay)));
+                forks.extend(worlds.by_ref().take(room).map(|world| self.start(world, &job, !self.is_replay)));
                 forks.front()?;
 
                 let (pid, status) = wait(-1);
@@ -226,7 +242,7 @@ impl Runner for Forks<'_> {
                 }
             }
             let first = forks.pop_front()?;
-            Some((first.world.clone(), self.finish(first).0))
+            Some((first.world.clone(), self.finish(first, &job).0))
         }))
     }
 }

@@ -3,6 +3,9 @@
 //! Each one asks the [`sandbox`], and calls glibc's version on any thread that has none. Variadic functions are defined
 //! with fixed integer arguments, which use the same registers on the supported architectures.
 //!
+//! A sanitizer replaces many of the same functions, and loses to these definitions. If one is linked, its version is
+//! called instead of glibc's.
+//!
 //! **Limits:** code that makes system calls without libc, as `rustix` does by default, is not seen.
 #![expect(unsafe_code, reason = "implements and calls C functions")]
 
@@ -22,16 +25,31 @@ type Opaque = *mut c_void;
 /// Defines functions that return the value after `=>`, or call glibc if that is `None`.
 macro_rules! interpose {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty => $answer:expr;)*) => {$(
+        // A weak reference is null unless the symbol is linked.
+        std::arch::global_asm!(
+            ".pushsection .data.rel.ro.aidb_sim_sanitizer,\"aw\"",
+            ".balign 8",
+            concat!(".weak __interceptor_", stringify!($name)),
+            concat!(".globl aidb_sim_sanitized_", stringify!($name)),
+            concat!("aidb_sim_sanitized_", stringify!($name), ": .quad __interceptor_", stringify!($name)),
+            ".popsection",
+        );
+
         #[unsafe(no_mangle)]
         unsafe extern "C" fn $name($($argument: $type),*) -> $result {
             static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
+            unsafe extern "C" {
+                #[link_name = concat!("aidb_sim_sanitized_", stringify!($name))]
+                static SANITIZED: Opaque;
+            }
             // SAFETY: the caller upholds the contract of the libc function, which has this signature.
             unsafe {
                 if let Some(answer) = $answer {
                     return answer;
                 }
                 if REAL.load(Relaxed).is_null() {
-                    REAL.store(libc::dlsym(libc::RTLD_NEXT, concat!(stringify!($name), "\0").as_ptr().cast()), Relaxed);
+                    let name = concat!(stringify!($name), "\0").as_ptr().cast();
+                    REAL.store(if SANITIZED.is_null() { libc::dlsym(libc::RTLD_NEXT, name) } else { SANITIZED }, Relaxed);
                 }
                 std::mem::transmute::<Opaque, unsafe extern "C" fn($($type),*) -> $result>(REAL.load(Relaxed))($($argument),*)
             }
@@ -54,6 +72,8 @@ interpose! {
         }
         (number == libc::SYS_getrandom && fill(a, b)).then_some(b as c_long)
     };
+
+    fn sched_getaffinity(thread: c_int, size: usize, out: *mut u8) -> c_int => list_cores(size, out);
 
     fn eventfd(count: c_uint, flags: c_int) -> c_int => create_waker(count, flags);
     fn epoll_wait(epoll: c_int, out: Opaque, capacity: c_int, timeout_ms: c_int) -> c_int => count_poll(timeout_ms);
@@ -175,6 +195,19 @@ unsafe fn fill(out: *mut u8, length: usize) -> bool {
     true
 }
 
+/// Writes the CPU set of a machine with four cores to `out`, which must have room for `size` bytes.
+unsafe fn list_cores(size: usize, out: *mut u8) -> Option<c_int> {
+    if size == 0 || !sandbox::hides_cores() {
+        return None;
+    }
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        out.write_bytes(0, size);
+        out.write(0b1111);
+    }
+    Some(0)
+}
+
 /// `pointer` must be null or a C string, here and in the callers below.
 unsafe fn text(pointer: Text) -> String {
     // SAFETY: guaranteed by the caller.
@@ -182,15 +215,18 @@ unsafe fn text(pointer: Text) -> String {
 }
 
 unsafe fn check_open(path: Text, flags: c_int) -> Option<c_int> {
-    if !sandbox::is_active() {
+    let is_read_only = flags & (libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT) == 0;
+    if !sandbox::is_active() && (is_read_only || world::try_current().is_none()) {
         return None;
     }
     // SAFETY: guaranteed by the caller.
     match unsafe { text(path) }.as_str() {
         "/dev/null" | "/dev/stdout" | "/dev/stderr" | "/dev/tty" => None,
+        // This leads to the CPU quota, which limits the number of cores.
+        "/proc/self/cgroup" => sandbox::hides_cores().then(deny),
         device @ ("/dev/random" | "/dev/urandom") => refuses(Escape::Entropy, &|| format!("read {device}")).then(deny),
         // SAFETY: guaranteed by the caller.
-        _ if flags & (libc::O_WRONLY | libc::O_RDWR | libc::O_CREAT) == 0 => unsafe { check_read(path) },
+        _ if is_read_only => unsafe { check_read(path) },
         // SAFETY: guaranteed by the caller.
         _ => unsafe { check_change("wrote", path) },
     }
@@ -205,6 +241,9 @@ unsafe fn check_read(path: Text) -> Option<c_int> {
 }
 
 unsafe fn check_change(verb: &str, path: Text) -> Option<c_int> {
+    if !sandbox::is_active() {
+        sandbox::note_real_file();
+    }
     // SAFETY: guaranteed by the caller.
     refuses(Escape::File, &|| format!("{verb} {} on the real disk", unsafe { text(path) })).then(deny)
 }

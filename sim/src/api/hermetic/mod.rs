@@ -8,6 +8,7 @@
 //! | `supervisor.rs` | starts the test binary again with only this test, and relays its output and verdict |
 //! | `forks.rs` | forks that supervisor once per run, on all cores |
 //! | `child.rs` | executes one run on a new thread, and notices if it hangs |
+//! | `addresses.rs` | makes memory addresses repeat |
 //! | `death.rs` | saves the faults and trace of a run that hangs or aborts |
 //! | `interpose.rs` | defines the libc functions, which consult `sandbox.rs` on a run's thread |
 //! | `lockfile.rs` | decides whether idle time may be skipped |
@@ -29,6 +30,7 @@ cfg_select! {
         any(target_arch = "x86_64", target_arch = "aarch64"),
         not(target_feature = "crt-static")
     ) => {
+        mod addresses;
         mod child;
         mod death;
         mod forks;
@@ -54,6 +56,9 @@ impl Test {
     /// `thread::sleep`, or if a host writes a real file. Seeds run on all cores, or on as many as the environment
     /// variable `SIM_JOBS` says, and a few are repeated, with a warning if they diverge. A service test also skips idle
     /// time, and gets long pauses, partitions and downtime.
+    ///
+    /// `SystemTime` jumps among the other faults, a loop that polls a clock makes it advance, and the machine has four
+    /// cores. A crash that a destructor would not survive, such as one that poisons its lock, runs no destructors.
     ///
     /// The test function is started again in a second process, so **the code before the test runs twice, and changes
     /// that a run makes to captured variables or statics are lost.** Count events with [`aidb::sometimes!`] instead.

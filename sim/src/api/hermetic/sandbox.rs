@@ -1,9 +1,12 @@
 //! What libc answers on the thread of a hermetic run: simulated time, seeded entropy, and refusals.
 //!
-//! Reading a clock or entropy is not an event, so it cannot shift the faults of a run.
+//! Reading a clock or entropy is not an event, so it cannot shift the faults of a run, except that the jumps of
+//! `SystemTime` are attached to its readings.
 
 use super::death::{self, Cause};
+use crate::WorldConfig;
 use crate::api::services::is_client;
+use crate::runtime::config::TEST_RULES;
 use crate::base::chooser::roll;
 use crate::runtime::call_sites;
 use crate::runtime::scheduler::{Core, wall_start_us};
@@ -15,6 +18,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const NODES: usize = u8::MAX as usize + 1;
+/// Code that reads a clock this often while no time passes is waiting for it to advance.
+const READINGS_BEFORE_POLLING: u64 = 1000;
+/// A mark that makes a passing test print a warning.
+const REAL_FILES: &str = "gap: changes real files, which no fault reaches: replace std::fs with aidb_sim::fs";
 
 thread_local! {
     /// Empty while it is in use, so that our own calls reach the real libc. It has no destructor, because every thread
@@ -30,8 +37,42 @@ struct Sandbox {
     latest_ns: [u64; NODES],
     /// Each node has its own sequence, so that removing a fault on one does not reshuffle the others.
     random_words: [u64; NODES],
+    polling: Polling,
+    /// False for the replay of a failure that 0.4.0 or earlier saved.
+    is_current_test: bool,
     allows_escapes: bool,
     escape: Option<String>,
+}
+
+/// Advances libc's clocks for code that polls them, which would otherwise spin forever. Simulated time cannot pass in
+/// the middle of a poll, so from then on those clocks are ahead of tokio's.
+#[derive(Default)]
+struct Polling {
+    /// The simulated time of the latest reading, how often it was read, and how far the clocks have advanced during it.
+    at: Duration,
+    readings: u64,
+    advanced: Duration,
+    ahead: Duration,
+}
+
+impl Polling {
+    /// Counts a reading at the simulated time `now`.
+    fn count(&mut self, now: Duration) {
+        if now != self.at {
+            *self = Polling { at: now, ahead: self.ahead, ..Polling::default() };
+        }
+        self.readings += 1;
+        if self.is_active() {
+            // The steps grow slowly, so that timestamps in a loop stay close together but a long wait still ends.
+            let step = (Duration::from_micros(1) + self.advanced / 65_536).min(Duration::from_secs(1));
+            self.advanced += step;
+            self.ahead += step;
+        }
+    }
+
+    fn is_active(&self) -> bool {
+        self.readings > READINGS_BEFORE_POLLING
+    }
 }
 
 /// A way out of the simulation.
@@ -67,9 +108,17 @@ impl Escape {
 }
 
 /// Sandboxes the calling thread.
-pub(super) fn enter(seed: u64, allows_escapes: bool) {
-    let sandbox =
-        Sandbox { seed, origin: None, latest_ns: [0; NODES], random_words: [0; NODES], allows_escapes, escape: None };
+pub(super) fn enter(world: &WorldConfig, allows_escapes: bool) {
+    let sandbox = Sandbox {
+        seed: world.seed,
+        origin: None,
+        latest_ns: [0; NODES],
+        random_words: [0; NODES],
+        polling: Polling::default(),
+        is_current_test: world.planted.contains(TEST_RULES),
+        allows_escapes,
+        escape: None,
+    };
     SANDBOX.set(Some(ManuallyDrop::new(Box::new(sandbox))));
     let origin = Instant::now();
     with_sandbox(|sandbox| sandbox.origin = Some(origin));
@@ -90,6 +139,11 @@ pub(super) fn abandon() {
 
 pub(super) fn is_active() -> bool {
     with_sandbox(|_| ()).is_some()
+}
+
+/// Returns whether the calling thread must not learn how many cores the machine has.
+pub(super) fn hides_cores() -> bool {
+    with_sandbox(|sandbox| sandbox.is_current_test) == Some(true)
 }
 
 fn with_sandbox<R>(access: impl FnOnce(&mut Sandbox) -> R) -> Option<R> {
@@ -131,9 +185,10 @@ pub(super) fn time(is_wall: bool) -> Option<Duration> {
         {
             return Duration::ZERO;
         }
-        let Some(core) = world.as_ref().and_then(|world| world.core.try_borrow().ok()) else {
+        let Some((world, mut core)) = world.as_ref().and_then(|world| Some((world, world.core.try_borrow_mut().ok()?))) else {
             let start = Duration::from_micros(if is_wall { wall_start_us(sandbox.seed) } else { 0 });
-            return start + Duration::from_nanos(sandbox.latest_ns.into_iter().max().unwrap_or(0));
+            let latest = Duration::from_nanos(sandbox.latest_ns.into_iter().max().unwrap_or(0));
+            return start + latest + sandbox.count_reading(latest);
         };
 
         // A task must agree with its tokio timers, which also fire in the middle of a step.
@@ -146,13 +201,38 @@ pub(super) fn time(is_wall: bool) -> Option<Duration> {
         let latest_ns = &mut sandbox.latest_ns[usize::from(node)];
         *latest_ns = reading_ns.max(*latest_ns);
 
-        let monotonic = Duration::from_nanos(*latest_ns);
+        let latest = Duration::from_nanos(*latest_ns);
+        let monotonic = latest + sandbox.count_reading(latest);
         if !is_wall {
             return monotonic;
+        }
+
+        if !sandbox.polling.is_active()
+            && is_live_program(world, &core, node)
+            && let Some(micros) = core.faults.system_time_jump(node)
+        {
+            core.jump_wall_clock(node, micros);
         }
         (monotonic + Duration::from_micros(core.wall_us(node)))
             .saturating_sub(Duration::from_micros(core.now_ns / 1000))
     })
+}
+
+impl Sandbox {
+    /// Counts a clock reading at the simulated time `now`, and returns how far polling has put the clocks ahead.
+    fn count_reading(&mut self, now: Duration) -> Duration {
+        if self.is_current_test {
+            self.polling.count(now);
+        }
+        self.polling.ahead
+    }
+}
+
+/// Returns whether the caller is the program under test, as opposed to a client, the driver or a killed process.
+fn is_live_program(world: &World, core: &Core, node: u8) -> bool {
+    let is_dead = world.running().is_none() || world.killing() || world.tasks.mode.get() == TaskMode::Dropping;
+    let is_driver = node == 0 && core.faults.is_service;
+    !is_dead && !is_driver && !is_client(node)
 }
 
 fn pinned_clock(world: &World) -> Option<Instant> {
@@ -188,6 +268,17 @@ pub(super) fn is_on_simulated_disk(path: &Path) -> bool {
     let Ok(core) = world.core.try_borrow() else { return false };
     let disk = world.disks[usize::from(current_node(&core))].try_borrow();
     path.file_name().is_some() && disk.is_ok_and(|disk| disk.find(path).is_ok())
+}
+
+/// Makes a test that is not hermetic warn if its program is about to change a real file.
+pub(super) fn note_real_file() {
+    if let Some(world) = world::try_current()
+        && let Ok(mut core) = world.core.try_borrow_mut()
+        && core.faults.is_current_test
+        && is_live_program(&world, &core, current_node(&core))
+    {
+        core.marks.insert(REAL_FILES);
+    }
 }
 
 /// Reports an escape if simulated code is running, and returns whether the call must fail. `what` is a past-tense verb

@@ -4,6 +4,7 @@
 //! call. Earlier hermetic calls in that function are not searched again: they repeat their recorded results.
 #![expect(unsafe_code, reason = "passes a file descriptor to a child process")]
 
+use super::addresses;
 use super::child::{self, Ending, Threads};
 use super::forks::{FirstRun, Forks, Mailbox, die_with_parent};
 use crate::api::test::coverage::WARNING;
@@ -91,6 +92,7 @@ fn inherited_mailbox() -> Option<Mailbox> {
 }
 
 fn supervise(mailbox: &Mailbox, forks: &Forks<'_>, search: &dyn Fn(&Forks<'_>) -> Option<String>) -> ! {
+    addresses::prepare_supervisor();
     print!("{START_MARKER}");
     eprint!("{START_MARKER}");
     let failure = catch_unwind(AssertUnwindSafe(|| search(forks)));
@@ -117,6 +119,7 @@ fn start_supervisor(test: &Test, name: &str, request: &Request) -> io::Result<Ve
     unsafe {
         command.pre_exec(move || {
             die_with_parent();
+            addresses::disable_randomization();
             libc::fcntl(descriptor, libc::F_SETFD, 0);
             Ok(())
         });

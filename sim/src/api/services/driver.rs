@@ -261,14 +261,16 @@ impl Driver {
 
         let planned_crash = with_state(|state| {
             state.clock += state.tick;
-            let crash = self.network.collect(&self.turmoil, &self.world, state);
+            self.network.collect(&self.turmoil, &self.world, state)
+        });
+        self.begin_exits();
+        with_state(|state| {
             for (node, _) in &self.hosts {
                 supervisor::supervise(state, *node);
             }
             if !state.is_legacy {
                 self.inject_host_faults(state);
             }
-            crash
         });
         if let Some(crash) = planned_crash {
             self.env.crash_nodes(crash.node, crash.loss);
@@ -278,6 +280,17 @@ impl Driver {
             self.env.crash_nodes(Some(node), loss);
         }
         activity
+    }
+
+    /// Drops the tasks of each host that must wait for its jobs. Unlike after a crash, their destructors have effects.
+    fn begin_exits(&mut self) {
+        for index in 0..self.hosts.len() {
+            let (node, address) = self.hosts[index];
+            if with_state(|state| supervisor::begin_exit(state, node)) {
+                self.enter(TaskMode::Polling, |turmoil| turmoil.crash(address));
+                with_state(|state| self.network.collect(&self.turmoil, &self.world, state));
+            }
+        }
     }
 
     /// Applies the plan to each host that was busy during this step.
@@ -312,7 +325,7 @@ impl Driver {
     fn reap_or_restart(&mut self, node: u8, address: IpAddr) {
         let crash = self.world.core.borrow_mut().crashed[usize::from(node)].take();
         match (with_state(|state| state.node(node).status), crash) {
-            (Status::Starting { .. } | Status::Up, Some(lost_power)) => {
+            (Status::Starting { .. } | Status::Up | Status::Exiting { .. }, Some(lost_power)) => {
                 with_state(|state| {
                     let is_random = state.phase == Phase::Running && !state.node(node).is_stop_requested;
                     let host = state.node(node);

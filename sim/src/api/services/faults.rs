@@ -7,7 +7,7 @@
 use super::state::{self, Node, State};
 use crate::base::chooser::Salted;
 use crate::fault::service::{Counter, ServiceFault};
-use crate::runtime::world::World;
+use crate::runtime::world::{Caller, World, caller};
 use crate::{FaultConfig, Rate, host, roll};
 
 /// The minimum length of the first period, in busy steps and in time.
@@ -21,7 +21,8 @@ impl FaultConfig {
     /// The default faults of [`Test::services`](crate::Test::services): a random subset of crashes, power losses, disk
     /// errors and stalls, full disks, wall clock jumps, delayed or lost messages, partitions and pauses.
     ///
-    /// In a service test, `frame_late` also enables split reads, `frame_lost` connection resets, and `crash` `SIGTERM`.
+    /// In a service test, `frame_late` also enables split reads, `frame_lost` connection resets, `write_fail` short
+    /// writes, and `crash` `SIGTERM`.
     /// `pause_ns_max` limits the long pauses, partitions and downtime of a hermetic test, and 0 disables them.
     /// `crashes_max` is renewed as the workload goes on, unless you change any field.
     ///
@@ -200,4 +201,14 @@ fn fire(node: u8, position: (Counter, u64), generated: Option<ServiceFault>) -> 
     let fault = core.faults.service_fault(node, position, generated);
     core.trace_faults();
     fault
+}
+
+/// Counts a write by the calling task or thread, and returns how many of its `length` bytes are accepted.
+pub(crate) fn accepted_bytes(counter: Counter, length: usize) -> usize {
+    let (Caller::Fiber(world, _) | Caller::Task(world)) = caller() else { return length };
+    let node = host::process(&world).node;
+    let mut core = world.core.borrow_mut();
+    let accepted = core.faults.accepted_bytes(node, counter, length);
+    core.trace_faults();
+    accepted
 }

@@ -18,6 +18,7 @@ pub(super) mod state;
 mod supervisor;
 pub mod turmoil;
 
+pub(crate) use faults::accepted_bytes;
 pub(crate) use state::{allows_panics, is_client};
 #[cfg(feature = "axum")]
 pub(crate) use {net::endpoints::Owner, state::check_name};
@@ -40,7 +41,8 @@ impl Test {
     /// when the clients call [`Sim::settle`].
     ///
     /// # Limits
-    /// - Each host polls its tasks on one thread, so races between two `.await`s are not explored.
+    /// - Each host polls its tasks on one thread, in the order in which they became ready. Races between two `.await`s
+    ///   are not explored, and neither is the order of two tasks that were spawned or woken together.
     /// - Statics are shared by all hosts, and survive crashes.
     /// - A hermetic test does not skip idle time if you or a dependency use `turmoil` instead of `aidb_sim::turmoil`.
     /// - A `Sleep` that is shared between hosts, or with a thread other than a blocking job, may fire late.

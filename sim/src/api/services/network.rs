@@ -123,7 +123,7 @@ impl Network {
             }
             // A machine without power is silent, so its peers notice nothing until it is back.
             Status::Down { until_ns, has_power: false } => return teardown(until_ns),
-            Status::Down { .. } | Status::Finished if is_host => return teardown(0),
+            Status::Exiting { .. } | Status::Down { .. } | Status::Finished if is_host => return teardown(0),
             _ => {}
         }
 

@@ -68,6 +68,10 @@ pub(super) enum Status {
     },
     #[default]
     Up,
+    /// A host whose main function has returned. Its tasks are gone, and it waits for its blocking jobs.
+    Exiting {
+        deadline_ns: u64,
+    },
     Down {
         until_ns: u64,
         has_power: bool,
@@ -83,7 +87,7 @@ impl Status {
     }
 
     pub(super) fn is_ready(self) -> bool {
-        !matches!(self, Status::Starting { .. } | Status::Down { .. })
+        !matches!(self, Status::Starting { .. } | Status::Exiting { .. } | Status::Down { .. })
     }
 }
 

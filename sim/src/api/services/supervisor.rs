@@ -18,7 +18,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// How long a store's background threads may take to notice that a full disk has space again.
 const DISK_FULL_RECOVERY_MIN: Duration = Duration::from_millis(250);
 const DISK_FULL_RECOVERY_MAX: Duration = Duration::from_secs(5);
-/// A mark that makes a passing test print a warning.
+// Marks that make a passing test print a warning.
+const ENDLESS_JOB: &str = "gap: had to kill a host whose blocking job outlasted its main function and grace period";
 const IGNORED_SIGTERM: &str = "gap: had to kill a host that was still running 30 seconds after SIGTERM";
 
 pub(super) fn start(node: u8, host: &mut Node) {
@@ -27,16 +28,23 @@ pub(super) fn start(node: u8, host: &mut Node) {
     let mut machines = world.machines.borrow_mut();
     machines.get(node).disk_errors_ns = None;
     machines.get(node).has_io_error = false;
+    machines.get(node).unfinished_jobs = 0;
 
     host.status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
     host.starts += 1;
     host.is_stop_requested = false;
+    host.is_shutdown_delayed = false;
     host.stable_at_ns = state::after((2 * host.failed_after).min(CRASH_LOOP_MAX));
     state::log(node, || if host.starts == 1 { "starts" } else { "restarts" }.to_owned());
 }
 
 /// Records that a host's process has ended, and schedules its restart.
 pub(super) fn mark_down(node: u8, host: &mut Node, lost_power: bool, downtime_ns: u64) {
+    // A fault has cut the exit short.
+    if matches!(host.status, Status::Exiting { deadline_ns } if now_ns() < deadline_ns) && has_unfinished_jobs(node) {
+        host.exit = None;
+    }
+
     let until_ns = reaction_time(node, host).saturating_add(downtime_ns);
     host.status = Status::Down { until_ns, has_power: !lost_power };
     host.is_restart_delayed = downtime_ns > 0;
@@ -62,6 +70,27 @@ fn reaction_time(node: u8, host: &Node) -> u64 {
     state::after(Duration::from_millis(ms))
 }
 
+/// Lets a host whose main function has just returned wait for its blocking jobs, as tokio's runtime does. Returns
+/// whether it has any, in which case the caller must drop its tasks.
+pub(super) fn begin_exit(state: &mut State, node: u8) -> bool {
+    let host = state.node(node);
+    if host.exit.is_none() || !host.status.is_running() || host.paused_until_ns.is_some() {
+        return false;
+    }
+    if !host::world().core.borrow().faults.is_current_test || !has_unfinished_jobs(node) {
+        return false;
+    }
+
+    host.status = Status::Exiting { deadline_ns: host.kill_at_ns.unwrap_or(state::after(GRACE_PERIOD)) };
+    host.restart_at_ns = None;
+    state.is_active = true;
+    true
+}
+
+fn has_unfinished_jobs(node: u8) -> bool {
+    host::world().machines.borrow_mut().get(node).unfinished_jobs > 0
+}
+
 /// Notices that a running host has come up, has exited, or needs a restart.
 pub(super) fn supervise(state: &mut State, node: u8) {
     let world = host::world();
@@ -70,6 +99,15 @@ pub(super) fn supervise(state: &mut State, node: u8) {
     let host = state.node(node);
     match host.status {
         Status::Down { .. } | Status::Finished => return,
+        Status::Exiting { deadline_ns } if has_unfinished_jobs(node) => {
+            if deadline_ns <= now_ns {
+                if !host.is_shutdown_delayed {
+                    world.core.borrow_mut().marks.insert(ENDLESS_JOB);
+                }
+                state.crashes.push((node, None));
+            }
+            return;
+        }
         _ if host.exit.is_some() => return state.crashes.push((node, None)),
         Status::Starting { .. } if host.paused_until_ns.is_some() => {
             host.status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
@@ -117,6 +155,8 @@ pub(super) fn next_action_ns(state: &mut State, node: u8) -> u64 {
         _ if world.core.borrow().crashed[usize::from(node)].is_some() => 0,
         Status::Down { until_ns, .. } => until_ns,
         Status::Finished => u64::MAX,
+        Status::Exiting { deadline_ns } if has_unfinished_jobs(node) => deadline_ns,
+        Status::Exiting { .. } => 0,
         _ if has_failed || is_paused != host.frozen_at.is_some() => 0,
         Status::Starting { .. } if host.paused_until_ns.is_some() => u64::MAX,
         Status::Starting { deadline_ns } if has_jobs(node) => deadline_ns + stalled_ns(),

@@ -81,8 +81,10 @@ impl Coverage {
             match (event.at, event.fault) {
                 (_, Fault::Crash { power: false, .. }) => self.crashes += 1,
                 (_, Fault::Crash { .. } | Fault::Outage { .. }) => self.power_losses += 1,
-                (At::Io(_) | At::Op(_) | At::Restart(_), _) => self.disk_faults += 1,
-                (_, Fault::Pause { .. } | Fault::Behind { .. } | Fault::Left { .. }) => self.other_faults += 1,
+                (At::Io(_) | At::Op(_) | At::Restart(_), _) | (_, Fault::WriteFail { .. }) => self.disk_faults += 1,
+                (_, Fault::Pause { .. } | Fault::Behind { .. } | Fault::Left { .. } | Fault::WallStep { .. }) => {
+                    self.other_faults += 1
+                }
                 (At::Frame { .. }, _) | (_, Fault::Cut { .. } | Fault::Slow { .. }) => self.network_faults += 1,
                 _ => self.other_faults += 1,
             }

@@ -4,7 +4,7 @@ use super::input;
 use super::search::Search;
 use crate::report::write;
 use crate::runtime::watchdog::unwatched;
-use crate::runtime::world::was_called_from_outside;
+use crate::runtime::world::{POISONED, was_called_from_outside};
 use crate::shrinker::{Bounds, Shrinker, Trial};
 use crate::{Event, FaultPlan, Outcome, REPLAY, Schedule, Violation, WorldConfig};
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,8 @@ const HANG_SHRINK_TIME: Duration = Duration::from_secs(60);
 const FORMAT: u32 = 1;
 
 const HERMETIC_NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. Look for real files \
-    or threads, the process ID, and memory addresses, which also seed ahash and hashbrown's default hasher.";
+    or threads, the process ID, the CPU's cycle counter, and memory addresses, which also seed ahash and hashbrown's \
+    default hasher.";
 
 /// Printed when a failure cannot be reproduced.
 const NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. The likely causes are:
@@ -29,6 +30,9 @@ const NONDETERMINISM_HINT: &str = "  The program differs from run to run with th
     - std::thread, tokio's spawn_blocking or tokio::fs, which run outside the simulation
     - state that outlives a run, such as a static
   `hermetic()`, behind the feature of that name, removes or reports all of these.";
+
+const POISON_HINT: &str = "  A simulated crash unwinds, which may have poisoned this lock. Unlike in a real crash, statics and \
+    the test's state survive, so do not hold their locks across a storage call.";
 
 /// A run that has ended in a violation.
 pub(super) struct Failure {
@@ -217,6 +221,9 @@ impl Search<'_> {
             let _ = writeln!(text, "{}", self.nondeterminism_hint());
         }
 
+        if traced.crashes > 0 && violation.is_some_and(|violation| violation.message.contains(POISONED)) {
+            let _ = writeln!(text, "{POISON_HINT}");
+        }
         if was_called_from_outside() {
             let _ = writeln!(
                 text,

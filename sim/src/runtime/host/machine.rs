@@ -38,6 +38,9 @@ pub(crate) struct Machine {
     pub(crate) has_io_error: bool,
     /// Set when a tokio task starts a thread or takes a lock.
     pub(crate) has_task_call: bool,
+    /// The application's blocking jobs and file operations that the current process has started and not finished.
+    #[cfg(feature = "turmoil")]
+    pub(crate) unfinished_jobs: u32,
     /// Whether a `Replicated` node or a server has run on this machine.
     pub(crate) has_runtime: bool,
     /// The heap size of the last process that was killed on this machine alone.

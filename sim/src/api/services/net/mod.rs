@@ -1,8 +1,8 @@
 //! A simulated replacement for `tokio::net`, for use in [`Test::services`](crate::Test::services).
 //!
 //! These TCP types wrap turmoil's, and add what real TCP does to an application: a read returns everything that has
-//! arrived, or only part of a write, and a healthy connection can be reset. With the `axum` feature, `axum::serve`
-//! accepts the listener.
+//! arrived, or only part of a write, a write may be short, and a healthy connection can be reset. With the `axum`
+//! feature, `axum::serve` accepts the listener.
 //!
 //! One read returns at most 64 KiB, and one write accepts at most 256 KiB. A writer blocks after 4 MiB or 4,096 writes
 //! that are unread. The network uses IPv4, so a listener on `[::]` is bound to `0.0.0.0`.

@@ -2,8 +2,9 @@
 
 use super::TcpStream;
 use super::endpoints::{Endpoint, Half, Owner};
-use crate::api::services::faults::split_read;
+use crate::api::services::faults::{accepted_bytes, split_read};
 use crate::api::services::state::try_with_state;
+use crate::fault::service::Counter;
 use crate::runtime::world::{Caller, caller};
 use std::future::poll_fn;
 use std::io;
@@ -36,6 +37,7 @@ pub struct OwnedReadHalf {
 pub struct OwnedWriteHalf {
     inner: turmoil::net::tcp::OwnedWriteHalf,
     endpoint: Arc<Endpoint>,
+    owner: Owner,
 }
 
 pub(super) fn wrap(stream: turmoil::net::TcpStream, owner: Owner) -> io::Result<TcpStream> {
@@ -43,7 +45,7 @@ pub(super) fn wrap(stream: turmoil::net::TcpStream, owner: Owner) -> io::Result<
     let (reader, writer) = stream.into_split();
     Ok(TcpStream {
         reader: OwnedReadHalf { inner: reader, endpoint: endpoint.clone(), owner, delay: None },
-        writer: OwnedWriteHalf { inner: writer, endpoint },
+        writer: OwnedWriteHalf { inner: writer, endpoint, owner },
     })
 }
 
@@ -121,6 +123,7 @@ impl AsyncWrite for OwnedWriteHalf {
         if length == 0 && !bytes.is_empty() {
             return Poll::Pending;
         }
+        let length = if self.owner == Owner::Application { accepted_bytes(Counter::TcpWrites, length) } else { length };
         let written = ready!(Pin::new(&mut self.inner).poll_write(context, &bytes[..length]))?;
         self.endpoint.note_write(written);
         Poll::Ready(Ok(written))
