@@ -15,6 +15,7 @@
 //! | test a program under crashes and disk faults | [`test`](test()) |
 //! | test a program on several nodes, under partitions too | [`Test::nodes`] |
 //! | generate and shrink the workload, also under `cargo fuzz` | [`Test::input`], [`fuzz`] |
+//! | check replies against a sequential model | [`history`] |
 //! | view a run in a browser | [`page`](page()) |
 //! | run a program in a world, restart it after crashes | [`run`], [`Harness`] |
 //! | choose schedule and faults, store them, replay them | [`WorldConfig`], [`Schedule`], [`FaultPlan`], [`FaultConfig`] |
@@ -113,6 +114,7 @@ pub mod dose {
     pub use crate::test_scale::{is_whole, sampled as spread, scaled as dose};
 }
 
+pub use api::history;
 #[cfg(feature = "axum")]
 pub use api::http;
 #[cfg(all(feature = "replicated-map", target_os = "linux"))]

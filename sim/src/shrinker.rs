@@ -290,7 +290,8 @@ impl<T: Trial> Shrinker<T> {
         for at in 0..events(self.best.world()).len() {
             self.change(|trial| {
                 if let FaultPlan::Explicit(events) = &mut trial.world_mut().plan
-                    && let Some(FaultEvent { fault: Fault::Crash { loss, .. }, .. }) = events.get_mut(at)
+                    && let Some(FaultEvent { fault: Fault::Crash { loss, .. } | Fault::Outage { loss, .. }, .. }) =
+                        events.get_mut(at)
                 {
                     *loss = Loss::ALL;
                 }

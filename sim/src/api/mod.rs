@@ -4,6 +4,7 @@
 pub mod fs;
 #[cfg(feature = "hermetic")]
 mod hermetic;
+pub mod history;
 #[cfg(feature = "axum")]
 pub mod http;
 #[cfg(feature = "turmoil")]

@@ -5,19 +5,16 @@
 //! response and returns the result that the order implies. An operation with no response may take effect at any time
 //! after its call, or never.
 //!
-//! The search places one possible operation after another, and backtracks when none fits. It does not visit a state
-//! twice. It also skips a state that it reached before using fewer unanswered operations, because the earlier visit had
-//! more of them left to choose from.
+//! The search is the one behind applications' [histories](crate::history).
 //!
 //! **Limits:** after [`STATES_MAX`] states the checker gives no verdict.
 //!
 //! **Tripped by** `raft_reply_before_commit`, `raft_read_without_proof`, `raft_pending_survives_lead`,
 //! `raft_unknown_repeated`.
-//!
-//! Source: Wing, Gong: Testing and Verifying Concurrent Objects (1993); Lowe: Testing for Linearizability (2017).
 
 use super::evidence::Time;
-use aidb::base::hash::Map;
+use crate::api::history::Model;
+use crate::api::history::search::{Conflict, Entry, Verdict, linearize};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -96,40 +93,22 @@ impl fmt::Display for Operation {
     }
 }
 
-/// A set of operations, by their index in the history.
+/// The value of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Set(Vec<u64>);
+struct Value(Option<String>);
 
-impl Set {
-    fn has(&self, at: usize) -> bool {
-        self.0[at / 64] >> (at % 64) & 1 == 1
+impl Model for Value {
+    type Op = Vec<Call>;
+    type Reply = String;
+
+    fn apply(&mut self, calls: &Vec<Call>) -> String {
+        calls.iter().map(|call| call.execute(&mut self.0)).collect()
     }
 
-    fn with(&self, at: usize) -> Set {
-        let mut set = self.clone();
-        set.0[at / 64] |= 1 << (at % 64);
-        set
-    }
-
-    fn is_subset_of(&self, other: &Set) -> bool {
-        self.0.iter().zip(&other.0).all(|(word, other)| word & !other == 0)
+    fn is_read_only(calls: &Vec<Call>) -> bool {
+        calls.iter().all(|call| *call == Call::Get)
     }
 }
-
-struct Search<'h> {
-    history: &'h [Operation],
-    answered: usize,
-    /// The unanswered operations that may have taken effect.
-    candidates: Set,
-    /// For each visited state (the answered operations and the value): the unanswered operations that led to it.
-    visited: Map<(Set, Option<String>), Vec<Set>>,
-    states: usize,
-    /// The longest linearization so far: its number of answered operations, those operations, and the resulting value.
-    best: (usize, Set, Option<String>),
-}
-
-/// A partial linearization: `(answered count, answered operations, unanswered operations, current value)`.
-type SearchState = (usize, Set, Set, Option<String>);
 
 /// Checks the operations on one key, which is initially absent.
 ///
@@ -142,31 +121,30 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
 /// Like [`check`], but returns `Ok(false)` if the search reached its limit.
 pub(crate) fn verdict(history: &[Operation]) -> Result<bool, String> {
     let mut history: Vec<Operation> = history.to_vec();
-    let returned = |operation: &Operation| operation.answer.as_ref().map_or(Time::MAX, |(returned, _)| *returned);
-    history.sort_by_key(|operation| (returned(operation), operation.called));
+    history.sort_by_key(|operation| operation.entry().order());
+    let entries: Vec<Entry<'_, Value>> = history.iter().map(Operation::entry).collect();
     let answered = history.iter().filter(|operation| operation.answer.is_some()).count();
-    let empty = Set(vec![0; history.len().div_ceil(64)]);
-    let all_unanswered = (answered..history.len()).fold(empty.clone(), |set, at| set.with(at));
 
     // First leave out the unanswered writes that no reply observed. They may never have happened, and the search is
     // much faster without them.
-    let was_read = |at: &usize| history[*at].numbers().all(|number| is_read(&history[..answered], number));
-    let read = (answered..history.len()).filter(was_read).fold(empty.clone(), |set, at| set.with(at));
-    let mut failure = String::new();
-    for candidates in [read, all_unanswered] {
-        let best = (0, empty.clone(), None);
-        let visited = Map::default();
-        let mut search = Search { history: &history, answered, candidates, visited, states: 0, best };
-        if search.run(&empty) {
-            return Ok(search.best.0 == answered);
-        }
-        let (count, done, value) = &search.best;
-        let next = (0..answered).filter(|at| !done.has(*at)).take(3).map(|at| history[at].to_string());
-        let next = next.collect::<Vec<_>>().join("; ");
-        failure =
-            format!("only {count} of {answered} replies can be linearized, leaving {value:?}; next operations: {next}");
+    let was_read = |operation: &Operation| operation.numbers().all(|number| is_read(&history[..answered], number));
+    let read: Vec<bool> = history[answered..].iter().map(was_read).collect();
+    let mut verdict = linearize(&Value(None), &entries, &|at| read[at - answered], STATES_MAX);
+    if matches!(verdict, Verdict::Conflict(_)) {
+        verdict = linearize(&Value(None), &entries, &|_| true, STATES_MAX);
     }
-    Err(failure)
+
+    match verdict {
+        Verdict::Linearizable => Ok(true),
+        Verdict::Unknown => Ok(false),
+        Verdict::Conflict(Conflict { state: Value(value), remaining, .. }) => {
+            let count = answered - remaining.len();
+            let next = remaining.iter().take(3).map(|at| history[*at].to_string()).collect::<Vec<_>>().join("; ");
+            Err(format!(
+                "only {count} of {answered} replies can be linearized, leaving {value:?}; next operations: {next}"
+            ))
+        }
+    }
 }
 
 fn is_read(answered: &[Operation], number: u32) -> bool {
@@ -175,72 +153,17 @@ fn is_read(answered: &[Operation], number: u32) -> bool {
 }
 
 impl Operation {
+    fn entry(&self) -> Entry<'_, Value> {
+        let reply = self.answer.as_ref().map(|(returned, reply)| (*returned, reply));
+        Entry { op: &self.calls, called: self.called, reply }
+    }
+
     /// Lists the numbers that the operation writes.
     fn numbers(&self) -> impl Iterator<Item = u32> + '_ {
         self.calls.iter().filter_map(|call| match call {
             Call::Set(number) | Call::Append(number) => Some(*number),
             _ => None,
         })
-    }
-}
-
-impl Search<'_> {
-    /// Returns true if an order was found, or the search reached its limit.
-    fn run(&mut self, empty: &Set) -> bool {
-        let mut stack: Vec<SearchState> = vec![(0, empty.clone(), empty.clone(), None)];
-        while let Some(current) = stack.pop() {
-            if current.0 > self.best.0 {
-                self.best = (current.0, current.1.clone(), current.3.clone());
-            }
-            if current.0 == self.answered || self.states > STATES_MAX {
-                return true;
-            }
-
-            self.states += 1;
-            for next in self.next(&current) {
-                let visited = self.visited.entry((next.1.clone(), next.3.clone())).or_default();
-                if !visited.iter().any(|visited| visited.is_subset_of(&next.2)) {
-                    visited.push(next.2.clone());
-                    stack.push(next);
-                }
-            }
-        }
-        false
-    }
-
-    /// Returns the successor states, with the most likely one last.
-    fn next(&self, (count, answered, unanswered, value): &SearchState) -> Vec<SearchState> {
-        // The operation that was answered first must precede every operation that was called after that answer.
-        let first = (0..self.answered).find(|at| !answered.has(*at)).expect("an operation is still pending");
-        let until = self.history[first].answer.as_ref().map_or(Time::MAX, |(returned, _)| *returned);
-        let mut all = Vec::new();
-        for at in (first..self.history.len()).rev() {
-            let operation = &self.history[at];
-            if operation.called > until || answered.has(at) || unanswered.has(at) {
-                continue;
-            }
-
-            let mut after = value.clone();
-            let reply: String = operation.calls.iter().map(|call| call.execute(&mut after)).collect();
-            match &operation.answer {
-                Some((_, reported)) if *reported != reply => {}
-                // A read that matches the current value can always be linearized next.
-                Some(_) if operation.calls.iter().all(|call| *call == Call::Get) => {
-                    return vec![(count + 1, answered.with(at), unanswered.clone(), after)];
-                }
-                Some(_) => all.push((count + 1, answered.with(at), unanswered.clone(), after)),
-                None if after == *value || !self.candidates.has(at) || self.has_unused_duplicate(at, unanswered) => {}
-                None => all.push((*count, answered.clone(), unanswered.with(at), after)),
-            }
-        }
-        all
-    }
-
-    /// Returns whether an identical, earlier unanswered operation is still unused. That one is tried first.
-    fn has_unused_duplicate(&self, at: usize, unanswered: &Set) -> bool {
-        let is_duplicate =
-            |earlier: usize| self.history[earlier].calls == self.history[at].calls && !unanswered.has(earlier);
-        (self.answered..at).any(is_duplicate)
     }
 }
 

@@ -3,6 +3,7 @@
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod hermetic;
+mod histories;
 mod inputs;
 mod processes;
 mod reach;

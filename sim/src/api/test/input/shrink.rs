@@ -8,13 +8,14 @@ use super::super::failure::TestTrial;
 use super::{InputType, bytes_of, store};
 use crate::enumeration::with_only;
 use crate::shrinker::{Shrinker, events, parts};
-use crate::{At, FaultEvent, FaultPlan, Schedule};
+use crate::{At, Fault, FaultEvent, FaultPlan, LossMode, Schedule};
 use std::ops::Range;
 
 /// With more faults than this, moving them takes too many runs.
 const MOVED_FAULTS_MAX: usize = 4;
 /// The largest distance that is tried without a measurement.
 const GUESSED_DISTANCE_MAX: u64 = 8;
+const LOSS_ATTEMPTS: u64 = 6;
 
 type TestShrinker<'a> = Shrinker<TestTrial<'a>>;
 
@@ -175,12 +176,32 @@ fn remove_faults(shrinker: &mut TestShrinker<'_>) {
 }
 
 fn keep_guessed<'a>(shrinker: &mut TestShrinker<'a>, candidate: &TestTrial<'a>) -> bool {
-    if shrinker.keep(candidate) {
+    if shrinker.keep(candidate) || keep_with_other_losses(shrinker, candidate) {
         return true;
     }
     let mut distances = (1..=GUESSED_DISTANCE_MAX).map(|count| Distance { ios: count, ops: count, others: count });
     events(&candidate.world).len() <= MOVED_FAULTS_MAX
         && distances.any(|distance| keep_moved(shrinker, candidate, distance))
+}
+
+/// Tries the candidate with other outcomes of its partial power losses, which depend on everything that is unsynced.
+fn keep_with_other_losses<'a>(shrinker: &mut TestShrinker<'a>, candidate: &TestTrial<'a>) -> bool {
+    let mut faults = events(&candidate.world);
+    for salt in 0..LOSS_ATTEMPTS {
+        for event in &mut faults {
+            if let Fault::Crash { power: true, loss, .. } | Fault::Outage { loss, .. } = &mut event.fault
+                && !matches!(loss.mode, LossMode::All | LossMode::Nothing)
+            {
+                loss.salt = salt;
+            }
+        }
+        let mut other = candidate.clone();
+        other.world = with_only(&candidate.world, &faults);
+        if other != *candidate && shrinker.keep(&other) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Lowers each byte, wherever that makes a visible difference and does not lengthen the input's text.
