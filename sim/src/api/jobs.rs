@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 /// the blocking calls of a store. It must not hold a std lock across those, and needs [`block_on`] to wait for a task.
 ///
 /// As with tokio, a process whose main function has returned waits for its jobs. It is killed after 30 seconds.
+/// Aborting the handle does not stop the job either, but unlike with tokio, the handle then reports a cancellation.
 ///
 /// # Panics
 /// Panics if it is not called from a task. A panic in `job` fails the test, unless the host

@@ -4,6 +4,7 @@
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod hermetic;
 mod histories;
+mod imitations;
 mod inputs;
 mod processes;
 mod reach;

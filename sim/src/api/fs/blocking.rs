@@ -32,16 +32,52 @@ fn disk() -> SimDisk {
 }
 
 /// Makes a path absolute and removes `..` from it, which is safe because there are no symbolic links.
-fn resolve(path: &dyn AsRef<Path>) -> PathBuf {
+///
+/// It does not check what the last name refers to, even if a slash follows it.
+fn resolve_name(path: &Path) -> io::Result<PathBuf> {
+    if path.as_os_str().is_empty() {
+        return Err(ErrorKind::NotFound.into());
+    }
     let mut resolved = PathBuf::from("/");
-    for component in path.as_ref().components() {
+    for component in path.components() {
         match component {
             Component::Normal(name) => resolved.push(name),
-            Component::ParentDir => _ = resolved.pop(),
+            Component::ParentDir => {
+                require_dir(&resolved)?;
+                resolved.pop();
+            }
             Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
         }
     }
-    resolved
+    Ok(resolved)
+}
+
+/// Like [`resolve_name`], but it fails if a slash follows the name of a file.
+fn resolve(path: &dyn AsRef<Path>) -> io::Result<PathBuf> {
+    let resolved = resolve_name(path.as_ref())?;
+    if ends_with_slash(path.as_ref()) && is_file(&resolved) {
+        return Err(ErrorKind::NotADirectory.into());
+    }
+    Ok(resolved)
+}
+
+fn ends_with_slash(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().ends_with(b"/")
+}
+
+fn is_file(resolved: &Path) -> bool {
+    disk().look_up(resolved).is_ok_and(|(_, is_dir)| !is_dir)
+}
+
+fn require_dir(resolved: &Path) -> io::Result<()> {
+    if disk().look_up(resolved)?.1 { Ok(()) } else { Err(ErrorKind::NotADirectory.into()) }
+}
+
+/// Like [`resolve_name`], but it fails unless the parent is a directory.
+fn resolve_entry(path: &Path) -> io::Result<PathBuf> {
+    let resolved = resolve_name(path)?;
+    require_dir(resolved.parent().unwrap_or(&resolved))?;
+    Ok(resolved)
 }
 
 /// Reads a whole file.
@@ -63,40 +99,67 @@ pub fn write(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> io::Result<(
 
 /// Copies a file without syncing the copy, and returns its length.
 pub fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
-    let bytes = read(from)?;
+    let mut source = File::open(&from)?;
+    source.file().map_err(|_| ErrorKind::InvalidInput)?;
+    let mut bytes = Vec::new();
+    source.read_to_end(&mut bytes)?;
+
+    // Opening the target truncates it, so a file that is copied onto itself ends up empty.
+    let inode = |path: &dyn AsRef<Path>| disk().look_up(&resolve(path).ok()?).ok();
+    if inode(&from) == inode(&to) {
+        bytes.clear();
+    }
     write(to, &bytes)?;
     Ok(bytes.len() as u64)
 }
 
-/// Renames a file or directory, replacing any file at `to`.
+/// Renames a file or directory, replacing a file or an empty directory at `to`.
 pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
-    let (from, to) = (resolve(&from), resolve(&to));
+    let needs_dir = ends_with_slash(from.as_ref()) || ends_with_slash(to.as_ref());
+    let (from, to) = (resolve_entry(from.as_ref())?, resolve_entry(to.as_ref())?);
+    if needs_dir {
+        require_dir(&from)?;
+    }
     if to != from && to.starts_with(&from) {
         return Err(ErrorKind::InvalidInput.into());
     }
-    disk().rename(&from, &to)
+    disk().rename_any(&from, &to)
 }
 
 /// Gives a file a second name.
 pub fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
-    disk().link(&resolve(&from), &resolve(&to))
+    let from = resolve(&from)?;
+    disk().look_up(&from)?;
+    let target = resolve_entry(to.as_ref())?;
+    if ends_with_slash(to.as_ref()) {
+        disk().look_up(&target)?;
+    }
+    let is_dir = |error: &io::Error| error.kind() == ErrorKind::IsADirectory;
+    disk().link(&from, &target).map_err(|error| if is_dir(&error) { ErrorKind::PermissionDenied.into() } else { error })
 }
 
 /// Removes a file.
 pub fn remove_file(path: impl AsRef<Path>) -> io::Result<()> {
-    disk().remove(&resolve(&path))
+    disk().remove(&resolve(&path)?)
 }
 
 /// Creates a directory, without syncing its parent.
 pub fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
-    disk().make_dir(&resolve(&path))
+    let path = resolve_name(path.as_ref())?;
+    if path.parent().is_none() {
+        return Err(ErrorKind::AlreadyExists.into());
+    }
+    disk().make_dir(&path)
 }
 
 /// Creates a directory and any missing parents, without syncing them.
 pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
     let is_dir = |dir: &Path| metadata(dir).is_ok_and(|metadata| metadata.is_dir());
-    let path = resolve(&path);
+    let path = Path::new("/").join(path);
     let missing: Vec<&Path> = path.ancestors().take_while(|dir| !is_dir(dir)).collect();
+    if missing.len() > 1 && resolve(&missing[missing.len() - 1]).is_ok_and(|outermost| is_file(&outermost)) {
+        return Err(ErrorKind::NotADirectory.into());
+    }
     for dir in missing.into_iter().rev() {
         // Another thread may have been faster.
         create_dir(dir).or_else(|error| if is_dir(dir) { Ok(()) } else { Err(error) })?;
@@ -106,12 +169,12 @@ pub fn create_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
 
 /// Removes an empty directory.
 pub fn remove_dir(path: impl AsRef<Path>) -> io::Result<()> {
-    disk().remove_dir(&resolve(&path))
+    disk().remove_dir(&resolve(&path)?)
 }
 
 /// Removes a directory and everything in it.
 pub fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
-    for entry in read_dir(&path)?.0 {
+    for entry in read_dir(resolve(&path)?)?.0 {
         if entry.metadata.is_dir() { remove_dir_all(entry.path)? } else { remove_file(entry.path)? }
     }
     remove_dir(path)
@@ -127,13 +190,13 @@ pub fn exists(path: impl AsRef<Path>) -> io::Result<bool> {
 
 /// Returns the type and length of a file or directory.
 pub fn metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
-    disk().stat(&resolve(&path)).map(|file_bytes| Metadata { file_bytes })
+    disk().stat(&resolve(&path)?).map(|file_bytes| Metadata { file_bytes })
 }
 
 /// Lists a directory, in an order that depends on the seed.
 pub fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
     let mut entries = Vec::new();
-    for entry in disk().list(&resolve(&path))? {
+    for entry in disk().list(&resolve(&path)?)? {
         let metadata = Metadata { file_bytes: (!entry.is_dir).then_some(entry.bytes) };
         entries.push(DirEntry { path: path.as_ref().join(entry.name), metadata });
     }
@@ -239,7 +302,10 @@ impl Flags {
             return Err(ErrorKind::InvalidInput.into());
         }
 
-        let path = resolve(&path);
+        if (self.create || self.create_new) && ends_with_slash(path) {
+            return resolve_entry(path).and(Err(ErrorKind::IsADirectory.into()));
+        }
+        let path = resolve(&path)?;
         let mode = if self.is_writable() { OpenMode::ReadWrite } else { OpenMode::Read };
         let opened = match (self.create || self.create_new).then(|| disk().open(&path, OpenMode::CreateNew)) {
             Some(Err(error)) if !self.create_new && error.kind() != ErrorKind::NotFound => disk()
@@ -249,7 +315,9 @@ impl Flags {
             None => disk().open(&path, mode),
         };
         let target = match opened {
-            Err(error) if error.kind() == ErrorKind::IsADirectory && !self.is_writable() => Target::Dir(path),
+            Err(error) if error.kind() == ErrorKind::IsADirectory && !self.is_writable() => {
+                Target::Dir(disk().look_up(&path)?.0)
+            }
             opened => Target::File(opened?),
         };
 
@@ -272,7 +340,8 @@ pub struct File {
 #[derive(Debug)]
 enum Target {
     File(SimFile),
-    Dir(PathBuf),
+    /// The inode.
+    Dir(u32),
 }
 
 impl File {
@@ -300,7 +369,7 @@ impl File {
     pub fn sync_all(&self) -> io::Result<()> {
         match &self.target {
             Target::File(file) => file.sync(SyncKind::All),
-            Target::Dir(path) => disk().sync_dir(path),
+            Target::Dir(inode) => disk().sync_open_dir(*inode),
         }
     }
 
@@ -311,6 +380,9 @@ impl File {
 
     /// Truncates the file, or extends it with zeros.
     pub fn set_len(&self, bytes: u64) -> io::Result<()> {
+        if !self.flags.is_writable() {
+            return Err(ErrorKind::InvalidInput.into());
+        }
         self.file()?.truncate(bytes)
     }
 
@@ -324,8 +396,13 @@ impl File {
     }
 
     fn write_whole(&self, bytes: &[u8]) -> io::Result<()> {
+        if !self.flags.is_writable() {
+            return Err(io::Error::other("the file is not open for writing"));
+        }
         let offset = self.file()?.write_at_or_end(bytes, (!self.flags.append).then(|| self.position()))?;
-        self.position.store(offset + bytes.len() as u64, Relaxed);
+        if !bytes.is_empty() {
+            self.position.store(offset + bytes.len() as u64, Relaxed);
+        }
         Ok(())
     }
 

@@ -319,6 +319,11 @@ impl DiskState {
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<u32> {
+        self.rename_over(from, to, false)
+    }
+
+    /// Like [`rename`](Self::rename), but it may also replace a directory, which the caller has found to be empty.
+    pub(super) fn rename_over(&mut self, from: &Path, to: &Path, replaces_dir: bool) -> io::Result<u32> {
         let inode = self.find(from)?;
         let (from_dir, from_name) = self.parent(from)?;
         let (to_dir, to_name) = self.parent(to)?;
@@ -326,7 +331,7 @@ impl DiskState {
         if replaced == Some(inode) {
             return Ok(inode);
         }
-        if replaced.is_some_and(|replaced| matches!(self.nodes[replaced as usize], Node::Dir(_))) {
+        if !replaces_dir && replaced.is_some_and(|replaced| matches!(self.nodes[replaced as usize], Node::Dir(_))) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
 

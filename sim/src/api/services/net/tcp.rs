@@ -38,6 +38,7 @@ pub struct OwnedWriteHalf {
     inner: turmoil::net::tcp::OwnedWriteHalf,
     endpoint: Arc<Endpoint>,
     owner: Owner,
+    is_shut_down: bool,
 }
 
 pub(super) fn wrap(stream: turmoil::net::TcpStream, owner: Owner) -> io::Result<TcpStream> {
@@ -45,7 +46,7 @@ pub(super) fn wrap(stream: turmoil::net::TcpStream, owner: Owner) -> io::Result<
     let (reader, writer) = stream.into_split();
     Ok(TcpStream {
         reader: OwnedReadHalf { inner: reader, endpoint: endpoint.clone(), owner, delay: None },
-        writer: OwnedWriteHalf { inner: writer, endpoint, owner },
+        writer: OwnedWriteHalf { inner: writer, endpoint, owner, is_shut_down: false },
     })
 }
 
@@ -134,6 +135,11 @@ impl AsyncWrite for OwnedWriteHalf {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(context)
+        // Turmoil rejects a second shutdown, which a kernel accepts.
+        if !self.is_shut_down {
+            ready!(Pin::new(&mut self.inner).poll_shutdown(context))?;
+            self.is_shut_down = true;
+        }
+        Poll::Ready(Ok(()))
     }
 }
