@@ -7,7 +7,7 @@ use crate::runtime::config::{Damage, Outcome, Violation, WorldConfig};
 use crate::runtime::disk::{DiskState, FileContent};
 use crate::runtime::env::SimEnv;
 use crate::runtime::fiber::install_panic_hook;
-use crate::runtime::sanitizer::IgnoredLeaks;
+use crate::runtime::sanitizer::SanitizerGuard;
 use crate::runtime::scheduler::{NODES_MAX, Process};
 use crate::runtime::world::{self, World};
 use std::ops::Range;
@@ -209,7 +209,7 @@ pub fn run(config: &WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
 
 /// Like [`run`], in a world that has a node for each of `names`.
 pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnOnce(&mut Harness)) -> Outcome {
-    let _leaks = IgnoredLeaks::begin();
+    let _sanitizer = SanitizerGuard::begin();
     install_panic_hook();
     crate::runtime::probes::HOOKS.install();
     let world = Rc::new(World::new(config, names.len().max(NODES_MAX)));

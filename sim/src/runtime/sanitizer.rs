@@ -1,7 +1,7 @@
 //! Lets fibers run under `cargo fuzz` on Linux, with or without its default AddressSanitizer.
 //!
 //! The sanitizer has to be told about each change of stack, which `corosensei` does in such a build. A crate cannot
-//! find out on stable Rust whether a sanitizer is linked, so this file defines weak versions of its functions that do
+//! find out on stable Rust whether a sanitizer is linked, so this file defines weak versions of its symbols that do
 //! nothing.
 #![allow(unexpected_cfgs, reason = "only `cargo fuzz` sets `fuzzing`")]
 
@@ -17,29 +17,39 @@ mod fuzzing {
         ".endr",
         "ret",
         ".popsection",
+        ".pushsection .data.aidb_sim_no_sanitizer,\"aw\"",
+        ".balign 4",
+        ".weak __asan_option_detect_stack_use_after_return",
+        "__asan_option_detect_stack_use_after_return: .long 0",
+        ".popsection",
     );
 
-    // SAFETY: neither function takes an argument or has a precondition, except that they are called in pairs.
+    // SAFETY: the variable is a C `int`, and the functions only require that they are called in pairs.
     unsafe extern "C" {
+        pub(super) safe static __asan_option_detect_stack_use_after_return: std::sync::atomic::AtomicI32;
         pub(super) safe fn __lsan_disable();
         pub(super) safe fn __lsan_enable();
     }
 }
 
-/// Keeps the leak detector from reporting this thread's allocations until it is dropped. A crash leaks whatever the
-/// destructors that it interrupts were about to free.
-pub(crate) struct IgnoredLeaks(());
+/// Adapts the sanitizer to a simulation on this thread, until it is dropped.
+pub(crate) struct SanitizerGuard(());
 
-impl IgnoredLeaks {
-    pub(crate) fn begin() -> IgnoredLeaks {
+impl SanitizerGuard {
+    pub(crate) fn begin() -> SanitizerGuard {
         #[cfg(all(fuzzing, target_os = "linux"))]
-        fuzzing::__lsan_disable();
-        IgnoredLeaks(())
+        {
+            // This check would leak megabytes for each fiber, so it stays off.
+            fuzzing::__asan_option_detect_stack_use_after_return.store(0, std::sync::atomic::Ordering::Relaxed);
+            // A crash leaks whatever the destructors that it interrupts were about to free.
+            fuzzing::__lsan_disable();
+        }
+        SanitizerGuard(())
     }
 }
 
 #[cfg(all(fuzzing, target_os = "linux"))]
-impl Drop for IgnoredLeaks {
+impl Drop for SanitizerGuard {
     fn drop(&mut self) {
         fuzzing::__lsan_enable();
     }

@@ -8,16 +8,16 @@
 //! | 4 | 9 | three disk faults, each a kind and a position of two bytes among the operations of the fault-free run |
 //! | 13 | | the [input](super::input) |
 //!
-//! Numbers are little-endian, and missing bytes count as zeros, which mean no fault and no preemption. Each field has a
-//! fixed place, so that a mutation changes one thing. Only saved failures, not these bytes, keep their meaning in later
-//! versions.
+//! Numbers are little-endian, and zeros mean no fault and no preemption. Each field has a fixed place, so that a
+//! mutation changes one thing. LibFuzzer starts with four bytes and is slow to allow more, so the seed supplies the
+//! fields that are missing. Only saved failures, not these bytes, keep their meaning in later versions.
 
 use super::coverage::Coverage;
 use super::failure::Failure;
 use super::search::Search;
 use super::{Test, input, test};
 use crate::enumeration::spread;
-use crate::{FaultEvent, FaultPlan, Loss, REPLAY, Schedule, WorldConfig};
+use crate::{FaultEvent, FaultPlan, Loss, REPLAY, Schedule, WorldConfig, roll};
 use std::path::Path;
 
 const HEADER_BYTES: usize = 13;
@@ -65,14 +65,16 @@ impl Search<'_> {
     /// Executes the run that `data` describes, and returns its report if it fails.
     pub(super) fn fuzz(&self, data: &[u8]) -> Option<String> {
         let (start, input_bytes) = data.split_at(data.len().min(HEADER_BYTES));
-        let mut header = [0; HEADER_BYTES];
+        let byte = |at: usize| data.get(at).copied().unwrap_or(0);
+        let seed = u16::from_le_bytes([byte(0), byte(1)]).into();
+        let mut header: [u8; HEADER_BYTES] = std::array::from_fn(|at| roll(seed, "fuzz header", at as u64) as u8);
         header[..start.len()].copy_from_slice(start);
-        let [seed_low, seed_high, policy, flags, slots @ ..] = header;
+        let [_, _, policy, flags, slots @ ..] = header;
 
-        let seed = u16::from_le_bytes([seed_low, seed_high]).into();
         let mut world = WorldConfig { schedule: schedule(policy), ..self.test.world(seed) };
         if let Some(input) = self.test.input {
-            input::store(&mut world, &input.trim(input_bytes)?);
+            let bytes = if input_bytes.is_empty() { input.generate(seed) } else { input.trim(input_bytes)? };
+            input::store(&mut world, &bytes);
         }
 
         let mut coverage = Coverage::start();
