@@ -118,6 +118,16 @@ fn addresses_and_the_number_of_cores_repeat() {
     }
 }
 
+#[test]
+fn fault_pairs_run_while_later_seeds_are_in_flight() {
+    if is_child() {
+        let test = aidb_sim::test(0..6).faults(|_| FaultConfig::default()).hermetic().fault_pairs();
+        return test.run(|_, (): &()| fs::write("file", "data"), |_, ()| Ok(()));
+    }
+    let output = run_child(&[("SIM_JOBS", "6")]);
+    assert!(output.contains("6 seeds passed in"), "{output}");
+}
+
 /// Holds a std lock while it writes, and takes it again in its destructor.
 struct Store(Arc<Mutex<File>>);
 

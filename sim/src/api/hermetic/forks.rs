@@ -16,8 +16,8 @@ use crate::runtime::world::NO_UNWINDING;
 use crate::{Outcome, REPLAY, Violation, WorldConfig};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::{self, Write};
 use std::num::NonZero;
@@ -26,6 +26,7 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::process::ExitStatusExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::ExitStatus;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The environment variable that limits the number of parallel runs.
@@ -89,27 +90,51 @@ struct Fork {
     world: WorldConfig,
     mailbox: Mailbox,
     shows_output: bool,
-    status: Option<ExitStatus>,
+    /// Set once the process has been reaped.
+    status: Rc<OnceCell<ExitStatus>>,
+}
+
+thread_local! {
+    /// The statuses of the children that have not been reaped. One batch of runs can start while another is in flight,
+    /// so whoever reaps a child need not be the one who waits for it.
+    static UNREAPED: RefCell<BTreeMap<libc::pid_t, Rc<OnceCell<ExitStatus>>>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+impl Fork {
+    fn is_running(&self) -> bool {
+        self.status.get().is_none()
+    }
+
+    fn wait(&self) -> ExitStatus {
+        if self.is_running() {
+            reap(self.pid);
+        }
+        *self.status.get().expect("the child was just reaped")
+    }
 }
 
 impl Drop for Fork {
     fn drop(&mut self) {
-        if self.status.is_none() {
+        if self.is_running() {
             // SAFETY: the call takes no pointers. The child has not been reaped, so the ID is still its own.
             unsafe { libc::kill(self.pid, libc::SIGKILL) };
-            wait(self.pid);
+            self.wait();
         }
     }
 }
 
-/// Reaps the child `pid`, or any child if it is -1.
-fn wait(pid: libc::pid_t) -> (libc::pid_t, ExitStatus) {
+/// Reaps the child `pid`, or any child if it is -1, and sets its status.
+fn reap(pid: libc::pid_t) {
     loop {
         let mut status = 0;
         // SAFETY: `status` outlives the call.
         let reaped = unsafe { libc::waitpid(pid, &raw mut status, 0) };
         if reaped > 0 {
-            return (reaped, ExitStatus::from_raw(status));
+            // The test may have started a process of its own.
+            if let Some(slot) = UNREAPED.with_borrow_mut(|children| children.remove(&reaped)) {
+                slot.get_or_init(|| ExitStatus::from_raw(status));
+            }
+            return;
         }
         let error = io::Error::last_os_error();
         assert!(error.kind() == io::ErrorKind::Interrupted, "cannot wait for a run: {error}");
@@ -134,7 +159,9 @@ impl<'a> Forks<'a> {
         let pid = unsafe { libc::fork() };
         assert!(pid >= 0, "cannot start a run: {}; lower {JOBS}", io::Error::last_os_error());
         if pid > 0 {
-            return Fork { pid, world, mailbox, shows_output, status: None };
+            let status = Rc::default();
+            UNREAPED.with_borrow_mut(|children| children.insert(pid, Rc::clone(&status)));
+            return Fork { pid, world, mailbox, shows_output, status };
         }
 
         // The child must not unwind into its copy of the search.
@@ -158,8 +185,8 @@ impl<'a> Forks<'a> {
     }
 
     /// Returns the result of `fork`, which runs `job`.
-    fn finish(&self, mut fork: Fork, job: Job<'_>) -> (Outcome, Vec<DiskPoint>) {
-        let status = *fork.status.get_or_insert_with(|| wait(fork.pid).1);
+    fn finish(&self, fork: Fork, job: Job<'_>) -> (Outcome, Vec<DiskPoint>) {
+        let status = fork.wait();
         let reply: Option<Reply<'_>> = fork.mailbox.read();
         if let Some(reply) = &reply {
             self.longest_stall.set(self.longest_stall.get().max(reply.longest_stall));
@@ -230,15 +257,12 @@ impl Runner for Forks<'_> {
         let jobs = parallel_jobs();
         let mut forks: VecDeque<Fork> = VecDeque::new();
         Box::new(std::iter::from_fn(move || {
-            while forks.front().is_none_or(|first| first.status.is_none()) {
-                let running = forks.iter().filter(|fork| fork.status.is_none()).count();
+            while forks.front().is_none_or(Fork::is_running) {
+                let running = forks.iter().filter(|fork| fork.is_running()).count();
                 let room = (jobs - running).min(AHEAD_MAX.min(8 * jobs) - forks.len());
                 forks.extend(worlds.by_ref().take(room).map(|world| self.start(world, &job, !self.is_replay)));
-                forks.front()?;
-
-                let (pid, status) = wait(-1);
-                if let Some(fork) = forks.iter_mut().find(|fork| fork.pid == pid && fork.status.is_none()) {
-                    fork.status = Some(status);
+                if forks.front()?.is_running() {
+                    reap(-1);
                 }
             }
             let first = forks.pop_front()?;
