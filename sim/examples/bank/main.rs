@@ -6,6 +6,7 @@
 //! ```
 //!
 //! The fuzz target `fuzz/targets/bank.rs` runs the same test.
+#![expect(clippy::disallowed_macros, reason = "the derived `Arbitrary` counts its recursion in a thread-local")]
 
 mod bank;
 

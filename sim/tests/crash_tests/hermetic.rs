@@ -96,7 +96,8 @@ fn addresses_and_the_number_of_cores_repeat() {
     if is_child() {
         return aidb_sim::test(0..12).faults(|_| FaultConfig::default()).hermetic().run(
             |env, (): &()| {
-                let (local, small, large) = (0u8, Box::new(0u8), vec![0u8; 1 << 20]);
+                let local = 0u8;
+                let (small, large) = (Box::new(0u8), vec![0u8; 1 << 20]);
                 let addresses = [&raw const local, &raw const *small, large.as_ptr(), is_child as *const u8];
                 let cores = std::thread::available_parallelism()?;
                 io::stderr().write_all(format!("sample {} {addresses:?} {cores}\n", env.rand_u64()).as_bytes())?;

@@ -1,5 +1,6 @@
 //! Tests what applications' crash tests generate, reach and report, in every mode.
 #![expect(clippy::disallowed_methods, reason = "reads reports from the real disk")]
+#![expect(clippy::disallowed_macros, reason = "the derived `Arbitrary` counts its recursion in a thread-local")]
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod hermetic;

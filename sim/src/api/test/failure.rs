@@ -162,9 +162,7 @@ impl Search<'_> {
             if test.is_service_test {
                 shrinker.lengthen_pause();
             }
-            if test.is_service_test || test.input.is_some() {
-                shrinker.relocate();
-            }
+            shrinker.relocate();
             if let Some(input) = test.input {
                 input::shrink::polish(shrinker, input);
             }

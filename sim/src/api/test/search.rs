@@ -17,7 +17,7 @@ use std::ops::Range;
 /// A hermetic test repeats at most one seed in this many, and at most [`REPEATS_MAX`] in total.
 const REPEAT_ONE_IN: u64 = 50;
 const REPEATS_MAX: u64 = 8;
-/// Every crash point is tried if that takes at most this many runs, or at most as many as there are seeds.
+/// Every crash point is tried if that takes at most this many runs, or at most two for each seed.
 const ENUMERATED_RUNS_MAX: u64 = 64;
 /// A service with more disk changes than this is left to its own planner, which needs no measurement.
 const SHORT_SERVICE_IOS_MAX: usize = 32;
@@ -125,7 +125,7 @@ impl Search<'_> {
         failed_measurement.take().map_or(Ok(()), Err)?;
 
         let crashes = length.map(|length| spread::every_crash(first, &length.points)).unwrap_or_default();
-        if seeds.contains(&first) && crashes.len() as u64 <= count.max(ENUMERATED_RUNS_MAX) {
+        if seeds.contains(&first) && crashes.len() as u64 <= count.saturating_mul(2).max(ENUMERATED_RUNS_MAX) {
             let worlds = crashes.iter().map(|crash| with_only(&first_world, crash));
             for (world, outcome) in self.runner.run_all(Box::new(worlds)) {
                 count_run(coverage, &world, &outcome)?;
