@@ -15,6 +15,8 @@
 //! | test a program under crashes and disk faults | [`test`](test()) |
 //! | cut the power under unmodified code, such as SQLite or a binary | `record` (feature `record`) |
 //! | test a program on several nodes, under partitions too | [`Test::nodes`] |
+//! | generate and shrink the workload, also under `cargo fuzz` | [`Test::input`], [`fuzz`] |
+//! | check replies against a sequential model | [`history`] |
 //! | view a run in a browser | [`page`](page()) |
 //! | run a program in a world, restart it after crashes | [`run`], [`Harness`] |
 //! | choose schedule and faults, store them, replay them | [`WorldConfig`], [`Schedule`], [`FaultPlan`], [`FaultConfig`] |
@@ -113,6 +115,7 @@ pub mod dose {
     pub use crate::test_scale::{is_whole, sampled as spread, scaled as dose};
 }
 
+pub use api::history;
 #[cfg(feature = "axum")]
 pub use api::http;
 #[cfg(feature = "record")]
@@ -122,7 +125,7 @@ pub use api::replicated_map::{map, map_with};
 pub use api::scenario as story;
 #[cfg(feature = "turmoil")]
 pub use api::services::{Sim, SimResult, net, signal, turmoil};
-pub use api::test::{NodesTest, SimNode, Test, test};
+pub use api::test::{InputTest, NodesTest, SimNode, Test, fuzz, test};
 #[cfg(feature = "turmoil")]
 pub use api::{fs, jobs::block_on, jobs::spawn_blocking};
 pub use base::chooser::{Chooser, ChooserConfig, Draw, Explorer, Stream, roll};

@@ -3,11 +3,12 @@
 //! The run gets a new thread, because std and `rand` keep their random state in thread-locals.
 #![expect(unsafe_code, reason = "lends the test's closures to another thread, and sends that thread a signal")]
 
+use super::addresses;
 use super::death::{self, Remains};
 use super::sandbox;
 use crate::api::supervisor::{Mailbox, raise_file_limit};
-use crate::api::test::runner::{Isolation, RunFn};
-use crate::runtime::survey::DiskPoint;
+use crate::api::test::runner::{Isolation, RunFn, Runner};
+use crate::runtime::survey::{DiskPoint, DiskSurvey};
 use crate::runtime::watchdog::{Heartbeat, is_sleeping};
 use crate::{Outcome, WorldConfig};
 use aidb_engine::internal::message;
@@ -58,11 +59,13 @@ impl Reply<'_> {
 
 /// Runs `job` in a process that exists only for it.
 pub(super) fn run_forked(job: Job<'_>, world: &WorldConfig, isolation: Isolation, mailbox: &Mailbox) {
+    addresses::occupy_main_heap();
     let heartbeat = Arc::new(Heartbeat::default());
     let (started, running) = channel();
     let run = || {
         // Dropping the sender ends the watch, also after a panic.
         let started = started;
+        addresses::prepare_run();
         heartbeat.install();
         death::prepare(mailbox);
         // SAFETY: the call takes no arguments.
@@ -73,19 +76,38 @@ pub(super) fn run_forked(job: Job<'_>, world: &WorldConfig, isolation: Isolation
     mailbox.write(&Reply::new(ending));
 }
 
-/// Runs `world` without protection against hangs and aborts, and returns its hash.
-pub(super) fn run_here(run: RunFn<'_>, world: &WorldConfig, isolation: Isolation) -> Option<u64> {
-    let job = |world: &WorldConfig| (run(world), Vec::new());
-    match on_new_thread(Box::new(|| run_sandboxed(&job, world, isolation)), &|| ()) {
-        Ending::Finished { outcome, .. } => Some(outcome.hash),
-        Ending::Panicked(_) | Ending::Died(_) => None,
+/// Runs `job` in this process, without protection against hangs and aborts.
+pub(super) fn run_here(job: Job<'_>, world: &WorldConfig, isolation: Isolation) -> Ending<'static> {
+    on_new_thread(Box::new(|| run_sandboxed(job, world, isolation)), &|| ())
+}
+
+/// Executes each run on a new thread of this process, where a fuzzer can see its coverage.
+pub(super) struct Threads<'a>(pub(super) RunFn<'a>, pub(super) Isolation);
+
+impl Threads<'_> {
+    fn finish(&self, job: Job<'_>, world: &WorldConfig) -> (Outcome, Vec<DiskPoint>) {
+        match run_here(job, world, self.1) {
+            Ending::Finished { outcome, points, .. } => (*outcome, points),
+            Ending::Panicked(message) => panic!("{message}"),
+            Ending::Died(_) => unreachable!("only a forked run reports its death"),
+        }
+    }
+}
+
+impl Runner for Threads<'_> {
+    fn run(&self, world: &WorldConfig) -> Outcome {
+        self.finish(&|world| ((self.0)(world), Vec::new()), world).0
+    }
+
+    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
+        self.finish(&|world| DiskSurvey::record(first_fault, || (self.0)(world)), world)
     }
 }
 
 fn run_sandboxed(job: Job<'_>, world: &WorldConfig, isolation: Isolation) -> Ending<'static> {
     // Each host's runtime has up to four file descriptors.
     raise_file_limit();
-    sandbox::enter(world.seed, isolation.allows_escapes);
+    sandbox::enter(world, isolation.allows_escapes);
     let result = catch_unwind(AssertUnwindSafe(|| job(world)));
     let escape = sandbox::leave();
     match result {

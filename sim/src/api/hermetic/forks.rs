@@ -2,6 +2,10 @@
 //!
 //! The supervisor never runs the application or tokio itself, so every copy starts from the same state. Its only other
 //! thread is that of the test harness, which is waiting for the test and holds no lock.
+//!
+//! A simulated crash unwinds its threads, so that they release whatever they have borrowed from the test's state. That
+//! also runs destructors and poisons locks, which no real crash does. If a run dies of it, it is repeated with crashes
+//! that abandon their threads instead.
 #![expect(unsafe_code, reason = "std cannot fork")]
 
 use super::child::{self, Ending, Job, Reply};
@@ -9,10 +13,11 @@ use crate::api::supervisor::{Mailbox, die_with_parent};
 use crate::api::test::coverage::note_escape;
 use crate::api::test::runner::{Isolation, RunFn, Runner, Runs, Worlds};
 use crate::runtime::survey::{DiskPoint, DiskSurvey};
+use crate::runtime::world::NO_UNWINDING;
 use crate::{Outcome, REPLAY, Violation, WorldConfig};
 use serde::{Deserialize, Serialize};
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io::{self, Write};
 use std::num::NonZero;
@@ -20,6 +25,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::ExitStatusExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::ExitStatus;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The environment variable that limits the number of parallel runs.
@@ -50,27 +56,52 @@ struct Fork {
     pid: libc::pid_t,
     world: WorldConfig,
     mailbox: Mailbox,
-    status: Option<ExitStatus>,
+    shows_output: bool,
+    /// Set once the process has been reaped.
+    status: Rc<OnceCell<ExitStatus>>,
+}
+
+thread_local! {
+    /// The statuses of the children that have not been reaped. One batch of runs can start while another is in flight,
+    /// so whoever reaps a child need not be the one who waits for it.
+    static UNREAPED: RefCell<BTreeMap<libc::pid_t, Rc<OnceCell<ExitStatus>>>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+impl Fork {
+    fn is_running(&self) -> bool {
+        self.status.get().is_none()
+    }
+
+    fn wait(&self) -> ExitStatus {
+        if self.is_running() {
+            reap(self.pid);
+        }
+        *self.status.get().expect("the child was just reaped")
+    }
 }
 
 impl Drop for Fork {
     fn drop(&mut self) {
-        if self.status.is_none() {
+        if self.is_running() {
             // SAFETY: the call takes no pointers. The child has not been reaped, so the ID is still its own.
             unsafe { libc::kill(self.pid, libc::SIGKILL) };
-            wait(self.pid);
+            self.wait();
         }
     }
 }
 
-/// Reaps the child `pid`, or any child if it is -1.
-fn wait(pid: libc::pid_t) -> (libc::pid_t, ExitStatus) {
+/// Reaps the child `pid`, or any child if it is -1, and sets its status.
+fn reap(pid: libc::pid_t) {
     loop {
         let mut status = 0;
         // SAFETY: `status` outlives the call.
         let reaped = unsafe { libc::waitpid(pid, &raw mut status, 0) };
         if reaped > 0 {
-            return (reaped, ExitStatus::from_raw(status));
+            // The test may have started a process of its own.
+            if let Some(slot) = UNREAPED.with_borrow_mut(|children| children.remove(&reaped)) {
+                slot.get_or_init(|| ExitStatus::from_raw(status));
+            }
+            return;
         }
         let error = io::Error::last_os_error();
         assert!(error.kind() == io::ErrorKind::Interrupted, "cannot wait for a run: {error}");
@@ -95,7 +126,9 @@ impl<'a> Forks<'a> {
         let pid = unsafe { libc::fork() };
         assert!(pid >= 0, "cannot start a run: {}; lower {JOBS}", io::Error::last_os_error());
         if pid > 0 {
-            return Fork { pid, world, mailbox, status: None };
+            let status = Rc::default();
+            UNREAPED.with_borrow_mut(|children| children.insert(pid, Rc::clone(&status)));
+            return Fork { pid, world, mailbox, shows_output, status };
         }
 
         // The child must not unwind into its copy of the search.
@@ -110,12 +143,17 @@ impl<'a> Forks<'a> {
         std::process::exit(result.is_err().into())
     }
 
-    fn start_plain(&self, world: WorldConfig, shows_output: bool) -> Fork {
-        self.start(world, &|world| ((self.run)(world), Vec::new()), shows_output)
+    fn plain_job(&self) -> impl Fn(&WorldConfig) -> (Outcome, Vec<DiskPoint>) {
+        |world| ((self.run)(world), Vec::new())
     }
 
-    fn finish(&self, mut fork: Fork) -> (Outcome, Vec<DiskPoint>) {
-        let status = *fork.status.get_or_insert_with(|| wait(fork.pid).1);
+    fn execute(&self, world: WorldConfig, job: Job<'_>, shows_output: bool) -> (Outcome, Vec<DiskPoint>) {
+        self.finish(self.start(world, job, shows_output), job)
+    }
+
+    /// Returns the result of `fork`, which runs `job`.
+    fn finish(&self, fork: Fork, job: Job<'_>) -> (Outcome, Vec<DiskPoint>) {
+        let status = fork.wait();
         let reply: Option<Reply<'_>> = fork.mailbox.read();
         if let Some(reply) = &reply {
             self.longest_stall.set(self.longest_stall.get().max(reply.longest_stall));
@@ -135,6 +173,10 @@ impl<'a> Forks<'a> {
                     let isolation = self.isolation.get();
                     let hang_timeout = isolation.hang_timeout.min(REPEATED_HANG_TIMEOUT + 4 * self.longest_stall.get());
                     self.isolation.set(Isolation { hang_timeout, ..isolation });
+                }
+                let mut world = fork.world.clone();
+                if remains.is_in_crash && world.planted.insert(NO_UNWINDING.to_owned()) {
+                    return self.execute(world, job, fork.shows_output);
                 }
                 remains.into_outcome()
             }
@@ -156,38 +198,42 @@ impl<'a> Forks<'a> {
 
         // A replay's output normally comes from the test's own process, which would not survive this run.
         if self.is_replay && hash.is_none() {
-            self.finish(self.start_plain(world.clone(), true));
+            self.execute(world.clone(), &self.plain_job(), true);
         }
     }
 }
 
 impl Runner for Forks<'_> {
     fn run(&self, world: &WorldConfig) -> Outcome {
-        self.finish(self.start_plain(world.clone(), false)).0
+        self.execute(world.clone(), &self.plain_job(), false).0
     }
 
     fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
         let job = |world: &WorldConfig| DiskSurvey::record(first_fault, || (self.run)(world));
-        self.finish(self.start(world.clone(), &job, false))
+        let is_first = self.first_run.borrow().is_none();
+        let (outcome, points) = self.execute(world.clone(), &job, false);
+        // A measurement that passes is not the run that a replay has asked for.
+        if is_first && outcome.violation.is_none() {
+            self.first_run.take();
+        }
+        (outcome, points)
     }
 
     fn run_all<'a>(&'a self, mut worlds: Worlds<'a>) -> Runs<'a> {
+        let job = self.plain_job();
         let jobs = parallel_jobs();
         let mut forks: VecDeque<Fork> = VecDeque::new();
         Box::new(std::iter::from_fn(move || {
-            while forks.front().is_none_or(|first| first.status.is_none()) {
-                let running = forks.iter().filter(|fork| fork.status.is_none()).count();
+            while forks.front().is_none_or(Fork::is_running) {
+                let running = forks.iter().filter(|fork| fork.is_running()).count();
                 let room = (jobs - running).min(AHEAD_MAX.min(8 * jobs) - forks.len());
-                forks.extend(worlds.by_ref().take(room).map(|world| self.start_plain(world, !self.is_replay)));
-                forks.front()?;
-
-                let (pid, status) = wait(-1);
-                if let Some(fork) = forks.iter_mut().find(|fork| fork.pid == pid && fork.status.is_none()) {
-                    fork.status = Some(status);
+                forks.extend(worlds.by_ref().take(room).map(|world| self.start(world, &job, !self.is_replay)));
+                if forks.front()?.is_running() {
+                    reap(-1);
                 }
             }
             let first = forks.pop_front()?;
-            Some((first.world.clone(), self.finish(first).0))
+            Some((first.world.clone(), self.finish(first, &job).0))
         }))
     }
 }

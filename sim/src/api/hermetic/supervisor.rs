@@ -1,8 +1,9 @@
 //! Moves a test's search into a [supervisor](crate::api::supervisor), which forks once per run.
 
-use super::child;
+use super::addresses;
+use super::child::{self, Ending, Threads};
 use super::forks::{FirstRun, Forks};
-use crate::api::supervisor::{SupervisedCall, inherited_mailbox};
+use crate::api::supervisor::{SupervisedCall, SupervisorUse, is_supervisor};
 use crate::api::test::runner::RunFn;
 use crate::report::page::View;
 use crate::{REPLAY, Test};
@@ -10,14 +11,20 @@ use std::panic::Location;
 
 /// Returns a description of the test's first failure.
 pub(super) fn search(test: &Test, name: &str, caller: &Location<'_>, run: RunFn<'_>, view: View) -> Option<String> {
-    let call = SupervisedCall { name, caller, warn: &|warning| test.warn(warning) };
+    if test.fuzz_data.is_some() {
+        return test.first_failure(name, test.seeds.clone(), &Threads(run, test.isolation), view);
+    }
+
+    let process = SupervisorUse::Fresh { before_exec: addresses::disable_randomization };
+    let call = SupervisedCall { name, caller, process, warn: &|warning| test.warn(warning) };
     let result = call.run(test.seeds.clone(), &|seeds, _| {
+        addresses::prepare_supervisor();
         let forks = Forks::new(run, test.isolation);
         (test.first_failure(name, seeds, &forks, view), forks.first_run.take())
     });
 
     let (failure, first_run) = result.unwrap_or_else(|error| (Some(error), None));
-    if let (Some(first), Some(_), None) = (&first_run, std::env::var_os(REPLAY), inherited_mailbox()) {
+    if let (Some(first), Some(_), false) = (&first_run, std::env::var_os(REPLAY), is_supervisor()) {
         replay_here(test, name, first, run);
     }
     failure
@@ -31,7 +38,11 @@ fn replay_here(test: &Test, name: &str, first: &FirstRun, run: RunFn<'_>) {
         return;
     }
 
-    if child::run_here(run, &first.world, test.isolation) != first.hash {
+    let hash = match child::run_here(&|world| (run(world), Vec::new()), &first.world, test.isolation) {
+        Ending::Finished { outcome, .. } => Some(outcome.hash),
+        Ending::Panicked(_) | Ending::Died(_) => None,
+    };
+    if hash != first.hash {
         test.warn(&format!(
             "{name} ran differently in this process than in its report. If other tests or runs came first, replay it \
              alone with `-- --exact`"

@@ -10,7 +10,7 @@ use super::tracer::trace;
 use super::tree::remove_all;
 use super::{CheckFn, RecordError, Report, Settings};
 use crate::REPLAY;
-use crate::api::supervisor::{SupervisedCall, raise_file_limit};
+use crate::api::supervisor::{SupervisedCall, SupervisorUse, raise_file_limit};
 use crate::api::test::coverage::WARNING;
 use crate::api::test::test_name;
 use crate::base::chooser::Salted;
@@ -48,7 +48,7 @@ pub(super) fn run(settings: &Settings<'_>, check: CheckFn<'_>, caller: &Location
     // The test harness hides `eprintln!` if the test passes, but not a direct write.
     let warn = &|text: &str| _ = io::stderr().write_all(format!("{WARNING}{text}\n").as_bytes());
 
-    let result = SupervisedCall { name, caller, warn }.run(settings.seed, &|seed, call| {
+    let result = SupervisedCall { name, caller, process: SupervisorUse::Shared, warn }.run(settings.seed, &|seed, call| {
         raise_file_limit();
         process::adopt_orphans();
         let scratch = tempfile::Builder::new().prefix("aidb-sim-").tempdir().map_err(broken)?;

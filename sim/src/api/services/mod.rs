@@ -18,12 +18,13 @@ pub(super) mod state;
 mod supervisor;
 pub mod turmoil;
 
+pub(crate) use faults::accepted_bytes;
 pub(crate) use state::{allows_panics, is_client};
 #[cfg(feature = "axum")]
 pub(crate) use {net::endpoints::Owner, state::check_name};
 
 use crate::report::page;
-use crate::{FaultConfig, Loss, SimEnv, Test, host, roll};
+use crate::{FaultConfig, Loss, SimEnv, Test, WorldConfig, host, roll};
 use state::{Phase, Program, RestartPolicy, Status, with_state};
 use std::ops::Range;
 use std::rc::Rc;
@@ -40,7 +41,8 @@ impl Test {
     /// when the clients call [`Sim::settle`].
     ///
     /// # Limits
-    /// - Each host polls its tasks on one thread, so races between two `.await`s are not explored.
+    /// - Each host polls its tasks on one thread, in the order in which they became ready. Races between two `.await`s
+    ///   are not explored, and neither is the order of two tasks that were spawned or woken together.
     /// - Statics are shared by all hosts, and survive crashes.
     /// - A hermetic test does not skip idle time if you or a dependency use `turmoil` instead of `aidb_sim::turmoil`.
     /// - A `Sleep` that is shared between hosts, or with a thread other than a blocking job, may fire late.
@@ -87,12 +89,17 @@ impl Test {
     /// });
     /// ```
     #[track_caller]
-    pub fn services(mut self, setup: impl Fn(Sim)) {
+    pub fn services(self, setup: impl Fn(Sim)) {
+        self.run_services(&|sim, _| setup(sim));
+    }
+
+    #[track_caller]
+    pub(crate) fn run_services(mut self, setup: &dyn Fn(Sim, &WorldConfig)) {
         self = self.plant(state::CURRENT_RULES);
-        self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_services));
+        self.default_faults = FaultConfig::survivable_by_services;
         self.is_service_test = true;
         let _logs = logs::capture(self.is_hermetic());
-        self.search(&|config| driver::run(config, self.isolation, || setup(Sim(()))), page::nodes::VIEW);
+        self.search(&|config| driver::run(config, self.isolation, || setup(Sim(()), config)), page::nodes::VIEW);
     }
 }
 

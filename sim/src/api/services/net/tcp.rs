@@ -2,8 +2,9 @@
 
 use super::TcpStream;
 use super::endpoints::{Endpoint, Half, Owner};
-use crate::api::services::faults::split_read;
+use crate::api::services::faults::{accepted_bytes, split_read};
 use crate::api::services::state::try_with_state;
+use crate::fault::service::Counter;
 use crate::runtime::world::{Caller, caller};
 use std::future::poll_fn;
 use std::io;
@@ -36,6 +37,8 @@ pub struct OwnedReadHalf {
 pub struct OwnedWriteHalf {
     inner: turmoil::net::tcp::OwnedWriteHalf,
     endpoint: Arc<Endpoint>,
+    owner: Owner,
+    is_shut_down: bool,
 }
 
 pub(super) fn wrap(stream: turmoil::net::TcpStream, owner: Owner) -> io::Result<TcpStream> {
@@ -43,7 +46,7 @@ pub(super) fn wrap(stream: turmoil::net::TcpStream, owner: Owner) -> io::Result<
     let (reader, writer) = stream.into_split();
     Ok(TcpStream {
         reader: OwnedReadHalf { inner: reader, endpoint: endpoint.clone(), owner, delay: None },
-        writer: OwnedWriteHalf { inner: writer, endpoint },
+        writer: OwnedWriteHalf { inner: writer, endpoint, owner, is_shut_down: false },
     })
 }
 
@@ -121,6 +124,7 @@ impl AsyncWrite for OwnedWriteHalf {
         if length == 0 && !bytes.is_empty() {
             return Poll::Pending;
         }
+        let length = if self.owner == Owner::Application { accepted_bytes(Counter::TcpWrites, length) } else { length };
         let written = ready!(Pin::new(&mut self.inner).poll_write(context, &bytes[..length]))?;
         self.endpoint.note_write(written);
         Poll::Ready(Ok(written))
@@ -131,6 +135,11 @@ impl AsyncWrite for OwnedWriteHalf {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(context)
+        // Turmoil rejects a second shutdown, which a kernel accepts.
+        if !self.is_shut_down {
+            ready!(Pin::new(&mut self.inner).poll_shutdown(context))?;
+            self.is_shut_down = true;
+        }
+        Poll::Ready(Ok(()))
     }
 }
