@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 const PAGE: usize = 4096;
@@ -61,6 +62,32 @@ fn msync_covers_only_its_pages() {
     assert_finds(is_durable(PAGE - 1, |path| write_mapped(path, libc::MS_SYNC)), "sync `a` first");
     assert_finds(is_durable(PAGE, |path| write_mapped(path, libc::MS_ASYNC)), "sync `a` first");
     is_durable(0, |path| write_mapped(path, libc::MS_ASYNC).and(Ok(sync(path)?))).unwrap();
+}
+
+#[test]
+#[cfg_attr(not(target_arch = "x86_64"), ignore = "needs pages of 4 KiB")]
+fn a_mapped_write_is_recorded_before_a_later_call() {
+    let test = record(|dir, log| {
+        write_mapped(&dir.join("flag"), libc::MS_ASYNC)?;
+        open(&dir.join("data"), libc::O_DSYNC)?.write_all(b"data")?;
+        log.ack(());
+        Ok(())
+    });
+    let setup = |dir: &Path| Ok(fs::write(dir.join("flag"), [0; 2 * PAGE]).and(fs::write(dir.join("data"), ""))?);
+    let result = test.setup(setup).try_check(|dir, _| {
+        assert!(fs::read(dir.join("flag"))?[0] == 0 || !fs::read(dir.join("data"))?.is_empty());
+        Ok(())
+    });
+    assert_finds(result, "of `flag`");
+}
+
+#[test]
+fn a_daemon_of_the_check_is_gone_before_the_next_state() {
+    record(replace_file).states(0).check(|dir, _| {
+        let lock = File::create(dir.with_extension("lock"))?;
+        lock.try_lock()?;
+        Ok(Command::new("sleep").arg("1000").stdin(lock).process_group(0).spawn().map(drop)?)
+    });
 }
 
 #[test]
@@ -133,7 +160,7 @@ fn every_kind_of_change_is_recorded() {
             assert_eq!(fs::read(dir.join("named"))?, b"was unnamed");
             assert_eq!(fs::read(dir.join("z/target"))?, b"through a dangling link");
             assert_eq!(fs::metadata(dir.join("link"))?.ino(), fs::metadata(dir.join("x/a"))?.ino());
-            assert_eq!(fs::metadata(dir.join("copy"))?.mode() & 0o777, 0o500);
+            assert_eq!(fs::metadata(dir.join("copy"))?.mode() & 0o777, 0o700);
         }
         Ok(())
     });

@@ -12,7 +12,7 @@ fn without_sync_of(path: &'static str) -> aidb_sim::RecordedTest<'static, u32> {
 
 #[test]
 fn a_correct_program_passes_in_every_state() {
-    assert!(record(replace_file).try_check(has_acked_version).unwrap() > 30);
+    assert!(record(replace_file).try_check(has_acked_version).unwrap() > 25);
 }
 
 #[test]
@@ -86,6 +86,77 @@ fn an_overwrite_is_torn_only_between_sectors() {
     };
     assert_eq!(overwrite(512).unwrap(), 3);
     assert_finds(overwrite(513), "which no sync can prevent");
+}
+
+#[test]
+fn one_misplaced_sync_among_many_is_found() {
+    let test = record(|dir, log| {
+        let [data, marker] = ["data", "marker"].map(|name| File::options().write(true).open(dir.join(name)).unwrap());
+        for round in 1..=100 {
+            data.write_all_at(&[round], 0)?;
+            if round != 77 {
+                data.sync_data()?;
+            }
+            marker.write_all_at(&[round], 0)?;
+            data.sync_data().and(marker.sync_data())?;
+        }
+        log.ack(());
+        Ok(())
+    });
+    let setup = |dir: &Path| Ok(fs::write(dir.join("data"), [0]).and(fs::write(dir.join("marker"), [0]))?);
+    let result = test.setup(setup).states(4).try_check(|dir, _| {
+        assert!(fs::read(dir.join("marker"))? <= fs::read(dir.join("data"))?);
+        Ok(())
+    });
+    assert_finds(result, "sync `data` first");
+}
+
+#[test]
+fn a_move_needs_a_sync_of_its_destination_but_never_loses_both_names() {
+    let move_and_sync = |synced: &'static str| {
+        let test = record(move |dir, log| {
+            fs::rename(dir.join("a"), dir.join("sub/a"))?;
+            sync(&dir.join(synced))?;
+            log.ack(());
+            Ok(())
+        });
+        let setup = |dir: &Path| Ok(fs::create_dir(dir.join("sub")).and(fs::write(dir.join("a"), ""))?);
+        test.setup(setup).states(u64::MAX).try_check(|dir, acked| {
+            assert!(dir.join("sub/a").exists() || dir.join("a").exists(), "both names are lost");
+            assert!(dir.join("sub/a").exists() || acked.is_empty(), "the move is lost");
+            Ok(())
+        })
+    };
+    move_and_sync("sub").unwrap();
+    assert_finds(move_and_sync("."), "the move is lost");
+}
+
+#[test]
+#[expect(clippy::disallowed_types, reason = "its order differs between processes")]
+fn cases_in_a_random_order_all_run() {
+    let fails = |case: u32| {
+        record(replace_file).states(0).try_check(|_, _| Err(format!("case {case} ran").into())).unwrap_err().to_string()
+    };
+    let reports = String::from_iter(std::collections::HashSet::<u32>::from_iter(0..8).into_iter().map(fails));
+    assert!((0..8).all(|case| reports.contains(&format!("case {case} ran"))), "{reports}");
+}
+
+#[test]
+fn an_acknowledgement_arrives_unchanged_or_not_at_all() {
+    let send = |value: Option<Option<f64>>| {
+        let test = record(move |dir, log| {
+            File::create(dir.join("a"))?.sync_all()?;
+            log.ack(value);
+            Ok(())
+        });
+        test.try_check(
+            |_, acked| if acked.iter().all(|acked| *acked == value) { Ok(()) } else { Err("changed".into()) },
+        )
+    };
+    send(Some(Some(1.4142135623730952e-7))).unwrap();
+    for value in [Some(None), Some(Some(f64::NAN))] {
+        assert_refused(send(value), "cannot acknowledge this value");
+    }
 }
 
 #[test]

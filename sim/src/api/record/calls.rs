@@ -74,8 +74,8 @@ impl Call {
     }
 }
 
-pub(super) fn send_ack(json: &str, time: AckTime) {
-    tell_tracer(if matches!(time, AckTime::Now) { ACK_NOW } else { ACK_LAST_REPLY }, json.as_bytes());
+pub(super) fn send_ack(json: &[u8], time: AckTime) {
+    tell_tracer(if matches!(time, AckTime::Now) { ACK_NOW } else { ACK_LAST_REPLY }, json);
 }
 
 /// Makes this process stop for its tracer at every call that [`decode`] knows.

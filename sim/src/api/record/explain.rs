@@ -9,6 +9,7 @@ use std::fmt::Write;
 const LISTED_MAX: usize = 6;
 /// The number of events before the power loss that a report shows.
 const EVENTS_SHOWN: usize = 8;
+const ATOMIC: &str = "detect that in recovery, or write a temporary file and rename it";
 const ACK_CHARS_MAX: usize = 60;
 
 /// What lies between two moments.
@@ -73,7 +74,7 @@ impl Explainer<'_> {
         match last {
             _ if self.lost.is_empty() => format!("nothing was lost, so a process crash after {event} would fail too"),
             Happening::Step(step) if self.lost.iter().all(|lost| lost.step() == step) => {
-                format!("it lost {}, which no sync can prevent, because that was the program's last step", lost())
+                format!("it lost {} on its way to the disk, which no sync can prevent; {ATOMIC}", lost())
             }
             Happening::Step(step) if self.loses_only_contents_of(step) => {
                 format!("{event} survived, but not its contents; sync {} first", missing())
@@ -152,6 +153,8 @@ impl Explainer<'_> {
             }
             DiskStep::Sync { .. } | DiskStep::Writeback { .. } => unreachable!("only changes are lost"),
         };
-        format!("{kind}`{}`", self.names(lost.step()).path(inode).display())
+        // A file that was opened with `O_TMPFILE` gets its name later.
+        let names = Some(self.names(lost.step())).filter(|names| names.has(inode));
+        format!("{kind}`{}`", names.unwrap_or_else(|| self.names(self.recording.steps.len())).path(inode).display())
     }
 }

@@ -21,6 +21,8 @@
 //! Source: Pillai et al., "All File Systems Are Not Created Equal" (ALICE).
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "uses real files and processes")]
 
+use aidb::Json;
+use aidb::typed::Codec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::error::Error;
@@ -49,7 +51,7 @@ cfg_select! {
         use session::run;
     }
     _ => {
-        fn send_ack(_: &str, _: AckTime) {}
+        fn send_ack(_: &[u8], _: AckTime) {}
 
         fn run(_: &Settings<'_>, _: CheckFn<'_>, _: &Location<'_>) -> Result<u64, RecordError> {
             let text = "`record` needs Linux on x86-64 or AArch64; put `#[cfg(target_os = \"linux\")]` on this test";
@@ -96,13 +98,16 @@ type CheckFn<'a> = &'a dyn Fn(&Path, &[&str]) -> Fallible;
 /// # Processes
 /// The test function is started again in a second process, which forks for every call of a closure. So **the code before
 /// the test runs twice, changes that a closure makes to variables are lost, and threads that were started outside a
-/// closure do not exist inside it.** When a closure returns, the threads and processes that it has started are killed.
+/// closure do not exist inside it.** The closures that run are those of the second process, which has no standard input,
+/// so it must arrive at the same calls by itself. When a closure returns, the threads and processes that it has started
+/// are killed.
 ///
 /// # What is recorded
 /// All threads and subprocesses are traced, with everything that they do to the names and contents in the directory.
-/// Writes through a shared memory mapping are collected at every sync and acknowledgement, so values that a mapping held
-/// only in between are not seen. Permissions are those at the end of the run. Timestamps, owners, extended attributes,
-/// sockets and FIFOs are left out. io_uring and kernel AIO fail with `ENOSYS`, so that the program falls back.
+/// Files with a shared memory mapping are compared before every other change, sync and acknowledgement, which takes time
+/// in proportion to their size, and does not show the order of the stores in between. Permissions are those at the end of
+/// the run, except that the owner can always read and write. Timestamps, owners, extended attributes, sockets and FIFOs
+/// are left out. io_uring and kernel AIO fail with `ENOSYS`, so that the program falls back.
 ///
 /// The test fails if the recording does not reproduce the real directory, if a file is moved or linked into it from
 /// outside, or if the program exchanges two names with `RENAME_EXCHANGE`. It also fails once a file exceeds 256 MiB or
@@ -113,7 +118,7 @@ pub fn record<'a, A>(program: impl Fn(&Path, AckLog<A>) -> Fallible + 'a) -> Rec
         setup: None,
         ignores_sync: None,
         file_system: FileSystem::Posix,
-        states: 1_000,
+        states: None,
         recoveries: 0,
         seed: 0,
         timeout: Duration::from_secs(60),
@@ -134,7 +139,7 @@ struct Settings<'a> {
     setup: Option<DirFn<'a, Fallible>>,
     ignores_sync: Option<DirFn<'a, bool>>,
     file_system: FileSystem,
-    states: u64,
+    states: Option<u64>,
     recoveries: u64,
     seed: u64,
     timeout: Duration,
@@ -174,9 +179,10 @@ impl<'a, A> RecordedTest<'a, A> {
     /// Limits how many states are checked in which only some of the unsynced changes are lost. The default is 1,000.
     ///
     /// Regardless of this limit, the test loses all of them, and none, before every sync and after every
-    /// acknowledgement.
+    /// acknowledgement. Half of the limit goes to losing one change at a time there, and the test warns if the default
+    /// does not cover a quarter of them.
     pub fn states(mut self, states: u64) -> Self {
-        self.settings.states = states;
+        self.settings.states = Some(states);
         self
     }
 
@@ -255,11 +261,11 @@ enum AckTime {
     LastReply,
 }
 
-impl<A: Serialize> AckLog<A> {
+impl<A: Serialize + DeserializeOwned> AckLog<A> {
     /// Acknowledges `value`, which the check then receives for every later power loss.
     ///
     /// # Panics
-    /// Panics if `value` cannot be written as JSON.
+    /// Panics if JSON would change `value`, as it does NaN and `Some(None)`.
     pub fn ack(self, value: A) {
         Self::send(&value, AckTime::Now);
     }
@@ -267,13 +273,16 @@ impl<A: Serialize> AckLog<A> {
     /// Like [`ack`](Self::ack), for a client that has just read the confirmation from a socket or pipe.
     ///
     /// The acknowledgement is dated back to the last write to any socket or pipe. This finds a server that replies first
-    /// and then syncs, even if the sync is over by the time the client has read the reply.
+    /// and then syncs, even if the sync is over by the time the client has read the reply. It misses one that writes to
+    /// another socket or pipe after its sync.
     pub fn ack_reply(self, value: A) {
         Self::send(&value, AckTime::LastReply);
     }
 
     fn send(value: &A, time: AckTime) {
-        send_ack(&serde_json::to_string(value).expect("an acknowledgement must have a JSON form"), time);
+        let mut json = Vec::new();
+        Json::encode(value, &mut json).unwrap_or_else(|error| panic!("cannot acknowledge this value: {error}"));
+        send_ack(&json, time);
     }
 }
 

@@ -105,19 +105,20 @@ impl Observer {
 
     /// Notes that `call` begins. Returns the number of steps before it, or `None` if its end does not matter.
     pub(super) fn begin(&mut self, call: &Call) -> io::Result<Option<usize>> {
+        if !matches!(call, Call::Send | Call::Map(_)) {
+            self.observe_mappings()?;
+        }
         match call {
             Call::Unsupported(what) => return Err(unsupported(what)),
             Call::Send => self.last_send = Some(self.steps()),
             Call::Writeback(inode) => self.push(DiskStep::Writeback { inode: *inode }),
             Call::Ack(json, time) => {
-                self.observe_mappings()?;
                 let position = match (time, self.last_send) {
                     (AckTime::LastReply, Some(position)) => position,
                     _ => self.steps(),
                 };
                 self.recording.acks.push(Ack { position, json: json.clone() });
             }
-            Call::Sync(_) => return self.observe_mappings().map(|()| Some(self.steps())),
             _ => return Ok(Some(self.steps())),
         }
         Ok(None)
@@ -291,26 +292,35 @@ impl Observer {
     /// Records each run of changed sectors as a write, and whatever the file has gained as another.
     fn observe_contents(&mut self, inode: Inode) -> io::Result<()> {
         const SECTOR: usize = SECTOR_BYTES as usize;
-        let real = self.read(inode, 0..self.real_len(inode)?)?;
-        if real.len() < self.disk.visible(inode).len() {
-            self.push(DiskStep::Truncate { inode, bytes: real.len() as u64 });
-        }
-        let recorded = self.disk.visible(inode);
-        if real == recorded {
-            return Ok(());
+        const CHUNK: usize = 128 * SECTOR;
+        let len = self.real_len(inode)? as usize;
+        if len < self.disk.visible(inode).len() {
+            self.push(DiskStep::Truncate { inode, bytes: len as u64 });
         }
 
-        let mut runs: Vec<Range<usize>> = Vec::new();
-        for (start, sector) in (0..).step_by(SECTOR).zip(recorded.chunks(SECTOR)) {
-            match runs.last_mut() {
-                _ if real[start..].starts_with(sector) => {}
-                Some(run) if run.end == start => run.end += sector.len(),
-                _ => runs.push(start..start + sector.len()),
+        let recorded = self.disk.visible(inode);
+        let mut runs: Vec<(usize, Vec<u8>)> = Vec::new();
+        let mut real = vec![0; CHUNK.min(recorded.len())];
+        for (start, chunk) in (0..).step_by(CHUNK).zip(recorded.chunks(CHUNK)) {
+            real.truncate(chunk.len());
+            self.files[inode as usize].read_exact_at(&mut real, start as u64)?;
+            if real == chunk {
+                continue;
+            }
+            for (at, (new, old)) in (start..).step_by(SECTOR).zip(real.chunks(SECTOR).zip(chunk.chunks(SECTOR))) {
+                match runs.last_mut() {
+                    _ if new == old => {}
+                    Some((offset, run)) if *offset + run.len() == at => run.extend_from_slice(new),
+                    _ => runs.push((at, new.to_vec())),
+                }
             }
         }
-        runs.push(recorded.len()..real.len());
-        for run in runs.into_iter().filter(|run| !run.is_empty()) {
-            self.push_write(inode, run.start as u64, &real[run])?;
+
+        if recorded.len() < len {
+            runs.push((recorded.len(), self.read(inode, recorded.len() as u64..len as u64)?));
+        }
+        for (offset, run) in runs {
+            self.push_write(inode, offset as u64, &run)?;
         }
         Ok(())
     }

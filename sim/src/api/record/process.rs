@@ -5,6 +5,9 @@
 
 use super::Fallible;
 use crate::api::supervisor::{Mailbox, die_with_parent};
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::fs;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
@@ -28,7 +31,7 @@ pub(super) struct ChildFailure {
     pub(super) is_timeout: bool,
 }
 
-/// A child process, which leads its own process group.
+/// A child process.
 pub(super) struct Forked {
     pub(super) pid: Pid,
     /// Refers to the same process even after it has been reaped.
@@ -54,28 +57,56 @@ pub(super) fn wait(pid: Pid, flags: libc::c_int) -> Option<(Pid, libc::c_int)> {
     }
 }
 
-/// Kills the process of a thread, or the group `-pid`. The caller must not have reaped it yet.
+/// Kills the process of a thread. The caller must not have reaped it yet.
 pub(super) fn kill(pid: Pid) {
     // SAFETY: the call takes no pointers.
     unsafe { libc::kill(pid, libc::SIGKILL) };
 }
 
-/// Makes this process the parent of its orphaned descendants, so that it can wait for them.
-pub(super) fn adopt_orphans() {
-    // SAFETY: this request takes no pointers.
-    unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1 as libc::c_ulong) };
+/// Runs closures, and ends whatever they leave running.
+pub(super) struct Spawner {
+    /// The children that the test itself has started.
+    foreign: BTreeSet<Pid>,
+    pub(super) timeout: Duration,
 }
 
-/// Runs `body` and everything that it starts to the end.
-pub(super) fn run(body: &dyn Fn() -> Fallible, timeout: Duration) -> io::Result<Result<(), ChildFailure>> {
-    let child = Forked::start(body)?;
-    let has_ended = child.ends_within(timeout);
+/// Returns the children of this process, even if they have ended.
+fn children() -> BTreeSet<Pid> {
+    let flags = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT;
+    // SAFETY: all zeros are a valid `siginfo_t`, which outlives the call.
+    if unsafe { libc::waitid(libc::P_ALL, 0, &mut std::mem::zeroed(), flags) } == -1 {
+        return BTreeSet::new();
+    }
 
-    // A server that the closure has started must be gone before the directory is replaced.
-    kill(-child.pid);
-    let (_, status) = wait(child.pid, 0).ok_or_else(io::Error::last_os_error)?;
-    while wait(-child.pid, 0).is_some() {}
-    Ok(child.verdict(has_ended.then(|| ExitStatus::from_raw(status)), timeout))
+    let own = std::process::id().to_string();
+    let is_child = |pid: &Pid| {
+        let stat = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
+        String::from_utf8_lossy(&stat).rsplit(')').next().and_then(|fields| fields.split(' ').nth(2)) == Some(&own)
+    };
+    let names = fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.file_name());
+    names.filter_map(|name| name.to_str()?.parse().ok()).filter(is_child).collect()
+}
+
+impl Spawner {
+    /// Makes this process the parent of its orphaned descendants, so that even a daemon can be found.
+    pub(super) fn new(timeout: Duration) -> Spawner {
+        // SAFETY: this request takes no pointers.
+        unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1 as libc::c_ulong) };
+        Spawner { foreign: children(), timeout }
+    }
+
+    pub(super) fn run(&self, body: &dyn Fn() -> Fallible) -> io::Result<Result<(), ChildFailure>> {
+        let child = Forked::start(body)?;
+        let has_ended = child.ends_within(self.timeout);
+        let (_, status) = wait(child.pid, 0).ok_or_else(io::Error::last_os_error)?;
+
+        // A server that the closure has started must be gone before the directory is replaced.
+        while let Some(&orphan) = children().difference(&self.foreign).next() {
+            kill(orphan);
+            wait(orphan, libc::__WALL);
+        }
+        Ok(child.verdict(has_ended.then(|| ExitStatus::from_raw(status)), self.timeout))
+    }
 }
 
 impl Forked {
@@ -87,11 +118,8 @@ impl Forked {
             run_child(body, &output);
         }
 
-        // SAFETY: the calls take no pointers. The child does not wait for the first one, so it makes that call too.
-        let handle = os_result(unsafe {
-            libc::setpgid(pid, pid);
-            libc::syscall(libc::SYS_pidfd_open, pid, 0)
-        });
+        // SAFETY: the call takes no pointers.
+        let handle = os_result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) });
         let handle = handle.inspect_err(|_| kill(pid))?;
         // SAFETY: the descriptor is new, so it has no other owner.
         Ok(Forked { pid, handle: unsafe { OwnedFd::from_raw_fd(handle as i32) }, output })
@@ -112,6 +140,14 @@ impl Forked {
         false
     }
 
+    /// Returns the end of what the process has printed.
+    pub(super) fn output(&self, bytes_max: u64) -> String {
+        let end = self.output.0.metadata().map_or(0, |metadata| metadata.len());
+        let mut tail = vec![0; end.min(bytes_max) as usize];
+        let _ = self.output.0.read_exact_at(&mut tail, end - end.min(bytes_max));
+        String::from_utf8_lossy(&tail).into_owned()
+    }
+
     /// Interprets the exit status, which is `None` after a timeout.
     pub(super) fn verdict(&self, status: Option<ExitStatus>, timeout: Duration) -> Result<(), ChildFailure> {
         let ending = match status.map(|status| (status, status.code())) {
@@ -121,10 +157,7 @@ impl Forked {
             None => format!("it did not finish within {timeout:?}; if it is only slow, raise `timeout`"),
         };
 
-        let end = self.output.0.metadata().map_or(0, |metadata| metadata.len());
-        let mut tail = vec![0; end.min(OUTPUT_BYTES_MAX) as usize];
-        let _ = self.output.0.read_exact_at(&mut tail, end - end.min(OUTPUT_BYTES_MAX));
-        let text = format!("{}\n{ending}", String::from_utf8_lossy(&tail).trim_end());
+        let text = format!("{}\n{ending}", self.output(OUTPUT_BYTES_MAX).trim_end());
         Err(ChildFailure { text: text.trim().to_owned(), is_timeout: status.is_none() })
     }
 }
@@ -133,15 +166,21 @@ fn run_child(body: &dyn Fn() -> Fallible, output: &Mailbox) -> ! {
     die_with_parent();
     // SAFETY: the calls take no pointers, and nothing owns the standard streams' descriptors.
     unsafe {
-        libc::setpgid(0, 0);
         libc::dup2(output.0.as_raw_fd(), libc::STDOUT_FILENO);
         libc::dup2(output.0.as_raw_fd(), libc::STDERR_FILENO);
     }
     // A backtrace would take longer than most checks, and push the message out of the report.
     std::panic::set_hook(Box::new(|panic| eprintln!("{panic}")));
 
-    let result = catch_unwind(AssertUnwindSafe(|| body().map_err(|error| eprintln!("{error}"))));
+    let result = catch_unwind(AssertUnwindSafe(|| body().map_err(|error| print_with_causes(&*error))));
     let _ = io::stdout().flush();
     // SAFETY: the call ends the process, without running the exit handlers that belong to the parent.
     unsafe { libc::_exit(if matches!(result, Ok(Ok(()))) { SUCCEEDED } else { FAILED }) }
+}
+
+fn print_with_causes(error: &dyn Error) {
+    eprintln!("{error}");
+    for cause in std::iter::successors(error.source(), |cause| (*cause).source()) {
+        eprintln!("caused by: {cause}");
+    }
 }

@@ -4,7 +4,7 @@
 //! everything lost and with nothing lost. It then spends up to half of its budget on losing single changes there, and the
 //! rest on random losses at any moment. A state that has been checked with the same acknowledgements is skipped.
 
-use super::process::{self, ChildFailure};
+use super::process::{ChildFailure, Spawner};
 use super::recording::{Moment, Playback, PowerLoss, Recording};
 use super::tree::Tree;
 use super::{CheckFn, FileSystem};
@@ -13,12 +13,13 @@ use crate::runtime::disk::recorded::{DiskStep, LostChange, Residue, SECTOR_BYTES
 use crate::shrinker::parts;
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
-use std::time::Duration;
 
-/// A small program has few states, so random losses are generated at most this many times per state of the budget.
-const ATTEMPTS_PER_STATE: u64 = 4;
+/// The number of random losses in one pass through the recording.
+const ROUND_LOSSES: RangeInclusive<u64> = 128..=4096;
+/// A small program has few states, so the search ends when a round needs more than this many losses for a new one.
+const LOSSES_PER_STATE_MAX: u64 = 16;
 /// A torn write consists of at most this many pieces.
 const PIECES_MAX: u64 = 32;
 const SHRINK_RUNS_MAX: u64 = 500;
@@ -30,7 +31,7 @@ const SHRINK_TIMEOUTS_MAX: u64 = 3;
 pub(super) struct Checker<'a> {
     pub(super) dir: &'a Path,
     pub(super) check: CheckFn<'a>,
-    pub(super) timeout: Duration,
+    pub(super) spawner: &'a Spawner,
 }
 
 pub(super) struct FailedLoss {
@@ -50,12 +51,14 @@ pub(super) struct Search<'a> {
     /// The hash of each state that was checked, with its number of acknowledgements.
     seen: BTreeSet<(u64, usize)>,
     pub(super) passed: Vec<PowerLoss>,
+    /// The budget that would cover every single loss, if this one covers less than a quarter of them.
+    pub(super) states_needed: Option<u64>,
 }
 
 impl<'a> Search<'a> {
     pub(super) fn new(checker: Checker<'a>, recording: &'a Recording) -> Search<'a> {
         let timeline = recording.timeline();
-        Search { checker, playback: Playback::new(recording), timeline, seen: BTreeSet::new(), passed: Vec::new() }
+        Search { checker, playback: Playback::new(recording), timeline, seen: BTreeSet::new(), passed: Vec::new(), states_needed: None }
     }
 
     /// Makes the real directory `dir` what `loss` leaves.
@@ -100,39 +103,53 @@ impl<'a> Search<'a> {
         let mut singles = 0;
         for &moment in &risky {
             let unsynced = self.playback.at(moment).unsynced();
-            singles += single_losses(&unsynced).count() as u64;
+            singles += single_losses(&unsynced).len() as u64;
             self.visit(moment, Vec::new())?;
             self.visit(moment, lose_all(&unsynced))?;
         }
-        let end = (self.passed.len() as u64).saturating_add(budget);
+        let end = self.passed.len().saturating_add(budget as usize);
+        let mut wanted = budget.div_ceil(2);
+        self.states_needed = (wanted < singles / 4).then_some(2 * singles);
 
         // This is selection sampling, so that each single loss has the same chance.
-        let mut wanted = budget.div_ceil(2);
         for &moment in &risky {
-            for lost in single_losses(&self.playback.at(moment).unsynced()) {
+            for change in single_losses(&self.playback.at(moment).unsynced()) {
                 if salted.below(singles) < wanted {
                     wanted -= 1;
-                    self.visit(moment, vec![lost])?;
+                    self.visit(moment, vec![LostChange::whole(change.seq)])?;
                 }
                 singles -= 1;
             }
         }
+        self.sample(&risky, end, salted)
+    }
 
-        let mut attempts = budget.saturating_mul(ATTEMPTS_PER_STATE);
-        while let round @ 1.. = attempts.min(end - self.passed.len() as u64).min(1 << 16) {
-            attempts -= round;
-            let mut moments = Vec::from_iter((0..round).map(|_| match salted.one_in(2) {
-                true => salted.pick(&risky),
+    /// Checks random losses until `end` states have passed, or new ones have become rare.
+    fn sample(&mut self, risky: &[Moment], end: usize, salted: &mut Salted) -> Result<(), Stop> {
+        let file_system = self.playback.recording.file_system;
+        loop {
+            let before = self.passed.len();
+            let losses = ((end - before) as u64).clamp(*ROUND_LOSSES.start(), *ROUND_LOSSES.end());
+            let mut moments = Vec::from_iter((0..losses).map(|_| match salted.one_in(2) {
+                true => salted.pick(risky),
                 false => salted.pick(&self.timeline),
             }));
-            moments.sort_unstable();
+            // Order saves replaying the recording, but would favor early moments if the round is cut short.
+            if losses <= (end - before) as u64 {
+                moments.sort_unstable();
+            }
+
             for moment in moments {
-                let file_system = self.playback.recording.file_system;
+                if self.passed.len() == end {
+                    return Ok(());
+                }
                 let lost = random_loss(&self.playback.at(moment).unsynced(), file_system, salted);
                 self.visit(moment, lost)?;
             }
+            if ((self.passed.len() - before) as u64) < losses / LOSSES_PER_STATE_MAX {
+                return Ok(());
+            }
         }
-        Ok(())
     }
 
     /// Returns the earliest power loss with the fewest lost changes that was found to fail too.
@@ -147,7 +164,7 @@ impl<'a> Search<'a> {
 }
 
 fn run_check(checker: Checker<'_>, recording: &Recording, moment: Moment) -> io::Result<Result<(), ChildFailure>> {
-    process::run(&|| (checker.check)(checker.dir, &recording.acks_before(moment)), checker.timeout)
+    checker.spawner.run(&|| (checker.check)(checker.dir, &recording.acks_before(moment)))
 }
 
 fn lose_all(changes: &[UnsyncedChange]) -> Vec<LostChange> {
@@ -157,12 +174,9 @@ fn lose_all(changes: &[UnsyncedChange]) -> Vec<LostChange> {
     lost
 }
 
-/// Returns the loss of each change, and for an append also that of its data alone.
-fn single_losses(changes: &[UnsyncedChange]) -> impl Iterator<Item = LostChange> {
-    changes.iter().flat_map(|change| {
-        let zeros = LostChange { leaves: Residue::Zeros, ..LostChange::whole(change.seq) };
-        [Some(LostChange::whole(change.seq)), (change.bytes.end > change.old_len).then_some(zeros)].into_iter().flatten()
-    })
+/// Returns the changes to lose one at a time. If there is only one, losing everything has covered it.
+fn single_losses(changes: &[UnsyncedChange]) -> &[UnsyncedChange] {
+    if changes.len() > 1 { changes } else { &[] }
 }
 
 fn random_loss(changes: &[UnsyncedChange], file_system: FileSystem, salted: &mut Salted) -> Vec<LostChange> {

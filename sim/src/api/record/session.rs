@@ -3,7 +3,7 @@
 //! A saved recording is a line with the hash of everything after it, a line of JSON, and the bytes of all writes.
 
 use super::explain::explain;
-use super::process::{self, ChildFailure};
+use super::process::{ChildFailure, Spawner};
 use super::recording::{Ack, PowerLoss, Recording};
 use super::search::{Checker, FailedLoss, Search, Stop};
 use super::tracer::trace;
@@ -23,6 +23,7 @@ use std::io::{self, Write};
 use std::panic::Location;
 use std::path::{Path, PathBuf};
 
+const DEFAULT_STATES: u64 = 1_000;
 const EXTENSION: &str = "recording";
 /// Starts a saved recording, and ends with the version of its format.
 const MAGIC: &str = "aidb-sim recording 1";
@@ -50,10 +51,9 @@ pub(super) fn run(settings: &Settings<'_>, check: CheckFn<'_>, caller: &Location
 
     let result = SupervisedCall { name, caller, process: SupervisorUse::Shared, warn }.run(settings.seed, &|seed, call| {
         raise_file_limit();
-        process::adopt_orphans();
         let scratch = tempfile::Builder::new().prefix("aidb-sim-").tempdir().map_err(broken)?;
         let dir = &scratch.path().join("dir");
-        let checker = Checker { dir, check, timeout: settings.timeout };
+        let checker = Checker { dir, check, spawner: &Spawner::new(settings.timeout) };
         let result = Session { settings, checker, name, call }.run(seed);
         let _ = remove_all(dir);
         result
@@ -76,16 +76,21 @@ impl Session<'_> {
         }
 
         let recording = self.record_program()?;
+        let budget = self.settings.states.unwrap_or(DEFAULT_STATES);
         let mut salted = Salted::new(seed);
-        let mut search = self.search(&recording, self.settings.states, &mut salted)?;
+        let mut search = self.search(&recording, budget, &mut salted)?;
         let mut states = search.passed.len();
+        if let (Some(needed), None) = (search.states_needed, self.settings.states) {
+            let name = self.name;
+            eprintln!("{WARNING}{name} loses only a few of its changes one at a time; shorten the program, or set `states({needed})`");
+        }
 
         let recoveries = self.settings.recoveries.min(states as u64);
         for _ in 0..recoveries {
             let loss = search.passed.swap_remove(salted.below(search.passed.len() as u64) as usize);
             search.write_state(&loss, self.checker.dir).map_err(broken)?;
             let recovery = self.record_recovery(&recording, &loss)?;
-            states += self.search(&recovery, self.settings.states.div_ceil(recoveries), &mut salted)?.passed.len();
+            states += self.search(&recovery, budget.div_ceil(recoveries), &mut salted)?.passed.len();
         }
 
         let (steps, acks) = (recording.program_steps().len(), recording.acks.len());
@@ -94,7 +99,7 @@ impl Session<'_> {
     }
 
     fn record(&self, what: &str, body: &dyn Fn() -> super::Fallible) -> Result<Recording, Report> {
-        let traced = trace(self.checker.dir, body, self.settings.timeout);
+        let traced = trace(self.checker.dir, body, self.checker.spawner.timeout);
         let traced = traced.map_err(|error| format!("cannot record {what}: {error}"))?;
         let recording = traced.map_err(|failure| format!("{what} failed:\n{}", indent(&failure)))?;
         Ok(Recording { file_system: self.settings.file_system, ..recording })
@@ -104,7 +109,7 @@ impl Session<'_> {
         let dir = self.checker.dir;
         fs::create_dir(dir).map_err(broken)?;
         if let Some(setup) = &self.settings.setup {
-            let result = process::run(&|| setup(dir), self.settings.timeout).map_err(broken)?;
+            let result = self.checker.spawner.run(&|| setup(dir)).map_err(broken)?;
             result.map_err(|failure| format!("the setup failed:\n{}", indent(&failure)))?;
         }
 

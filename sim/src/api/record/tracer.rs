@@ -39,6 +39,7 @@ pub(super) fn trace(
         let tracer = scope.spawn(|| Tracer::run(child.pid, dir, start));
         (child.ends_within(timeout), tracer.join().expect("the tracer does not panic"))
     });
+    print!("{}", child.output(u64::MAX));
     let (observer, status) = traced?;
 
     // A program may call `exit` to skip its destructors.

@@ -76,7 +76,8 @@ impl<'a> Tree<'a> {
                 } else if metadata.is_symlink() {
                     Contents::Symlink(fs::read_link(entry.path())?)
                 } else if metadata.is_file() {
-                    Contents::File(fs::read(entry.path())?.into())
+                    let unreadable = |error| io::Error::other(format!("cannot read `{}`: {error}", path.display()));
+                    Contents::File(fs::read(entry.path()).map_err(unreadable)?.into())
                 } else {
                     continue;
                 };
@@ -107,7 +108,7 @@ impl<'a> Tree<'a> {
                     for (offset, chunk) in data_chunks(bytes) {
                         file.write_all_at(chunk, offset)?;
                     }
-                    file.set_permissions(Permissions::from_mode(*mode))?;
+                    file.set_permissions(Permissions::from_mode(mode | 0o600))?;
                     first_names.insert(*id, path);
                 }
             }

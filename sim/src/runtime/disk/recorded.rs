@@ -128,11 +128,15 @@ pub(crate) struct RecordedDisk {
     steps: usize,
     /// The directory changes that concern each inode, as the directory or as the target.
     name_changes: Vec<Vec<u64>>,
+    /// The old names of files that have left a synced directory, by the sequence number of their unsynced new names. If
+    /// the new name is lost, the old one comes back.
+    moved_away: BTreeMap<u64, (Entry, Inode)>,
 }
 
 impl RecordedDisk {
     pub(crate) fn new(is_journaled: bool) -> RecordedDisk {
-        RecordedDisk { disk: DiskState::new(is_journaled), is_journaled, steps: 0, name_changes: vec![Vec::new()] }
+        let disk = DiskState::new(is_journaled);
+        RecordedDisk { disk, is_journaled, steps: 0, name_changes: vec![Vec::new()], moved_away: BTreeMap::new() }
     }
 
     /// Adds an empty file or directory without a name.
@@ -196,6 +200,16 @@ impl RecordedDisk {
             }
             return;
         };
+        if let (false, Node::Dir(dir)) = (self.is_journaled, &mut self.disk.nodes[inode as usize]) {
+            // Unlike a simulated disk, this does not finish the moves to other directories.
+            for pending in dir.pending.extract_if(.., |pending| pending.seq <= until) {
+                pending.change.apply(&mut dir.durable);
+                if let DirChange::RemoveMoved { name, inode: moved, added } = pending.change {
+                    self.moved_away.insert(added, (Entry { dir: inode, name }, moved));
+                }
+            }
+            return;
+        }
         self.disk.sync_range(inode, until, bytes);
 
         // ext4 commits the journal up to the inode's last change. For `fdatasync`, only a file's creation counts.
@@ -294,9 +308,14 @@ impl<'a> AfterLoss<'a> {
         !self.lost_parts(seq).is_empty()
     }
 
-    pub(crate) fn entries(&self, dir: Inode) -> BTreeMap<OsString, Inode> {
-        let dir = self.disk.disk.dir(dir).expect("it is a directory");
+    pub(crate) fn entries(&self, inode: Inode) -> BTreeMap<OsString, Inode> {
+        let dir = self.disk.disk.dir(inode).expect("it is a directory");
         let mut entries = dir.durable.clone();
+        for (entry, moved) in self.lost.iter().filter_map(|lost| self.disk.moved_away.get(&lost.seq)) {
+            if entry.dir == inode {
+                entries.entry(entry.name.clone()).or_insert(*moved);
+            }
+        }
         for pending in dir.pending.iter().take_while(|pending| pending.seq < self.journal_end) {
             let is_orphaned = matches!(pending.change, DirChange::RemoveMoved { added, .. } if self.is_lost(added));
             if !is_orphaned && !self.is_lost(pending.seq) {
