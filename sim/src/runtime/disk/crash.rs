@@ -8,6 +8,7 @@ use crate::base::chooser::Salted;
 use crate::fault::{Fault, Loss, LossMode};
 use crate::runtime::config::Damage;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// The size of a file system block.
 const BLOCK_BYTES: usize = 4096;
@@ -218,6 +219,18 @@ impl DiskState {
                 }
             }
             Node::Freed => {}
+        }
+    }
+
+    /// Drops clean pages from the cache, which shows what a failed sync has lost.
+    pub(super) fn evict(&mut self, inode: u32, bytes: Range<u64>) {
+        if self.has_failed_sync {
+            let file = self.file_mut(inode);
+            let len = file.cached.len();
+            let [from, to] = [bytes.start, bytes.end].map(|offset| offset.min(len as u64) as usize);
+            let mut stored = file.after_sync();
+            set_len(&mut stored, len);
+            file.cached[from..to].copy_from_slice(&stored[from..to]);
         }
     }
 

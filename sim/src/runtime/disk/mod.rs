@@ -9,8 +9,8 @@
 //!   A write never corrupts adjacent durable bytes (powersafe overwrite);
 //! - a rename keeps the old name or the new one;
 //! - a failed file sync marks pages clean without making them durable. The process can still read them, but no later
-//!   sync writes them, and they may be evicted from the page cache at a restart. A failed directory sync writes some of
-//!   the changes and leaves the rest for the next sync;
+//!   sync writes them, and they may be evicted from the page cache at a restart or on request. A failed directory sync
+//!   writes some of the changes and leaves the rest for the next sync;
 //! - handles follow inodes across rename and remove. A process crash keeps the page cache and releases locks.
 //!
 //! **Each operation** begins and ends with a switch point, where the scheduler may switch threads. In between, it gets
@@ -603,6 +603,12 @@ impl DiskFile for SimFile {
             });
             Ok(())
         })
+    }
+
+    fn evict(&self, from: u64, to: u64) {
+        if let Ok(world) = live_world() {
+            world.disk(self.process).borrow_mut().evict(self.inode, from..to);
+        }
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -128,9 +128,14 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let keys = options.encryption.as_ref();
     let manifest = match space.with_reserve(|| Manifest::prepare(&env, dir, manifest_no, &edit, keys)) {
         Err(error) if *error.kind() == ErrorKind::NoSpace => {
-            let (file_no, _) = durable.file.ok_or(error)?;
+            let Some((file_no, end)) = durable.file else { return Err(error) };
             let last = ((durable.position.seq, durable.position.lsn), durable.settled);
-            Manifest::inherit(&env, dir, file_no, last, found.orphans(&live, manifest_no))?
+            let inherited = Manifest::inherit(&env, dir, file_no, last, found.orphans(&live, manifest_no))?;
+            // Readers must not see an edit that a failed sync has lost. The next open will not find it either.
+            if read_manifest(&env, dir, file_no, keys)?.1 != end {
+                return Err(error);
+            }
+            inherited
         }
         prepared => prepared?.make_current().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
     };

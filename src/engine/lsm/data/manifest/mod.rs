@@ -131,8 +131,9 @@ impl<E: Env> Manifest<E> {
     /// Adopts MANIFEST `file_no` from an earlier process, so that the engine can serve reads until there is space for a
     /// new one. `position` and `settled` are the last values that it recorded.
     ///
-    /// A sync in that process may have failed, so the last edit may not be durable. No file may be deleted and no
-    /// commit logged on the basis of this MANIFEST.
+    /// A sync in that process may have failed, so the last edit may exist only in the page cache. This evicts the file,
+    /// so that reading it again shows that. Eviction is best effort, so no file may be deleted and no commit logged on
+    /// the basis of this MANIFEST.
     pub(in crate::lsm) fn inherit(
         env: &E,
         dir: &Path,
@@ -146,6 +147,7 @@ impl<E: Env> Manifest<E> {
         // undo.
         let synced = file.sync(SyncKind::All).and_then(|()| env.disk().sync_dir(dir)).and_then(|()| file.len());
         let end = synced.map_err(|error| Error::io("sync", &path, error))?;
+        file.evict(0, end);
         orphans.retain(|orphan| *orphan != path);
         let env = env.clone();
         let key = None;
