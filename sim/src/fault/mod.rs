@@ -383,7 +383,8 @@ pub struct FaultConfig {
     pub loss_modes: Vec<LossMode>,
     /// Probability that a file or directory sync fails.
     pub sync_fail: Rate,
-    /// Probability that a write fails. Any rate also makes `write` on an application's files and sockets short at times.
+    /// Probability that a write fails. Any rate also makes `write` on an application's files and sockets short at
+    /// times.
     pub write_fail: Rate,
     /// Probability that the disk becomes full, per mutating operation.
     pub no_space: Rate,

@@ -14,7 +14,8 @@ use std::fmt;
 pub const REPLAY: &str = "SIM_REPLAY";
 
 /// Marks the [`WorldConfig`] of an application's test. Failures that 0.4.0 or earlier saved lack the mark, and replay
-/// without the faults that were added later. It is stored among the planted bugs, because the struct cannot gain a field.
+/// without the faults that were added later. It is stored among the planted bugs, because the struct cannot gain a
+/// field.
 pub(crate) const TEST_RULES: &str = "aidb-sim: test rules 3";
 
 /// How the scheduler chooses among runnable fibers.

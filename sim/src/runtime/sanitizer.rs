@@ -11,7 +11,8 @@ mod fuzzing {
     std::arch::global_asm!(
         ".pushsection .text.aidb_sim_no_sanitizer,\"ax\"",
         ".balign 4",
-        ".irp name, __sanitizer_start_switch_fiber, __sanitizer_finish_switch_fiber, __asan_unpoison_memory_region, __lsan_disable, __lsan_enable",
+        ".irp name, __sanitizer_start_switch_fiber, __sanitizer_finish_switch_fiber, \
+         __asan_unpoison_memory_region, __lsan_disable, __lsan_enable",
         ".weak \\name",
         "\\name:",
         ".endr",

@@ -1,4 +1,5 @@
-//! Runs generated sequences of calls on `aidb_sim::fs`, `net` and `spawn_blocking` and on the originals, without faults.
+//! Runs generated sequences of calls on `aidb_sim::fs`, `net` and `spawn_blocking` and on the originals, without
+//! faults.
 //!
 //! Errors are compared by kind, as far as std has a kind for them.
 #![cfg(target_os = "linux")]
@@ -170,7 +171,9 @@ macro_rules! file_executor {
                     FileOp::OnHandle(_, handle_op) | FileOp::OnFirstHandle(handle_op) => {
                         match (&mut handles[usize::from(matches!(op, FileOp::OnHandle(true, _)))], handle_op) {
                             // The position in a directory depends on the file system.
-                            (None, _) | (Some((_, true)), HandleOp::SeekStart(_) | HandleOp::SeekBack(_)) => String::new(),
+                            (None, _) | (Some((_, true)), HandleOp::SeekStart(_) | HandleOp::SeekBack(_)) => {
+                                String::new()
+                            }
                             (Some((file, _)), HandleOp::Write(length)) => {
                                 describe(file.write(&data(*length))$($wait)*) + &describe(file.flush()$($wait)*)
                             }

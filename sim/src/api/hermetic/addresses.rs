@@ -1,4 +1,5 @@
-//! Gives a run the same memory addresses in every invocation, because `ahash` and hashbrown seed their hashers from them.
+//! Gives a run the same memory addresses in every invocation, because `ahash` and hashbrown seed their hashers from
+//! them.
 //!
 //! The supervisor starts without address randomization. Its own heap still depends on how many runs are in flight, so a
 //! run's thread must get its stack and its heap from memory that the supervisor has never used.

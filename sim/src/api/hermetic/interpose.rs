@@ -49,7 +49,8 @@ macro_rules! interpose {
                 }
                 if REAL.load(Relaxed).is_null() {
                     let name = concat!(stringify!($name), "\0").as_ptr().cast();
-                    REAL.store(if SANITIZED.is_null() { libc::dlsym(libc::RTLD_NEXT, name) } else { SANITIZED }, Relaxed);
+                    let real = if SANITIZED.is_null() { libc::dlsym(libc::RTLD_NEXT, name) } else { SANITIZED };
+                    REAL.store(real, Relaxed);
                 }
                 std::mem::transmute::<Opaque, unsafe extern "C" fn($($type),*) -> $result>(REAL.load(Relaxed))($($argument),*)
             }

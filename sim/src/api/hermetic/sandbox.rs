@@ -185,7 +185,8 @@ pub(super) fn time(is_wall: bool) -> Option<Duration> {
         {
             return Duration::ZERO;
         }
-        let Some((world, mut core)) = world.as_ref().and_then(|world| Some((world, world.core.try_borrow_mut().ok()?))) else {
+        let core = world.as_ref().and_then(|world| world.core.try_borrow_mut().ok());
+        let (Some(world), Some(mut core)) = (&world, core) else {
             let start = Duration::from_micros(if is_wall { wall_start_us(sandbox.seed) } else { 0 });
             let latest = Duration::from_nanos(sandbox.latest_ns.into_iter().max().unwrap_or(0));
             return start + latest + sandbox.count_reading(latest);

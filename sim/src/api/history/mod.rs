@@ -1,9 +1,9 @@
 //! Checks that the replies of a concurrent or crashing system fit a sequential model.
 //!
-//! Record each request in a [`History`] before you send it, and its reply when it arrives. A request that gets no reply,
-//! because of a timeout or a crash, needs no further bookkeeping: it may take effect at any later time, or never.
-//! [`History::check`] then searches for one order of all operations that respects real time and in which the [`Model`]
-//! gives the same replies. Such a history is called linearizable.
+//! Record each request in a [`History`] before you send it, and its reply when it arrives. A request that gets no
+//! reply, because of a timeout or a crash, needs no further bookkeeping: it may take effect at any later time, or
+//! never. [`History::check`] then searches for one order of all operations that respects real time and in which the
+//! [`Model`] gives the same replies. Such a history is called linearizable.
 //!
 //! # Example
 //! ```

@@ -31,8 +31,8 @@ const NONDETERMINISM_HINT: &str = "  The program differs from run to run with th
     - state that outlives a run, such as a static
   `hermetic()`, behind the feature of that name, removes or reports all of these.";
 
-const POISON_HINT: &str = "  A simulated crash unwinds, which may have poisoned this lock. Unlike in a real crash, statics and \
-    the test's state survive, so do not hold their locks across a storage call.";
+const POISON_HINT: &str = "  A simulated crash unwinds, which may have poisoned this lock. Unlike in a real crash, \
+    statics and the test's state survive, so do not hold their locks across a storage call.";
 
 /// A run that has ended in a violation.
 pub(super) struct Failure {

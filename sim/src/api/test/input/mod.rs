@@ -30,8 +30,8 @@ pub struct InputTest<I, T = Test> {
 impl Test {
     /// Generates an input of type `I` from each seed, typically a `Vec` of operations. Call this after all settings.
     ///
-    /// A failing input is shrunk together with the faults, printed with `Debug` and saved with the failure. Lists get up
-    /// to 32 elements, and each seed draws its values from a small set, so that operations often name the same key.
+    /// A failing input is shrunk together with the faults, printed with `Debug` and saved with the failure. Lists get
+    /// up to 32 elements, and each seed draws its values from a small set, so that operations often name the same key.
     /// [`fuzz`](super::fuzz()) lets a fuzzer choose the input instead.
     ///
     /// # Example
@@ -82,8 +82,8 @@ impl<I: for<'a> Arbitrary<'a> + 'static> InputTest<I> {
     /// Like [`Test::run`], but both closures also receive the input.
     ///
     /// The program gets the whole input after each restart, so keep its position in the test state. The check runs
-    /// [only at the end](Test::only_at_the_end), because it expects the effects of that whole input. To verify the state
-    /// after each crash, assert on it when the program starts.
+    /// [only at the end](Test::only_at_the_end), because it expects the effects of that whole input. To verify the
+    /// state after each crash, assert on it when the program starts.
     ///
     /// # Panics
     /// Same as [`Test::run`].
