@@ -254,6 +254,7 @@ impl<T: Trial> Shrinker<T> {
     pub(crate) fn lengthen_pause(&mut self) {
         const PAUSE_NS: u64 = 120_000_000_000;
         const POSITIONS: u64 = 8;
+        const HOSTS: u8 = 3;
         let events = events(self.best.world());
         if events.len() <= 2 {
             return;
@@ -266,6 +267,17 @@ impl<T: Trial> Shrinker<T> {
                 };
                 *n += shift;
                 *ns = PAUSE_NS;
+                if self.change(|trial| trial.world_mut().plan = FaultPlan::Explicit(vec![event])) {
+                    return;
+                }
+            }
+        }
+
+        // A host may be late only because its peer is paused or cut off, so try the first steps of the first few hosts.
+        if events.iter().any(crate::fault::service::is_pause_or_partition) {
+            for (n, node) in (1..=2 * POSITIONS).flat_map(|n| (1..=HOSTS).map(move |node| (n, node))) {
+                let fault = Fault::Pause { node, steps: 0, ns: PAUSE_NS };
+                let event = FaultEvent { at: At::Frame { from: node, to: 0, n }, fault };
                 if self.change(|trial| trial.world_mut().plan = FaultPlan::Explicit(vec![event])) {
                     return;
                 }

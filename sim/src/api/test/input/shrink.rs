@@ -29,6 +29,10 @@ struct Distance {
 
 impl Distance {
     fn apply(self, event: &mut FaultEvent) {
+        // The sum of this salt and an operation's index decides whether the full disk fails it.
+        if let Fault::NoSpace { salt, .. } = &mut event.fault {
+            *salt = salt.wrapping_add(self.ios);
+        }
         match &mut event.at {
             At::Io(index) => *index = index.saturating_sub(self.ios),
             At::Op(index) => *index = index.saturating_sub(self.ops),
