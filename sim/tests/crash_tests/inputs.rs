@@ -77,6 +77,20 @@ fn an_input_shrinks_together_with_its_fault() {
 }
 
 #[test]
+fn shrinking_does_not_slip_into_another_failure() {
+    assert_fails(&["data was lost"], || {
+        aidb_sim::test(0..50).input::<Vec<u8>>().run(
+            |_, bytes, _: &()| fs::write("file", bytes),
+            |_, bytes, _| {
+                let last = bytes.last().expect("the input is empty");
+                assert!(fs::read("file").unwrap_or_default().ends_with(&[*last]), "data was lost");
+                Ok(())
+            },
+        );
+    });
+}
+
+#[test]
 fn the_input_of_nodes_shrinks() {
     assert_fails(&SHRUNK, || {
         aidb_sim::test(0..100)
@@ -193,6 +207,6 @@ fn a_replay_notices_that_the_input_has_another_type() {
     }
     let report = assert_fails(&SHRUNK, || blocking_test(aidb_sim::test(0..100)));
     let saved = report.split_once("SIM_REPLAY=").unwrap().1.split_once(" cargo test").unwrap().0;
-    assert!(run_child(&[(REPLAY, saved), ("INPUT", "none")]).contains("does not fit the input"));
+    assert!(run_child(&[(REPLAY, saved), ("INPUT", "none")]).contains("with another input type"));
     assert!(run_child(&[(REPLAY, saved), ("INPUT", "u8")]).contains("was saved with the input [Locked], which now"));
 }

@@ -57,6 +57,11 @@ impl Set {
         self.0[at / 64] >> (at % 64) & 1 == 1
     }
 
+    fn first_missing(&self) -> usize {
+        let word = self.0.iter().position(|word| *word != u64::MAX).expect("an operation is still pending");
+        64 * word + self.0[word].trailing_ones() as usize
+    }
+
     fn with(&self, at: usize) -> Set {
         let mut set = self.clone();
         set.0[at / 64] |= 1 << (at % 64);
@@ -82,6 +87,8 @@ struct Search<'a, M: Model> {
     history: &'a [Entry<'a, M>],
     /// The number of answered operations, which come first.
     replies: usize,
+    /// For each answered operation, the earliest call among it and the answered ones after it.
+    earliest_calls: Vec<u64>,
     may_apply: &'a dyn Fn(usize) -> bool,
 }
 
@@ -95,7 +102,12 @@ pub(crate) fn linearize<M: Model>(
     states_max: usize,
 ) -> Verdict<M> {
     assert!(history.is_sorted_by_key(Entry::order), "the history is not sorted");
-    let search = Search { history, replies: history.partition_point(|entry| entry.reply.is_some()), may_apply };
+    let replies = history.partition_point(|entry| entry.reply.is_some());
+    let mut earliest_calls = Vec::from_iter(history[..replies].iter().map(|entry| entry.called));
+    for at in (1..replies).rev() {
+        earliest_calls[at - 1] = earliest_calls[at - 1].min(earliest_calls[at]);
+    }
+    let search = Search { history, replies, earliest_calls, may_apply };
     let empty = Set(vec![0; history.len().div_ceil(64)]);
     let mut best =
         Prefix { replies: 0, answered: empty.clone(), unanswered: empty, state: initial.clone(), changes: Vec::new() };
@@ -133,11 +145,12 @@ impl<M: Model> Search<'_, M> {
     /// Returns the ways to extend `prefix` by one operation, with the most likely one last.
     fn successors(&self, prefix: &Prefix<M>) -> Vec<Prefix<M>> {
         // The operation that was answered first must precede every operation that was called after that answer.
-        let first = (0..self.replies).find(|at| !prefix.answered.has(*at)).expect("an operation is still pending");
+        let first = prefix.answered.first_missing();
         let until = self.history[first].returned();
+        let end = self.earliest_calls.partition_point(|called| *called <= until);
 
         let mut all = Vec::new();
-        for at in (first..self.history.len()).rev() {
+        for at in (first..end).chain(self.replies..self.history.len()).rev() {
             let entry = &self.history[at];
             if entry.called > until || prefix.answered.has(at) || prefix.unanswered.has(at) {
                 continue;

@@ -92,7 +92,7 @@ impl Search<'_> {
         let saved = SavedFailure::read(Path::new(file)).unwrap_or_else(|message| panic!("{REPLAY}: {message}"));
         let input = self.describe_input(&saved.world);
         if saved.input.is_some() != input.is_some() {
-            return Some(format!("{file} does not fit the input of {}: it belongs to {}", self.name, saved.test));
+            return Some(format!("{file} was saved by {} with another input type than {} has", saved.test, self.name));
         }
         if let (Some(before), Some(now)) = (&saved.input, &input)
             && before != now
@@ -139,6 +139,10 @@ impl Search<'_> {
     fn shrink<'a>(&self, trial: &TestTrial<'a>) -> Result<(TestTrial<'a>, u64), String> {
         let test = self.test;
         let mut bounds = Bounds::runs(test.shrink_runs);
+        if test.input.is_some() {
+            // A smaller input can easily hit another bug, such as a check that cannot handle an empty list.
+            bounds.failure_key = Violation::signature;
+        }
         if trial.violation.as_ref().is_some_and(|violation| violation.kind == Violation::HANGS) {
             bounds.time_max = HANG_SHRINK_TIME;
         }

@@ -91,6 +91,7 @@ impl Search<'_> {
 
     fn run_seeds(&self, first: u64, seeds: Range<u64>, coverage: &mut Coverage) -> Result<(), Box<Failure>> {
         if seeds.is_empty() {
+            self.test.warn(&format!("{} has no seeds, so it tests nothing", self.name));
             return Ok(());
         }
         let count = seeds.end - seeds.start;

@@ -19,21 +19,39 @@ use std::ops::Range;
 /// The number of zeros that follow an input, and the size of the lengths after them.
 const PADDING_BYTES: usize = 1024;
 const GENERATED_BYTES_MAX: usize = 2048;
+/// A type that takes this many zeros reads for as long as there is data.
+const PROBE_BYTES: usize = 1 << 20;
+/// One seed in this many gets the smallest input, whose lists are empty.
+const SMALLEST_ONE_IN: u64 = 64;
 /// How many inputs a type may reject before the test gives up.
 const ATTEMPTS_MAX: u64 = 1000;
+
+type Decode = fn(&mut Unstructured<'_>) -> Option<Box<dyn Debug>>;
 
 /// The type of a test's input.
 #[derive(Clone, Copy)]
 pub(in crate::api::test) struct InputType {
-    decode: fn(&mut Unstructured<'_>) -> Option<Box<dyn Debug>>,
+    decode: Decode,
     /// Whether the type reads for as long as there is data, in which case it gets no padding.
     reads_everything: bool,
 }
 
 impl InputType {
     pub(super) fn of<I: for<'a> Arbitrary<'a> + Debug + 'static>() -> InputType {
-        let padded = InputType { decode: |data| Some(Box::new(I::arbitrary(data).ok()?)), reads_everything: false };
-        InputType { reads_everything: padded.slack(&[0]) >= PADDING_BYTES, ..padded }
+        InputType::new(|data| Some(Box::new(I::arbitrary(data).ok()?)))
+    }
+
+    fn new(decode: Decode) -> InputType {
+        let zeros = vec![0; PROBE_BYTES];
+        let mut data = Unstructured::new(&zeros);
+        decode(&mut data);
+        let smallest = PROBE_BYTES - data.len();
+        assert!(
+            smallest < PADDING_BYTES || data.is_empty(),
+            "the smallest value of this input type takes {smallest} bytes, so its lists could not be generated. Keep it \
+             below {PADDING_BYTES} bytes: generate a number instead of a large array, and derive the data from that."
+        );
+        InputType { decode, reads_everything: data.is_empty() }
     }
 
     /// Returns the data from which `Arbitrary` builds the input.
@@ -86,7 +104,8 @@ impl InputType {
     /// Panics if the type rejects every attempt.
     pub(in crate::api::test) fn generate(self, seed: u64) -> Vec<u8> {
         let attempt = |attempt| self.trim(&self.attempt(&mut Salted::new(roll(seed, "input", attempt))));
-        let bytes = (0..ATTEMPTS_MAX).find_map(attempt);
+        let smallest = if seed % SMALLEST_ONE_IN == SMALLEST_ONE_IN - 1 { self.trim(&[0]) } else { None };
+        let bytes = smallest.or_else(|| (0..ATTEMPTS_MAX).find_map(attempt));
         bytes.unwrap_or_else(|| panic!("`Arbitrary` rejected {ATTEMPTS_MAX} inputs in a row for seed {seed}"))
     }
 
@@ -110,13 +129,15 @@ impl InputType {
 
     /// Appends a list of a chosen length. The lengths of the lists inside its elements are left to chance.
     fn append_list(self, bytes: &mut Vec<u8>, alphabet: &[u8], random: &mut Salted) {
-        const ELEMENT_BYTES_MAX: usize = 64;
+        // An alphabet of odd values would never end an inner list, so a long element continues without it.
+        const ALPHABET_BYTES_MAX: usize = 64;
         let level = self.slack(bytes);
         for _ in 0..list_length(random) {
             let start = bytes.len();
             bytes.push(1);
             while self.slack(bytes) > level && bytes.len() < GENERATED_BYTES_MAX {
-                bytes.push(if bytes.len() - start < ELEMENT_BYTES_MAX { random.pick(alphabet) } else { 0 });
+                let is_long = bytes.len() - start >= ALPHABET_BYTES_MAX;
+                bytes.push(if is_long { random.bits() as u8 } else { random.pick(alphabet) });
             }
 
             // The byte that cuts a string short is not part of it, and may have become the next flag.
@@ -212,6 +233,24 @@ mod tests {
             let Range { start, end } = elements[middle];
             assert_eq!(decode::<Ops>(&[&bytes[..start], &bytes[end..]].concat()), expected);
         }
+    }
+
+    #[test]
+    fn a_list_after_an_array_is_generated_too() {
+        let inputs = (0..5).map(|seed| InputType::of::<Vec<([u8; 70], Vec<u8>)>>().generate(seed));
+        assert!(inputs.flat_map(|bytes| decode::<Vec<([u8; 70], Vec<u8>)>>(&bytes)).any(|(_, list)| !list.is_empty()));
+    }
+
+    #[test]
+    #[should_panic = "takes 1025 bytes"]
+    fn a_type_that_is_too_large_is_rejected() {
+        InputType::of::<([u8; 1024], Vec<u8>)>();
+    }
+
+    #[test]
+    fn some_seeds_get_an_empty_list() {
+        let input = InputType::of::<Vec<u8>>();
+        assert_eq!((0..100).filter(|seed| decode::<Vec<u8>>(&input.generate(*seed)).is_empty()).count(), 1);
     }
 
     #[test]

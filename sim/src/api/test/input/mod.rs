@@ -31,8 +31,11 @@ impl Test {
     /// Generates an input of type `I` from each seed, typically a `Vec` of operations. Call this after all settings.
     ///
     /// A failing input is shrunk together with the faults, printed with `Debug` and saved with the failure. Lists get
-    /// up to 32 elements, and each seed draws its values from a small set, so that operations often name the same key.
+    /// up to about 32 elements, and each seed draws its values from a small set, so that operations often name the same key.
     /// [`fuzz`](super::fuzz()) lets a fuzzer choose the input instead.
+    ///
+    /// # Panics
+    /// Panics if even the smallest value of `I` takes 1 KiB of random data.
     ///
     /// # Example
     /// ```
