@@ -184,8 +184,8 @@ impl<'a> StepGraph<'a> {
         }
 
         let MapDeclaration { types, steps, .. } = &self.declarations[at];
-        let known = steps.iter().map(|step| &step.types.from).chain([*types]).filter(|types| types.name == from.0);
-        let declared = known.last().unwrap_or(types).version();
+        let mut known = steps.iter().map(|step| &step.types.from).chain([*types]);
+        let declared = known.rfind(|types| types.name == from.0).unwrap_or(types).version();
         Err(Error::mismatch(MapMismatch::Version { stored: from.1, declared }, self.describe_missing_step(at, from)))
     }
 
