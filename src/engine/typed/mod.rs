@@ -48,6 +48,7 @@ mod key;
 mod key_tests;
 mod layout;
 mod map;
+mod migrate;
 #[cfg(test)]
 mod migrate_tests;
 mod open;

@@ -7,7 +7,7 @@
 use super::entries::{IndexSchema, IndexSet, IndexSpec};
 use super::map::Indexed;
 use super::reverse;
-use crate::base::{Error, Result};
+use crate::base::{Error, Result, logging};
 use crate::env::Env;
 use crate::lsm::{BulkLoad, CATALOG_KEYSPACE, Duplicate, Engine, Keyspace, LoadTarget, OnDuplicate, REVERSE_INDEX};
 use crate::lsm::{ReadOnly, Readable, index_keyspace_name};
@@ -210,6 +210,7 @@ impl<'a> IndexBuilder<'a> {
                 targets.push(None);
                 continue;
             }
+            logging::info!(map = %schema.map, index = %spec.name, "building an index");
             let duplicate =
                 move |Duplicate { key, values: [owner, row], .. }: Duplicate<'_>| schema.duplicate(at, key, owner, row);
             // Other entries are equal only if their rows have the same key, which is reported for the rows.

@@ -10,7 +10,7 @@ use super::steps::is_about_row;
 use super::{LockedMaps, MapDeclaration, MapSwitch, RowSink};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::panics::catch_panic;
-use crate::base::{Error, ErrorKind, Result, logging};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::lsm::ttl::format::EXPIRY_BYTES;
 use crate::lsm::{BulkLoad, DbIterator, Duplicate, Engine, LoadTarget, OnDuplicate};
@@ -19,6 +19,7 @@ use crate::typed::KeyWriter;
 use crate::typed::catalog::{MapTypes, NewRecords};
 use crate::typed::context::{check_row, guards, read_shape};
 use crate::typed::index::IndexBuilder;
+use crate::typed::migrate::log_migration;
 use crate::typed::open::{LockedMap, adopt_guard};
 use crate::typed::record::{self, MapPhase, MapRecord};
 use crate::typed::shape::{Emit, RecordedShape, ShapeGraph, ShapeGuard};
@@ -117,7 +118,6 @@ fn index_rows<'a, E: Env>(
     switch.put_records(new_records.iter().cloned());
 
     let Some(mut builder) = IndexBuilder::start(switch, id, declaration, &plan.indexes)? else { return Ok(()) };
-    logging::info!(map = %name, "building indexes");
     let load = &mut switch.load;
     let deletes = load.add_to(map.rows, OnDuplicate::KeepLast)?;
     let rows = RowRange::after(map.rows, builder.indexed_up_to());
@@ -209,8 +209,8 @@ impl<'r, 'a, E: Env> Rebuild<'r, 'a, E> {
     fn run(&self, switch: &mut MapSwitch<'a, E>, group: &[usize]) -> Result<Vec<(&'a str, Arc<ShapeGuard>)>> {
         let mut outputs = group.iter().map(|at| self.start(switch, *at)).collect::<Result<Vec<_>>>()?;
         let sources = Vec::from_iter(self.sources.iter().filter(|source| group.contains(&source.targets[0])));
-        for RowSource { rows, route, guards, show_key, .. } in &sources {
-            logging::info!(map = %rows.keyspace.name(), "migrating a map");
+        for RowSource { rows, version, route, targets, guards, show_key, .. } in &sources {
+            log_migration(rows.keyspace.name(), *version, self.plans[targets[0]].declaration.types.version());
             let needs_origin = sources.len() > 1 || !route.keeps_keys();
             let (load, old_state) = (&mut switch.load, self.old_state);
             for_each_row(rows, guards, *show_key, &mut |key, row| {

@@ -46,6 +46,7 @@ pub(super) struct RowSource<'a, E: Env> {
     /// The position of their map among the locked ones.
     pub(super) map: usize,
     pub(super) rows: RowRange<E>,
+    pub(super) version: u32,
     pub(super) route: Route<'a>,
     /// The declared maps at which the route ends.
     pub(super) targets: Vec<usize>,
@@ -328,7 +329,8 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
             open_guard(&guard, map.rows, &|| Ok(rows.iter()), &MapHandles::default(), true)?;
             guards.push(Arc::new(guard));
         }
-        Ok(RowSource { map: from, rows, targets: route.targets(), route, guards, show_key: key_readers[0].show_key })
+        let show_key = key_readers[0].show_key;
+        Ok(RowSource { map: from, rows, version, targets: route.targets(), route, guards, show_key })
     }
 }
 

@@ -16,6 +16,7 @@ fn commits(pragmas: &'static str) -> RecordedTest<'static, u32> {
         }
         Ok(())
     })
+    .states(1000)
 }
 
 fn is_intact(dir: &Path, _: &[u32]) -> Fallible {
@@ -56,23 +57,11 @@ fn a_memory_journal_becomes_corrupt() {
     assert_finds(commits("PRAGMA journal_mode=MEMORY").try_check(is_intact), "it is corrupt");
 }
 
-/// Returns the CPU time of all child processes that have ended.
-fn cpu_seconds_of_children() -> f64 {
-    // SAFETY: all zeros are a valid `rusage`, which outlives the call.
-    let usage = unsafe {
-        let mut usage = std::mem::zeroed();
-        libc::getrusage(libc::RUSAGE_CHILDREN, &raw mut usage);
-        usage
-    };
-    [usage.ru_utime, usage.ru_stime].iter().map(|time| time.tv_sec as f64 + time.tv_usec as f64 / 1e6).sum()
-}
-
+/// Divide the printed number by the CPU time that `time` reports for the test binary.
 #[test]
 #[ignore = "a measurement: run it alone, with TMPDIR on tmpfs"]
-fn states_per_cpu_second() {
-    for pragmas in ["PRAGMA synchronous=EXTRA", "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL"].repeat(3) {
-        let before = cpu_seconds_of_children();
-        let states = commits(pragmas).try_check(has_all_commits).unwrap();
-        println!("{pragmas}: {states} states, {:.0} per second", states as f64 / (cpu_seconds_of_children() - before));
-    }
+fn count_states() {
+    let modes = ["PRAGMA synchronous=EXTRA", "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL"];
+    let states = modes.map(|pragmas| commits(pragmas).try_check(has_all_commits).unwrap());
+    println!("{} states", states.iter().sum::<u64>());
 }
