@@ -1,7 +1,6 @@
 //! Checks that the simulator knows every knob of the engine and the cluster, so that a sweep can report on all of them.
 #![allow(clippy::disallowed_methods, reason = "reads the source tree, not a database")]
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The limits that are read without a knob.
@@ -46,7 +45,7 @@ fn every_declared_knob_is_listed_once() {
     declared.sort_unstable();
 
     let layers = aidb_engine::internal::KNOBS.iter().chain(aidb_cluster::internal::KNOBS);
-    let listed: BTreeSet<&str> = layers.copied().flatten().map(|knob| knob.name).collect();
+    let listed: std::collections::BTreeSet<&str> = layers.copied().flatten().map(|knob| knob.name).collect();
     assert_eq!(declared, Vec::from_iter(listed), "a name is used twice, or a layer is missing from `KNOBS`");
 
     let constructions: usize = sources.iter().map(|text| text.matches("Knob::new(").count()).sum();
