@@ -13,10 +13,11 @@
 //! `txn_range_end_unrecorded`, `txn_group_unchecked`, `txn_tables_unchecked`.
 
 use super::Thoroughness;
-use super::history::{Ending, History, Sight};
+use super::history::{Commit, Ending, History, Sight};
 use super::txn_history::{Commits, Node, Txn, TxnEnd};
 use crate::check::value::{KeyId, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// Maximum number of placements to try for unanswered commits. Beyond that, their keys are not checked.
 pub(crate) const ARRANGEMENTS_MAX: u32 = 2_000;
@@ -139,7 +140,8 @@ impl Search<'_> {
             let mut rest = unknown.to_vec();
             let (at, _) = rest.remove(index);
             let node = self.commits.node(at);
-            for (seq, free) in free.placements(self.commits.history.commits[at].operations) {
+            let counts = seq_counts(&self.commits.history.commits[at]);
+            for (seq, free) in counts.flat_map(|count| free.placements(count)) {
                 if self.tries_left == 0 {
                     return false;
                 }
@@ -175,6 +177,14 @@ impl Search<'_> {
         }
         true
     }
+}
+
+/// Returns how many sequence numbers a commit may have taken. A closure that `transact` ran is recorded as one operation,
+/// because it may combine its writes, but each of its keys can have a number of its own.
+fn seq_counts(commit: &Commit) -> RangeInclusive<u64> {
+    let puts_values = commit.writes.iter().any(|(_, stamp)| stamp.is_some());
+    let count_max = if commit.operations == 1 && puts_values { commit.writes.len() as u64 } else { commit.operations };
+    commit.operations..=count_max
 }
 
 fn check_read(
