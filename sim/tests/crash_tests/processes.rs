@@ -8,7 +8,7 @@ use aidb_sim::{FaultConfig, Rate, SimEnv, SimResult, Test, block_on, spawn_block
 use std::io::Write;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -80,6 +80,7 @@ fn fault_free() -> Test {
 }
 
 /// Exits on SIGTERM. A spawned task owns the channel of a writer, which takes two seconds to save its state.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 async fn save_on_exit(env: SimEnv) -> SimResult {
     let mut terminate = aidb_sim::signal::unix::signal(aidb_sim::signal::unix::SignalKind::terminate())?;
     let listener = TcpListener::bind("0.0.0.0:80").await?;
@@ -100,6 +101,7 @@ async fn save_on_exit(env: SimEnv) -> SimResult {
     Ok(())
 }
 
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
 async fn is_saved() -> std::io::Result<bool> {
     Ok(TcpStream::connect("api:80").await?.read_u8().await? == 1)
 }
@@ -119,7 +121,7 @@ fn a_clean_exit_drops_the_tasks_and_waits_for_the_jobs() {
             tokio::join!(sim.terminate("api"), interrupt);
             assert!(!is_saved().await?);
 
-            let start = Instant::now();
+            let start = tokio::time::Instant::now();
             sim.terminate("api").await;
             assert!(is_saved().await? && start.elapsed() < 10 * SECOND);
             Ok(())
