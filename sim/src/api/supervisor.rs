@@ -165,6 +165,7 @@ impl SupervisedCall<'_> {
         Ok(result)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "starts a real process")]
     fn start_supervisor(&self, request: &Request) -> io::Result<Supervisor> {
         let mailbox = Mailbox::new()?;
         mailbox.write(request);
@@ -179,7 +180,12 @@ impl SupervisedCall<'_> {
             Some(_) => command.args([self.name, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"]),
         };
         command.env(SUPERVISOR, format!("{}:{}:{}", std::process::id(), descriptors[0], descriptors[1]));
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let stdin = match self.process {
+            SupervisorUse::Fresh { .. } => Stdio::null(),
+            // Reading a directory fails. With empty input, the test could silently choose another case than its parent.
+            SupervisorUse::Shared => File::open("/")?.into(),
+        };
+        command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
         let process_use = self.process;
         // SAFETY: the closure only makes system calls, which is allowed between fork and exec.
         unsafe {

@@ -142,6 +142,15 @@ fn cases_in_a_random_order_all_run() {
 }
 
 #[test]
+fn a_test_that_chooses_its_case_from_standard_input_fails() {
+    // The first process does not read, because its input may be a terminal.
+    if std::env::var_os("AIDB_SIM_SUPERVISOR").is_some() {
+        io::stdin().read_line(&mut String::new()).unwrap();
+    }
+    assert_refused(record(replace_file).try_check(has_acked_version), "ended without a result");
+}
+
+#[test]
 fn an_acknowledgement_arrives_unchanged_or_not_at_all() {
     let send = |value: Option<Option<f64>>| {
         let test = record(move |dir, log| {

@@ -98,7 +98,7 @@ type CheckFn<'a> = &'a dyn Fn(&Path, &[&str]) -> Fallible;
 /// # Processes
 /// The test function is started again in a second process, which forks for every call of a closure. So **the code before
 /// the test runs twice, changes that a closure makes to variables are lost, and threads that were started outside a
-/// closure do not exist inside it.** The closures that run are those of the second process, which has no standard input,
+/// closure do not exist inside it.** The closures that run are those of the second process, which cannot read its input,
 /// so it must arrive at the same calls by itself. When a closure returns, the threads and processes that it has started
 /// are killed.
 ///

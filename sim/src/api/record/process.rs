@@ -112,10 +112,11 @@ impl Spawner {
 impl Forked {
     pub(super) fn start(body: &dyn Fn() -> Fallible) -> io::Result<Forked> {
         let output = Mailbox::new()?;
+        let input = fs::File::open("/dev/null")?;
         // SAFETY: no other thread holds a lock, and the child never returns from `run_child`.
         let pid = os_result(unsafe { libc::fork() })?;
         if pid == 0 {
-            run_child(body, &output);
+            run_child(body, &input, &output);
         }
 
         // SAFETY: the call takes no pointers.
@@ -162,10 +163,11 @@ impl Forked {
     }
 }
 
-fn run_child(body: &dyn Fn() -> Fallible, output: &Mailbox) -> ! {
+fn run_child(body: &dyn Fn() -> Fallible, input: &fs::File, output: &Mailbox) -> ! {
     die_with_parent();
     // SAFETY: the calls take no pointers, and nothing owns the standard streams' descriptors.
     unsafe {
+        libc::dup2(input.as_raw_fd(), libc::STDIN_FILENO);
         libc::dup2(output.0.as_raw_fd(), libc::STDOUT_FILENO);
         libc::dup2(output.0.as_raw_fd(), libc::STDERR_FILENO);
     }
