@@ -23,6 +23,8 @@ pub use crate::lsm::db_iter::bounds::Bounds;
 pub use crate::lsm::file_names::{INCOMPLETE, LOST_DIR, is_of_engine};
 pub use crate::lsm::gate::{unless_full, writes_marks};
 pub use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};
+pub use crate::typed::external::{ExternalMap, ExternalRecord, ExternalRows};
+pub use crate::typed::message::MessageCodec;
 pub use crate::typed::transfer::{MapFormats, MapImport, StoredShapes};
 pub use methods::*;
 
@@ -58,6 +60,11 @@ pub fn put_u16(out: &mut Vec<u8>, value: u16) {
 
 pub const fn release_of_protocol(protocol: u32) -> crate::Release {
     crate::Release::of_protocol(protocol)
+}
+
+#[inline]
+pub fn prefix_bounds<K, P: crate::typed::KeyPrefix<K>>(range: &impl std::ops::RangeBounds<P>) -> Bounds {
+    crate::typed::encode_prefixes(range)
 }
 
 pub fn repair_dir<E: crate::env::Env>(

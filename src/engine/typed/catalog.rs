@@ -5,6 +5,7 @@
 //! once and not for every map.
 
 use super::codec::show_key;
+use super::context::scan;
 use super::format::decode_exact;
 use super::layout::ValueLayout;
 use super::record::{self, MapPhase, MapRecord};
@@ -160,7 +161,7 @@ impl MapTypes {
 
         let recorded = load()?;
         let guard = ShapeGuard::new(&self.name, version, shape, self.is_strict()).reloading(Box::new(load));
-        guard.open(recorded, &|| Ok(rows.iter()), &[], SAMPLE_ROWS as usize, false)?;
+        guard.open(recorded, &|| scan(rows.iter()), &[], SAMPLE_ROWS as usize, false)?;
         Ok(Arc::new(guard))
     }
 }

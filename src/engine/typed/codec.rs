@@ -1,6 +1,7 @@
 //! Value codecs, and the errors for entries that do not encode or decode.
 
 use super::MapContext;
+use super::fingerprint::Fingerprint;
 use super::format::decode_exact;
 use super::key::Key;
 use super::shape::{EmittedParts, Shape};
@@ -56,6 +57,12 @@ pub trait Codec<V>: 'static {
     /// An error fails the read with [`ErrorKind::Decode`].
     fn decode(bytes: &[u8]) -> Result<V, CodecError>;
 
+    /// Like [`encode`](Self::encode), but may also return the layouts that the value uses.
+    #[doc(hidden)]
+    fn encode_with_fingerprint(value: &V, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
+        Self::encode(value, out).map(|()| None)
+    }
+
     /// Returns a way to find the structure of values, if the catalog should record it. Only this crate can name the result.
     #[doc(hidden)]
     fn value_shape(_is_versioned: bool) -> Option<&'static Shape> {
@@ -78,6 +85,12 @@ pub trait EncodeValue<V, C> {
     /// Those of [`Codec::encode`].
     fn encode_value(&self, out: &mut Vec<u8>) -> Result<(), CodecError>;
 
+    /// Like [`Codec::encode_with_fingerprint`].
+    #[doc(hidden)]
+    fn encode_value_with_fingerprint(&self, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
+        self.encode_value(out).map(|()| None)
+    }
+
     /// Like [`Codec::emitted_parts`].
     #[doc(hidden)]
     fn emitted_value_parts(&self) -> Option<EmittedParts> {
@@ -89,6 +102,10 @@ impl<V, C: Codec<V>> EncodeValue<V, C> for V {
     #[inline]
     fn encode_value(&self, out: &mut Vec<u8>) -> Result<(), CodecError> {
         C::encode(self, out)
+    }
+
+    fn encode_value_with_fingerprint(&self, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
+        C::encode_with_fingerprint(self, out)
     }
 
     fn emitted_value_parts(&self) -> Option<EmittedParts> {
@@ -135,8 +152,22 @@ pub(crate) fn encode_value<V, C>(map: &str, value: &(impl EncodeValue<V, C> + ?S
     let mut out = Vec::with_capacity(VALUE_BYTES_TYPICAL);
     match value.encode_value(&mut out) {
         Ok(()) => Ok(out),
-        Err(cause) => Err(Error::invalid_argument(format_args!("cannot encode a value for map {map:?}: {cause}"))),
+        Err(cause) => Err(encoding_error(map, &cause)),
     }
+}
+
+pub(super) fn encode_with_fingerprint<V, C>(
+    map: &str,
+    value: &(impl EncodeValue<V, C> + ?Sized),
+) -> Result<(Vec<u8>, Option<Fingerprint>)> {
+    let mut out = Vec::with_capacity(VALUE_BYTES_TYPICAL);
+    let fingerprint = value.encode_value_with_fingerprint(&mut out).map_err(|cause| encoding_error(map, &cause))?;
+    Ok((out, fingerprint))
+}
+
+#[cold]
+fn encoding_error(map: &str, cause: &CodecError) -> Error {
+    Error::invalid_argument(format_args!("cannot encode a value for map {map:?}: {cause}"))
 }
 
 #[inline]

@@ -1,11 +1,12 @@
 //! [`MapContext`]: what every handle, view, iterator and watch of a map needs to encode and decode its values.
 
+use super::codec::encode_with_fingerprint;
 use super::record;
 use super::shape::{RecordedShape, Rows, SAMPLE_ROWS, ShapeGraph, ShapeGuard};
 use super::{EncodeValue, encode_value};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
-use crate::lsm::{Durability, Keyspace, MapHandles, WriteBatch, WriteOptions};
+use crate::lsm::{DbIterator, Durability, Entry, Keyspace, MapHandles, WriteBatch, WriteOptions};
 use crate::planted;
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -28,7 +29,7 @@ pub(super) type RecordRows = dyn Fn() + Send + Sync + UnwindSafe + RefUnwindSafe
 #[derive(Clone)]
 pub(crate) struct PreparedValue {
     pub(crate) bytes: Vec<u8>,
-    new_parts: Option<Box<ShapeGraph>>,
+    pub(super) new_parts: Option<Box<ShapeGraph>>,
     /// Tells other types that the value may still be written.
     _write: Option<Arc<()>>,
 }
@@ -80,14 +81,17 @@ impl MapContext {
     }
 
     #[inline]
-    fn prepare_within<V, C>(
+    pub(super) fn prepare_within<V, C>(
         &self,
         write: Option<Arc<()>>,
         value: &(impl EncodeValue<V, C> + ?Sized),
     ) -> Result<PreparedValue> {
-        let bytes = encode_value(&self.name, value)?;
+        let (bytes, fingerprint) = match &self.shape {
+            Some(guard) if guard.wants_fingerprints() => encode_with_fingerprint(&self.name, value)?,
+            _ => (encode_value(&self.name, value)?, None),
+        };
         let new_parts = match &self.shape {
-            Some(guard) => guard.unrecorded(&bytes, &|| value.emitted_value_parts())?,
+            Some(guard) => guard.unrecorded(&bytes, fingerprint, &|| value.emitted_value_parts())?,
             None => None,
         };
         Ok(PreparedValue { bytes, new_parts: new_parts.map(Box::new), _write: write })
@@ -142,14 +146,14 @@ pub(super) fn check_row(
     key: &[u8],
     value: &[u8],
 ) -> Result<()> {
-    guard.check_read(value)?.map_err(|difference| misread(map, &show_key(key), key, &difference))
+    guard.check_read(value, None)?.map_err(|difference| misread(guard, map, &show_key(key), key, &difference))
 }
 
 #[cold]
-fn misread(map: &str, shown_key: &str, key: &[u8], difference: &str) -> Error {
+pub(super) fn misread(guard: &ShapeGuard, map: &str, shown_key: &str, key: &[u8], difference: &str) -> Error {
     let message = format!(
-        "the value of key {shown_key} in map {map:?} was written with another type: {difference}; restore the original \
-         type, and `migrate` from it to a new version, or use `reset_shape` if the record is wrong"
+        "the value of key {shown_key} in map {map:?} was written with another type: {difference}; {}",
+        guard.remedy
     );
     Error::at_key(ErrorKind::Decode, message, key, None)
 }
@@ -164,7 +168,7 @@ fn record_parts<E: Env>(guard: &ShapeGuard, parts: &ShapeGraph, map: &Keyspace<E
     }
     let recorded = read_shape(guard, map)?;
 
-    guard.record(parts, &recorded, &|| Ok(map.iter()), &Vec::from_iter(guards(handles)), &|graph| {
+    guard.record(parts, &recorded, &|| scan(map.iter()), &Vec::from_iter(guards(handles)), &|graph| {
         planted!(map.engine().env(), "map_shape_not_extended" => if !recorded.graph.is_empty() { return Ok(()) });
         save_shape(guard, map, graph)
     })
@@ -176,7 +180,7 @@ pub(super) fn record_pending<E: Env>(map: &Keyspace<E>, handles: &MapHandles) {
     for guard in guards(handles).filter(|guard| guard.take_pending()) {
         // An unchecked write may wait for the map's lock while it holds one that `Deserialize` needs.
         let sample_rows = if guard.is_unchecked() { 0 } else { sample_rows(map) };
-        let rows = || Ok(map.iter());
+        let rows = || scan(map.iter());
         let all = Vec::from_iter(guards(handles));
         let opened = read_shape(&guard, map).and_then(|recorded| guard.open(recorded, &rows, &all, sample_rows, true));
         // A type that is refused here fails at each row that it would misread.
@@ -197,6 +201,11 @@ pub(super) fn open_guard<E: Env>(
     may_decode: bool,
 ) -> Result<Option<ShapeGraph>> {
     guard.open(read_shape(guard, map)?, rows, &Vec::from_iter(guards(handles)), sample_rows(map), may_decode)
+}
+
+/// Prepares a scan for a guard.
+pub(super) fn scan(rows: DbIterator) -> Result<Box<dyn DoubleEndedIterator<Item = Result<Entry>>>> {
+    Ok(Box::new(rows.without_caching()))
 }
 
 fn sample_rows<E: Env>(map: &Keyspace<E>) -> usize {

@@ -23,7 +23,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
     }
 
     fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        encode_checked::<V, Json>(value, out)
+        encode_checked::<V, Json>(value, out).map(drop)
     }
 
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {

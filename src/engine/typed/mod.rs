@@ -37,6 +37,8 @@ mod catalog;
 mod codec;
 mod context;
 mod copy;
+pub(crate) mod external;
+mod fingerprint;
 #[doc(hidden)]
 pub mod format;
 mod index;
@@ -48,6 +50,7 @@ mod key;
 mod key_tests;
 mod layout;
 mod map;
+pub(crate) mod message;
 mod migrate;
 #[cfg(test)]
 mod migrate_tests;

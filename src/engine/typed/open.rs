@@ -7,7 +7,7 @@
 //! **Checked by** `nothing_from_before_a_migration_reaches_the_map`.
 
 use super::catalog::{MapTypes, NewRecords, StoredMap};
-use super::context::{RecordRows, guards, open_guard, read_shape, record_pending};
+use super::context::{RecordRows, guards, open_guard, read_shape, record_pending, scan};
 use super::index::{IndexSchema, IndexSet};
 use super::record::{self, MapPhase, MapRecord};
 use super::shape::{Shape, ShapeGraph, ShapeGuard};
@@ -277,7 +277,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
             // The rows belong to the type that has opened the map first.
             guard.postpone(recorded)
         } else {
-            open_guard(&guard, self.rows, &|| Ok(self.rows.iter()), &self.handles, may_decode)?
+            open_guard(&guard, self.rows, &|| scan(self.rows.iter()), &self.handles, may_decode)?
         };
         if let Some(graph) = &changed {
             for other in guards(&self.handles) {

@@ -1,6 +1,7 @@
 //! The [`Postcard`] codec.
 
 use super::codec::{Codec, CodecError};
+use super::fingerprint::{self, Fingerprint, LayoutHasher};
 use super::shape::{EmittedParts, Shape};
 use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 
@@ -34,8 +35,7 @@ use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 ///
 /// # Handwritten `Deserialize` implementations
 /// The shape comes from decoding real values, so it covers handwritten code too, which includes `transparent`, `from`
-/// and `with`. If a visitor chooses between several layouts by the data, only one has to match. Any handwritten visitor
-/// that asks for several fields might do that, so a checked write decodes such a value a second time.
+/// and `with`. If a visitor chooses between several layouts by the data, only one has to match.
 ///
 /// Opening a map does not run such code, so you may hold a lock that it needs. A versioned map checks the fields around
 /// it, whereas an unversioned map with such parts, or with a shape from release 0.4.0, takes no sample. The rest is
@@ -52,8 +52,7 @@ use super::write_check::{SerdeFormat, Unchecked, encode_checked};
 /// # Unchecked writes
 /// [`Unchecked<Postcard>`](Unchecked) has a shape only if the map has a version. It takes a new part from a second call
 /// of `Serialize`, and never decodes a value that it writes. The first read of each part decodes an extra copy, which
-/// is never dropped. If a value can be divided into parts in many ways, because its type chooses their layouts by the
-/// data, it is not searched for new parts.
+/// is never dropped.
 ///
 /// Such a write cannot tell a changed type from one that has several layouts, so it succeeds even if it contradicts the
 /// shape. From then on the map takes no sample, and a read fails with `Decode` if the row would mean something else in
@@ -84,6 +83,10 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Postcard {
     }
 
     fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
+        encode_checked::<V, Postcard>(value, out).map(drop)
+    }
+
+    fn encode_with_fingerprint(value: &V, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
         encode_checked::<V, Postcard>(value, out)
     }
 
@@ -105,11 +108,14 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
         Postcard::write(value, out)
     }
 
+    fn encode_with_fingerprint(value: &V, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
+        let hasher = LayoutHasher::default();
+        fingerprint::encode(value, out, &hasher, &()).map(|()| hasher.fingerprint())
+    }
+
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {
-        match postcard::take_from_bytes(bytes)? {
-            (value, []) => Ok(value),
-            (_, rest) => Err(format!("{} bytes are left over", rest.len()).into()),
-        }
+        let (value, rest) = postcard::take_from_bytes(bytes)?;
+        check_nothing_left(rest).map(|()| value)
     }
 
     fn value_shape(is_versioned: bool) -> Option<&'static Shape> {
@@ -119,6 +125,11 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
     fn emitted_parts(value: &V) -> Option<EmittedParts> {
         Some(EmittedParts::of(value))
     }
+}
+
+#[inline]
+pub(super) fn check_nothing_left(rest: &[u8]) -> Result<(), CodecError> {
+    if rest.is_empty() { Ok(()) } else { Err(format!("{} bytes are left over", rest.len()).into()) }
 }
 
 /// Appends to a buffer, faster than `postcard::to_io` does.

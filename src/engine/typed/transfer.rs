@@ -5,7 +5,7 @@ use super::record::{self, EncodedShapes, MapRecord};
 pub use super::shape::StoredShapes;
 use super::upgrade::MapSwitch;
 use crate::base::{Error, Result};
-use crate::env::StdEnv;
+use crate::env::{Env, StdEnv};
 use crate::lsm::{CATALOG_KEYSPACE, DB, LoadTarget, OnDuplicate, ReadOnly, check_keyspace_name, is_internal_keyspace};
 
 /// Everything in the catalog that determines how a map's entries are read.
@@ -23,7 +23,7 @@ pub struct MapFormats {
 
 impl MapFormats {
     /// Returns `None` if the keyspace is missing or untyped.
-    pub fn read(db: &ReadOnly, name: &str) -> Result<Option<MapFormats>> {
+    pub fn read<E: Env>(db: &ReadOnly<E>, name: &str) -> Result<Option<MapFormats>> {
         let (Ok(catalog), Ok(rows)) = (db.keyspace(CATALOG_KEYSPACE), db.keyspace(name)) else { return Ok(None) };
         let id = rows.keyspace_id();
         let Some(main) = MapRecord::read(&catalog, name, id)? else { return Ok(None) };
@@ -73,7 +73,7 @@ impl MapFormats {
         )))
     }
 
-    fn record(&self) -> MapRecord {
+    pub(super) fn record(&self) -> MapRecord {
         MapRecord::parse(&self.keys, &self.values)
     }
 }

@@ -1,5 +1,6 @@
 //! The [`Verified`] codec.
 
+use super::fingerprint::Fingerprint;
 use super::shape::{EmittedParts, Shape};
 use super::{Codec, CodecError};
 use std::marker::PhantomData;
@@ -39,12 +40,13 @@ impl<V: PartialEq, C: Codec<V>> Codec<V> for Verified<C> {
     fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
         let start = out.len();
         C::encode(value, out)?;
-        let problem = match C::decode(&out[start..]) {
-            Ok(copy) if copy == *value => return Ok(()),
-            Ok(_) => "it would not read back equal".into(),
-            Err(cause) => format!("it could not be read back: {cause}"),
-        };
-        Err(format!("{problem}; change the value or its type, or remove `Verified` to accept the difference").into())
+        compare::<V, C>(value, &out[start..])
+    }
+
+    fn encode_with_fingerprint(value: &V, out: &mut Vec<u8>) -> Result<Option<Fingerprint>, CodecError> {
+        let start = out.len();
+        let fingerprint = C::encode_with_fingerprint(value, out)?;
+        compare::<V, C>(value, &out[start..]).map(|()| fingerprint)
     }
 
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {
@@ -58,4 +60,13 @@ impl<V: PartialEq, C: Codec<V>> Codec<V> for Verified<C> {
     fn emitted_parts(value: &V) -> Option<EmittedParts> {
         C::emitted_parts(value)
     }
+}
+
+fn compare<V: PartialEq, C: Codec<V>>(value: &V, encoded: &[u8]) -> Result<(), CodecError> {
+    let problem = match C::decode(encoded) {
+        Ok(copy) if copy == *value => return Ok(()),
+        Ok(_) => "it would not read back equal".into(),
+        Err(cause) => format!("it could not be read back: {cause}"),
+    };
+    Err(format!("{problem}; change the value or its type, or remove `Verified` to accept the difference").into())
 }

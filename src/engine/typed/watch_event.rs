@@ -55,6 +55,10 @@ pub struct DeletedRange<K = Vec<u8>> {
 }
 
 impl<K> DeletedRange<K> {
+    pub(crate) fn new(start: Vec<u8>, end: Vec<u8>, encode: fn(&K, &mut KeyWriter)) -> Self {
+        DeletedRange { start, end, encode }
+    }
+
     /// Returns true if `key` is in the range.
     pub fn contains(&self, key: &K) -> bool {
         let mut encoded = KeyWriter::default();
@@ -137,7 +141,7 @@ impl<K, V> EventDecoder<K, V> {
             ValueKind::PutTtl => put(SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(expiry))),
             ValueKind::Delete => Ok(WatchEvent::Delete { key: typed_key()? }),
             ValueKind::RangeDelete => {
-                let range = DeletedRange { start: key.to_vec(), end: value.to_vec(), encode: self.encode };
+                let range = DeletedRange::new(key.to_vec(), value.to_vec(), self.encode);
                 Ok(WatchEvent::DeleteRange { range })
             }
             ValueKind::Merge | ValueKind::TimedMerge => {

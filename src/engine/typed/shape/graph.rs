@@ -24,7 +24,7 @@ pub(in crate::typed) struct ShapeGraph {
     /// The unqualified names of the derived newtypes and tuple structs, which have no field names to show that.
     pub(super) derived_types: Vec<Name>,
     /// True if the rows of an earlier release may use parts that it lacks.
-    pub(super) is_sampled: bool,
+    pub(in crate::typed) is_sampled: bool,
     /// True if some parts are known only from `Serialize`.
     pub(super) is_emitted: bool,
     /// True if an emitted layout has contradicted the record, so that the layouts of a variant may belong to different
@@ -111,7 +111,7 @@ impl ShapeGraph {
     }
 
     /// Returns true if application code chooses a layout, so that only decoding shows which one a value has.
-    pub(super) fn may_vary(&self) -> bool {
+    pub(in crate::typed) fn may_vary(&self) -> bool {
         self.groups.iter().any(|group| group.layouts_max == 0 && !group.layouts.is_empty())
     }
 

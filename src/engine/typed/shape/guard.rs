@@ -11,9 +11,9 @@ use super::{DEPTH_MAX, EmittedParts, Shape, Trace, TraceLimits};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{RwLock, StdEnv};
-use crate::lsm::{DbIterator, Entry};
+use crate::lsm::Entry;
 use crate::typed::MapMismatch;
-use std::collections::BTreeSet;
+use crate::typed::fingerprint::{Fingerprint, KnownLayouts};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize, fence};
@@ -23,10 +23,11 @@ pub(in crate::typed) const SAMPLE_ROWS: u64 = 256;
 const SAMPLE_BYTES_MAX: usize = 1 << 20;
 /// A row that cannot be decoded without application code takes several passes, so the sample ends after a few.
 const STOPPED_ROWS_MAX: usize = 8;
-const FINGERPRINTS_MAX: usize = 4096;
 
 /// Starts a scan of the rows that the record describes.
-pub(in crate::typed) type Rows<'a> = &'a dyn Fn() -> Result<DbIterator>;
+pub(in crate::typed) type Rows<'a> = &'a dyn Fn() -> Result<Box<dyn DoubleEndedIterator<Item = Result<Entry>>>>;
+/// Reads the record again, because another process writes it.
+pub(in crate::typed) type LoadRecord<'a> = &'a dyn Fn() -> Result<RecordedShape>;
 /// Serializes the value that is being written once more.
 pub(in crate::typed) type Emit<'a> = &'a dyn Fn() -> Option<EmittedParts>;
 type Reload = Box<dyn Fn() -> Result<RecordedShape> + Send + Sync>;
@@ -41,16 +42,21 @@ pub(crate) struct ShapeGuard {
     map: String,
     pub(in crate::typed) version: u32,
     shape: &'static Shape,
+    /// What to do about a type that is refused.
+    pub(in crate::typed) remedy: &'static str,
     /// Whether to refuse another layout even if it reads the stored values correctly. Programs without versions are
     /// exempt, because they may convert a map themselves, through one handle for each type.
     is_strict: bool,
-    /// Present if another process writes the record.
+    /// True if another process writes the record.
+    has_other_writer: bool,
     reload: Option<Reload>,
     state: RwLock<StdEnv, GuardState>,
     /// Set while the type has been compared with every recorded part.
     skips_reads: AtomicBool,
     /// Set while every part of the type is recorded.
     skips_writes: AtomicBool,
+    /// Set while the bytes of a new value do not show which parts it has.
+    wants_fingerprints: AtomicBool,
     /// Set while the rows have yet to be recorded, because that would have run application code during `open`, or
     /// because a read has met a part that the record lacks.
     is_pending: AtomicBool,
@@ -77,8 +83,8 @@ struct GuardState {
     recorded: ShapeGraph,
     /// The parts of the type that are known not to contradict `recorded`.
     checked: ShapeGraph,
-    /// Those of some values whose parts are all in `checked`.
-    fingerprints: BTreeSet<u64>,
+    /// Those of some values whose parts are all in `checked`, or in `emitted` if the type is unchecked.
+    known_layouts: KnownLayouts,
     /// False if the catalog may lack some of `checked`.
     is_saved: bool,
     /// The parts that unchecked writes have emitted and recorded. They do not show how the type reads.
@@ -108,11 +114,15 @@ impl ShapeGuard {
             map: map.into(),
             version,
             shape,
+            remedy: "restore the original type, and `migrate` from it to a new version, or use `reset_shape` if the \
+                     record is wrong",
             is_strict,
+            has_other_writer: false,
             reload: None,
             state: RwLock::<StdEnv, _>::default(),
             skips_reads: AtomicBool::new(false),
             skips_writes: AtomicBool::new(false),
+            wants_fingerprints: AtomicBool::new(false),
             is_pending: AtomicBool::new(false),
             findings: RwLock::<StdEnv, _>::default(),
             writes: Arc::default(),
@@ -122,7 +132,11 @@ impl ShapeGuard {
     }
 
     pub(in crate::typed) fn reloading(self, reload: Reload) -> ShapeGuard {
-        ShapeGuard { reload: Some(reload), ..self }
+        ShapeGuard { reload: Some(reload), ..self.with_other_writer() }
+    }
+
+    pub(in crate::typed) fn with_other_writer(self) -> ShapeGuard {
+        ShapeGuard { has_other_writer: true, ..self }
     }
 
     pub(in crate::typed) fn is_for(&self, shape: &Shape, version: u32, is_strict: bool) -> bool {
@@ -207,7 +221,7 @@ impl ShapeGuard {
 
     /// Leaves the comparison to the reads and writes. Returns no new record.
     pub(in crate::typed) fn postpone(&self, recorded: RecordedShape) -> Option<ShapeGraph> {
-        self.is_pending.store(recorded.is_partial && self.reload.is_none(), Release);
+        self.is_pending.store(recorded.is_partial && !self.has_other_writer, Release);
         self.set_state(recorded.graph, ShapeGraph::default(), true);
         None
     }
@@ -250,7 +264,7 @@ impl ShapeGuard {
     /// Adds every row to `survey`.
     fn scan(&self, recorded: &ShapeGraph, rows: Rows<'_>, mut survey: Survey) -> Result<Survey> {
         survey.is_partial = false;
-        for row in rows()?.without_caching() {
+        for row in rows()? {
             if !self.examine(recorded, &row?, &mut survey)? {
                 break;
             }
@@ -357,21 +371,25 @@ impl ShapeGuard {
 
     /// Fails with the difference if the type would take the stored `value` for something else.
     #[inline]
-    pub(in crate::typed) fn check_read(&self, value: &[u8]) -> Result<Result<(), String>> {
+    pub(in crate::typed) fn check_read(
+        &self,
+        value: &[u8],
+        load: Option<LoadRecord<'_>>,
+    ) -> Result<Result<(), String>> {
         if self.skips_reads.load(Acquire) || self.state.read().read_walker.accepts(value) {
             return Ok(Ok(()));
         }
-        self.check_new_read(value)
+        self.check_new_read(value, load.or(self.reload.as_deref().map(|reload| reload as _)))
     }
 
     #[cold]
-    fn check_new_read(&self, value: &[u8]) -> Result<Result<(), String>> {
+    fn check_new_read(&self, value: &[u8], load: Option<LoadRecord<'_>>) -> Result<Result<(), String>> {
         if self.state.read().checked.covers(value) {
             return Ok(Ok(()));
         }
-        let parts = self.new_parts(value, |_| true).map_err(|message| Error::new(ErrorKind::Decode, message))?;
+        let parts = self.new_parts(value, None, |_| true).map_err(|message| Error::new(ErrorKind::Decode, message))?;
         let Some(parts) = parts else { return Ok(Ok(())) };
-        let reloaded = self.reload.as_ref().map(|reload| reload()).transpose()?;
+        let reloaded = load.map(|load| load()).transpose()?;
         if let Some(RecordedShape { graph, .. }) = reloaded {
             self.state.write().recorded = graph;
         }
@@ -387,9 +405,10 @@ impl ShapeGuard {
             return Ok(if is_refused { Err(conflict.clone()) } else { Ok(()) });
         }
 
-        if Merge::of(&state.recorded, &checked).has_changed() {
+        // The other writer may not have committed the record yet.
+        if self.has_other_writer || Merge::of(&state.recorded, &checked).has_changed() {
             state.is_saved = false;
-            self.is_pending.fetch_or(state.recorded.is_inexact() && self.reload.is_none(), Release);
+            self.is_pending.fetch_or(state.recorded.is_inexact() && !self.has_other_writer, Release);
         }
         state.checked = checked;
         self.update_shortcuts(&mut state);
@@ -397,12 +416,17 @@ impl ShapeGuard {
     }
 
     /// Returns the parts of `value`, unless it does not decode, or all of them are checked in a state that `suffices`.
-    fn new_parts(&self, value: &[u8], suffices: fn(&GuardState) -> bool) -> Result<Option<ShapeGraph>, String> {
-        let may_vary = self.state.read().checked.may_vary();
-        let fingerprint = if may_vary && !self.is_unchecked() { (self.shape.fingerprint)(value) } else { None };
+    fn new_parts(
+        &self,
+        value: &[u8],
+        fingerprint: Option<Fingerprint>,
+        suffices: fn(&GuardState) -> bool,
+    ) -> Result<Option<ShapeGraph>, String> {
+        let is_needed = fingerprint.is_none() && self.wants_fingerprints() && !self.is_unchecked();
+        let fingerprint = if is_needed { (self.shape.fingerprint)(value) } else { fingerprint };
         if let Some(fingerprint) = &fingerprint {
             let state = self.state.read();
-            if suffices(&state) && state.fingerprints.contains(fingerprint) {
+            if suffices(&state) && state.known_layouts.cover(fingerprint) {
                 return Ok(None);
             }
         }
@@ -414,9 +438,7 @@ impl ShapeGuard {
         if is_new(&state) {
             return Ok(Some(parts));
         }
-        if state.fingerprints.len() < FINGERPRINTS_MAX {
-            state.fingerprints.insert(fingerprint);
-        }
+        state.known_layouts.add(&fingerprint);
         Ok(None)
     }
 
@@ -451,7 +473,9 @@ impl ShapeGuard {
         let mut is_writing = false;
         for other in guards.iter().filter(|other| !other.has_type(self.shape)) {
             let mut state = other.state.write();
-            (state.is_saved, state.emitted) = (false, ShapeGraph::default());
+            state.is_saved = false;
+            state.emitted = ShapeGraph::default();
+            state.known_layouts = KnownLayouts::default();
             other.update_shortcuts(&mut state);
             // Either that write finds the flags cleared, or this finds its clone.
             fence(SeqCst);
@@ -461,35 +485,55 @@ impl ShapeGuard {
         is_writing
     }
 
+    #[inline]
+    pub(in crate::typed) fn wants_fingerprints(&self) -> bool {
+        self.wants_fingerprints.load(Acquire)
+    }
+
     /// Returns the parts of a new `value`, unless they are known to be recorded.
     #[inline]
-    pub(in crate::typed) fn unrecorded(&self, value: &[u8], emit: Emit<'_>) -> Result<Option<ShapeGraph>> {
-        if self.skips_writes.load(Acquire) || self.state.read().write_walker.accepts(value) {
+    pub(in crate::typed) fn unrecorded(
+        &self,
+        value: &[u8],
+        fingerprint: Option<Fingerprint>,
+        emit: Emit<'_>,
+    ) -> Result<Option<ShapeGraph>> {
+        if self.skips_writes.load(Acquire) || fingerprint.is_none() && self.state.read().write_walker.accepts(value) {
             Ok(None)
         } else if self.is_unchecked() {
-            Ok(self.emit_unrecorded(value, emit))
+            Ok(self.emit_unrecorded(value, fingerprint, emit))
         } else {
-            self.trace_unrecorded(value)
+            self.trace_unrecorded(value, fingerprint)
         }
     }
 
-    fn emit_unrecorded(&self, value: &[u8], emit: Emit<'_>) -> Option<ShapeGraph> {
-        if self.state.read().emitted.may_cover(value) {
+    fn emit_unrecorded(&self, value: &[u8], fingerprint: Option<Fingerprint>, emit: Emit<'_>) -> Option<ShapeGraph> {
+        let is_known = match &fingerprint {
+            Some(fingerprint) => self.state.read().known_layouts.cover(fingerprint),
+            None => self.state.read().emitted.may_cover(value),
+        };
+        if is_known {
             return None;
         }
+
         // The value has been encoded, so the write does not depend on whether it can be serialized twice.
         let EmittedParts(parts) = catch_panic("a `Serialize` implementation", emit).ok()??;
+        let mut state = self.state.write();
+        if let (Some(fingerprint), false) = (&fingerprint, Merge::of(&state.emitted, &parts).has_changed()) {
+            state.known_layouts.add(fingerprint);
+            return None;
+        }
         Some(parts)
     }
 
-    fn trace_unrecorded(&self, value: &[u8]) -> Result<Option<ShapeGraph>> {
+    fn trace_unrecorded(&self, value: &[u8], fingerprint: Option<Fingerprint>) -> Result<Option<ShapeGraph>> {
         let state = self.state.read();
         if state.is_saved && !state.checked.may_vary() && state.checked.covers(value) {
             return Ok(None);
         }
         drop(state);
 
-        let parts = self.new_parts(value, |state| state.is_saved);
+        let parts = self.new_parts(value, fingerprint, |state| state.is_saved);
         let Some(parts) = parts.map_err(|message| Error::new(ErrorKind::InvalidArgument, message))? else {
             return Ok(None);
         };
@@ -530,7 +574,9 @@ impl ShapeGuard {
             other.reset(&new);
         }
         let mut state = self.state.write();
-        *state = GuardState { recorded: new, checked, is_saved: !parts.is_emitted, emitted, ..GuardState::default() };
+        let known_layouts = std::mem::take(&mut state.known_layouts);
+        let is_saved = !parts.is_emitted;
+        *state = GuardState { recorded: new, checked, known_layouts, is_saved, emitted, ..GuardState::default() };
         self.update_shortcuts(&mut state);
         Ok(())
     }
@@ -588,7 +634,10 @@ impl ShapeGuard {
             false => walker_if(*is_saved && !checked.may_vary() && !checked.is_ambiguous()),
         };
 
-        let has_all_recorded = self.reload.is_none() && !Merge::of(checked, recorded).adds_layouts;
+        let may_vary = if self.is_unchecked() { emitted.is_ambiguous() } else { checked.may_vary() };
+        self.wants_fingerprints.store(may_vary, Release);
+
+        let has_all_recorded = !self.has_other_writer && !Merge::of(checked, recorded).adds_layouts;
         // Reads extend a sampled record, unless that would take a trace of each value.
         let seeks_parts = recorded.is_sampled && !checked.is_ambiguous();
         self.skips_reads.store(checked.is_complete() || has_all_recorded && !seeks_parts, Release);
@@ -596,11 +645,9 @@ impl ShapeGuard {
     }
 
     fn refusal(&self, difference: &str) -> Error {
-        let what = format!(
-            "version {} of map {:?} is recorded with another value type: {difference}; restore the original type, and \
-             `migrate` from it to a new version, or use `reset_shape` if the record is wrong",
-            self.version, self.map
-        );
+        let ShapeGuard { map, version, remedy, .. } = self;
+        let what =
+            format!("version {version} of map {map:?} is recorded with another value type: {difference}; {remedy}");
         Error::mismatch(MapMismatch::Types, what)
     }
 }

@@ -39,6 +39,17 @@ impl ShapeGraph {
         Merge::of(self, new).conflict.is_some()
     }
 
+    /// Returns the union with the record of a writer that may not have seen all of this one, or their contradiction.
+    /// If that writer's type `may_vary`, it could have written either layout.
+    pub(in crate::typed) fn extended_by(&self, new: &ShapeGraph, may_vary: bool) -> Result<ShapeGraph, String> {
+        let Merge { graph, conflict, .. } = Merge::of(self, new);
+        match conflict {
+            Some(_) if new.is_emitted => Ok(ShapeGraph { is_disputed: true, ..graph.into_owned() }),
+            Some(conflict) if !may_vary => Err(conflict),
+            _ => Ok(graph.into_owned()),
+        }
+    }
+
     /// Returns the graph without the layouts of `reader`, wherever a variant has others too.
     pub(super) fn rivals_of(&self, reader: &ShapeGraph) -> ShapeGraph {
         let mut rivals = self.clone();
@@ -168,6 +179,7 @@ impl<'a> Merge<'a> {
     }
 
     fn add(&mut self, group: usize, new: &Group, layout: &'a Layout) {
+        self.share_contents(group, layout);
         let mut layout = layout.clone();
         for field in layout.fields.iter_mut().filter(|field| field.content != 0) {
             field.content = self.counterpart(field.content);
@@ -182,6 +194,23 @@ impl<'a> Merge<'a> {
             layout = Layout { variant: layout.variant, gap: Some(0), ..Layout::default() };
         }
         old.layouts.insert(known.end, layout);
+    }
+
+    /// Gives a new layout the content groups of the others as far as they start alike, because a
+    /// [fingerprint](crate::typed::fingerprint) knows an element only by the fields before it.
+    fn share_contents(&mut self, group: usize, layout: &'a Layout) {
+        let old = &self.graph.groups[group];
+        let mut contents = Vec::new();
+        for other in &old.layouts[old.layouts_of(layout.variant)] {
+            let pairs = other.known_fields().iter().zip(layout.known_fields()).enumerate();
+            let alike = pairs.take_while(|(_, (old, new))| old.kind == new.kind);
+            contents.extend(alike.filter(|(_, (old, _))| old.content != 0).map(|(at, (old, _))| (old.content, at)));
+        }
+
+        // The layouts are known to differ, so a difference inside them is no new contradiction.
+        let before = (self.conflict.take(), self.is_reordered);
+        self.descend(layout, contents);
+        (self.conflict, self.is_reordered) = before;
     }
 
     /// Returns the old group for a new one, which it creates if necessary.

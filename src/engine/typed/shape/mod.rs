@@ -21,8 +21,6 @@
 #[cfg(feature = "postcard")]
 mod emit;
 mod encoding;
-#[cfg(feature = "postcard")]
-mod fingerprint;
 mod graph;
 mod guard;
 mod merge;
@@ -39,11 +37,12 @@ mod walker;
 pub(super) use encoding::{Encoding, FieldKind};
 pub(super) use graph::ShapeGraph;
 pub(crate) use guard::ShapeGuard;
-pub(super) use guard::{Emit, RecordedShape, Rows, SAMPLE_ROWS};
+pub(super) use guard::{Emit, LoadRecord, RecordedShape, Rows, SAMPLE_ROWS};
 #[cfg(feature = "postcard")]
 pub(super) use merge::positions_conflict;
 pub use stored::StoredShapes;
 
+use super::fingerprint::Fingerprint;
 use std::any::TypeId;
 
 /// The depth to which values are traced on the caller's thread, because tracing needs more stack space than decoding.
@@ -59,8 +58,8 @@ pub struct Shape {
     is_unchecked: bool,
     /// Decodes a value.
     trace: fn(&[u8], TraceLimits<'_>) -> Trace,
-    /// Decodes a value more cheaply, and drops the copy. Values with the same result have the same parts.
-    fingerprint: fn(&[u8]) -> Option<u64>,
+    /// Decodes a value more cheaply, and drops the copy.
+    fingerprint: fn(&[u8]) -> Option<Fingerprint>,
 }
 
 /// The parts that the `Serialize` of a value emits. Applications cannot name it.

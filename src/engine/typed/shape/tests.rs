@@ -1,8 +1,11 @@
 //! Which changes of a `Postcard` type open a map, and which are refused.
 
+use super::emit::emit;
+use super::merge::Merge;
 use super::walker::Walker;
 use super::{SAMPLE_ROWS, Shape, ShapeGraph, StoredShapes, TraceLimits};
 use crate::typed::Codec;
+use crate::typed::fingerprint::KnownLayouts;
 use crate::{DB, ErrorKind, Index, MapDef, Postcard, Result, Unchecked, WriteBatch};
 use proptest::prelude::*;
 use serde::de::{DeserializeOwned, Error, SeqAccess, Visitor};
@@ -774,12 +777,16 @@ fn an_unknown_part_of_a_legacy_shape_hides_nothing_around_it() {
 }
 
 #[test]
-fn a_longer_list_has_the_same_fingerprint() {
+fn a_longer_list_has_no_new_layouts() {
     let of = |len: i64| {
         let value = postcard::to_stdvec(&Vec::from_iter((0..len).map(|at| Tagged(at % 2 - 1)))).unwrap();
         (Shape::of::<Vec<Tagged>, false>().fingerprint)(&value).unwrap()
     };
-    assert!(of(2) == of(1000) && of(1) != of(2));
+    let mut known = KnownLayouts::default();
+    known.add(&of(1));
+    assert!(!known.cover(&of(2)));
+    known.add(&of(2));
+    assert!(known.cover(&of(1000)));
 }
 
 #[test]
@@ -815,24 +822,34 @@ proptest! {
     }
 
     #[test]
-    fn values_with_the_same_fingerprint_have_the_same_parts(
+    fn a_value_with_known_layouts_has_no_new_parts(
         values in proptest::collection::vec(proptest::collection::vec((-1..1i64, 0..6u8), 0..3), 30),
     ) {
-        type Element = (Tagged, Option<Tagged>, Tree<Tagged>, BTreeMap<u8, Tagged>);
+        type Element = (Option<Tagged>, Tagged, Tree<Tagged>, BTreeMap<u8, Tagged>);
         let element = |&(number, choice): &(i64, u8)| -> Element {
             let tagged = |choices: &[u8]| Tagged(-i64::from(choices.contains(&choice)));
             let tree = if choice < 3 { Tree::Leaf } else { Tree::Node(vec![Tree::Leaf], tagged(&[4])) };
-            (Tagged(number), (choice % 2 == 0).then(|| tagged(&[2])), tree, [(0, tagged(&[1]))].into())
+            ((choice % 2 == 0).then(|| tagged(&[2])), Tagged(number), tree, [(0, tagged(&[1]))].into())
         };
 
-        let mut seen = BTreeMap::new();
-        for list in values {
-            let value = postcard::to_stdvec(&Vec::from_iter(list.iter().map(element))).unwrap();
-            let fingerprint = (Shape::of::<Vec<Element>, false>().fingerprint)(&value).unwrap();
-            let (parts, _) = trace::<Vec<Element>>(&value);
-            let first = seen.entry(fingerprint).or_insert(parts.clone());
-            for merge in [super::merge::Merge::of(first, &parts), super::merge::Merge::of(&parts, first)] {
-                prop_assert!(!merge.has_changed() && merge.conflict.is_none());
+        let mut read = (KnownLayouts::default(), ShapeGraph::default());
+        let mut written = (KnownLayouts::default(), ShapeGraph::default());
+        for seeds in values {
+            let list = Vec::from_iter(seeds.iter().map(element));
+            let mut value = Vec::new();
+            let emitted = Unchecked::<Postcard>::encode_with_fingerprint(&list, &mut value).unwrap();
+            let decoded = (Shape::of::<Vec<Element>, false>().fingerprint)(&value);
+            let sides: [(_, _, &dyn Fn(Vec<Element>) -> ShapeGraph); 2] = [
+                (&mut read, decoded, &|list| trace::<Vec<Element>>(&postcard::to_stdvec(&list).unwrap()).0),
+                (&mut written, emitted, &|list| emit(&list)),
+            ];
+            for ((known, graph), fingerprint, parts_of) in sides {
+                let fingerprint = fingerprint.unwrap();
+                // The graph of a whole list also combines the layout of one element with the contents of another.
+                let is_new = |seed: &(i64, u8)| Merge::of(graph, &parts_of(vec![element(seed)])).adds_layouts;
+                prop_assert!(!known.cover(&fingerprint) || !seeds.iter().any(is_new));
+                known.add(&fingerprint);
+                *graph = graph.union(&parts_of(seeds.iter().map(element).collect()));
             }
         }
     }

@@ -11,10 +11,10 @@
 
 use super::emit::emit;
 use super::encoding::FieldKind;
-use super::fingerprint::fingerprint;
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
 use super::{EmittedParts, Shape, Trace, TraceLimits};
 use crate::base::coding::Decoder;
+use crate::typed::fingerprint::{self, LayoutHasher};
 use crate::typed::trace::known_types;
 use crate::typed::trace::postcard::{Input, decode};
 use crate::typed::trace::{
@@ -45,7 +45,10 @@ impl Shape {
                         Some(emitted)
                     })
                 },
-                fingerprint: |value| fingerprint(value, |input, tracer| decode::<V>(input, tracer).is_ok()),
+                fingerprint: |value| {
+                    let hasher = LayoutHasher::default();
+                    fingerprint::decode::<V>(value, &hasher).ok().and_then(|_| hasher.fingerprint())
+                },
             }
         }
     }

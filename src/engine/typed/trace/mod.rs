@@ -142,4 +142,4 @@ macro_rules! child_methods {
     };
 }
 
-use {child_methods, serializer_methods};
+pub(super) use {child_methods, serializer_methods};

@@ -2,6 +2,7 @@
 
 use super::{ReadObserver, Tracer};
 use crate::typed::CodecError;
+use crate::typed::postcard_codec::check_nothing_left;
 use serde::de::{DeserializeOwned, DeserializeSeed};
 use std::cell::Cell;
 
@@ -39,10 +40,7 @@ pub(in crate::typed) fn decode<'a, V: DeserializeOwned>(
     tracer: &'a Tracer<dyn ReadObserver + 'a>,
 ) -> Result<V, CodecError> {
     let value = tracer.root().deserialize(&mut postcard::Deserializer::from_flavor(input))?;
-    match input.bytes.len() - input.offset.get() {
-        0 => Ok(value),
-        rest => Err(format!("{rest} bytes are left over").into()),
-    }
+    check_nothing_left(&input.bytes[input.offset.get()..]).map(|()| value)
 }
 
 impl<'a> postcard::de_flavors::Flavor<'a> for &'a Input<'a> {

@@ -144,6 +144,7 @@ pub(in crate::typed) fn hash_bits(value: impl Hash) -> u64 {
             self.0 ^= bits;
         }
 
+        #[inline]
         fn finish(&self) -> u64 {
             self.0
         }

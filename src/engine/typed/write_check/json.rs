@@ -3,7 +3,7 @@
 //! JSON holds all of serde's data model except for a few [hazards](Hazard). A type may still restore one, for example
 //! by reading `null` as NaN, so a value is rejected only if its decoded copy has fewer of them.
 
-use super::{SerdeFormat, Unchecked, unreadable};
+use super::{Checked, SerdeFormat, Unchecked, unreadable};
 use crate::base::sorted_map::SortedMap;
 use crate::typed::trace::{NodeData, NodeKind, Observed, ReadObserver, Tracer, WriteObserver};
 use crate::typed::{Codec, CodecError, Json};
@@ -21,14 +21,14 @@ impl SerdeFormat for Json {
         Ok(serde_json::to_writer(out, value)?)
     }
 
-    fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
+    fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Checked {
         let start = out.len();
         let written = Hazards::of(value, out)?;
         let copy: V = Unchecked::<Json>::decode(&out[start..]).map_err(|cause| written.explain(&cause))?;
         if written.counts.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
-        written.check_kept_by(&Hazards::of(&copy, &mut Vec::new())?)
+        written.check_kept_by(&Hazards::of(&copy, &mut Vec::new())?).map(|()| None)
     }
 
     fn trace<'a, V: DeserializeOwned>(bytes: &'a [u8], tracer: &'a Tracer<dyn ReadObserver + 'a>) {

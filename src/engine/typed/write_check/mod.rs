@@ -25,6 +25,7 @@ mod schema;
 mod tests;
 
 use super::CodecError;
+use super::fingerprint::Fingerprint;
 use super::trace::{Observed, ReadObserver, Tracer};
 use learner::Learner;
 use matcher::Verdict;
@@ -43,6 +44,9 @@ use std::marker::PhantomData;
 #[derive(Clone, Copy, Debug)]
 pub struct Unchecked<C>(PhantomData<C>);
 
+/// The outcome of the check, with the layouts that the value was read by if those have been hashed.
+type Checked = Result<Option<Fingerprint>, CodecError>;
+
 /// What the check needs to know about a serde format.
 pub(super) trait SerdeFormat {
     /// The answer of the format's [`Serializer::is_human_readable`](serde::Serializer::is_human_readable). If it
@@ -53,7 +57,7 @@ pub(super) trait SerdeFormat {
     fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), CodecError>;
 
     /// Appends the encoding of `value` to `out`, and decodes it to find out whether it passes.
-    fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError>;
+    fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Checked;
 
     /// Decodes `bytes` through `tracer`, and discards the result.
     fn trace<'a, V: DeserializeOwned>(bytes: &'a [u8], tracer: &'a Tracer<dyn ReadObserver + 'a>);
@@ -61,7 +65,7 @@ pub(super) trait SerdeFormat {
 
 /// Appends the encoding of `value` to `out`, and fails if it would not decode or the format would change it.
 #[inline]
-pub(super) fn encode_checked<V, F>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError>
+pub(super) fn encode_checked<V, F>(value: &V, out: &mut Vec<u8>) -> Checked
 where
     V: Serialize + DeserializeOwned,
     F: SerdeFormat,
@@ -73,10 +77,10 @@ where
     if verdict == Verdict::Matches {
         let types = types.borrow();
         if types.is_empty() {
-            return F::write(value, out);
+            return F::write(value, out).map(|()| None);
         }
         if encode_and_decode_scalars::<F>(value, &types, out)? {
-            return Ok(());
+            return Ok(None);
         }
         out.truncate(start);
         if types.iter().any(|(_, scalar)| scalar.content.get().is_none()) {
@@ -84,14 +88,14 @@ where
         }
     }
 
-    F::encode_and_decode(value, out)?;
+    let fingerprint = F::encode_and_decode(value, out)?;
     if verdict == Verdict::UsesNewPart {
         F::trace::<V>(&out[start..], &Tracer::new(Learner::new(schema, F::IS_HUMAN_READABLE)));
     }
     if verdict == Verdict::OmitsNewField {
         schema.allow_omissions::<F>(value);
     }
-    Ok(())
+    Ok(fingerprint)
 }
 
 /// Appends the encoding of `value` to `out`. Returns true if its parts of the given `types` are certain to decode.

@@ -1,20 +1,26 @@
 //! Finds the parts of a value that postcard would change.
 //!
 //! Postcard stores neither names nor types, so it changes a value exactly if `Deserialize` divides up the bytes in
-//! another way than `Serialize` did. Both sides note that in a [`ByteMap`], and the two maps are compared.
+//! another way than `Serialize` did. Both sides note that in a [`ByteMap`], and the two maps are compared. That is slow
+//! for the reading side, so it is skipped once the [layouts](crate::typed::fingerprint) of both are known to agree.
 
-use super::{SerdeFormat, unreadable};
+use super::{Checked, SerdeFormat, unreadable};
 use crate::base::sorted_map::SortedMap;
-use crate::typed::postcard_codec::{self, push_bytes};
+use crate::env::{RwLock, StdEnv};
+use crate::typed::fingerprint::{self, FieldLog, KnownLayouts, LayoutHasher};
+use crate::typed::postcard_codec::Append;
 use crate::typed::shape::{Encoding, FieldKind, positions_conflict};
 use crate::typed::trace::postcard::{Input, decode};
-use crate::typed::trace::{Member, NodeData, NodeKind, Observed, ReadObserver, Request, Role, ValuePart};
-use crate::typed::trace::{Tracer, VisitorInfo, WriteObserver};
+use crate::typed::trace::{Member, NodeKind, ReadObserver, Request, Role, Tracer, TypeTable, ValuePart, VisitorInfo};
 use crate::typed::{CodecError, Postcard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+
+/// The pairs of written and read layouts that pass whatever their data is, for each type. No application code or I/O
+/// runs under these locks.
+static AGREEING_LAYOUTS: TypeTable<RwLock<StdEnv, KnownLayouts>> = TypeTable::new();
 
 const ADVICE: &str = "postcard does not support `tag`, `untagged`, `flatten`, `skip_serializing_if` or skipped \
     variants; change the type, use `Json`, or use `Unchecked<Postcard>` to store the value anyway";
@@ -23,16 +29,33 @@ impl SerdeFormat for Postcard {
     const IS_HUMAN_READABLE: bool = false;
 
     fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        Ok(postcard::serialize_with_flavor(value, postcard_codec::Append(out))?)
+        Ok(postcard::serialize_with_flavor(value, Append(out))?)
     }
 
-    fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
+    fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Checked {
         let start = out.len();
-        let written = ByteMap::of(value, out)?;
-        let input = Input::new(&out[start..]);
-        let (copy, reader) = input.observe(|| Tracer::new(Reader::new(&input, &written)), decode::<V>);
-        let copy = copy.map_err(|cause| unreadable(&cause, ADVICE))?;
-        written.compare(&reader.map, input.bytes, &|out| ByteMap::of(&copy, out))
+        let written = Written::of(value, out)?;
+        let bytes = &out[start..];
+        let read = LayoutHasher::default();
+        let copy = fingerprint::decode::<V>(bytes, &read).map_err(|cause| unreadable(&cause, ADVICE))?;
+
+        let agreeing = AGREEING_LAYOUTS.get_or_insert(typeid::of::<V>(), &RwLock::<StdEnv, _>::default);
+        let pairs = read.paired_with(&written.hasher);
+        if pairs.as_ref().is_some_and(|pairs| agreeing.read().cover(pairs)) {
+            return Ok(pairs);
+        }
+
+        // No fingerprint can show that two encodings of a number agree, because that depends on the number.
+        let encode_copy: EncodeCopy<'_> = &|out| Written::of(&copy, out);
+        if pairs.is_none() && written.is_restored_by(encode_copy, bytes) {
+            return Ok(read.fingerprint());
+        }
+        let read_map = Reader::map_of(bytes, |input, tracer| decode::<V>(input, tracer).map(drop))?;
+        if let (Agreement::Layouts, Some(pairs)) = (written.into_map().compare(&read_map, bytes, encode_copy)?, &pairs)
+        {
+            agreeing.write().add(pairs);
+        }
+        Ok(pairs.or_else(|| read.fingerprint()))
     }
 
     fn trace<'a, V: DeserializeOwned>(bytes: &'a [u8], tracer: &'a Tracer<dyn ReadObserver + 'a>) {
@@ -51,30 +74,28 @@ struct ByteMap {
     variants: Vec<(usize, &'static str)>,
 }
 
-type EncodeCopy<'a> = &'a dyn Fn(&mut Vec<u8>) -> Result<ByteMap, CodecError>;
+type EncodeCopy<'a> = &'a dyn Fn(&mut Vec<u8>) -> Result<Written, CodecError>;
+
+/// Why a value passes.
+enum Agreement {
+    /// Both sides use each name for the same bytes.
+    Layouts,
+    /// Its copy shows that this particular value is unchanged.
+    Data,
+}
 
 impl ByteMap {
-    fn of(value: &impl Serialize, out: &mut Vec<u8>) -> Result<ByteMap, CodecError> {
-        let start = out.len();
-        let writer = RefCell::new(Writer { out, start, map: ByteMap::default(), open: SmallVec::new() });
-        postcard::serialize_with_flavor(&Observed::new(value, &writer), Append(&writer))?;
-
-        let Writer { out, mut map, .. } = writer.into_inner();
-        map.encodings.resize(out.len() - start, Encoding::Byte);
-        Ok(map)
-    }
-
-    fn compare(&self, read: &ByteMap, bytes: &[u8], encode_copy: EncodeCopy<'_>) -> Result<(), CodecError> {
+    fn compare(&self, read: &ByteMap, bytes: &[u8], encode_copy: EncodeCopy<'_>) -> Result<Agreement, CodecError> {
         let moved = self.moved_name(read);
         let has_same_numbers = Encoding::agree(bytes, &self.encodings, &read.encodings, false);
         let renamed = self.renamed_variants(read);
         if moved.is_none() && has_same_numbers && renamed.is_empty() {
-            return Ok(());
+            return Ok(Agreement::Layouts);
         }
 
         // A type may use other names for reading, or put a number together from its bytes. Its copy shows that.
         let mut copy_bytes = Vec::new();
-        let copy = encode_copy(&mut copy_bytes)?;
+        let copy = encode_copy(&mut copy_bytes)?.into_map();
         let is_restored = copy_bytes == bytes && copy.ends == self.ends;
         let changed = |problem: String| Err(format!("{problem}; {ADVICE}").into());
         if let (Some(name), false) = (moved, is_restored) {
@@ -86,7 +107,7 @@ impl ByteMap {
         let count = |map: &ByteMap, name| map.variants.iter().filter(|variant| variant.1 == name).count();
         match renamed.into_iter().find(|name| count(&copy, *name) < count(self, *name)) {
             Some(name) => changed(format!("the variant `{name}` would read back as another one")),
-            None => Ok(()),
+            None => Ok(Agreement::Data),
         }
     }
 
@@ -121,67 +142,65 @@ impl ByteMap {
     }
 }
 
-struct Writer<'a> {
-    out: &'a mut Vec<u8>,
-    /// Where the value starts in `out`.
-    start: usize,
-    map: ByteMap,
-    /// The name of the struct or variant in each value that has been entered, if it has one.
-    open: SmallVec<[&'static str; 16]>,
+/// What `Serialize` has emitted, in a form that is cheaper to collect than a [`ByteMap`].
+#[derive(Default)]
+struct Written {
+    hasher: LayoutHasher,
+    offset: Cell<usize>,
+    numbers: OffsetLog<Encoding>,
+    ends: OffsetLog<&'static str>,
+    variants: OffsetLog<&'static str>,
 }
 
-impl WriteObserver for Writer<'_> {
+type OffsetLog<T> = RefCell<SmallVec<[(usize, T); 16]>>;
+
+impl Written {
     #[inline]
-    fn enter<T: ?Sized>(&mut self, _: &'static str) {
-        self.open.push("");
+    fn of(value: &impl Serialize, out: &mut Vec<u8>) -> Result<Written, CodecError> {
+        let written = Written::default();
+        fingerprint::encode(value, out, &written.hasher, &written)?;
+        Ok(written)
     }
 
-    #[inline]
-    fn node(&mut self, mut kind: NodeKind, data: NodeData<'_>) {
-        let offset = self.out.len() - self.start;
-        if let NodeData::Variant { name, .. } = data {
-            self.map.variants.push((offset, name));
-            kind = NodeKind::Enum;
-        }
-        if let (NodeData::TypeName(name) | NodeData::Variant { name, .. }, Some(open)) = (data, self.open.last_mut()) {
-            *open = name;
-        }
-        if let Some(kind) = FieldKind::of(kind) {
-            if self.map.encodings.len() <= offset {
-                self.map.encodings.resize(2 * offset + 64, Encoding::Byte);
-            }
-            self.map.encodings[offset] = kind.encoding();
-        }
+    /// Returns true if the copy emits the same bytes under the same names.
+    fn is_restored_by(&self, encode_copy: EncodeCopy<'_>, bytes: &[u8]) -> bool {
+        let mut copy_bytes = Vec::with_capacity(bytes.len());
+        let Ok(copy) = encode_copy(&mut copy_bytes) else { return false };
+        copy_bytes == bytes && copy.ends == self.ends && copy.variants == self.variants
     }
 
-    #[inline]
-    fn leave(&mut self, field: &'static str) {
-        for name in [self.open.pop().unwrap_or(""), field] {
-            if !name.is_empty() {
-                self.map.ends.push((self.out.len() - self.start, name));
+    fn into_map(self) -> ByteMap {
+        let mut encodings = vec![Encoding::Byte; self.offset.get()];
+        for (offset, encoding) in self.numbers.into_inner() {
+            if let Some(slot) = encodings.get_mut(offset) {
+                *slot = encoding;
             }
         }
+        ByteMap { encodings, ends: self.ends.into_inner().into_vec(), variants: self.variants.into_inner().into_vec() }
     }
 }
 
-struct Append<'a, 'b>(&'a RefCell<Writer<'b>>);
+impl FieldLog for Written {
+    #[inline(always)]
+    fn advance(&self, bytes: usize) {
+        self.offset.update(|offset| offset + bytes);
+    }
 
-impl postcard::ser_flavors::Flavor for Append<'_, '_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.try_extend(&[byte])
+    #[inline(always)]
+    fn number(&self, encoding: Encoding) {
+        if encoding != Encoding::Byte {
+            self.numbers.borrow_mut().push((self.offset.get(), encoding));
+        }
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        push_bytes(self.0.borrow_mut().out, bytes);
-        Ok(())
+    fn variant_starts(&self, name: &'static str) {
+        self.variants.borrow_mut().push((self.offset.get(), name));
     }
 
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
+    #[inline]
+    fn name_ends(&self, name: &'static str) {
+        self.ends.borrow_mut().push((self.offset.get(), name));
     }
 }
 
@@ -201,14 +220,17 @@ struct OpenPart {
     offset: usize,
 }
 
-impl<'a> Reader<'a> {
-    fn new(input: &'a Input<'a>, written: &ByteMap) -> Self {
-        let map = ByteMap {
-            encodings: vec![Encoding::Byte; input.bytes.len()],
-            ends: Vec::with_capacity(written.ends.len()),
-            variants: Vec::with_capacity(written.variants.len()),
+type TraceDecode = for<'a> fn(&'a Input<'a>, &'a Tracer<dyn ReadObserver + 'a>) -> Result<(), CodecError>;
+
+impl Reader<'_> {
+    fn map_of(bytes: &[u8], decode: TraceDecode) -> Result<ByteMap, CodecError> {
+        let input = Input::new(bytes);
+        let new = || {
+            let map = ByteMap { encodings: vec![Encoding::Byte; bytes.len()], ..ByteMap::default() };
+            Tracer::new(Reader { input: &input, map, open: SmallVec::new() })
         };
-        Reader { input, map, open: SmallVec::new() }
+        let (decoded, reader) = input.observe(new, decode);
+        decoded.map(|()| reader.map).map_err(|cause| unreadable(&cause, ADVICE))
     }
 }
 
