@@ -10,8 +10,9 @@ use super::reverse;
 use crate::base::{Error, Result, logging};
 use crate::env::Env;
 use crate::lsm::{BulkLoad, CATALOG_KEYSPACE, Duplicate, Engine, Keyspace, LoadTarget, OnDuplicate, REVERSE_INDEX};
-use crate::lsm::{ReadOnly, Readable, index_keyspace_name};
+use crate::lsm::{ReadOnly, Readable, WriteBatch, index_keyspace_name};
 use crate::planted;
+use crate::typed::catalog::NewRecords;
 use crate::typed::open::{LockedMap, MapRequest};
 use crate::typed::record::{self, MapRecord};
 use crate::typed::upgrade::{EarlierPass, MapDeclaration, MapSwitch};
@@ -156,6 +157,46 @@ impl<E: Env> LockedMap<'_, E> {
         Ok(IndexPlan { builds_reverse: lacks_reverse || plan.reads_rows(), ..plan })
     }
 
+    /// Adds the first indexes of a map without rows. There is nothing to build, so one write to the catalog is cheaper
+    /// than a switch, and it leaves the map's name in the WAL for a repair. Returns false if the map does not qualify.
+    pub(in crate::typed) fn index_if_empty(
+        &mut self,
+        declaration: &MapDeclaration<'_>,
+        new_records: &NewRecords,
+    ) -> Result<bool> {
+        if declaration.specs().is_empty() || !self.rows.index_names().is_empty() {
+            return Ok(false);
+        }
+        self.make_exclusive("change the indexes of")?;
+        if self.rows.iter().including_expired().keys().next().transpose()?.is_some() {
+            return Ok(false);
+        }
+
+        // An index keyspace without its record counts as missing, so a crash before this write changes nothing.
+        let written = self.empty_indexes(declaration, new_records).and_then(|batch| self.db.write(batch));
+        let commit = written.inspect_err(|_| _ = self.rows.drop_indexes())?;
+        self.catalog.start_flush();
+        self.fence.as_mut().expect("the map is exclusive").set_changed_at(commit.seq);
+        Ok(true)
+    }
+
+    /// Creates the keyspaces of the declared indexes, and returns the catalog records that put them to use.
+    fn empty_indexes(&self, declaration: &MapDeclaration<'_>, new_records: &NewRecords) -> Result<WriteBatch> {
+        let mut batch = WriteBatch::new();
+        let declared = declaration.specs().iter().map(|spec| (spec.name, spec.record()));
+        for (index, record) in declared.chain([(REVERSE_INDEX, reverse_record())]) {
+            let keyspace = self.db.internal_keyspace(&index_keyspace_name(self.rows.id(), index))?;
+            batch.put_in(&self.catalog, record::main_key(keyspace.name()), record.encode(keyspace.id()));
+        }
+
+        let record = MapRecord { indexes: declaration.index_names(), ..self.record.clone() };
+        batch.put_in(&self.catalog, record::main_key(self.rows.name()), record.encode(self.rows.id()));
+        for (key, value) in new_records {
+            batch.put_in(&self.catalog, key, value);
+        }
+        Ok(batch)
+    }
+
     /// Returns the declared indexes, which are up to date.
     pub(in crate::typed) fn open_indexes(
         &self,
@@ -179,6 +220,10 @@ impl<E: Env> LockedMap<'_, E> {
         };
         Ok(Some(IndexSet { schema: Arc::clone(schema), rows: self.rows.clone(), keyspaces, reverse }))
     }
+}
+
+fn reverse_record() -> MapRecord {
+    MapRecord::new("bytes", "reverse index", 1)
 }
 
 /// Writes the entries of the indexes that are being built, and the new reverse index.
@@ -222,8 +267,8 @@ impl<'a> IndexBuilder<'a> {
                 .push(Some((target, if let BuildState::Unfinished(last) = state { Some(last.clone()) } else { None })));
         }
 
-        let (name, record) = (index_keyspace_name(map_id, REVERSE_INDEX), MapRecord::new("bytes", "reverse index", 1));
-        let reverse = switch.create(&name, &record, plan.reverse.as_ref(), OnDuplicate::Concatenate)?;
+        let name = index_keyspace_name(map_id, REVERSE_INDEX);
+        let reverse = switch.create(&name, &reverse_record(), plan.reverse.as_ref(), OnDuplicate::Concatenate)?;
         let mut builder = IndexBuilder { schema, targets, reverse, listed: Vec::new() };
         builder.add_existing_entries(&mut switch.load, plan)?;
         Ok(plan.reads_rows().then_some(builder))

@@ -60,6 +60,22 @@ fn no_handle_bypasses_an_index() {
 }
 
 #[test]
+fn a_new_indexed_map_is_repaired_from_the_wal_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let copy = tempfile::tempdir().unwrap();
+    let db = DB::builder(dir.path()).open().unwrap();
+    indexed(&db).unwrap().put(&1, "Ada").unwrap();
+    std::fs::create_dir(copy.path().join("wal")).unwrap();
+    for file in std::fs::read_dir(dir.path().join("wal")).unwrap().map(Result::unwrap) {
+        std::fs::copy(file.path(), copy.path().join("wal").join(file.file_name())).unwrap();
+    }
+
+    crate::repair(copy.path(), crate::RepairOptions::default()).unwrap();
+    let db = DB::builder(copy.path()).open().unwrap();
+    assert_eq!(indexed(&db).unwrap().by(BY_NAME).get("ada").unwrap(), Some((1, "Ada".into())));
+}
+
+#[test]
 fn a_changed_function_rebuilds_its_index() {
     let (db, _) = open();
     let upper = Index::unique("name", |name: &String| Some(name.to_uppercase()));

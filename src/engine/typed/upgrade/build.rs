@@ -8,6 +8,7 @@ use super::old_state::{OldMaps, OldState};
 use super::plan::{MapPlan, RowPlan, RowRange, RowSource, UpgradePlan};
 use super::steps::is_about_row;
 use super::{LockedMaps, MapDeclaration, MapSwitch, RowSink};
+use crate::base::coding::{Decoder, put_varint};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
@@ -17,7 +18,7 @@ use crate::lsm::{BulkLoad, DbIterator, Duplicate, Engine, LoadTarget, OnDuplicat
 use crate::planted;
 use crate::typed::KeyWriter;
 use crate::typed::catalog::{MapTypes, NewRecords};
-use crate::typed::context::{check_row, guards, read_shape};
+use crate::typed::context::{check_row, guards, read_shape, scan};
 use crate::typed::index::IndexBuilder;
 use crate::typed::migrate::log_migration;
 use crate::typed::open::{LockedMap, adopt_guard};
@@ -34,6 +35,13 @@ pub(super) fn upgrade<'a, E: Env>(
     plan: UpgradePlan<'a, E>,
 ) -> Result<()> {
     let UpgradePlan { maps: plans, sources, unused_names } = plan;
+    if let ([Some(map)], [MapPlan { declaration, rows: RowPlan::Keep { new_records, .. }, .. }]) =
+        (&mut maps[..], &plans[..])
+        && map.index_if_empty(declaration, new_records)?
+    {
+        return Ok(());
+    }
+
     let declared = plans.len();
     for (plan, map) in plans.iter().zip(&mut maps).filter(|(plan, _)| plan.indexes.has_changes()) {
         if let (RowPlan::Keep { .. }, Some(map)) = (&plan.rows, map) {
@@ -209,13 +217,19 @@ impl<'r, 'a, E: Env> Rebuild<'r, 'a, E> {
     fn run(&self, switch: &mut MapSwitch<'a, E>, group: &[usize]) -> Result<Vec<(&'a str, Arc<ShapeGuard>)>> {
         let mut outputs = group.iter().map(|at| self.start(switch, *at)).collect::<Result<Vec<_>>>()?;
         let sources = Vec::from_iter(self.sources.iter().filter(|source| group.contains(&source.targets[0])));
-        for RowSource { rows, version, route, targets, guards, show_key, .. } in &sources {
+        let mut origin = Vec::new();
+        for RowSource { map, rows, version, route, targets, guards, show_key } in &sources {
             log_migration(rows.keyspace.name(), *version, self.plans[targets[0]].declaration.types.version());
             let needs_origin = sources.len() > 1 || !route.keeps_keys();
             let (load, old_state) = (&mut switch.load, self.old_state);
             for_each_row(rows, guards, *show_key, &mut |key, row| {
                 let Some((value, expiry)) = row else { return Ok(()) };
-                let origin = if needs_origin { key } else { &[] };
+                origin.clear();
+                if needs_origin {
+                    put_varint(&mut origin, *map as u64);
+                    origin.extend_from_slice(key);
+                }
+                let origin = &origin;
                 RemainingSteps { route, load, outputs: &mut outputs, old_state, expiry, origin }.pass(key, value, None)
             })?;
         }
@@ -261,14 +275,15 @@ impl<'r, 'a, E: Env> Rebuild<'r, 'a, E> {
     }
 
     fn on_duplicate(types: &'a MapTypes, sources: &[&RowSource<'a, E>]) -> OnDuplicate<'a> {
-        // With several sources, it is unknown which of them an origin is a key of.
-        let source = match sources {
-            [source] => Some((source.rows.keyspace.name().to_owned(), source.show_key)),
-            _ => None,
-        };
+        let describe =
+            |source: &&RowSource<'a, E>| (source.map, source.rows.keyspace.name().to_owned(), source.show_key);
+        let sources = Vec::from_iter(sources.iter().map(describe));
         OnDuplicate::Fail(Box::new(move |Duplicate { key, origin, .. }| {
-            let place =
-                source.as_ref().map(|(name, show_key)| format!("at key {} of map {name:?}: ", show_key(origin)));
+            let mut origin = Decoder::new(origin);
+            let map = origin.varint();
+            let origin = origin.rest();
+            let source = sources.iter().find(|source| Some(source.0 as u64) == map);
+            let place = source.map(|(_, name, show_key)| format!("at key {} of map {name:?}: ", show_key(origin)));
             let message = format!(
                 "{}another entry also gets the new key {} in map {:?}; make the keys distinct",
                 place.unwrap_or_default(),
@@ -306,7 +321,7 @@ impl<'r, E: Env> NewShape<'r, E> {
         };
 
         let new = NewShape { recorded: RefCell::new(recorded(&guard)?), guard, unchanged, db };
-        if let Some(graph) = new.guard.open(recorded(&new.guard)?, &|| Ok(new.rows()), &[], 0, false)? {
+        if let Some(graph) = new.guard.open(recorded(&new.guard)?, &|| scan(new.rows()), &[], 0, false)? {
             new.recorded.borrow_mut().graph = graph;
         }
         Ok(Some(new))
@@ -318,13 +333,13 @@ impl<'r, E: Env> NewShape<'r, E> {
     }
 
     fn add(&self, value: &[u8], emit: Emit<'_>) -> Result<()> {
-        let Some(parts) = self.guard.unrecorded(value, emit)? else { return Ok(()) };
+        let Some(parts) = self.guard.unrecorded(value, None, emit)? else { return Ok(()) };
         let extended = RefCell::new(None);
         let save = |graph: &ShapeGraph| {
             extended.replace(Some(graph.clone()));
             Ok(())
         };
-        self.guard.record(&parts, &self.recorded.borrow(), &|| Ok(self.rows()), &[], &save)?;
+        self.guard.record(&parts, &self.recorded.borrow(), &|| scan(self.rows()), &[], &save)?;
         if let Some(graph) = extended.take() {
             self.recorded.replace(RecordedShape { graph, is_partial: false });
         }
@@ -347,7 +362,7 @@ struct RemainingSteps<'s, 'r, 'a, E: Env> {
     outputs: &'s mut [RowOutput<'r, 'a, E>],
     old_state: &'s dyn OldMaps,
     expiry: Option<u64>,
-    /// The source row's key, if two rows could get the same one.
+    /// The position of the source map as a varint, and the row's key there. Empty unless two rows could get the same key.
     origin: &'s [u8],
 }
 

@@ -71,7 +71,7 @@ impl MapDeclaration<'_> {
     }
 
     /// Returns the list for the map's record.
-    fn index_names(&self) -> Option<Vec<String>> {
+    pub(super) fn index_names(&self) -> Option<Vec<String>> {
         let names = Vec::from_iter(self.specs().iter().map(|spec| spec.name.to_owned()));
         (!names.is_empty()).then_some(names)
     }

@@ -6,7 +6,7 @@ use crate::lsm::MapHandles;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{ByteRange, DbIterator, Engine, Readable, Sealed, Snapshot, Value};
 use crate::typed::catalog::{MapTypes, StoredMap};
-use crate::typed::context::open_guard;
+use crate::typed::context::{open_guard, scan};
 use crate::typed::shape::ShapeGuard;
 use crate::typed::{MapContext, MapMismatch};
 use std::any::TypeId;
@@ -132,7 +132,7 @@ impl<'a, E: Env> OldState<'a, E> {
 
         let shape = types.values.shape.map(|shape| {
             let guard = ShapeGuard::new(name, types.version(), shape, types.is_strict());
-            open_guard(&guard, &keyspace, &|| Ok(rows.iter()), &MapHandles::default(), true)?;
+            open_guard(&guard, &keyspace, &|| scan(rows.iter()), &MapHandles::default(), true)?;
             Ok::<_, Error>(Arc::new(guard))
         });
         let context = MapContext { shape: shape.transpose()?, ..MapContext::unguarded(name) };

@@ -10,7 +10,7 @@ use crate::env::Env;
 use crate::lsm::{DbIterator, Engine, Keyspace, MapHandles};
 use crate::typed::MapMismatch;
 use crate::typed::catalog::{MapTypes, NewRecords, check_formats};
-use crate::typed::context::open_guard;
+use crate::typed::context::{open_guard, scan};
 use crate::typed::index::{IndexPlan, check_no_filter};
 use crate::typed::open::{LockedMap, OpenedMap, check_compatibility};
 use crate::typed::record::{self, MapPhase};
@@ -326,7 +326,7 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
             // A step on values alone has no definition that could ask for a strict comparison.
             let is_strict = reader.is_strict() && !step.is_some_and(|step| step.keeps_keys);
             let guard = ShapeGuard::new(name, version, shape, is_strict);
-            open_guard(&guard, map.rows, &|| Ok(rows.iter()), &MapHandles::default(), true)?;
+            open_guard(&guard, map.rows, &|| scan(rows.iter()), &MapHandles::default(), true)?;
             guards.push(Arc::new(guard));
         }
         let show_key = key_readers[0].show_key;

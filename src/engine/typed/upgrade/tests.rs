@@ -122,6 +122,13 @@ fn steps_merge_maps_into_a_new_or_an_existing_one() {
 }
 
 #[test]
+fn equal_keys_in_a_merge_name_their_source() {
+    let db = filled(10);
+    let builder = db.migrate(PART).convert(PRICES_V1, PART, unchanged).convert(STOCK_V1, PART, unchanged);
+    assert_eq!(assert_fails(builder.open(), "at key 0 of map \"stock\"").key(), Some(0u32));
+}
+
+#[test]
 fn a_split_runs_exactly_when_its_source_leaves_that_version() {
     let [second, third] = [2, 3].map(|version| STOCK_V1.version(version));
     let db = filled(3);
