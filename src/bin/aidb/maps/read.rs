@@ -5,7 +5,7 @@ use super::lines::{LineFormat, write_header};
 use crate::inspect::{Scan, open_view};
 use crate::keys::KeyFile;
 use crate::output::Output;
-use aidb::{Entry, ReadOnly};
+use aidb::{Entry, ReadOnly, Release};
 use aidb_engine::internal::{MapFormats, ReadOnlyExt};
 use std::path::Path;
 
@@ -42,13 +42,19 @@ pub(crate) fn list(dir: &Path, keys: &KeyFile) -> Result<(), String> {
 }
 
 /// Prints a map's header and all its entries.
-pub(crate) fn export(dir: &Path, name: &str, keys: &KeyFile) -> Result<(), String> {
-    let map = MapReader::open(&open_view(dir, None, keys)?, name)?;
+pub(crate) fn export(dir: &Path, name: &str, compatible_with: Option<Release>, keys: &KeyFile) -> Result<(), String> {
+    let mut map = MapReader::open(&open_view(dir, None, keys)?, name)?;
+    let has_old_header = compatible_with.is_some_and(|release| release <= Release::V0_4_0);
+    if has_old_header {
+        map.formats.shapes.graph = None;
+    }
+
     let mut out = Output::new();
     // Entries only expire, so a count that starts later is never too high.
     let mut entries = map.rows.iter();
     let count = || map.rows.iter().without_caching().keys().try_fold(0, |count, key| key.map(|_| count + 1));
-    let announced = if map.is_short_export().map_err(error_text)? { None } else { Some(count().map_err(error_text)?) };
+    let has_count = !has_old_header && !map.is_short_export().map_err(error_text)?;
+    let announced = has_count.then(count).transpose().map_err(error_text)?;
     out.line(&write_header(&map.formats, announced))?;
     map.print(&mut entries, false, out)
 }
