@@ -73,6 +73,7 @@ aidb_engine::expose! {
 
     trait HandshakeExt for Handshake {
         fn is_denied(self: &Self) -> bool;
+        fn dataset(self: &Self) -> u64;
     }
 
     trait RepositoryExt<E> for Repository<E> {

@@ -176,6 +176,34 @@ fn one_refusal_protects_every_group() {
     until(|| (standby.node(0).connect().line_after("EXISTS b") == ":1\r\n").then_some(()));
 }
 
+/// The standby cannot log in until the master has taken a write, so only the dataset ID tells a restart from a loss.
+#[test]
+fn a_standby_follows_a_restarted_master_but_not_a_refilled_one() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let mut master = Process::start(dirs[0].path(), &[]);
+    let port = master.address.port().to_string();
+    let standby = source();
+    let node = standby.addresses[0];
+    let has_key = |key: &str| Raw::connect(node).line_after(&format!("EXISTS {key}")) == ":1\r\n";
+    master.connect().ask("SET a 1", "+OK\r\n");
+    Raw::connect(node).ask(&format!("REPLICAOF 127.0.0.1 {port}"), "+OK\r\n");
+    until(|| has_key("a").then_some(()));
+
+    for (dir, key) in dirs.iter().zip(["restarted", "refilled"]) {
+        for node in 0..3 {
+            let login = format!("CONFIG SET masteruser {key} masterauth secret");
+            Raw::connect(own_port(&standby, node)).ask(&login, "+OK\r\n");
+        }
+        master.kill();
+        master = Process::start(dir.path(), &["--port", &port]);
+        master.connect().ask(&format!("SET {key} 1"), "+OK\r\n");
+        master.connect().ask(&format!("ACL SETUSER {key} on >secret +@all ~* &*"), "+OK\r\n");
+        let is_refused = || field(node, "INFO replication", "master_link_error").contains("lost its data");
+        until(|| (has_key(key) || is_refused()).then_some(()));
+    }
+    assert_eq!(["a", "restarted", "refilled"].map(has_key), [true, true, false]);
+}
+
 #[test]
 #[ignore = "long: run with --ignored"]
 fn data_moves_back_to_redis() {

@@ -6,7 +6,8 @@
 //! PING                                       +PONG, or an error that asks for a password
 //! AUTH [user] password                       +OK                                           only with a password
 //! REPLCONF listening-port 6380               +OK, or an error, which has no effect
-//! REPLCONF capa eof capa psync2 capa condition   +OK [restore=<number>] [damaged]; anything else leaves the ID unknown
+//! REPLCONF capa eof capa psync2 capa condition   +OK [restore=<number>] [damaged] [dataset=<number>]
+//!     capa dataset                               anything else leaves the restore ID unknown
 //! REPLCONF version 9.0.0                     +OK, or an error, which has no effect
 //! REPLCONF ip-address 10.0.0.7               the same                                      only with an announced address
 //! PSYNC <id> <next offset> [FAILOVER] | PSYNC ? -1
@@ -73,19 +74,24 @@ impl MasterCondition {
         format!("OK{restore}{}", if self.is_damaged { " damaged" } else { "" })
     }
 
-    /// Parses the reply to the `REPLCONF` that asks for the status.
-    fn parse(line: &[u8]) -> MasterCondition {
+    /// Parses the reply to the `REPLCONF` that asks for the status. Returns it with the dataset ID, or 0.
+    fn parse(line: &[u8]) -> (MasterCondition, u64) {
         let line = String::from_utf8_lossy(line);
+        let (line, dataset) = split_id(&line, " dataset=");
         let undamaged = line.strip_suffix(" damaged");
-        let restore = match undamaged.unwrap_or(&line) {
-            "+OK" => Some(0),
-            other => other
-                .strip_prefix("+OK restore=")
-                .filter(|digits| digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
-                .and_then(|digits| u64::from_str_radix(digits, 16).ok()),
+        let restore = match split_id(undamaged.unwrap_or(line), " restore=") {
+            ("+OK", restore) => restore,
+            _ => UNKNOWN_RESTORE,
         };
-        MasterCondition { restore: restore.unwrap_or(UNKNOWN_RESTORE), is_damaged: undamaged.is_some() }
+        (MasterCondition { restore, is_damaged: undamaged.is_some() }, dataset)
     }
+}
+
+/// Splits a field with 16 hexadecimal digits off the end of `text`. The ID is 0 if there is no such field.
+fn split_id<'t>(text: &'t str, name: &str) -> (&'t str, u64) {
+    let is_id = |digits: &str| digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let field = text.rsplit_once(name).filter(|(_, digits)| is_id(digits));
+    field.and_then(|(rest, digits)| Some((rest, u64::from_str_radix(digits, 16).ok()?))).unwrap_or((text, 0))
 }
 
 /// How the master delimits the snapshot.
@@ -136,6 +142,7 @@ pub struct Handshake {
     output: Vec<u8>,
     expected: ExpectedReply,
     condition: MasterCondition,
+    dataset: u64,
     is_denied: bool,
 }
 
@@ -145,13 +152,18 @@ impl Handshake {
         let mut output = Vec::new();
         put_command(&mut output, &["PING"]);
         let condition = MasterCondition::default();
-        Handshake { greeting, output, expected: ExpectedReply::Pong, condition, is_denied: false }
+        Handshake { greeting, output, expected: ExpectedReply::Pong, condition, dataset: 0, is_denied: false }
     }
 
     /// Returns the status reported by the master.
     #[doc(hidden)]
     pub fn condition(&self) -> MasterCondition {
         self.condition
+    }
+
+    /// Returns the ID of the master's dataset, or 0 if it has reported none.
+    pub(crate) fn dataset(&self) -> u64 {
+        self.dataset
     }
 
     /// Takes the bytes that are waiting to be sent to the master.
@@ -209,7 +221,7 @@ impl Handshake {
                 *remaining -= 1;
                 // The capabilities are followed by the version, and by the address if there is one.
                 if *remaining == 1 + usize::from(!self.greeting.address.is_empty()) {
-                    self.condition = MasterCondition::parse(line);
+                    (self.condition, self.dataset) = MasterCondition::parse(line);
                 }
                 if *remaining == 0 {
                     self.send_psync();
@@ -257,7 +269,7 @@ impl Handshake {
         put_command(&mut self.output, &["REPLCONF", "listening-port", &port.to_string()]);
         put_command(
             &mut self.output,
-            &["REPLCONF", "capa", "eof", "capa", "psync2", "capa", MasterCondition::CAPABILITY],
+            &["REPLCONF", "capa", "eof", "capa", "psync2", "capa", MasterCondition::CAPABILITY, "capa", "dataset"],
         );
         put_command(&mut self.output, &["REPLCONF", "version", VALKEY_VERSION]);
         if address.is_empty() {
@@ -367,7 +379,8 @@ mod tests {
             greeting,
             &["+PONG\r\n", "+OK\r\n+OK\r\n-ERR no such option\r\n", "\n\n", &answer, "\n", &marker],
         );
-        let requests = "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 capa condition ; REPLCONF version 9.0.0 ; PSYNC ? -1";
+        let requests = "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 capa condition capa dataset ; \
+            REPLCONF version 9.0.0 ; PSYNC ? -1";
         assert_eq!(sent, requests);
         let end = SnapshotEnd::Before(ID.as_bytes().try_into().unwrap());
         assert_eq!(outcome, Ok(Some(Outcome::Copy { id: ID.to_owned(), offset: 14, end })));
@@ -395,11 +408,12 @@ mod tests {
     #[test]
     fn parses_master_condition_from_replconf_reply() {
         for condition in [MasterCondition::default(), MasterCondition { restore: 0xab, is_damaged: true }] {
-            let mut handshake = Handshake::new(Greeting::default());
-            handshake
-                .receive(format!("+PONG\r\n+OK\r\n+{}\r\n-ERR damaged\r\n", condition.reply()).as_bytes())
-                .unwrap();
-            assert_eq!(handshake.condition(), condition);
+            for (field, dataset) in [("", 0), (" dataset=00000000000000cd", 0xcd)] {
+                let mut handshake = Handshake::new(Greeting::default());
+                let replies = format!("+PONG\r\n+OK\r\n+{}{field}\r\n-ERR damaged\r\n", condition.reply());
+                handshake.receive(replies.as_bytes()).unwrap();
+                assert_eq!((handshake.condition(), handshake.dataset()), (condition, dataset));
+            }
         }
     }
 

@@ -93,6 +93,7 @@ fn replconf(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 
     let mut asks_for_condition = false;
+    let mut asks_for_dataset = false;
     for [option, value] in pairs {
         let replica = &mut state.replica;
         match option.to_ascii_lowercase().as_slice() {
@@ -113,6 +114,7 @@ fn replconf(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
                 replica.takes_eof |= value.eq_ignore_ascii_case(b"eof");
                 replica.knows_ids |= value.eq_ignore_ascii_case(b"psync2");
                 asks_for_condition |= value.eq_ignore_ascii_case(MasterCondition::CAPABILITY.as_bytes());
+                asks_for_dataset |= value.eq_ignore_ascii_case(b"dataset");
             }
             b"version" => replica.is_valkey = value.split(|byte| *byte == b'.').next().and_then(integer) >= Some(9),
             // Acknowledgements get no reply, and are ignored before `PSYNC`.
@@ -136,7 +138,11 @@ fn replconf(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
 
     if asks_for_condition {
-        state.out.simple(&server.replication.own_condition().reply());
+        let condition = server.replication.own_condition().reply();
+        match server.replication.dataset() {
+            dataset @ 1.. if asks_for_dataset => state.out.simple(&format!("{condition} dataset={dataset:016x}")),
+            _ => state.out.simple(&condition),
+        }
         return Flow::Continue;
     }
     state.ok()

@@ -123,6 +123,7 @@ impl Replication {
     /// Fails on a storage error.
     pub(crate) fn resume(self: &Arc<Self>) -> Result<(), ServerError> {
         self.read_restore()?;
+        self.read_dataset();
         self.follow_at_start()?;
         self.lead_at_start()
     }

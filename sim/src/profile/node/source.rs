@@ -42,16 +42,18 @@ struct Dataset {
 }
 
 const WITH_ID: Dataset = Dataset { condition: "+OK restore=0000000000000001", value: Some('a') };
+const STANDALONE: Dataset = Dataset { condition: "+OK dataset=0000000000000001", value: Some('a') };
 const WITHOUT_ID: Dataset = Dataset { condition: "+OK", value: Some('a') };
 
 /// The master's dataset before and after its outage.
-const REPLACEMENTS: [(Dataset, Dataset); 6] = [
+const REPLACEMENTS: [(Dataset, Dataset); 7] = [
     (WITH_ID, Dataset { condition: "+OK restore=0000000000000002", value: None }),
     (WITH_ID, Dataset { condition: "+OK", value: Some('b') }),
     (WITH_ID, Dataset { condition: "+OK restore=?", value: Some('b') }),
     (WITHOUT_ID, Dataset { condition: "+OK restore=0000000000000002", value: Some('b') }),
     (WITHOUT_ID, Dataset { condition: "-NOPERM no permission", value: Some('b') }),
     (WITHOUT_ID, Dataset { condition: "+OK", value: None }),
+    (STANDALONE, Dataset { condition: "+OK dataset=0000000000000002", value: Some('b') }),
 ];
 
 impl Dataset {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::guard::AcceptedCopy;
+use super::guard::{AcceptedCopy, MasterReport};
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::base::{Error, ErrorKind};
@@ -12,7 +12,6 @@ use crate::command::Context;
 use crate::command::db::Diverged;
 use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target};
 use crate::env::Env;
-use crate::replication::psync::MasterCondition;
 use crate::replication::{History, StreamPosition};
 use crate::resp::{Encoder, Protocol};
 use crate::server::clients::Client;
@@ -39,7 +38,7 @@ pub(super) struct Applier {
     pub(super) spool: Arc<Spool>,
     pub(super) runtime: Host,
     /// What the master has reported in the handshake.
-    pub(super) master: MasterCondition,
+    pub(super) master: MasterReport,
 }
 
 /// Executes a session command without permission checks. Returns the error reply on failure.

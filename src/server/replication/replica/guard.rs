@@ -3,7 +3,8 @@
 //! A master reports its [condition](MasterCondition) in the handshake. A restore writes a random restore ID to the data
 //! directory, and a cluster reports its own ID, which changes when it is restored, recovered or created again. Each
 //! replica records the ID of the master that its data came from: a standalone server in a file, and a cluster in the
-//! data of [each group](Followed), where it outlives leaders and restarts.
+//! data of [each group](Followed), where it outlives leaders and restarts. For a standalone master that was never
+//! restored, a cluster records the [dataset ID](super::dataset) instead.
 //!
 //! | the master | a replica with keys |
 //! |---|---|
@@ -20,8 +21,9 @@
 //! **Invariant:** only an operator can roll a replica back to a backup. **Tripped by**
 //! `replica_follows_restored_master` and `standby_forgets_its_source`.
 //!
-//! **Limits:** Redis, releases before 0.2.0 and a standalone server that was never restored have no ID. If such a master
-//! loses its data and accepts a write before its replica reconnects, that looks like an ordinary restart.
+//! **Limits:** Redis has no ID, and until it is restored, neither has a memory-engine server or a standalone one of
+//! release 0.4.0 or earlier. If such a master loses its data and accepts a write before its replica reconnects, that
+//! looks like an ordinary restart.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -52,6 +54,8 @@ const FOLLOWED: &str = " followed";
 pub(crate) struct CopyGuard {
     /// The ID of the latest restore in this dataset's history, or 0 if there was none.
     restore: AtomicU64,
+    /// The [dataset ID](super::dataset), or 0.
+    pub(super) dataset: AtomicU64,
     /// Whether this server ran that restore itself and has not replicated since, which implies that an operator made it
     /// a replica afterwards.
     is_own_restore: AtomicBool,
@@ -66,6 +70,25 @@ pub(crate) struct CopyGuard {
     unshared: Mutex<Option<RefusedOrder>>,
     /// The number of the cluster's latest [fence](super::cluster), which is no operator's consent.
     pub(super) fence: AtomicU64,
+}
+
+/// What a master has reported in the handshake.
+#[derive(Clone, Copy)]
+pub(super) struct MasterReport {
+    pub(super) condition: MasterCondition,
+    pub(super) dataset: u64,
+}
+
+impl MasterReport {
+    /// Returns the ID that a cluster records for this master.
+    fn id(self) -> u64 {
+        if self.condition.restore == 0 { self.dataset } else { self.condition.restore }
+    }
+
+    /// Returns the ID to compare with a cluster's `recorded` one. A master gains a dataset ID when it is upgraded.
+    fn id_since(self, recorded: Option<u64>) -> u64 {
+        if recorded.unwrap_or(0) == 0 { self.condition.restore } else { self.id() }
+    }
 }
 
 /// A full resync that the guard has accepted.
@@ -180,9 +203,10 @@ impl Replication {
     pub(super) fn check_copy(
         &self,
         targets: &[Target<'_, HostEnv>],
-        master: MasterCondition,
+        report: MasterReport,
         announced: AnnouncedCopy,
     ) -> Result<AcceptedCopy, ServerError> {
+        let master = report.condition;
         let has_keys = !self.backend.has_one_group() || !self.is_empty();
         let mut refuses_empty = false;
         let guarded = if has_keys { targets } else { &[] };
@@ -196,7 +220,8 @@ impl Replication {
 
             let followed = self.followed(target, master)?;
             let continuity = self.continuity(target, &announced)?;
-            let refusal = refusal(followed, master.restore, continuity);
+            let id = if self.cluster.is_some() { report.id_since(followed.restore) } else { master.restore };
+            let refusal = refusal(followed, id, continuity);
             planted!(self.env, "replica_follows_restored_master" => let refusal = None);
             if let Some(text) = refusal {
                 // An unreadable answer says nothing about the data, and may be readable at the next attempt.
@@ -217,7 +242,7 @@ impl Replication {
 
         // A cluster records the ID before the data, so that its next leader accepts this master and no other.
         if self.cluster.is_some() {
-            self.note_master(targets, master)?;
+            self.note_master(targets, report)?;
         }
         Ok(AcceptedCopy { announced, refuses_empty: refuses_empty && self.cluster.is_some() })
     }
@@ -249,20 +274,17 @@ impl Replication {
     }
 
     /// Records that `targets` replicate `master`, which uses up an operator's consent. Blocks on disk I/O.
-    pub(super) fn note_master(
-        &self,
-        targets: &[Target<'_, HostEnv>],
-        master: MasterCondition,
-    ) -> Result<(), ServerError> {
+    pub(super) fn note_master(&self, targets: &[Target<'_, HostEnv>], master: MasterReport) -> Result<(), ServerError> {
         self.guard.set_consent(false);
-        let restore = Some(master.restore).filter(|restore| *restore != UNKNOWN_RESTORE);
+        let known = |id: u64| (id != UNKNOWN_RESTORE).then_some(id);
         if self.cluster.is_none() {
-            self.write_restore(restore.unwrap_or(self.guard.restore.load(Relaxed)));
+            self.write_restore(known(master.condition.restore).unwrap_or(self.guard.restore.load(Relaxed)));
+            self.set_dataset(master.dataset);
             return Ok(());
         }
 
         for target in targets {
-            match target.databases.note_followed(target.term, restore) {
+            match target.databases.note_followed(target.term, known(master.id())) {
                 // The group's next leader opens its own link.
                 Err(error) if *error.kind() == ErrorKind::NotLeader => {}
                 noted => noted?,

@@ -17,13 +17,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
 
 use super::apply::Applier;
-use super::guard::AcceptedCopy;
+use super::guard::{AcceptedCopy, MasterReport};
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::command::replica::{self, AnnouncedCopy};
 use crate::env::{Env, Mono};
 use crate::persistence::append_only::format::put_command;
-use crate::replication::psync::{Greeting, Handshake, ID_BYTES, MasterCondition, Outcome, SnapshotEnd};
+use crate::replication::psync::{Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
 use crate::replication::{History, ReplicationId, StreamPosition};
 use crate::server::config::setting;
 use crate::server::config::value::Master;
@@ -213,7 +213,7 @@ impl Link<'_> {
         self.status.set_state(LinkState::Handshake);
         let mut input = Vec::with_capacity(READ_BYTES);
         let parse = |id: String| ReplicationId::parse(id.as_bytes()).ok_or("it sent no replication ID");
-        let (outcome, condition) = self.perform_handshake(&mut stream, &mut input, known.as_ref()).await?;
+        let (outcome, report) = self.perform_handshake(&mut stream, &mut input, known.as_ref()).await?;
         let copy = match outcome {
             Outcome::Continue { id } => {
                 let known = known.ok_or("it offered a partial resync that was not requested")?;
@@ -225,7 +225,7 @@ impl Link<'_> {
             }
             Outcome::Copy { id, offset, end } => {
                 let history = History { master: Some(self.master.clone()), ..History::new(parse(id)?) };
-                let copy = self.replication.check_copy(&targets, condition, AnnouncedCopy { history, offset, end })?;
+                let copy = self.replication.check_copy(&targets, report, AnnouncedCopy { history, offset, end })?;
                 self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
                 self.replication.repair.wants_copy.store(false, Ordering::Relaxed);
                 // Acknowledge offset 0 until the snapshot is loaded, so that the master does not count the old data.
@@ -235,7 +235,7 @@ impl Link<'_> {
                 Some(copy)
             }
         };
-        self.apply(stream, input, targets.iter().map(LinkMember::of).collect(), copy, condition).await
+        self.apply(stream, input, targets.iter().map(LinkMember::of).collect(), copy, report).await
     }
 
     /// Feeds the stream to the apply thread. After a disconnect, waits for the thread to finish so that the next
@@ -246,7 +246,7 @@ impl Link<'_> {
         input: Vec<u8>,
         members: Vec<LinkMember>,
         copy: Option<AcceptedCopy>,
-        condition: MasterCondition,
+        report: MasterReport,
     ) -> Result<Infallible, ServerError> {
         let config = self.replication.config();
         let is_plain = config.key_file.as_os_str().is_empty();
@@ -261,7 +261,7 @@ impl Link<'_> {
         let replication = self.replication.clone();
         let status = self.status.clone();
         let runtime = Host::current();
-        let applier = Applier { replication, status, spool: spool.clone(), runtime, master: condition };
+        let applier = Applier { replication, status, spool: spool.clone(), runtime, master: report };
         let run = move || {
             let outcome = applier.run(&members, copy);
             // Ignore the result: the link may have ended first.
@@ -303,7 +303,7 @@ impl Link<'_> {
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         input: &mut Vec<u8>,
         known: Option<&(StreamPosition, History)>,
-    ) -> Result<(Outcome, MasterCondition), ServerError> {
+    ) -> Result<(Outcome, MasterReport), ServerError> {
         let config = self.replication.config();
         let has_tls = config.value(setting::TLS_REPLICATION);
         // With `tls-replication`, announce the TLS port, because Sentinel and the master will use TLS too.
@@ -341,7 +341,7 @@ impl Link<'_> {
                 if promotes {
                     self.replication.failover.note_accepted();
                 }
-                return Ok((outcome, handshake.condition()));
+                return Ok((outcome, MasterReport { condition: handshake.condition(), dataset: handshake.dataset() }));
             }
         }
     }

@@ -7,6 +7,7 @@
 
 mod apply;
 mod cluster;
+mod dataset;
 pub(crate) mod guard;
 pub(crate) mod link;
 pub(crate) mod repair;
