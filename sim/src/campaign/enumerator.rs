@@ -86,7 +86,7 @@ impl Enumerator<'_> {
             if baseline.outcome.violation.is_some() {
                 return self.report.totals.add(&fault_free, &baseline);
             }
-            points = surveyed;
+            points = surveyed.points;
         }
 
         // Holds keep the case's own faults, because those cause the elections and snapshots.
@@ -125,10 +125,10 @@ impl Enumerator<'_> {
         let counts = self.run_sample(firsts.len(), runs_max.div_ceil(4), &|index| {
             let first = &firsts[index];
             let case = with_faults(case, &[first.event]);
-            let (run, points) = DiskSurvey::record(Some(first.point), || run(&case));
+            let (run, surveyed) = DiskSurvey::record(Some(first.point), || run(&case));
             let has_fired = run.outcome.fired.contains(&first.event);
             if has_fired && run.outcome.violation.is_none() {
-                surveys[index].get_or_init(|| points);
+                surveys[index].get_or_init(|| surveyed.points);
             }
             (case, run, has_fired)
         });

@@ -62,11 +62,20 @@ fn crashes(config: &FaultConfig, points: &[DiskPoint], random: &mut Salted) -> V
 
 /// Raises the enabled rates of read faults to at least one in `disk_ops`. A survey does not list reads.
 pub(crate) fn spread_reads(config: &mut FaultConfig, disk_ops: u64) {
-    // Even a program that does nothing but read has to get through.
-    let once = Rate::one_in(disk_ops.max(4).try_into().unwrap_or(u32::MAX));
-    for rate in [&mut config.read_error, &mut config.read_short] {
-        if *rate != Rate(0) {
-            *rate = once.max(*rate);
+    raise(&mut [&mut config.read_error, &mut config.read_short], disk_ops);
+}
+
+/// Raises the enabled rates of message faults to at least one in `frames`.
+pub(crate) fn spread_frames(config: &mut FaultConfig, frames: u64) {
+    raise(&mut [&mut config.frame_lost, &mut config.frame_twice, &mut config.frame_late], frames);
+}
+
+fn raise(rates: &mut [&mut Rate], operations: u64) {
+    // Even a program that does nothing else has to get through.
+    let once = Rate::one_in(operations.max(4).try_into().unwrap_or(u32::MAX));
+    for rate in rates {
+        if **rate != Rate(0) {
+            **rate = once.max(**rate);
         }
     }
 }

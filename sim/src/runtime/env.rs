@@ -257,6 +257,7 @@ impl Env for SimEnv {
                 core.faults.clocks[usize::from(node)].sim_duration(ns)
             };
             world.block_for(me, sleep_ns, Reason::Sleep);
+            world.wakeup_point(me, node);
         }
     }
 

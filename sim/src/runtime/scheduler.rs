@@ -315,14 +315,21 @@ impl Core {
     #[inline]
     pub(crate) fn injected_delay(&mut self, me: u32) -> Option<(u64, Reason)> {
         let Thread { node, queued: None, .. } = self.threads[me as usize] else { return None };
-        if let Some(ns) = self.faults.pause_at_step(node) {
-            self.trace_faults();
-            self.pause_node(node);
+        if let Some(ns) = self.begin_due_pause(node) {
             return Some((ns, Reason::Pause));
         }
         let ns = self.faults.injected_delay(self.points)?;
         self.trace_faults();
         Some((ns, Reason::InjectedDelay))
+    }
+
+    /// Counts a step of `node`. If a pause is due, begins it and returns its length.
+    #[inline]
+    pub(crate) fn begin_due_pause(&mut self, node: u8) -> Option<u64> {
+        let ns = self.faults.pause_at_step(node)?;
+        self.trace_faults();
+        self.pause_node(node);
+        Some(ns)
     }
 
     /// Keeps the fibers on `node` from running until it is resumed, or one blocked on [`Reason::Pause`] wakes up.

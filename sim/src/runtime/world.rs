@@ -346,6 +346,18 @@ impl World {
         }
     }
 
+    /// May pause the `node` of fiber `me` as it wakes up, so that even an effect on the test's own state can be late.
+    /// Only applications' tests have these points, because they would shift the pauses of earlier saved failures.
+    pub(crate) fn wakeup_point(&self, me: u32, node: u8) {
+        let mut core = self.core.borrow_mut();
+        if core.faults.is_current_test
+            && let Some(ns) = core.begin_due_pause(node)
+        {
+            drop(core);
+            self.delay_fiber(me, ns, Reason::Pause);
+        }
+    }
+
     #[inline]
     fn maybe_switch(&self, me: u32, yields: bool) {
         if self.is_unwinding() {

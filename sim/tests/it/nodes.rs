@@ -6,6 +6,7 @@ use aidb::env::{Env, read_file, write_file_atomic};
 use aidb_sim::{FaultConfig, Rate, SimEnv, SimNode};
 use std::cell::{Cell, RefCell};
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(200);
@@ -52,6 +53,44 @@ fn each_fault_is_injected_and_shrinks_to_one_event() {
         let page = std::fs::read_to_string(page.trim()).unwrap();
         assert!(page.contains("<th>node 2") && page.contains("starts") && !page.contains("<0>"), "{page}");
     }
+}
+
+/// Node 1 trusts that its work cannot outlast its lease, and makes no call that a pause could delay instead.
+#[test]
+fn a_pause_can_lengthen_a_sleep() {
+    let program = |node: &SimNode, lease_age: &Cell<u8>| {
+        for _ in 0..10 {
+            if node.number() == 1 {
+                lease_age.set(0);
+            } else {
+                lease_age.set(lease_age.get() + 1);
+                node.net().send(1, "is the lease free?");
+            }
+            node.env().sleep(STEP);
+            assert!(node.number() == 2 || lease_age.get() < 5, "the lease has passed");
+        }
+        Ok(())
+    };
+    let faults = |_| FaultConfig { pause: Rate::one_in(2), pause_ns_max: 3_000_000_000, ..FaultConfig::default() };
+    let report = said(|| aidb_sim::test(0..100).faults(faults).nodes(2).run(program, no_check));
+    assert!(report.contains("the lease has passed") && report.contains("node 1 pauses"), "{report}");
+}
+
+/// At the rates that suit long programs, about 10 of these seeds would duplicate it.
+#[test]
+fn a_single_message_is_often_duplicated() {
+    let duplicates = Rc::new(Cell::new(0));
+    let counter = Rc::clone(&duplicates);
+    let program = move |node: &SimNode, _: &()| {
+        if node.number() == 1 {
+            node.net().send(2, "hello");
+        } else if (0..2).all(|_| node.net().receive(20 * STEP).is_some()) {
+            counter.set(counter.get() + 1);
+        }
+        Ok(())
+    };
+    aidb_sim::test(0..400).quiet().nodes(2).run(program, no_check);
+    assert!(duplicates.get() >= 25, "{}", duplicates.get());
 }
 
 #[test]

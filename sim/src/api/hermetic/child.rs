@@ -8,7 +8,7 @@ use super::death::{self, Remains};
 use super::sandbox;
 use crate::api::supervisor::{Mailbox, raise_file_limit};
 use crate::api::test::runner::{Isolation, RunFn, Runner};
-use crate::runtime::survey::{DiskPoint, DiskSurvey};
+use crate::runtime::survey::{DiskPoint, DiskSurvey, Surveyed};
 use crate::runtime::watchdog::{Heartbeat, is_sleeping};
 use crate::{Outcome, WorldConfig};
 use aidb_engine::internal::message;
@@ -28,7 +28,7 @@ const SIGNALS_MAX: u32 = 200;
 
 static LONGEST_STALL_MS: AtomicU64 = AtomicU64::new(0);
 
-pub(super) type Job<'a> = &'a dyn Fn(&WorldConfig) -> (Outcome, Vec<DiskPoint>);
+pub(super) type Job<'a> = &'a dyn Fn(&WorldConfig) -> (Outcome, Surveyed);
 
 /// What a run leaves in its mailbox.
 #[derive(Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub(super) struct Reply<'a> {
 pub(super) enum Ending<'a> {
     Finished {
         outcome: Box<Outcome>,
-        points: Vec<DiskPoint>,
+        surveyed: Surveyed,
         /// The first escape, if the test allows them.
         escape: Option<String>,
     },
@@ -85,9 +85,9 @@ pub(super) fn run_here(job: Job<'_>, world: &WorldConfig, isolation: Isolation) 
 pub(super) struct Threads<'a>(pub(super) RunFn<'a>, pub(super) Isolation);
 
 impl Threads<'_> {
-    fn finish(&self, job: Job<'_>, world: &WorldConfig) -> (Outcome, Vec<DiskPoint>) {
+    fn finish(&self, job: Job<'_>, world: &WorldConfig) -> (Outcome, Surveyed) {
         match run_here(job, world, self.1) {
-            Ending::Finished { outcome, points, .. } => (*outcome, points),
+            Ending::Finished { outcome, surveyed, .. } => (*outcome, surveyed),
             Ending::Panicked(message) => panic!("{message}"),
             Ending::Died(_) => unreachable!("only a forked run reports its death"),
         }
@@ -96,10 +96,10 @@ impl Threads<'_> {
 
 impl Runner for Threads<'_> {
     fn run(&self, world: &WorldConfig) -> Outcome {
-        self.finish(&|world| ((self.0)(world), Vec::new()), world).0
+        self.finish(&|world| ((self.0)(world), Surveyed::default()), world).0
     }
 
-    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
+    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Surveyed) {
         self.finish(&|world| DiskSurvey::record(first_fault, || (self.0)(world)), world)
     }
 }
@@ -111,7 +111,7 @@ fn run_sandboxed(job: Job<'_>, world: &WorldConfig, isolation: Isolation) -> End
     let result = catch_unwind(AssertUnwindSafe(|| job(world)));
     let escape = sandbox::leave();
     match result {
-        Ok((outcome, points)) => Ending::Finished { outcome: Box::new(outcome), points, escape },
+        Ok((outcome, surveyed)) => Ending::Finished { outcome: Box::new(outcome), surveyed, escape },
         Err(panic) => Ending::Panicked(message(&*panic).to_owned()),
     }
 }

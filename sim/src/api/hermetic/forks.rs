@@ -12,7 +12,7 @@ use super::child::{self, Ending, Job, Reply};
 use crate::api::supervisor::{Mailbox, die_with_parent};
 use crate::api::test::coverage::note_escape;
 use crate::api::test::runner::{Isolation, RunFn, Runner, Runs, Worlds};
-use crate::runtime::survey::{DiskPoint, DiskSurvey};
+use crate::runtime::survey::{DiskPoint, DiskSurvey, Surveyed};
 use crate::runtime::world::NO_UNWINDING;
 use crate::{Outcome, REPLAY, Violation, WorldConfig};
 use serde::{Deserialize, Serialize};
@@ -143,16 +143,16 @@ impl<'a> Forks<'a> {
         std::process::exit(result.is_err().into())
     }
 
-    fn plain_job(&self) -> impl Fn(&WorldConfig) -> (Outcome, Vec<DiskPoint>) {
-        |world| ((self.run)(world), Vec::new())
+    fn plain_job(&self) -> impl Fn(&WorldConfig) -> (Outcome, Surveyed) {
+        |world| ((self.run)(world), Surveyed::default())
     }
 
-    fn execute(&self, world: WorldConfig, job: Job<'_>, shows_output: bool) -> (Outcome, Vec<DiskPoint>) {
+    fn execute(&self, world: WorldConfig, job: Job<'_>, shows_output: bool) -> (Outcome, Surveyed) {
         self.finish(self.start(world, job, shows_output), job)
     }
 
     /// Returns the result of `fork`, which runs `job`.
-    fn finish(&self, fork: Fork, job: Job<'_>) -> (Outcome, Vec<DiskPoint>) {
+    fn finish(&self, fork: Fork, job: Job<'_>) -> (Outcome, Surveyed) {
         let status = fork.wait();
         let reply: Option<Reply<'_>> = fork.mailbox.read();
         if let Some(reply) = &reply {
@@ -160,12 +160,12 @@ impl<'a> Forks<'a> {
         }
 
         let outcome = match reply.map(|reply| reply.ending) {
-            Some(Ending::Finished { outcome, points, escape }) => {
+            Some(Ending::Finished { outcome, surveyed, escape }) => {
                 if let Some(escape) = escape {
                     note_escape(|| escape);
                 }
                 self.note_run(&fork.world, Some(outcome.hash));
-                return (*outcome, points);
+                return (*outcome, surveyed);
             }
             Some(Ending::Panicked(message)) => resume_unwind(Box::new(message)),
             Some(Ending::Died(remains)) => {
@@ -187,7 +187,7 @@ impl<'a> Forks<'a> {
         };
 
         self.note_run(&fork.world, None);
-        (outcome, Vec::new())
+        (outcome, Surveyed::default())
     }
 
     fn note_run(&self, world: &WorldConfig, hash: Option<u64>) {
@@ -208,15 +208,15 @@ impl Runner for Forks<'_> {
         self.execute(world.clone(), &self.plain_job(), false).0
     }
 
-    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
+    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Surveyed) {
         let job = |world: &WorldConfig| DiskSurvey::record(first_fault, || (self.run)(world));
         let is_first = self.first_run.borrow().is_none();
-        let (outcome, points) = self.execute(world.clone(), &job, false);
+        let (outcome, surveyed) = self.execute(world.clone(), &job, false);
         // A measurement that passes is not the run that a replay has asked for.
         if is_first && outcome.violation.is_none() {
             self.first_run.take();
         }
-        (outcome, points)
+        (outcome, surveyed)
     }
 
     fn run_all<'a>(&'a self, mut worlds: Worlds<'a>) -> Runs<'a> {

@@ -6,6 +6,7 @@ use super::forks::{FirstRun, Forks};
 use crate::api::supervisor::{SupervisedCall, SupervisorUse, is_supervisor};
 use crate::api::test::runner::RunFn;
 use crate::report::page::View;
+use crate::runtime::survey::Surveyed;
 use crate::{REPLAY, Test};
 use std::panic::Location;
 
@@ -38,7 +39,7 @@ fn replay_here(test: &Test, name: &str, first: &FirstRun, run: RunFn<'_>) {
         return;
     }
 
-    let hash = match child::run_here(&|world| (run(world), Vec::new()), &first.world, test.isolation) {
+    let hash = match child::run_here(&|world| (run(world), Surveyed::default()), &first.world, test.isolation) {
         Ending::Finished { outcome, .. } => Some(outcome.hash),
         Ending::Panicked(_) | Ending::Died(_) => None,
     };

@@ -12,8 +12,8 @@ pub(super) fn check_all<E>(
     check: &mut dyn FnMut(WorldConfig, Outcome) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut survey = |world, first_fault| {
-        let (outcome, points) = runner.survey(&world, first_fault);
-        check(world, outcome).map(|()| points)
+        let (outcome, surveyed) = runner.survey(&world, first_fault);
+        check(world, outcome).map(|()| surveyed.points)
     };
     let points = survey(with_only(world, &[]), None)?;
 

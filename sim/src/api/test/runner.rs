@@ -1,7 +1,7 @@
 //! [`Runner`]: separates the search for a failure from the place where its runs execute.
 
 use crate::report::page::View;
-use crate::runtime::survey::{DiskPoint, DiskSurvey};
+use crate::runtime::survey::{DiskPoint, DiskSurvey, Surveyed};
 use crate::{Outcome, Test, WorldConfig};
 use std::panic::Location;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(crate) trait Runner {
     fn run(&self, world: &WorldConfig) -> Outcome;
 
     /// Also returns the disk operations that follow `first_fault`.
-    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>);
+    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Surveyed);
 
     /// Yields the outcomes in order. It may work ahead.
     fn run_all<'a>(&'a self, worlds: Worlds<'a>) -> Runs<'a> {
@@ -48,7 +48,7 @@ impl Runner for InProcess<'_> {
         (self.0)(world)
     }
 
-    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Vec<DiskPoint>) {
+    fn survey(&self, world: &WorldConfig, first_fault: Option<DiskPoint>) -> (Outcome, Surveyed) {
         DiskSurvey::record(first_fault, || self.run(world))
     }
 }

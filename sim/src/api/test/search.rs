@@ -9,7 +9,7 @@ use super::runner::Runner;
 use super::{Test, fault_pairs, fuzz, input};
 use crate::enumeration::{spread, with_only};
 use crate::report::page::View;
-use crate::runtime::survey::DiskPoint;
+use crate::runtime::survey::{DiskPoint, Surveyed};
 use crate::{Outcome, REPLAY, WorldConfig};
 use std::cell::Cell;
 use std::ops::Range;
@@ -34,6 +34,7 @@ pub(super) struct Search<'a> {
 pub(super) struct Length {
     pub(super) points: Vec<DiskPoint>,
     disk_ops: u64,
+    frames: u64,
 }
 
 impl Test {
@@ -152,6 +153,7 @@ impl Search<'_> {
 
         if !self.test.is_service_test {
             spread::spread_reads(&mut world.faults, length.disk_ops);
+            spread::spread_frames(&mut world.faults, length.frames);
         }
         if !self.test.is_service_test || length.points.len() <= SHORT_SERVICE_IOS_MAX {
             spread::spread(&mut world, &length.points);
@@ -162,9 +164,9 @@ impl Search<'_> {
     /// Runs `world` without its faults.
     pub(super) fn measure(&self, world: &WorldConfig) -> Result<Length, Box<Failure>> {
         let fault_free = with_only(world, &[]);
-        let (outcome, points) = self.runner.survey(&fault_free, None);
+        let (outcome, Surveyed { points, frames }) = self.runner.survey(&fault_free, None);
         Failure::check(&fault_free, &outcome)?;
-        Ok(Length { points, disk_ops: outcome.disk_ops })
+        Ok(Length { points, disk_ops: outcome.disk_ops, frames })
     }
 }
 

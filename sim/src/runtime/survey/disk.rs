@@ -34,22 +34,30 @@ pub(crate) struct DiskPoint {
     pub(crate) after: Unsynced,
 }
 
-/// Collects the [`DiskPoint`]s of one run.
+/// What a [`DiskSurvey`] has found.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Surveyed {
+    pub(crate) points: Vec<DiskPoint>,
+    /// How many messages or TCP segments the nodes sent each other while faults were on.
+    pub(crate) frames: u64,
+}
+
+/// Collects the [`DiskPoint`]s of one run, and counts its frames.
 #[derive(Default)]
 pub(crate) struct DiskSurvey {
     first_fault: Option<DiskPoint>,
     /// The disk's sequence number at the first fault.
     fault_seq: u64,
-    points: Vec<DiskPoint>,
+    pub(super) found: Surveyed,
 }
 
 impl DiskSurvey {
     /// Surveys the world that `run` creates. If that has a fault at `first_fault`, only later operations on the same
     /// disk are returned.
-    pub(crate) fn record<R>(first_fault: Option<DiskPoint>, run: impl FnOnce() -> R) -> (R, Vec<DiskPoint>) {
+    pub(crate) fn record<R>(first_fault: Option<DiskPoint>, run: impl FnOnce() -> R) -> (R, Surveyed) {
         let survey = Rc::new(RefCell::new(DiskSurvey { first_fault, ..DiskSurvey::default() }));
         REQUESTED.set(Surveys { disk: Some(Rc::clone(&survey)), holds: None });
-        (run(), survey.take().points)
+        (run(), survey.take().found)
     }
 }
 
@@ -80,6 +88,6 @@ impl World {
         let Some(survey) = &self.surveys.disk else { return };
         let mut survey = survey.borrow_mut();
         let after = self.disk(point.process).borrow().unsynced(survey.fault_seq);
-        survey.points.push(DiskPoint { after, ..point });
+        survey.found.points.push(DiskPoint { after, ..point });
     }
 }

@@ -111,6 +111,9 @@ impl World {
     /// Records the frame that is about to be sent. A TCP segment has no `frame`, and is classified by its sender's last
     /// call site.
     pub(crate) fn survey_frame(&self, core: &Core, (from, to): (u8, u8), frame: Option<&bytes::Bytes>) {
+        if let Some(survey) = &self.surveys.disk {
+            survey.borrow_mut().found.frames += u64::from(core.faults.faults_on);
+        }
         let (Some(survey), Some(fiber)) = (&self.surveys.holds, self.running()) else { return };
         if core.nodes().filter(|node| [from, to].contains(node)).count() < 2 {
             return;

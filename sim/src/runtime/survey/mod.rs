@@ -7,7 +7,7 @@
 mod disk;
 mod holds;
 
-pub(crate) use disk::{DiskOp, DiskPoint, DiskSurvey};
+pub(crate) use disk::{DiskOp, DiskPoint, DiskSurvey, Surveyed};
 #[cfg(feature = "profiles")]
 pub(crate) use holds::Protocol;
 pub(crate) use holds::{Hold, HoldSurvey};
