@@ -334,7 +334,8 @@ fn around_the_host(source: &Source) -> Vec<String> {
         let is_unbiased = line.ends_with("select! {") && code().find(|next| next.0 > number)?.1.trim() != "biased;";
         let mut names = of_tokio.iter().map(String::as_str).chain(others);
         // The replicated map has its own `watch` module, which is unrelated to tokio's channel.
-        let is_own_watch = line.starts_with("use super::watch::") || line.starts_with("pub use watch::");
+        let is_own = |path: &str| line.contains(&format!("{path}watch::"));
+        let is_own_watch = ["super::", "replicated::", "typed::", "pub use "].into_iter().any(is_own);
         let is_allowed = |name: &str| {
             line.contains("tokio::net::Unix") || name == "StdEnv" && is_generic || name == "watch::" && is_own_watch
         };

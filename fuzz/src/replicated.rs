@@ -2,6 +2,7 @@
 
 use aidb::replicated::format::{Answer, Attempt, SessionRecord, decode_reply, once_of, session_of, split_number};
 use aidb::replicated::format::{Granted, KeyVersion, Lookup, Request, attached, decode_leases, lease_of, revision_of};
+use aidb_cluster::internal::typed_format;
 
 /// Decodes `input` as an attempt, as an answer, and as the keys and values of sessions and leases.
 pub fn call(input: &[u8]) {
@@ -26,15 +27,29 @@ pub fn call(input: &[u8]) {
     }
     let _ = (KeyVersion::split(input), Granted::decode(input), revision_of(input), decode_leases(input));
     let _ = (attached(input), lease_of(input));
+
+    let mut message = typed_format::Message { shape: &[], value: &[] }.encode("name");
+    message.pop();
+    message.extend(input);
+    if let Some(message) = typed_format::Message::decode("name", &message) {
+        assert_eq!(typed_format::Message::decode("name", &message.encode("name")), Some(message));
+    }
 }
 
-/// Decodes the operation or lookup inside a request.
+/// Decodes the operation, lookup or typed write inside a request.
 fn content(request: Request<'_>) {
     let resent = |session: u64, request: Vec<u8>| [Attempt::head(1, session, 1), request].concat();
 
     if let Ok(Some(operation)) = request.operation() {
         let body = resent(1, operation.request());
         assert_eq!(Attempt::decode(&body).unwrap().requests[0].operation().unwrap(), Some(operation));
+    }
+    if let Ok((envelope, inner)) = typed_format::Envelope::open(request)
+        && envelope != typed_format::Envelope::default()
+    {
+        let body = resent(1, envelope.around(inner.encode()));
+        let reopened = typed_format::Envelope::open(Attempt::decode(&body).unwrap().requests[0]).unwrap();
+        assert_eq!(reopened, (envelope, inner));
     }
     if let Request::Get(key) = request
         && let Some(lookup) = Lookup::decode(key)

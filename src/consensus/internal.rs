@@ -1,4 +1,4 @@
-//! What the server and the simulator use beyond the released API.
+//! What the server, the simulator and the fuzz targets use beyond the released API.
 //!
 //! `aidb` does not re-export this module, so its contents may change in any release.
 
@@ -13,7 +13,7 @@ use crate::{
 };
 
 #[cfg(feature = "replicated")]
-pub use crate::membership::aliases::ServerConfig;
+pub use crate::{membership::aliases::ServerConfig, replicated::typed::format as typed_format};
 
 /// The knobs of each layer.
 pub const KNOBS: &[&[aidb_engine::internal::KnobSpec]] = &[

@@ -1,6 +1,8 @@
 //! Tests `Replicated` calls, administration and misuse errors on real sockets and disks. The simulator covers faults.
 #![allow(clippy::disallowed_methods, reason = "real directories and threads")]
 
+mod typed;
+
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -91,6 +91,8 @@ pub mod serial;
 pub(crate) mod server;
 pub(crate) mod text;
 pub mod txn_history;
+#[cfg(target_os = "linux")]
+pub(crate) mod typed_rows;
 pub mod value;
 #[cfg(target_os = "linux")]
 pub(crate) mod versions;

@@ -23,6 +23,7 @@
 //! | a cache | it has the keys of its revision | `wrong-cache` |
 
 use super::text::Text;
+use super::typed_rows::MAP_PREFIX;
 use aidb::cluster::format::{Write, writes};
 use aidb::raft::Entry;
 use aidb::replicated::format::{USER_KEYS, attached, revision_of, session_of, split_number};
@@ -55,7 +56,7 @@ fn repetition_after(value: &str) -> String {
     format!("{value} again")
 }
 
-fn revision_at(index: u64, writes: u32) -> Revision {
+pub(super) fn revision_at(index: u64, writes: u32) -> Revision {
     format!("{index}.{writes}@0").parse().expect("a formatted revision parses")
 }
 
@@ -337,6 +338,10 @@ impl MapHistory {
         time_ms: (u64, u64),
     ) -> Result<(), Finding> {
         let (Write::Put(stored, _) | Write::Delete(stored) | Write::DeleteRange(stored, _)) = write;
+        // Typed maps have their own model, which covers their deadlines too.
+        if stored.get(1..).is_some_and(|key| key.starts_with(&MAP_PREFIX[1..])) {
+            return Ok(());
+        }
         let Some(key) = stored.strip_prefix(USER_KEYS.0).map(text) else { return self.apply_record(write, time_ms) };
 
         let mut value = None;

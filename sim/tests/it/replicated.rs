@@ -9,6 +9,7 @@ mod leases;
 mod planted;
 mod profile;
 mod scenarios;
+mod typed;
 
 use super::programs::said;
 use aidb::replicated::{Cluster, Replicated, View};

@@ -17,6 +17,9 @@ use aidb_command::internal::need_of_key;
 use aidb_engine::internal::unless_full;
 use aidb_store::key_layout::feature_keys;
 
+/// The feature key of a replicated map with typed maps. It needs no marker, because older releases reject the key itself.
+pub(crate) const TYPED_MAPS_KEY: &[u8] = b"\x00featuretyped-maps";
+
 /// Keys that belong to a feature, in a store without databases.
 pub(crate) struct FeatureKeys {
     /// The key range, with an exclusive end.
@@ -42,6 +45,7 @@ impl<E: Env> ReplicaStore<E> {
         let features = self.feature_keys.get().copied().unwrap_or_default();
         match features.iter().find(|FeatureKeys { range: (from, to), .. }| (*from..*to).contains(&key)) {
             Some(feature) => Ok(Some(feature.need)),
+            None if key == TYPED_MAPS_KEY => Ok(None),
             None => need_of_key(key),
         }
     }

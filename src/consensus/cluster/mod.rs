@@ -67,7 +67,7 @@ pub use bootstrap::Bootstrap;
 #[cfg(feature = "databases")]
 pub use databases::Latest;
 #[cfg(feature = "replicated")]
-pub(crate) use features::FeatureKeys;
+pub(crate) use features::{FeatureKeys, TYPED_MAPS_KEY};
 pub use lossy_marker::{has_tables_of_node, repair_tables_of_node};
 pub use node::Node;
 pub use planted::PLANTED_BUGS;

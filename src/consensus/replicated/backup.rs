@@ -10,23 +10,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::api::command_data::{check_size, checked};
-use super::format::{NO_LEASE, RECORDING, SILENCE_KEYS, TIME, user_key};
+use super::api::scan::span;
+use super::format::{NO_LEASE, RECORDING, SILENCE_KEYS, TIME, USER_KEYS, user_key, without_prefix};
 use super::leases::store::attached_lease;
 use super::node::{GROUP, node_dir, node_options};
 use super::storage::continuity::{continue_after_restore, save_marks};
 use super::storage::expiry::{deadline_of, put_deadline, stored_number};
 use super::storage::versions::lease_ttl_ms;
 use super::supervisor::Shared;
-use super::{Revision, View};
+use super::typed::catalog::check_compatibility;
+use super::typed::format::{MAP_KEYS, MARKER, RECORD_KEYS, map_of_record, record_key, row_prefix};
+use super::typed::reserved::{check_untyped, has_maps};
+use super::{Revision, Scan, View};
 use crate::base::{Error, Result};
+use crate::cluster::TYPED_MAPS_KEY;
 use crate::cluster::{Bootstrap, Stopped};
 use crate::env::{DirEntry, Disk, Mono, NodeId, OpenMode, StdEnv};
-use crate::lsm::{Durability, Engine, Entry, Options, WriteBatch};
+use crate::lsm::{Durability, Engine, Entry, Options, ReadOnly, WriteBatch};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
 use crate::store::{MemoryStore, Store};
-use aidb_engine::internal::ReadOnlyExt;
+use aidb_engine::internal::{Bounds, ExternalRecord, ReadOnlyExt};
 
 /// Each node runs two Raft groups: the map's group and the meta group.
 const GROUPS: usize = 2;
@@ -155,10 +160,38 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
             Ok(())
         };
         copy(view.iter(), add, |batch| engine.write(batch).map(drop))?;
+        write_maps(&engine, &remaining)?;
         engine.flush()?;
         engine.close()?;
         save_marks::<P>(view, partial, options)
     })
+}
+
+/// Copies each typed map to a local map of `engine`.
+fn write_maps<P: Platform>(engine: &Engine<P>, remaining: &TtlConverter<P>) -> Result<()> {
+    let store = &*remaining.store;
+    if !has_maps(store)? {
+        return Ok(());
+    }
+
+    for record in Scan::of_store_keys(Ok(store), (RECORD_KEYS.0.to_vec(), RECORD_KEYS.1.to_vec())) {
+        let (record_key, record) = record.map(|entry| (user_key(&entry.key), entry.value))?;
+        let name = map_of_record(&record_key)?;
+        let map = ExternalRecord::decode(name, &record)?.create_local(engine, name)?;
+
+        let prefix = row_prefix(name);
+        let add = |batch: &mut WriteBatch, Entry { key, value }| {
+            let own_key = &key[without_prefix(&prefix).len()..];
+            match remaining.key_ttl(&key)? {
+                Some(ttl) => batch.put_with_ttl_in(&map, own_key, value, ttl),
+                None => batch.put_in(&map, own_key, value),
+            }
+            Ok(())
+        };
+        let rows = Scan::of_store_keys(Ok(store), span(Bounds::from_prefix(without_prefix(&prefix))));
+        copy(rows, add, |batch| engine.write(batch).map(drop))?;
+    }
+    Ok(())
 }
 
 /// Returns the options for a backup: only the storage format, without directories or user callbacks.
@@ -170,22 +203,14 @@ fn backup_options(options: &Options) -> Options {
 pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize) -> Result<()> {
     let options = Options { merge_operator: shared.options.merge_operator.clone(), ..backup_options(&shared.options) };
     let source = Engine::open_read_only_in(P::current(), backup, options)?;
-    if let Some(name) = source.keyspaces().first() {
-        let message =
-            format!("{} has the keyspace {name}, but a replicated map does not support keyspaces", backup.display());
-        return Err(Error::invalid_argument(message));
+    let mut maps = Vec::new();
+    for name in source.keyspaces() {
+        maps.extend(ExternalRecord::of_local(&source, &name)?.map(|record| (name, record)));
     }
-
-    let add = |batch: &mut WriteBatch, Entry { key, value }| {
-        check_size(key.len() + value.len())?;
-        let deadline_us = source.expiry(&key)?;
-        let key = user_key(checked(&key)?);
-        if let Some(deadline_us) = deadline_us {
-            put_deadline(batch, &key, &value, deadline_us.div_ceil(1000));
-        }
-        batch.put(key, value);
-        Ok(())
-    };
+    if !maps.is_empty() {
+        check_compatibility(shared.options.compatible_with)?;
+        check_untyped(source.prefix(without_prefix(MAP_KEYS.0)).next().is_some(), || Ok(true))?;
+    }
 
     // The partial directory is inside the node's own, so it can only hold leftovers from an earlier start.
     let dir = node_dir::<P>(&shared.dir).0;
@@ -193,12 +218,36 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
     create::<P>(&dir, |partial| {
         let bootstrap = Bootstrap::begin(P::current(), partial, shared.options.clone(), GROUPS)?;
         let store = bootstrap.store(GROUP);
-        copy(source.iter(), add, |mut batch| store.write(&mut batch).map(drop))?;
+        restore_rows(&source, USER_KEYS.0, &*store)?;
+        for (name, record) in &maps {
+            let mut batch = WriteBatch::new();
+            batch.put(TYPED_MAPS_KEY, []);
+            batch.put(MAP_KEYS.0, MARKER);
+            batch.put(record_key(name), record.encode());
+            store.write(&mut batch)?;
+            restore_rows(&source.keyspace(name)?, &row_prefix(name), &*store)?;
+        }
         let first_index = continue_after_restore::<P>(&*store, backup, &shared.options)?;
         let log_bytes = shared.cluster.log_bytes;
         bootstrap
             .finish_at(NodeConfig { number: NodeId(1), nodes: nodes as u64, lanes: 1, log_bytes }, Some(first_index))
     })
+}
+
+/// Copies the entries of a keyspace to the store keys that start with `prefix`.
+fn restore_rows<P: Platform>(rows: &ReadOnly<P>, prefix: &[u8], store: &dyn Store) -> Result<()> {
+    let add = |batch: &mut WriteBatch, Entry { key, value }| {
+        check_size(key.len() + value.len())?;
+        let deadline_us = rows.expiry(&key)?;
+        let key = [prefix, &key].concat();
+        checked(without_prefix(&key))?;
+        if let Some(deadline_us) = deadline_us {
+            put_deadline(batch, &key, &value, deadline_us.div_ceil(1000));
+        }
+        batch.put(key, value);
+        Ok(())
+    };
+    copy(rows.iter(), add, |mut batch| store.write(&mut batch).map(drop))
 }
 
 /// Writes a [backup](super::Replicated::backup) from the directories of stopped nodes, after a permanent quorum loss.
@@ -233,7 +282,7 @@ fn read_stopped<P: Platform, T>(
     let Some((store, index)) = Stopped::latest_store(&stopped, GROUP)? else {
         return Err(Error::not_found("none of these nodes had received the cluster's data: specify another node"));
     };
-    let outcome = read(View { store: Ok(store), revision: Revision::after(0, index) })?;
+    let outcome = read(View { store: Ok(store), revision: Revision::after(0, index), maps: Arc::default() })?;
 
     for node in stopped {
         node.close()?;
@@ -250,7 +299,7 @@ fn has_node<P: Platform>(env: &P, dir: &Path) -> bool {
 #[doc(hidden)]
 pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -> Result<View> {
     let nodes = machines.iter().filter(|env| has_node(*env, dir)).map(|env| (env.clone(), dir.to_owned()));
-    read_stopped(nodes, options, |View { store, revision }| {
+    read_stopped(nodes, options, |View { store, revision, maps }| {
         let store = store?;
         let memory = MemoryStore::<P>::new();
         let mut batch = WriteBatch::new();
@@ -263,6 +312,6 @@ pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -
         }
 
         memory.write(&mut batch)?;
-        Ok(View { store: Ok(Arc::new(memory)), revision })
+        Ok(View { store: Ok(Arc::new(memory)), revision, maps })
     })
 }

@@ -2,6 +2,7 @@
 
 use crate::Release;
 use aidb_engine::internal::SortedMap;
+use std::any::Any;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -68,6 +69,8 @@ pub struct Cluster {
     pub(crate) recovery: Option<Vec<PathBuf>>,
     pub(crate) commands: SortedMap<String, Arc<Command>>,
     pub(crate) queries: SortedMap<String, Arc<Query>>,
+    /// Each is the boxed function of a [`QueryDef`](super::QueryDef).
+    pub(crate) typed_queries: SortedMap<String, Arc<dyn Any + Send + Sync>>,
     pub(crate) timeout: Duration,
     command_timeout: Option<Duration>,
     pub(crate) waiting_bytes_max: u64,
@@ -108,6 +111,7 @@ impl Cluster {
             recovery: None,
             commands: SortedMap::new(),
             queries: SortedMap::new(),
+            typed_queries: SortedMap::new(),
             timeout: TIMEOUT,
             command_timeout: None,
             waiting_bytes_max: WAITING_BYTES_MAX,
@@ -139,7 +143,9 @@ impl Cluster {
         Cluster { secret_file: Some(path.into()), ..self }
     }
 
-    /// Seeds a new cluster from a [backup](super::Replicated::backup), or from any closed database without keyspaces.
+    /// Seeds a new cluster from a [backup](super::Replicated::backup), or from any closed database. Its typed maps
+    /// become [replicated maps](super::Replicated::map), and its default keyspace becomes the untyped keys. A map with
+    /// indexes or any other keyspace is an error.
     ///
     /// The first node in the list reads the backup without modifying it. The others ignore this setting and replicate
     /// from that node. It has no effect once that node has data, so omit it if you replace its disk. Keys with a TTL

@@ -67,6 +67,8 @@
 //! | `y`, slice: name of a lock, lease (8) | the value of that holder or waiter |
 //! | `z`, lease (8) | how long (8) earlier leaders went without a renewal |
 //!
+//! [Typed maps](super::typed::format) use some of the user keys, and the command name `fe`.
+//!
 //! The keys from `u` on need release 0.2.0. Earlier releases ignore `p`, and 0.2.0 ignores owners.
 //!
 //! A backup's `REVISION` file holds the next log index (8), the last lease ID (8) and a hash of both (8).
@@ -416,7 +418,7 @@ impl<'a> Request<'a> {
         out
     }
 
-    fn take(from: &mut Decoder<'a>) -> Option<Request<'a>> {
+    pub(crate) fn take(from: &mut Decoder<'a>) -> Option<Request<'a>> {
         Some(match from.u8()? {
             request_kind::BEGIN => Request::Begin,
             request_kind::WRITE => Request::Write(from.slice()?),
@@ -885,7 +887,7 @@ impl Attempt<'_> {
 pub type Reply = Result<Option<Vec<u8>>, Error>;
 
 /// The error kinds that have a wire code, indexed by code. Any other kind is sent as the first.
-const ERROR_KINDS: [ErrorKind; 7] = [
+const ERROR_KINDS: [ErrorKind; 8] = [
     ErrorKind::Io,
     ErrorKind::InvalidArgument,
     ErrorKind::Conflict,
@@ -893,6 +895,7 @@ const ERROR_KINDS: [ErrorKind; 7] = [
     ErrorKind::NoSpace,
     ErrorKind::Panicked,
     ErrorKind::TimedOut,
+    ErrorKind::Decode,
 ];
 /// Maximum length of an error message.
 const MESSAGE_BYTES_MAX: usize = 4 << 10;

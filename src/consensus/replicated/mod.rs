@@ -20,7 +20,8 @@
 //! # Ok::<(), aidb::Error>(())
 //! ```
 //!
-//! It also has [leases](Replicated::grant), [locks](Replicated::lock), [elections](Replicated::election),
+//! It also has [typed maps](Replicated::map), [typed commands](CommandDef), [mirrors](Mirror), [leases](Replicated::grant),
+//! [locks](Replicated::lock), [elections](Replicated::election),
 //! [transactions](Replicated::transact), [watches](Replicated::watch) and [caches](Replicated::cache).
 //!
 //! # Outcomes
@@ -44,6 +45,7 @@
 // | `leader/` | executes calls exactly once, runs user commands, and keeps cluster time |
 // | `storage/` | per-key deadlines and revisions, and the write batches that maintain them |
 // | `watch/` | delivers applied writes to watches and caches |
+// | `typed/` | typed maps, commands, queries and mirrors |
 // | `leases/` | leases, locks and elections |
 // | `sync/` | futures and notifications for both threads and async tasks |
 // | `config` | `Cluster`, the node's configuration |
@@ -65,6 +67,7 @@ mod planted;
 mod storage;
 mod supervisor;
 mod sync;
+pub(crate) mod typed;
 mod watch;
 
 pub use api::async_map::AsyncReplicated;
@@ -86,6 +89,14 @@ pub use planted::PLANTED_BUGS;
 pub use storage::versions::Versioned;
 pub use sync::promise::Call;
 pub use sync::wait::Wait;
+pub use typed::async_map::AsyncMap;
+pub use typed::blocking::{Blocking, Map};
+pub use typed::command::{CommandDef, Reply};
+pub use typed::iter::MapIter;
+pub use typed::mirror::{Mirror, MirrorBuilder};
+pub use typed::query::QueryDef;
+pub use typed::view::{MapSource, MapView};
+pub use typed::watch::{MapChange, MapEvent, MapWatch};
 pub use watch::cache::{Cache, Cached};
 pub use watch::stream::{Change, ChangeKind, Watch};
 
@@ -486,7 +497,8 @@ impl<P: Platform> Replicated<P> {
     /// it has received the map.
     pub fn local(&self) -> View {
         let view = self.calls.shared.node().and_then(|node| node.view());
-        view.unwrap_or_else(|error| View { store: Err(error), revision: Revision::default() })
+        let maps = &self.calls.shared.maps;
+        view.unwrap_or_else(|error| View { store: Err(error), revision: Revision::default(), maps: maps.clone() })
     }
 
     /// Returns an `async` handle to the same node. Its calls fail once this handle is closed.
@@ -541,7 +553,7 @@ impl<P: Platform> Replicated<P> {
     /// Takes an online backup by writing a [snapshot](Self::snapshot) to the new directory `dir` as an ordinary
     /// database.
     ///
-    /// Open the backup with [`DB::open`](crate::DB), or restore it into a new cluster with [`Cluster::bootstrap_from`].
+    /// Open the backup with [`DB::open`](crate::DB), where it has the same typed maps, or restore it into a new cluster with [`Cluster::bootstrap_from`].
     /// It is encrypted if the node's data is, and omits locks, revisions and [`call_once`](Self::call_once) keys. Keys
     /// keep their deadlines, and keys attached to a lease get the lease's TTL. The directory has a `.partial`
     /// suffix until it is complete and durable.

@@ -18,12 +18,14 @@ use super::leases::renewals::Renewals;
 use super::storage::continuity::continue_after_recovery;
 use super::storage::expiry::stored_number;
 use super::supervisor::Shared;
+use super::typed::catalog::{MAPS_FEATURE, check_compatibility};
+use super::typed::open::{LocalReplica, OpenMaps};
 use super::watch::feed::{Feed, Promptness};
 use super::{Cluster, Revision, View};
 use crate::base::coding::get_u64;
 use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind, Result};
-use crate::cluster::bus::format::FrameKind;
+use crate::cluster::bus::format::{FrameKind, Status};
 use crate::cluster::format::{APPLIED, Applied};
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
 use crate::env::{EnvJoin, Mutex, Net, NodeId};
@@ -80,6 +82,7 @@ pub(crate) struct MapNode<P: Platform> {
     pub(crate) term_state: Mutex<P, TermState>,
     pub(crate) commands: CommandRunner<P>,
     pub(crate) feed: Arc<Feed<P>>,
+    pub(crate) maps: Arc<OpenMaps>,
     pub(crate) promptness: Mutex<P, Promptness>,
     /// When the local replica was last known to be up to date, or 0 if never.
     pub(crate) current_ms: AtomicU64,
@@ -184,12 +187,14 @@ impl<P: Platform> MapNode<P> {
             term_state: Default::default(),
             commands: CommandRunner::default(),
             feed: shared.feed.clone(),
+            maps: shared.maps.clone(),
             promptness: Default::default(),
             current_ms: AtomicU64::new(0),
         }))
     }
 
     pub(crate) fn start(self: &Arc<Self>) -> Result<()> {
+        self.maps.set_local(Arc::downgrade(self) as _);
         let feed = self.feed.clone();
         feed.publish(self.applied(), &[]);
         let store = self.membership.node.store(GROUP);
@@ -349,7 +354,8 @@ impl<P: Platform> MapNode<P> {
                 "this node does not have the data of its cluster yet: Replicated::snapshot waits for it",
             ));
         }
-        Ok(View { store: Ok(data), revision: Revision::after(self.membership.links.cluster(), index) })
+        let revision = Revision::after(self.membership.links.cluster(), index);
+        Ok(View { store: Ok(data), revision, maps: self.maps.clone() })
     }
 
     /// Returns the protocol version usable with `node`, as of its last connection.
@@ -526,6 +532,12 @@ fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
     Err(Error::invalid_argument(format_args!("{} contains {problem}", dir.display())))
 }
 
+impl<P: Platform> LocalReplica for MapNode<P> {
+    fn applied_data(&self) -> Arc<dyn Store> {
+        self.membership.node.store(GROUP).applied_data()
+    }
+}
+
 impl<P: Platform> Service<P> for MapNode<P> {
     fn settings(&self) -> Arc<dyn NodeSettings> {
         self.cluster.clone()
@@ -535,6 +547,11 @@ impl<P: Platform> Service<P> for MapNode<P> {
         // Every node holds a full replica.
         metadata.set(COPIES, Some(&NODES_MAX.to_string()));
         Ok(())
+    }
+
+    fn status(&self) -> Status {
+        let feature = check_compatibility(self.cluster.compatible_with).ok().map(|()| (MAPS_FEATURE.to_owned(), 1));
+        Status { settings: feature.into_iter().collect(), ..Status::default() }
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {

@@ -39,6 +39,10 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_plain_lease_orphaned", "a restart revokes the node's plain leases along with its locks"),
     ("replicated_live_lock_orphaned", "taking a lock revokes the other locks of the same process"),
     ("replicated_cache_never_reloads", "a cache does not reload after its revision is compacted away"),
+    ("replicated_mirror_splits_batch", "a mirror shows part of an atomic batch"),
+    ("replicated_mirror_read_stale", "a mirror's latest read does not wait for acknowledged writes"),
+    ("replicated_map_record_not_merged", "a typed map's record lacks the shape of its rows"),
+    ("replicated_range_deletes_maps", "an untyped range delete removes the typed maps too"),
     ("replicated_dispatch_misses_range", "a watch misses a deleted range that begins before its prefix"),
     ("replicated_timer_from_stale_clock", "a pause between reading the clock and setting a timer postpones a deadline"),
 ];

@@ -19,6 +19,7 @@ use super::node::{GROUP, MapNode};
 use super::sync::promise::Promise;
 use super::sync::wait::Alarms;
 use super::sync::wakeup::Wakeup;
+use super::typed::open::OpenMaps;
 use super::watch::feed::Feed;
 use super::{AsyncReplicated, Cluster};
 use crate::base::{Error, ErrorKind, Result};
@@ -41,6 +42,7 @@ pub(crate) struct Shared<P: Platform> {
     pub(crate) writes: Arc<CallQueue<P>>,
     pub(crate) reads: Arc<CallQueue<P>>,
     pub(crate) feed: Arc<Feed<P>>,
+    pub(crate) maps: Arc<OpenMaps>,
     pub(crate) keeper: LeaseKeeper<P>,
     pub(crate) ownership: Ownership<P>,
     pub(crate) revocations: Revocations<P>,
@@ -74,11 +76,12 @@ impl<P: Platform> Shared<P> {
         Shared {
             writes: CallQueue::new(true, cluster.timeout),
             reads: CallQueue::new(false, cluster.timeout),
-            queries: QueryPermits::new(cluster.queries.keys().cloned()),
+            queries: QueryPermits::new(cluster.queries.keys().chain(cluster.typed_queries.keys()).cloned()),
             cluster: Arc::new(cluster),
             dir: P::current().disk().absolute(dir),
             options,
             feed: Arc::default(),
+            maps: Arc::default(),
             keeper: LeaseKeeper::default(),
             ownership: Ownership::default(),
             revocations: Revocations::default(),

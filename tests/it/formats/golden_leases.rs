@@ -7,7 +7,7 @@ use aidb::replicated::format::{
     Attempt, Check, KeyVersion, LeaseOrder, LockOwner, Lookup, Operation, Predicate, user_key,
 };
 use aidb::replicated::{ChangeKind, Cluster, Condition, Replicated, Revision, Txn};
-use aidb::{Options, Release};
+use aidb::{MapDef, Options, Postcard, Release};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -76,7 +76,11 @@ fn assert_golden(dir: &str, examples: Vec<(&str, Vec<u8>)>) {
 }
 
 fn open(dir: &Path, compatible_with: Option<Release>) -> Replicated {
-    let own = format!("127.{}.{}.100:7001", 1 + std::process::id() / 250 % 250, 1 + std::process::id() % 250);
+    open_at(7001, dir, compatible_with)
+}
+
+fn open_at(port: u16, dir: &Path, compatible_with: Option<Release>) -> Replicated {
+    let own = format!("127.{}.{}.100:{port}", 1 + std::process::id() / 250 % 250, 1 + std::process::id() % 250);
     let cluster = Cluster::new(&own, [&own]).log_bytes(1 << 20).timeout(Duration::from_secs(60));
     Replicated::open(dir, cluster, Options { compatible_with, ..Options::default() }).unwrap()
 }
@@ -92,10 +96,35 @@ fn write_directory(archive: &Path) {
     let short = db.grant(Duration::from_millis(500)).unwrap();
     db.put_with_lease("service", "up", short.id()).unwrap();
     db.close().unwrap();
+    pack(dir.path(), archive);
+}
 
+fn pack(dir: &Path, archive: &Path) {
     let mut tar = Command::new("tar");
-    tar.args(["--owner=0", "--group=0", "--numeric-owner", "-czf"]).arg(archive).arg("-C").arg(dir.path()).arg("node");
+    tar.args(["--owner=0", "--group=0", "--numeric-owner", "-czf"]).arg(archive).arg("-C").arg(dir).arg("node");
     assert!(tar.status().unwrap().success());
+}
+
+#[test]
+fn a_directory_of_version_11_keeps_its_typed_maps() {
+    const NAMES: MapDef<(u8, String), Option<u32>, Postcard> = MapDef::new("names").version(2);
+    let archive = corpus("formats/v11").join("replicated_maps.tar.gz");
+    // The other test has the first port.
+    let open = |dir: &Path| open_at(7002, dir, None);
+    if rewriting() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = open(dir.path());
+        db.map(NAMES).unwrap().put(&(1, "ada"), &Some(1000)).unwrap();
+        db.close().unwrap();
+        pack(dir.path(), &archive);
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    assert!(Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path()).status().unwrap().success());
+    let db = open(dir.path());
+    assert_eq!(db.map(NAMES).unwrap().first().unwrap(), Some(((1, "ada".to_owned()), Some(1000))));
+    assert!(db.map(MapDef::<(u8, String), Option<i32>, Postcard>::new("names").version(2)).is_err());
+    assert_eq!(db.snapshot().unwrap().iter().count(), 0);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::command::STALL;
 use super::leases::Holder;
 use super::reads::{OpenCache, OpenView};
 use super::shared::{INITIAL_NODES, JOINER, MapRun};
+use super::typed::RowMirror;
 use super::workload::{Api, Blip, ClockError, CommandEnding, Edit, ExitKind, Key, MapOp, MapStep, NodeNumber, Prefix};
 use super::writes::add_ballast;
 use crate::check::replicated::{Finding, MapHistory, MapMoment};
@@ -69,6 +70,7 @@ pub(super) struct NodeHandles {
     pub(super) full_until_ns: Cell<Option<u64>>,
     pub(super) views: [RefCell<Option<Rc<OpenView>>>; 2],
     pub(super) caches: RefCell<BTreeMap<Prefix, OpenCache>>,
+    pub(super) mirror: RefCell<Option<RowMirror>>,
     pub(super) watches: RefCell<BTreeMap<Prefix, Watch<SimEnv>>>,
     /// The prefixes whose watch a client is using.
     pub(super) busy_watches: RefCell<BTreeSet<Prefix>>,
@@ -86,6 +88,7 @@ impl NodeHandles {
             full_until_ns: Cell::new(None),
             views: Default::default(),
             caches: RefCell::default(),
+            mirror: RefCell::default(),
             watches: RefCell::default(),
             busy_watches: RefCell::default(),
         }
@@ -174,6 +177,7 @@ impl MapClient {
             MapOp::FillDisk => self.fill_disk(),
             MapOp::LoseDisk => self.lose_disk(),
             MapOp::Join { forgets, api } => self.join(forgets, api),
+            MapOp::Typed(op) => self.typed(op),
         }
     }
 

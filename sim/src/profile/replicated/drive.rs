@@ -28,9 +28,9 @@ pub(crate) fn run(config: &WorldConfig, workload: &MapWorkload) -> Run {
     let run = Rc::new(MapRun::new(workload, MapHistory::new(trusts_clocks && workload.nodes == INITIAL_NODES)));
     let observed = run.clone();
     let observer = move |event: &dyn Any| {
-        if let Some(entry) = event.downcast_ref::<Entry>()
-            && let Err(finding) = observed.history.borrow_mut().apply(entry, world().core.borrow().now_ns)
-        {
+        let Some(entry) = event.downcast_ref::<Entry>() else { return };
+        let typed = observed.typed_history.borrow_mut().apply(entry);
+        if let Err(finding) = observed.history.borrow_mut().apply(entry, world().core.borrow().now_ns).and(typed) {
             observed.finding.borrow_mut().get_or_insert(finding);
         }
     };
@@ -97,7 +97,7 @@ fn open(node: &SimNode, run: &MapRun) -> Result<Replicated<SimEnv>> {
     if let Some(bytes) = workload.settings.waiting_bytes_max {
         cluster = cluster.waiting_bytes_max(bytes);
     }
-    let cluster = command::register(cluster, run.stall.clone())
+    let cluster = command::register(super::typed::define(cluster), run.stall.clone())
         .command_timeout(10 * STALL)
         .remember(run.call_retention())
         .timeout(Duration::from_millis(workload.timeout_ms.into()))

@@ -4,7 +4,7 @@
 //! - Every node reports a leader and the intended members.
 //! - Short leases and TTLs expire, even while leadership keeps moving, and so do short-lived deduplication records.
 //! - A lease whose handle was dropped is revoked, as long as its node stays open.
-//! - Every watch and cache catches up, and every node's snapshot equals the model.
+//! - Every watch, cache and mirror catches up, and every node's snapshot equals the model.
 //! - Once its handles are gone, a node counts no calls, leases or watches.
 //!
 //! **Invariant,** reported as `idle-lock`: once its holders let go, the lock whose TTL is an hour reaches a healthy
@@ -51,13 +51,16 @@ impl MapClient {
         self.await_that("it sees the intended members", || self.has_intended_members())?;
         self.await_that("the transient data is gone", || self.has_lost_transient_data())?;
         self.await_that("its views catch up", || self.has_caught_up() && self.take_view(false, Api::Blocking).is_ok())?;
+        if self.handles.mirror.borrow().is_some() {
+            self.await_that("its mirror catches up", || self.read_mirror(true).is_ok())?;
+        }
         if self.run.with(|state| state.uses_lasting_lock) {
             self.pass_lasting_lock()?;
         }
         self.reach(Stage::LockGranted);
 
         self.keep_only(|_| false);
-        drop((self.handles.watches.take(), self.handles.caches.take()));
+        drop((self.handles.watches.take(), self.handles.caches.take(), self.handles.mirror.take()));
         self.await_that("it is idle", || {
             let statistics = self.db.statistics();
             statistics.waiting_calls + statistics.waiting_bytes + statistics.leases + statistics.watches == 0

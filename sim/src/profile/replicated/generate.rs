@@ -81,6 +81,8 @@ fn around(
     let broken_disk = random.one_in(5).then(|| draw(random));
     add_phrases(&mut steps, broken_disk.is_some(), random);
 
+    add_typed_steps(&mut steps, &mut Salted::new(seed ^ 0x7479_7065));
+
     let has = |is_kind: fn(&MapOp) -> bool| steps.iter().any(|step| is_kind(&step.op));
     let mut faults = FaultConfig::survivable_by_nodes(seed);
     if has(|op| matches!(op, MapOp::Put { key: Key::Quiet, .. })) {
@@ -111,6 +113,22 @@ fn around(
         steps,
     };
     (world, workload)
+}
+
+/// In some runs, follows about every second step with one on typed maps.
+fn add_typed_steps(steps: &mut Vec<MapStep>, random: &mut Salted) {
+    if !random.one_in(3) {
+        return;
+    }
+    let mut id = steps.iter().map(|step| step.id).max().unwrap_or(0);
+    for step in std::mem::take(steps) {
+        let client = random.below(u64::from(step.client) + 2) as u8;
+        steps.push(step);
+        if random.one_in(2) {
+            id += 1;
+            steps.push(MapStep { id, client, pause_ms: random.pick(&[0, 0, 20]), op: MapOp::Typed(draw(random)) });
+        }
+    }
 }
 
 fn add_phrases(steps: &mut Vec<MapStep>, breaks_disk: bool, random: &mut Salted) {

@@ -2,7 +2,7 @@
 //! as an application's test, while the model in `check::replicated` checks each outcome.
 //!
 //! The steps cover the data operations, blocking and async, and the views, watches, caches, leases and locks that they
-//! return. They also restart nodes, cut them off, fill or lose a disk, stop the whole cluster, and add or remove a
+//! return. A third of the runs mix in typed maps and a mirror. Steps also restart nodes, cut them off, fill or lose a disk, stop the whole cluster, and add or remove a
 //! node. In a *dense* run, each step is followed by a check of everything that its node can show.
 //!
 //! These cases are the [`cluster`](super::cluster) profile's seeds starting at [`FIRST_SEED`], which `sweep` calls
@@ -13,7 +13,7 @@
 //! | `workload.rs` | the operations and their operands |
 //! | `generate.rs` | from a seed or a fuzzer's input to a workload |
 //! | `drive.rs`, `shared.rs` | a node's process, and the state that survives it |
-//! | `client.rs` | executes a step, with `writes.rs`, `reads.rs` and `leases.rs` |
+//! | `client.rs` | executes a step, with `writes.rs`, `reads.rs`, `leases.rs` and `typed.rs` |
 //! | `command.rs` | the command and the query |
 //! | `waits.rs` | checks deadlines |
 //! | `finish.rs` | checks what must eventually happen |
@@ -36,6 +36,8 @@ mod reads;
 #[cfg(target_os = "linux")]
 mod shared;
 #[cfg(target_os = "linux")]
+mod typed;
+#[cfg(target_os = "linux")]
 mod waits;
 pub(crate) mod workload;
 #[cfg(target_os = "linux")]
@@ -56,6 +58,10 @@ pub const PLANTED: &[&str] = &[
     "replicated_watch_skips_gap",
     "replicated_dispatch_misses_range",
     "replicated_cache_never_reloads",
+    "replicated_mirror_splits_batch",
+    "replicated_mirror_read_stale",
+    "replicated_map_record_not_merged",
+    "replicated_range_deletes_maps",
     "replicated_expiry_early",
     "replicated_equal_value_keeps_deadline",
     "replicated_schedule_not_loaded",

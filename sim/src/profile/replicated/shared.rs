@@ -3,6 +3,7 @@
 use super::workload::{MapStep, MapWorkload, Prefix};
 use crate::SimEnv;
 use crate::check::replicated::{Finding, MapHistory};
+use crate::check::typed_rows::TypedHistory;
 use aidb::replicated::Revision;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -17,6 +18,7 @@ pub(super) const JOINER: u8 = 4;
 pub(super) struct MapRun {
     pub(super) workload: MapWorkload,
     pub(super) history: RefCell<MapHistory>,
+    pub(super) typed_history: RefCell<TypedHistory>,
     /// The first violation found in a log entry, stored here because the observer cannot end the run itself.
     pub(super) finding: RefCell<Option<Finding>>,
     /// Makes the next command stall.
@@ -31,6 +33,8 @@ pub(super) struct MapState {
     pub(super) values_made: u32,
     /// The revision up to which each node's watch of a prefix has yielded all changes.
     pub(super) watched: BTreeMap<(u8, Prefix), Revision>,
+    /// The same for the first typed map.
+    pub(super) rows_watched: BTreeMap<u8, Revision>,
     /// How far each node's process has come in the final checks.
     pub(super) stages: BTreeMap<u8, Stage>,
     pub(super) restarts: u32,
@@ -73,6 +77,7 @@ impl MapRun {
         MapRun {
             workload: workload.clone(),
             history: RefCell::new(history),
+            typed_history: RefCell::default(),
             finding: RefCell::default(),
             stall: Arc::default(),
             steps_started: Cell::new(0),

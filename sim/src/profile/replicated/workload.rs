@@ -196,6 +196,57 @@ pub(crate) enum MapOp {
         forgets: Option<NodeNumber>,
         api: Api,
     },
+    /// Comes from a separate generator, so that the other steps of a seed stay the same.
+    #[arbitrary(skip)]
+    Typed(TypedOp),
+}
+
+/// An operation on the first of two typed maps, or on both.
+#[derive(Arbitrary, Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum TypedOp {
+    Put {
+        key: RowKey,
+        ttl: Option<Ttl>,
+        is_async: bool,
+    },
+    /// Writes the key in both maps.
+    Pair {
+        key: RowKey,
+        method: PairMethod,
+    },
+    Update {
+        key: RowKey,
+    },
+    Delete {
+        key: RowKey,
+        is_range: bool,
+    },
+    Get {
+        key: RowKey,
+        is_async: bool,
+    },
+    View {
+        is_local: bool,
+    },
+    Watch,
+    Mirror {
+        is_latest: bool,
+    },
+    /// Puts a row and a pair, and reads the mirror at once, while it may still be busy with them.
+    PutAndMirror {
+        key: RowKey,
+        is_latest: bool,
+    },
+    AwaitMirror,
+    OpenWithOtherType,
+}
+
+#[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum PairMethod {
+    Transaction,
+    Command,
+    /// Replies with an error of the application's after its writes, which must be discarded.
+    FailingCommand,
 }
 
 impl Grammar for MapOp {
@@ -207,7 +258,7 @@ impl Grammar for MapOp {
             Rewrite { .. } | Delete { .. } | CompareAndSet { .. } | OpenView { .. } | ReadView { .. } => 6,
             Cache { .. } | Leader { .. } | TransferLeadership { .. } | Flap { .. } => 4,
             Restart { .. } | StallCommand { .. } | Isolate | FillDisk => 2,
-            Backup | Outage { .. } | LoseDisk | Join { .. } => 1,
+            Backup | Outage { .. } | LoseDisk | Join { .. } | Typed(_) => 1,
         }
     }
 
@@ -256,6 +307,7 @@ pool!(Key: &'static str {
 #[cfg(target_os = "linux")]
 pub(super) const KEYS: [Key; 5] = [Key::A1, Key::A2, Key::A2x, Key::B1, Key::C];
 
+pool!(RowKey: u8 { Zero = 0, One = 1, Two = 2, Three = 3 });
 pool!(Prefix: &'static str { Empty = "", A = "a/", A2 = "a/2", B = "b/" });
 pool!(Span: (&'static str, Option<&'static str>) {
     A = ("a", Some("b")),

@@ -28,6 +28,7 @@ use crate::replicated::node::MapNode;
 use crate::replicated::storage::expiry::Unexpired;
 use crate::replicated::supervisor::Shared;
 use crate::replicated::sync::promise::{Call, Promise};
+use crate::replicated::typed::reserved::{check_untyped, has_map_key, is_map_key};
 use crate::replicated::{
     Cache, Election, Lease, LeaseId, Lock, Revision, StatusChanges, Txn, TxnOutcome, Versioned, View, Wait, Watch,
 };
@@ -218,14 +219,29 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Starts a [`get`](Replicated::get).
     pub fn get(&self, key: impl AsRef<[u8]>) -> Call<Option<Value>, P> {
-        let request = checked(key.as_ref()).map(|key| Request::Get(&user_key(key)).encode());
-        self.begin(&self.shared.reads, request, |value| Ok(value.map(Value::from)))
+        self.untyped_key(key.as_ref()).map_or_else(Call::failed, |key| self.get_stored(&key))
+    }
+
+    fn untyped_key(&self, key: &[u8]) -> Result<Vec<u8>> {
+        self.check_untyped(is_map_key(key))?;
+        Ok(user_key(checked(key)?))
+    }
+
+    fn check_untyped(&self, uses_prefix: bool) -> Result<()> {
+        check_untyped(uses_prefix, || self.shared.maps.has_maps())
+    }
+
+    pub(crate) fn get_stored(&self, key: &[u8]) -> Call<Option<Value>, P> {
+        self.begin(&self.shared.reads, Ok(Request::Get(key).encode()), |value| Ok(value.map(Value::from)))
     }
 
     /// Starts a [`get_versioned`](Replicated::get_versioned).
     pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Call<Option<Versioned>, P> {
-        let request = checked(key.as_ref()).map(|key| Lookup::Versioned(user_key(key)).request());
-        self.begin(&self.shared.reads, request, |reply| {
+        self.untyped_key(key.as_ref()).map_or_else(Call::failed, |key| self.get_stored_versioned(key))
+    }
+
+    pub(crate) fn get_stored_versioned(&self, key: Vec<u8>) -> Call<Option<Versioned>, P> {
+        self.begin(&self.shared.reads, Ok(Lookup::Versioned(key).request()), |reply| {
             let Some(reply) = reply else { return Ok(None) };
             let (version, value) = KeyVersion::split(&reply).ok_or_else(|| malformed("the version of a key"))?;
             Ok(Some(Versioned::new(version, value.into())))
@@ -255,7 +271,7 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Starts a [`write`](Replicated::write).
     pub fn write(&self, batch: WriteBatch) -> Call<(), P> {
-        self.begin_write(encode_request(&batch), |_| Ok(()))
+        self.begin_write(self.check_untyped(has_map_key(&batch)).and_then(|()| encode_request(&batch)), |_| Ok(()))
     }
 
     /// Starts a [`put_versioned`](Replicated::put_versioned).
@@ -268,13 +284,17 @@ impl<P: Platform> AsyncReplicated<P> {
         self.write_for_revision(Txn::new().put(key, value).with_lease(lease))
     }
 
-    fn write_for_revision(&self, txn: Txn) -> Call<Revision, P> {
-        self.begin_write(txn.into_request(), |reply| Ok(TxnOutcome::of_reply(reply)?.revision))
+    pub(crate) fn write_for_revision(&self, txn: Txn) -> Call<Revision, P> {
+        self.begin_write(self.request_of(txn), |reply| Ok(TxnOutcome::of_reply(reply)?.revision))
+    }
+
+    fn request_of(&self, txn: Txn) -> Result<Vec<u8>> {
+        self.check_untyped(txn.has_map_key).and_then(|()| txn.into_request())
     }
 
     /// Starts a [`transact`](Replicated::transact).
     pub fn transact(&self, txn: Txn) -> Call<TxnOutcome, P> {
-        self.begin_write(txn.into_request(), TxnOutcome::of_reply)
+        self.begin_write(self.request_of(txn.of_node(self.shared.maps.owner)), TxnOutcome::of_reply)
     }
 
     /// Starts a [`grant`](Replicated::grant).
@@ -321,7 +341,7 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Starts a [`compare_and_set`](Replicated::compare_and_set).
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Call<bool, P> {
-        let request = checked(key.as_ref()).map(|key| Request::Swap { key: &user_key(key), old, new }.encode());
+        let request = self.untyped_key(key.as_ref()).map(|key| Request::Swap { key: &key, old, new }.encode());
         // The reply is empty if the key had the old value.
         self.begin_write(request, |reply| Ok(reply.is_none()))
     }
@@ -362,7 +382,7 @@ impl<P: Platform> AsyncReplicated<P> {
     }
 
     /// Starts a call that passes an up-to-date view to `read`. `bytes` is the memory that `read` captures.
-    fn read_view<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
+    pub(crate) fn read_view<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
         &self,
         bytes: usize,
         read: impl FnOnce(View) -> F + Send + 'static,
@@ -387,10 +407,8 @@ impl<P: Platform> AsyncReplicated<P> {
             node.clone().spawn("view", async move {
                 let remaining = time.map(|time| time.saturating_sub(P::current().now().since(since)));
                 let work = async {
-                    let View { store, revision } =
-                        node.view_at(index, remaining.unwrap_or(node.cluster.timeout)).await?;
-                    let store = store.map(|store| Unexpired::over(store, hidden_ms));
-                    read(View { store, revision }).await
+                    let view = node.view_at(index, remaining.unwrap_or(node.cluster.timeout)).await?;
+                    read(View { store: view.store.map(|store| Unexpired::over(store, hidden_ms)), ..view }).await
                 };
                 let outcome = within::<P, _>(remaining, work).await;
 

@@ -3,16 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeBounds;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use super::scan::{Scan, SharedHidden, span, split_put};
+use super::scan::{Overlay, Scan, SharedHidden, span, split_put};
 use crate::base::{Error, Result};
 use crate::lsm::Value;
 use crate::replicated::LeaseId;
-use crate::replicated::format::{NEVER, NO_LEASE, numbered, successor, user_key};
+use crate::replicated::format::{NEVER, NO_LEASE, numbered, successor, user_key, without_prefix};
+use crate::replicated::leases::store::attached_lease;
 use crate::replicated::storage::expiry::{deadline_of, millis, system_time};
 use crate::replicated::storage::staging::Staging;
 use crate::replicated::storage::versions::is_lease_live;
+use crate::replicated::typed::catalog::NewRecords;
+use crate::replicated::typed::open::OpenMaps;
+use crate::replicated::typed::reserved::{around_maps, check_untyped, has_maps, is_map_key};
+use crate::replicated::typed::rows::Rows;
 use crate::store::Store;
 use aidb_engine::internal::Bounds;
 use aidb_store::internal::Tree;
@@ -46,17 +52,35 @@ pub(crate) fn check_size(bytes: usize) -> Result<()> {
 /// No other write can occur between the command's reads and its writes, which take effect atomically when it returns
 /// `Ok`.
 pub struct Data<'a> {
-    store: &'a dyn Store,
+    store: &'a Arc<dyn Store>,
+    pub(crate) maps: &'a OpenMaps,
     now_ms: u64,
-    writes: CommandWrites,
+    pub(crate) writes: CommandWrites,
     hidden: SharedHidden,
     bytes: usize,
+}
+
+/// How long a row lives.
+#[derive(Clone, Copy)]
+pub(crate) struct Lifetime {
+    pub(crate) deadline_ms: u64,
+    pub(crate) lease: u64,
+}
+
+impl Lifetime {
+    pub(crate) const FOREVER: Lifetime = Lifetime { deadline_ms: NEVER, lease: NO_LEASE };
+
+    /// Returns that of a key which exists in `store`.
+    pub(crate) fn stored(store: &dyn Store, key: &[u8]) -> Result<Lifetime> {
+        Ok(Lifetime { deadline_ms: deadline_of(store, key)?.unwrap_or(NEVER), lease: attached_lease(store, key)? })
+    }
 }
 
 /// A command's writes, by store key. They are applied in field order.
 #[derive(Default)]
 pub(crate) struct CommandWrites {
     ranges: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(crate) records: NewRecords,
     deletes: BTreeSet<Vec<u8>>,
     /// Each value is prefixed with its deadline.
     puts: Tree,
@@ -69,6 +93,7 @@ impl CommandWrites {
         for (low, high) in &self.ranges {
             staging.delete_range(low, high);
         }
+        staging.merge_records(&self.records.envelope().records)?;
         for key in &self.deletes {
             staging.delete(key)?;
         }
@@ -86,8 +111,8 @@ impl CommandWrites {
 }
 
 impl<'a> Data<'a> {
-    pub(crate) fn new(store: &'a dyn Store, now_ms: u64) -> Data<'a> {
-        Data { store, now_ms, writes: CommandWrites::default(), hidden: SharedHidden::default(), bytes: 0 }
+    pub(crate) fn new(store: &'a Arc<dyn Store>, maps: &'a OpenMaps, now_ms: u64) -> Data<'a> {
+        Data { store, maps, now_ms, writes: CommandWrites::default(), hidden: SharedHidden::default(), bytes: 0 }
     }
 
     /// Returns the cluster time at which this command takes effect, with millisecond precision.
@@ -104,12 +129,28 @@ impl<'a> Data<'a> {
     /// Fails if the key is too long, on an I/O error, or if this node has lost leadership. The command should propagate
     /// the error.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
-        let key = user_key(checked(key.as_ref())?);
-        match self.writes.puts.get(&key) {
+        self.get_stored(&self.untyped_key(key.as_ref())?)
+    }
+
+    fn untyped_key(&self, key: &[u8]) -> Result<Vec<u8>> {
+        check_untyped(is_map_key(key), || self.has_maps())?;
+        Ok(user_key(checked(key)?))
+    }
+
+    fn has_maps(&self) -> Result<bool> {
+        Ok(!self.writes.records.is_empty() || has_maps(&**self.store)?)
+    }
+
+    pub(crate) fn get_stored(&self, key: &[u8]) -> Result<Option<Value>> {
+        match self.writes.puts.get(key) {
             Some(put) => Ok(Some(split_put(&put).1.into())),
-            None if self.is_deleted(&key) => Ok(None),
-            None => self.store.get(&key),
+            None if self.hidden.lock().around(key).is_some() => Ok(None),
+            None => self.store.get(key),
         }
+    }
+
+    pub(crate) fn snapshot(&self) -> Rows {
+        Rows { store: self.store.clone(), overlay: Some(Overlay::new(&self.writes.puts, &self.hidden)) }
     }
 
     /// Returns when a key expires, or `None` if it has no TTL or does not exist.
@@ -117,17 +158,17 @@ impl<'a> Data<'a> {
     /// # Errors
     /// Same as [`get`](Self::get).
     pub fn expires_at(&self, key: impl AsRef<[u8]>) -> Result<Option<SystemTime>> {
-        let key = user_key(checked(key.as_ref())?);
-        let deadline_ms = match self.writes.puts.get(&key) {
-            Some(put) => Some(split_put(&put).0).filter(|deadline_ms| *deadline_ms != NEVER),
-            None if self.is_deleted(&key) => None,
-            None => deadline_of(self.store, &key)?,
-        };
-        Ok(deadline_ms.map(system_time))
+        Ok(self.snapshot().deadline(&self.untyped_key(key.as_ref())?)?.map(system_time))
     }
 
-    fn is_deleted(&self, key: &[u8]) -> bool {
-        self.hidden.lock().around(key).is_some()
+    /// Returns the lifetime of a store key that has a value.
+    pub(crate) fn lifetime_of(&self, key: &[u8]) -> Result<Lifetime> {
+        let Some(put) = self.writes.puts.get(key) else { return Lifetime::stored(&**self.store, key) };
+        Ok(Lifetime { deadline_ms: split_put(&put).0, lease: self.writes.leases.get(key).copied().unwrap_or(NO_LEASE) })
+    }
+
+    pub(crate) fn lifetime_of_ttl(&self, ttl: Duration) -> Lifetime {
+        Lifetime { deadline_ms: self.now_ms.saturating_add(millis(ttl)), ..Lifetime::FOREVER }
     }
 
     /// Sets a key's value and clears any TTL.
@@ -144,12 +185,17 @@ impl<'a> Data<'a> {
     /// # Errors
     /// Same as [`put`](Self::put).
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
-        let key = self.count_write(key.as_ref(), value.as_ref().len())?;
-        let deadline_ms = self.now_ms.saturating_add(millis(ttl));
+        self.put_stored(self.untyped_key(key.as_ref())?, value.as_ref(), self.lifetime_of_ttl(ttl))
+    }
 
+    pub(crate) fn put_stored(&mut self, key: Vec<u8>, value: &[u8], lifetime: Lifetime) -> Result<()> {
+        self.count_write(&key, value.len())?;
         self.writes.deletes.remove(&key);
         self.writes.leases.remove(&key);
-        self.writes.puts.insert(&key, &numbered(deadline_ms, value.as_ref()));
+        self.writes.puts.insert(&key, &numbered(lifetime.deadline_ms, value));
+        if lifetime.lease != NO_LEASE {
+            self.writes.leases.insert(key, lifetime.lease);
+        }
         Ok(())
     }
 
@@ -160,10 +206,8 @@ impl<'a> Data<'a> {
     /// Same as [`put`](Self::put). If the lease has ended, the whole call fails with
     /// [`NotFound`](crate::ErrorKind::NotFound).
     pub fn put_with_lease(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Result<()> {
-        let lease = lease.checked()?;
-        self.put(&key, value)?;
-        self.writes.leases.insert(user_key(key.as_ref()), lease);
-        Ok(())
+        let lifetime = Lifetime { lease: lease.checked()?, ..Lifetime::FOREVER };
+        self.put_stored(self.untyped_key(key.as_ref())?, value.as_ref(), lifetime)
     }
 
     /// Returns whether a lease is still live. For `LeaseId(token)`, this tells whether the
@@ -172,7 +216,7 @@ impl<'a> Data<'a> {
     /// # Errors
     /// Same as [`get`](Self::get).
     pub fn has_lease(&self, lease: LeaseId) -> Result<bool> {
-        is_lease_live(self.store, lease.0)
+        is_lease_live(&**self.store, lease.0)
     }
 
     /// Removes a key.
@@ -180,7 +224,11 @@ impl<'a> Data<'a> {
     /// # Errors
     /// Same as [`put`](Self::put).
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
-        let key = self.count_write(key.as_ref(), 0)?;
+        self.delete_stored(self.untyped_key(key.as_ref())?)
+    }
+
+    pub(crate) fn delete_stored(&mut self, key: Vec<u8>) -> Result<()> {
+        self.count_write(&key, 0)?;
         self.hidden.lock().add(&key, &successor(&key));
         self.writes.puts.remove(&key);
         self.writes.deletes.insert(key);
@@ -193,6 +241,14 @@ impl<'a> Data<'a> {
     /// Fails if the command's writes exceed 100 MiB.
     pub fn delete_range<K: AsRef<[u8]>>(&mut self, range: impl RangeBounds<K>) -> Result<()> {
         let (low, high) = span(Bounds::from_range(&range));
+        check_untyped([&low, &high].iter().any(|bound| is_map_key(without_prefix(bound))), || self.has_maps())?;
+        for (low, high) in around_maps((&low, &high), || self.has_maps())? {
+            self.delete_span((low.to_vec(), high.to_vec()))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn delete_span(&mut self, (low, high): (Vec<u8>, Vec<u8>)) -> Result<()> {
         if low < high {
             self.set_bytes(self.bytes + WRITE_OVERHEAD_BYTES + low.len() + high.len())?;
             self.hidden.lock().add(&low, &high);
@@ -202,18 +258,16 @@ impl<'a> Data<'a> {
         Ok(())
     }
 
-    /// Accounts for a write's size, replacing any earlier write to the same key. Returns the store key.
-    fn count_write(&mut self, key: &[u8], value_bytes: usize) -> Result<Vec<u8>> {
-        let key = user_key(checked(key)?);
+    /// Accounts for a write's size, replacing any earlier write to the same store key.
+    fn count_write(&mut self, key: &[u8], value_bytes: usize) -> Result<()> {
         let size = |value_bytes| WRITE_OVERHEAD_BYTES + key.len() + value_bytes;
-        let replaced_bytes = match self.writes.puts.get(&key) {
+        let replaced_bytes = match self.writes.puts.get(key) {
             Some(put) => size(split_put(&put).1.len()),
-            None if self.writes.deletes.contains(&key) => size(0),
+            None if self.writes.deletes.contains(key) => size(0),
             None => 0,
         };
 
-        self.set_bytes(self.bytes + size(value_bytes) - replaced_bytes)?;
-        Ok(key)
+        self.set_bytes(self.bytes + size(value_bytes) - replaced_bytes)
     }
 
     fn set_bytes(&mut self, bytes: usize) -> Result<()> {
@@ -233,7 +287,14 @@ impl<'a> Data<'a> {
     }
 
     fn scan(&self, bounds: Bounds) -> Scan<'a> {
-        Scan::new(Ok(self.store), bounds).below(&self.writes.puts, &self.hidden)
+        let mut scan = Scan::new(Ok(&**self.store), bounds);
+        scan.overlay = Some(Overlay::new(&self.writes.puts, &self.hidden));
+        scan.hides_maps = (!self.writes.records.is_empty()).then_some(true);
+        scan
+    }
+
+    pub(crate) fn discard_writes(&mut self) {
+        *self = Data::new(self.store, self.maps, self.now_ms);
     }
 
     pub(crate) fn finish(self) -> CommandWrites {
@@ -261,8 +322,8 @@ mod tests {
         vec(prop_oneof![Just(0), Just(1), Just(0xff)], 0..3)
     }
 
-    fn store_with_keys(keys: impl Iterator<Item: AsRef<[u8]>>) -> MemoryStore<StdEnv> {
-        let store = MemoryStore::new();
+    fn store_with_keys(keys: impl Iterator<Item: AsRef<[u8]>>) -> Arc<dyn Store> {
+        let store = Arc::new(MemoryStore::<StdEnv>::new());
         let mut batch = WriteBatch::new();
         for key in keys {
             batch.put(user_key(key.as_ref()), "old");
@@ -285,7 +346,8 @@ mod tests {
             steps in vec((0..12u8, key(), key()), 0..60),
         ) {
             let store = store_with_keys(model.keys());
-            let mut data = Data::new(&store, 0);
+            let maps = OpenMaps::default();
+            let mut data = Data::new(&store, &maps, 0);
             let mut scan = data.prefix("");
             let mut expected = model.clone();
             for (step, key, other) in steps {
@@ -317,17 +379,18 @@ mod tests {
                 prop_assert_eq!(data.get(&other).unwrap().map(Vec::from), model.get(&other).cloned());
             }
             prop_assert!(data.prefix("").map(pair).eq(model.clone()));
-            let mut staging = Staging::new(&store, StagingRules::PLAIN);
+            let mut staging = Staging::new(&*store, StagingRules::PLAIN);
             data.finish().stage(&mut staging).unwrap();
             store.write(&mut staging.batch).unwrap();
-            prop_assert!(Data::new(&store, 0).prefix("").map(pair).eq(model));
+            prop_assert!(Data::new(&store, &maps, 0).prefix("").map(pair).eq(model));
         }
     }
 
     #[test]
     fn popped_keys_coalesce_into_one_hidden_range() {
         let store = store_with_keys((0..100u8).map(|key| [key]));
-        let mut data = Data::new(&store, 0);
+        let maps = OpenMaps::default();
+        let mut data = Data::new(&store, &maps, 0);
         for _ in 0..40 {
             data.delete(pair(data.prefix("").next().unwrap()).0).unwrap();
             data.delete(pair(data.prefix("").next_back().unwrap()).0).unwrap();

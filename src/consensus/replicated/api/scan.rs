@@ -9,6 +9,8 @@ use std::sync::Arc;
 use crate::base::Result;
 use crate::lsm::{Entry, Value};
 use crate::replicated::format::{USER_KEYS, split_number, successor, user_key};
+use crate::replicated::typed::format::MAP_KEYS;
+use crate::replicated::typed::reserved::{has_maps, is_map_key};
 use crate::store::{Store, Walk};
 use aidb_engine::internal::Bounds;
 use aidb_store::internal::Tree;
@@ -52,6 +54,27 @@ impl Hidden {
     }
 }
 
+/// A command's writes as of some point.
+#[derive(Clone)]
+pub(crate) struct Overlay {
+    puts: Tree,
+    hidden: Hidden,
+    /// The command's current hidden ranges.
+    shared: SharedHidden,
+}
+
+impl Overlay {
+    pub(crate) fn new(puts: &Tree, hidden: &SharedHidden) -> Overlay {
+        Overlay { puts: puts.clone(), hidden: hidden.lock().clone(), shared: hidden.clone() }
+    }
+
+    /// If the command has written `key`, returns its buffered put, or `None` for a delete.
+    pub(crate) fn written(&self, key: &[u8]) -> Option<Option<Value>> {
+        let put = self.puts.get(key);
+        (put.is_some() || self.hidden.around(key).is_some()).then_some(put)
+    }
+}
+
 /// Splits a buffered put into its deadline and value.
 pub(crate) fn split_put(put: &[u8]) -> (u64, &[u8]) {
     split_number(put).expect("each put is prefixed with its deadline")
@@ -85,9 +108,10 @@ fn skip_range(walk: &mut (dyn Walk + '_), low: &[u8], high: &[u8], backward: boo
 #[must_use = "a scan reads nothing until it is iterated"]
 pub struct Scan<'a> {
     store: Result<&'a dyn Store>,
-    /// A snapshot of the command's puts, taken when the scan was created.
-    puts: Option<Tree>,
-    hidden: Option<(Hidden, SharedHidden)>,
+    /// A snapshot of the command's writes, taken when the scan was created.
+    pub(crate) overlay: Option<Overlay>,
+    /// Whether the scan skips the keys of typed maps. If unknown, the store decides when the scan reaches one.
+    pub(crate) hides_maps: Option<bool>,
     /// `low..high` is the range that remains to be scanned.
     low: Vec<u8>,
     high: Vec<u8>,
@@ -96,14 +120,13 @@ pub struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
+    /// Scans untyped keys.
     pub(crate) fn new(store: Result<&'a dyn Store>, bounds: Bounds) -> Scan<'a> {
-        let (low, high) = span(bounds);
-        Scan { store, puts: None, hidden: None, low, high, walks: [None, None] }
+        Scan { hides_maps: None, ..Scan::of_store_keys(store, span(bounds)) }
     }
 
-    /// Overlays a command's uncommitted writes on the scan.
-    pub(crate) fn below(self, puts: &Tree, hidden: &SharedHidden) -> Scan<'a> {
-        Scan { puts: Some(puts.clone()), hidden: Some((hidden.lock().clone(), hidden.clone())), ..self }
+    pub(crate) fn of_store_keys(store: Result<&'a dyn Store>, (low, high): (Vec<u8>, Vec<u8>)) -> Scan<'a> {
+        Scan { store, overlay: None, hides_maps: Some(false), low, high, walks: [None, None] }
     }
 
     /// Advances a cursor to its next visible key, and returns that key if it is in the remaining range.
@@ -114,7 +137,7 @@ impl<'a> Scan<'a> {
         };
         let in_range = |key: &&[u8]| *self.low <= **key && **key < *self.high;
 
-        if let Some((hidden, shared)) = &self.hidden {
+        if let Some(Overlay { hidden, shared, .. }) = &self.overlay {
             let mut skipped = 0;
             while let Some(key) = walk.key().filter(in_range)
                 && let Some((low, high)) = hidden.around(key)
@@ -138,7 +161,7 @@ impl<'a> Scan<'a> {
 
     /// Returns the command's next buffered put, unless the `stored` key precedes it in scan order.
     fn next_put(&self, backward: bool, stored: Option<&[u8]>) -> Option<(Vec<u8>, Value)> {
-        let mut cursor = self.puts.as_ref()?.cursor();
+        let mut cursor = self.overlay.as_ref()?.puts.cursor();
         if backward {
             cursor.seek_below(&self.high);
         } else {
@@ -180,8 +203,28 @@ impl<'a> Scan<'a> {
         Ok(Some(Entry { key: key[USER_KEYS.0.len()..].to_vec(), value }))
     }
 
+    /// Like [`step`](Self::step), but jumps over the keys of typed maps if they are hidden.
+    fn step_untyped(&mut self, backward: bool) -> Result<Option<Entry>> {
+        let entry = self.step(backward)?;
+        if self.hides_maps == Some(false) || !entry.as_ref().is_some_and(|entry| is_map_key(&entry.key)) {
+            return Ok(entry);
+        }
+        if self.hides_maps.is_none() && !has_maps(self.store.clone()?)? {
+            self.hides_maps = Some(false);
+            return Ok(entry);
+        }
+
+        if backward {
+            self.high = MAP_KEYS.0.to_vec();
+        } else {
+            self.low = MAP_KEYS.1.to_vec();
+        }
+        self.walks[usize::from(backward)] = None;
+        self.step(backward)
+    }
+
     fn advance(&mut self, backward: bool) -> Option<Result<Entry>> {
-        let entry = self.step(backward);
+        let entry = self.step_untyped(backward);
         if entry.is_err() {
             // Empty the remaining range so that the scan stops after the error.
             self.high.clear();

@@ -4,9 +4,13 @@ use std::ops::Not;
 
 use super::async_map::entry_of;
 use super::command_data::checked;
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::lsm::WriteBatch;
 use crate::replicated::format::{self, Check, NO_LEASE, Operation, Predicate, user_key, without_prefix};
+use crate::replicated::typed::catalog::NewRecords;
+use crate::replicated::typed::open::Owner;
+use crate::replicated::typed::reserved::{has_map_key, is_map_key};
+use crate::replicated::typed::txn::UsedMap;
 use crate::replicated::{LeaseId, Revision};
 use aidb_engine::internal::ErrorExt;
 
@@ -15,11 +19,18 @@ use aidb_engine::internal::ErrorExt;
 /// Value and revision conditions are false if the key does not exist or the revision comes from another cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "a condition does nothing until it is given to `Txn::when`"]
-pub struct Condition(Check<Vec<u8>>);
+pub struct Condition {
+    check: Check<Vec<u8>>,
+    map: Option<UsedMap>,
+}
 
 impl Condition {
     fn new(key: &[u8], predicate: Predicate<Vec<u8>>) -> Condition {
-        Condition(Check { is_negated: false, key: user_key(key), predicate })
+        Condition { check: Check { is_negated: false, key: user_key(key), predicate }, map: None }
+    }
+
+    pub(crate) fn of_row(key: Vec<u8>, predicate: Predicate<Vec<u8>>, map: UsedMap) -> Condition {
+        Condition { check: Check { is_negated: false, key, predicate }, map: Some(map) }
     }
 
     /// The key exists.
@@ -63,7 +74,7 @@ impl Not for Condition {
     type Output = Condition;
 
     fn not(self) -> Condition {
-        Condition(Check { is_negated: !self.0.is_negated, ..self.0 })
+        Condition { check: Check { is_negated: !self.check.is_negated, ..self.check }, ..self }
     }
 }
 
@@ -87,9 +98,16 @@ impl Not for Condition {
 #[must_use = "a transaction does nothing until it is given to `transact`"]
 pub struct Txn {
     checks: Vec<Check<Vec<u8>>>,
-    then: WriteBatch,
+    pub(crate) then: WriteBatch,
     otherwise: WriteBatch,
     lease: Option<LeaseId>,
+    pub(crate) records: NewRecords,
+    /// The node that has opened its typed maps.
+    pub(crate) owner: Option<Owner>,
+    /// Whether an untyped key has the prefix of typed maps.
+    pub(crate) has_map_key: bool,
+    /// Why the transaction is invalid.
+    problem: Option<String>,
 }
 
 impl Txn {
@@ -100,32 +118,66 @@ impl Txn {
 
     /// Adds a condition.
     pub fn when(mut self, condition: Condition) -> Txn {
-        self.checks.push(condition.0);
-        self
+        self.has_map_key |= condition.map.is_none() && is_map_key(without_prefix(&condition.check.key));
+        self.checks.push(condition.check);
+        match condition.map {
+            Some(map) => self.using(map),
+            None => self,
+        }
     }
 
     /// Adds a put to apply if all conditions hold.
     pub fn put(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Txn {
+        self.has_map_key |= is_map_key(key.as_ref());
         self.then.put(key, value);
         self
     }
 
     /// Adds a delete to apply if all conditions hold.
     pub fn delete(mut self, key: impl AsRef<[u8]>) -> Txn {
+        self.has_map_key |= is_map_key(key.as_ref());
         self.then.delete(key);
         self
     }
 
     /// Adds a batch to apply if all conditions hold.
     pub fn then(mut self, batch: WriteBatch) -> Txn {
+        self.has_map_key |= has_map_key(&batch);
         self.then.append(&batch);
         self
     }
 
     /// Adds a batch to apply if any condition fails.
     pub fn otherwise(mut self, batch: WriteBatch) -> Txn {
+        self.has_map_key |= has_map_key(&batch);
         self.otherwise.append(&batch);
         self
+    }
+
+    /// Adds the writes of another transaction, typed or not, to apply if any condition fails. That transaction must have
+    /// nothing but writes.
+    pub fn or_else(mut self, writes: Txn) -> Txn {
+        let mut added = writes.validate();
+        if !writes.checks.is_empty() || !writes.otherwise.is_empty() || writes.lease.is_some() {
+            added =
+                Err(Error::invalid_argument("the argument of `or_else` must have no conditions, branches or lease"));
+        }
+        for (map, record) in writes.records.envelope().records {
+            added = added.and_then(|()| self.records.add(map, record.to_vec(), None));
+        }
+        self.has_map_key |= writes.has_map_key;
+        self.otherwise.append(&writes.then);
+        writes.owner.into_iter().fold(self, Txn::of_node).unless(added)
+    }
+
+    /// Makes the transaction invalid if a write could not be `added`.
+    pub(crate) fn unless(mut self, added: Result<()>) -> Txn {
+        self.problem = self.problem.or(added.err().map(|error| error.to_string()));
+        self
+    }
+
+    fn validate(&self) -> Result<()> {
+        self.problem.clone().map_or(Ok(()), |problem| Err(Error::new(ErrorKind::InvalidArgument, problem)))
     }
 
     /// Attaches every key that the transaction puts to a lease. The puts must not have a TTL.
@@ -135,6 +187,7 @@ impl Txn {
 
     /// Validates the transaction and encodes it as a request.
     pub(crate) fn into_request(self) -> Result<Vec<u8>> {
+        self.validate()?;
         for check in &self.checks {
             checked(without_prefix(&check.key))?;
         }
@@ -145,7 +198,10 @@ impl Txn {
 
         let then = entry_of(&self.then, true)?;
         let otherwise = entry_of(&self.otherwise, true)?;
-        Ok(Operation::Transaction { lease, checks: self.checks, then, otherwise }.request())
+        Ok(self
+            .records
+            .envelope()
+            .around(Operation::Transaction { lease, checks: self.checks, then, otherwise }.request()))
     }
 }
 

@@ -11,6 +11,8 @@ use crate::lsm::{Entry, Value};
 use crate::replicated::format::user_key;
 use crate::replicated::storage::expiry::{deadline_of, system_time};
 use crate::replicated::storage::versions::{read_versioned, recording_of};
+use crate::replicated::typed::open::OpenMaps;
+use crate::replicated::typed::reserved::{check_untyped, has_maps, is_map_key};
 use crate::replicated::{Revision, Scan, Versioned};
 use crate::store::Store;
 use aidb_engine::internal::Bounds;
@@ -23,6 +25,7 @@ use aidb_engine::internal::Bounds;
 pub struct View {
     pub(crate) store: Result<Arc<dyn Store>>,
     pub(crate) revision: Revision,
+    pub(crate) maps: Arc<OpenMaps>,
 }
 
 impl View {
@@ -31,9 +34,12 @@ impl View {
     /// # Errors
     /// Fails if the key is too long, on an I/O error, or if the node is closed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
-        let store = self.store.clone()?;
-        let key = user_key(checked(key.as_ref())?);
-        store.get(&key)
+        self.store.clone()?.get(&self.untyped_key(key.as_ref())?)
+    }
+
+    fn untyped_key(&self, key: &[u8]) -> Result<Vec<u8>> {
+        check_untyped(is_map_key(key), || has_maps(&*self.store.clone()?))?;
+        Ok(user_key(checked(key)?))
     }
 
     /// Returns a key's value and revisions.
@@ -41,6 +47,10 @@ impl View {
     /// # Errors
     /// Fails if the map does not [track revisions](Versioned) yet, and in the same cases as [`get`](Self::get).
     pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>> {
+        self.versioned(&self.untyped_key(key.as_ref())?)
+    }
+
+    pub(crate) fn versioned(&self, key: &[u8]) -> Result<Option<Versioned>> {
         let store = self.store.clone()?;
         let Some(recording) = recording_of(&*store, self.revision.cluster)? else {
             return Err(Error::invalid_argument(
@@ -48,8 +58,7 @@ impl View {
             ));
         };
 
-        let key = user_key(checked(key.as_ref())?);
-        let found = read_versioned(&*store, &key, recording)?;
+        let found = read_versioned(&*store, key, recording)?;
         Ok(found.map(|(version, value)| Versioned::new(version, value)))
     }
 
@@ -59,8 +68,7 @@ impl View {
     /// Same as [`get`](Self::get).
     pub fn expires_at(&self, key: impl AsRef<[u8]>) -> Result<Option<SystemTime>> {
         let store = self.store.clone()?;
-        let key = user_key(checked(key.as_ref())?);
-        Ok(deadline_of(&*store, &key)?.map(system_time))
+        Ok(deadline_of(&*store, &self.untyped_key(key.as_ref())?)?.map(system_time))
     }
 
     /// Returns the view's revision. A [watch](crate::replicated::Replicated::watch) from this revision yields exactly
@@ -69,7 +77,7 @@ impl View {
         self.revision
     }
 
-    /// Scans all keys.
+    /// Scans all untyped keys.
     pub fn iter(&self) -> Scan<'_> {
         self.prefix("")
     }

@@ -69,11 +69,11 @@ impl PermitPool {
 }
 
 /// Runs the query `name` on a dedicated thread, waiting up to the command timeout.
-pub(crate) async fn run_query<P: Platform>(
+pub(crate) async fn run_query<P: Platform, T: Send + 'static>(
     shared: &Shared<P>,
     name: String,
-    query: impl FnOnce() -> Result<Vec<u8>> + Send + 'static,
-) -> Result<Vec<u8>> {
+    query: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     let time = shared.cluster.command_time();
     let stuck = |what: String| {
         Error::timed_out(format_args!(

@@ -28,6 +28,7 @@ use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::raft::{LeaderTerm, not_leader};
 use crate::replicated::Revision;
+use crate::replicated::api::command_data::Lifetime;
 use crate::replicated::format::{
     self, Attempt, CALLS_MAX, LEASES, LOCK_OWNERS, LeaseOrder, LockOwner, Lookup, NEVER, Operation, REVISION_BYTES,
     Request,
@@ -39,6 +40,7 @@ use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::storage::expiry::{Unexpired, deadline_after, deadline_of, millis, stored_number};
 use crate::replicated::storage::staging::Staging;
 use crate::replicated::storage::versions::{holds, read_versioned};
+use crate::replicated::typed::format::Envelope;
 use crate::runtime::Platform;
 use crate::store::Store;
 use aidb_engine::internal::logging;
@@ -81,6 +83,8 @@ struct CallContext {
     /// Keys that expired by this time are still stored and must be hidden.
     hidden_ms: Option<u64>,
     recording: Option<Revision>,
+    /// Whether a compare-and-set keeps the key's deadline and lease.
+    keeps_lifetime: bool,
 }
 
 /// What a call produces in addition to its writes.
@@ -132,6 +136,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let mut has_granted = false;
 
         for (call, request) in (attempt.first_call..).zip(attempt.requests.iter().copied()) {
+            let (envelope, request) = Envelope::open(request)?;
             let reply = if is_retry {
                 // New calls wait for the next attempt, which proves that the handle received these replies.
                 if call > session.last_call {
@@ -159,7 +164,9 @@ impl<'n, P: Platform> Leader<'n, P> {
                     Request::Begin => self.begin_session(&mut term, from, attempt.number)?,
                     Request::Get(key) => self.look_up(term, key)?,
                     Request::Index => self.view_time(&term, from),
-                    _ => self.record(term, &mut session, (attempt.first_call, call), request, operation)?,
+                    _ => {
+                        self.record(term, &mut session, (attempt.first_call, call), (&envelope, request), operation)?
+                    }
                 }
             };
 
@@ -383,7 +390,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         mut term: Term<'t, P>,
         session: &mut OpenSession,
         (first_call, call): (u64, u64),
-        request: Request<'_>,
+        (envelope, request): (&Envelope<'_>, Request<'_>),
         operation: Option<Operation<&[u8]>>,
     ) -> Result<Vec<u8>> {
         debug_assert_ne!(session.number, NO_SESSION, "an attempt with writes has a session");
@@ -391,9 +398,13 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         let rules = term.rules();
         let now_ms = term.state.time.now_ms();
-        let context = CallContext { now_ms, hidden_ms: term.hidden_until(now_ms), recording: rules.recording };
+        let hidden_ms = term.hidden_until(now_ms);
+        let context =
+            CallContext { now_ms, hidden_ms, recording: rules.recording, keeps_lifetime: envelope.keeps_lifetime };
         let mut staging = Staging::new(&self.store, rules);
         planted!(P::current(), "replicated_equal_value_keeps_deadline" => staging.overlooks_equal_puts = true);
+        planted!(P::current(), "replicated_range_deletes_maps" => staging.overlooks_maps = true);
+        planted!(P::current(), "replicated_map_record_not_merged" => staging.skips_merges = true);
 
         let applied = if let Some(Operation::Grant(order)) = &operation {
             self.grant(&mut term, order, request.lock_owner(), &mut staging.batch)
@@ -401,7 +412,8 @@ impl<'n, P: Platform> Leader<'n, P> {
             // Release the lock so that reads and renewals can proceed during the call.
             term.state.is_in_call = true;
             drop(term);
-            let applied = self.apply(request, operation, context, &mut staging);
+            let merged = staging.merge_records(&envelope.records);
+            let applied = merged.and_then(|()| self.apply(request, operation, context, &mut staging));
             term = self.term()?;
             term.state.is_in_call = false;
             applied
@@ -409,6 +421,9 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         let has_applied = applied.is_ok();
         let admitted = applied.and_then(|effect| {
+            if staging.creates_first_map {
+                self.node.admit_first_map()?;
+            }
             term.admit_deadline(staging.deadline_ms_min, rules)?;
             Ok(effect)
         });
@@ -543,8 +558,10 @@ impl<'n, P: Platform> Leader<'n, P> {
                     // A non-empty reply signals a mismatch.
                     return Ok(CallEffect::of(encode_reply(Ok(Some(&[])))));
                 }
+                let lifetime =
+                    if context.keeps_lifetime { Lifetime::stored(&self.store, key)? } else { Lifetime::FOREVER };
                 match new {
-                    Some(new) => staging.put(key, new, NEVER, NO_LEASE)?,
+                    Some(new) => staging.put(key, new, lifetime.deadline_ms, lifetime.lease)?,
                     None => staging.delete(key)?,
                 }
             }
@@ -576,8 +593,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         let name = String::from_utf8_lossy(name);
         let Some(command) = self.node.cluster.commands.get(&*name).cloned() else {
             let leader = self.node.own_address();
-            let message =
-                format!("the leader {leader} has no command {name:?}: give all nodes the same Cluster::command");
+            let message = format!(
+                "the leader {leader} has no command {name:?}: give all nodes the same Cluster::command or define"
+            );
             return Err(Error::invalid_argument(message));
         };
 
@@ -586,6 +604,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             command,
             argument: argument.to_vec(),
             store: self.store.clone(),
+            maps: self.node.maps.clone(),
             now_ms: context.now_ms,
             hidden_ms: context.hidden_ms,
         };

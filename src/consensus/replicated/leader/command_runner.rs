@@ -15,6 +15,7 @@ use crate::env::{Condvar, EnvCondvar, EnvJoin, Mono, Mutex};
 use crate::replicated::api::command_data::{CommandWrites, Data};
 use crate::replicated::config::Command;
 use crate::replicated::storage::expiry::Unexpired;
+use crate::replicated::typed::open::OpenMaps;
 use crate::runtime::Platform;
 use aidb_engine::internal::{ErrorExt, message};
 
@@ -26,12 +27,16 @@ type Effect = Result<(Vec<u8>, CommandWrites)>;
 
 /// Runs the command or query `name`, converting a panic into an error.
 pub(crate) fn guarded<P: Platform, T>(kind: &str, name: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
+    catch::<P, T>(&|| format!("the {kind} {name:?} panicked and changed nothing"), run)
+}
+
+/// Converts a panic into an error, whose message starts with a `description`.
+pub(crate) fn catch<P: Platform, T>(description: &dyn Fn() -> String, run: impl FnOnce() -> Result<T>) -> Result<T> {
     P::catch_panic(run).unwrap_or_else(|payload| {
         if P::is_crash(&*payload) {
             resume_unwind(payload);
         }
-        let description = format!("the {kind} {name:?} panicked and changed nothing: {}", message(&*payload));
-        Err(Error::new(ErrorKind::Panicked, description))
+        Err(Error::new(ErrorKind::Panicked, format!("{}: {}", description(), message(&*payload))))
     })
 }
 
@@ -41,6 +46,7 @@ pub(crate) struct Invocation<P: Platform> {
     pub(crate) command: Arc<Command>,
     pub(crate) argument: Vec<u8>,
     pub(crate) store: TermStore<P>,
+    pub(crate) maps: Arc<OpenMaps>,
     pub(crate) now_ms: u64,
     /// Keys that expired by this time are still stored and must be hidden.
     pub(crate) hidden_ms: Option<u64>,
@@ -63,10 +69,10 @@ struct CommandThread<P: Platform> {
 
 impl<P: Platform> CommandThread<P> {
     fn serve(&self) {
-        while let Some(Invocation { name, command, argument, store, now_ms, hidden_ms }) = self.next() {
+        while let Some(Invocation { name, command, argument, store, maps, now_ms, hidden_ms }) = self.next() {
             let store = TermStore { is_revoked: Some(self.is_retired.clone()), ..store };
             let store = Unexpired::over(Arc::new(store), hidden_ms);
-            let mut data = Data::new(&*store, now_ms);
+            let mut data = Data::new(&store, &maps, now_ms);
             let reply = guarded::<P, _>("command", &name, || command(&mut data, &argument));
             let effect = reply.map(|reply| (reply, data.finish()));
 

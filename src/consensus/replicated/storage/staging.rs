@@ -19,6 +19,7 @@ use crate::replicated::format::{self, KeyVersion, NEVER, NO_LEASE, SCHEDULE_KEYS
 use crate::replicated::format::{
     attachment_key, deadline_key, malformed, numbered, provisional_key, schedule_key, version_key,
 };
+use crate::replicated::typed::reserved::around_maps;
 use crate::store::Store;
 
 /// Per-write overhead in a batch.
@@ -130,8 +131,13 @@ pub(crate) struct Staging<'s> {
     expired: BTreeSet<Vec<u8>>,
     /// The last lease that was verified to be live.
     checked_lease: u64,
+    pub(crate) creates_first_map: bool,
     /// Enables a planted bug in which rewriting the same value fails to clear the deadline.
     pub(crate) overlooks_equal_puts: bool,
+    /// Enables a planted bug in which an untyped range delete covers the typed maps.
+    pub(crate) overlooks_maps: bool,
+    /// Enables a planted bug in which the record of a typed map never grows.
+    pub(crate) skips_merges: bool,
 }
 
 impl<'s> Staging<'s> {
@@ -146,7 +152,10 @@ impl<'s> Staging<'s> {
             cleared: Hidden::default(),
             expired: BTreeSet::new(),
             checked_lease: NO_LEASE,
+            creates_first_map: false,
             overlooks_equal_puts: false,
+            overlooks_maps: false,
+            skips_merges: false,
         }
     }
 
@@ -167,7 +176,11 @@ impl<'s> Staging<'s> {
                     self.put(key, value, now_ms.saturating_add(ttl_ms), lease)?;
                 }
                 (Write::Delete(key), _) => self.delete(key)?,
-                (Write::DeleteRange(from, to), _) => self.delete_range(from, to.unwrap_or(format::USER_KEYS.1)),
+                (Write::DeleteRange(from, to), _) => {
+                    for (from, to) in around_maps((from, to.unwrap_or(format::USER_KEYS.1)), || self.has_maps())? {
+                        self.delete_range(from, to);
+                    }
+                }
             }
         }
         Ok(())

@@ -19,9 +19,9 @@ use crate::store::Store;
 /// earlier report the revision of that call. From then on, every put reads and writes a small extra record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Versioned {
+pub struct Versioned<V = Value> {
     /// The value.
-    pub value: Value,
+    pub value: V,
     /// The revision of the put that most recently created the key.
     pub created: Revision,
     /// The revision of its last put. A watch shows the same one in
@@ -35,6 +35,10 @@ impl Versioned {
     pub(crate) fn new(version: KeyVersion, value: Value) -> Versioned {
         let KeyVersion { created, modified, lease } = version;
         Versioned { value, created, modified, lease: (lease != NO_LEASE).then_some(LeaseId(lease)) }
+    }
+
+    pub(crate) fn with_value<V>(&self, value: V) -> Versioned<V> {
+        Versioned { value, created: self.created, modified: self.modified, lease: self.lease }
     }
 }
 

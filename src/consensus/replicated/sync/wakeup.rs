@@ -16,9 +16,20 @@ pub(crate) struct Wakeup<P: Platform> {
 }
 
 /// Deregisters a task's waker when its future is dropped.
-struct Registration<'w, P: Platform> {
+pub(crate) struct Registration<'w, P: Platform> {
     wakeup: &'w Wakeup<P>,
     key: WakerKey,
+}
+
+impl<'w, P: Platform> Registration<'w, P> {
+    pub(crate) fn new(wakeup: &'w Wakeup<P>) -> Self {
+        Registration { wakeup, key: WakerKey::default() }
+    }
+
+    /// See [`Wakeup::enter`].
+    pub(crate) fn enter(&mut self, context: &Context<'_>) {
+        self.wakeup.enter(&mut self.key, context);
+    }
 }
 
 impl<P: Platform> Drop for Registration<'_, P> {
@@ -55,9 +66,9 @@ impl<P: Platform> Wakeup<P> {
 
     /// Waits until `condition` returns true, checking immediately and after each change.
     pub(crate) async fn until(&self, mut condition: impl FnMut() -> bool) {
-        let mut registration = Registration { wakeup: self, key: WakerKey::default() };
+        let mut registration = Registration::new(self);
         let poll = |context: &mut Context<'_>| {
-            self.enter(&mut registration.key, context);
+            registration.enter(context);
             if condition() { Poll::Ready(()) } else { Poll::Pending }
         };
         poll_fn(poll).await;

@@ -27,6 +27,8 @@ use crate::replicated::api::scan::span;
 use crate::replicated::node::MapNode;
 use crate::replicated::supervisor::Shared;
 use crate::replicated::sync::wait::block_on;
+use crate::replicated::typed::format::MAP_KEYS;
+use crate::replicated::typed::reserved::is_map_key;
 use crate::replicated::{Call, Revision};
 use crate::runtime::Platform;
 use aidb_engine::internal::Bounds;
@@ -91,6 +93,8 @@ pub struct Watch<P: Platform = StdEnv> {
     /// The waker registration used while the node is opening or the watch is catching up.
     waker: WakerKey,
     requires_leader: bool,
+    /// True if the watch is untyped, and its keys include the prefix of typed maps.
+    hides_maps: bool,
     has_ended: bool,
 }
 
@@ -98,7 +102,10 @@ impl<P: Platform> Watch<P> {
     /// Watches the user keys under a prefix.
     pub(crate) fn new(shared: Arc<Shared<P>>, prefix: &[u8], after: Revision) -> Watch<P> {
         let (low, high) = span(Bounds::from_prefix(prefix));
-        Watch::with_keys(shared, WatchedKeys { low, high }, after)
+        let hides_maps = *low < *MAP_KEYS.1 && *MAP_KEYS.0 < *high;
+        let mut watch = Watch::with_keys(shared, WatchedKeys { low, high }, after);
+        watch.hides_maps = hides_maps;
+        watch
     }
 
     /// Watches a raw store key prefix, such as a lock queue.
@@ -125,6 +132,7 @@ impl<P: Platform> Watch<P> {
             log_read: None,
             waker: WakerKey::default(),
             requires_leader: false,
+            hides_maps: false,
             has_ended: false,
         }
     }
@@ -164,7 +172,7 @@ impl<P: Platform> Watch<P> {
         poll_fn(|context| self.poll_change(context)).await.unwrap_or_else(|| Err(Error::closed()))
     }
 
-    fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Change>>> {
+    pub(crate) fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Change>>> {
         while !self.has_ended {
             if let Some(change) = self.changes.pop_front() {
                 debug_assert!(change.revision > self.yielded, "a watch must yield changes in log order");
@@ -175,12 +183,29 @@ impl<P: Platform> Watch<P> {
             // Free the buffer so that an idle watch does not hold on to memory.
             self.changes = VecDeque::new();
             self.yielded = self.read;
-            if let Err(error) = ready!(self.poll_fill(context)) {
+            if let Err(error) = ready!(self.poll_fill(context)).and_then(|()| self.hide_maps()) {
                 self.has_ended = true;
                 return Poll::Ready(Some(Err(error)));
             }
         }
         Poll::Ready(None)
+    }
+
+    /// Removes the changes to typed maps from the buffer, which has just been filled.
+    fn hide_maps(&mut self) -> Result<()> {
+        if !self.hides_maps || !self.changes.iter().any(|change| is_map_key(&change.key)) {
+            return Ok(());
+        }
+        let changes = std::mem::take(&mut self.changes);
+        let has_maps = self.shared.maps.has_maps().inspect_err(|_| self.read = self.yielded)?;
+        for change in changes {
+            if !has_maps || !is_map_key(&change.key) {
+                self.changes.push_back(change);
+            } else if let Some(previous) = self.changes.back_mut() {
+                previous.ends_batch |= change.ends_batch;
+            }
+        }
+        Ok(())
     }
 
     /// Buffers more changes, or skips entries that have none for this watch.

@@ -1,0 +1,164 @@
+//! [`MapWatch`]: decodes the changes of a [`Watch`] on a typed map.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_core::Stream;
+
+use super::open::OpenMap;
+use super::rows::Rows;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::StdEnv;
+use crate::replicated::format::without_prefix;
+use crate::replicated::sync::wait::block_on;
+use crate::replicated::{AsyncReplicated, Change, ChangeKind, Revision, Watch};
+use crate::runtime::Platform;
+use crate::typed::{Codec, DeletedRange, Key};
+use aidb_engine::internal::ExternalMap;
+
+/// What a write has done to a typed map.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MapEvent<K, V> {
+    /// The key was set, possibly to the same value.
+    Put(K, V),
+    /// The key was deleted or has expired, whether it existed or not.
+    Delete(K),
+    /// All keys in a range were deleted.
+    DeleteRange(DeletedRange<K>),
+}
+
+/// A committed write, yielded by a [`MapWatch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MapChange<K, V> {
+    /// The write.
+    pub event: MapEvent<K, V>,
+    /// Whether the key was deleted because its TTL or lease expired.
+    pub is_expiry: bool,
+    /// The revision of this change. A new watch from this revision, on any node, resumes with the next change.
+    pub revision: Revision,
+    /// Whether this is the last watched change in its atomic batch.
+    pub ends_batch: bool,
+}
+
+/// Decodes a change to a row of a map. The rows are at least as recent as the change, and are rarely needed.
+pub(crate) type DecodeEvent<K, V> = fn(&OpenMap, &Change, &dyn Fn() -> Result<Rows>) -> Result<MapEvent<K, V>>;
+
+pub(crate) fn decode_event<K: Key, V, C: Codec<V>>(
+    map: &OpenMap,
+    change: &Change,
+    rows: &dyn Fn() -> Result<Rows>,
+) -> Result<MapEvent<K, V>> {
+    let prefix = without_prefix(&map.prefix);
+    let key = &change.key[prefix.len()..];
+    Ok(match (&change.kind, &change.value) {
+        (ChangeKind::DeleteRange { end }, _) => {
+            let end = end.as_deref().and_then(|end| end.strip_prefix(prefix)).unwrap_or_default();
+            MapEvent::DeleteRange(ExternalMap::deleted_range(key.to_vec(), end.to_vec()))
+        }
+        (_, Some(value)) => {
+            let value = map.codec.decode_value::<K, V, C>((key, value), &|| rows()?.record(map.name()))?;
+            MapEvent::Put(map.codec.decode_key(key)?, value)
+        }
+        (_, None) => MapEvent::Delete(map.codec.decode_key(key)?),
+    })
+}
+
+/// A stream of changes to a typed map, as a blocking [`Iterator`] or a [`Stream`].
+///
+/// It behaves like a [`Watch`], except that it yields a [`Decode`](ErrorKind::Decode) error for a row that does not fit
+/// the types, and then continues.
+#[must_use = "a watch reads nothing until it is iterated"]
+pub struct MapWatch<K, V, P: Platform = StdEnv> {
+    raw: Watch<P>,
+    map: Arc<OpenMap>,
+    decode: DecodeEvent<K, V>,
+    /// The revision before a change that could not be checked, which has ended the watch.
+    ended_at: Option<Revision>,
+}
+
+impl<K: Key, V, P: Platform> MapWatch<K, V, P> {
+    pub(crate) fn new<C: Codec<V>>(
+        calls: &AsyncReplicated<P>,
+        map: &Arc<OpenMap>,
+        prefix: &[u8],
+        after: Revision,
+    ) -> Self {
+        let raw = Watch::of_group_prefix(calls.shared.clone(), [&map.prefix, prefix].concat(), after);
+        MapWatch { raw, map: map.clone(), decode: decode_event::<K, V, C>, ended_at: None }
+    }
+}
+
+impl<K, V, P: Platform> MapWatch<K, V, P> {
+    /// Makes the watch fail once this node has had no leader for three seconds; see [`Watch::require_leader`].
+    pub fn require_leader(self) -> Self {
+        MapWatch { raw: self.raw.require_leader(), ..self }
+    }
+
+    /// Returns the revision up to which all changes have been yielded.
+    pub fn revision(&self) -> Revision {
+        self.ended_at.unwrap_or_else(|| self.raw.revision())
+    }
+
+    /// Blocks until the next change. Returns `None` if `time` elapses first.
+    ///
+    /// # Errors
+    /// Same as [`Watch::next_timeout`], or [`Decode`](ErrorKind::Decode).
+    pub fn next_timeout(&mut self, time: Duration) -> Result<Option<MapChange<K, V>>> {
+        block_on::<P, _>(Some(time), self.recv()).transpose()
+    }
+
+    /// Awaits the next change. No change is lost if the future is dropped.
+    ///
+    /// # Errors
+    /// Same as [`next_timeout`](Self::next_timeout).
+    pub async fn recv(&mut self) -> Result<MapChange<K, V>> {
+        poll_fn(|context| self.poll_change(context)).await.unwrap_or_else(|| Err(Error::closed()))
+    }
+
+    fn poll_change(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<MapChange<K, V>>>> {
+        if self.ended_at.is_some() {
+            return Poll::Ready(None);
+        }
+        let change = match ready!(self.raw.poll_change(context)) {
+            Some(Ok(change)) => change,
+            Some(Err(error)) => return Poll::Ready(Some(Err(error))),
+            None => return Poll::Ready(None),
+        };
+
+        let Change { revision, ends_batch, .. } = change;
+        let event = (self.decode)(&self.map, &change, &|| self.map.local_rows());
+        if event.as_ref().is_err_and(|error| *error.kind() != ErrorKind::Decode) {
+            self.ended_at = Some(Revision { writes: revision.writes - 1, ..revision });
+        }
+        let is_expiry = change.kind == ChangeKind::Expire;
+        Poll::Ready(Some(event.map(|event| MapChange { event, is_expiry, revision, ends_batch })))
+    }
+}
+
+impl<K, V, P: Platform> Iterator for MapWatch<K, V, P> {
+    type Item = Result<MapChange<K, V>>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        block_on::<P, _>(None, poll_fn(|context| self.poll_change(context)))?
+    }
+}
+
+impl<K, V, P: Platform> Stream for MapWatch<K, V, P> {
+    type Item = Result<MapChange<K, V>>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_change(context)
+    }
+}
+
+impl<K, V, P: Platform> fmt::Debug for MapWatch<K, V, P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("MapWatch");
+        fields.field("map", &self.map.name()).field("revision", &self.revision()).finish_non_exhaustive()
+    }
+}
