@@ -13,7 +13,8 @@ use crate::server::Server;
 use crate::server::clients::state_charge::TOO_MANY_DEFINITIONS;
 use crate::server::host::HostEnv;
 use crate::server::script::body::Body;
-use crate::server::script::library::{Edit, Library};
+use crate::server::script::library::Library;
+use crate::server::script::library_set::Edit;
 use aidb_command::internal::{BEFORE_JOIN, RESTARTABLE, UNREPEATABLE, tagged};
 
 #[rustfmt::skip]
@@ -204,7 +205,7 @@ fn flush_functions(server: &Server, state: &mut SessionState, args: &[&[u8]]) ->
         return state.refuse("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
     }
     let flushed = change(server, state, &|libraries| {
-        libraries.by_name.clear();
+        libraries.clear();
         Ok(())
     });
     flushed.map_or_else(|flow| flow, |()| state.ok())
@@ -221,7 +222,7 @@ fn kill_function(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow
 
 fn dump(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let mut payload = Vec::new();
-    for library in server.scripts.libraries().by_name.values() {
+    for library in server.scripts.libraries().all() {
         let needed = 2 * (payload.len() + library.text.len());
         if !state.reserve_reply(needed) {
             return state.retry_reply(state.out.len(), needed);
@@ -251,7 +252,7 @@ fn restore(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     };
     let restored = change(server, state, &|libraries| {
         if flush {
-            libraries.by_name.clear();
+            libraries.clear();
         }
         for library in &added {
             if !replace && libraries.has_name_conflict(library) {
@@ -286,7 +287,7 @@ fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         let name = library.name.to_ascii_lowercase();
         pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &name))
     };
-    let shown: Vec<&Arc<Library>> = libraries.by_name.values().filter(wanted).collect();
+    let shown: Vec<&Arc<Library>> = libraries.all().filter(wanted).collect();
     let needed =
         shown.iter().map(|library| library.listing_bytes + if with_code { library.text.len() } else { 0 }).sum();
     if !state.reserve_reply(needed) {
@@ -359,8 +360,8 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     out.bulk(b"LUA");
     out.map(2);
     out.bulk(b"libraries_count");
-    out.integer(libraries.by_name.len() as i64);
+    out.integer(libraries.all().count() as i64);
     out.bulk(b"functions_count");
-    out.integer(libraries.by_name.values().map(|library| library.functions.len()).sum::<usize>() as i64);
+    out.integer(libraries.all().map(|library| library.functions.len()).sum::<usize>() as i64);
     Flow::Continue
 }

@@ -19,26 +19,23 @@ use mlua::{Function as Callback, Table, Value, Variadic};
 
 use super::Scripts;
 use super::body::FLAGS;
+use super::library_set::{Edit, Libraries};
 use super::vm::{Raised, Vm, define_with, text_of};
 use crate::base::ErrorKind;
-use crate::command::db::format::{decode_library, encode_library, function_key, function_keys};
+use crate::command::db::format::{decode_library, function_keys};
 use crate::command::store::Store;
 use crate::command::{Databases, Failure};
-use crate::env::{Env, Mono};
 use crate::lsm::WriteBatch;
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::words::split;
 use aidb_command::internal::DatabasesExt;
-use aidb_engine::internal::{SharedSort, SortedMap};
+use aidb_engine::internal::SharedSort;
 
 /// The reply to deleting a library that does not exist.
 pub(crate) const NOT_FOUND: &str = "ERR Library not found";
 
 /// The time limit for a library to register its functions.
 const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// How long a cluster node treats a repeated library deletion as a success.
-const REPEAT_WINDOW: Duration = Duration::from_secs(10);
 
 /// The memory of a library or a function besides its texts.
 const ENTRY_BYTES: usize = 128;
@@ -64,85 +61,8 @@ pub(crate) struct Library {
     pub(crate) listing_bytes: usize,
 }
 
-/// An immutable snapshot of the server's libraries.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Libraries {
-    pub(crate) by_name: SortedMap<Vec<u8>, Arc<Library>>,
-    /// Whether the libraries are cluster-wide, in which case clients may send the same change to every node.
-    is_shared: bool,
-    /// Recently deleted libraries and when they were deleted.
-    deleted: SortedMap<Vec<u8>, Mono>,
-    /// The error from a stored library that failed to load, if any.
-    failure: Option<String>,
-}
-
-/// An edit to the library set. It may be retried.
-pub(crate) type Edit<'e> = dyn Fn(&mut Libraries) -> Result<(), Vec<u8>> + 'e;
-
 /// The functions that a library registers, paired with their callbacks.
 type Registrations = Vec<(Function, Callback)>;
-
-impl Libraries {
-    /// Returns the approximate memory of all libraries.
-    pub(crate) fn held_bytes(&self) -> usize {
-        self.by_name.values().map(|library| library.text.len() + library.listing_bytes).sum()
-    }
-
-    /// Looks up a function and its library by function name, ignoring case.
-    pub(super) fn function(&self, name: &[u8]) -> Option<(&Arc<Library>, &Function)> {
-        let mut all = self.by_name.values().flat_map(|library| library.functions.iter().map(move |one| (library, one)));
-        all.find(|(_, function)| function.name.eq_ignore_ascii_case(name))
-    }
-
-    /// Returns whether a different library already uses this library's name.
-    pub(crate) fn has_name_conflict(&self, library: &Library) -> bool {
-        self.by_name.get(&library.name).is_some_and(|other| !self.is_shared || other.text != library.text)
-    }
-
-    /// Adds a library. If `replaces` is set, it may replace one with the same name.
-    pub(crate) fn add(&mut self, library: &Arc<Library>, replaces: bool) -> Result<(), Vec<u8>> {
-        if !replaces && self.has_name_conflict(library) {
-            return Err([b"ERR Library '", &library.name[..], b"' already exists"].concat());
-        }
-        for function in &library.functions {
-            if self.function(&function.name).is_some_and(|(other, _)| other.name != library.name) {
-                return Err([b"ERR Function ", &function.name[..], b" already exists"].concat());
-            }
-        }
-        if !self.is_shared || self.by_name.get(&library.name).is_none_or(|other| other.text != library.text) {
-            self.by_name.insert(library.name.clone(), library.clone());
-        }
-        Ok(())
-    }
-
-    /// Removes a library.
-    pub(crate) fn delete(&mut self, name: &[u8]) -> Result<(), Vec<u8>> {
-        let is_repeated = self.is_shared && self.deleted.get(name).is_some_and(|at| is_recent(*at));
-        if self.by_name.remove(name).is_some() || is_repeated { Ok(()) } else { Err(NOT_FOUND.into()) }
-    }
-
-    /// Returns the changes that turn this set into `next`, both as a write batch and as `FUNCTION` commands.
-    fn changes_to<'l>(&'l self, next: &'l Libraries) -> (WriteBatch, Vec<Vec<&'l [u8]>>) {
-        let mut writes = WriteBatch::new();
-        let mut logged = Vec::new();
-        for name in self.by_name.keys().filter(|name| !next.by_name.contains_key(*name)) {
-            writes.delete(function_key(name));
-            logged.push(vec![&b"FUNCTION"[..], b"DELETE", name]);
-        }
-
-        for (name, library) in &next.by_name {
-            if !self.by_name.get(name).is_some_and(|other| Arc::ptr_eq(other, library)) {
-                writes.put(function_key(name), encode_library(&library.text));
-                logged.push(vec![b"FUNCTION", b"LOAD", b"REPLACE", &library.text]);
-            }
-        }
-        (writes, logged)
-    }
-}
-
-fn is_recent(time: Mono) -> bool {
-    HostEnv.now().since(time) < REPEAT_WINDOW
-}
 
 impl Scripts {
     /// Returns the current libraries. A replica first loads a change that its master has just made, because a client
@@ -211,12 +131,14 @@ impl Scripts {
         let mut walk = store.walk(&low, &high, false)?;
         while let Some(key) = walk.key() {
             let name = String::from_utf8_lossy(&key[low.len()..]).into_owned();
-            let known = before.by_name.get(&key[low.len()..]);
-            let added = match decode_library(walk.value()?) {
-                Some(text) if let Some(known) = known.filter(|known| known.text == text) => libraries.add(known, false),
-                Some(text) => self.read_library(text, None).and_then(|library| libraries.add(&library, false)),
+            let known = before.get(&key[low.len()..]);
+            let library = match decode_library(walk.value()?) {
+                Some(text) if let Some(known) = known.filter(|known| known.text == text) => Ok(known.clone()),
+                Some(text) => self.read_library(text, None),
                 None => Err(b"written by a newer version".to_vec()),
             };
+            let change = library.and_then(|library| libraries.draft(false, &|draft| draft.add(&library, false)));
+            let added = change.map(|change| libraries.apply(&change));
             if let Err(why) = added {
                 let why = format!("function library {name} is not loaded: {}", String::from_utf8_lossy(&why));
                 tracing::error!("{why}");
@@ -225,9 +147,7 @@ impl Scripts {
             walk.next()?;
         }
 
-        let deleted = before.by_name.keys().filter(|name| !libraries.by_name.contains_key(*name));
-        let deleted = before.deleted.clone().into_iter().chain(deleted.map(|name| (name.clone(), HostEnv.now())));
-        libraries.deleted = deleted.filter(|(_, at)| is_recent(*at)).collect();
+        libraries.note_deletions(&before);
         self.library_charge.set(libraries.held_bytes());
         *self.libraries.lock() = Arc::new(libraries);
         self.idle.lock().clear();
@@ -236,10 +156,7 @@ impl Scripts {
 
     /// Returns the writes that apply `change` to the cluster-wide libraries.
     pub(crate) fn shared_change(&self, change: &Edit<'_>) -> Result<WriteBatch, Vec<u8>> {
-        let current = self.loaded_libraries();
-        let mut next = Libraries { is_shared: true, ..Libraries::clone(&current) };
-        change(&mut next)?;
-        Ok(current.changes_to(&next).0)
+        Ok(self.loaded_libraries().draft(true, change)?.encode().0)
     }
 
     /// Applies `change` atomically to both memory and the store. `in_transaction` is set if `EXEC` has admitted it.
@@ -251,9 +168,8 @@ impl Scripts {
     ) -> Result<(), Vec<u8>> {
         let _guard = self.updating.lock();
         let mut current = self.libraries.lock();
-        let mut next = Libraries::clone(&current);
-        change(&mut next)?;
-        let (mut writes, logged) = current.changes_to(&next);
+        let change = current.draft(false, change)?;
+        let (mut writes, logged) = change.encode();
         if !writes.is_empty() {
             let written = match in_transaction {
                 true => databases.write_aside_in_batch(&mut writes, &logged),
@@ -266,8 +182,9 @@ impl Scripts {
             })?;
         }
 
-        self.library_charge.set(next.held_bytes());
-        *current = Arc::new(next);
+        // This copies the set only while a transaction or a running function holds the old one.
+        Arc::make_mut(&mut current).apply(&change);
+        self.library_charge.set(current.held_bytes());
         // Discard idle Lua states, which may still hold functions from removed libraries.
         self.idle.lock().clear();
         Ok(())
@@ -291,6 +208,11 @@ impl Scripts {
 }
 
 impl Library {
+    /// Returns the approximate memory of the library.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.text.len() + self.listing_bytes
+    }
+
     /// Returns the named function's callback in `vm`, running the library there first if necessary.
     pub(super) fn load_into(self: &Arc<Library>, vm: &mut Vm, name: &[u8]) -> Result<Callback, Vec<u8>> {
         // The VM keeps the library alive, so its address is a unique ID.

@@ -10,6 +10,7 @@
 //! | [`run`] | the commands that run scripts, and `redis.call` |
 //! | [`body`] | the script cache and shebang parser |
 //! | [`library`] | libraries of functions, and how they are stored |
+//! | [`library_set`] | the loaded libraries, their index of functions, and edits to them |
 //! | [`snapshot`] | the scripts and functions that a transaction has started with |
 //! | [`vm`] | a Lua state, and how a running script is ended |
 //! | [`host`], [`stack`] | connect `redis.call` with the command that runs the script, on Lua's C interface |
@@ -27,6 +28,7 @@ mod heap;
 mod host;
 pub(crate) mod json;
 pub(crate) mod library;
+pub(crate) mod library_set;
 mod msgpack;
 mod native;
 mod pack;
@@ -55,7 +57,7 @@ use crate::server::table::names::CommandNames;
 use crate::server::table::{HandlerId, Registered};
 use aidb_command::internal::{CACHES_RESULT, PUBLISHES, SpecExt};
 use body::{Bodies, Body};
-use library::Libraries;
+use library_set::Libraries;
 use vm::{Control, End, Vm};
 
 /// Maximum number of idle Lua states to keep.
@@ -307,7 +309,7 @@ impl Scripts {
     pub(super) fn known(&self) -> Known {
         let libraries = self.loaded_libraries();
         let (scripts, script_bytes) = self.bodies.lock().size();
-        let all = || libraries.by_name.values();
+        let all = || libraries.all();
         Known {
             scripts,
             script_bytes,

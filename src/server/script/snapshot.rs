@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::Scripts;
 use super::body::Body;
-use super::library::{Edit, Libraries};
+use super::library_set::{Edit, Libraries};
 use crate::command::db::Ctx;
 use crate::env::Env;
 use crate::planted;
@@ -71,9 +71,12 @@ impl ScriptSnapshot {
 
     /// Records that the transaction has applied `edit` to the server's libraries.
     pub(crate) fn edit(&self, scripts: &Scripts, edit: &Edit<'_>) {
-        let mut own = Libraries::clone(&self.libraries());
-        // If the edit fails here, it builds on another client's change, which the transaction has thus seen.
-        let next = edit(&mut own).map_or_else(|_| scripts.libraries(), |()| Arc::new(own));
-        *self.libraries.lock() = next;
+        let mut own = self.libraries();
+        match own.draft(false, edit) {
+            Ok(change) => Arc::make_mut(&mut own).apply(&change),
+            // The edit builds on another client's change, which the transaction has thus seen.
+            Err(_) => own = scripts.libraries(),
+        }
+        *self.libraries.lock() = own;
     }
 }
