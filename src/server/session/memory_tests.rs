@@ -521,3 +521,26 @@ async fn unread_replies_do_not_use_up_maxmemory() {
     server.memory.enforce_limit(server.now_ms());
     assert_eq!(writer.say("SET k v"), "+OK ");
 }
+
+#[tokio::test]
+async fn a_reply_of_repeated_members_that_cannot_fit_is_rejected_before_it_is_built() {
+    let member = "m".repeat(1000);
+    for (add, pick) in [("SADD k", "SRANDMEMBER"), ("HSET k f", "HRANDFIELD"), ("ZADD k 1", "ZRANDMEMBER")] {
+        let server = server_with_pool(64 * MIB);
+        Talk::begin(&server).say(&format!("{add} {member}"));
+        let option = if pick == "HRANDFIELD" { " WITHVALUES" } else { "" };
+
+        let reply = Peer::send(&server, &format!("{pick} k -100000{option}")).await.line().await;
+        assert!(reply.starts_with("-OOM"), "{pick}: {reply}");
+        assert!(server.pressure.pool.peak() <= 8 * MIB, "{pick} took {} bytes", server.pressure.pool.peak());
+
+        let mut fitting = Peer::send(&server, &format!("{pick} k -2000{option}\nPING")).await;
+        let mut members = 0;
+        while let line = fitting.line().await
+            && line != "+PONG"
+        {
+            members += usize::from(line == member);
+        }
+        assert_eq!(members, 2000, "{pick}");
+    }
+}

@@ -223,6 +223,10 @@ impl MemoryPressure {
         if memory.end_watch() {
             return None;
         }
+        // Nor can it help a request that is larger than the process may be, which would only shrink the caches.
+        if self.backend.process_limit().is_some_and(|allowed| demand.needed as u64 > allowed) {
+            return None;
+        }
         self.stats.memory_waits.add(1);
         self.waiting_clients.fetch_add(1, Relaxed);
         self.parked_bytes.fetch_add(parked_bytes, Relaxed);

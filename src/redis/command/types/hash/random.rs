@@ -6,7 +6,7 @@ use super::data::Hash;
 use crate::command::Outcome;
 use crate::command::db::{Ctx, RowOrder, SortRow, Sorter};
 use crate::command::model::arguments::draw_count;
-use crate::command::types::member_table::{PickRng, check_reply};
+use crate::command::types::member_table::PickRng;
 use crate::resp::{Encoder, Protocol};
 
 pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -45,11 +45,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     let mut rng = PickRng::new(ctx);
     out.array(reply_count as usize * if with_values && !pairs { 2 } else { 1 });
     if count < 0 {
-        let start = out.len();
-        return hash.pick_with_repeats(ctx, &mut rng, reply_count, with_values, &mut |field, value| {
-            encode_field(field, value, out);
-            check_reply(ctx, out.len() - start)
-        });
+        return hash.reply_with_repeats(ctx, &mut rng, reply_count, with_values, out, &encode_field);
     }
 
     if reply_count == len {

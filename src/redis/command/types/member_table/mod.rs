@@ -29,7 +29,7 @@ mod scan;
 mod walk;
 
 pub(in crate::command) use check::check;
-pub(in crate::command) use random::{PickRng, check_reply};
+pub(in crate::command) use random::{PickRng, check_reply, reply_repeats};
 pub(in crate::command) use sample::Sample;
 pub(in crate::command) use scan::{Options as ScanOptions, scan};
 pub(in crate::command) use walk::{Found, Ordered};

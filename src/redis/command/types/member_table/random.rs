@@ -11,6 +11,7 @@ use super::walk::wrong_length;
 use super::{Found, element};
 use crate::command::db::{Ctx, Use};
 use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -27,8 +28,13 @@ const PICK_STEPS: u64 = 64;
 pub(super) const SEEN_BYTES: usize = 48;
 /// The maximum size of a reply that may repeat members.
 const REPLY_BYTES_MAX: usize = 1 << 30;
+/// Such a reply is measured in full before it grows beyond this size.
+const UNMEASURED_BYTES_MAX: usize = 1 << 20;
+/// The size of an empty member in a reply.
+const PICK_BYTES_MIN: usize = b"$0\r\n\r\n".len();
 
 /// A random number generator.
+#[derive(Clone)]
 pub(in crate::command) struct PickRng(u64);
 
 impl PickRng {
@@ -46,7 +52,51 @@ impl PickRng {
     }
 }
 
-/// Caps a reply whose size otherwise depends only on the client's count.
+/// Replies with `count` picks from `source`, each written by `encode`. `check` applies [`check_reply`] to a size.
+///
+/// The size of this reply depends only on the client's count. A long one is therefore measured first, so that a request
+/// that can never fit is rejected without taking the memory that other clients need.
+///
+/// # Errors
+/// The reply is too long, or `encode` fails.
+pub(in crate::command) fn reply_repeats<S>(
+    source: &mut S,
+    (rng, count): (&mut PickRng, u64),
+    out: &mut Encoder,
+    check: impl Fn(&S, usize) -> Outcome,
+    encode: impl Fn(&mut S, &mut PickRng, &mut Encoder) -> Outcome,
+) -> Outcome {
+    let start = out.len();
+    let mut is_measured = false;
+    for left in (0..count).rev() {
+        encode(source, rng, out)?;
+        let end = out.len();
+        let mut bytes = end - start;
+        check(source, bytes)?;
+        if is_measured || bytes <= UNMEASURED_BYTES_MAX {
+            continue;
+        }
+
+        // The lower bound limits the time that measuring takes.
+        is_measured = true;
+        let left_bytes_min = usize::try_from(left).unwrap_or(usize::MAX).saturating_mul(PICK_BYTES_MIN);
+        check(source, bytes.saturating_add(left_bytes_min))?;
+
+        let mut ahead = rng.clone();
+        for _ in 0..left {
+            encode(source, &mut ahead, out)?;
+            bytes += out.len() - end;
+            out.truncate(end);
+            if bytes > REPLY_BYTES_MAX {
+                break;
+            }
+        }
+        check(source, bytes)?;
+    }
+    Ok(())
+}
+
+/// Caps a reply that may repeat members, and reserves its memory.
 ///
 /// # Errors
 /// The reply is too long.
@@ -56,6 +106,9 @@ pub(in crate::command) fn check_reply(ctx: &Ctx<'_>, len: usize) -> Outcome {
     }
     ctx.reserve(Use::Scratch, len).map(drop)
 }
+
+/// Writes a member and its value to a reply.
+type EncodeMember<'e> = dyn Fn(&[u8], &[u8], &mut Encoder) + 'e;
 
 /// Receives a member and its cell.
 type MemberVisitor<'t> = dyn FnMut(&[u8], Cell<'_>) + 't;
@@ -155,26 +208,25 @@ impl Table<'_> {
         if wanted == 0 { Ok(()) } else { Err(wrong_length()) }
     }
 
-    /// Visits `count` random members, sampled with replacement. A table with at most `count` members is first read into
+    /// Replies with `count` random members, sampled with replacement. A table with at most `count` members is first read into
     /// memory, including its values if `with_values` is set.
     ///
     /// # Errors
-    /// Any error from the store or from `take`.
-    pub(in crate::command) fn pick_with_repeats(
+    /// The store fails, or the reply is too long.
+    pub(in crate::command) fn reply_with_repeats(
         &self,
         ctx: &Ctx<'_>,
         rng: &mut PickRng,
         count: u64,
         with_values: bool,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> Outcome,
+        out: &mut Encoder,
+        encode: &EncodeMember<'_>,
     ) -> Outcome {
+        let check = |_: &(), bytes| check_reply(ctx, bytes);
         if self.header.split.is_some() && self.len()? > count {
-            for _ in 0..count {
-                let mut taken = Ok(());
-                self.pick_random(ctx, rng, &mut |member, cell| taken = take(member, cell.value))?;
-                taken?;
-            }
-            return Ok(());
+            return reply_repeats(&mut (), (rng, count), out, check, |(), rng, out| {
+                self.pick_random(ctx, rng, &mut |member, cell| encode(member, cell.value, out))
+            });
         }
 
         let mut all = Found::default();
@@ -191,11 +243,11 @@ impl Table<'_> {
         if all.len() == 0 {
             return Err(wrong_length());
         }
-        for _ in 0..count {
+        reply_repeats(&mut (), (rng, count), out, check, |(), rng, out| {
             let at = rng.below(all.len() as u64 / 2) as usize * 2;
-            take(all.get(at), all.get(at + 1))?;
-        }
-        Ok(())
+            encode(all.get(at), all.get(at + 1), out);
+            Ok(())
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use crate::command::db::{Class, Ctx, RowOrder, SortRow, Sorter};
 use crate::command::model::arguments::pop_count;
 use crate::command::model::number::negatable;
 use crate::command::model::propagation::words;
-use crate::command::types::member_table::{Found, PickRng, check_reply};
+use crate::command::types::member_table::{Found, PickRng};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 
@@ -97,11 +97,7 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
 
     if count < 0 {
         out.array(requested as usize);
-        let start = out.len();
-        return set.pick_with_repeats(ctx, &mut rng, requested, false, &mut |member, _| {
-            out.bulk(member);
-            check_reply(ctx, out.len() - start)
-        });
+        return set.reply_with_repeats(ctx, &mut rng, requested, false, out, &|member, _, out| out.bulk(member));
     }
 
     let len = set.len()?;

@@ -15,7 +15,7 @@ use crate::command::model::format::Kind;
 use crate::command::model::glob;
 use crate::command::model::number::parse_cursor;
 use crate::command::registry::{Keys, READONLY, SORTED_SET};
-use crate::command::types::member_table::{PickRng, ScanOptions, check_reply};
+use crate::command::types::member_table::{PickRng, ScanOptions, check_reply, reply_repeats};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
 use std::collections::BTreeSet;
@@ -58,12 +58,10 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
     let requested = count.unsigned_abs();
     if count < 0 {
         out.array(entries_len(requested as usize, with_scores, out.protocol));
-        let start = out.len();
-        for _ in 0..requested {
-            zset.visit_rank(rng.below(len), |score, name| reply_entry(score, name, with_scores, out))?;
-            check_reply(zset.ctx, out.len() - start)?;
-        }
-        return Ok(());
+        let check = |zset: &Zset<'_, '_>, bytes| check_reply(zset.ctx, bytes);
+        return reply_repeats(&mut zset, (&mut rng, requested), out, check, |zset, rng, out| {
+            zset.visit_rank(rng.below(len), |score, name| reply_entry(score, name, with_scores, out))
+        });
     }
 
     if requested >= len {
