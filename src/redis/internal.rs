@@ -100,6 +100,7 @@ aidb_engine::expose! {
         fn library_changes(self: &Self) -> u64;
         fn release_unused_stream(self: &Self);
         fn drop_old_backlog_keys(self: &Self);
+        fn set_eviction_corrupt(self: &Self, is_corrupt: bool);
         fn set_disk_lag_limit(self: &Self, bytes_max: u64);
         fn name_index_state(self: &Self) -> NameIndexState;
         fn name_index_percent(self: &Self) -> u64;

@@ -57,6 +57,34 @@ fn a_full_server_rejects_writes_until_its_policy_can_evict() {
     client.ask("EXISTS 0", ":1\r\n");
 }
 
+#[test]
+fn corruption_that_stops_compaction_rejects_writes_until_the_cache_is_flushed() {
+    let dir = tempfile::tempdir().unwrap();
+    let value = "v".repeat(1000);
+    let set = |client: &mut Raw, key: usize| client.line_after(&format!("SET {key} {value}"));
+    let server = start(dir.path(), "8mb", "allkeys-lru");
+    let mut client = server.connect();
+    assert!((0..6000).all(|key| set(&mut client, key) == "+OK\r\n"));
+    drop((client, server));
+
+    let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
+    let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
+    let table = tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    let mut bytes = std::fs::read(&table).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(table, bytes).unwrap();
+
+    let server = start(dir.path(), "8mb", "allkeys-lru");
+    let mut client = server.connect();
+    let refusal = (6000..50_000).map(|key| set(&mut client, key)).find(|reply| reply.starts_with("-OOM")).unwrap();
+    assert!(refusal.contains("corruption"), "{refusal}");
+    assert!(file_bytes(dir.path()) < (8 << 20) * 6 / 5);
+
+    client.ask("FLUSHALL", "+OK\r\n");
+    eventually("writes resume", || set(&mut client, 0) == "+OK\r\n");
+}
+
 /// An exact LRU cache.
 #[derive(Default)]
 struct ExactLru {

@@ -104,6 +104,7 @@ expose! {
         // Used by the server.
         fn flush_count(self: &Self) -> u64;
         fn has_compaction_backlog(self: &Self) -> bool;
+        fn is_compaction_corrupt(self: &Self) -> bool;
         fn unflushed_garbage_bytes(self: &Self) -> u64;
 
         // Used by the cluster.

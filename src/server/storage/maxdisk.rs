@@ -11,6 +11,9 @@
 //! Writers do not wait for an excess that they did not cause: garbage pinned by a snapshot, or data from before the
 //! limit was lowered. That excess is tolerated, and the tolerance shrinks by half of any space that is reclaimed later.
 //!
+//! Eviction steps over corrupt data, but compaction cannot. If corruption leaves the files over their share, commands
+//! that may add data are rejected instead of waiting for space that will not come.
+//!
 //! **Invariants**
 //! - No key on disk is evicted unless `maxdisk` is set. **Tripped by** `server_evicts_without_maxdisk`.
 //! - Under sustained writes, the files stay within 1.2 times the limit and no write is rejected while keys can be
@@ -21,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use aidb_command::internal::DatabasesExt;
 use aidb_engine::internal::EngineExt;
 
 use super::backend::Backend;
@@ -60,6 +64,13 @@ const ALLOWANCE_DELAY: Duration = Duration::from_millis(25);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The pause after a round that failed or found nothing to evict.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Why commands that may add data are rejected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    NothingToEvict,
+    Corruption,
+}
 
 /// Keeps the disk engine's files within `maxdisk`.
 pub(crate) struct DiskQuota {
@@ -225,10 +236,13 @@ impl DiskQuota {
 
         let quota = self.clone();
         Host::spawn_blocking("evict", move || {
-            if let Err(error) = quota.run_round() {
+            let settings = quota.state.lock().settings;
+            if let Err(error) = quota.run_round(settings) {
                 quota.state.lock().retry_at = Some(Instant::now() + RETRY_PAUSE);
                 // A shutdown closes the engine, and the health state already reports corruption.
-                if *error.kind() != ErrorKind::Closed && !error.is_corruption() {
+                if error.is_corruption() && quota.has_outgrown_files() {
+                    quota.set_obstacle(settings, Some(Obstacle::Corruption));
+                } else if *error.kind() != ErrorKind::Closed && !error.is_corruption() {
                     quota.backend.write_failed(&error);
                 }
             }
@@ -236,8 +250,13 @@ impl DiskQuota {
         });
     }
 
-    fn run_round(&self) -> Result<()> {
-        let QuotaState { settings, retry_at, .. } = *self.state.lock();
+    /// Returns whether a master's files exceed their share of the limit.
+    fn has_outgrown_files(&self) -> bool {
+        self.used_bytes() > self.stall_bytes.load(Ordering::Relaxed) && !self.backend.databases().follows()
+    }
+
+    fn run_round(&self, settings: MaxMemory) -> Result<()> {
+        let retry_at = self.state.lock().retry_at;
         let (Some(engine), Some(limit)) = (self.backend.engine(), DiskLimit::new(settings.bytes)) else {
             return Ok(());
         };
@@ -248,6 +267,12 @@ impl DiskQuota {
         }
 
         self.seen_flushes.store(engine.flush_count(), Ordering::Relaxed);
+
+        if engine.is_compaction_corrupt() && self.has_outgrown_files() {
+            self.set_obstacle(settings, Some(Obstacle::Corruption));
+            // A `FLUSHALL` lets compactions resume only once it is in a table.
+            return engine.reclaim_wal();
+        }
 
         let may_retry = retry_at.is_none_or(|at| Instant::now() >= at);
         let mut excess_bytes = self.excess_bytes(engine, limit)?;
@@ -266,7 +291,7 @@ impl DiskQuota {
             if excess_bytes > limit.bytes() / UNFLUSHED_PART {
                 engine.flush()?;
             }
-            self.set_full(settings, false);
+            self.set_obstacle(settings, None);
             return if may_retry && self.holds_writes_back() { engine.reclaim_wal() } else { Ok(()) };
         }
 
@@ -276,10 +301,11 @@ impl DiskQuota {
         let round = DiskEviction::begin(databases, engine, MaxMemory { bytes, ..settings }, context())?;
         let Some(mut round) = round else {
             engine.flush()?;
-            self.set_full(settings, self.excess_bytes(engine, limit)? > 0);
+            let is_full = self.excess_bytes(engine, limit)? > 0;
+            self.set_obstacle(settings, is_full.then_some(Obstacle::NothingToEvict));
             return Ok(());
         };
-        self.set_full(settings, false);
+        self.set_obstacle(settings, None);
 
         let mut flush_at = Instant::now() + FLUSH_INTERVAL;
         let mut hand = self.hand.lock();
@@ -330,20 +356,23 @@ impl DiskQuota {
     }
 
     /// Starts or stops rejecting writes, unless the decision is based on outdated `settings`.
-    fn set_full(&self, settings: MaxMemory, is_full: bool) {
+    fn set_obstacle(&self, settings: MaxMemory, obstacle: Option<Obstacle>) {
+        let databases = self.backend.databases();
         let mut state = self.state.lock();
         if state.settings != settings {
             return;
         }
-        state.retry_at = is_full.then(|| Instant::now() + RETRY_PAUSE);
-        let was_full = self.backend.databases().set_exceeds_maxdisk(is_full);
+        state.retry_at = obstacle.map(|_| Instant::now() + RETRY_PAUSE);
+        databases.set_eviction_corrupt(obstacle == Some(Obstacle::Corruption));
+        let was_full = databases.set_exceeds_maxdisk(obstacle.is_some());
         drop(state);
 
-        if is_full && !was_full {
-            tracing::warn!(
-                "maxdisk is reached and maxmemory-policy cannot evict any key: rejecting writes that add data"
-            );
-        }
+        let why = match obstacle {
+            Some(Obstacle::NothingToEvict) if !was_full => "maxmemory-policy cannot evict any key",
+            Some(Obstacle::Corruption) if !was_full => "corruption keeps space from being freed",
+            _ => return,
+        };
+        tracing::warn!("maxdisk is reached and {why}: rejecting writes that add data");
     }
 
     fn update_tolerance(&self, engine: &Engine<HostEnv>) {

@@ -102,6 +102,11 @@ impl<E: Env> Engine<E> {
         self.core().has_compaction_backlog()
     }
 
+    /// Returns true if corruption has stopped the compactions of a keyspace, so that its garbage is not reclaimed.
+    pub(crate) fn is_compaction_corrupt(&self) -> bool {
+        self.core().state.lock().trees.values().any(|tree_state| tree_state.damage.is_some())
+    }
+
     /// Returns the number of completed flushes.
     pub(crate) fn flush_count(&self) -> u64 {
         self.core().counters.flushes.get()

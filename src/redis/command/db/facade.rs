@@ -649,7 +649,16 @@ impl<E: Env> Databases<E> {
     /// Returns the error for a command that is refused because the databases [lack space](Self::lacks_space).
     #[doc(hidden)]
     pub fn space_refusal(&self) -> Failure {
-        if self.exceeds_maxdisk() { Failure::EXCEEDS_MAXDISK } else { Failure::LACKS_SPACE }
+        match self.exceeds_maxdisk() {
+            true if self.common.is_eviction_corrupt.load(Ordering::Relaxed) => Failure::CORRUPT_AT_MAXDISK,
+            true => Failure::EXCEEDS_MAXDISK,
+            false => Failure::LACKS_SPACE,
+        }
+    }
+
+    /// Sets whether a refusal because of `maxdisk` names corruption as its cause.
+    pub(crate) fn set_eviction_corrupt(&self, is_corrupt: bool) {
+        self.common.is_eviction_corrupt.store(is_corrupt, Ordering::Relaxed);
     }
 
     /// Sets whether commands that may add data are refused because of `maxdisk`. Returns the previous state.

@@ -225,6 +225,8 @@ pub struct Common {
     is_disk_nearly_full: OnceLock<Arc<AtomicBool>>,
     /// Whether the data exceeds `maxdisk` and no key can be evicted.
     exceeds_maxdisk: AtomicBool,
+    /// Whether corruption is the reason for `exceeds_maxdisk`.
+    is_eviction_corrupt: AtomicBool,
     export_guard: OnceLock<ExportGuard>,
     /// Whether enough other nodes have disk space to continue without this one.
     peers_have_space: AtomicBool,

@@ -74,6 +74,11 @@ impl Failure {
         "OOM command not allowed when the data exceeds 'maxdisk' and no key can be evicted. Delete keys, raise maxdisk \
          or change maxmemory-policy",
     );
+    /// The files have reached `maxdisk`, and corruption keeps eviction or compaction from shrinking them.
+    pub(in crate::command) const CORRUPT_AT_MAXDISK: Failure = Failure::Text(
+        "OOM command not allowed when the data exceeds 'maxdisk' and corruption keeps its space from being freed. See \
+         the log for the file and the remedy",
+    );
     /// A restart would lose the written data.
     pub const UNSAVED: Failure = Failure::Text(
         "MISCONF a restart would lose new writes: the server is shutting down or its last snapshot has failed (see the \

@@ -317,6 +317,16 @@ pub(in crate::command) fn key_between(first: &[u8], last: &[u8], random: u64) ->
     [&first[..5], &point.to_be_bytes()].concat()
 }
 
+/// Returns the first 16 bytes of a store key after its zone and epoch as a number, which preserves the keys' order.
+pub(in crate::command) fn coordinate_of(raw: &[u8]) -> u128 {
+    u128::from_be_bytes(std::array::from_fn(|at| raw.get(5 + at).copied().unwrap_or(0)))
+}
+
+/// Returns a store key at a [coordinate](coordinate_of), in the zone and epoch of `raw`.
+pub(in crate::command) fn key_at_coordinate(raw: &[u8], coordinate: u128) -> Vec<u8> {
+    [&raw[..5], &coordinate.to_be_bytes()].concat()
+}
+
 /// Returns the half-open store key range for `zone` and `epoch`.
 pub fn epoch_range(zone: Zone, epoch: u32) -> (Vec<u8>, Vec<u8>) {
     let mut from = Vec::with_capacity(5);

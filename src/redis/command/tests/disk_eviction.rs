@@ -3,6 +3,7 @@
 use super::*;
 use crate::command::db::{DiskEviction, EvictionHand};
 use crate::command::model::eviction::{By, MaxMemory, Policy};
+use crate::env::{Disk, Env, read_file, write_file_atomic};
 use crate::lsm::Compression;
 
 const KEYS: usize = 60;
@@ -47,5 +48,79 @@ fn each_policy_evicts_its_coldest_keys_from_disk() {
         assert_eq!(hot > 0, policy.by == By::Chance, "{name}");
         assert!(lasting == 0 || !policy.volatile, "{name}");
         client.check();
+    }
+}
+
+const CORRUPT_DB_KEYS: u64 = 2000;
+
+/// Opens a database of expiring keys whose only table has a flipped bit at `percent` of its length.
+fn with_corrupt_block(dir: &tempfile::TempDir, percent: usize) -> (Client, Engine<StdEnv>) {
+    let open = || {
+        let options = Options { compression: Compression::None, ..Options::default() };
+        let engine = Engine::open_in(StdEnv, dir.path(), options).unwrap();
+        (Client::new(Arc::new(EngineStore::new(engine.clone()))), engine)
+    };
+    let (mut client, engine) = open();
+    let set = |number| words(&format!("SET key:{number:020} {number:020} PX {}", 1000 + number / 500));
+    client.batch(&(0..CORRUPT_DB_KEYS).map(set).collect::<Vec<_>>());
+    engine.force_compaction().unwrap();
+    engine.close().unwrap();
+
+    let disk = StdEnv.disk();
+    let tables =
+        disk.list(dir.path()).unwrap().into_iter().filter(|file| file.name.to_string_lossy().ends_with(".sst"));
+    let path = dir.path().join(tables.max_by_key(|file| file.bytes).unwrap().name);
+    let mut bytes = read_file(disk, &path).unwrap();
+    let at = bytes.len() * percent / 100;
+    bytes[at] ^= 1;
+    write_file_atomic(disk, &path, &bytes).unwrap();
+    open()
+}
+
+fn key_count(client: &Client) -> u64 {
+    client.databases.size(0).0
+}
+
+#[test]
+fn expiry_steps_over_a_corrupt_block() {
+    // One of the blocks holds records, and the other a part of the expiry index.
+    for percent in [20, 80] {
+        let dir = tempfile::tempdir().unwrap();
+        let (client, _engine) = with_corrupt_block(&dir, percent);
+        let expire =
+            |now_ms| client.databases.remove_expired(&mut Plan::new(), Context { now_ms, seed: 1 }, 10, &mut |_| {});
+
+        let now_ms = START_MS + 2000;
+        let mut was_reported = false;
+        while client.databases.may_have_expired(now_ms) {
+            was_reported |= expire(now_ms).is_err_and(|error| error.is_corruption());
+        }
+        let left = key_count(&client);
+        assert!((1..CORRUPT_DB_KEYS / 5).contains(&left), "{left} keys are left");
+
+        was_reported |= expire(now_ms + 60_000).is_err_and(|error| error.is_corruption());
+        assert!(was_reported, "the corrupt entries are retried and reported");
+    }
+}
+
+#[test]
+fn eviction_steps_over_a_corrupt_block() {
+    for (name, percent) in [("allkeys-random", 20), ("allkeys-random", 80), ("volatile-ttl", 20), ("volatile-ttl", 80)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let (client, engine) = with_corrupt_block(&dir, percent);
+        let settings = MaxMemory { policy: Policy::find(name).unwrap(), bytes: 0, ..MaxMemory::default() };
+        let mut round = DiskEviction::begin(&client.databases, &engine, settings, client.context).unwrap().unwrap();
+        let mut hand = EvictionHand::default();
+        let end = loop {
+            match round.step(&mut hand, client.context, &mut |_| {}) {
+                Ok(true) => {}
+                end => break end,
+            }
+        };
+
+        assert!(end.is_ok() || end.is_err_and(|error| error.is_corruption()), "{name}");
+        let left = key_count(&client);
+        assert!(left < CORRUPT_DB_KEYS / 5, "{name} has left {left} keys");
     }
 }

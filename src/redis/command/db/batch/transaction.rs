@@ -56,7 +56,7 @@ impl Ctx<'_> {
     #[cold]
     pub(super) fn note_failure(&mut self, failure: &Failure) {
         let is_no_space = matches!(failure, Failure::Store(error) if *error.kind() == ErrorKind::NoSpace);
-        for refusal in [Failure::LACKS_SPACE, Failure::EXCEEDS_MAXDISK] {
+        for refusal in [Failure::LACKS_SPACE, Failure::EXCEEDS_MAXDISK, Failure::CORRUPT_AT_MAXDISK] {
             if let Failure::Text(text) = refusal
                 && (is_no_space || matches!(failure, Failure::Text(own) if *own == text))
             {

@@ -11,11 +11,15 @@
 //!
 //! **Invariant:** a round evicts only keys eligible under the policy, and stops once it has met its byte target.
 //! **Checked by** `each_policy_evicts_its_coldest_keys_from_disk`.
+//!
+//! **Invariant:** a round steps over corrupt data, and fails only if the readable keys were not enough. **Checked by**
+//! `eviction_steps_over_a_corrupt_block`.
 
 use super::leftovers::copy_markers;
 use super::maxmemory::{Candidate, GROUP_MAX, evict_if, is_by_use, plan_of, sample_database};
-use crate::base::Result;
+use super::readable::visit_readable;
 use crate::base::hash::scatter;
+use crate::base::{Error, Result};
 use crate::command::db::format::{parse_copy_key, put_name_key};
 use crate::command::db::{Context, Databases, Db, Plan, damaged, records};
 use crate::command::model::eviction::{By, MaxMemory, Policy};
@@ -25,6 +29,7 @@ use crate::lsm::Engine;
 use aidb_engine::internal::{EngineExt, SharedSort, SortedMap};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 /// The cutoff is estimated from this many seeks, each of which reads a few adjacent keys.
 const PROBES: u64 = 32;
@@ -65,6 +70,9 @@ pub struct DiskEviction<'r, E: Env> {
     /// The number of records that were evicted while sampling, and the size of the last one that was measured.
     records: u64,
     record_bytes: u64,
+    /// The first corruption that the round has stepped over, and the keys that it has failed to evict because of any.
+    corruption: Option<Error>,
+    unreadable: Vec<Candidate>,
 }
 
 impl<'r, E: Env> DiskEviction<'r, E> {
@@ -109,6 +117,8 @@ impl<'r, E: Env> DiskEviction<'r, E> {
             swept_dbs: 0,
             records: 0,
             record_bytes: 0,
+            corruption: None,
+            unreadable: Vec::new(),
         };
 
         if policy.by != By::Expiry {
@@ -127,11 +137,14 @@ impl<'r, E: Env> DiskEviction<'r, E> {
     /// The caller must hold no locks.
     ///
     /// # Errors
-    /// Fails on a storage error. Keys evicted by earlier steps stay evicted.
+    /// Fails on a storage error, or if the round falls short after it has stepped over corruption. Keys evicted by
+    /// earlier steps stay evicted.
     pub fn step(&mut self, hand: &mut EvictionHand, context: Context, notify: &mut dyn FnMut(&Plan)) -> Result<bool> {
         let databases = self.databases;
         let mut chosen = match self.policy.by {
-            By::Expiry => databases.evictor.soonest(databases, GROUP_MAX as usize)?,
+            By::Expiry => {
+                databases.evictor.soonest(databases, GROUP_MAX as usize, &self.unreadable, &mut self.corruption)?
+            }
             _ => self.sweep(hand)?,
         };
 
@@ -141,24 +154,61 @@ impl<'r, E: Env> DiskEviction<'r, E> {
             chosen.retain(is_free);
         }
 
-        let mut plan = plan_of(&chosen);
-        let batch = databases.begin(&mut plan, context);
-        let has_same_epochs = databases.sizes.lock().iter().map(|db| db.epoch).eq(self.dbs.iter().map(|db| db.0));
-        if !has_same_epochs || databases.following.has_master() {
+        let unreadable = self.unreadable.len();
+        let Some(evicted) = self.evict_readable(&chosen, context, notify)? else { return Ok(false) };
+        if self.left_bytes == 0 {
             return Ok(false);
         }
 
+        let has_more = match self.policy.by {
+            By::Expiry => evicted > 0 || self.unreadable.len() > unreadable,
+            _ => self.swept_dbs <= self.dbs.len(),
+        };
+        if has_more { Ok(true) } else { self.corruption.take().map_or(Ok(false), Err) }
+    }
+
+    /// Like [`evict`](Self::evict), but skips the keys that are corrupt.
+    fn evict_readable(
+        &mut self,
+        chosen: &[Candidate],
+        context: Context,
+        notify: &mut dyn FnMut(&Plan),
+    ) -> Result<Option<u64>> {
+        let left_bytes = self.left_bytes;
+        let error = match self.evict(chosen, context, notify) {
+            Err(error) if error.is_corruption() => error,
+            result => return result,
+        };
+
+        // The failed batch has changed nothing.
+        self.left_bytes = left_bytes;
+        self.corruption.get_or_insert(error);
+        if let [candidate] = chosen {
+            self.unreadable.push(candidate.clone());
+            return Ok(Some(0));
+        }
+        chosen.chunks(1).map(|candidate| self.evict_readable(candidate, context, notify)).sum()
+    }
+
+    /// Evicts the `chosen` keys in one batch, and returns how many it took, or `None` if the round is out of date.
+    fn evict(&mut self, chosen: &[Candidate], context: Context, notify: &mut dyn FnMut(&Plan)) -> Result<Option<u64>> {
+        let databases = self.databases;
+        let mut plan = plan_of(chosen);
+        let batch = databases.begin(&mut plan, context);
+        let has_same_epochs = databases.sizes.lock().iter().map(|db| db.epoch).eq(self.dbs.iter().map(|db| db.0));
+        if !has_same_epochs || databases.following.has_master() {
+            return Ok(None);
+        }
+
         let evicted =
-            evict_if(batch, self.policy, &chosen, notify, |ctx, Candidate { key, .. }, header, payload_bytes| {
+            evict_if(batch, self.policy, chosen, notify, |ctx, Candidate { key, .. }, header, payload_bytes| {
                 let is_victim = self.left_bytes > 0 && self.score(key) >= self.cutoff;
                 if is_victim {
                     self.charge(ctx.epoch, key, header, payload_bytes);
                 }
                 Ok(is_victim)
-            })?;
-
-        let has_more = if self.policy.by == By::Expiry { evicted > 0 } else { self.swept_dbs <= self.dbs.len() };
-        Ok(has_more && self.left_bytes > 0)
+            });
+        evicted.map(Some)
     }
 
     /// Orders keys for eviction, highest first: by their rank, and randomly within a rank.
@@ -189,8 +239,12 @@ impl<'r, E: Env> DiskEviction<'r, E> {
         let mut scores = BTreeSet::new();
         for (epoch, seeds) in probes {
             let (low, high) = self.range(epoch);
-            let edge = |backward| store.walk(&low, &high, backward).map(|walk| walk.key().map(<[u8]>::to_vec));
-            let (Some(first), Some(last)) = (edge(false)?, edge(true)?) else { continue };
+            let edge = |backward, bound: &[u8]| match store.walk(&low, &high, backward) {
+                Err(error) if error.is_corruption() => Ok(Some(bound.to_vec())),
+                walk => walk.map(|walk| walk.key().map(<[u8]>::to_vec)),
+            };
+            let end = [&low[..], &[u8::MAX; 8]].concat();
+            let (Some(first), Some(last)) = (edge(false, &low)?, edge(true, &end)?) else { continue };
 
             for seed in seeds {
                 // Keys may be clustered, so skip those that were sampled already, and wrap around at the end.
@@ -199,17 +253,27 @@ impl<'r, E: Env> DiskEviction<'r, E> {
                     if scores.len() == wanted {
                         break;
                     }
-                    let mut walk = store.walk(from, &high, false)?;
-                    while scores.len() < wanted
-                        && let Some(raw) = walk.key()
-                    {
-                        scores.insert(self.score(user_key(raw)?));
-                        walk.next()?;
+                    // Corruption only makes the sample smaller, and the sweep reports it.
+                    match self.sample_from(from, &high, wanted, &mut scores) {
+                        Err(error) if error.is_corruption() => {}
+                        result => result?,
                     }
                 }
             }
         }
         Ok(scores)
+    }
+
+    /// Adds the scores of the keys in `from..high` until there are `wanted` scores.
+    fn sample_from(&self, from: &[u8], high: &[u8], wanted: usize, scores: &mut BTreeSet<u64>) -> Result<()> {
+        let mut walk = self.databases.store.walk(from, high, false)?;
+        while scores.len() < wanted
+            && let Some(raw) = walk.key()
+        {
+            scores.insert(self.score(user_key(raw)?));
+            walk.next()?;
+        }
+        Ok(())
     }
 
     /// Advances the hand and returns the keys that reach the cutoff, coldest first.
@@ -218,26 +282,33 @@ impl<'r, E: Env> DiskEviction<'r, E> {
             self.enter_next_db(hand);
         }
 
-        let databases = self.databases;
-        let (low, high) = self.range(self.dbs[hand.db].0);
-        let mut walk = databases.store.walk(&[&low[..], &hand.suffix].concat(), &high, false)?;
+        let range = self.range(self.dbs[hand.db].0);
+        let from = [&range.0[..], &hand.suffix].concat();
         let mut chosen = Vec::new();
-        for _ in 0..SWEPT_KEYS_MAX {
-            let Some(raw) = walk.key() else { break };
-            let key = user_key(raw)?;
-            let score = self.score(key);
-            if score >= self.cutoff {
-                chosen.push(Candidate { rank: (score >> 32) as u32, db: hand.db, key: key.to_vec(), touch: 0 });
+        let mut swept_keys = 0;
+        let mut next = None;
+        let mut malformed = None;
+        let mut corruption = None;
+        visit_readable(&*self.databases.store, &from, &range.1, &mut corruption, &mut |raw| {
+            if swept_keys == SWEPT_KEYS_MAX || chosen.len() == GROUP_MAX as usize {
+                next = Some(raw[range.0.len()..].to_vec());
+                return ControlFlow::Break(());
             }
 
-            walk.next()?;
-            if chosen.len() == GROUP_MAX as usize {
-                break;
+            swept_keys += 1;
+            match user_key(raw).map(|key| (key, self.score(key))) {
+                Ok((key, score)) if score >= self.cutoff => {
+                    chosen.push(Candidate { rank: (score >> 32) as u32, db: hand.db, key: key.to_vec(), touch: 0 });
+                }
+                Ok(_) => {}
+                Err(error) => malformed = Some(error),
             }
-        }
+            ControlFlow::Continue(())
+        })?;
+        self.corruption = self.corruption.take().or(corruption).or(malformed);
 
-        match walk.key() {
-            Some(raw) => hand.suffix = raw[low.len()..].to_vec(),
+        match next {
+            Some(suffix) => hand.suffix = suffix,
             None => self.enter_next_db(hand),
         }
         chosen.order_by_key(|candidate| Reverse(candidate.rank));

@@ -4,15 +4,18 @@
 //! and locks keys like a session. Correctness does not depend on it, because readers never see expired keys. A scan
 //! runs only when something may have expired, and starts at the earliest possible expiry time to skip the tombstones
 //! left by earlier scans.
+//!
+//! **Invariant:** corruption keeps no readable key from expiring. **Checked by** `expiry_steps_over_a_corrupt_block`.
 
-use super::next_expiry::NextExpiry;
-use crate::base::Result;
+use super::readable::visit_readable;
+use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::{Batch, Context, Databases, Plan, records};
 use crate::command::model::format::Zone;
 use crate::command::store::Store;
 use crate::env::Env;
 use crate::planted;
+use std::ops::ControlFlow;
 
 /// The expiry indexes for keys and for hash fields.
 const EXPIRY_INDEXES: [Zone; 2] = [Zone::Expiry, Zone::Fields];
@@ -39,24 +42,35 @@ struct ExpiryScan {
 }
 
 impl ExpiryScan {
-    /// Returns up to `limit` entries that expired by `now_ms`, and lowers `next` to the first remaining entry's time.
-    fn list(self, store: &dyn Store, next: &NextExpiry, now_ms: u64) -> Result<Vec<Vec<u8>>> {
+    /// Returns the index key at which the scan starts.
+    fn start(self) -> Vec<u8> {
         let mut low = Vec::new();
         records::put_time_key(&mut low, self.zone, self.epoch, self.from, 0, b"");
-        let (_, high) = records::epoch_range(self.zone, self.epoch);
+        low
+    }
 
+    /// Returns up to `limit` readable entries from `low` on that expired by `now_ms`, and the time of the first remaining
+    /// entry, which is `u64::MAX` if there is none.
+    fn list(
+        self,
+        store: &dyn Store,
+        low: &[u8],
+        now_ms: u64,
+        corruption: &mut Option<Error>,
+    ) -> Result<(Vec<Vec<u8>>, u64)> {
+        let (_, high) = records::epoch_range(self.zone, self.epoch);
         let mut due = Vec::new();
-        let mut walk = store.walk(&low, &high, false)?;
-        while let Some(raw) = walk.key() {
+        let mut next_time = u64::MAX;
+        visit_readable(store, low, &high, corruption, &mut |raw| {
             let time = records::parse_time_key(self.zone, raw).map_or(0, |(time, _, _)| time);
             if time > now_ms || due.len() == self.limit {
-                next.lower_to(time);
-                break;
+                next_time = time;
+                return ControlFlow::Break(());
             }
             due.push(raw.to_vec());
-            walk.next()?;
-        }
-        Ok(due)
+            ControlFlow::Continue(())
+        })?;
+        Ok((due, next_time))
     }
 
     /// Decodes an index entry into its expiry time and key.
@@ -73,6 +87,10 @@ pub(in crate::command::db) struct ExpiryRound<'r, E: Env> {
     context: Context,
     /// Called after each batch commits, while its locks are still held.
     notify: &'r mut dyn FnMut(&Plan),
+    /// The first corruption that the round has stepped over.
+    corruption: Option<Error>,
+    /// The number of listed entries whose keys could not be read.
+    unreadable: usize,
 }
 
 impl<'r, E: Env> ExpiryRound<'r, E> {
@@ -82,11 +100,11 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         context: Context,
         notify: &'r mut dyn FnMut(&Plan),
     ) -> Self {
-        ExpiryRound { databases, plan, context, notify }
+        ExpiryRound { databases, plan, context, notify, corruption: None, unreadable: 0 }
     }
 
     /// Deletes [leftovers](super::leftovers), then removes up to `limit` expired keys per database and up to `limit`
-    /// expired fields per hash.
+    /// expired fields per hash. Corruption is returned as an error only once no other work remains.
     pub(in crate::command::db) fn run(mut self, limit: usize) -> Result<Maintained> {
         let databases = self.databases;
         databases.begin_uses(self.context.now_ms);
@@ -106,7 +124,11 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
             // The failed scan raised the bound without seeing every entry, so restore it.
             databases.due.lower_to(from);
         }
-        result
+
+        let maintained = result?;
+        let Some(corruption) = self.corruption else { return Ok(maintained) };
+        databases.due.note_skipped(from, self.context.now_ms);
+        if maintained.more { Ok(maintained) } else { Err(corruption) }
     }
 
     /// Scans both expiry indexes in every database, starting at time `from`.
@@ -135,21 +157,49 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
     /// Removes expired keys or fields, oldest first, and updates the next expiry time. Returns how many were removed.
     fn remove_due(&mut self, scan: ExpiryScan) -> Result<usize> {
         let databases = self.databases;
-        let due = scan.list(&*databases.store, &databases.due, self.context.now_ms)?;
-
-        // Waiting for a locked key would also hold up requests for the unlocked ones, so remove those first.
-        let is_free = |raw: &Vec<u8>| {
-            records::parse_time_key(scan.zone, raw).is_none_or(|(.., key)| databases.locks.is_free(key))
-        };
-        let (free, locked): (Vec<_>, Vec<_>) = due.into_iter().partition(is_free);
-
+        let mut low = scan.start();
         let mut removed = 0;
-        for entries in [&free, &locked] {
-            if !entries.is_empty() {
-                removed += self.remove_entries(scan, entries)?;
+        loop {
+            let (due, next_time) = scan.list(&*databases.store, &low, self.context.now_ms, &mut self.corruption)?;
+            if let Some(last) = due.last() {
+                low = [last, &[0][..]].concat();
+            }
+
+            // Waiting for a locked key would also hold up requests for the unlocked ones, so remove those first.
+            let is_free = |raw: &Vec<u8>| {
+                records::parse_time_key(scan.zone, raw).is_none_or(|(.., key)| databases.locks.is_free(key))
+            };
+            let (free, locked): (Vec<_>, Vec<_>) = due.into_iter().partition(is_free);
+
+            let unreadable = self.unreadable;
+            for entries in [&free, &locked] {
+                if !entries.is_empty() {
+                    removed += self.remove_readable(scan, entries)?;
+                }
+            }
+
+            // Unreadable entries stay in the index, so they must not use up the limit.
+            if self.unreadable == unreadable || removed >= scan.limit {
+                databases.due.lower_to(next_time);
+                return Ok(removed);
             }
         }
-        Ok(removed)
+    }
+
+    /// Like [`remove_entries`](Self::remove_entries), but skips the entries whose keys are corrupt.
+    fn remove_readable(&mut self, scan: ExpiryScan, entries: &[Vec<u8>]) -> Result<usize> {
+        let error = match self.remove_entries(scan, entries) {
+            Err(error) if error.is_corruption() => error,
+            result => return result,
+        };
+        self.corruption.get_or_insert(error);
+        if entries.len() == 1 {
+            self.unreadable += 1;
+            return Ok(0);
+        }
+
+        // The failed batch has changed nothing.
+        entries.chunks(1).map(|entry| self.remove_readable(scan, entry)).sum()
     }
 
     /// Removes the keys or fields referenced by the given index entries in a single batch.
@@ -210,7 +260,12 @@ impl<E: Env> Batch<'_, E> {
         for db in 0..databases.count() {
             for zone in EXPIRY_INDEXES {
                 let scan = ExpiryScan { zone, db, epoch: self.ctx(db).epoch, from: 0, limit: usize::MAX };
-                for raw in scan.list(&*databases.store, &databases.due, self.context.now_ms)? {
+                let mut corruption = None;
+                let (due, next_time) =
+                    scan.list(&*databases.store, &scan.start(), self.context.now_ms, &mut corruption)?;
+                databases.due.lower_to(next_time);
+                corruption.map_or(Ok(()), Err)?;
+                for raw in due {
                     let Some((_, _, key)) = records::parse_time_key(zone, &raw) else { continue };
                     self.begin_command();
                     let mut ctx = self.ctx(db);

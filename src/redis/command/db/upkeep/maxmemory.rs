@@ -20,9 +20,10 @@
 //!
 //! This limit does not apply to on-disk data, which has a memory budget and [its own eviction](super::disk_eviction).
 
+use super::readable::visit_readable;
 use super::uses::UseTracker;
-use crate::base::Result;
 use crate::base::hash::scatter;
+use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::ctx::Ctx;
@@ -34,6 +35,7 @@ use crate::command::registry::{DENYOOM, Spec};
 use crate::command::store::{InMemory, Store};
 use crate::env::{Env, Mutex};
 use crate::planted;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -276,7 +278,7 @@ impl<E: Env> Evictor<E> {
         let mut chosen = Vec::new();
         match settings.policy.by {
             By::Nothing => {}
-            By::Expiry => chosen = self.soonest(databases, count)?,
+            By::Expiry => chosen = self.soonest(databases, count, &[], &mut None)?,
             By::Chance => self.sample(databases, memory, settings.policy, context, &mut |candidate| {
                 chosen.push(candidate);
                 chosen.len() < count
@@ -338,19 +340,28 @@ impl<E: Env> Evictor<E> {
         });
     }
 
-    /// Lists up to `count` keys with the earliest expiry.
-    pub(super) fn soonest(&self, databases: &Databases<E>, count: usize) -> Result<Vec<Candidate>> {
+    /// Lists up to `count` readable keys with the earliest expiry, except for the `skipped` ones.
+    pub(super) fn soonest(
+        &self,
+        databases: &Databases<E>,
+        count: usize,
+        skipped: &[Candidate],
+        corruption: &mut Option<Error>,
+    ) -> Result<Vec<Candidate>> {
         let epochs: Vec<u32> = databases.sizes.lock().iter().map(|db| db.epoch).collect();
 
         let mut soonest = Vec::new();
         for (db, epoch) in epochs.into_iter().enumerate() {
             let (low, high) = records::epoch_range(Zone::Expiry, epoch);
-            let mut walk = self.store.walk(&low, &high, false)?;
-            for _ in 0..count {
-                let Some((time, _, key)) = walk.key().and_then(records::parse_expiry_key) else { break };
-                soonest.push((time, Candidate { rank: 0, db, key: key.to_vec(), touch: 0 }));
-                walk.next()?;
-            }
+            let len_max = soonest.len() + count;
+            visit_readable(&*self.store, &low, &high, corruption, &mut |raw| {
+                let Some((time, _, key)) = records::parse_expiry_key(raw) else { return ControlFlow::Break(()) };
+                let candidate = Candidate { rank: 0, db, key: key.to_vec(), touch: 0 };
+                if !skipped.contains(&candidate) {
+                    soonest.push((time, candidate));
+                }
+                if soonest.len() < len_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
         }
 
         soonest.sort_by_key(|(time, _)| *time);

@@ -14,6 +14,7 @@ pub(super) mod leftovers;
 pub(super) mod maintain;
 pub(super) mod maxmemory;
 pub(super) mod next_expiry;
+mod readable;
 pub(super) mod recount;
 pub(super) mod uses;
 
