@@ -450,7 +450,8 @@ impl Cluster {
         let Some(before) = before.filter(|before| *before != leader) else { return };
         let nodes = self.report().nodes;
         let Some((before, now)) = nodes.get(before).zip(nodes.get(leader)) else { return };
-        let text = format!("{SENTINEL_MASTER} {} {} {} {}", before.address(), before.port, now.address(), now.port);
+        let [before, now] = [before, now].map(|node| format!("{} {}", node.sentinel_host(), node.port));
+        let text = format!("{SENTINEL_MASTER} {before} {now}");
         self.receive_published(b"+switch-master", text.as_bytes());
     }
 

@@ -94,7 +94,8 @@ impl Cluster {
         let status = if is_own { Some(self.announced(&config)) } else { self.links.status(node) };
         let Status { port, tls_port, link_port, node_port, ip, hostname, .. } =
             status.unwrap_or_else(|| listed.status());
-        let host = match config.given(setting::CLUSTER_PREFERRED_ENDPOINT_TYPE) {
+        let preferred = config.given(setting::CLUSTER_PREFERRED_ENDPOINT_TYPE);
+        let host = match preferred {
             Some(EndpointType::Unknown) => None,
             Some(EndpointType::Hostname) => Some(if hostname.is_empty() { "?".to_owned() } else { hostname.clone() }),
             Some(EndpointType::Ip) => Some(if ip.is_empty() { listed.host.clone() } else { ip.clone() }),
@@ -108,6 +109,7 @@ impl Cluster {
             host,
             ip,
             hostname,
+            prefers_hostname: matches!(preferred, Some(EndpointType::Hostname)),
             port,
             tls_port,
             link_port,

@@ -136,6 +136,8 @@ pub(crate) struct Peer {
     pub(crate) ip: String,
     /// The host name, or an empty string if there is none.
     pub(crate) hostname: String,
+    /// Whether `cluster-preferred-endpoint-type` asks for host names.
+    pub(crate) prefers_hostname: bool,
     pub(crate) port: u16,
     /// The TLS client port, or 0 if there is none.
     pub(crate) tls_port: u16,
@@ -171,6 +173,11 @@ impl Peer {
     pub(crate) fn address(&self) -> &str {
         if self.ip.is_empty() { &self.hostname } else { &self.ip }
     }
+
+    /// Returns the host for Sentinel clients. As in Redis, that is a name only if the operator has asked for one.
+    pub(crate) fn sentinel_host(&self) -> &str {
+        if self.prefers_hostname && !self.hostname.is_empty() { &self.hostname } else { self.address() }
+    }
 }
 
 #[cfg(test)]
@@ -204,5 +211,18 @@ mod tests {
 
         report.nodes[1].connected = false;
         assert_eq!(report.routes(), report.ranges(), "the others may have a leader");
+    }
+
+    #[test]
+    fn sentinel_clients_get_a_host_name_if_it_is_preferred() {
+        let peer = |hostname: &str, prefers_hostname| Peer {
+            ip: "10.0.0.1".to_owned(),
+            hostname: hostname.to_owned(),
+            prefers_hostname,
+            ..Peer::default()
+        };
+        assert_eq!(peer("db1", true).sentinel_host(), "db1");
+        assert_eq!(peer("db1", false).sentinel_host(), "10.0.0.1");
+        assert_eq!(peer("", true).sentinel_host(), "10.0.0.1");
     }
 }

@@ -67,7 +67,7 @@ fn address(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     match leader_and_report(server, state, args) {
         Some((Some(leader), _)) => {
             state.out.array(2);
-            state.out.bulk(leader.address().as_bytes());
+            state.out.bulk(leader.sentinel_host().as_bytes());
             state.out.bulk(leader.port.to_string().as_bytes());
         }
         Some((None, _)) => state.out.null_array(),
@@ -95,7 +95,7 @@ fn write_master(state: &mut SessionState, (leader, report): &(Option<Peer>, Repo
         state,
         &[
             ("name", SENTINEL_MASTER),
-            ("ip", leader.address()),
+            ("ip", leader.sentinel_host()),
             ("port", &leader.port.to_string()),
             ("runid", &leader.name),
             ("flags", flags),
@@ -151,7 +151,7 @@ fn sentinels(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
             state,
             &[
                 ("name", &node.name),
-                ("ip", node.address()),
+                ("ip", node.sentinel_host()),
                 ("port", &node.node_port.to_string()),
                 ("runid", &node.name),
                 ("flags", flags),
