@@ -92,7 +92,7 @@ use host::{Host, HostEnv, Latch, Mutex, Runtime, timeout, unblock};
 use metrics::latency::LatencyLog;
 use metrics::slowlog::SlowLog;
 use metrics::stats::Stats;
-use net::endpoints::{self, Bound, Endpoints};
+use net::endpoints::{self, Endpoints, OpeningEndpoints};
 use net::listener;
 use net::unix_socket::{self, Local};
 use os::activation::Passed;
@@ -233,9 +233,17 @@ impl Server {
             none if none.is_empty() => unix_socket::bind(&config)?.into_iter().collect(),
             passed => passed.into_iter().map(Local::passed).collect(),
         };
-        let server = Server::open_at(config, bound.iter().filter_map(Bound::address).collect(), stopping)?;
+
+        let opening = OpeningEndpoints::start(bound);
+        let server = match Server::open_at(config, opening.addresses(), stopping) {
+            Ok(server) => server,
+            Err(why) => {
+                opening.close();
+                return Err(why);
+            }
+        };
         server.tls.adopt(tls);
-        server.endpoints.open(&server, bound);
+        server.endpoints.open(&server, opening);
         for local in locals {
             Host::spawn("accept", unix_socket::accept(server.clone(), local));
         }

@@ -1,7 +1,6 @@
 //! The server process lifecycle: startup, signal handling, joining a cluster and exit.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::env::Env;
@@ -24,6 +23,8 @@ use crate::server::{Server, tls};
 /// Bounds for the exponential backoff between probes of a failing disk.
 const DISK_PAUSE_MIN: Duration = Duration::from_millis(100);
 const DISK_PAUSE_MAX: Duration = Duration::from_secs(3);
+/// An ordinary lookup of the node's own name ends within this time, and is not worth turning clients away for.
+const NAME_LOOKUP_TIME: Duration = Duration::from_millis(200);
 
 /// Runs the server until a signal or `SHUTDOWN` stops it; prints its addresses and how to connect.
 ///
@@ -42,7 +43,8 @@ async fn prepare_dir(config: &Config) -> Result<Config, ServerError> {
     if !restore::may_fill(&config) {
         return restore::prepare_dir(&COMMANDS, config, &loading);
     }
-    let probes = Probes::answer(&config, &loading)?;
+    let progress = loading.clone();
+    let probes = Probes::answer(&config, move || format!("the data is being restored: {}%", progress.percent()))?;
     let prepared = unblock("restore", move || restore::prepare_dir(&COMMANDS, config, &loading)).await;
     probes.close().await;
     prepared?
@@ -61,9 +63,7 @@ async fn await_disk(config: &Config) -> Result<(), ServerError> {
         return Ok(());
     }
     tracing::error!(dir = %config.data_dir.display(), "the disk fails all reads: waiting for it to recover");
-    let loading = Arc::new(Loading::begin(&HostEnv, false));
-    loading.awaits_disk.store(true, Ordering::Relaxed);
-    let probes = Probes::answer(config, &loading)?;
+    let probes = Probes::answer(config, || "the disk fails all reads".to_owned())?;
 
     let mut pause = DISK_PAUSE_MIN;
     loop {
@@ -76,6 +76,17 @@ async fn await_disk(config: &Config) -> Result<(), ServerError> {
 
     tracing::info!("the disk has recovered");
     probes.close().await;
+    Ok(())
+}
+
+/// Waits until a new node's own host name resolves. The ports answer probes if that takes a while.
+async fn await_name(config: &Config) -> Result<(), ServerError> {
+    let mut resolved = std::pin::pin!(Cluster::wait_for_name(&COMMANDS, config));
+    if timeout(NAME_LOOKUP_TIME, &mut resolved).await.is_err() {
+        let probes = Probes::answer(config, || "this server's host name does not resolve yet".to_owned())?;
+        resolved.await;
+        probes.close().await;
+    }
     Ok(())
 }
 
@@ -151,7 +162,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         tokio::select! {
             biased;
             _ = signals.received() => return Ok(()),
-            () = Cluster::wait_for_name(&COMMANDS, &config) => {}
+            resolved = await_name(&config) => resolved?,
         }
         let Some(server) = open_with_disk(&config, &mut signals).await? else { return Ok(()) };
         let outcome = || server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err);

@@ -1,8 +1,8 @@
 //! The HTTP port: metrics, health checks, the status page and request limits.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests use the real OS")]
 
-use crate::cluster::{Cluster, until};
-use crate::support::{InProcess, Raw, free_port, request};
+use crate::cluster::{Cluster, free_addresses, until};
+use crate::support::{InProcess, Process, Raw, free_port, request};
 use std::net::SocketAddr;
 use std::process::Command;
 
@@ -127,4 +127,18 @@ fn malformed_requests_are_refused_and_idle_peers_block_no_client() {
     assert_eq!(get(address, "/readyz").0, 200);
     let _ = silent[0].try_send("GET /healthz HTTP/1.1\r\n\r\n");
     assert_eq!(silent[0].rest(), "", "the oldest connection should be evicted");
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "clusters require Linux")]
+fn a_node_that_waits_to_join_is_alive_and_not_ready() {
+    let dir = tempfile::tempdir().unwrap();
+    let [own, absent, http] = free_addresses()[..] else { panic!("three addresses") };
+    let flags = format!("--bind 127.0.0.1 --port {} --http-port {} --cluster-join {absent}", own.port(), http.port());
+    let node = Process::spawn(dir.path(), &Vec::from_iter(flags.split(' ')), own);
+
+    until(|| std::net::TcpStream::connect(http).ok());
+    assert_eq!(get(http, "/healthz").0, 200);
+    assert_eq!(get(http, "/readyz"), (503, "the server is opening its data or joining its cluster\n".to_owned()));
+    assert_eq!(node.terminate(), Some(0));
 }

@@ -232,6 +232,11 @@ impl Process {
         process
     }
 
+    /// Starts it without waiting until it listens at `address`.
+    pub(crate) fn spawn(dir: &Path, flags: &[&str], address: SocketAddr) -> Process {
+        Process { child: command(dir, flags).stdout(Stdio::null()).spawn().expect("aikv starts"), address }
+    }
+
     /// Like [`start`](Self::start); also returns the output after the line with the address.
     pub(crate) fn start_printing(dir: &Path, flags: &[&str]) -> (Process, BufReader<ChildStdout>) {
         Process::run(&mut command(dir, flags))

@@ -15,7 +15,7 @@ mod units;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use hyper::body::{Body, Incoming};
@@ -23,13 +23,13 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
+use tokio::sync::oneshot;
 
 use crate::env::Env;
 use crate::runtime::Listener;
 use crate::server::Server;
 use crate::server::commands::{cluster, info};
 use crate::server::host::{HostEnv, Instant, Task, TcpListener, TcpStream, accept_each, sleep, timeout, unblock};
-use crate::server::storage::loading::Loading;
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,15 +52,30 @@ struct Documents {
     page: String,
 }
 
-/// Serves HTTP connections until the server stops, even while it is loading data.
-pub(crate) async fn accept(server: Arc<Server>, listener: TcpListener) {
+/// Serves HTTP connections until the server stops, even while it is loading data. Until it has `opened`, which includes
+/// joining a cluster, it is alive and not ready.
+pub(crate) async fn accept(opened: oneshot::Receiver<Arc<Server>>, listener: TcpListener) {
+    let server = OnceLock::<Arc<Server>>::new();
     let handle = |stream, peer| {
-        let server = server.clone();
-        serve(stream, move |request| respond(server.clone(), request, peer))
+        let server = server.get().cloned();
+        serve(stream, move |request| {
+            let server = server.clone();
+            async move {
+                match server {
+                    Some(server) => respond(server, request, peer).await,
+                    None => respond_unready(&request, "the server is opening its data or joining its cluster"),
+                }
+            }
+        })
+    };
+    let stopping = async {
+        if let Ok(opened) = opened.await {
+            server.get_or_init(|| opened).stopping.wait().await;
+        }
     };
     tokio::select! {
         biased;
-        () = server.stopping.wait() => {}
+        () = stopping => {}
         () = accept_bounded(listener, handle) => {}
     }
 }
@@ -101,19 +116,16 @@ pub(crate) async fn accept_bounded<F: Future<Output = ()> + Send + 'static>(
     accept_each(next, on_accept).await;
 }
 
-/// Serves a connection before the server exists, while a restore is still populating the data directory.
-pub(crate) async fn serve_restoring(stream: TcpStream, loading: &Loading) {
-    let why = match loading.awaits_disk.load(std::sync::atomic::Ordering::Relaxed) {
-        true => "the disk fails all reads".to_owned(),
-        false => format!("the data is being restored: {}%", loading.percent()),
-    };
-    let respond = move |request: Request<Incoming>| {
-        std::future::ready(match request.uri().path() {
-            "/healthz" => text_response(StatusCode::OK, "ok"),
-            _ => text_response(StatusCode::SERVICE_UNAVAILABLE, &why),
-        })
-    };
-    serve(stream, respond).await;
+/// Serves a connection before the server exists, for the reason that `why` gives.
+pub(crate) async fn serve_unready(stream: TcpStream, why: &str) {
+    serve(stream, |request| std::future::ready(respond_unready(&request, why))).await;
+}
+
+fn respond_unready(request: &Request<Incoming>, why: &str) -> Response<String> {
+    match request.uri().path() {
+        "/healthz" => text_response(StatusCode::OK, "ok"),
+        _ => text_response(StatusCode::SERVICE_UNAVAILABLE, why),
+    }
 }
 
 async fn serve<F: Future<Output = Response<String>>>(stream: TcpStream, respond: impl Fn(Request<Incoming>) -> F) {

@@ -13,6 +13,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
 use super::listener;
 use crate::env::Env;
 use crate::membership::address::bind_ip;
@@ -60,14 +62,6 @@ struct Endpoint {
 pub(crate) struct Bound {
     endpoint: Endpoint,
     listener: TcpListener,
-}
-
-impl Bound {
-    /// Returns the local address, unless this is an HTTP listener.
-    pub(crate) fn address(&self) -> Option<SocketAddr> {
-        let address = Listener::local_addr(&self.listener).ok()?;
-        (self.endpoint.kind != PortKind::Http).then_some(address)
-    }
 }
 
 /// Why an address cannot be bound.
@@ -209,7 +203,7 @@ impl Acceptor {
         let task = match endpoint.kind {
             PortKind::Plain => Task::spawn("accept", listener::accept(server.clone(), listener, listener::welcome)),
             PortKind::Tls => Task::spawn("accept", listener::accept(server.clone(), listener, super::tls::welcome)),
-            PortKind::Http => Task::spawn("accept", http::accept(server.clone(), listener)),
+            PortKind::Http => return Some(EarlyAcceptor::start(Bound { endpoint, listener })?.attach(server)),
         };
         Some(Acceptor { endpoint, address, task })
     }
@@ -220,10 +214,56 @@ impl Acceptor {
     }
 }
 
+/// An HTTP endpoint that answers probes before its server exists.
+struct EarlyAcceptor {
+    acceptor: Acceptor,
+    opened: oneshot::Sender<Arc<Server>>,
+}
+
+impl EarlyAcceptor {
+    fn start(Bound { endpoint, listener }: Bound) -> Option<EarlyAcceptor> {
+        let address = Listener::local_addr(&listener).ok()?;
+        let (opened, server) = oneshot::channel();
+        let task = Task::spawn("accept", http::accept(server, listener));
+        Some(EarlyAcceptor { acceptor: Acceptor { endpoint, address, task }, opened })
+    }
+
+    fn attach(self, server: &Arc<Server>) -> Acceptor {
+        // Ignore the result: the task ends early only with the runtime.
+        let _ = self.opened.send(server.clone());
+        self.acceptor
+    }
+}
+
+/// The sockets of a server that is still opening. Clients wait in their backlogs, whereas probes are answered.
+pub(crate) struct OpeningEndpoints {
+    clients: Vec<Bound>,
+    http: Vec<EarlyAcceptor>,
+}
+
+impl OpeningEndpoints {
+    pub(crate) fn start(bound: Vec<Bound>) -> OpeningEndpoints {
+        let (http, clients): (Vec<_>, Vec<_>) =
+            bound.into_iter().partition(|bound| bound.endpoint.kind == PortKind::Http);
+        OpeningEndpoints { clients, http: http.into_iter().filter_map(EarlyAcceptor::start).collect() }
+    }
+
+    /// Returns the addresses for clients.
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
+        self.clients.iter().filter_map(|bound| Listener::local_addr(&bound.listener).ok()).collect()
+    }
+
+    /// Frees the addresses, because the server has failed to open.
+    pub(crate) fn close(self) {
+        close(&mut self.http.into_iter().map(|early| early.acceptor).collect());
+    }
+}
+
 impl Endpoints {
     /// Accepts connections for `server` at its initial addresses.
-    pub(crate) fn open(&self, server: &Arc<Server>, bound: Vec<Bound>) {
-        let acceptors = bound.into_iter().filter_map(|bound| Acceptor::start(server, bound)).collect();
+    pub(crate) fn open(&self, server: &Arc<Server>, opening: OpeningEndpoints) {
+        let clients = opening.clients.into_iter().filter_map(|bound| Acceptor::start(server, bound));
+        let acceptors = clients.chain(opening.http.into_iter().map(|early| early.attach(server))).collect();
         *self.0.lock() = Some(OpenEndpoints { server: Arc::downgrade(server), acceptors });
     }
 

@@ -1,10 +1,9 @@
-//! [`Probes`]: answers liveness probes while the server cannot open because a restore is running or the disk is
-//! failing.
+//! [`Probes`]: answers liveness probes while the server cannot open because a restore is running, the disk is
+//! failing or its host name does not resolve.
 //!
 //! Without this, a supervisor would repeatedly kill a long restore. The HTTP port reports live but not ready, the
 //! client port replies `LOADING` and closes the connection, and the TLS port only accepts connections.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,19 +13,20 @@ use crate::server::config::Config;
 use crate::server::error::ServerError;
 use crate::server::host::{Task, TcpStream, sleep};
 use crate::server::http;
-use crate::server::storage::loading::{Loading, REFUSAL};
+use crate::server::storage::loading::REFUSAL;
 
 /// The tasks that accept probe connections.
 pub(crate) struct Probes(Vec<Task>);
 
 impl Probes {
-    pub(crate) fn answer(config: &Config, loading: &Arc<Loading>) -> Result<Probes, ServerError> {
+    /// Starts to answer. `why` describes what the server is waiting for.
+    pub(crate) fn answer(
+        config: &Config,
+        why: impl Fn() -> String + Clone + Send + Sync + 'static,
+    ) -> Result<Probes, ServerError> {
         let accept = |(kind, listener)| {
-            let loading = loading.clone();
-            Task::spawn(
-                "probes",
-                http::accept_bounded(listener, move |stream, _| answer(kind, stream, loading.clone())),
-            )
+            let why = why.clone();
+            Task::spawn("probes", http::accept_bounded(listener, move |stream, _| answer(kind, stream, why())))
         };
         Ok(Probes(bind_free(config)?.into_iter().map(accept).collect()))
     }
@@ -42,9 +42,9 @@ impl Probes {
     }
 }
 
-async fn answer(kind: PortKind, mut stream: TcpStream, loading: Arc<Loading>) {
+async fn answer(kind: PortKind, mut stream: TcpStream, why: String) {
     match kind {
-        PortKind::Http => http::serve_restoring(stream, &loading).await,
+        PortKind::Http => http::serve_unready(stream, &why).await,
         PortKind::Plain => {
             // Ignore the results: the client will retry anyway.
             let _ = stream.read(&mut [0; 4096]).await;

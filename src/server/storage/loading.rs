@@ -27,8 +27,6 @@ pub(crate) struct Loading {
     answers: bool,
     /// When the load started, in Unix seconds.
     pub(crate) began_seconds: u64,
-    /// Whether the load is stalled because every disk read fails.
-    pub(crate) awaits_disk: AtomicBool,
     read_bytes: AtomicU64,
     total_bytes: AtomicU64,
     /// Set by whichever of [`end`](Self::end) and [`abandon`](Self::abandon) is called first.
@@ -42,7 +40,6 @@ impl Loading {
         Loading {
             answers,
             began_seconds: env.wall().0 / 1_000_000,
-            awaits_disk: AtomicBool::new(false),
             read_bytes: AtomicU64::new(0),
             total_bytes: AtomicU64::new(0),
             is_decided: AtomicBool::new(false),
