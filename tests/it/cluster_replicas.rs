@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Instant;
 
-use crate::cluster::{Client, Cluster, Stop, text, until};
+use crate::cluster::{Client, Cluster, Stop, free_addresses, text, until};
 use crate::commands::Redis;
 use crate::support::{Process, Raw};
 
@@ -226,5 +226,21 @@ fn leadership_returns_to_its_zone() {
         cluster.nodes[2].take().expect("it runs").kill();
         until(|| (leads(&cluster, 0) || leads(&cluster, 1)).then_some(()));
         cluster.revive(2);
+    }
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_leader_zone_without_a_replica_is_reported() {
+    let cluster = source();
+    let address = free_addresses()[0];
+    let flags = format!("--port {} --cluster-join {} --availability-zone east", address.port(), cluster.addresses[0]);
+    let _spare = Process::start(&cluster.dir.path().join("spare"), &Vec::from_iter(flags.split(' ')));
+
+    let mut admin = Raw::connect(own_port(&cluster, 0));
+    until(|| (admin.line_after("CONFIG SET cluster-leader-zone east") == "+OK\r\n").then_some(()));
+    for node in 0..3 {
+        let status = || field(own_port(&cluster, node), "CLUSTER INFO", "aidb_cluster_status");
+        until(|| status().contains("no node in cluster-leader-zone has a replica").then_some(()));
     }
 }

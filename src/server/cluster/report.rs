@@ -4,7 +4,7 @@ use super::node::Cluster;
 use super::view::{Health, LeaseState, Peer, Report, Traffic};
 use crate::base::health::HealthState;
 use crate::cluster::bus::format::Status;
-use crate::cluster::metadata::{ClusterMetadata, NodeState};
+use crate::cluster::metadata::{ClusterMetadata, NodeState, Placement};
 use crate::command::db::stored_sizes;
 use crate::env::NodeId;
 use crate::membership::bus::clock::Reading;
@@ -219,10 +219,25 @@ impl Cluster {
     fn describe_leader_zone(&self, members: &NodeList) -> &'static str {
         let config = self.parts.settings.get();
         let zone = config.value(setting::CLUSTER_LEADER_ZONE);
-        let is_outside = |node| self.links.status(node).is_some_and(|status| status.zone != zone);
-        let is_unknown =
-            !zone.is_empty() && config.value(setting::AVAILABILITY_ZONE) != zone && members.others().all(is_outside);
-        if is_unknown { "; no node's availability-zone matches cluster-leader-zone" } else { "" }
+        if zone.is_empty() {
+            return "";
+        }
+
+        // A node that has not reported its zone may be in this one.
+        let may_be_inside = |node| match node == self.number {
+            true => config.value(setting::AVAILABILITY_ZONE) == zone,
+            false => self.links.status(node).is_none_or(|status| status.zone == zone),
+        };
+        let lacks_replica = |metadata: &ClusterMetadata| {
+            !metadata.groups[..self.groups()].iter().flat_map(Placement::nodes).any(may_be_inside)
+        };
+        if !members.all().any(may_be_inside) {
+            "; no node's availability-zone matches cluster-leader-zone"
+        } else if self.metadata().as_deref().is_some_and(lacks_replica) {
+            "; no node in cluster-leader-zone has a replica, so raise cluster-copies or remove another node"
+        } else {
+            ""
+        }
     }
 
     /// Describes the state of the cluster in words; `name` formats the address of a node. Scripts match the two healthy
