@@ -3,7 +3,7 @@
 //! | part | content |
 //! |---|---|
 //! | `node`, `service` | [`Cluster`], which connects sessions to the node's `Membership`, and its callbacks |
-//! | `view`, `report` | the state of the cluster for the log and for commands |
+//! | `view`, `report`, `shown_leaders` | the state of the cluster for the log and for commands |
 //! | `membership/` | the settings and commands that create a cluster, and add nodes to it |
 //! | `metadata/` | cluster-wide users, functions and settings, and their lease |
 //! | `backup/` | one consistent snapshot of all slots |
@@ -32,6 +32,7 @@ pub(crate) mod node;
 mod report;
 mod service;
 mod shard_channels;
+mod shown_leaders;
 pub(crate) mod view;
 
 pub(crate) use node::{Cluster, Copied};

@@ -18,6 +18,7 @@ use super::backup::cut::Marks;
 use super::membership::load::load;
 use super::membership::settings::{guard_of, many_groups, passwords_at_start};
 use super::metadata::lease::Lease;
+use super::shown_leaders::ShownLeaders;
 use super::view::{Parts, SENTINEL_MASTER};
 use super::{ClusterEvents, NodeDir, Sockets};
 use crate::base::memory_pool::MemoryPool;
@@ -72,6 +73,7 @@ pub(crate) struct Cluster {
     runtime: Host,
     /// Each group's last observed leadership and term.
     seen: Mutex<Vec<(Option<LeaderTerm>, u64)>>,
+    pub(super) shown_leaders: Mutex<ShownLeaders>,
     /// The last known leader in a single-group cluster.
     last_leader: Mutex<Option<NodeId>>,
     /// The latest term in which this node led the single group, and when it started serving.
@@ -260,6 +262,7 @@ impl Cluster {
             events: OnceLock::new(),
             runtime: Host::current(),
             seen: Mutex::default(),
+            shown_leaders: Mutex::default(),
             marks: Arc::default(),
             lease: Lease::default(),
             users_revision: AtomicU64::new(0),
@@ -409,6 +412,9 @@ impl Cluster {
 
     /// Notifies the clients affected by a leadership or connectivity change.
     pub(super) fn notify_clients(&self) {
+        // A transfer can only be recognized if the leader before it is on record.
+        self.leaders_for_clients();
+
         let Parts { clients, notifier, .. } = &self.parts;
         let now: Vec<_> = (0..self.groups()).map(|group| (self.lead(group), self.node.term(group))).collect();
         if std::mem::replace(&mut *self.seen.lock(), now.clone()) != now {

@@ -6,7 +6,7 @@ use crate::base::health::HealthState;
 use crate::cluster::bus::format::Status;
 use crate::cluster::metadata::{ClusterMetadata, NodeState, Placement};
 use crate::command::db::stored_sizes;
-use crate::env::NodeId;
+use crate::env::{Env, NodeId};
 use crate::membership::bus::clock::Reading;
 use crate::membership::node_list::NodeList;
 use crate::server::config::value::EndpointType;
@@ -29,12 +29,21 @@ impl Cluster {
             nodes: members.all().map(|node| self.peer(&members, node)).collect(),
             own: members.index(self.number).expect("a node is always in its own member list"),
             leaders: (0..self.groups()).map(leader).collect(),
+            shown_leaders: self.leaders_for_clients().into_iter().map(|leader| members.index(leader?)).collect(),
             term: (0..self.groups()).map(|group| self.node.term(group)).max().unwrap_or_default(),
             entries,
             applied,
             clock_correction_ms: self.links.clocks.correction_ms(Reading::now::<HostEnv>()),
             lacks_lease: self.lease_state() != LeaseState::Held,
         }
+    }
+
+    /// Returns each group's leader, or the one that is transferring its leadership.
+    pub(super) fn leaders_for_clients(&self) -> Vec<Option<NodeId>> {
+        let now = HostEnv.now();
+        let is_connected = |node| self.answers(node) && self.has_majority();
+        let mut shown = self.shown_leaders.lock();
+        (0..self.groups()).map(|group| shown.update(group, self.leader(group), now, is_connected)).collect()
     }
 
     /// Counts total and expiring keys per database across this node's replicas. A corrupt replica may count as empty.

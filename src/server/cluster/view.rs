@@ -47,6 +47,8 @@ pub(crate) struct Report {
     pub(crate) own: usize,
     /// Each slot group's leader, as an index into `nodes`.
     pub(crate) leaders: Vec<Option<usize>>,
+    /// The same, except that a group in a transfer still has its previous leader, which then covers its slots.
+    pub(crate) shown_leaders: Vec<Option<usize>>,
     /// The highest term in any group.
     pub(crate) term: u64,
     /// The last log index and the applied index, each summed over all groups.
@@ -101,7 +103,8 @@ impl Report {
     fn ranges_with(&self, fallback: Option<usize>) -> Vec<(RangeInclusive<u16>, usize)> {
         let mut ranges: Vec<(RangeInclusive<u16>, usize)> = Vec::new();
         for (group, leader) in self.leaders.iter().enumerate() {
-            let Some(leader) = leader.or(fallback) else { continue };
+            let shown = self.shown_leaders.get(group).copied().flatten();
+            let Some(leader) = leader.or(shown).or(fallback) else { continue };
             let slots = slots_of(group, self.leaders.len());
             let last = slots.end - 1;
             match ranges.last_mut() {
@@ -191,6 +194,13 @@ mod tests {
         let ranges = [(0..=4095, 0), (4096..=6143, 1), (8192..=12287, 1), (12288..=16383, 0)];
         assert_eq!(report.ranges(), ranges);
         assert_eq!(report.ranges_of(1).collect::<Vec<_>>(), [4096..=6143, 8192..=12287]);
+    }
+
+    #[test]
+    fn slots_stay_covered_during_a_transfer() {
+        let report =
+            Report { leaders: vec![Some(0), None], shown_leaders: vec![Some(0), Some(1)], ..Report::default() };
+        assert_eq!(report.ranges(), [(0..=8191, 0), (8192..=16383, 1)]);
     }
 
     #[test]
