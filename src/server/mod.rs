@@ -144,6 +144,8 @@ pub fn command_specs() -> Vec<&'static crate::command::registry::Spec> {
 
 /// How long the shutdown waits for peers that do not read their replies.
 const DRAIN_SECONDS_MAX: u64 = 5;
+/// How long a stopping node of a sharded cluster keeps its slots, so that pipelines can finish without redirects.
+const SLOT_DRAIN_TIME: Duration = Duration::from_millis(500);
 
 /// A running server.
 pub struct Server {
@@ -585,6 +587,13 @@ fn first_users(config: &Config) -> Result<Users, ServerError> {
 /// Lets the clients finish their requests. Returns false if some are still connected at the time limit.
 async fn drain_clients(server: &Server) -> bool {
     server.clients.drain_all().await;
+    if let Some(cluster) = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group())
+        && timeout(SLOT_DRAIN_TIME, server.clients.drained()).await.is_err()
+    {
+        // Nobody can connect to this node any more, so one slow client must not keep all of its slots here.
+        cluster.leave().await;
+    }
+
     let deadline = server.env.now().after(server.config().value(setting::SHUTDOWN_TIMEOUT));
     let mut wait = Duration::from_secs(DRAIN_SECONDS_MAX);
     while timeout(wait, server.clients.drained()).await.is_err() {

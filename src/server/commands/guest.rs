@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{COMMANDS, SessionState, observe};
+use crate::command::slot::{part_of, slot};
 use crate::server::Server;
 use crate::server::auth::Principal;
 use crate::server::script::{GuestCall, SessionCommands};
@@ -29,7 +30,10 @@ impl SessionCommands for Server {
         self.replication.stale_refusal()
     }
 
-    fn is_stepping_down(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.has_one_group() && cluster.lead(0).is_none())
+    fn is_stepping_down(&self, key: Option<&[u8]>) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| match key {
+            Some(key) => cluster.lead(part_of(slot(key), cluster.groups())).is_none(),
+            None => cluster.leads().is_empty(),
+        })
     }
 }

@@ -87,8 +87,9 @@ pub(crate) trait SessionCommands: Send + Sync {
     /// Returns the error reply for reads, while this server is a replica that must not serve its data.
     fn stale_refusal(&self) -> Option<&'static [u8]>;
 
-    /// Returns whether this node is transferring the leadership of a single-group cluster, or has lost it.
-    fn is_stepping_down(&self) -> bool;
+    /// Returns whether this node is transferring the leadership of the group with `key`, or has lost it. Without a key,
+    /// that has to hold for all groups.
+    fn is_stepping_down(&self, key: Option<&[u8]>) -> bool;
 }
 
 /// State shared by all scripts on a server.

@@ -392,7 +392,10 @@ impl Calls<'_, '_, '_, '_> {
         let is_repeatable = self.ctx.rights().is_some() && self.ctx.request_memory().is_some();
         is_repeatable
             && self.control.why() == End::No
-            && self.scripts.sessions().is_some_and(|sessions| sessions.is_stepping_down())
+            && self
+                .scripts
+                .sessions()
+                .is_some_and(|sessions| sessions.is_stepping_down(self.task.given.0.first().copied()))
     }
 
     /// Lists the script as long-running, which copies its request.
