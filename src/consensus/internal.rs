@@ -57,6 +57,12 @@ pub fn request_lead<E: Env>(node: &Node<E>, group: usize) {
     node.raft().request_lead(GroupId::at(group));
 }
 
+/// Stops `node` from returning the groups that it leads now to their preferred leaders.
+#[cfg(feature = "replicated")]
+pub fn keep_current_leads<E: Env>(node: &Node<E>) {
+    node.raft().keep_current_leads();
+}
+
 /// Returns the snapshot bytes that `node` has received since startup.
 #[cfg(feature = "replicated")]
 pub fn snapshot_bytes_received<E: Env>(node: &Node<E>) -> u64 {

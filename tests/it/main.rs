@@ -46,6 +46,8 @@ mod offline_memory;
 mod operation;
 mod outputs;
 mod peers;
+#[cfg(target_os = "linux")]
+mod planned_transfers;
 mod process;
 mod protocol;
 mod random_requests;

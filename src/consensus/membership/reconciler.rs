@@ -256,6 +256,8 @@ impl<P: Platform> Membership<P> {
         self.node.follow_metadata_without(&metadata, &unresponsive.map(|(node, _)| (node, is_lost(node))).collect());
         if self.groups() == 1 {
             self.node.raft().set_keeps_leads(!self.yields_to_leader_zone(&metadata));
+        } else if metadata.leader_zone().is_some_and(|zone| self.own_state().zone != *zone) {
+            self.node.raft().release_kept_leads();
         }
         self.reconciler.revision.store(metadata.revision, Ordering::Release);
         Ok(())
@@ -278,6 +280,10 @@ impl<P: Platform> Membership<P> {
         self.adopt(&metadata, &*data)?;
         for (index, now) in metadata.groups.iter().enumerate() {
             let before = before.as_ref().map(|before| &before.groups[index]);
+            if before.is_some_and(|before| before.home != now.home) {
+                // The planner is spreading the leaders again, which overrides an earlier `CLUSTER FAILOVER`.
+                self.node.raft().release_kept_leads();
+            }
             if before.is_none_or(|before| before.replicas != now.replicas || !now.former.is_subset(&before.former)) {
                 self.reconciler.targets_at.lock().insert(GroupId::at(index), metadata.revision);
             }

@@ -94,6 +94,8 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) is_prompt: AtomicBool,
     /// The term whose leadership the next tick tries to transfer.
     pub(super) unwanted_lead: AtomicU64,
+    /// The term whose leadership does not return to the preferred leader, 0 for none.
+    pub(super) kept_lead: AtomicU64,
     pub(super) repair: RepairFlags,
 }
 
@@ -133,6 +135,7 @@ impl<E: Env> GroupShared<E> {
             history_bytes: AtomicU64::new(0),
             is_prompt: AtomicBool::new(false),
             unwanted_lead: AtomicU64::new(0),
+            kept_lead: AtomicU64::new(0),
             repair: RepairFlags::new(core.lacks_data()),
         }
     }

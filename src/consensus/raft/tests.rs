@@ -580,6 +580,25 @@ fn leadership_returns_to_preferred_leader() {
 }
 
 #[test]
+#[cfg(feature = "replicated")]
+fn a_kept_leadership_returns_only_once_it_is_released() {
+    let mut cluster = Cluster::new(3, None);
+    cluster.run_until([Some(1), Some(2)]);
+    while cluster.leaders() != [Some(2), Some(2)] {
+        cluster.nodes[1].0.request_lead(GroupId::at(0));
+        cluster.step(true);
+    }
+
+    cluster.nodes[1].0.keep_current_leads();
+    for _ in 0..5000 {
+        cluster.step(true);
+        assert_eq!(cluster.leaders(), [Some(2), Some(2)]);
+    }
+    cluster.nodes[1].0.release_kept_leads();
+    cluster.run_until([Some(1), Some(2)]);
+}
+
+#[test]
 fn full_disks_cost_writes_and_nothing_else() {
     let mut cluster = Cluster::new(5, None);
     cluster.run_until([Some(1), Some(2)]);

@@ -1,10 +1,12 @@
-//! Moves the leadership of a single-group cluster to this node, for `CLUSTER FAILOVER`.
+//! Moves the leadership of all groups with a replica on this node to it, for `CLUSTER FAILOVER`.
 //!
-//! The node asks the leader for an ordinary transfer, so no write or reply is lost, and a failed attempt changes
-//! nothing.
+//! The node asks each leader for an ordinary transfer, so no write or reply is lost. It then keeps those groups for the
+//! rest of its term, although other nodes are their preferred leaders, unless the cluster's placement changes.
 
 use std::sync::Arc;
 use std::time::Duration;
+
+use aidb_cluster::internal::{keep_current_leads, request_lead};
 
 use super::Cluster;
 use crate::server::config::setting;
@@ -16,20 +18,24 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 const REQUESTS_MAX: u32 = 10;
 
 impl Cluster {
-    /// Blocks until this node leads.
+    /// Blocks until this node leads all groups that it can.
     ///
     /// # Errors
     /// The error reply says why it cannot lead.
     pub(crate) fn take_lead(self: &Arc<Self>) -> Result<(), ReplyError> {
-        if let Some(why) = self.failover_obstacle() {
-            return Err(ReplyError::because(why));
-        }
-
+        let groups = self.groups_to_take().map_err(ReplyError::because)?;
         let cluster = self.clone();
         let request = async move {
             for _ in 0..REQUESTS_MAX {
-                aidb_cluster::internal::request_lead(&cluster.node, 0);
-                if timeout(REQUEST_INTERVAL, cluster.changes.until(|| cluster.lead(0).is_some())).await.is_ok() {
+                for group in &groups {
+                    request_lead(&cluster.node, *group);
+                }
+                let leads_all = || groups.iter().all(|group| cluster.lead(*group).is_some());
+                let is_done = timeout(REQUEST_INTERVAL, cluster.changes.until(leads_all)).await.is_ok();
+                if !cluster.has_one_group() {
+                    keep_current_leads(&cluster.node);
+                }
+                if is_done {
                     return true;
                 }
             }
@@ -43,25 +49,27 @@ impl Cluster {
             .into())
     }
 
-    fn failover_obstacle(&self) -> Option<&'static str> {
-        if !self.has_one_group() {
-            return Some(
-                "failover is automatic with 32 groups, where every node is a master: a node hands its groups over when \
-                 it is stopped, and cluster-leader-zone chooses which nodes lead",
-            );
-        }
-        if self.lead(0).is_some() {
-            return Some("You should send CLUSTER FAILOVER to a replica: this node already leads");
-        }
-        if !self.has_replica(0) {
-            return Some("this node has no replica, so it cannot lead: see cluster-copies");
+    /// Lists the groups to request, or explains why there are none.
+    fn groups_to_take(&self) -> Result<Vec<usize>, &'static str> {
+        let mut groups: Vec<usize> = (0..self.groups()).filter(|group| self.has_replica(*group)).collect();
+        groups.retain(|group| self.lead(*group).is_none());
+        if groups.is_empty() {
+            return Err(match self.leads().is_empty() {
+                true => "this node has no replica, so it cannot lead: see cluster-copies",
+                false => "You should send CLUSTER FAILOVER to a replica: this node already leads",
+            });
         }
 
         let config = self.parts.settings.get();
         let zone = config.value(setting::CLUSTER_LEADER_ZONE);
-        let is_led_from_zone =
-            self.leader(0).and_then(|leader| self.links.status(leader)).is_some_and(|of| of.zone == zone);
-        let would_return = !zone.is_empty() && is_led_from_zone && config.value(setting::AVAILABILITY_ZONE) != zone;
-        would_return.then_some("this node is outside the cluster-leader-zone: change that setting first")
+        if !zone.is_empty() && config.value(setting::AVAILABILITY_ZONE) != zone {
+            // The leadership of these groups would return at once.
+            let zone_of_leader = |group| Some(self.links.status(self.leader(group)?)?.zone);
+            groups.retain(|group| zone_of_leader(*group).as_ref() != Some(&zone));
+        }
+        if groups.is_empty() {
+            return Err("this node is outside the cluster-leader-zone: change that setting first");
+        }
+        Ok(groups)
     }
 }

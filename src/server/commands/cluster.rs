@@ -43,7 +43,7 @@ const SUBCOMMANDS: &[Command] = &[
         Command::new("cluster|countkeysinslot", |server, state, args| keys_in_slot(server, state, args, false), "slot:integer", Keys::NONE, STALE))
         .docs(CLUSTER, "3.0.0", "O(keys in the slot)", "Counts the keys in a hash slot."),
     Command::new("cluster|failover", failover, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Makes this node the leader of a single-group cluster. Rejects both options."),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Makes this node the leader of all groups with a replica on it. Rejects both options."),
     tagged(NEEDS_LEASE, Command::new("cluster|forget", forget, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE))
         .docs(CLUSTER, "3.0.0", "O(1)", "Removes a node by its ID, its host or MYSELF: at once if it is down, else after its data has moved."),
     tagged(NEEDS_LEASE,

@@ -134,7 +134,7 @@ impl<E: Env> GroupDriver<E> {
         {
             return Some(requester);
         }
-        if keeps_lead {
+        if keeps_lead || self.lead == Some(LeaderTerm(self.group.kept_lead.load(Ordering::Relaxed))) {
             self.transfer_delay.relax();
             return None;
         }

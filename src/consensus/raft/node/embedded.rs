@@ -68,6 +68,20 @@ impl<E: Env> Node<E> {
         outbox.flush();
     }
 
+    /// Like [`keep_leads`](Self::keep_leads), but only for the terms in which this node leads now.
+    pub(crate) fn keep_current_leads(&self) {
+        for group in &self.groups {
+            group.kept_lead.store(group.leader_term().unwrap_or_default().0, Ordering::Relaxed);
+        }
+    }
+
+    /// Undoes [`keep_current_leads`](Self::keep_current_leads).
+    pub(crate) fn release_kept_leads(&self) {
+        for group in &self.groups {
+            group.kept_lead.store(0, Ordering::Relaxed);
+        }
+    }
+
     /// Turns [`keep_leads`](Self::keep_leads) on or off.
     pub(crate) fn set_keeps_leads(&self, keeps_leads: bool) {
         self.keeps_leads.store(keeps_leads, Ordering::Relaxed);
