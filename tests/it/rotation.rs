@@ -345,3 +345,28 @@ fn compacting_a_node_does_not_claim_to_have_retired_its_key() {
     let left = site.files_without_key(2);
     assert!(left.iter().all(|path| path.contains("/raft/")), "{left:?}");
 }
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "clusters require Linux")]
+fn a_node_that_runs_with_a_new_key_retires_the_old_one() {
+    for groups in [1, 32] {
+        let site = Site::new();
+        let flags = format!("{} --key-file {}", node_flags(groups), site.write_keys(&[1]));
+        site.run(&flags, &format!("SET a {MARKER}"));
+
+        site.write_keys(&[1, 2]);
+        let server = site.start(&flags);
+        let has_new_key = |file: std::io::Result<fs::DirEntry>| {
+            let bytes = fs::read(file.unwrap().path()).unwrap_or_default();
+            !SegmentHeader::decode(&bytes).is_ok_and(|header| header.key_id != 2)
+        };
+        until(|| fs::read_dir(site.path("data/cluster/raft")).unwrap().all(has_new_key).then_some(()));
+        assert_eq!(server.terminate(), Some(0));
+        tool(&["compact", &site.path("data"), "--key-file", &site.path("keys")]).unwrap();
+        assert_eq!(site.files_without_key(2), [""; 0]);
+
+        site.write_keys(&[2]);
+        let server = site.start(&flags);
+        until(|| (server.connect().line_after("EXISTS a") == ":1\r\n").then_some(()));
+    }
+}

@@ -54,14 +54,15 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
     let key = |key: &Option<String>| key.as_deref().map(unescape).transpose();
     let from = key(&options.from)?.map_or(Bound::Unbounded, Bound::Included);
     let to = key(&options.to)?.map_or(Bound::Unbounded, Bound::Excluded);
-    let db = open(&options.dir, &options.keys)?;
+    let dir = &crate::directory::node_in(&options.dir, &options.keys).unwrap_or_else(|| options.dir.clone());
+    let db = open(dir, &options.keys)?;
     let before = db.statistics();
     let is_complete = options.keyspace.is_none() && (&from, &to) == (&Bound::Unbounded, &Bound::Unbounded);
     match &options.keyspace {
         None if is_complete => db.force_compaction(),
         None => db.compact_range((from, to)),
         Some(name) if !db.keyspaces().contains(name) => {
-            return Err(format!("there is no keyspace {name:?} in {}", options.dir.display()));
+            return Err(format!("there is no keyspace {name:?} in {}", dir.display()));
         }
         Some(name) => {
             db.keyspace(name, KeyspaceOptions::default()).and_then(|keyspace| keyspace.compact_range((from, to)))
@@ -76,7 +77,7 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
 
     // The open database keeps a server from using its other files meanwhile.
     let uncovered = match options.keys.ring()? {
-        Some(keys) if is_complete => rekey_server_files(&StdEnv, &options.dir, &keys).map_err(error_text)?,
+        Some(keys) if is_complete => rekey_server_files(&StdEnv, dir, &keys).map_err(error_text)?,
         _ => Vec::new(),
     };
     db.close().map_err(error_text)?;

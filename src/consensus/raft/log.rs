@@ -16,6 +16,9 @@
 //! **Full disk.** The active segment cannot be deleted but may hold most of the log, so it is sealed early once much
 //! of it is obsolete.
 //!
+//! **Key rotation.** A segment keeps its encryption key, so the entries in one with an old key are flushed early.
+//! Truncation then deletes it as soon as no peer needs it.
+//!
 //! **Limits:** opening reads the whole log.
 
 use super::entries::{EntryIndex, EntryLocation};
@@ -64,6 +67,8 @@ pub(super) struct NodeLog<E: Env> {
     /// For each worker, the earliest log position that its groups still need.
     needed: Vec<AtomicU64>,
     headroom_bytes: usize,
+    /// The encryption key of new segments, 0 for none.
+    key_id: u32,
     /// Whether a space reservation has failed since a segment was last deleted.
     was_full: AtomicBool,
     /// Whether to roll the active segment, because the disk is full and much of the segment is obsolete.
@@ -211,6 +216,7 @@ impl<E: Env> NodeLog<E> {
             log,
             needed: (0..log_config.workers).map(|_| AtomicU64::new(0)).collect(),
             headroom_bytes: (options.segment_bytes / HEADROOM_DIVISOR).min(HEADROOM_BYTES_MAX) as usize,
+            key_id: options.keys.as_ref().map_or(0, KeyRing::current),
             was_full: AtomicBool::new(false),
             wants_roll: AtomicBool::new(false),
             sync_count: AtomicU64::new(0),
@@ -275,6 +281,13 @@ impl<E: Env> NodeLog<E> {
     pub(super) fn bytes(&self) -> u64 {
         let begin = self.log.segments().first().map_or(0, |first| first.base_lsn.0);
         self.log.end().0.saturating_sub(begin)
+    }
+
+    /// Returns the end of the last sealed segment that has an old encryption key, or 0 if there is none.
+    pub(super) fn old_keys_end(&self) -> u64 {
+        let segments = self.log.segments();
+        let old = segments.iter().filter(|segment| segment.key_id != self.key_id);
+        old.filter_map(|segment| segment.end_lsn).max().map_or(0, |end| end.0)
     }
 
     /// Tries to reserve `bytes` for new entries, and reports how much room is left.
@@ -594,6 +607,11 @@ impl<E: Env> GroupLog<E> {
             }
         }
         low
+    }
+
+    /// Returns whether an entry after `index` begins before the position `end`.
+    pub(super) fn has_entry_before(&self, index: u64, end: u64) -> bool {
+        end > 0 && self.location(index.max(self.entries.base().index) + 1) < end
     }
 
     /// Returns the position where the entry at `index` begins, or the end of the log if the entry does not exist yet.

@@ -7,7 +7,7 @@
 //! | `password-history`, a node's `USERS` | encrypted again |
 //! | `restored-users` | encrypted again, or reported if it is plaintext, because it may be the server's ACL file |
 //! | `replication/backlog` | deleted, because it is only a cache |
-//! | `raft`, the backlog of a memory engine | reported while they have a segment with another key |
+//! | `raft`, which a running node truncates itself; a memory engine's backlog | reported while they have a segment with another key |
 //! | `lost`, `damaged`, what a restore or recovery has left | reported, because they cannot be rewritten |
 //! | RDB, AOF and ACL files | reported, because they are never encrypted |
 //!
@@ -56,9 +56,10 @@ pub enum Uncovered {
 impl fmt::Display for Uncovered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (path, advice) = match self {
-            Uncovered::RaftLog(path) => {
-                (path, "has entries from before the last change of keys: keep all keys in the key file")
-            }
+            Uncovered::RaftLog(path) => (
+                path,
+                "has entries from before the last change of keys: run the node with all keys until its peers have caught up",
+            ),
             Uncovered::Backlog(path) => {
                 (path, "has writes from before the last change of keys: delete it while no server uses it")
             }

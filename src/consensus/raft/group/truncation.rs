@@ -35,8 +35,14 @@ impl<E: Env> GroupDriver<E> {
         self.catching_up.retain(|follower, _| !core.is_close(*follower));
     }
 
-    /// Applies the entry cache limit and decides how far to truncate. `log_bytes` is the size of the shared log.
-    pub(in crate::raft) fn plan_truncation(&mut self, log_bytes: u64, log_bytes_max: u64) -> Truncation {
+    /// Applies the entry cache limit and decides how far to truncate. `log_bytes` is the size of the shared log,
+    /// which uses old encryption keys up to the position `old_keys_end`.
+    pub(in crate::raft) fn plan_truncation(
+        &mut self,
+        log_bytes: u64,
+        log_bytes_max: u64,
+        old_keys_end: u64,
+    ) -> Truncation {
         let machine = &self.group.machine;
         let applied = self.core.applied_to();
         self.core.log().fit_memory(applied, |held_bytes| machine.share_memory(held_bytes));
@@ -50,7 +56,8 @@ impl<E: Env> GroupDriver<E> {
 
         let unflushed_bytes = self.core.log().bytes_from(durable + 1);
         let has_unflushed = durable < self.core.applied_to();
-        let wants_flush = unflushed_bytes > log_bytes_max / 2 || (is_low_on_space && has_unflushed);
+        let keeps_old_key = self.core.log().has_entry_before(durable, old_keys_end);
+        let wants_flush = unflushed_bytes > log_bytes_max / 2 || ((is_low_on_space || keeps_old_key) && has_unflushed);
 
         // Keep the entries that any peer lacks.
         let mut index = durable;

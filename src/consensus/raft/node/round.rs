@@ -197,10 +197,11 @@ impl<E: Env> Node<E> {
     /// Truncates the log up to the entries that are still needed.
     fn truncate_log(&self, worker: usize, state: &mut WorkerState<E>) -> Result<()> {
         let log_bytes = self.log.bytes();
+        let old_keys_end = self.log.old_keys_end();
         let mut indexes = Vec::new();
         for driver in &mut state.drivers {
             driver.repeat_snapshot_offers();
-            let truncation = driver.plan_truncation(log_bytes, self.config.log_bytes);
+            let truncation = driver.plan_truncation(log_bytes, self.config.log_bytes, old_keys_end);
             if truncation.wants_flush {
                 self.background.request_flush(driver.group.id);
             }
