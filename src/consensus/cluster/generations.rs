@@ -83,6 +83,12 @@ impl<E: Env> SnapshotReader for GenerationReader<E> {
     }
 }
 
+/// Returns where the chunk after this one starts, which is the immediate successor of its last key.
+pub(super) fn position_after(chunk: &[u8]) -> Option<Bytes> {
+    let Write::Put(key, _) = format::writes(chunk).map_while(|write| write).last()? else { return None };
+    Some([key, &[0]].concat().into())
+}
+
 /// Returns write options that skip syncing, because the Raft log provides durability.
 pub(super) fn buffered() -> WriteOptions {
     WriteOptions { durability: Some(Durability::Buffered) }
@@ -174,8 +180,7 @@ impl<E: Env> ReplicaStore<E> {
             }
         }
 
-        // The next chunk starts at the immediate successor of the last key.
-        let next: Option<Bytes> = entries.last().map(|(key, _)| [&key[GENERATION_BYTES..], &[0]].concat().into());
+        let next = position_after(chunk);
         let mut received = self.received.lock().remove(&generation).unwrap_or_default();
         received.entries.append(&mut entries);
         received.chunk_count += 1;

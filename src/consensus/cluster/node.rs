@@ -112,6 +112,8 @@ impl<E: Env> Node<E> {
         created.map_err(|error| Error::io("create", &log_dir, error))?;
         let machines = stores.iter().map(|store| store.clone() as Arc<dyn StateMachine>).collect();
         let raft = raft::Node::open_with(env.clone(), &log_dir, member, net, machines, later, keys)?;
+        #[cfg(feature = "replicated")]
+        raft.send_chunks_ahead(groups, super::generations::position_after);
         stores[0].drop_dead_generations()?;
         for store in &stores {
             store.mark_for_stored()?;

@@ -9,7 +9,8 @@
 //!
 //! The Raft worker offers snapshots and switches to completed ones. Everything else runs on the
 //! [`Node::run_background`](super::Node::run_background) thread so that elections and writes continue. Lost, duplicate
-//! and late messages are harmless, because only the most recently requested chunk is accepted.
+//! and late messages are harmless, because a chunk names its position and is stored only when that is the next one. The
+//! leader may send a [window] of chunks ahead of their requests.
 //!
 //! **Slow links.** No timeout can tell a lost chunk from one that is still in transit. A follower that has waited for
 //! a second therefore sends a *probe*, whose small reply queues behind the chunk. It repeats its request only if that
@@ -23,8 +24,12 @@
 //! recognize probes, so a transfer with one of them repeats its chunk every second.
 
 mod relay;
+#[cfg(test)]
+mod tests;
+pub(super) mod window;
 
 use self::relay::AnchorSnapshot;
+use self::window::{ChunkWindow, EarlyChunks, WindowConfig};
 use super::machine::{SnapshotReader, StateMachine};
 use super::members::MemberEvent;
 use super::node::warn_unless_fatal;
@@ -36,8 +41,8 @@ use crate::planted;
 use crate::raft::knobs;
 use ::bytes::Bytes;
 use aidb_engine::internal::{ErrorExt, SortedMap, logging};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// How often a transfer logs its progress.
@@ -54,6 +59,8 @@ pub(super) struct Snapshots<E: Env> {
     outgoing: Mutex<E, SortedMap<ReplicaId, OutgoingSnapshot>>,
     incoming: Mutex<E, Option<IncomingSnapshot>>,
     anchored: Mutex<E, Option<AnchorSnapshot>>,
+    /// Set if chunks may be sent ahead of their requests.
+    pub(super) window: OnceLock<WindowConfig>,
     /// The index of the last snapshot that was installed.
     installed_index: AtomicU64,
     /// When the oldest outgoing snapshot was taken, in monotonic nanoseconds, or `u64::MAX` if there is none.
@@ -72,6 +79,7 @@ pub(super) struct Snapshots<E: Env> {
 struct OutgoingSnapshot {
     offer: Message,
     data: Arc<dyn SnapshotReader>,
+    window: ChunkWindow,
     taken_at: Mono,
     offered_at: Mono,
     /// When the follower last requested a chunk.
@@ -84,6 +92,7 @@ struct IncomingSnapshot {
     generation: Generation,
     /// The position of the next chunk.
     next: Bytes,
+    early: EarlyChunks,
     /// Identifies the latest request in probes, so that late replies about an earlier one are ignored.
     request_number: u64,
     /// When the last request or probe was sent.
@@ -120,6 +129,7 @@ impl<E: Env> Snapshots<E> {
             outgoing: Mutex::<E, _>::new(SortedMap::new()),
             incoming: Mutex::<E, _>::new(None),
             anchored: Mutex::<E, _>::new(None),
+            window: OnceLock::new(),
             installed_index: AtomicU64::new(0),
             oldest_taken_at: AtomicU64::new(u64::MAX),
             expired_before: AtomicU64::new(0),
@@ -153,8 +163,14 @@ impl<E: Env> Snapshots<E> {
     pub(super) fn offer(&self, offer: &Message) {
         let now = self.env.now();
         let data = self.data_at_anchor(offer.index).unwrap_or_else(|| self.machine.hold());
-        let outgoing =
-            OutgoingSnapshot { offer: offer.clone(), data, taken_at: now, offered_at: now, last_contact: now };
+        let outgoing = OutgoingSnapshot {
+            offer: offer.clone(),
+            data,
+            window: ChunkWindow::default(),
+            taken_at: now,
+            offered_at: now,
+            last_contact: now,
+        };
         self.outgoing.lock().insert(offer.receiver(), outgoing);
 
         self.env.reached("raft.snapshot_offered");
@@ -310,6 +326,7 @@ impl<E: Env> Snapshots<E> {
             offer,
             generation,
             next: Bytes::new(),
+            early: EarlyChunks::default(),
             request_number: UNREQUESTED,
             requested_at: now,
             last_contact: now,
@@ -351,14 +368,51 @@ impl<E: Env> Snapshots<E> {
         }
         planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
 
+        // The Raft worker must not wait for the reads, so the window is used outside the lock.
+        let outgoing = |update: &mut dyn FnMut(&mut ChunkWindow)| {
+            let mut offers = self.outgoing.lock();
+            if let Some(offered) =
+                offers.get_mut(&request.sender()).filter(|offered| offered.offer.index == request.index)
+            {
+                update(&mut offered.window);
+            }
+        };
+        let mut window = ChunkWindow::default();
+        outgoing(&mut |stored| std::mem::swap(stored, &mut window));
+        self.fill_window(request, &*data, &mut window);
+        outgoing(&mut |stored| std::mem::swap(stored, &mut window));
+    }
+
+    /// Sends the requested chunk unless it is on its way, and then the chunks that the window has room for.
+    fn fill_window(&self, request: &Message, data: &dyn SnapshotReader, window: &mut ChunkWindow) {
+        let may_grow = self.window.get().is_some() && !self.net.is_backlogged(request.sender().node());
+        let was_sent = window.acknowledge(&request.context);
+        let chunk = if was_sent { None } else { self.send_requested(request, data) };
+
+        let Some(&config) = self.window.get() else { return };
+        if let Some(chunk) = chunk {
+            window.note_sent(config, &request.context, &chunk);
+        }
+        for _ in 0..usize::from(was_sent) + usize::from(may_grow) {
+            let Some((position, chunk)) = window.read_ahead(config, data) else { return };
+            self.send(&reply(request, MessageKind::SnapshotChunk, position, chunk));
+        }
+    }
+
+    /// Sends the chunk for `request` and returns it, unless it cannot be read here.
+    fn send_requested(&self, request: &Message, data: &dyn SnapshotReader) -> Option<Bytes> {
         match data.read(&request.context) {
-            Ok(payload) => self.send(&chunk_for(request, payload)),
+            Ok(payload) => {
+                self.send(&chunk_for(request, payload.clone()));
+                return Some(payload);
+            }
             Err(error) if error.is_repairable() => {
                 self.is_unreadable.store(true, Ordering::Relaxed);
                 self.ask_holders(request);
             }
             Err(error) => logging::error!(%error, "cannot read a snapshot chunk for another node"),
         }
+        None
     }
 
     /// Stores a chunk, if it is the one requested last, and requests the next one. Also handles replies to probes.
@@ -366,12 +420,17 @@ impl<E: Env> Snapshots<E> {
         let mut incoming = self.incoming.lock();
         let Some(current) = incoming.as_mut() else { return Ok(()) };
         let matches_offer = chunk.from == current.offer.from && chunk.index == current.offer.index;
-        if current.is_complete || !matches_offer || chunk.context != current.next {
+        if current.is_complete || !matches_offer {
+            return Ok(());
+        }
+        if chunk.context != current.next {
+            if !chunk.refuses && current.request_number != UNREQUESTED {
+                current.early.keep(&chunk.context, &chunk.data);
+            }
             return Ok(());
         }
 
         current.last_contact = self.env.now();
-        current.bytes += chunk.data.len() as u64;
         if current.last_contact.since(current.reported_at) >= PROGRESS_INTERVAL {
             current.reported_at = current.last_contact;
             logging::info!(group = self.group.0, received_bytes = current.bytes, "resyncing from the leader");
@@ -388,9 +447,14 @@ impl<E: Env> Snapshots<E> {
             return Ok(());
         }
 
-        self.received_bytes.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
+        let mut stored = self.store_chunk(current, &chunk.data);
+        while let Ok(Some(next)) = &stored
+            && let Some(early) = current.early.take(next)
+        {
+            stored = self.store_chunk(current, &early);
+        }
 
-        match self.store_chunk(current, &chunk.data) {
+        match stored {
             Ok(None) => {
                 self.env.observe(&(self.group, MemberEvent::Restored(chunk.receiver())));
                 current.is_complete = true;
@@ -414,7 +478,9 @@ impl<E: Env> Snapshots<E> {
     }
 
     /// Stores a chunk and returns the next chunk's position, or `None` at the end.
-    fn store_chunk(&self, incoming: &IncomingSnapshot, payload: &[u8]) -> Result<Option<Bytes>> {
+    fn store_chunk(&self, incoming: &mut IncomingSnapshot, payload: &[u8]) -> Result<Option<Bytes>> {
+        incoming.bytes += payload.len() as u64;
+        self.received_bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
         if let Some(next) = self.machine.restore(incoming.generation, payload)? {
             planted!(self.env, "raft_life_named_early" => return Ok(None));
             return Ok(Some(next));

@@ -6,6 +6,7 @@ use crate::env::{Env, Mono, NodeId};
 use crate::raft::core::RaftCore;
 use crate::raft::members::without_change;
 use crate::raft::outbox::Outbox;
+use crate::raft::snapshot::window::{WINDOW_BYTES, WindowConfig};
 use crate::raft::wire::format::{Message, MessageKind};
 use crate::raft::{Entry, GroupId, LeaderTerm};
 use std::sync::atomic::Ordering;
@@ -85,6 +86,14 @@ impl<E: Env> Node<E> {
     /// Turns [`keep_leads`](Self::keep_leads) on or off.
     pub(crate) fn set_keeps_leads(&self, keeps_leads: bool) {
         self.keeps_leads.store(keeps_leads, Ordering::Relaxed);
+    }
+
+    /// Lets the first `groups` groups send snapshot chunks ahead of their requests. They divide one window among them,
+    /// because they share the links and the receiver's memory.
+    pub(crate) fn send_chunks_ahead(&self, groups: usize, position_after: fn(&[u8]) -> Option<::bytes::Bytes>) {
+        for group in &self.groups[..groups] {
+            group.snapshots.window.get_or_init(|| WindowConfig { bytes_max: WINDOW_BYTES / groups, position_after });
+        }
     }
 
     /// Returns when the oldest snapshot that a group is sending was taken.

@@ -38,6 +38,8 @@
 //!   commit term. The reply is a refused SNAPSHOT_CHUNK whose hint is that number, or 0 in a keepalive.
 //! - A TIMEOUT_NOW that is marked as a refusal asks the leader to transfer leadership to the sender.
 //!
+//! Releases after 0.4.0 may send a SNAPSHOT_CHUNK before it is requested, and do not answer its first request again.
+//!
 //! **Validity.** The receiver validates a whole message before using any of it. A malformed message closes the
 //! connection and has no other effect, since Raft retransmits lost messages.
 //!

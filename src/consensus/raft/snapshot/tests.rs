@@ -1,0 +1,150 @@
+//! Tests a snapshot transfer between two nodes, one round trip at a time.
+
+use super::*;
+use crate::env::NodeId;
+use crate::log::test_env::TestEnv;
+use crate::raft::machine::LeaderTerm;
+use crate::raft::types::Entry;
+use crate::raft::wire::format::decode_messages;
+
+const CHUNKS: u8 = 60;
+const WINDOW_CHUNKS: usize = 8;
+const OFFERED: EntryId = EntryId { index: 7, term: 1 };
+
+/// A snapshot whose chunks are the numbers below [`CHUNKS`], one byte each. Records the chunks that it stores.
+#[derive(Default)]
+struct Counter(parking_lot::Mutex<Vec<u8>>);
+
+fn position_after(chunk: &[u8]) -> Option<Bytes> {
+    chunk.first().map(|number| vec![number + 1].into())
+}
+
+impl SnapshotReader for Counter {
+    fn read(&self, from: &[u8]) -> Result<Bytes> {
+        Ok((*from.first().unwrap_or(&0)..CHUNKS).take(1).collect())
+    }
+}
+
+impl StateMachine for Counter {
+    fn hold(&self) -> Arc<dyn SnapshotReader> {
+        Arc::new(Counter::default())
+    }
+
+    fn restore(&self, _: Generation, chunk: &[u8]) -> Result<Option<Bytes>> {
+        self.0.lock().extend(chunk);
+        Ok(position_after(chunk))
+    }
+
+    fn applied(&self, _: Generation) -> Result<EntryId> {
+        Ok(OFFERED)
+    }
+
+    fn new_life(&self) -> Generation {
+        Generation::FIRST
+    }
+
+    fn switch_to(&self, _: Generation) -> Result<()> {
+        Ok(())
+    }
+
+    fn durable(&self) -> u64 {
+        0
+    }
+
+    fn flush(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn forget(&self, _: Generation) -> Result<()> {
+        Ok(())
+    }
+
+    fn apply(&self, _: &[Entry]) -> Result<()> {
+        Ok(())
+    }
+
+    fn staged(&self, _: LeaderTerm) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn lost(&self, _: LeaderTerm) {}
+}
+
+#[derive(Default)]
+struct Link {
+    queue: parking_lot::Mutex<Vec<Message>>,
+    is_backlogged: bool,
+}
+
+impl Link {
+    fn take(&self) -> Vec<Message> {
+        std::mem::take(&mut self.queue.lock())
+    }
+}
+
+impl Net for Link {
+    fn send(&self, _: NodeId, frame: Bytes) {
+        self.queue.lock().extend(decode_messages(&frame).unwrap().into_iter().map(|(_, message)| message));
+    }
+
+    fn is_backlogged(&self, _: NodeId) -> bool {
+        self.is_backlogged
+    }
+}
+
+/// Runs a transfer, and returns how many chunks the leader has sent in each round trip. `disturb` may change those.
+fn transfer(is_backlogged: bool, mut disturb: impl FnMut(&mut Vec<Message>)) -> Vec<usize> {
+    let link = Arc::new(Link { is_backlogged, ..Link::default() });
+    let stored = Arc::new(Counter::default());
+    let [leader, follower] =
+        [(); 2].map(|()| Snapshots::new(TestEnv::below(), GroupId::at(0), link.clone(), stored.clone()));
+    leader.window.get_or_init(|| WindowConfig { bytes_max: WINDOW_CHUNKS, position_after });
+    let offer = Message::new(MessageKind::InstallSnapshot, NodeId(1), NodeId(2), 1);
+    leader.offer(&Message { index: OFFERED.index, log_term: OFFERED.term, ..offer });
+
+    let mut sent = Vec::new();
+    let mut to_follower = link.take();
+    loop {
+        for message in to_follower {
+            follower.handle(message).unwrap();
+        }
+        if follower.completed().is_some() {
+            assert_eq!(*stored.0.lock(), Vec::from_iter(0..CHUNKS));
+            return sent;
+        }
+
+        if link.queue.lock().is_empty() {
+            let mut incoming = follower.incoming.lock();
+            let waiting = incoming.as_mut().unwrap();
+            let probed = waiting.request_number;
+            follower.fetch(waiting, probed);
+        }
+        for message in link.take() {
+            leader.handle(message).unwrap();
+        }
+        to_follower = link.take();
+        sent.push(to_follower.iter().filter(|message| !message.refuses).count());
+        disturb(&mut to_follower);
+    }
+}
+
+#[test]
+fn the_window_grows_until_the_link_is_busy() {
+    let sent = transfer(false, |_| {});
+    assert_eq!(sent[..4], [2, 4, WINDOW_CHUNKS, WINDOW_CHUNKS]);
+    assert_eq!(sent.iter().sum::<usize>(), usize::from(CHUNKS) + 1);
+
+    assert_eq!(transfer(true, |_| {}), [1; CHUNKS as usize + 1]);
+}
+
+#[test]
+fn reordered_chunks_are_not_sent_again() {
+    assert_eq!(transfer(false, |chunks| chunks.reverse()).iter().sum::<usize>(), usize::from(CHUNKS) + 1);
+}
+
+#[test]
+fn a_lost_chunk_is_sent_again() {
+    let mut lost = Some(Bytes::from(vec![9]));
+    let sent = transfer(false, |chunks| chunks.retain(|chunk| lost.take_if(|lost| *lost == chunk.context).is_none()));
+    assert!(lost.is_none() && sent.iter().sum::<usize>() <= usize::from(CHUNKS) + 1 + WINDOW_CHUNKS, "{sent:?}");
+}
