@@ -99,6 +99,7 @@ use os::activation::Passed;
 use os::daemon;
 use publisher::Publisher;
 use replication::Replication;
+use resume::arrivals::Arrivals;
 use resume::attachments::Attachments;
 use resume::kills::RecentKills;
 use resume::subscribers::MovingSubscribers;
@@ -167,6 +168,7 @@ pub struct Server {
     attachments: Attachments,
     recent_kills: RecentKills,
     subscribers: MovingSubscribers,
+    arrivals: Arrivals,
     #[cfg(target_os = "linux")]
     forwarding: net::node::Forwarding,
     pause: Arc<Pause>,
@@ -349,6 +351,7 @@ impl Server {
             attachments: Attachments::default(),
             recent_kills: RecentKills::default(),
             subscribers: MovingSubscribers::default(),
+            arrivals: Arrivals::default(),
             #[cfg(target_os = "linux")]
             forwarding: net::node::Forwarding::default(),
             idle: OnceLock::new(),

@@ -38,6 +38,8 @@
 //! **Notices** are ASK frames on the cluster bus: 16 asks which of a list of connections are closed, and 17 lists
 //! those. 18 carries a script as flags (1), digest and code, and 19 empties the script cache. 20 says that some of the
 //! sender's subscribers are between leaders, and 21 that none are; only nodes that offer shared links get these two.
+//! With a term as its data (a varint), 21 says that all of the sender's connections have resumed in that term. Release
+//! 0.4.0 ignores the data.
 //!
 //! **Shared links** carry many attachments as streams. A node offers them by listing `shared-link` among the settings in
 //! its STATUS, where 0.3.0 ignores it. A CLIENT frame with that word as the client's address opens a link, and has the
@@ -544,6 +546,7 @@ pub(crate) enum NodeNotice<'a> {
     Script { digest: &'a str, code: &'a [u8], writes: Option<bool>, allows_oom: bool, is_loaded: bool },
     FlushScripts,
     SubscribersMoving(bool),
+    AllResumed { term: u64 },
 }
 
 impl NodeNotice<'_> {
@@ -565,6 +568,10 @@ impl NodeNotice<'_> {
             NodeNotice::FlushScripts => 19,
             NodeNotice::SubscribersMoving(true) => 20,
             NodeNotice::SubscribersMoving(false) => 21,
+            NodeNotice::AllResumed { term } => {
+                put_varint(&mut out, *term);
+                21
+            }
         };
         (kind, out)
     }
@@ -582,6 +589,7 @@ impl NodeNotice<'_> {
                 Some(NodeNotice::Script { digest, code: from.slice()?, writes, allows_oom, is_loaded })
             }
             19 => Some(NodeNotice::FlushScripts),
+            21 if !data.is_empty() => Some(NodeNotice::AllResumed { term: from.varint()? }),
             20 | 21 => Some(NodeNotice::SubscribersMoving(kind == 20)),
             _ => None,
         }

@@ -20,6 +20,7 @@
 //! | `journal` | decides what each receipt contains |
 //! | `kills` | applies `CLIENT KILL` to connections that were between leaders |
 //! | `subscribers` | makes `PUBLISH` wait for subscribers that are between leaders |
+//! | `arrivals` | lets a new leader start as soon as all connections have resumed |
 //! | `commands::saved_state`, `session::resumable` | save and restore a session, and frame its output |
 //! | `net::node` | the two ends of an attachment, the links between them, receipt deletion and script propagation |
 //! | `publisher::handover` | keeps subscribers from missing messages |
@@ -29,6 +30,7 @@
 //! `resume_unfenced`, `resume_replay_unconfirmed` and `resume_receipts_expire`.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "this build has no cluster support"))]
 
+pub(crate) mod arrivals;
 pub(crate) mod attachments;
 pub mod format;
 pub(crate) mod journal;

@@ -27,14 +27,33 @@ pub(crate) struct KnownLeader {
     pub(crate) term: u64,
 }
 
-/// Represents one subscriber of this node until it is dropped. Holds the leader to which the subscriber was attached.
-pub(crate) type SubscriberGuard = Arc<KnownLeader>;
+/// Represents one connection of this node until it is dropped. Holds the leader to which it was attached.
+pub(crate) type LeaderGuard = Arc<KnownLeader>;
+
+/// The leaders to which some connections are attached, with one entry for each.
+#[derive(Default)]
+pub(super) struct LeaderGuards(Mutex<Vec<Weak<KnownLeader>>>);
+
+impl LeaderGuards {
+    pub(super) fn register(&self, leader: KnownLeader) -> LeaderGuard {
+        let mut guards = self.0.lock();
+        guards.retain(|guard| guard.strong_count() > 0);
+        guards.iter().filter_map(Weak::upgrade).find(|guard| **guard == leader).unwrap_or_else(|| {
+            let guard = Arc::new(leader);
+            guards.push(Arc::downgrade(&guard));
+            guard
+        })
+    }
+
+    pub(super) fn any(&self, matches: impl Fn(KnownLeader) -> bool) -> bool {
+        self.0.lock().iter().filter_map(Weak::upgrade).any(|guard| matches(*guard))
+    }
+}
 
 /// This node's subscribers, and the nodes whose subscribers are between two leaders.
 #[derive(Default)]
 pub(crate) struct MovingSubscribers {
-    /// One entry for each leader.
-    own: Mutex<Vec<Weak<KnownLeader>>>,
+    own: LeaderGuards,
     /// The reporting nodes, and when their reports expire.
     reports: Mutex<Vec<(NodeId, Instant)>>,
     /// Lets requests check `reports` without locking it.
@@ -44,22 +63,15 @@ pub(crate) struct MovingSubscribers {
 
 impl MovingSubscribers {
     /// Registers a subscriber of this node that has a session on `leader`.
-    pub(crate) fn register(&self, leader: KnownLeader) -> SubscriberGuard {
-        let mut own = self.own.lock();
-        own.retain(|guard| guard.strong_count() > 0);
-        own.iter().filter_map(Weak::upgrade).find(|guard| **guard == leader).unwrap_or_else(|| {
-            let guard = Arc::new(leader);
-            own.push(Arc::downgrade(&guard));
-            guard
-        })
+    pub(crate) fn register(&self, leader: KnownLeader) -> LeaderGuard {
+        self.own.register(leader)
     }
 
     /// Returns whether a subscriber of this node has yet to resume in `term`, on the `leader` if that is known.
     pub(crate) fn has_own_before(&self, term: u64, leader: Option<NodeId>) -> bool {
         planted!(HostEnv, "resume_settled_subscriber_awaited" => let leader = None);
         // The term also rises without a leader change, when this node gains a replica.
-        let is_behind = |guard: SubscriberGuard| guard.term < term && Some(guard.node) != leader;
-        self.own.lock().iter().filter_map(Weak::upgrade).any(is_behind)
+        self.own.any(|attached| attached.term < term && Some(attached.node) != leader)
     }
 
     /// Records whether subscribers of `node` are moving.

@@ -116,6 +116,13 @@ fn formats_match_their_golden_bytes() {
     assert_eq!(Vec::from_iter(connections.lines().chain(links.lines())), lines);
 }
 
+#[test]
+fn a_report_of_arrivals_extends_a_notice_that_earlier_releases_know() {
+    let (kind, data) = NodeNotice::AllResumed { term: 300 }.encode();
+    assert_eq!((kind, &data[..]), (NodeNotice::SubscribersMoving(false).encode().0, &[0xac, 0x02][..]));
+    assert_eq!(NodeNotice::decode(kind, &data), Some(NodeNotice::AllResumed { term: 300 }));
+}
+
 proptest! {
     #[test]
     fn decoders_survive_corruption(at: usize, byte: u8, cut in 0..4_usize) {

@@ -19,12 +19,12 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use super::{CLOSE_TIME, Parked, Session, Transport};
 use crate::command::db::AttachmentEvent;
 use crate::command::registry::{ADMIN, PUBSUB, REACHES, WRITE};
-use crate::env::Env;
+use crate::env::{Env, NodeId};
 use crate::planted;
 use crate::server::Server;
 use crate::server::clients::{Client, call};
 use crate::server::commands::{Flow, SessionState, Wait};
-use crate::server::host::{HostEnv, Instant, sleep_until, timeout};
+use crate::server::host::{HostEnv, Instant, timeout, timeout_at};
 use crate::server::resume::KEPT_INPUT_BYTES_MAX;
 use crate::server::resume::format::{Blocked, OutputHead, SavedState};
 use crate::server::resume::journal::{Journal, unsent_bytes};
@@ -48,6 +48,8 @@ pub(crate) struct Takeover {
     pub(crate) replay: Option<Vec<u8>>,
     /// Requests wait until this time, so that other connections can restore their subscriptions first.
     pub(crate) starts_at: Instant,
+    /// The nodes whose reports end that wait early.
+    pub(crate) entry_nodes: Vec<NodeId>,
 }
 
 /// Serves a resumable connection until it closes or moves on. `io` yields the client's input and takes frames, and must
@@ -56,7 +58,7 @@ pub(crate) async fn serve_resumable<IO>(server: Arc<Server>, client: Arc<Client>
 where
     IO: AsyncRead + AsyncWrite + Send + Unpin,
 {
-    let Takeover { journal, lead, saved, offset, replay, starts_at } = takeover;
+    let Takeover { journal, lead, saved, offset, replay, starts_at, entry_nodes } = takeover;
     let attachment = journal.attachment.clone();
     let is_resumed = replay.is_some();
     let mut session = Session::new(server, client.clone());
@@ -76,8 +78,11 @@ where
         let _ = session.send_at_once(&mut writer).await;
     }
     if Instant::now() < starts_at {
-        sleep_until(starts_at).await;
+        let arrived = session.server.arrivals.complete(&entry_nodes, term_number(lead));
+        // Ignore the result: connections that take longer catch up or are closed.
+        let _ = Box::pin(timeout_at(starts_at, arrived)).await;
     }
+    drop(entry_nodes);
     if is_resumed {
         session.server.tracking.resumed(client.id);
     }

@@ -37,8 +37,8 @@ use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHe
 use crate::server::resume::journal::Journal;
 use crate::server::session::{Takeover, serve_resumable};
 
-/// How long a new leader holds requests back while subscribers resume their connections.
-const SUBSCRIBER_TIME: Duration = Duration::from_millis(250);
+/// How long a new leader holds requests back at most, while [connections resume](crate::server::resume::arrivals).
+pub(super) const RESUME_TIME: Duration = Duration::from_millis(250);
 
 /// A connection that asks to be attached.
 pub(super) struct Arrival {
@@ -175,7 +175,8 @@ async fn prepare(
         saved: SavedState::decode(&point.state).ok_or(Rejection::Close)?,
         offset: point.answered,
         replay: is_resumed.then_some(replay),
-        starts_at: cluster.leads_since(lead) + SUBSCRIBER_TIME,
+        starts_at: cluster.leads_since(lead) + RESUME_TIME,
+        entry_nodes: cluster.links.members().all().collect(),
     })
 }
 

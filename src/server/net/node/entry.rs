@@ -35,7 +35,7 @@ use crate::server::cluster::Cluster;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, sleep_until, timeout, timeout_at};
 use crate::server::resume::KEPT_INPUT_BYTES_MAX;
 use crate::server::resume::format::{ConnectionId, InputHead, InputKind, OutputHead, ResumePoint, SavedState, flag};
-use crate::server::resume::subscribers::{KnownLeader, SubscriberGuard};
+use crate::server::resume::subscribers::{KnownLeader, LeaderGuard};
 use crate::server::session::LastPipeline;
 
 /// Larger frames are passed to the client as they arrive.
@@ -137,7 +137,9 @@ struct Relay<IO> {
     is_replica: bool,
     is_subscriber: bool,
     /// Makes the next leader wait for this subscriber.
-    awaited: Option<SubscriberGuard>,
+    awaited: Option<LeaderGuard>,
+    /// Keeps the next leader from starting early without this connection.
+    expected: Option<LeaderGuard>,
     /// The number of reply bytes accepted for the client.
     delivered_bytes: u64,
     memory: Reservation,
@@ -176,6 +178,7 @@ pub(super) async fn serve<IO>(
         is_replica: false,
         is_subscriber: false,
         awaited: None,
+        expected: None,
         delivered_bytes: 0,
         memory: server.backend.databases().memory_pool().reservation(),
         lacks_memory: false,
@@ -189,6 +192,7 @@ pub(super) async fn serve<IO>(
         () = relay.run(&server, &cluster, &registration, connection) => {}
     }
     relay.awaited = None;
+    relay.expected = None;
 
     if relay.has_input_ended || !client.needs_linger() && !relay.is_replica {
         // Ignore the result: the client may be gone.
@@ -254,6 +258,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         }
 
         self.awaited = None;
+        self.expected = None;
         // Ignore the result: the client may be gone.
         let _ = poll_fn(|cx| {
             // A client may not read its replies until it has written all of its requests.
@@ -358,6 +363,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
         let mut silence = pin!(node.map(|node| goes_silent(server, node)));
         let mut is_silent = false;
         let mut awaited_reply = None;
+        // No report matches a leader that is unknown, so the connection is waited for in full.
+        let attached = leader.unwrap_or(KnownLeader { node: NodeId(0), term: 0 });
         let end = poll_fn(|cx| {
             let end = self.poll_relay(cx, &mut link);
             // A subscriber that does not read cannot move, and must not hold up publishers.
@@ -365,6 +372,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Relay<IO> {
                 self.awaited = None;
             } else if link.has_answered && self.awaited.as_deref() != leader.as_ref() {
                 self.awaited = leader.map(|leader| server.subscribers.register(leader));
+            }
+            if link.has_answered && self.expected.as_deref() != Some(&attached) {
+                self.expected = Some(server.arrivals.register(attached));
             }
             if end.is_ready() {
                 return end;

@@ -54,6 +54,7 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), ServerError> {
         cluster.links.spawn("receipts", notices::delete_receipts(Arc::downgrade(server), cluster.clone()));
         cluster.links.spawn("scripts", notices::propagate_scripts(cluster.clone()));
         cluster.links.spawn("subscribers", notices::report_subscribers(Arc::downgrade(server), cluster.clone()));
+        cluster.links.spawn("arrivals", notices::report_arrivals(Arc::downgrade(server), cluster.clone()));
     }
     if let Some(sockets) = cluster.take_node_listener() {
         Host::spawn("accept", listener::accept(server.clone(), sockets, admin_port::welcome));

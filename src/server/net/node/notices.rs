@@ -1,5 +1,5 @@
 //! The background work for resumable connections: deleting receipts, propagating scripts, and reporting
-//! [moving subscribers](crate::server::resume::subscribers).
+//! [moving subscribers](crate::server::resume::subscribers) and [arrivals](crate::server::resume::arrivals).
 //!
 //! **Receipts.** A receipt holds replies that were stored with a write, for replay after a failover. Once a second, the
 //! leader asks the *entry nodes*, which hold the client sockets, about connections that have receipts but no session. A
@@ -13,6 +13,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::attach::RESUME_TIME;
 use super::forward::{PAUSE, RESUMING_VERSION, connection_id, leader_deadline};
 use crate::cluster::bus::format::{FrameKind, encode_ask};
 use crate::env::{Env, NodeId};
@@ -22,10 +23,13 @@ use crate::server::cluster::Cluster;
 use crate::server::config::setting;
 use crate::server::host::{HostEnv, Instant, run_blocking, sleep};
 use crate::server::resume::format::{ConnectionId, NodeNotice};
+use crate::server::resume::subscribers::KnownLeader;
 use crate::server::script::body::Body;
 use aidb_engine::internal::SortedMap;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node checks whether its connections have reached a new leader, which holds requests back meanwhile.
+const ARRIVAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a removed node's receipts are kept, so that any next leader knows of the removal and rejects its clients.
 const REMOVAL_GRACE: Duration = Duration::from_secs(10);
 /// Maximum number of connections in one question.
@@ -60,6 +64,7 @@ pub(super) fn receive(server: &Server, from: NodeId, notice: NodeNotice<'_>) {
         NodeNotice::FlushScripts if cluster.lead(0).is_some() => {}
         NodeNotice::FlushScripts => server.scripts.flush(),
         NodeNotice::SubscribersMoving(are_moving) => server.subscribers.note_report(from, are_moving),
+        NodeNotice::AllResumed { term } => server.arrivals.note_report(from, term),
     }
 }
 
@@ -132,6 +137,32 @@ pub(super) async fn report_subscribers(server: Weak<Server>, cluster: Arc<Cluste
                 send(&cluster, node, &NodeNotice::SubscribersMoving(are_moving));
             }
             sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Tells each new leader when all of this node's connections have resumed, unless it has stopped waiting by then.
+pub(super) async fn report_arrivals(server: Weak<Server>, cluster: Arc<Cluster>) {
+    let current = || Some(KnownLeader { node: cluster.leader(0)?, term: cluster.cluster_term().term });
+    let mut reported = None;
+    loop {
+        cluster.wait_until(&|| current().is_some_and(|leader| Some(leader) != reported)).await;
+        reported = current();
+        let Some(server) = server.upgrade() else { return };
+        let Some(leader) = reported else { continue };
+
+        let deadline = Instant::now() + RESUME_TIME;
+        while !server.arrivals.are_own_at(leader) && current() == reported && Instant::now() < deadline {
+            sleep(ARRIVAL_POLL_INTERVAL).await;
+        }
+        if !server.arrivals.are_own_at(leader) {
+            continue;
+        }
+
+        if leader.node == cluster.number {
+            server.arrivals.note_report(cluster.number, leader.term);
+        } else if cluster.shares_links_with(leader.node) == Some(true) {
+            send(&cluster, leader.node, &NodeNotice::AllResumed { term: leader.term });
         }
     }
 }
