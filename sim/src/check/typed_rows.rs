@@ -84,12 +84,12 @@ impl TypedHistory {
                 Write::DeleteRange(from, to) if self.has_maps && from <= MAP_PREFIX && to > Some(MAP_PREFIX) => {
                     return Err(("wrong-outcome", "an untyped range delete covers the typed maps".to_owned()));
                 }
-                _ if self.has_maps => {
+                // A watch also reports an untyped range delete from before the first map.
+                _ => {
                     for map in 0..MAP_NAMES.len() {
                         self.apply_write(map, write, revision_at(entry.mark.index, count))?;
                     }
                 }
-                _ => {}
             }
         }
         if self.changes.len() > changes_before {

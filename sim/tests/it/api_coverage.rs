@@ -10,7 +10,7 @@ use std::path::Path;
 /// The engine's files and directories that define its handles.
 const API_SOURCES: &str = "lsm/handles lsm/data/batch/mod.rs lsm/versions/db_iter lsm/versions/db_iter.rs typed async_db aof/store aof/cursor";
 /// Types in those files that programs cannot name.
-const INTERNAL_TYPES: &str = "Bounds MapFormats MapImport Outline PinnedFiles";
+const INTERNAL_TYPES: &str = "Bounds ExternalMap ExternalRecord MapFormats MapImport MessageCodec Outline PinnedFiles";
 const WORKLOADS: &str = "engine aof";
 const OPTION_TYPES: &str =
     "Options KeyspaceOptions WriteOptions TransactionOptions RepairOptions AofConfig ArchiveConfig";

@@ -19,9 +19,11 @@ pub struct MessageCodec {
     /// `None` if the codec cannot misread a value.
     writer: Option<(&'static Shape, ShapeGuard)>,
     sent: RwLock<StdEnv, (ShapeGraph, Arc<[u8]>)>,
-    /// A guard for each encoded shape that has arrived lately.
-    readers: RwLock<StdEnv, Vec<(Vec<u8>, Arc<ShapeGuard>)>>,
+    readers: RwLock<StdEnv, Vec<ShapeReader>>,
 }
+
+/// An encoded shape that has arrived lately, and its guard.
+type ShapeReader = (Vec<u8>, Arc<ShapeGuard>);
 
 fn new_guard(shape: &'static Shape) -> ShapeGuard {
     ShapeGuard::new(NAME, 1, shape, true)

@@ -14,11 +14,12 @@ const MAPS: [MapDef<u8, u32, Postcard>; 2] = [MapDef::new(MAP_NAMES[0]), MapDef:
 /// Would read each number as half of itself.
 const IMPOSTOR: MapDef<u8, i32, Postcard> = MapDef::new(MAP_NAMES[0]);
 /// Puts two values under one key, and replies with the first map's old value. It gives up afterward if the flag is set.
-const PUT_PAIR: CommandDef<(u8, [u32; 2], bool), Result<Option<u32>, ()>, Postcard> = CommandDef::new("pair");
+const PUT_PAIR: CommandDef<PairArgument, Result<Option<u32>, ()>, Postcard> = CommandDef::new("pair");
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Lets a mirror fall behind its node.
 const SLOW_APPLY_TIME: Duration = Duration::from_millis(50);
 
+type PairArgument = (u8, [u32; 2], bool);
 type TypedMap = Map<u8, u32, Postcard, SimEnv>;
 pub(super) type RowMirror = Mirror<TypedRows, SimEnv>;
 

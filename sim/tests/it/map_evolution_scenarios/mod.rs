@@ -152,10 +152,9 @@ fn checkpoints_backups_and_repairs_keep_versions_and_indexes() {
             }
             let report = repair_in(env, DIR, RepairOptions { dry_run: false, options: small() })?;
             if lost.contains(&".sst") {
-                // An upgrade writes its records straight to a table, so nothing names the rows in the WAL any more.
-                assert!(report.loses_entries() && report.to_string().contains("keyspace-1"), "{report}");
-                let db = Db::open_in(env.clone(), DIR, small())?;
-                assert_eq!(db.find_keyspace("keyspace-1").unwrap().get([1])?.unwrap(), [7]);
+                // The WAL still names the map, but not the keyspaces of the rebuilt index.
+                assert!(report.to_string().contains("the name of a keyspace is lost"), "{report}");
+                assert_eq!(open(env, DIR)?.1.by(BY_SEAT).get(&7)?, Some((1, 7)));
                 return Ok(());
             }
             assert!(!report.loses_entries() && report.to_string().contains("rebuilds the index"), "{report}");

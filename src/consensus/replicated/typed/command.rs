@@ -1,12 +1,13 @@
 //! [`CommandDef`]: a command with a typed argument and reply.
 
 use std::any::TypeId;
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use super::Types;
 use super::format::{Message, command_name};
 use crate::base::{Error, ErrorKind, Result};
 use crate::replicated::format::malformed;
@@ -50,7 +51,7 @@ use aidb_engine::internal::{ErrorExt, MessageCodec, SortedMap};
 pub struct CommandDef<'a, A, R, C = Plain> {
     name: &'a str,
     version: u32,
-    types: PhantomData<fn() -> (A, R, C)>,
+    types: Types<A, R, C>,
 }
 
 /// The reply type of a command, which tells whether the command has failed.
@@ -79,11 +80,17 @@ replies! {
     (); bool; char; String; SystemTime; f32; f64;
     u8; u16; u32; u64; u128; usize; i8; i16; i32; i64; i128; isize;
     Option<T> where T; Vec<T> where T; std::ops::Range<T> where T;
-    BTreeSet<T> where T; BTreeMap<K, V> where K V; HashSet<T, S> where T S; HashMap<K, V, S> where K V S;
+    BTreeSet<T> where T; BTreeMap<K, V> where K V;
     (A,) where A; (A, B) where A B; (A, B, C) where A B C; (A, B, C, D) where A B C D;
 }
 
 impl<T, const N: usize> Reply for [T; N] {}
+
+#[expect(clippy::disallowed_types, reason = "the application's reply may be one")]
+impl<T, S> Reply for std::collections::HashSet<T, S> {}
+
+#[expect(clippy::disallowed_types, reason = "the application's reply may be one")]
+impl<K, V, S> Reply for std::collections::HashMap<K, V, S> {}
 
 impl<'a, A, R, C> CommandDef<'a, A, R, C> {
     /// Defines version 1 of the command `name`. It does not collide with an untyped command of that name.

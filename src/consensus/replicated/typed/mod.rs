@@ -22,3 +22,6 @@ pub(super) mod rows;
 pub(super) mod txn;
 pub(super) mod view;
 pub(super) mod watch;
+
+/// Names three types without owning one, so that handles are always `Send` and `Sync`.
+type Types<A, B, C> = std::marker::PhantomData<fn() -> (A, B, C)>;

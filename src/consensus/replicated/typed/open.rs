@@ -50,10 +50,13 @@ impl<'a> Definition<'a> {
     }
 }
 
+/// The definitions that fit one map's record.
+type MatchedDefinitions = Vec<(DeclaredTypes, Arc<OpenMap>)>;
+
 /// No `Env` call is made under these locks.
 #[derive(Default)]
 pub(crate) struct OpenMaps {
-    committed: parking_lot::RwLock<SortedMap<String, Vec<(DeclaredTypes, Arc<OpenMap>)>>>,
+    committed: parking_lot::RwLock<SortedMap<String, MatchedDefinitions>>,
     local: LocalData,
     /// Caches a positive answer of [`has_maps`](Self::has_maps).
     has_maps: AtomicBool,

@@ -6,6 +6,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use super::Types;
 use super::iter::MapIter;
 use super::open::{Definition, OpenMap};
 use super::rows::Rows;
@@ -29,7 +30,7 @@ use aidb_engine::internal::{Bounds, prefix_bounds};
 pub struct MapView<K, V, C, S> {
     pub(crate) map: Arc<OpenMap>,
     pub(crate) source: S,
-    types: PhantomData<fn() -> (K, V, C)>,
+    types: Types<K, V, C>,
 }
 
 /// What a [`MapView`] can block on to read. Only this crate implements it.

@@ -60,6 +60,7 @@ fn no_handle_bypasses_an_index() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "deletes real files")]
 fn a_new_indexed_map_is_repaired_from_the_wal_alone() {
     let dir = tempfile::tempdir().unwrap();
     let copy = tempfile::tempdir().unwrap();
