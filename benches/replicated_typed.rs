@@ -7,7 +7,6 @@
 //!
 //! One node on a file system in memory is the worst case, because no network or disk hides the cost of the types.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "measures real time and memory")]
-#![expect(clippy::disallowed_macros, reason = "the allocator tells real threads apart")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

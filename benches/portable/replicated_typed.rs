@@ -1,5 +1,6 @@
 //! Builds `../replicated_typed.rs` on Linux and a placeholder elsewhere, because Cargo cannot limit a benchmark to one
 //! platform.
+#![allow(clippy::disallowed_macros, reason = "the allocator tells real threads apart")]
 
 #[cfg(target_os = "linux")]
 #[path = "../replicated_typed.rs"]

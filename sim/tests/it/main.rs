@@ -1,6 +1,7 @@
 //! Simulation tests: scripted scenarios and random runs for each component, the regression corpus, and the `sim` CLI.
 //!
 //! They share one binary, so that it is only linked once and short tests can run in parallel with long ones.
+#![allow(clippy::disallowed_macros, reason = "the derived `Arbitrary` counts its recursion in a thread-local")]
 
 mod aof;
 mod aof_directory_archive;

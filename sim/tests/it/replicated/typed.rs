@@ -1,5 +1,4 @@
 //! Crash-tests the typed services from `examples/` on three nodes, with generated workloads and a history check.
-#![expect(clippy::disallowed_macros, reason = "the derived `Arbitrary` counts its recursion in a thread-local")]
 
 #[allow(dead_code, reason = "its `main` runs on real nodes")]
 #[path = "../../../../examples/replicated_store.rs"]
