@@ -102,3 +102,22 @@ fn a_lost_write_is_reported_with_the_operations_that_conflict() {
     let report = assert_fails(&expected, || crash_test(aidb_sim::test(0..100).plant("rename_not_synced")));
     assert!(report.contains("input: [[Increment], []]") || report.contains("input: [[], [Increment]]"), "{report}");
 }
+
+#[test]
+fn a_history_that_proves_nothing_fails_the_test() {
+    let run = |is_shared: bool, is_checked: bool| {
+        aidb_sim::test(0..3).quiet().services(move |sim| {
+            let history = History::new();
+            sim.host("counter", serve);
+            sim.client("user", async move {
+                sim.settle().await;
+                request(&history, Op::Get).await;
+                let checked = if is_shared { history } else { History::new() };
+                Ok(if is_checked { checked.check(&Counter(0)) } else { Ok(()) }?)
+            });
+        });
+    };
+    run(true, true);
+    assert_fails(&["never checks them"], || run(true, false));
+    assert_fails(&["every model would pass"], || run(false, true));
+}

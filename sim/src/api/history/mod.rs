@@ -75,6 +75,12 @@ const STATES_MAX: usize = 50_000;
 /// How many replies that do not fit, and how many operations without a reply, a report lists.
 const LISTED_MAX: usize = 5;
 
+/// The prefix of the marks below.
+pub(crate) const MARK_PREFIX: &str = "history: ";
+const CALLED: &str = "history: called";
+const CHECKED: &str = "history: checked";
+const CHECKED_REPLY: &str = "history: checked a reply";
+
 /// A sequential specification. Its value is the state of the system.
 pub trait Model: Clone + Debug + Eq + Hash {
     /// A request.
@@ -141,6 +147,7 @@ impl<M: Model> History<M> {
         let mut log = self.lock();
         let number = log.records.len();
         tell(&|| format!("call {number}: {op:?}"));
+        mark(CALLED);
         log.clock += 1;
         let called = log.clock;
         log.records.push(Record { op, called, reply: None, is_rejected: false });
@@ -154,13 +161,19 @@ impl<M: Model> History<M> {
 
     /// Checks that the history is linearizable, if the system starts in the state `initial`.
     ///
-    /// Only replies can expose a lost write, so read the whole state through the history first.
+    /// Only replies can expose a lost write, so read the whole state through the history first. A
+    /// [test](crate::test) that uses a history fails unless at least one of its runs checks one that has a reply.
     ///
     /// # Errors
     /// Fails if no order of the operations fits the model, and shows the few that cannot be ordered. Also fails, as
     /// [inconclusive](HistoryError::is_inconclusive), if the search gives up after 50,000 states.
     pub fn check(&self, initial: &M) -> Result<(), HistoryError> {
         let log = self.lock();
+        mark(CHECKED);
+        if log.records.iter().any(|record| record.reply.is_some()) {
+            mark(CHECKED_REPLY);
+        }
+
         let mut parts: BTreeMap<u64, Vec<(usize, Entry<'_, M>)>> = BTreeMap::new();
         for (number, Record { op, called, reply, is_rejected }) in log.records.iter().enumerate() {
             if !is_rejected {
@@ -208,6 +221,27 @@ impl<M: Model> PendingCall<M> {
     pub fn rejected(self) {
         tell(&|| format!("call {} is rejected", self.number));
         self.history.lock().records[self.number].is_rejected = true;
+    }
+}
+
+/// Records how the running test has used its history. This is not an event, so it leaves the run's hash unchanged.
+fn mark(name: &'static str) {
+    if let Some(world) = world::current() {
+        world.core.borrow_mut().marks.insert(name);
+    }
+}
+
+/// Describes why the histories of a test prove nothing, given the marks that its runs have `reached`.
+pub(crate) fn unproven(reached: impl Fn(&str) -> bool) -> Option<&'static str> {
+    if reached(CHECKED_REPLY) {
+        None
+    } else if reached(CHECKED) {
+        Some(
+            "no run checked a history with a reply in it, so every model would pass\n  Call `reply` when a request \
+             succeeds, and `check` on a clone of the history that the clients use.",
+        )
+    } else {
+        reached(CALLED).then_some("the test records calls, but never checks them\n  Call `History::check` at the end.")
     }
 }
 

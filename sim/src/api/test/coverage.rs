@@ -1,5 +1,6 @@
 //! Tracks what a test really exercised, so that a test which bypasses the simulator cannot pass silently.
 
+use crate::api::history;
 use crate::base::trace::mix;
 use crate::runtime::probes::{SATISFIED, UNSATISFIED};
 use crate::{At, Fault, Outcome, Test};
@@ -45,6 +46,8 @@ pub(super) struct Coverage {
     runs: u64,
     /// The marks that start with [`GAP`], without it.
     gaps: Vec<String>,
+    /// The marks that tell how the runs have used their histories.
+    history_marks: BTreeSet<String>,
     disk_ops: u64,
     crashes: u64,
     power_losses: u64,
@@ -70,6 +73,7 @@ impl Coverage {
                 self.gaps.push(gap.to_owned());
             }
         }
+        self.history_marks.extend(outcome.marks.iter().filter(|mark| mark.starts_with(history::MARK_PREFIX)).cloned());
         self.runs += 1;
         self.disk_ops += outcome.disk_ops;
         self.hash = mix(mix(self.hash, outcome.hash), outcome.state_hash);
@@ -97,6 +101,11 @@ impl Coverage {
             self.conditions.push((label.to_owned(), 0));
         }
         &mut self.conditions[index].1
+    }
+
+    /// Describes why the test's histories prove nothing, if that is so.
+    pub(super) fn unproven_history(&self) -> Option<String> {
+        history::unproven(|mark| self.history_marks.contains(mark)).map(str::to_owned)
     }
 
     /// Describes the `sometimes!` conditions that were reached or `required`, but never true.

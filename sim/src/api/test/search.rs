@@ -87,7 +87,10 @@ impl Search<'_> {
         }
 
         eprintln!("{coverage}");
-        if is_replay { None } else { coverage.missed(&test.required, &test.optional) }
+        if is_replay {
+            return None;
+        }
+        coverage.unproven_history().or_else(|| coverage.missed(&test.required, &test.optional))
     }
 
     fn run_seeds(&self, first: u64, seeds: Range<u64>, coverage: &mut Coverage) -> Result<(), Box<Failure>> {
