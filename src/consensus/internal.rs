@@ -9,7 +9,7 @@ use crate::{
     base::Result,
     env::Mono,
     lsm::WriteBatch,
-    raft::{GroupId, LeaderTerm, RepairOrder},
+    raft::{Entry, GroupId, LeaderTerm, RepairOrder},
 };
 
 #[cfg(feature = "replicated")]
@@ -61,6 +61,36 @@ pub fn request_lead<E: Env>(node: &Node<E>, group: usize) {
 #[cfg(feature = "replicated")]
 pub fn keep_current_leads<E: Env>(node: &Node<E>) {
     node.raft().keep_current_leads();
+}
+
+/// Makes `node` retain the last `bytes` of its first group's log.
+#[cfg(feature = "replicated")]
+pub fn retain_for_standbys<E: Env>(node: &Node<E>, bytes: u64) {
+    node.raft().retain_for_standbys(GroupId::at(0), bytes);
+}
+
+/// Returns a term at or after that of the first group's last applied write.
+#[cfg(feature = "replicated")]
+pub fn last_write_term<E: Env>(node: &Node<E>) -> u64 {
+    node.raft().last_data_term(GroupId::at(0))
+}
+
+/// Reads about `bytes` of the first group's applied entries from index `from`, or `None` if that has been truncated.
+///
+/// # Errors
+/// Fails if the log cannot be read.
+#[cfg(feature = "replicated")]
+pub fn applied_entries<E: Env>(node: &Node<E>, from: u64, bytes: u64) -> Result<Option<Vec<Entry>>> {
+    node.raft().applied_entries(GroupId::at(0), from, bytes)
+}
+
+/// Reads about `bytes` of the first group's applied entries before index `end`.
+///
+/// # Errors
+/// Fails if the log cannot be read.
+#[cfg(feature = "replicated")]
+pub fn applied_entries_before<E: Env>(node: &Node<E>, end: u64, bytes: u64) -> Result<Vec<Entry>> {
+    node.raft().applied_entries_before(GroupId::at(0), end, bytes)
 }
 
 /// Returns the snapshot bytes that `node` has received since startup.

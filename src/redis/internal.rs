@@ -20,7 +20,9 @@ use std::any::Any;
 use std::sync::Arc;
 
 pub use crate::command::db::names::{BuildPoint, NameIndexState};
+pub use crate::command::db::replication::cluster_stream::{ClusterStream, has_cluster_stream};
 pub use crate::command::db::replication::followed::Followed;
+pub use crate::command::db::replication::raft_log::{LogCursor, LogSearch, SearchStep, read_stream};
 pub use crate::command::model::failure::Stopped;
 pub use crate::command::registry::tags::*;
 pub use crate::command::repair::{
@@ -89,7 +91,7 @@ aidb_engine::expose! {
 
     trait DatabasesExt<E> for Databases<E> {
         fn set_await_memory(self: &Self, wait: db::AwaitMemory, copies: usize);
-        fn stream_in_cluster(self: &Self, current_term: db::CurrentTermFn, new_id: fn() -> ReplicationId);
+        fn stream_in_cluster(self: &Self, cluster: ClusterStream);
         fn write_aside_in_batch(self: &Self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()>;
         fn obey_order(
             self: &Self, term: u64, number: u64, master: Option<&(String, u16)>, is_linked: &dyn Fn() -> bool

@@ -102,6 +102,7 @@ fn move_to(destination: &[SocketAddr]) {
         }
         cluster.nodes[1].take().expect("it runs").kill();
         make_progress();
+        assert_eq!(field(entry, "INFO stats", "sync_full"), "0");
         cluster.revive(1);
         until(|| (field(own_port(&cluster, 1), "CLUSTER INFO", "cluster_state") == "ok").then_some(()));
         make_progress();
@@ -139,6 +140,70 @@ fn one_group_grows_to_32() {
 fn a_standby_takes_over() {
     let dir = tempfile::tempdir().expect("a directory");
     move_to(&[Process::start(dir.path(), &[]).address]);
+}
+
+/// The standby misses more leaders than a history has replication IDs.
+#[test]
+fn a_standby_resumes_from_the_raft_log() {
+    let mut cluster = source();
+    let entry = cluster.addresses[2];
+    let dir = tempfile::tempdir().expect("a directory");
+    let start = || Process::start(dir.path(), &["--replicaof", &format!("127.0.0.1 {}", entry.port())]);
+    let standby = start();
+    let mut client = Client::new(std::slice::from_ref(&entry));
+    until(|| (field(entry, "INFO replication", "repl_backlog_active") == "1").then_some(()));
+    catch_up(entry, &[standby.address]);
+    assert_eq!(standby.terminate(), Some(0));
+
+    let value = |round: usize| Vec::from_iter((0..3usize.pow(round as u32)).map(|at| at.to_string())).concat();
+    let rounds = 0..11;
+    for round in rounds.clone() {
+        until(|| client.ask(&["SET", &format!("key{round}"), &value(round)]).then_some(()));
+        make_leader(&cluster, (round + 1) % 2);
+    }
+    cluster.nodes[1].take().expect("it runs").kill();
+    until(|| client.ask(&["SET", "last", "1"]).then_some(()));
+
+    let standby = start();
+    catch_up(entry, &[standby.address]);
+    assert_eq!(field(entry, "INFO stats", "sync_partial_err"), "0");
+    assert_eq!(field(entry, "INFO stats", "sync_partial_ok"), "1");
+    for round in rounds {
+        assert!(text(&mut standby.connect(), &format!("GET key{round}")).trim_end() == value(round), "key{round}");
+    }
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_standby_survives_fifty_leader_changes() {
+    let mut cluster = source();
+    let entry = cluster.addresses[2];
+    let dir = tempfile::tempdir().expect("a directory");
+    let standby = Process::start(dir.path(), &["--replicaof", &format!("127.0.0.1 {}", entry.port())]);
+    catch_up(entry, &[standby.address]);
+    let acknowledged = &AtomicU64::new(0);
+    let stop = &AtomicBool::new(false);
+
+    std::thread::scope(|scope| {
+        let _stop = Stop(stop);
+        for writer in 0..WRITERS {
+            scope.spawn(move || write(entry, writer, acknowledged, stop));
+        }
+        for node in (0..25).map(|round| round % 2) {
+            make_leader(&cluster, node);
+            catch_up(entry, &[standby.address]);
+            cluster.nodes[node].take().expect("it runs").kill();
+            let goal = acknowledged.load(SeqCst) + 100;
+            until(|| (acknowledged.load(SeqCst) >= goal).then_some(()));
+            catch_up(entry, &[standby.address]);
+            assert_eq!(field(entry, "INFO stats", "sync_partial_err"), "0");
+            cluster.revive(node);
+        }
+    });
+
+    catch_up(entry, &[standby.address]);
+    let count = |key| text(&mut standby.connect(), &format!("GET count{key}")).trim_end().parse::<u64>();
+    assert_eq!((0..KEYS).map(count).sum::<Result<u64, _>>(), Ok(acknowledged.load(SeqCst)));
 }
 
 /// A leader that never saw the master empty cannot tell that it has lost its data, so it relies on the other leaders.

@@ -110,8 +110,11 @@ impl<E: Env> ReplicaStore<E> {
         // An older release may have logged this entry without writing its format marker.
         self.mark_for(&entry.data)?;
         let generation = self.generation();
-        for write in format::writes(&entry.data) {
+        let mut writes = format::writes(&entry.data).peekable();
+        while let Some(write) = writes.next() {
             match write.ok_or_else(|| self.damaged("log entry written by a newer version"))? {
+                // A put that is overwritten at once carries data for readers of the log, such as a replication stream.
+                Write::Put(key, _) if matches!(writes.peek(), Some(Some(Write::Put(next, _))) if *next == key) => {}
                 Write::Put(key, value) => batch.put(format::engine_key(generation, key), value),
                 Write::Delete(key) => batch.delete(format::engine_key(generation, key)),
                 Write::DeleteRange(from, to) => {

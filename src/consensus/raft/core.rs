@@ -138,6 +138,8 @@ pub(super) struct RaftCore<E: Env> {
     is_prompt: bool,
     /// The lowest match index that a leader last reported, or `None` if that leader runs an older release.
     reported_match_min: Option<u64>,
+    /// The index of the oldest snapshot that a replica is known to be fetching.
+    fetched_snapshot: Option<u64>,
     repair: Repair,
 }
 
@@ -182,6 +184,7 @@ impl<E: Env> RaftCore<E> {
             owes_commit: false,
             is_prompt: false,
             reported_match_min: Some(0),
+            fetched_snapshot: None,
             repair: Repair::default(),
         };
 

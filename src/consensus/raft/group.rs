@@ -90,6 +90,8 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) trims_log_when_full: AtomicBool,
     /// Bytes of log retained for local readers, unless the disk is full.
     pub(super) history_bytes: AtomicU64,
+    /// Bytes of log retained for standbys; see `group::truncation`.
+    pub(super) standby_bytes: AtomicU64,
     /// Set when readers are waiting on a follower, so that commits are broadcast and applied immediately.
     pub(super) is_prompt: AtomicBool,
     /// The term whose leadership the next tick tries to transfer.
@@ -133,6 +135,7 @@ impl<E: Env> GroupShared<E> {
             has_readers: AtomicBool::new(false),
             trims_log_when_full: AtomicBool::new(false),
             history_bytes: AtomicU64::new(0),
+            standby_bytes: AtomicU64::new(0),
             is_prompt: AtomicBool::new(false),
             unwanted_lead: AtomicU64::new(0),
             kept_lead: AtomicU64::new(0),
@@ -455,7 +458,7 @@ impl<E: Env> GroupDriver<E> {
         if let Some(lost) = self.lead {
             group.lead.store(0, Ordering::Release);
             group.machine.lost(lost);
-            group.snapshots.withdraw();
+            group.snapshots.orphan();
             self.catching_up.clear();
 
             let transfer = self.transfer.take();

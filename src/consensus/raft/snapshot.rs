@@ -16,6 +16,8 @@
 //! a second therefore sends a *probe*, whose small reply queues behind the chunk. It repeats its request only if that
 //! reply arrives first. Everything else overtakes the queue, including a second reply that serves as a keepalive.
 //!
+//! **Leader changes.** A transfer can [outlast](handover) the leadership of the node that sends it.
+//!
 //! **Invariants:** an offered snapshot holds exactly the data as of its index. A generation that the log does not refer
 //! to is garbage, and is dropped when its transfer is abandoned and at startup. **Tripped by**
 //! `raft_snapshot_beside_index`, `raft_snapshot_keeps_unfinished` and `raft_life_named_early`.
@@ -23,6 +25,7 @@
 //! **Limits:** a group receives one snapshot at a time, the latest one offered. Releases up to 0.3.0 neither send nor
 //! recognize probes, so a transfer with one of them repeats its chunk every second.
 
+mod handover;
 mod relay;
 #[cfg(test)]
 mod tests;
@@ -56,7 +59,8 @@ pub(super) struct Snapshots<E: Env> {
     group: GroupId,
     net: Arc<dyn Net>,
     machine: Arc<dyn StateMachine>,
-    outgoing: Mutex<E, SortedMap<ReplicaId, OutgoingSnapshot>>,
+    /// The snapshots on offer, by receiver and index. A receiver has at most one that is no orphan.
+    outgoing: Mutex<E, SortedMap<(ReplicaId, u64), OutgoingSnapshot>>,
     incoming: Mutex<E, Option<IncomingSnapshot>>,
     anchored: Mutex<E, Option<AnchorSnapshot>>,
     /// Set if chunks may be sent ahead of their requests.
@@ -84,11 +88,17 @@ struct OutgoingSnapshot {
     offered_at: Mono,
     /// When the follower last requested a chunk.
     last_contact: Mono,
+    /// Whether the term of the offer has ended.
+    is_orphan: bool,
+    /// The index of an earlier leader's snapshot, if the follower has just reported that it fetches that instead.
+    resumed: Option<u64>,
 }
 
 /// A snapshot that this node is receiving.
 struct IncomingSnapshot {
     offer: Message,
+    /// The offer of a later leader, which accepts this snapshot in place of its own.
+    adopted_by: Option<Message>,
     generation: Generation,
     /// The position of the next chunk.
     next: Bytes,
@@ -170,26 +180,34 @@ impl<E: Env> Snapshots<E> {
             taken_at: now,
             offered_at: now,
             last_contact: now,
+            is_orphan: false,
+            resumed: None,
         };
-        self.outgoing.lock().insert(offer.receiver(), outgoing);
+        let mut offers = self.outgoing.lock();
+        offers.retain(|(replica, _), earlier| earlier.is_orphan || *replica != offer.receiver());
+        offers.insert((offer.receiver(), offer.index), outgoing);
+        drop(offers);
 
         self.env.reached("raft.snapshot_offered");
         self.send_urgent(offer);
     }
 
     /// Resends unanswered offers, and drops those for which `is_awaited` returns false. Returns the replicas that timed
-    /// out.
-    pub(super) fn repeat_offers(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
+    /// out. The log starts at `first_index`.
+    pub(super) fn repeat_offers(&self, first_index: u64, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
         let now = self.env.now();
         let mut timed_out = Vec::new();
         let mut offers = self.outgoing.lock();
-        offers.retain(|replica, outgoing| {
+        offers.retain(|(replica, _), outgoing| {
             let is_expired = outgoing.taken_at.0 < self.expired_before.load(Ordering::Relaxed);
             if is_expired {
                 logging::warn!(
                     node = replica.node().0,
                     "restarting a snapshot transfer: the follower is so slow that old data is filling this node's disk"
                 );
+            }
+            if outgoing.is_orphan {
+                return !is_expired && self.is_recent(outgoing.last_contact);
             }
             if is_expired || knobs::SNAPSHOT_IDLE_TIMEOUT.is_reached(&self.env, now.since(outgoing.last_contact)) {
                 timed_out.push(*replica);
@@ -199,6 +217,9 @@ impl<E: Env> Snapshots<E> {
             let last_activity = outgoing.offered_at.max(outgoing.last_contact);
             if knobs::SNAPSHOT_RETRY_INTERVAL.is_reached(&self.env, now.since(last_activity)) {
                 outgoing.offered_at = now;
+                if outgoing.offer.snapshot_min != 0 {
+                    outgoing.offer.snapshot_min = first_index;
+                }
                 self.send_urgent(&outgoing.offer);
             }
             is_awaited(*replica)
@@ -210,10 +231,10 @@ impl<E: Env> Snapshots<E> {
     }
 
     pub(super) fn is_offered(&self, to: ReplicaId) -> bool {
-        self.outgoing.lock().contains_key(&to)
+        self.outgoing.lock().values().any(|outgoing| !outgoing.is_orphan && outgoing.offer.receiver() == to)
     }
 
-    /// Drops all offers when the node loses its leadership or stops.
+    /// Drops all offers when the replica is replaced or the node stops.
     pub(super) fn withdraw(&self) {
         self.outgoing.lock().clear();
         self.oldest_taken_at.store(u64::MAX, Ordering::Relaxed);
@@ -223,7 +244,7 @@ impl<E: Env> Snapshots<E> {
     pub(super) fn completed(&self) -> Option<(Message, Generation)> {
         let incoming = self.incoming.try_lock()?;
         let snapshot = incoming.as_ref()?;
-        snapshot.is_complete.then(|| (snapshot.offer.clone(), snapshot.generation))
+        snapshot.is_complete.then(|| (snapshot.current_offer(), snapshot.generation))
     }
 
     /// Returns whether a snapshot is arriving. Never blocks on a chunk write.
@@ -250,6 +271,7 @@ impl<E: Env> Snapshots<E> {
     pub(super) fn handle(&self, message: Message) -> Result<()> {
         match message.kind {
             MessageKind::InstallSnapshot => self.accept_offer(message),
+            MessageKind::FetchSnapshot if message.refuses => self.note_resumed(&message),
             MessageKind::FetchSnapshot => self.send_chunk(&message),
             _ => {
                 // The chunk may come from a holder and be destined for one of this node's followers.
@@ -301,9 +323,9 @@ impl<E: Env> Snapshots<E> {
     /// Starts fetching an offered snapshot, abandoning any older incomplete one.
     fn accept_offer(&self, offer: Message) {
         let mut incoming = self.incoming.lock();
-        if let Some(current) = incoming.as_ref() {
+        if let Some(current) = incoming.as_mut() {
             let is_newer = (offer.term, offer.index) > (current.offer.term, current.offer.index);
-            if current.is_complete || !is_newer {
+            if !is_newer || self.resume_under(current, &offer) || current.is_complete {
                 return;
             }
         }
@@ -324,6 +346,7 @@ impl<E: Env> Snapshots<E> {
         logging::debug!(entry = offer.index, "fetching a snapshot from the leader");
         let snapshot = incoming.insert(IncomingSnapshot {
             offer,
+            adopted_by: None,
             generation,
             next: Bytes::new(),
             early: EarlyChunks::default(),
@@ -344,11 +367,7 @@ impl<E: Env> Snapshots<E> {
     /// Returns the offered data that `request` is for, and records that its follower is active.
     fn offered_data(&self, request: &Message) -> Option<Arc<dyn SnapshotReader>> {
         let mut outgoing = self.outgoing.lock();
-        let snapshot = outgoing.get_mut(&request.sender())?;
-        if snapshot.offer.index != request.index {
-            return None;
-        }
-
+        let snapshot = outgoing.get_mut(&(request.sender(), request.index))?;
         snapshot.last_contact = self.env.now();
         Some(snapshot.data.clone())
     }
@@ -370,10 +389,7 @@ impl<E: Env> Snapshots<E> {
 
         // The Raft worker must not wait for the reads, so the window is used outside the lock.
         let outgoing = |update: &mut dyn FnMut(&mut ChunkWindow)| {
-            let mut offers = self.outgoing.lock();
-            if let Some(offered) =
-                offers.get_mut(&request.sender()).filter(|offered| offered.offer.index == request.index)
-            {
+            if let Some(offered) = self.outgoing.lock().get_mut(&(request.sender(), request.index)) {
                 update(&mut offered.window);
             }
         };

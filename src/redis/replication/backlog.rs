@@ -57,6 +57,11 @@ impl Backlog {
         self.end = chunk.start + chunk.bytes.len() as u64;
     }
 
+    /// Returns the last append, which started at `offset`.
+    pub(super) fn last_append(&self, offset: u64) -> &[u8] {
+        self.chunks.back().map_or(&[], |chunk| &chunk.bytes[(offset - chunk.start) as usize..])
+    }
+
     /// Rolls back the last append, which started at `offset`.
     pub(super) fn roll_back(&mut self, offset: u64) {
         let Some(chunk) = self.chunks.back_mut() else { return };

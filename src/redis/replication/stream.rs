@@ -526,6 +526,15 @@ impl<E: Env> Turn<'_, E> {
         self.stream.update_disk(&mut self.stream.disk.lock(), |backlog| backlog.append(id, offset, bytes));
     }
 
+    /// Calls `inspect` with the stream's ID and the bytes that this turn has appended. Readers wait meanwhile.
+    pub(crate) fn inspect_append(&self, inspect: &mut dyn FnMut(ReplicationId, &[u8])) {
+        let inner = self.stream.inner.lock();
+        inspect(
+            inner.history.id,
+            self.pending_append.map_or(&[], |(_, from, _)| inner.backlog.last_append(from.offset)),
+        );
+    }
+
     /// Returns the dataset's history and position.
     pub fn state(&self) -> (History, StreamPosition) {
         let inner = self.stream.inner.lock();

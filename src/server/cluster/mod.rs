@@ -8,6 +8,7 @@
 //! | `metadata/` | cluster-wide users, functions and settings, and their lease |
 //! | `backup/` | one consistent snapshot of all slots |
 //! | `shard_channels` | delivers `SPUBLISH` messages to a slot's replicas |
+//! | `stream_log` | reads the replication stream from the Raft log |
 //! | `failover` | moves leadership to this node for `CLUSTER FAILOVER` |
 //! | `idle` | a server that waits for `CLUSTER MEET` |
 //! | `data_dir_check` | detects whether a directory holds cluster or standalone data |
@@ -33,6 +34,7 @@ mod report;
 mod service;
 mod shard_channels;
 mod shown_leaders;
+mod stream_log;
 pub(crate) mod view;
 
 pub(crate) use node::{Cluster, Copied};

@@ -99,6 +99,7 @@ impl Cluster {
         fn is_replaced() -> bool;
         fn kept_users(&Config) -> Result<Option<UserSet>, ServerError>;
         fn lags_with_others() -> bool;
+        fn last_write_term() -> u64;
         fn lead(usize) -> Option<LeaderTerm>;
         async fn lead_ends(LeaderTerm) -> ();
         fn leaderless() -> Vec<usize>;
@@ -114,9 +115,12 @@ impl Cluster {
         fn now_us() -> u64;
         fn own_health() -> crate::base::health::NodeHealth;
         fn pin_lead(usize) -> Option<(LeaderTerm, LeadPin)>;
+        fn read_stream(&mut aidb_command::internal::LogCursor, std::ops::Range<u64>) -> Result<Vec<u8>, ServerError>;
         fn repair_status() -> Option<crate::base::health::RepairStatus>;
         fn repairs() -> u64;
         fn report() -> Report;
+        fn retain_stream(u64) -> ();
+        fn search_stream(aidb_command::internal::LogSearch) -> Result<Option<aidb_command::internal::LogCursor>, ServerError>;
         fn share_libraries(&dyn Fn() -> Result<WriteBatch, ReplyError>) -> Result<(), ReplyError>;
         fn share_setting(&str, Option<&str>) -> Result<(), ReplyError>;
         fn share_settings(&[(&str, String)]) -> Result<(), ReplyError>;

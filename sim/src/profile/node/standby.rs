@@ -7,6 +7,8 @@
 //! - A snapshot or stream contains a token only once it has committed. **Tripped by** `server_uncommitted_streamed`.
 //! - A stream skips and repeats no token, even across partial resyncs.
 //! - Unless another fault or `CLIENT KILL` interferes, `CLUSTER FAILOVER` succeeds and causes no full resync.
+//! - Nor does losing the leader, even if the replica is away meanwhile, as long as the Raft log must still have its
+//!   position. **Tripped by** `repl_backlog_stays_on_leader`.
 
 use super::case::{ALL_NODES, FOLLOWER, MASTER, Stop};
 use super::client::{Client, Connection, command, deadline, encode};
@@ -33,6 +35,11 @@ pub(super) const KILL_REPLICAS: &str = "client kill type replica";
 /// The time for that request to arrive, and for the replica to reconnect.
 const RECONNECT_MS: u32 = 300;
 
+/// Every node's log retains more than this for a replica, even at its smallest size.
+const RETAINED_BYTES_MIN: usize = 128 << 10;
+/// The time for all nodes to notice that there is a stream, and for the replica to miss a few writes.
+const SETTLE_TIME: Duration = Duration::from_millis(1_200);
+
 /// What the cluster has committed, and what the replica has received.
 #[derive(Default)]
 pub(super) struct Standby {
@@ -41,6 +48,10 @@ pub(super) struct Standby {
     /// The number of committed tokens that the replica has, if that is known.
     received: Option<usize>,
     full_resyncs: u32,
+    /// Whether the replica stays disconnected.
+    is_away: bool,
+    /// The size of the entries that nodes have applied, summed over all nodes.
+    applied_bytes: usize,
     /// Until when `CLIENT KILL` may keep the replica from getting a leader's last writes.
     killed_until_ns: u64,
 }
@@ -58,6 +69,7 @@ impl Standby {
     /// Records the data of an entry that a node is about to apply.
     #[cfg(target_os = "linux")]
     pub(super) fn note_committed(&mut self, entry: &[u8]) {
+        self.applied_bytes += entry.len();
         for token in tokens_in(if self.is_running { entry } else { &[] }) {
             if !self.committed.iter().any(|known| known == token) {
                 self.committed.push(token.to_vec());
@@ -84,6 +96,10 @@ fn is_running(shared: &Shared) -> bool {
     shared.with(|state| state.standby.is_running)
 }
 
+fn is_away(shared: &Shared) -> bool {
+    shared.with(|state| state.standby.is_away)
+}
+
 /// The replica's connection, with all of its unparsed input.
 struct MasterLink {
     shared: Shared,
@@ -99,7 +115,7 @@ impl MasterLink {
                 self.connection.write_bytes(b"\n", deadline(ACK_INTERVAL_MS))?;
             }
             match self.connection.fill(deadline(ACK_INTERVAL_MS)) {
-                _ if !is_running(&self.shared) => break,
+                _ if !is_running(&self.shared) || is_away(&self.shared) => break,
                 Ok(all) => {
                     self.input.extend(&all[self.read_bytes..]);
                     self.read_bytes = all.len();
@@ -157,22 +173,17 @@ impl Client {
         let replicating = self.env.spawn_local("standby", move || {
             let mut position = ("?".to_owned(), 0);
             while is_running(&replica.shared) {
-                let Err(error) = replica.replicate(entry, &mut position);
-                replica.tell(entry, || format!("loses its replication link: {error}"));
+                if !is_away(&replica.shared) {
+                    let Err(error) = replica.replicate(entry, &mut position);
+                    replica.tell(entry, || format!("loses its replication link: {error}"));
+                }
                 replica.env.sleep(WRITE_INTERVAL);
             }
         });
 
         self.await_standby();
         self.transfer_with_standby();
-        let leader = self.shared.pick(MASTER);
-        match random.below(3) {
-            0 => self.cut(leader, &Vec::from_iter(ALL_NODES), OUTAGE_MS, true),
-            1 => self.stop(leader, Stop::PowerLoss, ns_after(OUTAGE_MS)),
-            _ => self.stop(leader, Stop::Terminate, 0),
-        }
-        self.env.sleep(3 * SECOND);
-        self.await_standby();
+        self.lose_leader_with_standby(&mut random);
         if random.below(2) == 0 {
             self.prefer_zone();
             self.await_standby();
@@ -218,6 +229,35 @@ impl Client {
             self.env.violation("no-progress", format!("a planned failover fails or costs a full resync; {outcome:?}"));
         }
         self.await_health();
+    }
+
+    fn lose_leader_with_standby(&mut self, random: &mut Salted) {
+        let counts = |shared: &Shared| shared.with(|state| (state.standby.full_resyncs, state.standby.applied_bytes));
+        self.env.sleep(SETTLE_TIME);
+        self.await_standby();
+        let (full_resyncs_before, bytes_before) = counts(&self.shared);
+        let fault = random.below(3);
+        if random.below(3) > 0 {
+            self.shared.with(|state| state.standby.is_away = true);
+            self.env.sleep(SETTLE_TIME);
+        }
+
+        let leader = self.shared.pick(MASTER);
+        match fault {
+            0 => self.cut(leader, &Vec::from_iter(ALL_NODES), OUTAGE_MS, true),
+            1 => self.stop(leader, Stop::PowerLoss, ns_after(OUTAGE_MS)),
+            _ => self.stop(leader, Stop::Terminate, 0),
+        }
+        self.env.sleep(3 * SECOND);
+        self.shared.with(|state| state.standby.is_away = false);
+        self.await_standby();
+
+        let (full_resyncs, bytes) = counts(&self.shared);
+        let must_resume = bytes - bytes_before < RETAINED_BYTES_MIN && self.is_standby_calm();
+        count("a cluster's replica resumes after the loss of a leader", must_resume);
+        if must_resume && full_resyncs != full_resyncs_before {
+            self.env.violation("no-progress", "the loss of a leader costs a replica a full resync");
+        }
     }
 
     /// Resyncs from `node`, and checks what arrives until the connection ends.

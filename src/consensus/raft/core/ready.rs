@@ -154,11 +154,16 @@ impl<E: Env> RaftCore<E> {
 
     /// Sends a raft-rs message. However old the message is, a snapshot refers to the anchor (the index held for a
     /// repair; see `group::splice`) if there is one, and otherwise to the current data.
-    fn send(&self, message: proto::Message, send: &mut dyn FnMut(Message)) {
+    fn send(&mut self, message: proto::Message, send: &mut dyn FnMut(Message)) {
         let mut message = message_from_proto(message);
         if message.kind == MessageKind::InstallSnapshot {
             message.index = self.anchor().map_or(self.applied_to(), |anchor| anchor.index);
             message.log_term = self.term_at(message.index).unwrap_or(message.log_term);
+            // A replica that asks for a snapshot needs this one, rather than any that the log can continue.
+            let progress = self.node.raft.prs().get(message.to.0);
+            let is_requested = progress.is_some_and(|progress| progress.pending_request_snapshot != 0)
+                || self.condition_of(message.receiver()).asks_for_snapshot;
+            message.snapshot_min = if is_requested { 0 } else { self.log().entries().base().index + 1 };
         }
 
         self.attach_match_index_min(&mut message);

@@ -3,7 +3,8 @@
 //! **Invariant:** the log keeps every entry that the state machine has not made durable. **Tripped by**
 //! `raft_cut_to_applied`.
 //!
-//! Within its size limits, the log also retains entries for followers, for readers, and for repairing corrupt replicas.
+//! Within its size limits, the log also retains entries for followers, for readers and standbys, and for repairing
+//! corrupt replicas.
 
 use super::GroupDriver;
 use crate::env::Env;
@@ -12,6 +13,9 @@ use crate::raft::knobs;
 use crate::raft::wire::format::Fitness;
 use aidb_engine::internal::CurrentEnv;
 use std::sync::atomic::Ordering;
+
+/// Maximum number of entries retained for standbys, because each takes 24 bytes of memory.
+const STANDBY_ENTRIES_MAX: u64 = 500_000;
 
 /// How far a group's log can be truncated.
 pub(in crate::raft) struct Truncation {
@@ -25,8 +29,20 @@ impl<E: Env> GroupDriver<E> {
     /// Resends unanswered snapshot offers, and stops retaining entries for followers that have timed out or caught up.
     pub(in crate::raft) fn repeat_snapshot_offers(&mut self) {
         let core = &mut self.core;
+        let snapshots = &self.group.snapshots;
+        if core.fitness() != Fitness::Fit || self.group.is_full.load(Ordering::Relaxed) {
+            snapshots.withdraw_orphans();
+        }
+
+        let first_index = core.log().entries().base().index + 1;
+        for (follower, index) in snapshots.take_resumed() {
+            if index + 1 >= first_index && core.await_earlier_snapshot(follower, index) {
+                self.catching_up.insert(follower, index);
+            }
+        }
+
         let is_awaited = |replica| core.awaits_snapshot(replica) || core.condition_of(replica).asks_for_snapshot;
-        let timed_out = self.group.snapshots.repeat_offers(is_awaited);
+        let timed_out = snapshots.repeat_offers(first_index, is_awaited);
         for follower in timed_out {
             core.report_snapshot_failure(follower);
             self.catching_up.remove(&follower);
@@ -80,6 +96,24 @@ impl<E: Env> GroupDriver<E> {
         let history_bytes = self.group.history_bytes.load(Ordering::Relaxed).min(log_bytes_max / 2);
         if history_bytes > 0 && !is_low_on_space {
             index = index.min(self.core.log().index_before_last(history_bytes));
+        }
+
+        // Keep the history for standbys, unless it would delay the retirement of an encryption key.
+        let standby_bytes = self.group.standby_bytes.load(Ordering::Relaxed).min(log_bytes_max / 2);
+        if standby_bytes > 0 && has_spare_space {
+            let log = self.core.log();
+            let retained = log.index_before_last(standby_bytes).max(applied.saturating_sub(STANDBY_ENTRIES_MAX));
+            if !log.has_entry_before(retained, old_keys_end) {
+                index = index.min(retained);
+            }
+        }
+
+        // Keep the entries after a snapshot that a peer is fetching, in case this replica is its next leader.
+        if let Some(fetched) = self.core.fetched_snapshot()
+            && has_spare_space
+            && log_bytes <= log_bytes_max
+        {
+            index = index.min(fetched);
         }
 
         // A corrupt replica may be unable to send a snapshot, so the last healthy one may need all its entries.

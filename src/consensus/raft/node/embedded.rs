@@ -4,6 +4,7 @@ use super::Node;
 use crate::base::Result;
 use crate::env::{Env, Mono, NodeId};
 use crate::raft::core::RaftCore;
+use crate::raft::format::ENTRY_HEAD_BYTES;
 use crate::raft::members::without_change;
 use crate::raft::outbox::Outbox;
 use crate::raft::snapshot::window::{WINDOW_BYTES, WindowConfig};
@@ -45,6 +46,43 @@ impl<E: Env> Node<E> {
             let entries = log.read(from, applied + 1, bytes)?;
             Ok(Some(entries.into_iter().map(without_change).collect()))
         })
+    }
+
+    /// Reads about `bytes` of the applied entries before index `end`, or none if those have been truncated. May block.
+    pub(crate) fn applied_entries_before(&self, group: GroupId, end: u64, bytes: u64) -> Result<Vec<Entry>> {
+        self.with_core(group, |core| {
+            let end = end.min(core.applied_to() + 1);
+            let log = core.log();
+            let mut from = end;
+            let mut found_bytes = 0;
+            while found_bytes < bytes
+                && let Some(location) = log.entries().location(from - 1)
+            {
+                from -= 1;
+                found_bytes += u64::from(location.bytes) + ENTRY_HEAD_BYTES as u64;
+            }
+            Ok(log.read(from, end, u64::MAX)?.into_iter().map(without_change).collect())
+        })
+    }
+
+    /// Returns the term of the last applied entry that has data, or a later one if it has been truncated. May block.
+    pub(crate) fn last_data_term(&self, group: GroupId) -> u64 {
+        self.with_core(group, |core| {
+            let mut index = core.applied_to();
+            let entries = core.log().entries();
+            while let Some(location) = entries.location(index) {
+                if location.bytes > 0 && entries.next_change(index - 1) != Some(index) {
+                    return location.term;
+                }
+                index -= 1;
+            }
+            entries.base().term
+        })
+    }
+
+    /// Makes the log retain its last `bytes` for standbys, as long as that costs nothing but disk space.
+    pub(crate) fn retain_for_standbys(&self, group: GroupId, bytes: u64) {
+        self.group(group).standby_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Sets whether commits are broadcast and applied immediately, which doubles the messages per write.

@@ -148,3 +148,57 @@ fn a_lost_chunk_is_sent_again() {
     let sent = transfer(false, |chunks| chunks.retain(|chunk| lost.take_if(|lost| *lost == chunk.context).is_none()));
     assert!(lost.is_none() && sent.iter().sum::<usize>() <= usize::from(CHUNKS) + 1 + WINDOW_CHUNKS, "{sent:?}");
 }
+
+#[test]
+fn a_transfer_outlasts_its_leader_while_that_answers() {
+    const SILENCE: Duration = Duration::from_secs(3);
+    let first_needed = OFFERED.index + 1;
+    for (first_index, silence, is_resumed) in [
+        (first_needed, Duration::ZERO, true),
+        (first_needed, SILENCE, false),
+        (first_needed + 1, Duration::ZERO, false),
+        // The new leader runs an older release.
+        (0, Duration::ZERO, false),
+    ] {
+        let env = TestEnv::below();
+        let link = Arc::new(Link::default());
+        let stored = Arc::new(Counter::default());
+        let nodes = [(); 3].map(|()| Snapshots::new(env.clone(), GroupId::at(0), link.clone(), stored.clone()));
+        let [old_leader, follower, new_leader] = &nodes;
+        let deliver = || {
+            for message in link.take() {
+                nodes[message.to.0 as usize - 1].handle(message).unwrap();
+            }
+        };
+
+        let offer = Message::new(MessageKind::InstallSnapshot, NodeId(1), NodeId(2), 1);
+        old_leader.offer(&Message { index: OFFERED.index, log_term: OFFERED.term, ..offer });
+        for _ in 0..CHUNKS / 2 {
+            deliver();
+        }
+        old_leader.orphan();
+        assert_eq!(old_leader.repeat_offers(first_index, |_| false), []);
+        if !silence.is_zero() {
+            link.take();
+            env.advance(silence.as_nanos() as u64);
+        }
+
+        let offer = Message::new(MessageKind::InstallSnapshot, NodeId(3), NodeId(2), 2);
+        new_leader.offer(&Message { index: 20, log_term: 2, snapshot_min: first_index, ..offer });
+        deliver();
+        deliver();
+        let expected = Vec::from_iter(is_resumed.then_some((ReplicaId(2), OFFERED.index)));
+        assert_eq!(new_leader.take_resumed(), expected);
+        if !is_resumed {
+            assert_eq!(follower.incoming.lock().as_ref().unwrap().offer.index, 20);
+            continue;
+        }
+
+        while !link.queue.lock().is_empty() {
+            deliver();
+        }
+        let (installed, _) = follower.completed().unwrap();
+        assert_eq!((installed.from, installed.term, installed.index), (NodeId(3), 2, OFFERED.index));
+        assert_eq!(*stored.0.lock(), Vec::from_iter(0..CHUNKS));
+    }
+}

@@ -23,13 +23,13 @@ fn an_expired_snapshot_is_released_and_reported() {
     let snapshots = Snapshots::new(env, GroupId::at(0), Arc::new(Unplugged), store);
     let offer = Message::new(MessageKind::InstallSnapshot, NodeId(1), NodeId(2), 1);
     snapshots.offer(&offer);
-    assert_eq!(snapshots.repeat_offers(|_| true), []);
+    assert_eq!(snapshots.repeat_offers(1, |_| true), []);
 
     let taken_at = snapshots.oldest_taken_at.load(Ordering::Relaxed);
     snapshots.expired_before.store(taken_at, Ordering::Relaxed);
-    assert_eq!(snapshots.repeat_offers(|_| true), []);
+    assert_eq!(snapshots.repeat_offers(1, |_| true), []);
     snapshots.expired_before.store(taken_at + 1, Ordering::Relaxed);
-    assert_eq!(snapshots.repeat_offers(|_| true), [offer.receiver()]);
+    assert_eq!(snapshots.repeat_offers(1, |_| true), [offer.receiver()]);
     assert!(!snapshots.is_offered(offer.receiver()));
     assert_eq!(snapshots.oldest_taken_at.load(Ordering::Relaxed), u64::MAX);
 }

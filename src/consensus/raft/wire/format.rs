@@ -39,6 +39,11 @@
 //! - A TIMEOUT_NOW that is marked as a refusal asks the leader to transfer leadership to the sender.
 //!
 //! Releases after 0.4.0 may send a SNAPSHOT_CHUNK before it is requested, and do not answer its first request again.
+//! They also let a transfer outlast its leader, with fields that earlier releases leave at 0 and ignore:
+//!
+//! - A HEARTBEAT's log term is the index of the oldest snapshot that the leader awaits.
+//! - An INSTALL_SNAPSHOT's minimum snapshot index is the leader's first entry, if an older snapshot would do.
+//! - Only such an offer is answered by a refused FETCH_SNAPSHOT, whose hint is the index of that older snapshot.
 //!
 //! **Validity.** The receiver validates a whole message before using any of it. A malformed message closes the
 //! connection and has no other effect, since Raft retransmits lost messages.

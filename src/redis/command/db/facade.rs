@@ -4,7 +4,7 @@
 //! without adding any logic.
 
 use super::batch::observed::{self, Observer, Occasion};
-use super::replication::cluster_stream::{ClusterStream, CurrentTermFn};
+use super::replication::cluster_stream::ClusterStream;
 use super::replication::followed::{Followed, last_order};
 use super::replication::logged::Logged;
 use super::replication::stream_records;
@@ -358,8 +358,8 @@ impl<E: Env> Databases<E> {
     }
 
     /// Makes the stream follow the leadership of a single-group cluster. Only the first call has an effect.
-    pub(crate) fn stream_in_cluster(&self, current_term: CurrentTermFn, new_id: fn() -> ReplicationId) {
-        let _ = self.propagator.cluster.set(ClusterStream { current_term, new_id });
+    pub(crate) fn stream_in_cluster(&self, cluster: ClusterStream) {
+        let _ = self.propagator.cluster.set(cluster);
     }
 
     /// Returns how often a load or the master has changed the function libraries. A change is counted before the keys

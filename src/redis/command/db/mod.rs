@@ -127,7 +127,7 @@ use self::locks::locking::{LockManager, LockSet, Scope};
 use self::locks::releases::Releases;
 use self::locks::watchers::KeyWatchers;
 use self::names::{NameIndex, NameIndexState};
-pub(crate) use self::replication::cluster_stream::{CurrentTermFn, stored_offset};
+pub(crate) use self::replication::cluster_stream::stored_offset;
 use self::replication::following::Following;
 use self::replication::propagator::Propagator;
 use self::upkeep::UpkeepOf;

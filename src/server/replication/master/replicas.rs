@@ -22,7 +22,7 @@ use crate::server::metrics::figures::FigureList;
 use crate::server::metrics::figures::FigureValue::Parts;
 use crate::server::metrics::stats::Counter;
 use crate::server::replication::Replication;
-use aidb_command::internal::DatabasesExt;
+use aidb_command::internal::{ClusterStream, DatabasesExt, has_cluster_stream};
 use aidb_engine::internal::SortedMap;
 
 /// The options that a replica has sent with `REPLCONF`.
@@ -357,9 +357,14 @@ impl Replication {
         let config = self.config();
         let cluster = self.cluster.as_ref().filter(|cluster| cluster.has_one_group());
         if let Some(cluster) = cluster.map(Arc::downgrade) {
-            let term = move || cluster.upgrade().map(|cluster| cluster.cluster_term()).unwrap_or_default();
-            databases.stream_in_cluster(Box::new(term), || ReplicationId::random(|| HostEnv.rand_u64()));
+            let log = cluster.clone();
+            databases.stream_in_cluster(ClusterStream {
+                current_term: Box::new(move || cluster.upgrade().map(|node| node.cluster_term()).unwrap_or_default()),
+                last_write_term: Box::new(move || log.upgrade().map_or(u64::MAX, |node| node.last_write_term())),
+                new_id: || ReplicationId::random(|| HostEnv.rand_u64()),
+            });
         }
+        self.retain_stream(&config);
 
         if config.logs_writes() && self.backend.has_one_group() {
             // Memory-engine servers may share a directory, but each holds a lock on its own append-only file.
@@ -389,6 +394,15 @@ impl Replication {
         Ok(())
     }
 
+    /// While a cluster has a stream, makes this node retain as much of its Raft log as a leader's backlog would hold.
+    fn retain_stream(&self, config: &Config) {
+        let Some(cluster) = self.cluster.as_ref().filter(|cluster| cluster.has_one_group()) else { return };
+        // If the record cannot be read, a replica may still depend on the log.
+        let has_stream = has_cluster_stream(&*cluster.applied_data()).unwrap_or(true);
+        let bytes = config.disk_backlog_bytes().max(config.value(setting::REPL_BACKLOG_SIZE));
+        cluster.retain_stream(if has_stream { bytes } else { 0 });
+    }
+
     /// Resumes the data's replication stream, if any, so that replicas do not need a full resync.
     ///
     /// # Errors
@@ -414,6 +428,7 @@ impl Replication {
         databases.stream().resize_disk(config.disk_backlog_bytes());
         databases.set_disk_lag_limit(config.disk_lag_bytes_max());
         databases.stream().trim_disk();
+        self.retain_stream(&config);
         if self.cluster.is_some() && !databases.stream().is_on() {
             *self.replicas.idle_since.lock() = None;
             databases.release_unused_stream();

@@ -10,6 +10,8 @@
 //! a replica needs the length up front (no `capa eof`), an extra pass over the same view computes it. A snapshot-only
 //! request, as from `redis-cli --rdb`, does not start a stream.
 //!
+//! A cluster's backlog starts when its leader was elected. A replica that lacks earlier bytes gets them from the Raft log.
+//!
 //! A full resync is aborted if the backlog no longer reaches back to the snapshot, or if the disk or memory fills up,
 //! since the view pins old data.
 //!
@@ -18,6 +20,7 @@
 //! acknowledgement.
 
 use crate::planted;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,7 +35,7 @@ use crate::command::db::{DatabaseSnapshot, ReplicaCopy};
 use crate::command::dump;
 use crate::command::number::parse_integer;
 use crate::env::{Env, Mono};
-use crate::replication::{Reader, ReplicationId, StreamPosition};
+use crate::replication::{Reader, ReplicationId, StreamPosition, StreamReport};
 use crate::resp::{Limits, Parser};
 use crate::server::auth::Principal;
 use crate::server::clients::{Client, call};
@@ -40,6 +43,7 @@ use crate::server::config::setting;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
 use crate::server::replication::Replication;
+use aidb_command::internal::{LogCursor, LogSearch};
 
 /// Maximum size of one write to a replica.
 const WRITE_BYTES_MAX: usize = 256 << 10;
@@ -190,6 +194,17 @@ async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 
     done?.map_err(ServerError::from)
 }
 
+/// A partial resync.
+struct Resumed {
+    /// The stream's current ID.
+    id: ReplicationId,
+    /// The replica's offset.
+    offset: u64,
+    /// Where a cluster's Raft log has the bytes between that offset and the reader's.
+    in_log: Option<LogCursor>,
+    reader: Reader<HostEnv>,
+}
+
 /// The sending half of a replica connection.
 struct Sender<'s> {
     replication: &'s Arc<Replication>,
@@ -215,29 +230,87 @@ impl Sender<'_> {
 
         let leading = databases.clone();
         on_thread(move || leading.lead(id)).await?;
-        let resumed = request.known.and_then(|(id, offset)| databases.stream().resume(id, offset));
+        let resumed = match request.known {
+            Some((id, offset)) => self.resume(id, offset).await?,
+            None => None,
+        };
         let replicas = &self.replication.replicas;
         let (id, reader) = match resumed {
-            Some((id, reader)) => {
-                self.await_commit().await?;
+            Some(Resumed { id, offset, in_log, reader }) => {
                 replicas.partial.add(1);
                 let new_id = if self.options.knows_ids { format!(" {id}") } else { String::new() };
                 self.send(format!("+CONTINUE{new_id}\r\n").as_bytes()).await?;
-                tracing::info!(replica = %self.link.name(), offset = %reader.offset(), "partial resync accepted");
+                tracing::info!(replica = %self.link.name(), %offset, "partial resync accepted");
                 // The `PSYNC` offset counts as an acknowledgement. A full resync counts only after the replica reports
                 // that it has loaded the snapshot.
-                replicas.note_acked(self.link, reader.offset(), None);
+                replicas.note_acked(self.link, offset, None);
+                self.link.sent.store(offset, Ordering::Relaxed);
+                replicas.note_online(self.link, &reader);
+                if let Some(cursor) = in_log {
+                    self.send_from_log(cursor, offset..reader.offset()).await?;
+                }
                 (id, reader)
             }
             None => {
                 replicas.refused.add(u64::from(request.known.is_some()));
-                let Some(resynced) = self.full_resync(request).await? else { return Ok(()) };
-                resynced
+                let Some((id, reader)) = self.full_resync(request).await? else { return Ok(()) };
+                self.link.sent.store(reader.offset(), Ordering::Relaxed);
+                replicas.note_online(self.link, &reader);
+                (id, reader)
             }
         };
-        self.link.sent.store(reader.offset(), Ordering::Relaxed);
-        replicas.note_online(self.link, &reader);
         self.send_stream(id, reader).await
+    }
+
+    /// Attempts a partial resync for a replica at `offset` in stream `id`.
+    async fn resume(&mut self, id: ReplicationId, offset: u64) -> Result<Option<Resumed>, ServerError> {
+        let replication = self.replication;
+        let stream = replication.backend.databases().stream();
+        if let Some((id, reader)) = stream.resume(id, offset) {
+            self.await_commit().await?;
+            return Ok(Some(Resumed { id, offset, in_log: None, reader }));
+        }
+
+        let Some(cluster) = replication.cluster.clone() else { return Ok(None) };
+        let StreamReport { history, backlog_start, .. } = stream.report();
+        let Some((current, reader)) = stream.resume(history.id, backlog_start.max(offset)) else { return Ok(None) };
+        // The search sees only applied entries.
+        self.await_commit().await?;
+
+        let search = LogSearch::new(&history, id, offset);
+        let search = async { unblock("feed", move || cluster.search_stream(search)).await.map_err(ServerError::from) };
+        let found = self.with_keepalives(search).await?.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot search the Raft log for a replica's position");
+            None
+        });
+        Ok(found.map(|cursor| Resumed { id: current, offset, in_log: Some(cursor), reader }))
+    }
+
+    /// Sends the `wanted` part of a cluster's stream from the Raft log, which has only committed bytes.
+    async fn send_from_log(&mut self, mut cursor: LogCursor, mut wanted: Range<u64>) -> Result<(), ServerError> {
+        while !wanted.is_empty()
+            && let Some(cluster) = self.replication.cluster.clone()
+        {
+            let part = wanted.clone();
+            let read = move || cluster.read_stream(&mut cursor, part).map(|bytes| (bytes, cursor));
+            let (bytes, next) = unblock("feed", read).await??;
+            cursor = next;
+            wanted.start += bytes.len() as u64;
+            self.send_stream_bytes(&bytes).await?;
+            HostEnv.reached("server.sent_from_log");
+        }
+        Ok(())
+    }
+
+    async fn send_stream_bytes(&mut self, bytes: &[u8]) -> Result<(), ServerError> {
+        while self.client.called(call::ACCESS) != 0 {
+            // These bytes may postdate a permission change, so let that check run first.
+            Host::yield_now().await;
+        }
+        self.send(bytes).await?;
+        self.link.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.replication.stats.output_bytes.add(bytes.len() as u64);
+        Ok(())
     }
 
     /// In a cluster, waits until everything that has been read is committed.
@@ -398,13 +471,7 @@ impl Sender<'_> {
                     is_cut_short = committed < end;
                 }
 
-                while self.client.called(call::ACCESS) != 0 {
-                    // These bytes may postdate a permission change, so let that check run first.
-                    Host::yield_now().await;
-                }
-                self.send(&bytes).await?;
-                self.link.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-                replication.stats.output_bytes.add(bytes.len() as u64);
+                self.send_stream_bytes(&bytes).await?;
                 if is_cut_short {
                     return Err(LEADER_CHANGED.into());
                 }

@@ -374,7 +374,7 @@ impl<'d, E: Env> Follower<'d, E> {
             let committed = committed.map_err(|failure| failure.error().clone())?;
             if committed.position.is_none() {
                 // A batch without changes writes nothing, but the position has moved.
-                databases.propagator.write_position(position)?;
+                databases.propagator.write_position(&turn, position)?;
             }
             turn.commit();
             break;

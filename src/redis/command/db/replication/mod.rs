@@ -7,13 +7,15 @@
 //! | [`Followed`](followed::Followed) | which dataset a cluster group replicates |
 //! | [`Propagator`](propagator::Propagator) | the replication stream; writes each batch to stream, log and store |
 //! | [`ClusterStream`](cluster_stream::ClusterStream) | lets a cluster's next leader continue the stream |
+//! | [`LogSearch`](raft_log::LogSearch) | finds the stream's earlier bytes in a cluster's Raft log |
 //! | [`CurrentLog`](current_log::CurrentLog) | the command log, if there is one |
 //! | [`Follower`](follow::Follower) | commands from a master that are not yet committed |
 //! | [`Loading`](loading::Loading) | databases that will replace the current ones |
 //! | [`DatabaseSnapshot`](snapshot::DatabaseSnapshot) | a snapshot of all keys |
 
-pub(super) mod cluster_stream;
+pub(crate) mod cluster_stream;
 pub(super) mod current_log;
+mod delta;
 pub(super) mod follow;
 pub(crate) mod followed;
 pub(super) mod following;
@@ -21,6 +23,7 @@ pub(super) mod functions;
 pub(super) mod loading;
 pub(super) mod logged;
 pub(super) mod propagator;
+pub(crate) mod raft_log;
 pub(super) mod snapshot;
 mod source;
 pub(super) mod stream_records;

@@ -16,6 +16,7 @@ use super::cluster_stream::ClusterStream;
 use super::current_log::{CurrentLog, defer_annotations};
 use super::following::Following;
 use super::logged::Logged;
+use super::raft_log::{self, StreamChange};
 use super::stream_records::{has_stream, put_records, stream_history, stream_state};
 use crate::base::{Error, Result};
 use crate::command::db::batch::in_place::InPlace;
@@ -116,9 +117,20 @@ impl<E: Env> Propagator<E> {
         self.log.is_on() || self.stream.has_disk()
     }
 
-    /// Returns the key for the position. A cluster relays nothing, so an active stream is its own.
-    fn position_key(&self) -> &'static [u8] {
-        if self.cluster.get().is_some() && self.stream.is_on() { CLUSTER_POSITION_KEY } else { POSITION_KEY }
+    /// Ends a batch with the `position` after the append of `turn`. A cluster relays nothing, so an active stream is
+    /// its own.
+    fn put_position(&self, turn: &Turn<'_, E>, writes: &mut WriteBatch, position: StreamPosition) {
+        if self.cluster.get().is_none() || !self.stream.is_on() {
+            writes.put(POSITION_KEY, position.encode());
+            return;
+        }
+        turn.inspect_append(&mut |id, bytes| {
+            planted!(self, "repl_backlog_stays_on_leader" => {
+                writes.put(CLUSTER_POSITION_KEY, position.encode());
+                return;
+            });
+            raft_log::put_position(writes, id, StreamChange::Append(bytes), position);
+        });
     }
 
     // --- writes ------------------------------------------------------------------------------------------------------
@@ -154,7 +166,7 @@ impl<E: Env> Propagator<E> {
         let mut turn = self.stream.turn();
         let position = turn.append(logged.stream_commands());
         self.log.append(logged, Some(position))?;
-        writes.put(self.position_key(), position.encode());
+        self.put_position(&turn, writes, position);
 
         // Release the turn as soon as the write is ordered, so that the next writer need not wait for the memtable
         // insert.
@@ -181,7 +193,7 @@ impl<E: Env> Propagator<E> {
         let position = StreamPosition { offset: turn.state().1.offset + 1, database: 0 };
         let history = History::new(id);
         match self.cluster.get() {
-            Some(cluster) => cluster.put_records(writes, Some((position, &history))),
+            Some(cluster) => cluster.put_records(writes, position, &history),
             None => put_records(writes, Some(&history), Some(position)),
         }
         let written = self.store.write(writes)?;
@@ -215,7 +227,7 @@ impl<E: Env> Propagator<E> {
         let logged = Logged::aside(commands);
         let position = if self.stream.is_on() { Some(turn.append_bytes(logged.bytes())) } else { None };
         if let Some(position) = position {
-            writes.put(self.position_key(), position.encode());
+            self.put_position(&turn, writes, position);
         }
 
         observe_aside(databases, commands, || {
@@ -249,17 +261,17 @@ impl<E: Env> Propagator<E> {
         }
 
         let position = turn.append_bytes(&bytes);
-        self.write_position(position)?;
+        self.write_position(&turn, position)?;
         turn.commit();
         Ok(())
     }
 
     /// Stores only the position, for stream bytes that modify no data.
-    pub(super) fn write_position(&self, position: StreamPosition) -> Result<()> {
+    pub(super) fn write_position(&self, turn: &Turn<'_, E>, position: StreamPosition) -> Result<()> {
         self.log.append(&Logged::default(), Some(position))?;
 
         let mut writes = WriteBatch::new();
-        writes.put(self.position_key(), position.encode());
+        self.put_position(turn, &mut writes, position);
         self.store.write(&mut writes)?;
         Ok(())
     }
@@ -314,7 +326,7 @@ impl<E: Env> Propagator<E> {
     ) -> Result<()> {
         let (position, history) = self.next_stream(previous, id);
         let mut writes = WriteBatch::new();
-        cluster.put_records(&mut writes, Some((position, &history)));
+        cluster.put_records(&mut writes, position, &history);
         self.store.write(&mut writes)?;
 
         self.stream.end();
@@ -362,7 +374,7 @@ impl<E: Env> Propagator<E> {
         match self.cluster.get() {
             Some(cluster) if self.stream.is_on() => {
                 let mut writes = WriteBatch::new();
-                cluster.put_records(&mut writes, None);
+                cluster.delete_records(&mut writes);
                 self.store.write(&mut writes)?;
             }
             None if self.has_own_stream(following) => self.write_records(&turn, None, None)?,

@@ -231,13 +231,19 @@ fn load_writes_nothing_for_a_later_leader() {
 }
 
 #[test]
-fn only_the_next_term_continues_a_stream() {
+fn a_stream_continues_only_if_it_has_every_write() {
     const NEXT_ID: ReplicationId = ReplicationId([2; 20]);
-    for (cluster, term, continues) in [(7, 3, true), (7, 4, false), (8, 3, false)] {
+    for (cluster, term, last_write_term, continues) in
+        [(7, 3, 3, true), (7, 4, 2, true), (7, 4, 3, false), (8, 3, 2, false)]
+    {
         let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
         let elect = |current: ClusterTerm| {
             let databases = Databases::<StdEnv>::open_part(store.clone(), 1, Arc::default(), slots_of(0, 1)).unwrap();
-            databases.stream_in_cluster(Box::new(move || current), || NEXT_ID);
+            databases.stream_in_cluster(crate::internal::ClusterStream {
+                current_term: Box::new(move || current),
+                last_write_term: Box::new(move || last_write_term),
+                new_id: || NEXT_ID,
+            });
             databases.reopen(|| ()).unwrap();
             databases
         };
