@@ -80,6 +80,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_sync_answers_late_write", "a sync answers a write that arrived after it began"),
     ("server_uncommitted_streamed", "a cluster sends its replicas writes that have not committed"),
     ("server_wait_counts_loading", "WAIT counts a replica that has not loaded its snapshot"),
+    ("standby_backlog_stays_on_leader", "a cluster's replica needs a full resync if it has missed a leader's writes"),
     ("standby_forgets_its_source", "a cluster gives up its data when the master that it follows is replaced"),
     ("space_waits_for_idle", "deleted values keep their space while small writes go on"),
     ("server_message_after_withdrawal", "a closing session sends messages for an unconfirmed SSUBSCRIBE"),

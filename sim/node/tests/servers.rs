@@ -427,6 +427,21 @@ fn a_standby_cluster_refuses_a_replaced_master() {
     }
 }
 
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "long: run with --ignored"]
+fn a_standby_resumes_after_the_loss_of_a_leader() {
+    let case = |seed, planted: &[&str]| {
+        let op = Op { pause_ms: 0, node: 1, action: Action::Trouble(Trouble::Standby) };
+        let steps = vec![Step::Client { id: 0, client: 0, op }];
+        case_without_faults(seed, Topology::Cluster { nodes: 3, groups: 1 }, &[], steps, planted)
+    };
+    assert_detects("standby_backlog_stays_on_leader", "no-progress", case);
+    for seed in 0..8 {
+        assert_eq!(Profile::Node.run(&case(seed, &[])).outcome.violation, None, "seed {seed}");
+    }
+}
+
 /// Returns whether some seed detects `bug` with a single operator step, and passes without the bug.
 fn step_detects(bug: &str, topology: Topology, more_flags: &[&str], action: &Action) -> bool {
     let flags = [&["scrub-every 2s", "memtable-bytes 65536", "http-port 9121"], more_flags].concat();

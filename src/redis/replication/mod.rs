@@ -33,10 +33,6 @@ pub use stream::{CutOff, Reader, Stream, StreamReport, Turn};
 
 /// This layer's planted bugs, which the simulator must detect, and their effects.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
-    (
-        "repl_backlog_stays_on_leader",
-        "a cluster's replica needs a full resync after it has missed a leader's last writes",
-    ),
     ("repl_copy_before_insert", "a full resync misses a write that is sequenced but not yet visible"),
     ("repl_copy_beside_place", "a full resync snapshot races with writes and reports the wrong position"),
     ("repl_cut_under_feed", "the backlog drops bytes that a replica has not read yet"),

@@ -8,7 +8,7 @@
 //! - A stream skips and repeats no token, even across partial resyncs.
 //! - Unless another fault or `CLIENT KILL` interferes, `CLUSTER FAILOVER` succeeds and causes no full resync.
 //! - Nor does losing the leader, even if the replica is away meanwhile, as long as the Raft log must still have its
-//!   position. **Tripped by** `repl_backlog_stays_on_leader`.
+//!   position. **Tripped by** `standby_backlog_stays_on_leader`.
 
 use super::case::{ALL_NODES, FOLLOWER, MASTER, Stop};
 use super::client::{Client, Connection, command, deadline, encode};

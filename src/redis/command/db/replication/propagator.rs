@@ -125,7 +125,7 @@ impl<E: Env> Propagator<E> {
             return;
         }
         turn.inspect_append(&mut |id, bytes| {
-            planted!(self, "repl_backlog_stays_on_leader" => {
+            planted!(self, "standby_backlog_stays_on_leader" => {
                 writes.put(CLUSTER_POSITION_KEY, position.encode());
                 return;
             });
