@@ -85,6 +85,10 @@ aidb_engine::expose! {
         ) -> Result<CreatedBackup>;
     }
 
+    trait StreamApplierExt<E> for command::replica::StreamApplier<'_, E> {
+        fn is_after_shared_function(self: &Self) -> bool;
+    }
+
     trait SpecExt for Spec {
         fn has_tag(self: &Self, tag: Tags) -> bool;
     }

@@ -5,11 +5,11 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::cluster::{Client, Cluster, Stop, free_addresses, text, until};
 use crate::commands::Redis;
-use crate::support::{Process, Raw};
+use crate::support::{Process, Raw, request};
 
 const WRITERS: u64 = 4;
 const KEYS: u64 = 64;
@@ -239,6 +239,74 @@ fn one_refusal_protects_every_group() {
     follow();
     until(|| (standby.node(2).connect().line_after("EXISTS a") == ":0\r\n").then_some(()));
     until(|| (standby.node(0).connect().line_after("EXISTS b") == ":1\r\n").then_some(()));
+}
+
+/// A standby's leader used to be replaced between storing a position and publishing the messages before it, and its
+/// successor withheld the master's messages from subscribers that were still on their way.
+#[test]
+fn a_transfer_in_a_standby_keeps_its_subscribers() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let master = Process::start(dir.path(), &[]);
+    let standby = source();
+    standby.node(0).connect().ask(&format!("REPLICAOF 127.0.0.1 {}", master.address.port()), "+OK\r\n");
+    catch_up(master.address, &standby.addresses[..1]);
+    let mut subscribers = [0, 1, 2].map(|node| standby.node(node).connect());
+    for subscriber in &mut subscribers {
+        subscriber.ask("SUBSCRIBE news", "*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n");
+    }
+
+    let mut publisher = master.connect();
+    let mut published = 0;
+    for heir in [1, 2, 0] {
+        let first = published;
+        std::thread::scope(|scope| {
+            let transfer = scope.spawn(|| {
+                make_leader(&standby, heir);
+                until(|| (field(standby.addresses[heir], "INFO", "master_link_status") == "up").then_some(()));
+            });
+            while !transfer.is_finished() {
+                publisher.ask(&format!("PUBLISH news {published:08}"), ":0\r\n");
+                published += 1;
+                // Stay within the history that a new leader keeps for subscribers.
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        });
+        for subscriber in &mut subscribers {
+            for number in first..published {
+                subscriber.expect(request(&["message", "news", &format!("{number:08}")]));
+            }
+        }
+    }
+}
+
+/// Only the leader of the first group changes the libraries, and the other leaders used not to wait for it.
+#[test]
+fn no_group_shows_a_write_before_an_earlier_library() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let master = Process::start(dir.path(), &[]);
+    let standby = Cluster::start();
+    standby.settle();
+    standby.node(0).connect().ask(&format!("REPLICAOF 127.0.0.1 {}", master.address.port()), "+OK\r\n");
+    catch_up(master.address, &standby.addresses);
+
+    let mut writer = master.connect();
+    // The third node leads the slot of this key.
+    let mut reader = standby.node(2).connect();
+    for version in 1..=10 {
+        let function =
+            format!("function_name='version', callback=function() return {version} end, flags={{'no-writes'}}");
+        let library = format!("#!lua name=app\nredis.register_function{{{function}}}");
+        writer.send([request(&["FUNCTION", "LOAD", "REPLACE", &library]), request(&["APPEND", "a", "x"])].concat());
+        writer.expect(format!("$3\r\napp\r\n:{version}\r\n"));
+
+        let expected = format!(":{version}\r\n");
+        let deadline = Instant::now() + Duration::from_secs(60);
+        // Poll without a pause, because the library used to arrive only milliseconds later.
+        while reader.line_after("STRLEN a") != expected {
+            assert!(Instant::now() < deadline, "version {version} does not arrive");
+        }
+        assert_eq!(reader.line_after("FCALL_RO version 1 a"), expected);
+    }
 }
 
 /// The standby cannot log in until the master has taken a write, so only the dataset ID tells a restart from a loss.

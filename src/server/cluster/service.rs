@@ -20,7 +20,7 @@ use crate::membership::{NodeSettings, Reply, Service};
 use crate::server::clients::pubsub::ChannelKind;
 use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Instant};
-use crate::server::resume::format::{NodeNotice, SHARED_LINK};
+use crate::server::resume::format::{LIBRARY_POSITION, NodeNotice, SHARED_LINK};
 
 impl Service<HostEnv> for Cluster {
     fn settings(&self) -> Arc<dyn NodeSettings> {
@@ -67,6 +67,7 @@ impl Service<HostEnv> for Cluster {
         if self.has_one_group() && !self.fails_over_like_0_3() {
             settings.insert(SHARED_LINK.to_owned(), 0);
         }
+        settings.insert(LIBRARY_POSITION.to_owned(), 0);
         settings.extend(self.offered_rules().map(|feature| (feature.to_owned(), 0)));
         Status { settings, ..self.announced(&self.parts.settings.get()) }
     }

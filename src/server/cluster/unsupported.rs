@@ -69,6 +69,7 @@ impl Cluster {
     unreachable_methods! {
         async fn admit_writes() -> ();
         fn applied_data() -> Arc<dyn crate::command::store::Store>;
+        fn ask_for_library_position() -> bool;
         fn backup_origin() -> Result<u64, ServerError>;
         fn can_forward_clients() -> bool;
         fn cluster_term() -> aidb_command::internal::ClusterTerm;

@@ -115,7 +115,8 @@ impl Publisher {
             if opening.is_some_and(|opening| opening != current) {
                 return None;
             }
-            let replayed = None;
+            // A master's message has no reply that counts subscribers, so those that arrive later may still get it.
+            let replayed = (author == SERVER).then_some(text);
             planted!(HostEnv, "resume_subscriber_uncounted" => let replayed = Some(text));
             history.record(current, kind, channel, replayed);
         }

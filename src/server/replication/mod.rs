@@ -25,6 +25,7 @@
 //! | `replica/guard` | refuses a full resync from a master known to have worse data |
 //! | `replica/spool` | bytes that have arrived and are not applied yet |
 //! | `replica/apply` | loads the snapshot, and applies the stream |
+//! | `replica/libraries` | orders a cluster's links after changes to the function libraries |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -61,6 +62,7 @@ pub(crate) struct Replication {
     backend: Arc<Backend>,
     pub(crate) repair: replica::repair::ReplicaRepair,
     pub(crate) guard: replica::guard::CopyGuard,
+    pub(crate) libraries: replica::libraries::LibraryPosition,
     cluster: Option<Arc<Cluster>>,
     publisher: Arc<Publisher>,
     clients: Arc<Clients>,
@@ -95,6 +97,7 @@ impl Replication {
             backend: publisher.backend.clone(),
             repair: Default::default(),
             guard: Default::default(),
+            libraries: Default::default(),
             cluster: publisher.cluster.clone(),
             publisher,
             clients,

@@ -39,7 +39,8 @@
 //! those. 18 carries a script as flags (1), digest and code, and 19 empties the script cache. 20 says that some of the
 //! sender's subscribers are between leaders, and 21 that none are; only nodes that offer shared links get these two.
 //! With a term as its data (a varint), 21 says that all of the sender's connections have resumed in that term. Release
-//! 0.4.0 ignores the data.
+//! 0.4.0 ignores the data. 22 asks up to where the receiver has applied a master's library changes, and 23 answers with
+//! a replication ID (20) and an offset (a varint); only nodes that list `library-position` in their STATUS are asked.
 //!
 //! **Shared links** carry many attachments as streams. A node offers them by listing `shared-link` among the settings in
 //! its STATUS, where 0.3.0 ignores it. A CLIENT frame with that word as the client's address opens a link, and has the
@@ -56,6 +57,7 @@ use std::collections::BTreeSet;
 use crate::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
 use crate::command::db::format::RECEIPT_KEYS;
 use crate::env::NodeId;
+use crate::replication::ReplicationId;
 
 /// Maximum size of a session's state log.
 pub(crate) const STATE_BYTES_MAX: usize = 4 << 20;
@@ -538,6 +540,9 @@ pub(crate) fn segment_bytes_until(segments: &[u8], until: u64) -> usize {
     bytes
 }
 
+/// The name under which a node's status offers to answer [`NodeNotice::WhereAreLibraries`].
+pub(crate) const LIBRARY_POSITION: &str = "library-position";
+
 /// A one-way message between nodes, which may be lost.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NodeNotice<'a> {
@@ -547,6 +552,8 @@ pub(crate) enum NodeNotice<'a> {
     FlushScripts,
     SubscribersMoving(bool),
     AllResumed { term: u64 },
+    WhereAreLibraries,
+    LibrariesAt { id: ReplicationId, offset: u64 },
 }
 
 impl NodeNotice<'_> {
@@ -572,6 +579,12 @@ impl NodeNotice<'_> {
                 put_varint(&mut out, *term);
                 21
             }
+            NodeNotice::WhereAreLibraries => 22,
+            NodeNotice::LibrariesAt { id, offset } => {
+                out.extend(id.0);
+                put_varint(&mut out, *offset);
+                23
+            }
         };
         (kind, out)
     }
@@ -591,6 +604,11 @@ impl NodeNotice<'_> {
             19 => Some(NodeNotice::FlushScripts),
             21 if !data.is_empty() => Some(NodeNotice::AllResumed { term: from.varint()? }),
             20 | 21 => Some(NodeNotice::SubscribersMoving(kind == 20)),
+            22 => Some(NodeNotice::WhereAreLibraries),
+            23 => {
+                let id = ReplicationId(from.take(size_of::<ReplicationId>())?.try_into().ok()?);
+                Some(NodeNotice::LibrariesAt { id, offset: from.varint()? })
+            }
             _ => None,
         }
     }

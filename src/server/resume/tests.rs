@@ -123,6 +123,17 @@ fn a_report_of_arrivals_extends_a_notice_that_earlier_releases_know() {
     assert_eq!(NodeNotice::decode(kind, &data), Some(NodeNotice::AllResumed { term: 300 }));
 }
 
+#[test]
+fn library_positions_keep_their_bytes() {
+    let answer = NodeNotice::LibrariesAt { id: crate::replication::ReplicationId([7; 20]), offset: 300 };
+    let data = [&[7; 20][..], &[0xac, 0x02]].concat();
+    assert_eq!(NodeNotice::decode(23, &data[..20]), None);
+    for (notice, kind, data) in [(NodeNotice::WhereAreLibraries, 22, Vec::new()), (answer, 23, data)] {
+        assert_eq!(notice.encode(), (kind, data.clone()));
+        assert_eq!(NodeNotice::decode(kind, &data), Some(notice));
+    }
+}
+
 proptest! {
     #[test]
     fn decoders_survive_corruption(at: usize, byte: u8, cut in 0..4_usize) {

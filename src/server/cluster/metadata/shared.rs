@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::base::coding::{Decoder, put_u64};
 use crate::base::key::ValueKind;
+use crate::cluster::bus::format::{FrameKind, encode_ask};
 use crate::cluster::bus::request::format::{RequestKind, decode_together, encode_together};
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
 use crate::cluster::metadata::{ClusterMetadata, LeaseEvent};
@@ -21,6 +22,7 @@ use crate::server::config::parameters::Parameter;
 use crate::server::config::{Config, setting};
 use crate::server::error::ReplyError;
 use crate::server::host::{HostEnv, Instant};
+use crate::server::resume::format::{LIBRARY_POSITION, NodeNotice};
 
 /// Settings whose authoritative value is in the cluster metadata, where `CONFIG SET` updates it.
 pub(crate) const SETTINGS: [&Parameter; 2] =
@@ -127,6 +129,20 @@ impl Cluster {
             }
             Ok((!batch.is_empty()).then_some(request))
         })
+    }
+
+    /// Asks the leader of group 0 up to where it has applied a master's library changes, unless that is this node or
+    /// not connected. Returns false if the leader's release cannot answer.
+    pub(crate) fn ask_for_library_position(&self) -> bool {
+        let Some(leader) = self.leader(0).filter(|leader| *leader != self.number) else { return true };
+        // Unlike the status, the vitals do not outlive a connection, after which the node may run another release.
+        let Some(status) = self.links.vitals(leader).and_then(|_| self.links.status(leader)) else { return true };
+        let can_answer = status.settings.contains_key(LIBRARY_POSITION);
+        if can_answer {
+            let (kind, data) = NodeNotice::WhereAreLibraries.encode();
+            self.links.ask(leader, FrameKind::Ask, encode_ask(0, kind, &data));
+        }
+        can_answer
     }
 
     /// Commits a change to the settings, libraries or users, and returns the resulting revision. Fails unless this node

@@ -65,6 +65,12 @@ pub(super) fn receive(server: &Server, from: NodeId, notice: NodeNotice<'_>) {
         NodeNotice::FlushScripts => server.scripts.flush(),
         NodeNotice::SubscribersMoving(are_moving) => server.subscribers.note_report(from, are_moving),
         NodeNotice::AllResumed { term } => server.arrivals.note_report(from, term),
+        NodeNotice::WhereAreLibraries => {
+            if let Some((id, offset)) = server.replication.libraries.own() {
+                send(cluster, from, &NodeNotice::LibrariesAt { id, offset });
+            }
+        }
+        NodeNotice::LibrariesAt { id, offset } => server.replication.libraries.note_reported(id, offset),
     }
 }
 

@@ -20,14 +20,19 @@ use crate::server::host::{Host, HostEnv, Runtime};
 use crate::server::publisher::SERVER;
 use crate::server::replication::Replication;
 use crate::server::script::{GuestCall, library};
+use crate::server::storage::leadership::{LeadPin, LeaderTerm};
 use crate::server::table::Dispatch;
-use aidb_command::internal::load_copy_unless_empty;
+use aidb_command::internal::{StreamApplierExt, load_copy_unless_empty};
 
 /// In a cluster, a load waits for a majority after this many snapshot chunks of up to 256 KiB. Pending writes are
 /// merged into one entry, and applying a large entry can cost a node its leadership.
 const PARTS_UNCONFIRMED_MAX: u64 = 2;
-/// The delay before retrying a confirmation during a leadership transfer.
+/// The delay before retrying a pin or a confirmation during a leadership transfer.
 const CONFIRM_RETRY_DELAY: Duration = Duration::from_millis(5);
+/// How often a link asks whether another one has changed the libraries.
+const LIBRARY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long it keeps asking once its connection has ended, because the other link may never have received the change.
+const LAST_LIBRARY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The polling interval during `CLIENT PAUSE`.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -39,6 +44,13 @@ pub(super) struct Applier {
     pub(super) runtime: Host,
     /// What the master has reported in the handshake.
     pub(super) master: MasterReport,
+}
+
+/// A group whose leadership cannot be transferred while this exists.
+struct PinnedLead {
+    group: usize,
+    lead: LeaderTerm,
+    _pin: LeadPin,
 }
 
 /// Executes a session command without permission checks. Returns the error reply on failure.
@@ -95,8 +107,9 @@ impl Applier {
 
         replication.note_master(&targets, self.master)?;
         self.check_libraries()?;
-        if replication.cluster.is_none() {
-            replication.backend.databases().relay()?;
+        match replication.cluster {
+            Some(_) => self.announce_libraries()?,
+            None => replication.backend.databases().relay()?,
         }
 
         let applier =
@@ -271,26 +284,36 @@ impl Applier {
                 if self.spool.take(&mut buffer).is_err() {
                     break;
                 }
-            } else if applier.may_commit() {
-                self.commit(targets, &mut applier)?;
+                continue;
+            }
+            if applier.is_after_shared_function() && !self.share_library_position(targets, applier.offset())? {
+                break;
+            }
+            if applier.may_commit() {
+                self.commit(targets, &mut applier, &mut others)?;
                 if std::mem::take(&mut is_first) {
                     self.status.phase.lock().error.clear();
                     self.set_link_up(targets)?;
                 }
-                others.run(&self.replication, &self.status);
+                if std::mem::take(&mut others.acknowledges) {
+                    self.status.acknowledge.notify_one();
+                }
             }
         }
         Ok(())
     }
 
-    /// Writes the collected commands.
+    /// Writes the collected commands, and then runs the `others`.
     fn commit(
         &self,
         targets: &[Target<'_, HostEnv>],
         applier: &mut StreamApplier<'_, HostEnv>,
+        others: &mut DeferredCommands,
     ) -> Result<(), ServerError> {
         let replication = &self.replication;
         await_end_of_pause(replication)?;
+        // The next leader resumes after this batch, so its messages and events must be sent before a transfer.
+        let pinned = self.pin_leads(targets)?;
         let applied = applier.commit(&mut |group, plan| replication.publisher.announce(group, plan, SERVER));
         let applied = applied.map_err(|error| {
             if !replication.stopping.is_set() {
@@ -302,7 +325,7 @@ impl Applier {
         if applier.is_over() {
             return Ok(());
         }
-        self.confirm(targets);
+        self.confirm_pinned(targets, &pinned);
         if applied.changes_functions {
             replication.backend.scripts.open(replication.backend.databases())?;
             self.check_libraries()?;
@@ -311,7 +334,32 @@ impl Applier {
             return Err(self.stop_at(failed, applier.offset()));
         }
         self.note_applied(applier.offset());
+        others.run(replication);
         Ok(())
+    }
+
+    /// In a cluster, pins the leadership of the `targets` that the link still writes to. Waits out a transfer that has
+    /// already begun.
+    ///
+    /// # Errors
+    /// The server stops meanwhile.
+    fn pin_leads(&self, targets: &[Target<'_, HostEnv>]) -> Result<Vec<PinnedLead>, Error> {
+        let Some(cluster) = &self.replication.cluster else { return Ok(Vec::new()) };
+        let pin = |target: &Target<'_, HostEnv>| {
+            let (lead, pin) = cluster.pin_lead(target.group)?;
+            Some(PinnedLead { group: target.group, lead, _pin: pin })
+        };
+        loop {
+            // Take all pins or none, so that waiting for one group's transfer does not hold up another's.
+            let current = targets.iter().filter(|target| target.databases.term() == target.term);
+            if let Some(pinned) = current.map(pin).collect() {
+                return Ok(pinned);
+            }
+            if self.replication.stopping.is_set() {
+                return Err(Error::closed());
+            }
+            self.replication.env.sleep(CONFIRM_RETRY_DELAY);
+        }
     }
 
     /// Closes the link if a replicated function library fails to load. Only another full resync can replace it.
@@ -326,10 +374,48 @@ impl Applier {
         Err(failure!("{failure}; change or delete it at the master"))
     }
 
+    /// Returns group 0 if this link writes to it, and therefore changes the libraries.
+    fn library_target(&self) -> Option<Target<'_, HostEnv>> {
+        self.status.targets(&self.replication).into_iter().find(|of| of.group == 0 && of.databases.term() == of.term)
+    }
+
+    /// Tells the other links of a cluster that the libraries are as recent as group 0, if this link writes to it.
+    fn announce_libraries(&self) -> Result<(), Error> {
+        if let Some(target) = self.library_target()
+            && let Some((position, history)) = target.databases.stream_state()?
+        {
+            self.replication.libraries.note_own(history.id, position.offset);
+        }
+        Ok(())
+    }
+
+    /// Announces the `FUNCTION` command that ends at `offset` if this link has applied it, or else waits until another
+    /// link has. Returns false if the link must end without applying anything more.
+    fn share_library_position(&self, targets: &[Target<'_, HostEnv>], offset: u64) -> Result<bool, Error> {
+        let replication = &self.replication;
+        let current = targets.iter().find(|target| target.databases.term() == target.term);
+        let history = current.map(|target| target.databases.stream_history()).transpose()?.flatten();
+        let (Some(cluster), Some(history)) = (&replication.cluster, history) else { return Ok(false) };
+        if self.library_target().is_some() {
+            replication.libraries.note_own(history.id, offset);
+            return Ok(true);
+        }
+
+        let mut deadline = None;
+        while !replication.libraries.has_reached(history.id, offset) && cluster.ask_for_library_position() {
+            let now = replication.env.now();
+            if self.spool.is_closed() && now >= *deadline.get_or_insert(now.after(LAST_LIBRARY_TIMEOUT)) {
+                return Ok(false);
+            }
+            replication.env.sleep(LIBRARY_POLL_INTERVAL);
+        }
+        Ok(true)
+    }
+
     /// Applies a replicated `FUNCTION` command on all nodes of a multi-group cluster. It runs before the position
     /// advances, so it may be replayed, and is idempotent.
     fn change_libraries(&self, args: &[&[u8]]) -> Result<(), String> {
-        if !self.status.targets(&self.replication).iter().any(|of| of.group == 0 && of.databases.term() == of.term) {
+        if self.library_target().is_none() {
             return Ok(());
         }
         let is = |at: usize, word: &str| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
@@ -357,10 +443,18 @@ impl Applier {
     /// In a cluster, waits for the writes to `targets` to commit. Groups that this node no longer leads are removed
     /// from the link, since its offsets no longer apply to them.
     fn confirm(&self, targets: &[Target<'_, HostEnv>]) {
+        self.confirm_pinned(targets, &[]);
+    }
+
+    /// Like [`confirm`](Self::confirm), but does not wait for the transfers that `pinned` is delaying.
+    fn confirm_pinned(&self, targets: &[Target<'_, HostEnv>], pinned: &[PinnedLead]) {
         let Some(cluster) = &self.replication.cluster else { return };
+        let lead_of = |group: usize| {
+            pinned.iter().find(|pinned| pinned.group == group).map(|pinned| pinned.lead).or_else(|| cluster.lead(group))
+        };
         let mut unconfirmed: Vec<usize> = targets.iter().map(|target| target.group).collect();
         loop {
-            let leads: Vec<_> = unconfirmed.iter().filter_map(|group| Some((*group, cluster.lead(*group)?))).collect();
+            let leads: Vec<_> = unconfirmed.iter().filter_map(|group| Some((*group, lead_of(*group)?))).collect();
             // Check the database terms after reading the leader terms, because each new leader starts a new one.
             let is_filled = |group: usize| targets.iter().any(|of| of.group == group && of.databases.term() == of.term);
             let leads: Vec<_> = leads.into_iter().filter(|(group, _)| is_filled(*group)).collect();
@@ -431,14 +525,11 @@ impl DeferredCommands {
         Ok(())
     }
 
-    fn run(&mut self, replication: &Replication, status: &LinkStatus) {
+    fn run(&mut self, replication: &Replication) {
         for request in self.requests.drain(..) {
             let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
             // Ignore the result: messages and the script cache do not affect the data.
             let _ = execute(replication, &args);
-        }
-        if std::mem::take(&mut self.acknowledges) {
-            status.acknowledge.notify_one();
         }
     }
 }

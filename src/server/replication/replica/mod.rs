@@ -9,6 +9,7 @@ mod apply;
 mod cluster;
 mod dataset;
 pub(crate) mod guard;
+pub(crate) mod libraries;
 pub(crate) mod link;
 pub(crate) mod repair;
 mod spool;

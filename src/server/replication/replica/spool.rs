@@ -121,6 +121,10 @@ impl Spool {
         self.filled.notify_one();
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
+    }
+
     /// Discards all buffered bytes.
     pub(super) fn clear(&self) {
         let mut state = self.state.lock();

@@ -59,6 +59,8 @@ struct Router<'d, E: Env> {
     offset: u64,
     /// The database that the stream has selected. It is tracked only with several groups.
     database: u32,
+    /// Whether the commands last taken end with `FUNCTION`. It is tracked only with several groups.
+    ends_with_function: bool,
 }
 
 /// The result of a batch.
@@ -80,7 +82,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
     pub fn new(env: &E, groups: usize, targets: &[Target<'d, E>], find: FindCommand) -> Result<StreamApplier<'d, E>> {
         let followers = (0..groups).map(|_| None).collect();
         let settings = targets.first().map(|target| target.databases.module_settings());
-        let mut router = Router { followers, find, settings, offset: u64::MAX, database: 0 };
+        let mut router = Router { followers, find, settings, offset: u64::MAX, database: 0, ends_with_function: false };
         for Target { group, databases, term } in targets {
             let state = databases.stream_state()?;
             let (position, _) = state.ok_or_else(|| Error::invalid_argument("the data was replaced concurrently"))?;
@@ -139,6 +141,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         let router = &mut self.router;
         let parser = &mut self.parser;
         let offset = router.offset;
+        router.ends_with_function = false;
         // Stop at the position of the next target that is ahead, so that it gets all commands of a call or none.
         let ahead = router.followers.iter().flatten().filter(|(_, from)| *from > offset).map(|(_, from)| from - offset);
         let stop = ahead.min().and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes <= buffer.len());
@@ -180,6 +183,12 @@ impl<'d, E: Env> StreamApplier<'d, E> {
             }
             _ => Ok(consumed > 0),
         }
+    }
+
+    /// Returns whether there are several groups and the last [`take`](Self::take) has stopped after a `FUNCTION`
+    /// command, which only the caller that has group 0 is given.
+    pub(crate) fn is_after_shared_function(&self) -> bool {
+        self.router.ends_with_function
     }
 
     /// Returns whether a batch may end here: the stream is not within a transaction.
@@ -257,6 +266,7 @@ impl<'d, E: Env> Router<'d, E> {
             let number = args.get(1).and_then(|number| u32::try_from(parse_integer(number)?).ok());
             self.database = number.ok_or("malformed command 'select'")?;
         } else if is("publish") || is("spublish") || is("function") {
+            self.ends_with_function = is("function");
             let group = match args.get(1) {
                 Some(channel) if is("spublish") => self.group_of(channel),
                 _ => 0,
