@@ -108,6 +108,7 @@ aidb_engine::expose! {
         fn drop_old_backlog_keys(self: &Self);
         fn set_eviction_corrupt(self: &Self, is_corrupt: bool);
         fn set_disk_lag_limit(self: &Self, bytes_max: u64);
+        fn set_memory_lag_limit(self: &Self, bytes_max: u64);
         fn name_index_state(self: &Self) -> NameIndexState;
         fn name_index_percent(self: &Self) -> u64;
         fn create_name_index(self: &Self) -> Result<()>;

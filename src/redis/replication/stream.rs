@@ -102,6 +102,8 @@ struct Inner {
     backlog_bytes: u64,
     /// Maximum reader lag in bytes, or 0 for no limit.
     lag_bytes_max: u64,
+    /// Readers that lag by no more than this do not depend on the on-disk backlog, which shrinks as the disk fills.
+    memory_lag_bytes_max: u64,
     /// Each reader's current offset, by reader ID.
     readers: SortedMap<u64, u64>,
     next_reader: u64,
@@ -143,6 +145,7 @@ impl<E: Env> Stream<E> {
             backlog: Backlog::new(0, DEFAULT_BACKLOG_BYTES),
             backlog_bytes: DEFAULT_BACKLOG_BYTES,
             lag_bytes_max: 0,
+            memory_lag_bytes_max: 0,
             readers: SortedMap::new(),
             next_reader: 0,
         };
@@ -219,6 +222,11 @@ impl<E: Env> Stream<E> {
     /// Lets the on-disk backlog grow to `bytes_max` while a reader needs that much.
     pub(crate) fn set_disk_lag_limit(&self, bytes_max: u64) {
         self.disk.lock().lag_bytes_max = bytes_max;
+    }
+
+    /// Keeps up to `bytes_max` in memory while a reader needs that much, even if there is an on-disk backlog.
+    pub(crate) fn set_memory_lag_limit(&self, bytes_max: u64) {
+        self.inner.lock().memory_lag_bytes_max = bytes_max;
     }
 
     /// Returns whether the backlog is also kept on disk.
@@ -431,7 +439,9 @@ impl Inner {
             return;
         }
         if has_disk {
-            return self.backlog.trim(end - self.backlog_bytes);
+            let oldest = end.saturating_sub(self.memory_lag_bytes_max).max(self.backlog.start());
+            let needed = self.readers.values().copied().filter(|reached| *reached >= oldest).min().unwrap_or(end);
+            return self.backlog.trim(needed.min(end - self.backlog_bytes));
         }
         if self.lag_bytes_max > 0 {
             let lag_bytes_max = self.lag_bytes_max.max(self.backlog_bytes);
@@ -794,6 +804,20 @@ mod tests {
             let mut turn = stream.turn();
             turn.append_bytes(&vec![b'x'; MIB as usize]);
             turn.commit();
+            stream.trim_disk();
+            assert_eq!(reader.is_cut_off(), written > 3);
+        }
+        assert!(stream.written() - stream.report().backlog_start <= 2 * MIB);
+    }
+
+    #[test]
+    fn a_reader_within_the_memory_lag_limit_does_not_need_the_disk() {
+        const MIB: u64 = 1 << 20;
+        let stream = start_with_disk(&TestEnv::below(), 10);
+        stream.set_memory_lag_limit(3 * MIB);
+        let reader = stream.resume(ID, 10).unwrap().1;
+        for written in 1..=4 {
+            write(&stream, &vec![b'x'; MIB as usize]);
             stream.trim_disk();
             assert_eq!(reader.is_cut_off(), written > 3);
         }

@@ -15,6 +15,7 @@ use super::budget::{self, MemoryParts};
 use super::compact::ManualCompaction;
 use super::lock_wait::{LockedOut, Turn};
 use super::opening::{cache_bytes, open_engine, open_error};
+use super::resync_room::Resyncs;
 use super::run::{BlockedRequest, CommandRun, RunReport, data_command, locked_out};
 use super::syncer::Syncer;
 use crate::base::{Error, ErrorKind, Result};
@@ -54,6 +55,7 @@ pub(crate) struct Backend {
     /// A replica's corrupt files, quarantined until a full resync replaces them.
     pub(crate) aside: Mutex<Option<Arc<SetAside<HostEnv>>>>,
     pub(crate) compaction: ManualCompaction,
+    pub(super) resyncs: Resyncs,
     /// The process's memory limit at startup. Only set for the disk engine.
     allowed_bytes: Option<u64>,
     /// The engine's budget according to the settings, and the most that there is room for.
@@ -144,6 +146,7 @@ impl Backend {
         Ok(Backend {
             groups,
             compaction: ManualCompaction::default(),
+            resyncs: Resyncs::default(),
             allowed_bytes,
             budget: Mutex::new(budget.map(|bytes| bytes as usize)),
             budget_cap: AtomicUsize::new(usize::MAX),

@@ -31,6 +31,7 @@ const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
 const ALLOWED_BYTES_PER_THREAD: u64 = 1 << 20;
 /// Companions, the cached parts of large collections, may use the budget divided by this number.
 const COMPANION_DIVISOR: u64 = 6;
+const RESYNC_DIVISOR: u64 = 8;
 
 /// Returns the engine's budget in bytes. `allowed` is the process's memory limit, if known.
 pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usize> {
@@ -101,6 +102,11 @@ pub(super) fn limit_threads(allowed: Option<u64>) {
 /// Returns the limit for companions under a `budget`.
 pub(super) fn companion_bytes_max(budget: u64) -> usize {
     (budget / COMPANION_DIVISOR) as usize
+}
+
+/// Returns the limit for a cache's replication backlog, and for a snapshot that it reads ahead, under a `budget`.
+pub(super) fn resync_bytes_max(budget: u64) -> u64 {
+    budget / RESYNC_DIVISOR
 }
 
 /// The transient memory pool's limits, in bytes.

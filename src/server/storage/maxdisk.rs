@@ -10,6 +10,7 @@
 //!
 //! Writers do not wait for an excess that they did not cause: garbage pinned by a snapshot, or data from before the
 //! limit was lowered. That excess is tolerated, and the tolerance shrinks by half of any space that is reclaimed later.
+//! A full resync [paces them](super::resync_room) instead, so that its snapshot does not fill the volume.
 //!
 //! Eviction steps over corrupt data, but compaction cannot. If corruption leaves the files over their share, commands
 //! that may add data are rejected instead of waiting for space that will not come.
@@ -124,6 +125,7 @@ impl DiskQuota {
     /// Applies changed settings.
     pub(crate) fn adopt(&self, config: &Config) {
         let Some(engine) = self.backend.engine() else { return };
+        self.backend.adopt_resync_limits(config);
         let limit = config.disk_limit();
         planted!(HostEnv, "server_evicts_without_maxdisk" => let limit = limit.or(DiskLimit::new(1)));
         let settings = limit.map(|limit| MaxMemory { bytes: limit.bytes(), ..config.max_memory() }).unwrap_or_default();
@@ -151,7 +153,17 @@ impl DiskQuota {
     #[inline]
     pub(crate) fn holds_writes_back(&self) -> bool {
         let stall_bytes = self.stall_bytes.load(Ordering::Relaxed);
+        stall_bytes > 0 && (self.is_catching_up(stall_bytes) || self.is_ahead_of_resync())
+    }
+
+    /// Returns whether writers have to wait for eviction and compaction.
+    fn lacks_room(&self) -> bool {
+        let stall_bytes = self.stall_bytes.load(Ordering::Relaxed);
         stall_bytes > 0 && self.is_catching_up(stall_bytes)
+    }
+
+    fn is_ahead_of_resync(&self) -> bool {
+        self.backend.resyncs.hold_writes_back(self.backend.databases().stream().written())
     }
 
     /// Starts a round if there was a flush since the last one. A small cache can fill its slack between two cron ticks.
@@ -188,15 +200,20 @@ impl DiskQuota {
         is_over && !databases.exceeds_maxdisk() && !databases.follows()
     }
 
-    /// Waits until eviction and compaction have made room. The session holds no locks.
+    /// Waits until full resyncs, eviction and compaction have made room. The session holds no locks.
     pub(crate) async fn wait_for_space(self: &Arc<Self>) {
         self.waits.fetch_add(1, Ordering::Relaxed);
+        let resync_deadline = Instant::now() + WAIT_MAX;
+        while self.is_ahead_of_resync() && Instant::now() < resync_deadline {
+            sleep(POLL).await;
+        }
+
         let mut lowest_bytes = self.used_bytes();
         let began = Instant::now();
         let mut deadline = began + WAIT_MAX;
         let mut used_bytes = lowest_bytes;
         let mut unchanged_polls = 0u32;
-        while self.holds_writes_back() && Instant::now() < deadline {
+        while self.lacks_room() && Instant::now() < deadline {
             if self.allowance_delay(used_bytes).is_some_and(|delay| began.elapsed() >= delay) {
                 return;
             }
@@ -262,7 +279,7 @@ impl DiskQuota {
         };
         let databases = self.backend.databases();
         self.update_tolerance(engine);
-        if !self.holds_writes_back() {
+        if !self.lacks_room() {
             self.held_bytes.store(u64::MAX, Ordering::Relaxed);
         }
 
@@ -292,7 +309,7 @@ impl DiskQuota {
                 engine.flush()?;
             }
             self.set_obstacle(settings, None);
-            return if may_retry && self.holds_writes_back() { engine.reclaim_wal() } else { Ok(()) };
+            return if may_retry && self.lacks_room() { engine.reclaim_wal() } else { Ok(()) };
         }
 
         let context = || Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
@@ -312,7 +329,7 @@ impl DiskQuota {
         while self.may_continue(settings)
             && round.step(&mut hand, context(), &mut |plan| self.notifier.evicted(plan))?
         {
-            if Instant::now() >= flush_at && self.holds_writes_back() {
+            if Instant::now() >= flush_at && self.lacks_room() {
                 self.update_tolerance(engine);
                 engine.start_flush();
                 flush_at = Instant::now() + FLUSH_INTERVAL;

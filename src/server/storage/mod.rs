@@ -9,7 +9,7 @@
 //! | `budget`, `maxmemory`, `compact` | memory for data on disk; eviction from memory; `COMPACT` |
 //! | `footprint`, `pressure` | estimates a request's memory; makes room for it |
 //! | `resident`, `snapshots` | acts before the process is killed; ends snapshots that pin too much |
-//! | `maxdisk` | the size limit for data on disk, and its eviction |
+//! | `maxdisk`, `resync_room` | the size limit for data on disk, and its eviction; fits a full resync beside it |
 //! | `name_index` | builds and removes the index of key names |
 //! | `other_engine` | refuses to start empty next to the other engine's data |
 
@@ -43,6 +43,7 @@ pub(crate) mod other_engine;
 pub(crate) mod pressure;
 pub(crate) mod quick_scripts;
 pub(crate) mod resident;
+pub(crate) mod resync_room;
 pub(crate) mod run;
 pub(crate) mod save;
 pub(crate) mod snapshots;

@@ -383,6 +383,11 @@ impl<E: Env> Databases<E> {
         self.stream().set_disk_lag_limit(bytes_max);
     }
 
+    /// Keeps up to `bytes_max` of the backlog in memory while a replica needs that much, in case the disk cannot.
+    pub(crate) fn set_memory_lag_limit(&self, bytes_max: u64) {
+        self.stream().set_memory_lag_limit(bytes_max);
+    }
+
     /// Relays the master's stream to sub-replicas, starting at the data's position. [`Follower`](super::Follower)
     /// batches then include the stream's bytes.
     ///

@@ -43,6 +43,7 @@ use crate::server::config::setting;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
 use crate::server::replication::Replication;
+use crate::server::storage::resync_room::{Pace, ResyncRoom};
 use aidb_command::internal::{LogCursor, LogSearch};
 
 /// Maximum size of one write to a replica.
@@ -50,8 +51,9 @@ const WRITE_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 4 << 10;
 /// Maximum size of a request from a replica, whose input is not charged to the memory pool.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of snapshot chunks queued for the connection.
-const CHUNKS_MAX: usize = 4;
+/// Maximum size of a snapshot chunk, and how many are queued for the connection unless the snapshot is read ahead.
+const CHUNK_BYTES: usize = 64 << 10;
+const CHUNKS_MAX: usize = 16;
 /// Interval for keepalives while a snapshot is prepared, and for timeout checks.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a cluster node that is stopping keeps sending its last writes.
@@ -87,8 +89,16 @@ pub(crate) async fn serve(
     let registration = replication.replicas.add(client.clone(), options);
     let link = &registration.link;
     client.notes(|notes| notes.is_replica = true);
-    let mut sender =
-        Sender { replication, client, link, options, writer, gate: gate.clone(), sends_acks: !request.is_sync };
+    let mut sender = Sender {
+        replication,
+        client,
+        link,
+        options,
+        writer,
+        gate: gate.clone(),
+        sends_acks: !request.is_sync,
+        pace: Pace::default(),
+    };
 
     // Without a cluster leader's last writes, the replica could not resume on the next leader.
     let owes_last_writes = || gate.as_ref().is_some_and(|gate| !gate.is_leading() || replication.stopping.is_set());
@@ -216,6 +226,8 @@ struct Sender<'s> {
     gate: Option<CommitGate<'s>>,
     /// False for a `SYNC` client, which only reads.
     sends_acks: bool,
+    /// Slows a cache's writers down from a full resync until the replica has caught up.
+    pace: Pace,
 }
 
 impl Sender<'_> {
@@ -308,6 +320,7 @@ impl Sender<'_> {
             Host::yield_now().await;
         }
         self.send(bytes).await?;
+        self.pace.release(bytes.len());
         self.link.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.replication.stats.output_bytes.add(bytes.len() as u64);
         Ok(())
@@ -401,9 +414,18 @@ impl Sender<'_> {
         }
 
         self.link.set_phase(SyncPhase::Copies);
-        let (chunks, mut received) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
+        let room = reader.map(|_| replication.backend.begin_resync(&replication.config(), position.offset));
+        let ResyncRoom { read_ahead, reading, sending } = room.unwrap_or_default();
+        let read_ahead_bytes = read_ahead.as_ref().map_or(0, |reservation| reservation.bytes());
+        let (chunks, mut received) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX + read_ahead_bytes / CHUNK_BYTES);
         let runtime = Host::current();
-        let sink = move |bytes: &[u8]| runtime.block_on(chunks.send(bytes.to_vec())).map_err(|_| Error::closed());
+        let sink = move |bytes: &[u8]| {
+            for chunk in bytes.chunks(CHUNK_BYTES) {
+                runtime.block_on(chunks.send(chunk.to_vec())).map_err(|_| Error::closed())?;
+                reading.advance(chunk.len());
+            }
+            Ok(())
+        };
         let written = unblock("snapshot", move || write(Box::new(sink)));
         while let Some(chunk) = received.recv().await {
             if reader.is_some_and(Reader::is_cut_off) {
@@ -416,8 +438,10 @@ impl Sender<'_> {
                 return Err("its full resync pins old data on a disk that has begun to refuse writes".into());
             }
             self.send(&chunk).await?;
+            sending.advance(chunk.len());
         }
 
+        self.pace = sending;
         let bytes = written.await??;
         if self.options.takes_eof {
             self.send(eof_marker.as_bytes()).await?;
@@ -477,6 +501,7 @@ impl Sender<'_> {
                 }
                 continue;
             }
+            self.pace = Pace::default();
             if has_lead_ended {
                 return Err(LEADER_CHANGED.into());
             }
