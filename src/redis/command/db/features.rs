@@ -154,7 +154,7 @@ impl Feature {
 #[cfg(feature = "json")]
 pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: Release) -> Outcome {
     match ctx.shared.readers().compatible_with {
-        Some(limit) if limit < release && !ctx.is_replayed() => {
+        Some(limit) if limit < release && !ctx.source().is_replayed() => {
             Err(Failure::Message(refusals::FORM_RULED_OUT.fill(&[&form, &release, &limit])))
         }
         _ => Ok(()),

@@ -41,7 +41,7 @@ fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> O
     let applies = header.is_some_and(|header| conditions.allow(header.expiry, at));
     ctx.propagate_nothing();
     if applies {
-        ctx.expire_at(args[1], at)?;
+        ctx.expiry().expire_at(args[1], at)?;
     }
     out.integer(i64::from(applies));
     Ok(())

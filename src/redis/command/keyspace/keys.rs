@@ -102,7 +102,7 @@ fn kind(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (from, to) = (args[1], args[2]);
     if ctx.header(from)?.is_none() {
-        if !ctx.may_lack_keys() {
+        if !ctx.source().may_lack_keys() {
             return Err(Failure::NO_KEY);
         }
         if !only_absent {
@@ -172,7 +172,7 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if should_copy {
         ctx.mover().copy(from, to, to_db)?;
         in_db(ctx, to_db, |ctx| ctx.notify(to, Class::Generic, "copy_to"));
-    } else if replace && ctx.may_lack_keys() {
+    } else if replace && ctx.source().may_lack_keys() {
         in_db(ctx, to_db, |ctx| delete_overwritten_key(ctx, to))?;
     } else {
         // Expiring the source counts as a change, but replay assumes that every logged `COPY` succeeded.

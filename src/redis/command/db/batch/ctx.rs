@@ -18,11 +18,17 @@
 //! | `mover` | `KeyMover` | copies and renames keys |
 //! | `usage` | `KeyUsage` | reads and sets idle times and access frequencies |
 //! | `databases` | `DatabaseSet` | flushes and swaps databases |
+//! | `expiry` | `KeyExpiry` | sets expiries for clients, and removes what has expired |
+//! | `editor` | `ElementEditor` | takes and replaces elements, and deletes collections |
+//! | `companions` | `CompanionAccess` | lends the cached state of collections |
 //! | `element_index` | `ElementIndex` | counts and ranks elements in memory |
 //! | `blocking` | `BlockingTerms` | describes how the client waits |
 //! | `log` | `CommandLog` | logs side effects |
 //! | `memory` | `CommandMemory` | answers questions about the memory limits |
-//! | `steps` | `StepPolicy` | writes large results in steps |
+//! | `source` | `CommandSource` | tells whether the command is replayed, and from which server |
+//! | `tuning` | `Tuning` | has the settings and thresholds for storing values |
+//! | `steps` | `StepPolicy` | decides whether to work in steps |
+//! | `builder` | `ResultBuilder` | writes a large result in steps |
 //!
 //! **Invariants:** a key is accessed only under its lock (asserted). A batch that deletes a record or changes its
 //! collection id also deletes the old elements. **Tripped by** `cmd_expired_keeps_elements`.
@@ -36,17 +42,12 @@ use crate::command::Failure;
 use crate::command::db::locks::locking::Reach;
 use crate::command::db::{Context, State};
 use crate::command::model::eviction::Uses;
-use crate::command::model::limits::{Limit, Limits};
-use crate::command::model::module_settings::ModuleSettings;
+use crate::command::model::limits::Limit;
 use crate::command::model::slot::SLOTS;
 use crate::command::registry::tags::Tags;
 use crate::command::store::{ElementTrees, Store};
 use std::ops::Range;
 
-/// On disk, payloads longer than this are not rewritten for every small change.
-const REWRITTEN_BYTES_MAX: u64 = 1024;
-/// The record cache holds payloads up to this length, so moving them out of their records would slow down reads.
-const INLINE_EDIT_BYTES_MAX: u64 = 2560;
 /// The step from one seed to the next, as in SplitMix64.
 const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
@@ -180,14 +181,6 @@ impl<'c> Ctx<'c> {
         self.shared.limits().get(limit)
     }
 
-    pub(in crate::command) fn limits(&self) -> &Limits {
-        self.shared.limits()
-    }
-
-    pub(in crate::command) fn module_settings(&self) -> &ModuleSettings {
-        self.shared.module_settings()
-    }
-
     /// Returns the number of databases.
     pub fn db_count(&self) -> usize {
         self.state.dbs.len()
@@ -200,30 +193,10 @@ impl<'c> Ctx<'c> {
         self.epoch = epoch_of(self.state, self.work, db);
     }
 
-    /// Returns an internal limit, which the simulator may lower.
-    pub(in crate::command) fn internal_limit(&self, name: &'static str, usual: u64) -> u64 {
-        self.store.limit(name, usual)
-    }
-
     /// Returns whether elements are changed [in place](super::in_place). Then they can be counted and found by rank,
     /// and leave no tombstones.
     pub(in crate::command) fn is_in_place(&self) -> bool {
         self.trees.is_some()
-    }
-
-    /// Returns whether a payload of this length is too long to be written for each small change.
-    #[inline]
-    pub(in crate::command) fn is_expensive_to_rewrite(&self, bytes: usize) -> bool {
-        !self.is_in_place() && bytes as u64 > self.internal_limit("cmd.rewritten_bytes", REWRITTEN_BYTES_MAX)
-    }
-
-    /// Returns whether a payload is expensive to rewrite, and is read about as fast from an element as from its record.
-    #[inline]
-    pub(in crate::command) fn is_worth_detaching(&self, bytes: usize) -> bool {
-        // Integers and `embstr` strings must stay inline under any limit.
-        bytes > 64
-            && !self.is_in_place()
-            && bytes as u64 > self.internal_limit("cmd.inline_edit_bytes", INLINE_EDIT_BYTES_MAX)
     }
 
     /// Returns whether a [planted bug](crate::command::HANDLER_PLANTED_BUGS) is switched on; never without debug
@@ -264,17 +237,6 @@ impl<'c> Ctx<'c> {
     /// Returns whether the command is being retried for a blocked client.
     pub fn is_served(&self) -> bool {
         self.is_served
-    }
-
-    /// Returns whether the running command comes from a master or a log. Such commands run at a time before every
-    /// expiry.
-    pub(in crate::command) fn is_replayed(&self) -> bool {
-        self.now_ms == 0
-    }
-
-    /// Returns the space that a new value may reserve. Replayed commands have no limit, because they must be applied.
-    pub(in crate::command) fn free_bytes(&self) -> u64 {
-        if self.is_replayed() { u64::MAX } else { self.shared.free_bytes() }
     }
 
     /// Returns the client's permissions.

@@ -135,7 +135,7 @@ impl Ctx<'_> {
             return Ok(());
         }
 
-        self.yield_thread();
+        self.steps().yield_thread();
         loop {
             let start = out.len();
             let is_complete = write_next(out)?;

@@ -12,8 +12,10 @@ mod corrupt_record;
 pub(super) mod ctx;
 mod database_set;
 pub(super) mod dispatch;
+mod editor;
 pub(super) mod element_access;
 pub(super) mod elements;
+mod expiry;
 pub(super) mod in_place;
 pub(super) mod inline_key;
 pub(super) mod keys;
@@ -34,6 +36,7 @@ pub(super) mod sort_order;
 pub(super) mod sorter;
 pub(super) mod steps;
 mod transaction;
+mod tuning;
 pub(super) mod working_set;
 
 use self::changes::{Called, Change, Message, Notice};

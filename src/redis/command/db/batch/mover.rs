@@ -74,7 +74,7 @@ impl KeyMover<'_, '_> {
     /// Sets a key to a record of `from_epoch`, with a copy of its elements.
     fn put_copy(&mut self, key: &[u8], from_epoch: u32, mut header: Header, payload: &[u8]) -> Result<(), Failure> {
         if let Some((id, size)) = header.split {
-            let copied_id = self.ctx.copy_elements(from_epoch, id, key)?;
+            let copied_id = self.ctx.builder().copy_elements(from_epoch, id, key)?;
             header.split = Some((copied_id, size));
         }
         self.ctx.put(key, header, &[payload])

@@ -66,7 +66,7 @@ impl Ctx<'_> {
             if has_expired && let Some(owner_db) = owner_db {
                 let key = entry.key(&self.work.records.keys).to_vec();
                 self.select(owner_db);
-                self.remove_expired(at, &key);
+                self.expiry().remove_expired(at, &key);
             }
         }
 

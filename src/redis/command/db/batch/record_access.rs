@@ -102,7 +102,7 @@ impl Ctx<'_> {
                     };
                     return Ok(Some(Object { bytes: Bytes::Batch(record), header }));
                 }
-                self.expire(&key)?;
+                self.expiry().expire(&key)?;
             }
         } else if let Some(value) = self.load(&key)? {
             let header = header_of(&value)?;
@@ -111,7 +111,7 @@ impl Ctx<'_> {
                 self.work.output.tally.hits += u64::from(counts);
                 return Ok(Some(Object { bytes: Bytes::Store(value), header }));
             }
-            self.expire(&key)?;
+            self.expiry().expire(&key)?;
         } else {
             self.work.memo.seen = Some(None);
         }
@@ -239,27 +239,8 @@ impl Ctx<'_> {
         let (header, payload, is_expensive) = self.record(key)?;
         let may_change_again = header.expiry.is_some() || payload.len() > FIRST_EXPIRY_BYTES_MAX;
         let may_split =
-            is_expensive && may_change_again && (expiry.is_some() || self.is_worth_detaching(payload.len()));
+            is_expensive && may_change_again && (expiry.is_some() || self.tuning().is_worth_detaching(payload.len()));
         self.rewrite_record(key, Header { expiry, ..header }, &payload, may_split)
-    }
-
-    /// Sets the expiry of an existing key, and logs that. A time in the past removes the key.
-    pub(in crate::command) fn expire_at(&mut self, key: &[u8], at: i64) -> Result<(), Failure> {
-        match u64::try_from(at) {
-            Ok(at) if at > self.now_ms => {
-                self.set_expiry(key, Some(at))?;
-                self.notify(key, Class::Generic, "expire");
-                if self.is_logged() {
-                    self.propagate_as(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
-                }
-            }
-            _ => {
-                self.remove(key)?;
-                self.notify(key, Class::Generic, "del");
-                self.propagate_as(&[b"DEL", key]);
-            }
-        }
-        Ok(())
     }
 
     /// Removes a key with all its elements. Returns whether it existed.
@@ -301,17 +282,6 @@ impl Ctx<'_> {
         let key = self.key(key)?;
         self.stage_record(&key, KeyState::Absent)?;
         Ok(())
-    }
-
-    /// Removes a key if it has expired, and otherwise up to `limit` of its expired fields. Returns the number of
-    /// fields.
-    pub(in crate::command::db) fn remove_due_fields(&mut self, key: &[u8], limit: usize) -> Result<usize, Failure> {
-        match self.header(key)? {
-            Some(Header { kind, fields: Some(next), .. }) if next <= self.now_ms => {
-                (self.shared.upkeep(kind).remove_due_fields)(self, key, limit)
-            }
-            _ => Ok(0),
-        }
     }
 
     /// Returns the header that a key had in the store, if the batch has changed or removed that key since.
@@ -381,30 +351,6 @@ impl Ctx<'_> {
         header.expired(self.now_ms)
     }
 
-    /// Removes an expired key.
-    #[inline(never)]
-    fn expire(&mut self, key: &Key<'_>) -> Result<(), Failure> {
-        self.exclude_readers()?;
-        let at = self.entry(key)?;
-        self.remove_expired(at, key.bytes);
-        Ok(())
-    }
-
-    /// Removes the expired key of an entry.
-    pub(in crate::command::db) fn remove_expired(&mut self, at: usize, key: &[u8]) {
-        let header = self.work.records.entries[at].header().copied();
-        planted!(self, "cmd_expired_keeps_elements" => let header = None);
-        if let Some(Header { kind, split: Some((id, size)), .. }) = header {
-            (self.shared.upkeep(kind).delete_expired)(self, id, size);
-        }
-
-        self.notify(key, Class::Expired, "expired");
-        self.work.records.expired.push(at);
-        self.work.set(at, KeyState::Absent);
-        planted!(self, "cmd_expiry_unlogged" => return);
-        self.log().push(&[b"DEL", key]);
-    }
-
     /// Reads the record of the [key](Self::key) used last from the store.
     #[inline(always)]
     fn load(&mut self, key: &Key<'_>) -> Result<Option<Value>, Error> {
@@ -443,7 +389,7 @@ impl Ctx<'_> {
         let is_stored = object.is_stored();
         let payload = object.into_payload();
 
-        let is_expensive = is_stored && header.split.is_none() && self.is_expensive_to_rewrite(payload.len());
+        let is_expensive = is_stored && header.split.is_none() && self.tuning().is_expensive_to_rewrite(payload.len());
         Ok((header, payload, is_expensive))
     }
 
@@ -464,7 +410,7 @@ impl Ctx<'_> {
 
     /// Returns the entry of a key, and creates it if the batch has none.
     #[inline(always)]
-    fn entry(&mut self, key: &Key<'_>) -> Result<usize, Failure> {
+    pub(super) fn entry(&mut self, key: &Key<'_>) -> Result<usize, Failure> {
         if let Some(at) = self.work.records.find(self.epoch, key) {
             return Ok(at);
         }
@@ -501,7 +447,7 @@ impl Ctx<'_> {
         let at = self.entry(key)?;
         let mut old = self.work.records.entries[at].header();
         if old.is_some_and(|old| self.has_expired(old)) {
-            self.expire(key)?;
+            self.expiry().expire(key)?;
             old = None;
         }
 

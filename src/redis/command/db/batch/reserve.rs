@@ -117,6 +117,11 @@ pub(in crate::command) struct CommandMemory<'a, 'c> {
 }
 
 impl CommandMemory<'_, '_> {
+    /// Returns the space that a new value may reserve. Replayed commands have no limit, because they must be applied.
+    pub(in crate::command) fn free_bytes(self) -> u64 {
+        if self.ctx.source().is_replayed() { u64::MAX } else { self.ctx.shared.free_bytes() }
+    }
+
     /// Returns the size beyond which a [`Use::Element`] is certain to be refused.
     pub(in crate::command) fn bytes_left(self) -> usize {
         let set = &self.ctx.work.working_set;

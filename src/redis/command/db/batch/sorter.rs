@@ -148,7 +148,7 @@ impl<'c> Sorter<'c> {
             len: 0,
             granted_bytes: if ctx.steps().are_taken() { step_bytes } else { SMALL_BYTES_MAX },
             may_spill: ctx.steps().are_taken(),
-            run_bytes_max: ctx.internal_limit("cmd.sort_run_bytes", run_bytes_max as u64) as usize,
+            run_bytes_max: ctx.tuning().internal_limit("cmd.sort_run_bytes", run_bytes_max as u64) as usize,
             step_bytes,
             reservation: None,
             memory: ctx.work.working_set.repeatable().cloned(),

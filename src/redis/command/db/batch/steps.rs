@@ -1,9 +1,9 @@
 //! Writes large results in steps, so that a command needs little memory and never holds up other writers for long.
 //!
-//! A command builds its result under a new collection id and calls [`Ctx::step`] as it goes, which moves the buffered
-//! elements to the store. Readers cannot see them, because no record refers to the id until the batch commits. The
-//! first step also writes a [copy marker](crate::command::db::format::copy_key), a key that flags the id as unfinished.
-//! The commit deletes it.
+//! A command builds its result under a new collection id and calls [`ResultBuilder::step`] as it goes, which moves the
+//! buffered elements to the store. Readers cannot see them, because no record refers to the id until the batch commits.
+//! The first step also writes a [copy marker](crate::command::db::format::copy_key), a key that flags the id as
+//! unfinished. The commit deletes it.
 //!
 //! A large removal uses the same mechanism: it copies the remaining elements to a new id, and the commit drops the old
 //! id with one range deletion. [`StepPolicy::should_rewrite`] chooses between that and individual deletions,
@@ -119,6 +119,11 @@ pub(in crate::command) struct StepPolicy<'a, 'c> {
 }
 
 impl<'c> StepPolicy<'_, 'c> {
+    /// Lets other sessions run on another thread, because this command will take long.
+    pub(in crate::command) fn yield_thread(self) {
+        self.ctx.store.yield_thread();
+    }
+
     /// Returns whether large commands work in steps. They do not if all data is in memory anyway.
     #[inline]
     pub(in crate::command) fn are_taken(self) -> bool {
@@ -129,7 +134,7 @@ impl<'c> StepPolicy<'_, 'c> {
     #[inline]
     pub(in crate::command) fn budget(self) -> StepBudget {
         StepBudget(if self.are_taken() {
-            self.ctx.internal_limit("cmd.step_bytes", STEP_BYTES) as usize
+            self.ctx.tuning().internal_limit("cmd.step_bytes", STEP_BYTES) as usize
         } else {
             usize::MAX
         })
@@ -149,7 +154,7 @@ impl<'c> StepPolicy<'_, 'c> {
         } else {
             (self.ctx.memory().spare_bytes() / 16).min(BATCHED_RESULT_BYTES_MAX)
         };
-        if bytes as u64 > self.ctx.internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64) {
+        if bytes as u64 > self.ctx.tuning().internal_limit("cmd.batched_result_bytes", bytes_max.max(1) as u64) {
             return Ok(false);
         }
         // The first result reserves for its replacements too, because a later shortage would end the batch.
@@ -160,7 +165,7 @@ impl<'c> StepPolicy<'_, 'c> {
     }
 
     pub(super) fn writer(self) -> StepWriter<'c> {
-        let may_use_reserve = self.ctx.is_replayed() || self.ctx.work.working_set.is_cleanup;
+        let may_use_reserve = self.ctx.source().is_replayed() || self.ctx.work.working_set.is_cleanup;
         StepWriter { store: self.ctx.store, shared: self.ctx.shared, may_use_reserve, steps: self.ctx.work.steps }
     }
 
@@ -202,60 +207,67 @@ impl<'c> Ctx<'c> {
         StepPolicy { ctx: self }
     }
 
-    /// Lets other sessions run on another thread, because this command will take long.
-    pub(in crate::command) fn yield_thread(&self) {
-        self.store.yield_thread();
+    #[inline(always)]
+    pub(in crate::command) fn builder(&mut self) -> ResultBuilder<'_, 'c> {
+        ResultBuilder { ctx: self }
     }
+}
 
+/// Moves the elements of a collection that the running command has created to the store, step by step.
+pub(in crate::command) struct ResultBuilder<'a, 'c> {
+    ctx: &'a mut Ctx<'c>,
+}
+
+impl ResultBuilder<'_, '_> {
     /// Writes the buffered elements of collection `id` to the store if they fill a step. The running command must have
     /// created that id for `key`, and must either store it in a record or fail.
     pub(in crate::command) fn step(&mut self, key: &[u8], id: u64) -> Outcome {
-        let step_bytes = self.steps().budget().bytes();
+        let step_bytes = self.ctx.steps().budget().bytes();
         // Take smaller steps once the batch is large, because each command leaves its last one in memory.
-        let is_batch_large = self.work.elements.weight() / 16 > step_bytes;
-        if self.work.elements.weight_since_step() < if is_batch_large { step_bytes / 32 } else { step_bytes } {
+        let is_batch_large = self.ctx.work.elements.weight() / 16 > step_bytes;
+        if self.ctx.work.elements.weight_since_step() < if is_batch_large { step_bytes / 32 } else { step_bytes } {
             return Ok(());
         }
 
-        let (low, high) = records::element_range(self.epoch, id);
-        self.reserve_changes()?;
+        let (low, high) = records::element_range(self.ctx.epoch, id);
+        self.ctx.reserve_changes()?;
         self.write_step(key, id, |elements, writes| elements.take_step(&low, &high, writes))
     }
 
     fn write_step(&mut self, key: &[u8], id: u64, fill: impl FnOnce(&mut Elements, &mut WriteBatch)) -> Outcome {
         let mut writes = WriteBatch::new();
-        let marker = copy_key(self.epoch, id);
-        let is_first = self.work.elements.get(&marker).is_none();
-        planted!(self, "cmd_step_unmarked" => let is_first = false);
-        planted!(self, "cmd_step_marker_kept" => let is_first = { writes.put(&marker, key); false });
+        let marker = copy_key(self.ctx.epoch, id);
+        let is_first = self.ctx.work.elements.get(&marker).is_none();
+        planted!(self.ctx, "cmd_step_unmarked" => let is_first = false);
+        planted!(self.ctx, "cmd_step_marker_kept" => let is_first = { writes.put(&marker, key); false });
         if is_first {
             writes.put(&marker, key);
         }
-        fill(&mut self.work.elements, &mut writes);
+        fill(&mut self.ctx.work.elements, &mut writes);
         // This comes last, because a step only drops the undo entries at the end of the log.
         if is_first {
-            self.delete_element(&marker);
+            self.ctx.delete_element(&marker);
         }
 
-        self.steps().writer().write(&mut writes)?;
-        self.work.steps += 1;
+        self.ctx.steps().writer().write(&mut writes)?;
+        self.ctx.work.steps += 1;
         Ok(())
     }
 
     /// Copies collection `id` to a new id, under which any number of its elements can be changed in steps.
     pub(in crate::command) fn relocate(&mut self, key: &[u8], id: u64) -> Result<u64, Failure> {
-        self.copy_elements(self.epoch, id, key)
+        self.copy_elements(self.ctx.epoch, id, key)
     }
 
     /// Copies collection `id` in `epoch` to a new id for `key`, in the selected database. Returns that id.
     pub(super) fn copy_elements(&mut self, epoch: u32, id: u64, key: &[u8]) -> Result<u64, Failure> {
-        let new_id = self.new_id(key)?;
-        let prefix = self.element_prefix(new_id);
+        let new_id = self.ctx.new_id(key)?;
+        let prefix = self.ctx.element_prefix(new_id);
         let (low, high) = records::element_range(epoch, id);
         let mut source = super::large_reply::ElementCursor::new(low, high, false, u64::MAX);
         let mut copies = Vec::new();
         loop {
-            let is_complete = source.visit(self, self.steps().budget(), |raw, value| {
+            let is_complete = source.visit(self.ctx, self.ctx.steps().budget(), |raw, value| {
                 copies.push(([&prefix, &raw[prefix.len()..]].concat(), value.to_vec()));
                 Ok(())
             })?;
@@ -272,7 +284,7 @@ impl<'c> Ctx<'c> {
         }
 
         for (raw, value) in copies {
-            self.put_element(&raw, value);
+            self.ctx.put_element(&raw, value);
         }
         self.step(key, new_id)?;
         Ok(new_id)

@@ -20,16 +20,34 @@ impl Plan {
     }
 }
 
-impl Ctx<'_> {
+impl<'c> Ctx<'c> {
+    #[inline(always)]
+    pub(in crate::command) fn source(&self) -> CommandSource<'_, 'c> {
+        CommandSource { ctx: self }
+    }
+}
+
+/// Where the running command comes from.
+pub(in crate::command) struct CommandSource<'a, 'c> {
+    ctx: &'a Ctx<'c>,
+}
+
+impl CommandSource<'_, '_> {
+    /// Returns whether the running command comes from a master or a log. Such commands run at a time before every
+    /// expiry.
+    pub(in crate::command) fn is_replayed(&self) -> bool {
+        self.ctx.now_ms == 0
+    }
+
     /// Returns whether the running command comes from a log or stream known to be written by Redis 8 or later.
     #[cfg_attr(not(feature = "json"), expect(dead_code, reason = "only JSON has such rules"))]
     pub(in crate::command) fn is_from_redis_8(&self) -> Result<bool, Failure> {
-        if self.work.replays_redis_8 {
+        if self.ctx.work.replays_redis_8 {
             return Ok(true);
         }
 
-        let Some(marked_id) = self.store.get(REDIS_8_KEY)? else { return Ok(false) };
-        let history = stream_history(self.store)?;
+        let Some(marked_id) = self.ctx.store.get(REDIS_8_KEY)? else { return Ok(false) };
+        let history = stream_history(self.ctx.store)?;
         Ok(history.is_some_and(|history| history.id.0[..] == marked_id[..]))
     }
 
@@ -38,6 +56,6 @@ impl Ctx<'_> {
     /// Callers then assume that a missing key was skipped. This is only valid for commands that a master never
     /// propagates when the key does not exist.
     pub(in crate::command) fn may_lack_keys(&self) -> bool {
-        self.is_replayed() && self.module_settings().leaves_out_any()
+        self.is_replayed() && self.ctx.tuning().module_settings().leaves_out_any()
     }
 }

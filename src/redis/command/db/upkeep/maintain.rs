@@ -234,7 +234,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
                 // first.
                 batch.delete_raw(raw);
             } else if scan.zone == Zone::Fields {
-                fields += ctx.remove_due_fields(&key, scan.limit).map_err(Failure::into_error)?;
+                fields += ctx.expiry().remove_due_fields(&key, scan.limit).map_err(Failure::into_error)?;
             }
         }
 
@@ -273,7 +273,7 @@ impl<E: Env> Batch<'_, E> {
                     // Reading an expired key removes it.
                     let exists = ctx.header(key).map_err(Failure::into_error)?.is_some();
                     if exists && zone == Zone::Fields {
-                        ctx.remove_due_fields(key, scan.limit).map_err(Failure::into_error)?;
+                        ctx.expiry().remove_due_fields(key, scan.limit).map_err(Failure::into_error)?;
                     }
                 }
             }

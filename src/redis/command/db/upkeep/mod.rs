@@ -65,10 +65,10 @@ impl Upkeep {
         put_apart: |ctx, key, header, payload| ctx.put(key, header, &[&payload]),
         gather: |_, _, _, _| Ok(None),
         delete_elements: |ctx, id, _| {
-            ctx.delete_collection(id);
+            ctx.editor().delete_collection(id);
             Ok(())
         },
-        delete_expired: |ctx, id, _| ctx.delete_collection(id),
+        delete_expired: |ctx, id, _| ctx.editor().delete_collection(id),
         remove_due_fields: |_, _, _| Ok(0),
         may_be_sparse: |_| false,
         check: |_, _| Ok(()),

@@ -141,7 +141,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         ctx.remove(key)?;
     }
 
-    if ctx.is_replayed() && is_left_out(ctx, payload)? {
+    if ctx.source().is_replayed() && is_left_out(ctx, payload)? {
         if exists {
             ctx.notify(key, Class::Generic, "del");
         }
@@ -176,10 +176,10 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 /// Returns whether a replayed payload is skipped by `leave-out-types`, and counts it if so.
 fn is_left_out(ctx: &Ctx<'_>, payload: &[u8]) -> Result<bool, Failure> {
     let Some(foreign) = rdb::payload_module_or_array(payload).and_then(ForeignType::of_id) else { return Ok(false) };
-    if !ctx.module_settings().leaves_out(foreign) {
+    if !ctx.tuning().module_settings().leaves_out(foreign) {
         return Err(Failure::Message(format!("ERR this server lacks the type of the payload; {}", foreign.advice())));
     }
-    ctx.module_settings().count_left_out(foreign, 1);
+    ctx.tuning().module_settings().count_left_out(foreign, 1);
     Ok(true)
 }
 
@@ -227,7 +227,7 @@ fn restore_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u
         return restore_module_value(ctx, key, payload, ValueBuilder::of_module(id, expiry).ok_or_else(unknown)?);
     }
 
-    let bytes_max = import_bytes_max(|name, usual| ctx.internal_limit(name, usual));
+    let bytes_max = import_bytes_max(|name, usual| ctx.tuning().internal_limit(name, usual));
     let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry).flushing_after(bytes_max);
     let mut stepped = Ok(());
     let read = rdb::read_payload_as(payload, true, &mut |piece| {
@@ -250,10 +250,10 @@ fn restore_value(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u
     })
 }
 
-/// Takes a [step](Ctx::step) in a value that is being restored.
+/// Takes a step in a value that is being restored.
 fn step(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     let split = ctx.header(key)?.and_then(|header| header.split);
-    split.map_or(Ok(()), |(id, _)| ctx.step(key, id))
+    split.map_or(Ok(()), |(id, _)| ctx.builder().step(key, id))
 }
 
 /// Like [`restore_value`], but for a module type. Type-specific errors are returned to the client.

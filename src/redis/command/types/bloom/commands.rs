@@ -71,7 +71,7 @@ fn parse_bounded(name: &str, text: &[u8], min: i64, max: i64) -> Result<u32, Fai
 impl Parameters {
     /// Creates and logs an empty filter.
     fn create(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<BloomFilter, Failure> {
-        let defaults = ctx.module_settings().bloom_defaults();
+        let defaults = ctx.tuning().module_settings().bloom_defaults();
         let error_rate = self.error_rate.unwrap_or(defaults.error_rate).min(ERROR_RATE_MAX);
         let capacity = self.capacity.unwrap_or(defaults.capacity);
         let expansion = self.expansion.unwrap_or(defaults.expansion);
@@ -90,8 +90,8 @@ impl Parameters {
         let mut filter = BloomFilter::new(ctx, key, chain)?;
         filter.store(ctx, key)?;
 
-        if ctx.is_replayed() && !self.is_fully_specified() {
-            ctx.module_settings().count_guessed_filter();
+        if ctx.source().is_replayed() && !self.is_fully_specified() {
+            ctx.tuning().module_settings().count_guessed_filter();
         }
         let growth = if is_fixed { "NONSCALING".to_owned() } else { format!("EXPANSION {expansion}") };
         let parameters = format!("{error_rate:?} {capacity} {growth}");
@@ -184,7 +184,7 @@ fn add_items(
         if is_new && let Err(full) = filter.grow(ctx) {
             match is_single {
                 // Redis also replicates adds that a full filter rejected, so they must not fail on replay.
-                _ if ctx.is_replayed() => out.boolean(false),
+                _ if ctx.source().is_replayed() => out.boolean(false),
                 true => return Err(full),
                 false => out.error(full.text().as_bytes()),
             }

@@ -62,7 +62,7 @@ fn has_bit(chunk: &[u8], at: usize, mask: u8) -> bool {
 
 /// Fails if there is not enough free space to grow a filter by `bytes`.
 fn check_space(ctx: &Ctx<'_>, bytes: u64) -> Outcome {
-    let free = if bytes < SPACE_CHECK_BYTES_MIN { bytes } else { ctx.free_bytes() };
+    let free = if bytes < SPACE_CHECK_BYTES_MIN { bytes } else { ctx.memory().free_bytes() };
     if bytes <= free {
         return Ok(());
     }
@@ -150,7 +150,7 @@ impl BloomFilter {
         // In a large layer, one item's probes rarely share a chunk, so in-memory updates need no working copies.
         if is_only_item && ctx.is_in_place() && last.bits / 8 >= u64::from(last.probes) * CHUNK_BYTES {
             for (number, at, mask) in probes {
-                ctx.set_bits_in_place(&chunk_key(prefix, number), at, mask);
+                ctx.editor().set_bits_in_place(&chunk_key(prefix, number), at, mask);
             }
             return Ok(());
         }

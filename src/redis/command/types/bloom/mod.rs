@@ -33,7 +33,7 @@ pub(super) const TYPE: ValueType = ValueType {
     commands: &[commands::COMMANDS],
     upkeep: Upkeep {
         feature: Some(FEATURE),
-        delete_elements: |ctx, id, bytes| ctx.delete_members(id, bytes / format::CHUNK_BYTES),
+        delete_elements: |ctx, id, bytes| ctx.editor().delete_members(id, bytes / format::CHUNK_BYTES),
         may_be_sparse: |_| true,
         check: filter::check,
         ..Upkeep::PLAIN

@@ -34,7 +34,7 @@ pub(super) fn fields<'a, 'b>(
         return Err(Failure::Text("ERR The `numfields` parameter must match the number of arguments"));
     };
     // Valkey accepts any word here and replicates it unchanged.
-    if !word.eq_ignore_ascii_case(b"fields") && !ctx.is_replayed() {
+    if !word.eq_ignore_ascii_case(b"fields") && !ctx.source().is_replayed() {
         return Err(Failure::Text("ERR Mandatory argument FIELDS is missing or not at the right position"));
     }
     if at_least(count, 1, count_error)? != fields.len() as u64 {
@@ -61,7 +61,7 @@ fn conditions<'a, 'b>(args: &'b [&'a [u8]]) -> (Conditions, &'b [&'a [u8]]) {
 pub(super) fn time(ctx: &Ctx<'_>, when: When, text: &[u8]) -> Result<u64, Failure> {
     let time = unsigned(text, "ERR invalid expire time, must be >= 0")? as i64;
     // Valkey has no maximum expiry time.
-    let time = when.resolve(time, ctx.now_ms).filter(|time| *time <= EXPIRY_MAX || ctx.is_replayed());
+    let time = when.resolve(time, ctx.now_ms).filter(|time| *time <= EXPIRY_MAX || ctx.source().is_replayed());
     time.map(|time| time as u64).ok_or_else(|| invalid(ctx.command))
 }
 

@@ -43,7 +43,7 @@ impl<'r, 'a> Request<'r, 'a> {
         let ttl_flag = if is_hsetex { "KEEPTTL" } else { "PERSIST" };
         let reject_repeat = |is_repeated: bool, names: &str| match is_repeated {
             // Valkey applies the last of any repeated options, but replicates all of them.
-            true if !ctx.is_replayed() => {
+            true if !ctx.source().is_replayed() => {
                 Err(Failure::Message(format!("ERR Only one of {names} arguments can be specified")))
             }
             _ => Ok(()),

@@ -250,7 +250,7 @@ fn pop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let rest = match &args[2..] {
         // `FORMAT` affects only the reply, so ignore it in replayed commands.
         [option, _, rest @ ..]
-            if ctx.is_replayed() && option.eq_ignore_ascii_case(b"format") && integer(args[3]).is_err() =>
+            if ctx.source().is_replayed() && option.eq_ignore_ascii_case(b"format") && integer(args[3]).is_err() =>
         {
             rest
         }
@@ -259,7 +259,7 @@ fn pop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     let (path, index) = match rest {
         // Redis pops the last element if the index is not a valid integer.
-        [path, index, ..] if ctx.is_replayed() => (Path::new(ctx, path)?, integer(index).unwrap_or(-1)),
+        [path, index, ..] if ctx.source().is_replayed() => (Path::new(ctx, path)?, integer(index).unwrap_or(-1)),
         [path, index] => (Path::new(ctx, path)?, integer(index)?),
         rest => (Path::or_root(ctx, rest)?, -1),
     };

@@ -97,7 +97,7 @@ impl ParsedPath {
 
 impl<'a> Path<'a> {
     pub(super) fn new(ctx: &Ctx<'_>, text: &'a [u8]) -> Result<Path<'a>, Failure> {
-        if text.len() > BYTES_MAX && !ctx.is_replayed() {
+        if text.len() > BYTES_MAX && !ctx.source().is_replayed() {
             return Err(Failure::Message(format!("ERR a JSON path may have at most {BYTES_MAX} bytes")));
         }
         std::str::from_utf8(text).map(Path).map_err(|_| Failure::Text("ERR a JSON path is UTF-8 text"))
@@ -109,7 +109,7 @@ impl<'a> Path<'a> {
             [] => Ok(Path(".")),
             [text] => Path::new(ctx, text),
             // Redis ignores extra arguments but still replicates them.
-            [text, ..] if ctx.is_replayed() => Path::new(ctx, text),
+            [text, ..] if ctx.source().is_replayed() => Path::new(ctx, text),
             _ => Err(Failure::SYNTAX),
         }
     }
@@ -127,7 +127,7 @@ impl<'a> Path<'a> {
     /// Parses the path. Replayed commands get higher limits, because the server that produced them already accepted
     /// them.
     pub(super) fn parse(self, ctx: &Ctx<'_>) -> Result<ParsedPath, Failure> {
-        let is_replayed = ctx.is_replayed();
+        let is_replayed = ctx.source().is_replayed();
         let dotted;
         let rest = match self.0 {
             text if self.is_root() || !self.is_legacy() => &text[1..],

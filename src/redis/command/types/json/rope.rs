@@ -182,7 +182,7 @@ impl<'r, 'c> Rope<'r, 'c> {
 
         // Replayed commands have no step limit, because a replica must apply whatever its master executed.
         let steps_per_pass = total.values + total.bytes / STEP_BYTES;
-        let steps = if ctx.is_replayed() { usize::MAX } else { STEPS_MAX + PASSES_MAX * steps_per_pass };
+        let steps = if ctx.source().is_replayed() { usize::MAX } else { STEPS_MAX + PASSES_MAX * steps_per_pass };
         Ok(Rope { ctx, parts, pages, sizes, bytes: total.bytes, removed: Vec::new(), steps_left: steps.into() })
     }
 

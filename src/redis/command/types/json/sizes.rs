@@ -16,8 +16,8 @@ pub(super) struct PartSizes {
 impl PartSizes {
     pub(super) fn of(ctx: &Ctx<'_>) -> PartSizes {
         PartSizes {
-            leaf_bytes: ctx.internal_limit("cmd.json_leaf_bytes", LEAF_BYTES as u64).max(32) as usize,
-            page_leaves: ctx.internal_limit("cmd.json_page_leaves", PAGE_LEAVES as u64).max(2) as usize,
+            leaf_bytes: ctx.tuning().internal_limit("cmd.json_leaf_bytes", LEAF_BYTES as u64).max(32) as usize,
+            page_leaves: ctx.tuning().internal_limit("cmd.json_page_leaves", PAGE_LEAVES as u64).max(2) as usize,
         }
     }
 

@@ -253,7 +253,7 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     parts.append(ctx, text, &mut pages)?;
 
     if old_parts.numbers
-        > parts.numbers + ctx.internal_limit("cmd.json_parts_deleted", SINGLE_DELETES_MAX.into()) as u32
+        > parts.numbers + ctx.tuning().internal_limit("cmd.json_parts_deleted", SINGLE_DELETES_MAX.into()) as u32
     {
         let low = parts.key(ctx, parts.numbers);
         let high = parts.key(ctx, old_parts.numbers);

@@ -50,7 +50,7 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], path: &[u8], json: &[u8], mode: Mode) -> R
 
     // A replicated `NX` write must have succeeded on the master. If we still hold an empty document, the master deleted
     // it when it became empty, so do the same.
-    if exists && mode == Mode::OnlyNew && path.is_root() && ctx.is_replayed() && is_empty(ctx, key)? {
+    if exists && mode == Mode::OnlyNew && path.is_root() && ctx.source().is_replayed() && is_empty(ctx, key)? {
         ctx.remove(key)?;
         exists = false;
     }
@@ -301,7 +301,7 @@ fn remove_matches(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>) -> Result<usize
     }
 
     // Servers other than Redis 8 keep an empty document, and their later commands rely on it.
-    let source = document.ctx();
+    let source = document.ctx().source();
     if document.is_empty()? && (!source.is_replayed() || source.is_from_redis_8()?) {
         remove_key(ctx, key)?;
     } else {

@@ -44,12 +44,12 @@ impl Companion for CachedEnds {
 impl CachedEnds {
     /// Takes the cached elements of list `id`. The caller must return them with [`keep`](Self::keep).
     pub(super) fn take(ctx: &mut Ctx<'_>, id: u64) -> Option<Box<CachedEnds>> {
-        ctx.take_companion(id)
+        ctx.companions().take(id)
     }
 
     /// Caches the elements for the next command. Rolling back this command drops them.
     pub(super) fn keep(self: Box<Self>, ctx: &mut Ctx<'_>, id: u64) {
-        ctx.keep_companion(id, self, true);
+        ctx.companions().keep(id, self, true);
     }
 
     /// Updates the cached elements of list `id`, if any.

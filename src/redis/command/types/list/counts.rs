@@ -48,7 +48,7 @@ impl ElementPosition {
 impl Span {
     /// Returns the maximum length of a new fraction.
     fn fraction_bytes(&self, ctx: &Ctx<'_>) -> u32 {
-        ctx.internal_limit("cmd.fraction_bytes", self.limits.fraction.into()) as u32
+        ctx.tuning().internal_limit("cmd.fraction_bytes", self.limits.fraction.into()) as u32
     }
 
     fn count_key(&self, ctx: &Ctx<'_>, stretch: u64) -> Vec<u8> {
@@ -81,10 +81,10 @@ impl Span {
             return Ok(());
         }
         let (low, high) = (self.count_key(ctx, from), self.count_key(ctx, to));
-        if u64::from(count) > ctx.internal_limit("cmd.counts_deleted", self.limits.singles) {
+        if u64::from(count) > ctx.tuning().internal_limit("cmd.counts_deleted", self.limits.singles) {
             ctx.delete_elements(&low, &high);
         } else {
-            ctx.delete_singly(&low, &high, count as usize)?;
+            ctx.editor().delete_singly(&low, &high, count as usize)?;
         }
         CachedEnds::change_counts(ctx, self.id, |counts| {
             let [from, to] = [from, to].map(|bound| counts.partition_point(|(stretch, _)| *stretch < bound));
@@ -139,7 +139,7 @@ impl Span {
     pub(super) fn seek(&self, ctx: &mut Ctx<'_>, index: u64) -> Result<ElementPosition, Failure> {
         let (end, distance) = self.nearer_end(index);
         let passed = u64::from(self.uneven).min(distance.div_ceil(self.limits.stretch));
-        if passed == 0 || passed < ctx.internal_limit("cmd.walked_counts", WALKED_COUNTS_MAX) {
+        if passed == 0 || passed < ctx.tuning().internal_limit("cmd.walked_counts", WALKED_COUNTS_MAX) {
             return Ok(self.locate(ctx, index)?.location);
         }
 

@@ -297,10 +297,10 @@ impl<'k> List<'k> {
         Ok(())
     }
 
-    /// Appends elements to a list that the running command has created, and takes a [step](Ctx::step).
+    /// Appends elements to a list that the running command has created, and takes a step.
     pub(in crate::command) fn push_step(&mut self, ctx: &mut Ctx<'_>, items: &Found) -> Outcome {
         self.push(ctx, End::Right, &items.iter().collect::<Vec<_>>())?;
-        if let Repr::Split(span) = &self.repr { ctx.step(self.key, span.id) } else { Ok(()) }
+        if let Repr::Split(span) = &self.repr { ctx.builder().step(self.key, span.id) } else { Ok(()) }
     }
 
     /// Replies with `count` elements from an end, and removes them.

@@ -113,7 +113,7 @@ impl Span {
             End::Right => self.last -= 1,
         }
         self.len -= 1;
-        Ok(ctx.take_element(&raw)?.ok_or_else(|| damaged("an element of a list is missing"))?)
+        Ok(ctx.editor().take_element(&raw)?.ok_or_else(|| damaged("an element of a list is missing"))?)
     }
 
     /// Reads the element at a location, which must exist.
@@ -218,7 +218,7 @@ impl Span {
     /// Deletes the `count` elements in `low..high`. If their positions are consecutive, `even` is the first position,
     /// which avoids a scan.
     fn delete(&self, ctx: &mut Ctx<'_>, low: &[u8], high: &[u8], even: Option<u64>, count: u64) -> Outcome {
-        if count > 1 && count > ctx.internal_limit("cmd.items_deleted", self.limits.singles) {
+        if count > 1 && count > ctx.tuning().internal_limit("cmd.items_deleted", self.limits.singles) {
             ctx.delete_elements(low, high);
         } else if let Some(first) = even {
             for position in first..first + count {

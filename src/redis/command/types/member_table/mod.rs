@@ -112,9 +112,9 @@ impl<'k> Table<'k> {
         Table::with(self.key, Header { split: None, fields: None, ..self.header }, PackedItems::default())
     }
 
-    /// Takes a [step](Ctx::step). The running command must have created the table.
+    /// Takes a step. The running command must have created the table.
     pub(in crate::command) fn step(&self, ctx: &mut Ctx<'_>) -> Outcome {
-        self.header.split.map_or(Ok(()), |(id, _)| ctx.step(self.key, id))
+        self.header.split.map_or(Ok(()), |(id, _)| ctx.builder().step(self.key, id))
     }
 
     /// Opens the table of a key; `None` if there is no such key.
@@ -238,7 +238,7 @@ impl<'k> Table<'k> {
         let kind = self.header.kind;
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
-        let replaced = ctx.replace_element(&raw, encode_element(kind, member, cell))?;
+        let replaced = ctx.editor().replace_element(&raw, encode_element(kind, member, cell))?;
         let old_expiry = match &replaced {
             Some(stored) => element(kind, &raw[SORT_KEY_AT..], stored)?.1.expiry,
             None => {
@@ -309,7 +309,8 @@ impl<'k> Table<'k> {
 
         if let Some((_, size)) = self.header.split
             && size <= REWRITE_MEMBERS_MAX
-            && u64::from(self.removed) > REWRITE_FACTOR * size + ctx.internal_limit("cmd.hashed_worn", REWRITE_SLACK)
+            && u64::from(self.removed)
+                > REWRITE_FACTOR * size + ctx.tuning().internal_limit("cmd.hashed_worn", REWRITE_SLACK)
         {
             self.rewrite(ctx)?;
         }
@@ -560,7 +561,7 @@ impl<'k> Table<'k> {
         self.removed = 0;
         if payload.len() > REWRITE_BYTES_MAX {
             // The counter restarts under the same id, so a stale sample could later appear valid.
-            let sample = self.header.split.and_then(|(id, _)| ctx.take_companion::<Sample>(id));
+            let sample = self.header.split.and_then(|(id, _)| ctx.companions().take::<Sample>(id));
             drop(sample);
             return Ok(());
         }
@@ -640,7 +641,7 @@ impl<'k> Table<'k> {
             self.resize(-1);
         }
 
-        if expired.len() as u64 > ctx.internal_limit("cmd.times_deleted", SINGLE_DELETES_MAX) {
+        if expired.len() as u64 > ctx.tuning().internal_limit("cmd.times_deleted", SINGLE_DELETES_MAX) {
             ctx.delete_elements(&low, &[expired.get(expired.len() - 1), &[0]].concat());
         } else {
             for raw in expired.iter() {

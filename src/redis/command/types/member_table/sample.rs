@@ -151,7 +151,7 @@ impl Table<'_> {
                 self.pop(ctx, rng, &mut popped)?;
                 wanted -= 1;
                 if budget.spend(popped.get(popped.len() - 1).len()).is_break() {
-                    ctx.yield_thread();
+                    ctx.steps().yield_thread();
                     break;
                 }
             }
@@ -170,7 +170,7 @@ impl Table<'_> {
             let mut members = Found::default();
             next = self.visit_step(ctx, from, |member| members.push(member))?;
             if next.is_some() {
-                ctx.yield_thread();
+                ctx.steps().yield_thread();
                 // Members are ordered by hash, so the first step is a representative sample of their lengths.
                 if from == 0 && (rewrites || should_rewrite(ctx, wanted, len - count, &members)) {
                     replacement = Some(self.replacement());
@@ -207,7 +207,7 @@ impl Table<'_> {
             // A saturated counter cannot detect removals.
             sample.removed == self.removed && self.removed < u32::MAX
         };
-        let mut sample = match ctx.take_companion::<Sample>(id) {
+        let mut sample = match ctx.companions().take::<Sample>(id) {
             Some(sample) if is_valid(&sample, ctx) => sample,
             _ => Box::default(),
         };
@@ -220,7 +220,7 @@ impl Table<'_> {
     fn cache_sample(&self, ctx: &mut Ctx<'_>, id: u64, mut sample: Box<Sample>) {
         if sample.bytes() <= BYTES_MAX && self.header.split.is_some_and(|(_, size)| size > 0) {
             sample.removed = self.removed;
-            ctx.keep_companion(id, sample, true);
+            ctx.companions().keep(id, sample, true);
         }
     }
 

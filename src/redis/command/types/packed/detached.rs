@@ -117,10 +117,10 @@ impl Detached {
             DetachedPayload { members, changes: before.changes.min(CHANGES_MAX - 1) + 1, recent: &recent, ..before };
 
         // Accept twice the cost if folding now avoids creating the older patch level at all.
-        let fold_bytes_per_change =
-            ctx.internal_limit("cmd.fold_share_bytes", FOLD_BYTES_PER_CHANGE) * if after.has_older { 1 } else { 2 };
+        let fold_bytes_per_change = ctx.tuning().internal_limit("cmd.fold_share_bytes", FOLD_BYTES_PER_CHANGE)
+            * if after.has_older { 1 } else { 2 };
         let is_fold_cheap = items.len() as u64 <= fold_bytes_per_change * after.changes;
-        let is_full = recent.len() as u64 > ctx.internal_limit("cmd.patch_bytes", RECENT_BYTES_MAX);
+        let is_full = recent.len() as u64 > ctx.tuning().internal_limit("cmd.patch_bytes", RECENT_BYTES_MAX);
         let needs_merge = is_full || after.has_older && is_fold_cheap;
         if !needs_merge {
             return put_record(ctx, key, header, self.id, after);
@@ -175,7 +175,7 @@ pub(super) fn gather(ctx: &Ctx<'_>, id: u64, size: u64, payload: &[u8]) -> Resul
 /// otherwise.
 pub(in crate::command::types) fn delete_unread(ctx: &mut Ctx<'_>, id: u64, size: u64) {
     if size != DETACHED_SIZE {
-        ctx.delete_collection(id);
+        ctx.editor().delete_collection(id);
         return;
     }
     for part in [DetachedPart::OlderPatches, DetachedPart::Base] {

@@ -94,7 +94,7 @@ pub(in crate::command::types) fn open(
 
     match header.split {
         None => {
-            let is_expensive = is_stored && ctx.is_expensive_to_rewrite(payload.len());
+            let is_expensive = is_stored && ctx.tuning().is_expensive_to_rewrite(payload.len());
             let origin = if is_expensive { Origin::Record } else { Origin::Cheap };
             Ok(Some((header, Opened::Packed(PackedItems { origin, ..PackedItems::from_payload(payload) }))))
         }
@@ -279,9 +279,9 @@ impl PackedItems {
     fn should_patch(&self, ctx: &Ctx<'_>) -> bool {
         let is_long = match self.origin {
             Origin::Cheap => return false,
-            Origin::Record => ctx.is_expensive_to_rewrite(self.bytes.len()),
+            Origin::Record => ctx.tuning().is_expensive_to_rewrite(self.bytes.len()),
             // Use half the threshold, so that a collection near it does not keep switching encodings.
-            Origin::Detached(..) => ctx.is_expensive_to_rewrite(2 * self.bytes.len()),
+            Origin::Detached(..) => ctx.tuning().is_expensive_to_rewrite(2 * self.bytes.len()),
         };
         let changed_bytes: usize = self.changes.iter().map(|change| change.stored_bytes()).sum();
         let is_small_change = changed_bytes <= SMALL_CHANGE_BYTES.max(self.bytes.len() / 4);

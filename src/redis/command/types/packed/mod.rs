@@ -40,7 +40,7 @@ pub(super) const UPKEEP: Upkeep = Upkeep {
     gather: detached::gather,
     delete_elements: |ctx, id, size| {
         if size != DETACHED_SIZE {
-            return ctx.delete_members(id, size);
+            return ctx.editor().delete_members(id, size);
         }
         delete_unread(ctx, id, size);
         Ok(())
@@ -59,7 +59,7 @@ pub(super) fn extra_items_per_member(header: &Header) -> usize {
 #[inline]
 pub(super) fn fits(ctx: &Ctx<'_>, encoding: Encoding, bytes: usize, len: impl FnOnce() -> u64) -> bool {
     let default_limit = if ctx.is_in_place() { SMALL_BYTES_MAX } else { SMALL_BYTES_MAX_ON_DISK };
-    encoding != Encoding::Raw && bytes as u64 <= ctx.internal_limit("cmd.small_bytes", default_limit)
+    encoding != Encoding::Raw && bytes as u64 <= ctx.tuning().internal_limit("cmd.small_bytes", default_limit)
         || bytes <= BYTES_MAX && len() <= ITEMS_MAX as u64
 }
 

@@ -288,7 +288,7 @@ fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     let mut stream = Stream::open(ctx, args[1])?.ok_or(Failure::NO_KEY)?;
     // Redis 7.0 accepts an id below the maximum deleted id, so allow it in replayed commands.
-    if last < stream.head.deleted && !ctx.is_replayed() {
+    if last < stream.head.deleted && !ctx.source().is_replayed() {
         return Err(data_errors::XSETID_BELOW_DELETED);
     }
     if stream.last(ctx)?.is_some_and(|top| last < top) {

@@ -90,7 +90,7 @@ impl<'g> Group<'g> {
     pub(super) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let removed = u64::from(self.head.removed);
         let pending = self.head.pending;
-        let tombstone_slack = ctx.internal_limit("cmd.group_removed", TOMBSTONE_SLACK);
+        let tombstone_slack = ctx.tuning().internal_limit("cmd.group_removed", TOMBSTONE_SLACK);
         if removed > 4 * pending + tombstone_slack && pending <= REWRITTEN_MAX {
             self.begin_round(ctx)?;
         }
@@ -190,13 +190,13 @@ impl<'g> Group<'g> {
             }
             let mut next = Some(Id::MIN);
             while let Some(from) = next {
-                let batch_len = ctx.internal_limit("cmd.pending_batch", REMOVAL_BATCH_LEN);
+                let batch_len = ctx.tuning().internal_limit("cmd.pending_batch", REMOVAL_BATCH_LEN);
                 let ids = self.owned(ctx, &consumer, from, Some(batch_len))?;
                 for id in &ids {
                     ctx.delete_element(&self.keys.pending(&self.head, *id));
                 }
                 if let Some(collection) = relocated {
-                    ctx.step(stream.key, collection)?;
+                    ctx.builder().step(stream.key, collection)?;
                 }
                 next = ids.get(batch_len as usize - 1).and_then(|last| last.next());
             }

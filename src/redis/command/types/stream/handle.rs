@@ -95,7 +95,7 @@ impl<'k> Stream<'k> {
     }
 
     /// Prepares to delete `count` elements individually. If that many deletions do not fit in memory, moves the stream
-    /// to a new id and returns it. The caller must then reopen its groups, take [steps](Ctx::step) and save the stream.
+    /// to a new id and returns it. The caller must then reopen its groups, take steps and save the stream.
     pub(super) fn relocate_for(&mut self, ctx: &mut Ctx<'_>, count: u64) -> Result<Option<u64>, Failure> {
         const NAME_BYTES: usize = 64;
         if count <= ctx.steps().deletions_max(NAME_BYTES) {
@@ -103,7 +103,7 @@ impl<'k> Stream<'k> {
             return Ok(None);
         }
 
-        let id = ctx.relocate(self.key, self.id)?;
+        let id = ctx.builder().relocate(self.key, self.id)?;
         self.id = id;
         self.keys = Keys::new(ctx.element_key(id));
         Ok(Some(id))
@@ -269,7 +269,7 @@ impl<'k> Stream<'k> {
         let mut downward = None;
         let mut point_deletes = Vec::new();
         let mut first = None;
-        let point_deletes_max = ctx.internal_limit("cmd.entries_deleted", POINT_DELETES_MAX) as usize;
+        let point_deletes_max = ctx.tuning().internal_limit("cmd.entries_deleted", POINT_DELETES_MAX) as usize;
         for number in 0..self.len {
             let Some((raw, _)) = upward.next()? else { return Err(missing_entries()) };
             let id = id_of(raw)?;

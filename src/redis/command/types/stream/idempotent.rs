@@ -40,7 +40,7 @@ pub(super) fn option<'r, 'a>(ctx: &Ctx<'_>, args: &'r [&'a [u8]]) -> Result<Opti
 
 fn require_replayed(ctx: &Ctx<'_>) -> Outcome {
     static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-    if !ctx.is_replayed() {
+    if !ctx.source().is_replayed() {
         return Err(Failure::Text(
             "ERR idempotent producers (IDMP, IDMPAUTO, XCFGSET) are not supported; with an explicit id XADD adds an entry only once",
         ));

@@ -28,7 +28,7 @@ pub(super) fn entries_max(ctx: &Ctx<'_>) -> u64 {
 }
 
 fn bytes_max(ctx: &Ctx<'_>) -> u64 {
-    Some(ctx.limits().stream_node_bytes()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+    Some(ctx.tuning().limits().stream_node_bytes()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
 }
 
 fn packed_bytes<'i>(items: impl Iterator<Item = &'i [u8]>) -> u64 {

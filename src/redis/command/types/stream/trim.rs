@@ -117,7 +117,7 @@ impl Trim {
             return Err(Failure::Text("ERR syntax error, XTRIM must be called with a trimming strategy"));
         }
         // A Redis master rewrites `~` as an exact trim but still propagates `LIMIT`, so ignore it on replay.
-        if has_limit && !self.approximate && !ctx.is_replayed() {
+        if has_limit && !self.approximate && !ctx.source().is_replayed() {
             return Err(Failure::Text("ERR syntax error, LIMIT cannot be used without the special ~ option"));
         }
         Ok(())
@@ -182,7 +182,7 @@ impl Trim {
             }
 
             let key = stream.key;
-            let step = |ctx: &mut Ctx<'_>| relocated.map_or(Ok(()), |collection| ctx.step(key, collection));
+            let step = |ctx: &mut Ctx<'_>| relocated.map_or(Ok(()), |collection| ctx.builder().step(key, collection));
             for ids in removals.pending.chunks(LOGGED_IDS_MAX) {
                 for id in ids {
                     groups.acknowledge(ctx, None, *id)?;

@@ -69,7 +69,7 @@ impl<'k> Body<'k> {
         Body { key, stored: None, repr: Repr::Whole(Vec::new().into()), is_committed: false, written_bytes: 0 }
     }
 
-    /// Appends to a [new](Self::new) string, and takes a [step](Ctx::step).
+    /// Appends to a [new](Self::new) string, and takes a step.
     pub(in crate::command) fn push_step(&mut self, ctx: &mut Ctx<'_>, part: &[u8]) -> Outcome {
         assert!(self.stored.is_none(), "readers must not see the steps");
         self.write(ctx, self.len(), part)?;
@@ -210,7 +210,7 @@ impl<'k> Body<'k> {
         let is_small_change = self.is_committed && self.written_bytes <= PATCH_BYTES_MAX;
         match self.repr {
             Repr::Whole(bytes) if bytes.len() > WHOLE_BYTES_MAX => ctx.put(self.key, header, &[&bytes]),
-            Repr::Whole(bytes) if is_small_change && ctx.is_worth_detaching(bytes.len()) => {
+            Repr::Whole(bytes) if is_small_change && ctx.tuning().is_worth_detaching(bytes.len()) => {
                 put_detached(ctx, self.key, header, &bytes)
             }
             Repr::Whole(bytes) => ctx.put_changed_record(self.key, header, &[], bytes),
@@ -227,7 +227,7 @@ impl<'k> Body<'k> {
         // Shorter values, such as sparse HyperLogLogs, change their length too often to leave their record.
         let may_patch = new.len() > CHUNK_BYTES
             && self.len() == new.len() as u64
-            && ctx.is_worth_detaching(new.len())
+            && ctx.tuning().is_worth_detaching(new.len())
             && Feature::PATCHED_STRINGS.is_usable(ctx);
         if !may_patch {
             return ctx.put(self.key, header, &[new]);

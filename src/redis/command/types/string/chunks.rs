@@ -179,9 +179,9 @@ impl Chunks {
         ctx.reply_rest(Some(self.id), 0, out, move |ctx, budget, out| write_chunk(ctx, budget, out))
     }
 
-    /// Takes a [step](Ctx::step). The running command must have created the string for `key`.
+    /// Takes a step. The running command must have created the string for `key`.
     pub(super) fn step(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
-        ctx.step(key, self.id)
+        ctx.builder().step(key, self.id)
     }
 
     /// Reads the whole string.
@@ -289,8 +289,8 @@ impl Chunks {
         }
         self.patches.replace(at..end, bytes);
 
-        let budget =
-            budget_bytes(spread, bytes.len()).min(ctx.internal_limit("cmd.string_patch_bytes", PATCHES_BYTES_MAX));
+        let budget = budget_bytes(spread, bytes.len())
+            .min(ctx.tuning().internal_limit("cmd.string_patch_bytes", PATCHES_BYTES_MAX));
         while self.patches.encoded().len() as u64 > budget {
             self.fold(ctx)?;
         }
@@ -391,7 +391,7 @@ impl Chunks {
 
     /// Deletes the chunks numbered `from..to`.
     fn delete(&self, ctx: &mut Ctx<'_>, from: u32, to: u32) {
-        if u64::from(to.saturating_sub(from)) > ctx.internal_limit("cmd.pieces_deleted", SINGLE_DELETES_MAX) {
+        if u64::from(to.saturating_sub(from)) > ctx.tuning().internal_limit("cmd.pieces_deleted", SINGLE_DELETES_MAX) {
             let (low, high) = (self.key(ctx, from), self.key(ctx, to));
             ctx.delete_elements(&low, &high);
         } else {

@@ -228,7 +228,7 @@ fn store<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], number: N, old: Option<u64>, 
     let (expiry, event) = match new {
         NewExpiry::At(at) if at <= ctx.now_ms => {
             ctx.propagate_nothing();
-            return if ctx.header(key)?.is_some() { ctx.expire_at(key, 0) } else { Ok(()) };
+            return if ctx.header(key)?.is_some() { ctx.expiry().expire_at(key, 0) } else { Ok(()) };
         }
         NewExpiry::At(at) => (Some(at), Some("expire")),
         NewExpiry::None => (None, old.map(|_| "persist")),

@@ -27,7 +27,7 @@ pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
     },
     // Short strings expire in bulk, and every range tombstone slows later reads a little.
     delete_expired: |ctx, id, len| {
-        if len <= WHOLE_BYTES_MAX as u64 { delete_chunks(ctx, id, len) } else { ctx.delete_collection(id) }
+        if len <= WHOLE_BYTES_MAX as u64 { delete_chunks(ctx, id, len) } else { ctx.editor().delete_collection(id) }
     },
     check,
     ..Upkeep::PLAIN
@@ -52,7 +52,7 @@ impl<'k> ChunkWriter<'k> {
     ) -> Result<ChunkWriter<'k>, Failure> {
         // A detached string is always one wide chunk.
         let wide_bytes_max =
-            ctx.internal_limit("cmd.wide_string_bytes", WIDE_STRING_BYTES_MAX).max(WHOLE_BYTES_MAX as u64);
+            ctx.tuning().internal_limit("cmd.wide_string_bytes", WIDE_STRING_BYTES_MAX).max(WHOLE_BYTES_MAX as u64);
         let layout = if len as u64 <= wide_bytes_max && Feature::WIDE_PIECES.is_usable(ctx) {
             Feature::WIDE_PIECES.mark(ctx)?;
             ChunkLayout::Wide
@@ -97,7 +97,9 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcom
 
 /// Stores a value outside its record if that pays off, so that patches and header changes do not rewrite it.
 pub(in crate::command) fn put_detached(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: &[u8]) -> Outcome {
-    if bytes.len() > WHOLE_BYTES_MAX || !ctx.is_worth_detaching(bytes.len()) || !Feature::PATCHED_STRINGS.is_usable(ctx)
+    if bytes.len() > WHOLE_BYTES_MAX
+        || !ctx.tuning().is_worth_detaching(bytes.len())
+        || !Feature::PATCHED_STRINGS.is_usable(ctx)
     {
         return put(ctx, key, header, &[bytes]);
     }

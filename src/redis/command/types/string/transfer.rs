@@ -70,7 +70,7 @@ impl Importer for TextImporter {
 
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         // Whole pieces end at chunk boundaries, so no chunk is written twice.
-        let piece_bytes = WIDE_BYTES.max(ctx.internal_limit("cmd.import_bytes", PIECE_BYTES as u64) as usize);
+        let piece_bytes = WIDE_BYTES.max(ctx.tuning().internal_limit("cmd.import_bytes", PIECE_BYTES as u64) as usize);
         match self.bytes.len() / piece_bytes {
             0 => Ok(()),
             count => self.write(ctx, key, count * piece_bytes),

@@ -286,7 +286,7 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     if let Some((when, text)) = options.expiry {
         let at = expiry::parse_option(when, text, ctx.now_ms, "getex")?;
-        ctx.expire_at(key, i64::try_from(at).unwrap_or(i64::MAX))?;
+        ctx.expiry().expire_at(key, i64::try_from(at).unwrap_or(i64::MAX))?;
         planted!(ctx, "cmd_getex_relative" => ctx.propagate_as(args));
     } else if options.persist && ctx.header(key)?.is_some_and(|header| header.expiry.is_some()) {
         ctx.set_expiry(key, None)?;

@@ -126,7 +126,7 @@ impl<'a> Input<'a> {
         mut visit: impl FnMut(f64, &[u8]),
     ) -> Result<Option<u64>, Failure> {
         if from > 0 {
-            ctx.yield_thread();
+            ctx.steps().yield_thread();
         }
         if self.kind == Some(Kind::Set) {
             let Some(table) = Table::open(ctx, self.key, Kind::Set)? else { return Ok(None) };

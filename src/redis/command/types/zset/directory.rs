@@ -60,7 +60,7 @@ impl Directory {
     /// Creates a directory from fences in ascending order. Returns `None` if they are out of order or the last page is
     /// missing.
     pub(super) fn new(ctx: &Ctx<'_>, fences: Vec<(Vec<u8>, Page)>) -> Option<Directory> {
-        Directory::with_groups(ctx.internal_limit("cmd.directory_group", GROUP_MAX).max(2) as usize, fences)
+        Directory::with_groups(ctx.tuning().internal_limit("cmd.directory_group", GROUP_MAX).max(2) as usize, fences)
     }
 
     fn with_groups(group_max: usize, fences: impl IntoIterator<Item = (Vec<u8>, Page)>) -> Option<Directory> {

@@ -103,7 +103,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         let mut zset = Zset::new(ctx, key);
         zset.fill(entries)?;
         if let Body::Pages(pages, _) = &zset.body {
-            zset.ctx.step(key, pages.id)?;
+            zset.ctx.builder().step(key, pages.id)?;
         }
         zset.save(event)
     }
@@ -352,7 +352,7 @@ impl<'a, 'c> Zset<'a, 'c> {
             let (Body::Pages(Pages { id, .. }, _) | Body::Ranked(Ranked { id, .. }, _)) = self.body else {
                 return self.ctx.remove(self.key).map(drop);
             };
-            self.ctx.delete_collection(id);
+            self.ctx.editor().delete_collection(id);
             return self.ctx.remove_record(self.key);
         }
         self.put()

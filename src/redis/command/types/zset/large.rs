@@ -128,7 +128,7 @@ impl Zset<'_, '_> {
         let (mut found, mut is_complete) = self.first_step(span)?;
         let mut ranks = if is_complete { 0..0 } else { self.ranks_of(span)? };
         while !is_complete {
-            self.ctx.yield_thread();
+            self.ctx.steps().yield_thread();
             let count = ranks.end - ranks.start;
             if count == len {
                 self.clear();
@@ -144,7 +144,7 @@ impl Zset<'_, '_> {
 
             self.ctx.reserve(Use::Deletions(count), bytes.min(LONG_BYTES_MIN))?;
             self.remove(&found)?;
-            planted!(self.ctx, "cmd_step_in_live_set" => if let Body::Pages(pages, _) = &self.body { self.ctx.step(self.key, pages.id)? });
+            planted!(self.ctx, "cmd_step_in_live_set" => if let Body::Pages(pages, _) = &self.body { self.ctx.builder().step(self.key, pages.id)? });
             ranks.end -= found.len() as u64;
             (found, is_complete) = self.first_step(Span::ranks(ranks.start, ranks.end - ranks.start, false))?;
         }
@@ -183,7 +183,7 @@ impl Zset<'_, '_> {
         }
         for (score, name) in kept.drain(..) {
             writer.push(self.ctx, score, &name);
-            self.ctx.step(self.key, id)?;
+            self.ctx.builder().step(self.key, id)?;
         }
         Ok(())
     }

@@ -154,7 +154,7 @@ impl Zset<'_, '_> {
     }
 
     fn unindexed_members_max(&self) -> usize {
-        self.ctx.internal_limit("cmd.indexed_run", UNINDEXED_MEMBERS_MAX) as usize
+        self.ctx.tuning().internal_limit("cmd.indexed_run", UNINDEXED_MEMBERS_MAX) as usize
     }
 
     /// Visits entries in one scan, sorting runs on the way. Stops before the first large run, and returns it.
@@ -246,7 +246,7 @@ impl Zset<'_, '_> {
     fn index_in_chunks(&mut self, run: &[u8], len: usize) -> Outcome {
         let chunk_bytes = self.chunk_bytes();
         self.ctx.reserve(Use::Scratch, chunk_bytes + len * SortedChunks::MEMBER_BYTES)?;
-        self.ctx.yield_thread();
+        self.ctx.steps().yield_thread();
 
         let mut chunks = SortedChunks::default();
         let mut names = Vec::new();
@@ -362,7 +362,7 @@ impl Zset<'_, '_> {
         }
         planted!(self.ctx, "cmd_run_index_stale" => return Ok(()));
         let run = run_of(score, name);
-        if member::hash(name).is_multiple_of(PROBED_ONE_IN) && !self.ctx.is_replayed() {
+        if member::hash(name).is_multiple_of(PROBED_ONE_IN) && !self.ctx.source().is_replayed() {
             self.index_growing_run(&run)?;
         }
         self.with_run_indexes(|ctx, id, indexes| {
@@ -399,10 +399,10 @@ impl Zset<'_, '_> {
             Body::Ranked(ranked, _) => {
                 // Only one command can hold the indexes, so a concurrent reader would have to rebuild them.
                 self.ctx.exclude_readers()?;
-                let mut indexes = self.ctx.take_companion::<RunIndexes>(ranked.id).unwrap_or_default();
+                let mut indexes = self.ctx.companions().take::<RunIndexes>(ranked.id).unwrap_or_default();
                 let result = access(self.ctx, ranked.id, &mut indexes)?;
                 if !indexes.is_empty() {
-                    self.ctx.keep_companion(ranked.id, indexes, true);
+                    self.ctx.companions().keep(ranked.id, indexes, true);
                 }
                 Ok(result)
             }

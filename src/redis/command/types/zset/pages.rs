@@ -45,7 +45,7 @@ pub(super) const TOMBSTONE_SLACK: u32 = if cfg!(test) { 4 } else { 128 };
 const MERGE_THRESHOLD: u32 = LIVE_MAX / 8;
 
 fn live_max(ctx: &Ctx<'_>) -> u32 {
-    ctx.internal_limit("cmd.page_entries", LIVE_MAX.into()).max(SPLIT_MIN) as u32
+    ctx.tuning().internal_limit("cmd.page_entries", LIVE_MAX.into()).max(SPLIT_MIN) as u32
 }
 
 const NEEDS_REWRITE: Failure = Failure::Text("ERR the sorted set has changed too often; rewrite it with ZRANGESTORE");
@@ -146,7 +146,7 @@ impl Pages {
     /// Returns the directory to the batch.
     pub(super) fn release(&mut self, ctx: &mut Ctx<'_>) {
         if let Some(directory) = self.directory.take() {
-            ctx.keep_companion(self.id, directory, self.changed);
+            ctx.companions().keep(self.id, directory, self.changed);
         }
     }
 
@@ -155,7 +155,7 @@ impl Pages {
         if self.directory.is_none() {
             // Only one command can hold the cached directory, so a concurrent reader would have to reload every fence.
             ctx.exclude_readers()?;
-            let taken = match ctx.take_companion(self.id) {
+            let taken = match ctx.companions().take(self.id) {
                 Some(directory) => directory,
                 _ => Box::new(self.read_fences(ctx)?),
             };
@@ -463,7 +463,7 @@ impl Pages {
         if live <= MERGE_THRESHOLD && self.merge_into_next(ctx, at, page)? {
             return Ok(());
         }
-        if page.dead <= live + ctx.internal_limit("cmd.page_worn", TOMBSTONE_SLACK.into()) as u32 {
+        if page.dead <= live + ctx.tuning().internal_limit("cmd.page_worn", TOMBSTONE_SLACK.into()) as u32 {
             self.set(ctx, at, page);
             return Ok(());
         }

@@ -86,7 +86,7 @@ fn store_in_steps(ctx: &mut Ctx<'_>, key: &[u8], mut rows: SortedRows, event: &'
     while let Some(row) = rows.next()? {
         longest = longest.max(member_of(row).len());
         writer.push(ctx, row.number, member_of(row));
-        ctx.step(key, id)?;
+        ctx.builder().step(key, id)?;
     }
 
     let pages = writer.finish(ctx);
