@@ -25,7 +25,7 @@ use crate::server::replication::master::sender::SyncRequest;
 use crate::server::storage::lock_wait::{LockedOut, Turn};
 use crate::server::storage::pressure::Demand;
 use crate::server::storage::quick_scripts::QuickScripts;
-use crate::server::storage::run::{CommandRun, RunReport};
+use crate::server::storage::run::{Admission, Caller, CommandRun, Observers, RunReport};
 use crate::server::table::request::Requests;
 use aidb_command::internal::Stopped;
 
@@ -269,20 +269,15 @@ impl SessionState {
             group,
             db: self.db,
             context: self.context(server),
-            writes: None,
-            costs: &mut Vec::new(),
-            may_wait: false,
-            turn: None,
-            locks_all: false,
             clock: &|| server.now_us(),
-            client,
-            listener: None,
-            tracking: &server.tracking,
-            announce: &|plan| server.publisher.announce(group, plan, client),
-            notes_reads: false,
-            admits_all: true,
-            principal: None,
-            journal: None,
+            caller: Caller { id: client, ..Caller::default() },
+            admission: Admission { admits_all: true, ..Admission::default() },
+            observers: Observers {
+                tracking: &server.tracking,
+                announce: &|plan| server.publisher.announce(group, plan, client),
+                costs: &mut Vec::new(),
+                writes: None,
+            },
         };
         server.backend.execute(plan, run, out)
     }

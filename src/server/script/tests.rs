@@ -16,7 +16,7 @@ use crate::server::auth::Principal;
 use crate::server::commands::{COMMANDS, SessionState, find_data};
 use crate::server::config::Config;
 use crate::server::host::HostEnv;
-use crate::server::storage::run::CommandRun;
+use crate::server::storage::run::{Admission, Caller, CommandRun, Observers};
 use crate::server::table::Dispatch;
 use crate::server::table::request::Request;
 
@@ -57,20 +57,15 @@ impl Client {
                     group: 0,
                     db: 0,
                     context,
-                    writes: None,
-                    costs: &mut Vec::new(),
-                    may_wait: false,
-                    turn: None,
-                    locks_all: false,
                     clock: &|| context.now_ms * 1000,
-                    client: 0,
-                    listener: None,
-                    tracking: &self.server.tracking,
-                    announce: &|plan| self.server.publisher.announce(0, plan, 0),
-                    notes_reads: false,
-                    admits_all: false,
-                    principal: None,
-                    journal: None,
+                    caller: Caller::default(),
+                    admission: Admission::default(),
+                    observers: Observers {
+                        tracking: &self.server.tracking,
+                        announce: &|plan| self.server.publisher.announce(0, plan, 0),
+                        costs: &mut Vec::new(),
+                        writes: None,
+                    },
                 };
 
                 let mut plan = Plan::new();

@@ -34,7 +34,7 @@ use crate::server::host::{HostEnv, run_blocking};
 use crate::server::metrics::stats::Calls;
 use crate::server::storage::blocking::{LONG, prefetch};
 use crate::server::storage::lock_wait::Turn;
-use crate::server::storage::run::{BlockedRequest, CommandRun, RunCost, RunReport};
+use crate::server::storage::run::{Admission, BlockedRequest, Caller, CommandRun, Observers, RunCost, RunReport};
 use crate::server::table::request::{BATCH_BYTES_MAX, Request, Requests};
 use crate::server::table::{HandlerId, Registered};
 use aidb_command::internal::{FLUSHES_ALL, RUNS_QUEUE, SpecExt, Stopped};
@@ -348,20 +348,26 @@ impl Executor {
             group,
             db: state.db,
             context,
-            writes: always.then_some(&mut self.writes),
-            costs: &mut self.costs,
-            may_wait: true,
-            turn: Some(&mut state.waited.turn),
-            locks_all: room.locks_all,
             clock: &|| server.now_us(),
-            client,
-            listener: (state.replies == Replies::On).then_some(&*state.client),
-            tracking: &server.tracking,
-            announce: &|plan| server.publisher.announce(group, plan, client),
-            notes_reads: state.tracks.notes_reads(),
-            admits_all: room.is_granted,
-            principal: Some(&state.principal),
-            journal: state.resumable.as_mut().map(|resumable| &mut resumable.journal),
+            caller: Caller {
+                id: client,
+                principal: Some(&state.principal),
+                listener: (state.replies == Replies::On).then_some(&*state.client),
+                notes_reads: state.tracks.notes_reads(),
+                may_wait: true,
+                journal: state.resumable.as_mut().map(|resumable| &mut resumable.journal),
+            },
+            admission: Admission {
+                turn: Some(&mut state.waited.turn),
+                locks_all: room.locks_all,
+                admits_all: room.is_granted,
+            },
+            observers: Observers {
+                tracking: &server.tracking,
+                announce: &|plan| server.publisher.announce(group, plan, client),
+                costs: &mut self.costs,
+                writes: always.then_some(&mut self.writes),
+            },
         };
 
         let plan = self.plan.get_or_insert_with(|| new_plan(server, &state.client));

@@ -189,7 +189,7 @@ impl Backend {
 
         // Usually all keys of a pipeline are free.
         let mut lacks_locks = false;
-        if count > 1 && run.turn.as_deref().is_none_or(|turn| matches!(turn, Turn::None)) {
+        if count > 1 && run.admission.turn.as_deref().is_none_or(|turn| matches!(turn, Turn::None)) {
             run.plan(plan, count);
             if let Some(held) = databases.try_hold(plan) {
                 match self.attempt(held, plan, run, count, out) {
@@ -228,7 +228,7 @@ impl Backend {
     fn hold(&self, run: &mut CommandRun<'_>, plan: &mut Plan) -> Result<KeyLocks<'_, HostEnv>, LockedOut> {
         let databases = &self.groups[run.group];
         let mut busy = "";
-        match &mut run.turn {
+        match &mut run.admission.turn {
             Some(turn) => turn.hold(databases, plan),
             None => databases
                 .hold_while(plan, &mut || self.scripts.busy().inspect(|text| busy = text).is_none())
@@ -246,16 +246,17 @@ impl Backend {
         count: usize,
         out: &mut Encoder,
     ) -> Option<RunReport> {
-        let mut report = RunReport { start: run.gather(out), ..RunReport::default() };
+        let mut report = RunReport { start: run.caller.gather(out), ..RunReport::default() };
         let mut batch = self.groups[run.group].begin_with(held, plan, run.context);
-        if run.principal.is_some_and(|principal| !principal.is_current()) {
+        if run.caller.principal.is_some_and(|principal| !principal.is_current()) {
             return Some(report);
         }
-        if run.journal.as_ref().is_some_and(|journal| journal.attachment.opening != self.databases().openings()) {
+        if run.caller.journal.as_ref().is_some_and(|journal| journal.attachment.opening != self.databases().openings())
+        {
             // The session's term has ended since it was admitted.
             return Some(report);
         }
-        if run.admits_all {
+        if run.admission.admits_all {
             batch.admit_all();
         }
 
@@ -270,15 +271,15 @@ impl Backend {
             return (report.stopped != Some(Stopped::Locks)).then_some(report);
         }
 
-        run.tracking.read(run.client, batch.take_reads());
+        run.observers.tracking.read(run.caller.id, batch.take_reads());
         report.ran_write_command = batch.ran_write_command();
-        if run.journal.is_some() {
+        if run.caller.journal.is_some() {
             run.add_receipts(&mut batch, &report, out);
         }
-        match batch.commit_and_notify(run.announce) {
+        match batch.commit_and_notify(run.observers.announce) {
             Ok(commit) => report.stored = commit.position.is_some(),
             Err(failure) => {
-                if let Some(writes) = &mut run.writes {
+                if let Some(writes) = &mut run.observers.writes {
                     // Keep only the replies that will not be rewritten as errors. No-op writes among them still need
                     // the sync.
                     writes.retain(|reply| failure.spares(reply.end));

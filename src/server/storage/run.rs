@@ -55,35 +55,52 @@ pub(crate) struct CommandRun<'a> {
     pub(crate) context: Context,
     /// Returns the microseconds since 1970. It is called under the locks.
     pub(crate) clock: &'a dyn Fn() -> u64,
-    /// Collects the positions of replies to writes, if the caller needs them.
-    pub(crate) writes: Option<&'a mut Vec<Range<usize>>>,
-    /// Collects the expense of each request.
-    pub(crate) costs: &'a mut Vec<RunCost>,
-    /// Whether a blocking command may block the client.
-    pub(crate) may_wait: bool,
-    /// The session's place in the lock queue. If `None`, the thread blocks on locked keys.
-    pub(crate) turn: Option<&'a mut Turn>,
-    /// Whether to lock all keys.
-    pub(crate) locks_all: bool,
+    pub(crate) caller: Caller<'a>,
+    pub(crate) admission: Admission<'a>,
+    pub(crate) observers: Observers<'a>,
+}
+
+/// The client that a run is executed for. The default has no session: it is already authorized, and never blocks.
+#[derive(Default)]
+pub(crate) struct Caller<'a> {
     /// The client's identifier.
-    pub(crate) client: u64,
-    /// The client whose messages go in front of the replies, if they arrived before the data was read.
-    pub(crate) listener: Option<&'a Client>,
-    /// Clients to notify of changed keys.
-    pub(crate) tracking: &'a Arc<Tracking>,
-    /// Announces the changes, under the locks.
-    pub(crate) announce: &'a dyn Fn(&Plan),
-    /// Whether the client tracks the keys that it reads.
-    pub(crate) notes_reads: bool,
-    /// Whether to execute commands although memory is used up, because keys are being evicted.
-    pub(crate) admits_all: bool,
+    pub(crate) id: u64,
     /// The client's permissions, or `None` if the requests are internal or already authorized.
     pub(crate) principal: Option<&'a Arc<Principal>>,
+    /// The client whose messages go in front of the replies, if they arrived before the data was read.
+    pub(crate) listener: Option<&'a Client>,
+    /// Whether the client tracks the keys that it reads.
+    pub(crate) notes_reads: bool,
+    /// Whether a blocking command may block the client.
+    pub(crate) may_wait: bool,
     /// Stores the replies with the writes, if the connection is resumable.
     pub(crate) journal: Option<&'a mut Journal>,
 }
 
-impl CommandRun<'_> {
+/// The terms on which a run gets its locks and its memory.
+#[derive(Default)]
+pub(crate) struct Admission<'a> {
+    /// The session's place in the lock queue. If `None`, the thread blocks on locked keys.
+    pub(crate) turn: Option<&'a mut Turn>,
+    /// Whether to lock all keys.
+    pub(crate) locks_all: bool,
+    /// Whether to execute commands although memory is used up, because keys are being evicted.
+    pub(crate) admits_all: bool,
+}
+
+/// Those who are told what a run has done.
+pub(crate) struct Observers<'a> {
+    /// Clients to notify of changed keys.
+    pub(crate) tracking: &'a Arc<Tracking>,
+    /// Announces the changes, under the locks.
+    pub(crate) announce: &'a dyn Fn(&Plan),
+    /// Collects the expense of each request.
+    pub(crate) costs: &'a mut Vec<RunCost>,
+    /// Collects the positions of replies to writes, if the caller needs them.
+    pub(crate) writes: Option<&'a mut Vec<Range<usize>>>,
+}
+
+impl Caller<'_> {
     /// Puts pending messages in front of the replies, so that a client that reads a value has received all earlier
     /// invalidations. Returns where the replies begin.
     #[inline]
@@ -96,27 +113,6 @@ impl CommandRun<'_> {
         out.len()
     }
 
-    #[inline]
-    fn read_clock(&self, batch: &mut Batch<'_, HostEnv>, may_reach: bool) {
-        planted!(HostEnv, "server_clock_before_locks" => return);
-        batch.read_clock(may_reach, self.clock);
-    }
-
-    /// Replaces the requests of `plan` by the first `count` of the run.
-    #[inline]
-    pub(super) fn plan(&self, plan: &mut Plan, count: usize) {
-        plan.clear_for_shared_reads();
-        if self.locks_all {
-            plan.add_all();
-        }
-        plan.note_reads(self.notes_reads);
-        for request in &self.requests[..count] {
-            let spec = data_command(request).1;
-            plan.add(spec, &self.args[request.args.clone()]);
-            self.guard(plan, spec);
-        }
-    }
-
     /// Passes the client's permissions to a script.
     #[inline]
     fn guard(&self, plan: &mut Plan, spec: &'static Spec) {
@@ -127,6 +123,29 @@ impl CommandRun<'_> {
                 principal.begin_command(spec.name);
             }
             plan.guard(principal.clone());
+        }
+    }
+}
+
+impl CommandRun<'_> {
+    #[inline]
+    fn read_clock(&self, batch: &mut Batch<'_, HostEnv>, may_reach: bool) {
+        planted!(HostEnv, "server_clock_before_locks" => return);
+        batch.read_clock(may_reach, self.clock);
+    }
+
+    /// Replaces the requests of `plan` by the first `count` of the run.
+    #[inline]
+    pub(super) fn plan(&self, plan: &mut Plan, count: usize) {
+        plan.clear_for_shared_reads();
+        if self.admission.locks_all {
+            plan.add_all();
+        }
+        plan.note_reads(self.caller.notes_reads);
+        for request in &self.requests[..count] {
+            let spec = data_command(request).1;
+            plan.add(spec, &self.args[request.args.clone()]);
+            self.caller.guard(plan, spec);
         }
     }
 
@@ -144,7 +163,7 @@ impl CommandRun<'_> {
             if !databases.try_extend(held, plan, spec, &self.args[request.args.clone()]) {
                 return number;
             }
-            self.guard(plan, spec);
+            self.caller.guard(plan, spec);
         }
         self.requests.len()
     }
@@ -186,7 +205,9 @@ impl CommandRun<'_> {
 
             // The client may have been killed during a slow script. The batch can be discarded until it serves other
             // clients.
-            if report.requests == 0 && self.principal.is_some_and(|principal| !principal.client().begin_effects()) {
+            if report.requests == 0
+                && self.caller.principal.is_some_and(|principal| !principal.client().begin_effects())
+            {
                 out.truncate(start);
                 report.is_killed = true;
                 break;
@@ -203,7 +224,7 @@ impl CommandRun<'_> {
             }
 
             batch.serve(changes);
-            self.costs.push(RunCost { time: now.since(before), reply_bytes: out.len() - start });
+            self.observers.costs.push(RunCost { time: now.since(before), reply_bytes: out.len() - start });
             before = now;
             if out.errors() > errors {
                 report.failed.push(report.requests);
@@ -211,14 +232,14 @@ impl CommandRun<'_> {
 
             report.requests += 1;
             if let Some(empty) = empty
-                && self.may_wait
+                && self.caller.may_wait
             {
                 out.truncate(start);
                 let mut charge = StateCharge::default();
                 let bytes = 2 * db::bytes_of(args) as usize + args.len() * BLOCKED_ARG_BYTES;
-                if self.principal.is_some_and(|principal| !charge.try_resize(principal.client(), bytes)) {
+                if self.caller.principal.is_some_and(|principal| !charge.try_resize(principal.client(), bytes)) {
                     out.error(TOO_MUCH_STATE);
-                    self.costs[report.requests - 1].reply_bytes = out.len() - start;
+                    self.observers.costs[report.requests - 1].reply_bytes = out.len() - start;
                     report.failed.push(report.requests - 1);
                     break;
                 }
@@ -229,13 +250,14 @@ impl CommandRun<'_> {
                 break;
             }
 
-            if let Some(writes) = &mut self.writes
+            if let Some(writes) = &mut self.observers.writes
                 && spec.flags & (WRITE | REACHES) != 0
             {
                 writes.push(start..out.len());
             }
 
-            if self.journal.is_some() && self.fills_receipt(report.requests, start, out) || out.len() >= BATCH_BYTES_MAX
+            if self.caller.journal.is_some() && self.fills_receipt(report.requests, start, out)
+                || out.len() >= BATCH_BYTES_MAX
             {
                 break;
             }
@@ -244,7 +266,7 @@ impl CommandRun<'_> {
 
     /// Records the reply at `start`. Returns whether the replies have to be sent before the request at index `next` runs.
     fn fills_receipt(&mut self, next: usize, start: usize, out: &Encoder) -> bool {
-        let Some(journal) = &mut self.journal else { return false };
+        let Some(journal) = &mut self.caller.journal else { return false };
         journal.note_reply(next, self.requests[next - 1].may_write(), out.len() - start);
         journal.is_full(unsent_bytes(out)) && self.requests.get(next).is_some_and(Request::may_write)
     }
@@ -253,7 +275,7 @@ impl CommandRun<'_> {
     /// one for a blocked request.
     #[inline(never)]
     pub(super) fn add_receipts(&mut self, batch: &mut Batch<'_, HostEnv>, report: &RunReport, out: &Encoder) {
-        let Some(journal) = &mut self.journal else { return };
+        let Some(journal) = &mut self.caller.journal else { return };
         let answered = report.requests - usize::from(report.waiting.is_some());
         if let Some(waiting) = &report.waiting
             && self.requests[answered].may_write()
@@ -267,7 +289,7 @@ impl CommandRun<'_> {
             }
         } else if let Some(last) = self.requests[..answered].iter().rposition(Request::may_write) {
             // Reads after the last write can simply be repeated.
-            let later_bytes: usize = self.costs[last + 1..answered].iter().map(|cost| cost.reply_bytes).sum();
+            let later_bytes: usize = self.observers.costs[last + 1..answered].iter().map(|cost| cost.reply_bytes).sum();
             let end = if journal.is_silent { report.start } else { out.len() - later_bytes };
             journal.add_receipt(batch, last + 1, out.complete_replies(end));
         }
@@ -345,9 +367,9 @@ type Reply = Result<Vec<u8>, String>;
 fn mailbox(run: &CommandRun<'_>, reads: Vec<Vec<u8>>) -> (db::ReplyCallback, oneshot::Receiver<Reply>) {
     let (sender, reply) = oneshot::channel();
     let sender = Mutex::new(Some((sender, reads)));
-    let tracking = run.tracking.clone();
-    let id = run.client;
-    let client = run.tracking.client(run.client);
+    let tracking = run.observers.tracking.clone();
+    let id = run.caller.id;
+    let client = run.observers.tracking.client(run.caller.id);
     let deliver = move |reply| {
         let Some((sender, reads)) = sender.lock().take() else { return };
         if let Some(client) = &client {
@@ -370,7 +392,7 @@ fn block(
     charge: StateCharge,
 ) -> BlockedRequest {
     let (deliver, reply) = mailbox(run, batch.take_awaited());
-    let rights = run.principal.map(|principal| Arc::new(BlockedRights(principal.clone())) as Arc<dyn Rights>);
+    let rights = run.caller.principal.map(|principal| Arc::new(BlockedRights(principal.clone())) as Arc<dyn Rights>);
     let (command, spec) = data_command(request);
     let args = &run.args[request.args.clone()];
     let request = db::Request { db: run.db, run: command, spec, args, protocol, deliver };
@@ -392,7 +414,7 @@ pub(super) fn locked_out(run: &mut CommandRun<'_>, why: LockedOut, out: &mut Enc
         LockedOut::Queued => RunReport { stopped: Some(Stopped::Locks), ..report },
         LockedOut::Busy(text) => {
             out.error(text);
-            run.costs.push(RunCost::default());
+            run.observers.costs.push(RunCost::default());
             RunReport { requests: 1, failed: vec![0], ..report }
         }
     }
