@@ -36,18 +36,10 @@ pub(super) fn admit<'r>(
 
     // Check the lease before permissions, because a node renews it after applying new users.
     let has_lease = cluster_routing::has_lease(server, first).ok_or(Flow::Wait(Wait::Lease))?;
-    if let Some(cluster) = &server.cluster
-        && !std::mem::take(&mut state.waited.has_awaited_disks)
-        && cluster.holds_writes_back()
-        && parsed.list[..free].iter().any(|request| writes(server, state, request, parsed.args))
-    {
-        return Err(Flow::Wait(Wait::Disk));
-    }
+    let requests = Requests { list: &parsed.list[..free], ..parsed };
     server.disk.enforce_after_flush();
-    if !std::mem::take(&mut state.waited.has_awaited_disks)
-        && server.disk.holds_writes_back()
-        && parsed.list[..free].iter().any(|request| adds_data(server, state, request, parsed.args))
-    {
+    let has_awaited_disks = std::mem::take(&mut state.waited.has_awaited_disks);
+    if !has_awaited_disks && must_await_disks(server, state, requests) {
         return Err(Flow::Wait(Wait::Disk));
     }
 
@@ -56,7 +48,16 @@ pub(super) fn admit<'r>(
         // The user was deleted.
         return Err(Flow::Close);
     }
-    Ok((Requests { list: &parsed.list[..free], ..parsed }, has_lease))
+    Ok((requests, has_lease))
+}
+
+/// Returns true if a cluster's disks or `maxdisk` hold back one of the requests. A cluster has no `maxdisk`.
+#[inline]
+fn must_await_disks(server: &Server, state: &SessionState, Requests { list, args }: Requests<'_>) -> bool {
+    match &server.cluster {
+        Some(cluster) => cluster.holds_writes_back() && list.iter().any(|request| writes(server, state, request, args)),
+        None => server.disk.holds_writes_back() && list.iter().any(|request| adds_data(server, state, request, args)),
+    }
 }
 
 /// Authorizes the first request and any following data commands that can share its batch.
