@@ -1,7 +1,23 @@
 //! The disk engine's memory budget, and the server memory charged against it.
 //!
-//! The budget is the lesser of `maxmemory` and five eighths of the process's memory limit. The remainder is left for
-//! the binary and the page cache, without which every log or table read would hit the disk.
+//! Every share is a part of the process's memory *limit*, or of the *budget* that follows from it. The shares overlap,
+//! because the caches shrink when something else needs their memory.
+//!
+//! | Share | Size | Reason |
+//! |---|---|---|
+//! | [`BUDGET`] | 5/8 of the limit less the program, or `maxmemory` if lower | without page cache, every log or table read would hit the disk |
+//! | [`COMPANIONS`] | 1/6 of the budget | they displace the engine's cache, which must keep the larger part |
+//! | [`RESYNC`] | 1/8 of the budget, twice | a cache's backlog and snapshot, for which its volume has little room |
+//! | [`BLOCK_ROUNDING`] | 1/5 on top of cached blocks | the allocator rounds each block up, as the engine assumes |
+//! | [`UNCOUNTED`] | 1/4 of the limit less the budget | some fragmentation is normal, and should not cost cache |
+//! | [`MARGIN`] | 1/16 of the limit, plus the program | the pool cannot see socket buffers and errors in estimates |
+//! | [`QUIET_MARGIN`] | 1/32 of the limit, plus a quiet program | with one request, only one estimate can be wrong |
+//! | [`POOL_FLOOR`] | 1/8 of the limit | a server whose dataset has outgrown RAM must stay usable |
+//! | [`POOL_SHARED`] | 1/2 of what the caches and the margin leave | the request with priority needs the rest to finish |
+//! | [`STATE_IGNORED`] | 1/4 of the limit | up to here, shrinking the caches makes room for subscriptions and the like |
+//! | [`STATE_AND_ENGINE`] | 7/8 of the limit | beyond that, the budget shrinks to leave the pool its floor |
+//! | [`STATE_STEP`] | 1/32 of the limit | rounding that state up keeps changes of the budget rare |
+//! | [`UNSHRINKABLE`] | 1/2 of the budget | what the engine still holds once its caches have shrunk |
 //!
 //! Once a second the server charges its other memory to the budget, which shrinks the engine's cache. That memory
 //! consists of *companions* (cached per-collection state), client buffers, Lua, the Raft log and any remaining
@@ -29,15 +45,42 @@ const THRIFTY_BYTES_MAX: usize = 1 << 30;
 /// an eighth of that amount.
 const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
 const ALLOWED_BYTES_PER_THREAD: u64 = 1 << 20;
-/// Companions, the cached parts of large collections, may use the budget divided by this number.
-const COMPANION_DIVISOR: u64 = 6;
-const RESYNC_DIVISOR: u64 = 8;
+
+// The module's table explains these.
+const BUDGET: Share = Share(5, 8);
+const COMPANIONS: Share = Share(1, 6);
+const RESYNC: Share = Share(1, 8);
+const BLOCK_ROUNDING: Share = Share(1, 5);
+const UNCOUNTED: Share = Share(1, 4);
+const MARGIN: Share = Share(1, 16);
+const QUIET_MARGIN: Share = Share(1, 32);
+const POOL_FLOOR: Share = Share(1, 8);
+const POOL_SHARED: Share = Share(1, 2);
+const STATE_IGNORED: Share = Share(1, 4);
+const STATE_AND_ENGINE: Share = Share(7, 8);
+const STATE_STEP: Share = Share(1, 32);
+const UNSHRINKABLE: Share = Share(1, 2);
+
+/// A fraction, as its numerator and denominator.
+#[derive(Clone, Copy)]
+struct Share(u64, u64);
+
+impl Share {
+    fn of(self, bytes: u64) -> u64 {
+        bytes / self.1 * self.0
+    }
+
+    /// Returns the amount of which `bytes` are this share.
+    fn whole(self, bytes: u64) -> u64 {
+        bytes / self.0 * self.1
+    }
+}
 
 /// Returns the engine's budget in bytes. `allowed` is the process's memory limit, if known.
 pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usize> {
     planted!(HostEnv, "server_budget_ignored" => return None);
     let of_setting = Some(config.max_memory().bytes).filter(|bytes| *bytes > 0);
-    let of_process = allowed.map(|allowed| allowed.saturating_sub(PROGRAM_BYTES) / 8 * 5);
+    let of_process = allowed.map(|allowed| BUDGET.of(allowed.saturating_sub(PROGRAM_BYTES)));
     let bytes = of_setting.into_iter().chain(of_process).min()?;
     // Clamp instead of failing, because earlier releases accepted any `maxmemory`.
     Some(usize::try_from(bytes).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN))
@@ -46,12 +89,12 @@ pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usiz
 /// Returns the largest budget that fits beside `state_bytes` of subscriptions and the like. It exceeds the usual budget
 /// until they take about half of the memory.
 pub(super) fn budget_beside(state_bytes: u64, allowed: u64) -> usize {
-    if state_bytes <= allowed / 4 {
+    if state_bytes <= STATE_IGNORED.of(allowed) {
         return usize::MAX;
     }
-    // The caches have shrunk already, and the rest is half of a budget. Rounding keeps changes rare.
-    let free_bytes = (allowed / 8 * 7).saturating_sub(PROGRAM_BYTES + state_bytes.next_multiple_of(allowed / 32));
-    usize::try_from(2 * free_bytes).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN)
+    let state_bytes = state_bytes.next_multiple_of(STATE_STEP.of(allowed));
+    let free_bytes = STATE_AND_ENGINE.of(allowed).saturating_sub(PROGRAM_BYTES + state_bytes);
+    usize::try_from(UNSHRINKABLE.whole(free_bytes)).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN)
 }
 
 /// Fails if the memory limit `allowed` is too low for the disk engine.
@@ -101,12 +144,12 @@ pub(super) fn limit_threads(allowed: Option<u64>) {
 
 /// Returns the limit for companions under a `budget`.
 pub(super) fn companion_bytes_max(budget: u64) -> usize {
-    (budget / COMPANION_DIVISOR) as usize
+    COMPANIONS.of(budget) as usize
 }
 
 /// Returns the limit for a cache's replication backlog, and for a snapshot that it reads ahead, under a `budget`.
 pub(super) fn resync_bytes_max(budget: u64) -> u64 {
-    budget / RESYNC_DIVISOR
+    RESYNC.of(budget)
 }
 
 /// The transient memory pool's limits, in bytes.
@@ -120,13 +163,13 @@ pub(super) struct PoolLimits {
 
 /// Returns the memory that the pool leaves for the program, socket buffers and errors in the estimates.
 fn margin_bytes(allowed: u64) -> u64 {
-    allowed / 16 + PROGRAM_BYTES
+    MARGIN.of(allowed) + PROGRAM_BYTES
 }
 
 /// Returns how much of the margin one request may borrow, while there are `clients` and the others hold `other_bytes`.
 /// A quiet server has few threads and socket buffers, and only one estimate can be wrong.
 pub(super) fn spare_margin_bytes(allowed: u64, clients: usize, other_bytes: usize) -> u64 {
-    let kept = allowed / 32 + QUIET_PROGRAM_BYTES + clients as u64 * CLIENT_BYTES + other_bytes as u64;
+    let kept = QUIET_MARGIN.of(allowed) + QUIET_PROGRAM_BYTES + clients as u64 * CLIENT_BYTES + other_bytes as u64;
     margin_bytes(allowed).saturating_sub(kept)
 }
 
@@ -141,13 +184,12 @@ pub(super) fn pool_limits(
     is_shrunk: bool,
     borrowed: u64,
 ) -> PoolLimits {
-    // The floor keeps a server usable whose in-memory dataset has outgrown RAM.
     let usable = (allowed + borrowed).saturating_sub(margin_bytes(allowed));
     let remaining_after =
-        |taken: u64| usize::try_from(usable.saturating_sub(taken).max(allowed / 8)).unwrap_or(usize::MAX);
+        |taken: u64| usize::try_from(usable.saturating_sub(taken).max(POOL_FLOOR.of(allowed))).unwrap_or(usize::MAX);
     let beside_caches = remaining_after(held.max(budget) + borrowed);
     PoolLimits {
-        shared: beside_caches / 2,
+        shared: POOL_SHARED.of(beside_caches as u64) as usize,
         hard: if is_shrunk { remaining_after(held) } else { beside_caches },
         potential: remaining_after(held - temporary),
     }
@@ -173,8 +215,7 @@ impl MemoryParts {
         MemoryParts {
             budget: engine.memory_budget_bytes,
             memtables: engine.memtable_bytes + engine.immutable_memtable_bytes + engine.held_memtable_bytes,
-            // The allocator rounds each block up, as the engine's budget assumes.
-            blocks: block_bytes + block_bytes / 5,
+            blocks: block_bytes + BLOCK_ROUNDING.of(block_bytes),
             indexes: engine.pinned_bytes + engine.partition_bytes,
             compactions: engine.background_memory_bytes,
             records: 0,
@@ -193,7 +234,7 @@ impl MemoryParts {
         // Memtables are mapped, so the allocator does not count them.
         let known = self.total() - self.memtables + overhead;
         let unknown = active.map_or(0, |active| active.saturating_sub(known));
-        let tolerated = allowed.map_or(u64::MAX, |allowed| allowed.saturating_sub(self.budget) / 4);
+        let tolerated = allowed.map_or(u64::MAX, |allowed| UNCOUNTED.of(allowed.saturating_sub(self.budget)));
         self.companions + self.raft_log + overhead + unknown.saturating_sub(tolerated)
     }
 }
