@@ -587,16 +587,24 @@ fn first_users(config: &Config) -> Result<Users, ServerError> {
     Ok(users)
 }
 
-/// Lets the clients finish their requests. Returns false if some are still connected at the time limit.
-async fn drain_clients(server: &Server) -> bool {
+/// Asks the clients to leave, and transfers a cluster node's leadership at the point that disturbs them least.
+async fn begin_drain(server: &Server) {
+    let Some(cluster) = &server.cluster else { return server.clients.drain_all().await };
+    if cluster.has_one_group() {
+        // Transfer leadership first, so that reconnecting clients find the new leader immediately.
+        cluster.leave().await;
+        return server.clients.drain_all().await;
+    }
+
     server.clients.drain_all().await;
-    if let Some(cluster) = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group())
-        && timeout(SLOT_DRAIN_TIME, server.clients.drained()).await.is_err()
-    {
+    if timeout(SLOT_DRAIN_TIME, server.clients.drained()).await.is_err() {
         // Nobody can connect to this node any more, so one slow client must not keep all of its slots here.
         cluster.leave().await;
     }
+}
 
+/// Lets the clients finish their requests. Returns false if some are still connected at the time limit.
+async fn drain_clients(server: &Server) -> bool {
     let deadline = server.env.now().after(server.config().value(setting::SHUTDOWN_TIMEOUT));
     let mut wait = Duration::from_secs(DRAIN_SECONDS_MAX);
     while timeout(wait, server.clients.drained()).await.is_err() {
@@ -613,10 +621,7 @@ async fn drain_clients(server: &Server) -> bool {
 async fn shut_down_gracefully(server: Arc<Server>) {
     server.stopping.wait().await;
     server.backups.wake();
-    if let Some(cluster) = server.cluster.as_ref().filter(|cluster| cluster.has_one_group()) {
-        // Transfer leadership first, so that reconnecting clients find the new leader immediately.
-        cluster.leave().await;
-    }
+    begin_drain(&server).await;
 
     if !drain_clients(&server).await {
         tracing::warn!(clients = server.clients.len(), "timed out waiting for clients to read their replies");

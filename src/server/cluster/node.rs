@@ -36,6 +36,7 @@ use crate::membership::{Membership, NodeSettings, Place, Service, join};
 use crate::persistence::rdb::SaveOptions;
 use crate::raft::LeaderTerm;
 use crate::runtime::Listener;
+use crate::server::clients::pubsub::ChannelKind;
 use crate::server::clients::{Client, Route, call};
 use crate::server::config::value::Groups;
 use crate::server::config::{AppendFsync, Config, setting};
@@ -350,8 +351,13 @@ impl Cluster {
     /// Returns how a client connected to this node.
     pub(crate) fn route(&self, client: &Client) -> Route {
         let port = client.local.rsplit(':').next().and_then(|port| port.parse::<u16>().ok()).filter(|port| *port != 0);
-        let is_at_node = self.has_one_group() && port == Some(self.node_port);
+        let is_at_node = port == Some(self.node_port);
         Route { has_tls: port == Some(self.parts.settings.value(setting::TLS_PORT)), is_passed_on: false, is_at_node }
+    }
+
+    /// Returns whether a client is served by the leader and sees a single server, instead of addressing this node.
+    pub(crate) fn hides_nodes_from(&self, client: &Client) -> bool {
+        self.has_one_group() && !client.is_at_node()
     }
 
     /// Returns the single group's leader if it is another node and accepts forwarded clients.
@@ -508,11 +514,15 @@ impl Cluster {
         leader.filter(|leader| *leader != self.number).map(|_| self.moved(slot, has_tls))
     }
 
-    /// Sends a published message to the other nodes.
-    pub(crate) fn spread(&self, channel: &[u8], text: &[u8]) {
+    /// Sends a published message to the other nodes that may have subscribers for it.
+    pub(crate) fn spread(&self, kind: ChannelKind, channel: &[u8], text: &[u8]) {
         // In a single-group cluster, the leader serves all clients.
-        if !self.has_one_group() {
-            self.links.spread(channel, text);
+        if self.has_one_group() {
+            return;
+        }
+        match kind {
+            ChannelKind::Shard => self.spread_to_shard(channel, text),
+            _ => self.links.spread(channel, text),
         }
     }
 

@@ -10,11 +10,9 @@ use crate::server::clients::pubsub::ChannelKind;
 
 impl Cluster {
     /// Sends a message to the other replicas of the channel's slot.
-    pub(crate) fn spread_to_shard(&self, channel: &[u8], text: &[u8]) {
-        if !self.has_one_group() {
-            let members = self.node.members(part_of(slot(channel), self.groups()));
-            self.links.spread_to_shard(|node| members.all().any(|replica| replica.node() == node), channel, text);
-        }
+    pub(super) fn spread_to_shard(&self, channel: &[u8], text: &[u8]) {
+        let members = self.node.members(part_of(slot(channel), self.groups()));
+        self.links.spread_to_shard(|node| members.all().any(|replica| replica.node() == node), channel, text);
     }
 
     /// Returns whether the channel has a leader whose messages do not reach this node.

@@ -91,6 +91,7 @@ impl Cluster {
         fn has_shared_users() -> bool;
         fn health() -> Health;
         fn held_lead() -> Option<LeaderTerm>;
+        fn hides_nodes_from(&crate::server::clients::Client) -> bool;
         fn holds_writes_back() -> bool;
         fn ignores_a_password() -> bool;
         fn invite(&ListedNode) -> Result<(), ReplyError>;
@@ -127,8 +128,7 @@ impl Cluster {
         fn share_settings(&[(&str, String)]) -> Result<(), ReplyError>;
         fn share_users(&[(&str, String)], impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, ReplyError>) -> Result<(), ReplyError>;
         fn shared_setting(&str) -> Result<Option<String>, ServerError>;
-        fn spread(&[u8], &[u8]) -> ();
-        fn spread_to_shard(&[u8], &[u8]) -> ();
+        fn spread(crate::server::clients::pubsub::ChannelKind, &[u8], &[u8]) -> ();
         fn stored_keys() -> Vec<(u64, u64)>;
         fn syncs() -> (u64, std::time::Duration);
         fn take_lead() -> Result<(), ReplyError>;

@@ -103,7 +103,7 @@ fn cluster_report(server: &Server, state: &mut SessionState) -> Option<Report> {
     if let Some(idle) = server.idle.get() {
         return Some(idle.report(&server.config(), &state.client.local));
     }
-    let cluster = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group() || state.client.is_at_node());
+    let cluster = server.cluster.as_ref().filter(|cluster| !cluster.hides_nodes_from(&state.client));
     if cluster.is_none() {
         state.out.error(DISABLED);
     }
@@ -118,7 +118,7 @@ fn no_effect(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn failover(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if server.cluster.is_some() && !server.is_sharded() && !state.client.is_at_node() {
+    if server.cluster.as_ref().is_some_and(|cluster| cluster.hides_nodes_from(&state.client)) {
         return state.refuse(
             "ERR This instance has cluster support disabled on this port: send CLUSTER FAILOVER to the \
              cluster-sentinel-port of the node that should lead",

@@ -126,10 +126,8 @@ impl Publisher {
 
     /// Forwards a message to replicas and other nodes.
     fn pass_on(&self, kind: ChannelKind, channel: &[u8], text: &[u8]) {
-        match &self.cluster {
-            Some(cluster) if kind == ChannelKind::Shard => cluster.spread_to_shard(channel, text),
-            Some(cluster) => cluster.spread(channel, text),
-            None => {}
+        if let Some(cluster) = &self.cluster {
+            cluster.spread(kind, channel, text);
         }
         let command: &[u8] = if kind == ChannelKind::Shard { b"SPUBLISH" } else { b"PUBLISH" };
         if let Err(error) = self.backend.databases().propagate(&[command, channel, text]) {
@@ -212,7 +210,7 @@ impl Publisher {
             } else if let Some(cluster) = &self.cluster
                 && self.notifier.settings.spreads_events()
             {
-                cluster.spread(channel, text);
+                cluster.spread(*kind, channel, text);
             }
         }
         self.notifier.pubsub.publish_all(posts.iter().map(|post| &post.message));

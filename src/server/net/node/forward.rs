@@ -77,7 +77,7 @@ where
     let client = registration.client.clone();
     let route = cluster.route(&client);
     client.set_route(route);
-    if !cluster.has_one_group() || route.is_at_node {
+    if !cluster.hides_nodes_from(&client) {
         return session::serve(server, registration, io).await;
     }
     // Box this large future so that it does not increase the size of every session task.
