@@ -233,6 +233,9 @@ pub trait DiskFile: Send + Sync + 'static {
 
     /// Starts reading `from..to` in the background. Returns false if reading the range now is known to block on the
     /// device. I/O errors are reported by the eventual read.
+    ///
+    /// The engine calls this before a small sample of its reads. While it keeps returning false, `multi_get` and scans
+    /// call it for all blocks that they are about to read.
     fn prefetch(&self, _from: u64, _to: u64) -> bool {
         true
     }

@@ -16,10 +16,14 @@
 
 mod disk;
 mod image;
+mod page_cache;
+
+pub use page_cache::ReadCosts;
 
 use crate::env::{Disk, Env, Mono, StdCondvar, StdEnv, StdJoin, Wall, read_file, write_file_atomic};
 use disk::{Files, TestDisk};
 use image::{Image, Node};
+use page_cache::PageCache;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -75,6 +79,8 @@ struct State {
     operations: u64,
     /// Number of bytes read from files.
     bytes_read: u64,
+    /// `None` while every read counts as cached.
+    page_cache: Option<PageCache>,
     /// Ranges for which writeback was requested.
     begun: Vec<Range<u64>>,
     /// Every mutating operation from this number on fails, as in a dead process.
@@ -90,6 +96,7 @@ struct State {
 pub struct TestEnv {
     disk: TestDisk,
     random: Arc<AtomicU64>,
+    limits: &'static [(&'static str, u64)],
 }
 
 impl TestEnv {
@@ -109,9 +116,15 @@ impl TestEnv {
         TestEnv::new(Files::in_memory(), State { wall: 1_700_000_000_000_000, ..State::default() })
     }
 
+    /// Gives the named [limits](Env::limit) other values.
+    #[must_use]
+    pub fn with_limits(self, limits: &'static [(&'static str, u64)]) -> TestEnv {
+        TestEnv { limits, ..self }
+    }
+
     fn new(files: Files, state: State) -> TestEnv {
         let state = Arc::new(Mutex::new(State { allows_undeclared_bugs: true, ..state }));
-        TestEnv { disk: TestDisk { state, files }, random: Arc::default() }
+        TestEnv { disk: TestDisk { state, files }, random: Arc::default(), limits: &[] }
     }
 
     fn uses_real_time(&self) -> bool {
@@ -175,6 +188,25 @@ impl TestEnv {
     /// Returns the number of opened files, listed names and reads.
     pub fn reads(&self) -> u64 {
         self.disk.state.lock().reads
+    }
+
+    /// Makes the next read of every page wait for the device, and resets the [costs](Self::read_costs).
+    pub fn empty_page_cache(&self) {
+        self.disk.state.lock().page_cache = Some(PageCache::default());
+    }
+
+    /// Returns the costs of the reads since the page cache was emptied.
+    pub fn read_costs(&self) -> ReadCosts {
+        self.disk.state.lock().page_cache.as_ref().map(|cache| cache.costs).unwrap_or_default()
+    }
+
+    /// Returns the costs of `operation` on an empty page cache, after it has run once to show that reads are cold.
+    pub fn cold_costs(&self, operation: impl Fn()) -> ReadCosts {
+        for _ in 0..2 {
+            self.empty_page_cache();
+            operation();
+        }
+        self.read_costs()
     }
 
     /// Advances the monotonic clock, in nanoseconds.
@@ -350,6 +382,9 @@ impl Env for TestEnv {
     }
     fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<StdJoin> {
         StdEnv.spawn(name, body)
+    }
+    fn limit(&self, name: &'static str, usual: u64) -> u64 {
+        self.limits.iter().find(|(limited, _)| *limited == name).map_or(usual, |(_, value)| *value)
     }
     fn reached(&self, mark: &'static str) {
         self.disk.state.lock().reached.insert(mark);

@@ -70,6 +70,7 @@ pub use self::parts::compaction_filter::{CompactionFilter, Verdict};
 pub(crate) use self::parts::declarations::check_keyspace_name;
 #[doc(hidden)]
 pub use self::parts::disk_limit::DiskLimit;
+pub(crate) use self::parts::early_reads::ScanWindow;
 pub use self::parts::events::{CompactionReason, Event, Listener};
 pub(crate) use self::parts::knobs;
 pub use self::parts::merge::MergeOperator;

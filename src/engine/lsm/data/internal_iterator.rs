@@ -15,6 +15,8 @@ pub use merge::MergingIterator;
 
 use crate::base::Result;
 use crate::base::key::Tag;
+use crate::lsm::data::values::Lookahead;
+use crate::lsm::parts::early_reads::ReadPlan;
 use crate::lsm::parts::value::Value;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -61,6 +63,14 @@ pub trait InternalIterator: Send {
     fn covered_skips(&self) -> Option<&Arc<AtomicUsize>> {
         None
     }
+
+    /// Adds the first read of a seek to `key` to `plan`, if reads are cold. Only the engine can name its type.
+    #[doc(hidden)]
+    fn plan_seek<'a>(&'a self, _key: &[u8], _plan: &mut ReadPlan<'a>) {}
+
+    /// Collects the blob references of the entries that come next. Only the engine can name the argument's type.
+    #[doc(hidden)]
+    fn look_ahead(&self, _lookahead: &mut Lookahead) {}
 
     /// Returns a value that can outlive the cursor. Large values share the block's memory.
     fn value_owned(&self) -> Value {
@@ -115,6 +125,14 @@ impl InternalIterator for Box<dyn InternalIterator> {
 
     fn covered_skips(&self) -> Option<&Arc<AtomicUsize>> {
         (**self).covered_skips()
+    }
+
+    fn plan_seek<'a>(&'a self, key: &[u8], plan: &mut ReadPlan<'a>) {
+        (**self).plan_seek(key, plan);
+    }
+
+    fn look_ahead(&self, lookahead: &mut Lookahead) {
+        (**self).look_ahead(lookahead);
     }
 
     fn value_owned(&self) -> Value {

@@ -310,6 +310,7 @@ impl<E: Env> Engine<E> {
     /// Looks up all `keys` at a single point in time, and returns their values in the same order.
     ///
     /// This is faster than separate gets, because nearby keys share a search and adjacent blocks are read together.
+    /// On Linux, blocks that are not in memory are also requested from the device in parallel.
     ///
     /// ```
     /// # use aidb_engine as aidb;

@@ -5,12 +5,14 @@
 //! - The results are in request order and equal those of separate gets at the same snapshot.
 //! - Keys are sorted internally, and each source is searched for all keys that newer sources did not resolve. Adjacent
 //!   keys therefore share the table search, cache lookup and file read (`table::multi_get`).
+//! - If the data is not in memory, the reads for all keys start before the first is awaited (`versions::early_reads`).
 
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
 use crate::lsm::data::table::{LookupKey, Table};
+use crate::lsm::data::values::ValueLoader;
 use crate::lsm::parts::counters::Counters;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::ReadView;
@@ -22,6 +24,7 @@ struct MultiGet<'k> {
     pending: Vec<LookupKey<'k>>,
     /// Results, by the key's position in the request.
     found: Vec<Option<(Tag, Value)>>,
+    are_reads_started: bool,
 }
 
 impl<'k> MultiGet<'k> {
@@ -30,7 +33,7 @@ impl<'k> MultiGet<'k> {
             |(index, key): (usize, &'k K)| LookupKey { key: key.as_ref(), hash: hash64(key.as_ref(), 0), index };
         let mut pending: Vec<LookupKey<'k>> = keys.iter().enumerate().map(lookup).collect();
         pending.sort_unstable_by_key(|lookup| (lookup.key, lookup.index));
-        MultiGet { pending, found: vec![None; keys.len()] }
+        MultiGet { pending, found: vec![None; keys.len()], are_reads_started: false }
     }
 
     /// Removes the keys that have been resolved.
@@ -41,14 +44,14 @@ impl<'k> MultiGet<'k> {
 
     /// Looks up the unresolved keys in the index range `keys` that fall within `table`.
     fn search_table<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
-        let MultiGet { pending, found } = self;
+        let MultiGet { pending, found, are_reads_started } = self;
         let covered = || pending[keys.0..keys.1].iter().filter(|lookup| table.info().covers(lookup.key));
         for lookup in &pending[keys.0..keys.1] {
             table.warm_filter(lookup.hash);
         }
 
         let mut entries = 0;
-        let passed = table.get_many(&mut covered(), seq, |index, entry| {
+        let passed = table.get_many(&mut covered(), seq, *are_reads_started, |index, entry| {
             found[index] = Some(entry);
             entries += 1;
         })?;
@@ -79,6 +82,7 @@ impl<E: Env> SuperVersion<E> {
             batch.remove_resolved();
         }
 
+        batch.are_reads_started = self.start_block_reads(&batch.pending, seq);
         for (index, level) in self.version.sorted_tables().iter().enumerate() {
             let mut from = 0;
             while let Some(first) = batch.pending.get(from) {
@@ -95,6 +99,9 @@ impl<E: Env> SuperVersion<E> {
             found.as_ref().is_none_or(|(tag, _)| matches!(tag.kind(), ValueKind::Put | ValueKind::Delete))
         };
         let view = if batch.found.iter().all(is_plain) { None } else { Some(view()) };
+        if view.is_some() && self.version.values().reads_are_cold() {
+            self.start_blob_reads(&batch.found);
+        }
         let value = |(key, found): (&K, Option<(Tag, Value)>)| match (found, &view) {
             (None, _) => Ok(None),
             (Some(found), Some(view)) => self.resolve(key.as_ref(), found, view),

@@ -104,6 +104,15 @@ impl<'a, E: Env> TreeReader<'a, E> {
         current.get_many(keys, seq, &core.counters, || self.view_at(seq))
     }
 
+    /// Starts the reads that gets of `keys` will make. Errors are left for those to report.
+    pub(super) fn start_gets(&self, keys: &[Value]) {
+        if self.core.check_open().is_ok()
+            && let Ok((current, seq)) = self.current()
+        {
+            current.start_gets(keys, seq);
+        }
+    }
+
     /// Returns true if `key` has a value.
     #[inline(never)]
     pub(crate) fn contains(&self, key: &[u8]) -> Result<bool> {

@@ -8,6 +8,7 @@ use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
 use crate::lsm::core::snapshots::Held;
 use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use crate::lsm::versions::tree::Tree;
@@ -133,6 +134,17 @@ impl<E: Env> Snapshot<E> {
     /// Iterates over the keys that begin with `prefix`.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> DbIterator {
         self.reader().iter(Bounds::from_prefix(prefix.as_ref()))
+    }
+}
+
+impl<E: Env> Snapshot<E> {
+    pub(crate) fn block_cache(&self) -> &BlockCache {
+        self.engine.block_cache()
+    }
+
+    /// Starts the reads that gets of `keys` will make.
+    pub(crate) fn start_gets(&self, keys: &[Value]) {
+        self.reader().start_gets(keys);
     }
 }
 

@@ -14,6 +14,7 @@
 //!   reads of that level would evict the partitions that every lookup needs.
 
 use super::corruption::CorruptionState;
+use super::early_reads::ColdGauge;
 use super::striped::StripedCounter;
 use crate::base::hash::FixedHasher;
 use crate::base::prefetch::prefetch_lines;
@@ -118,6 +119,7 @@ struct Inner {
     ahead_bytes_max: AtomicU64,
     /// Corruption counters. They live here because the cache is the only state that all of an engine's files share.
     damage: Arc<CorruptionState>,
+    gauge: ColdGauge,
 }
 
 #[derive(Clone)]
@@ -151,6 +153,17 @@ impl BlockCache {
 
     pub(in crate::lsm) fn damage(&self) -> &Arc<CorruptionState> {
         &self.0.damage
+    }
+
+    #[inline]
+    pub(in crate::lsm) fn gauge(&self) -> &ColdGauge {
+        &self.0.gauge
+    }
+
+    /// Returns whether it pays to start the reads of one more lookup early, and if so charges for that.
+    #[inline]
+    pub(crate) fn admit_early_read(&self) -> bool {
+        self.0.gauge.admit(1)
     }
 
     /// Changes the capacity, evicting blocks as needed. A disabled cache stays disabled.

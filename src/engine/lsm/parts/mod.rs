@@ -7,6 +7,7 @@
 //! | `file_names`, `file_writer`, `crypt` | file names, write buffering and encryption |
 //! | `cold`, `reserve`, `quarantine` | cold storage, the full-disk reserve and quarantine |
 //! | `budget`, `cache`, `value` | the memory budget, block cache and `Value` type |
+//! | `early_reads` | starting several reads before waiting for the first |
 //! | `disk_limit` | the shares of a size limit for the files |
 //! | `prefix_filter` | the rule that extracts key prefixes for Bloom filters |
 //! | `gate` | the format marker that locks out older releases |
@@ -28,6 +29,7 @@ pub mod crypt;
 pub(super) mod declarations;
 pub(super) mod device_watch;
 pub(super) mod disk_limit;
+pub(super) mod early_reads;
 pub(super) mod events;
 pub(crate) mod file_names;
 pub(super) mod file_writer;

@@ -8,6 +8,7 @@ mod cold;
 mod compact_range;
 mod compaction;
 mod disk_limit;
+mod early_reads;
 mod encryption;
 mod first_last;
 mod full_disk;

@@ -34,6 +34,7 @@ use crate::lsm::parts::knobs;
 use crate::lsm::parts::merge::Merger;
 use crate::lsm::parts::value::Value;
 use std::cmp::Ordering;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Sequence number reserved for a transaction's uncommitted writes. It is never assigned to a commit.
@@ -218,6 +219,45 @@ impl DbIterator {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the values of the entries that the front or the back will reach after `steps` more steps, where 0 is the
+    /// next one. Stops at an error, and returns nothing before that end has moved.
+    ///
+    /// This uses a separate cursor, so the entries do not count as read by a transaction.
+    pub(crate) fn upcoming_values(&self, at_front: bool, steps: Range<usize>) -> Vec<Value> {
+        let mut values = Vec::with_capacity(steps.len());
+        let mut collect = |current: &[u8]| -> Result<()> {
+            let view = ReadView { recorder: None, ..self.view.clone() };
+            let mut scout = Cursor::new(self.source.open(&view, &self.bounds)?, view, self.bounds.clone());
+            if at_front {
+                scout.seek(current)?
+            } else {
+                scout.seek_for_prev(current)?
+            }
+
+            for step in 0..steps.end {
+                if at_front {
+                    scout.next()?
+                } else {
+                    scout.prev()?
+                }
+                if !scout.valid() {
+                    break;
+                }
+                if step >= steps.start {
+                    values.push(scout.value_owned()?);
+                }
+            }
+            Ok(())
+        };
+
+        let end = if at_front { &self.front } else { &self.back };
+        if let Some(cursor) = end.cursor.as_ref().filter(|cursor| cursor.valid()) {
+            // The iterator reports the error when it gets there.
+            let _ = collect(cursor.key());
+        }
+        values
     }
 
     /// Moves the front, so that `next` returns the first entry at or after `key` that the back has not passed.

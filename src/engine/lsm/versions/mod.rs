@@ -9,11 +9,13 @@
 //! | `prefix_scan` | the tables that a scan within one key prefix has to read |
 //! | `read_debt` | read-triggered compaction |
 //! | `cached` | point lookups that never read from disk |
+//! | `early_reads` | starts the reads of many point lookups together |
 //! | `db_iter`, `skip_ranges` | cursors over visible entries; key ranges without live keys |
 
 mod cached;
 #[doc(hidden)]
 pub mod db_iter;
+mod early_reads;
 mod estimate;
 pub(super) mod internal_keyspaces;
 mod prefix_scan;

@@ -286,7 +286,7 @@ impl<E: Env> Version<E> {
 
     /// Iterates over the tables whose range contains `key`, newest first, along with their sorted run indexes.
     #[inline]
-    fn covering(&self, key: &[u8]) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
+    pub(super) fn covering(&self, key: &[u8]) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
         let reaching = |sorted: &[Arc<Table<E>>]| sorted.partition_point(|table| !table.info().reaches(key));
         let tables =
             self.sorted.iter().enumerate().filter_map(move |(at, sorted)| Some((at, sorted.get(reaching(sorted))?)));

@@ -1,27 +1,42 @@
 //! Reads index entries together with their rows, as bytes, from each kind of handle.
 //!
 //! An entry without a row is skipped. One can remain after an untyped delete.
+//!
+//! Rows are scattered over the map's blocks, so while reads wait for the device, a scan looks ahead in the index and
+//! starts the reads of its next rows early.
 
 use super::entries::{IndexSchema, IndexSet, raw_key};
 use super::map::Indexed;
 use crate::base::Result;
 use crate::env::Env;
+use crate::lsm::cache::BlockCache;
 use crate::lsm::db_iter::Bounds;
-use crate::lsm::{DbIterator, Keyspace, ReadOnly, Scoped, Snapshot, Transaction, Value};
+use crate::lsm::{Cursor, DbIterator, Keyspace, ReadOnly, ScanWindow, Scoped, Snapshot, Transaction, Value};
 use crate::typed::KeyWriter;
 use std::borrow::Cow;
 use std::ops::Deref;
 
 /// The key and value of a row.
 type FoundRow = Option<(Value, Value)>;
-type RowLookup = Box<dyn FnMut(&[u8]) -> Result<Option<Value>> + Send>;
+
+/// A view of a map's rows.
+pub(crate) trait RowLookup: Send {
+    fn row(&mut self, key: &[u8]) -> Result<Option<Value>>;
+
+    fn cache(&self) -> &BlockCache;
+
+    /// Starts the reads that looking up `keys` will make.
+    fn start_reads(&self, keys: &[Value]);
+}
 
 /// A scan of an index, with a view of the rows at the same point in time.
 pub(crate) struct IndexCursor {
     pub(crate) entries: DbIterator,
     /// `None` if only keys are needed.
-    pub(crate) rows: Option<RowLookup>,
+    pub(crate) rows: Option<Box<dyn RowLookup>>,
     pub(super) is_unique: bool,
+    /// How far the back and the front have read ahead.
+    pub(super) windows: [ScanWindow; 2],
 }
 
 impl IndexCursor {
@@ -33,9 +48,12 @@ impl IndexCursor {
     /// Returns the next encoded (index key, row key), and the row's value.
     pub(crate) fn step(&mut self, at_front: bool) -> Option<Result<(KeyWriter, Value)>> {
         loop {
+            if self.rows.as_ref().is_some_and(|rows| rows.cache().admit_early_read()) {
+                self.start_row_reads(at_front);
+            }
             let found = self.entries.step(at_front, |entry| {
                 let row_key = entry.value()?;
-                let value = self.rows.as_mut().map_or(Ok(Some(Value::default())), |lookup| lookup(row_key))?;
+                let value = self.rows.as_mut().map_or(Ok(Some(Value::default())), |rows| rows.row(row_key))?;
                 let mut keys = raw_key(entry.key());
                 if self.is_unique {
                     keys.write(row_key);
@@ -45,6 +63,16 @@ impl IndexCursor {
             if let Some(found) = found.transpose() {
                 return Some(found);
             }
+        }
+    }
+
+    #[cold]
+    fn start_row_reads(&mut self, at_front: bool) {
+        let steps = self.windows[usize::from(at_front)].advance(1);
+        if let Some(rows) = &self.rows
+            && !steps.is_empty()
+        {
+            rows.start_reads(&self.entries.upcoming_values(at_front, steps));
         }
     }
 }
@@ -70,8 +98,9 @@ pub(super) trait IndexSource {
 }
 
 impl<H> IndexSet<H> {
-    fn join(&self, at: usize, entries: DbIterator, rows: RowLookup) -> IndexCursor {
-        IndexCursor { entries, rows: Some(rows), is_unique: self.schema.specs[at].is_unique }
+    fn join(&self, at: usize, entries: DbIterator, rows: Box<dyn RowLookup>) -> IndexCursor {
+        let is_unique = self.schema.specs[at].is_unique;
+        IndexCursor { entries, rows: Some(rows), is_unique, windows: Default::default() }
     }
 }
 
@@ -82,7 +111,7 @@ impl<E: Env> IndexSet<Keyspace<E>> {
         let rows = self.or_latest(snapshot).of(&self.rows)?;
         self.rows.check_format_at(rows.seq())?;
         let entries = self.keyspaces[at].reader_at(Some(&rows))?.iter(bounds);
-        Ok(self.join(at, entries, Box::new(move |key| rows.get(key))))
+        Ok(self.join(at, entries, Box::new(rows)))
     }
 
     #[inline(never)]
@@ -111,13 +140,56 @@ impl<E: Env> IndexSet<Keyspace<E>> {
     }
 }
 
-/// Looks rows up through an iterator, which keeps its view without borrowing the handle that it came from.
-fn by_seeking(rows: DbIterator) -> Result<RowLookup> {
-    let mut cursor = rows.into_cursor()?;
-    Ok(Box::new(move |key| {
+impl<E: Env> RowLookup for Snapshot<E> {
+    fn row(&mut self, key: &[u8]) -> Result<Option<Value>> {
+        self.get(key)
+    }
+
+    fn cache(&self) -> &BlockCache {
+        self.block_cache()
+    }
+
+    fn start_reads(&self, keys: &[Value]) {
+        self.start_gets(keys);
+    }
+}
+
+impl<E: Env> RowLookup for ReadOnly<E> {
+    fn row(&mut self, key: &[u8]) -> Result<Option<Value>> {
+        self.get(key)
+    }
+
+    fn cache(&self) -> &BlockCache {
+        self.block_cache()
+    }
+
+    fn start_reads(&self, keys: &[Value]) {
+        self.start_gets(keys);
+    }
+}
+
+/// Looks rows up through a cursor, which keeps its view without borrowing the handle that it came from.
+struct SeekingLookup {
+    cursor: Cursor,
+    cache: BlockCache,
+}
+
+impl RowLookup for SeekingLookup {
+    fn row(&mut self, key: &[u8]) -> Result<Option<Value>> {
+        let cursor = &mut self.cursor;
         cursor.seek(key)?;
         (cursor.valid() && cursor.key() == key).then(|| cursor.value_owned()).transpose()
-    }))
+    }
+
+    fn cache(&self) -> &BlockCache {
+        &self.cache
+    }
+
+    fn start_reads(&self, keys: &[Value]) {
+        for key in keys {
+            self.cursor.start_seek(key);
+        }
+    }
 }
 
 impl<E: Env> IndexSource for Indexed<Keyspace<E>> {
@@ -162,7 +234,9 @@ impl<E: Env, T: TransactionRef<E>> IndexSource for Indexed<Scoped<'_, T, E>, Key
     fn scan(&self, at: usize, bounds: Bounds) -> Result<IndexCursor> {
         let transaction = &*self.rows.scope;
         let entries = transaction.range_in(&self.set.keyspaces[at], bounds.into_range());
-        Ok(self.set.join(at, entries, by_seeking(transaction.iter_in(&self.set.rows))?))
+        let cursor = transaction.iter_in(&self.set.rows).into_cursor()?;
+        let cache = self.set.rows.engine().block_cache().clone();
+        Ok(self.set.join(at, entries, Box::new(SeekingLookup { cursor, cache })))
     }
 
     fn find(&self, at: usize, key: &[u8]) -> Result<FoundRow> {
@@ -184,6 +258,6 @@ impl<E: Env> IndexSource for Indexed<ReadOnly<E>> {
     fn scan(&self, at: usize, bounds: Bounds) -> Result<IndexCursor> {
         let rows = self.rows.snapshot();
         let entries = rows.keyspace_by_id(self.set.keyspaces[at].keyspace_id()).range(bounds.into_range());
-        Ok(self.set.join(at, entries, Box::new(move |key| rows.get(key))))
+        Ok(self.set.join(at, entries, Box::new(rows)))
     }
 }

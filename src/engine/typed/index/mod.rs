@@ -17,6 +17,8 @@
 mod build;
 mod check;
 mod cursor;
+#[cfg(test)]
+mod early_read_tests;
 mod entries;
 mod iter;
 mod map;

@@ -98,6 +98,7 @@ fn open_cursor(source: &dyn IndexSource, position: Result<usize>, bounds: Bounds
         entries: DbIterator::failed(error, Bounds::default()),
         rows: None,
         is_unique: false,
+        windows: Default::default(),
     })
 }
 

@@ -23,7 +23,8 @@ use crate::base::key::{Tag, same};
 use crate::base::{Error, Result};
 use crate::env::CurrentEnv;
 use crate::lsm::data::table::format::{common_len, head_behind};
-use crate::lsm::data::values::{Readahead, ValueLoader};
+use crate::lsm::data::values::{Lookahead, Readahead, ValueLoader};
+use crate::lsm::parts::early_reads::ReadPlan;
 use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 use std::cell::Cell;
@@ -52,9 +53,17 @@ pub struct MergingIterator {
     /// Resolves references to values in blob files.
     values: Option<Arc<dyn ValueLoader>>,
     /// Allocated when the first value is loaded.
-    readahead: Cell<Option<Box<Readahead>>>,
+    blob_reads: Cell<Option<Box<BlobReads>>>,
     /// Counts the entries that children skip because range tombstones cover them; `None` without range tombstones.
     covered_skips: Option<Arc<AtomicUsize>>,
+}
+
+/// The state of a scan's reads from blob files.
+#[derive(Default)]
+struct BlobReads {
+    readahead: Readahead,
+    /// One for each child, or none if reads have not been cold.
+    lookaheads: Vec<Lookahead>,
 }
 
 /// A valid child, with the data that decides most comparisons.
@@ -94,7 +103,7 @@ impl MergingIterator {
             error,
             pivot,
             values,
-            readahead: Cell::default(),
+            blob_reads: Cell::default(),
             covered_skips,
         }
     }
@@ -108,10 +117,36 @@ impl MergingIterator {
     /// Loads the separated value that `reference` points to. The reference must come from an entry for `key`.
     pub(in crate::lsm) fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value> {
         let values = self.values.as_ref().expect("an iterator over tables has a blob source");
-        let mut ahead = self.readahead.take().unwrap_or_default();
-        let value = values.load(key, reference, fill_cache, &mut ahead);
-        self.readahead.set(Some(ahead));
+        let mut reads = self.blob_reads.take().unwrap_or_default();
+        if values.reads_are_cold() && self.valid() {
+            self.start_blob_reads(&**values, &mut reads.lookaheads);
+        }
+
+        let value = values.load(key, reference, fill_cache, &mut reads.readahead);
+        self.blob_reads.set(Some(reads));
         value
+    }
+
+    /// Starts reading the separated values that the current child will return next.
+    fn start_blob_reads(&self, values: &dyn ValueLoader, lookaheads: &mut Vec<Lookahead>) {
+        lookaheads.resize_with(self.children.len(), Lookahead::default);
+        let child = self.heap.first().map_or(0, |current| current.child);
+        let lookahead = &mut lookaheads[child];
+
+        self.children[child].look_ahead(lookahead);
+        if !lookahead.is_sequential() {
+            values.start_reads(&lookahead.references);
+        }
+        lookahead.references.clear();
+    }
+
+    /// Starts the reads that a seek to `key` will make in all children, if reads are cold.
+    pub(in crate::lsm) fn start_seek(&self, key: &[u8]) {
+        let mut plan = ReadPlan::default();
+        for child in &self.children {
+            child.plan_seek(key, &mut plan);
+        }
+        plan.start();
     }
 
     /// Returns false if there is nothing to merge.
@@ -332,6 +367,7 @@ impl InternalIterator for MergingIterator {
         if let Some(only) = self.only() {
             return only.seek(key, tag);
         }
+        self.start_seek(key);
         self.position_all(false, |_, child| child.seek(key, tag))
     }
 
@@ -339,6 +375,7 @@ impl InternalIterator for MergingIterator {
         if let Some(only) = self.only() {
             return only.seek_for_prev(key, tag);
         }
+        self.start_seek(key);
         self.position_all(true, |_, child| child.seek_for_prev(key, tag))
     }
 

@@ -17,6 +17,8 @@ use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
 use crate::env::CurrentEnv;
 use crate::lsm::data::internal_iterator::InternalIterator;
+use crate::lsm::data::values::Lookahead;
+use crate::lsm::parts::early_reads::ReadPlan;
 use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 use std::ops::Range;
@@ -370,6 +372,14 @@ impl InternalIterator for RangeDeleteFilter {
 
     fn peek(&self) -> Option<(&[u8], Tag)> {
         if self.exhausted { None } else { self.inner.peek() }
+    }
+
+    fn plan_seek<'a>(&'a self, key: &[u8], plan: &mut ReadPlan<'a>) {
+        self.inner.plan_seek(key, plan);
+    }
+
+    fn look_ahead(&self, lookahead: &mut Lookahead) {
+        self.inner.look_ahead(lookahead);
     }
 
     fn value_owned(&self) -> Value {

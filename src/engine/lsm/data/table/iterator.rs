@@ -20,7 +20,9 @@ use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::data::internal_iterator::InternalIterator;
-use crate::lsm::data::ranges::Limits;
+use crate::lsm::data::ranges::{Limits, ends_after};
+use crate::lsm::data::values::{Lookahead, reference_of};
+use crate::lsm::parts::early_reads::ReadPlan;
 use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 use bytes::Bytes;
@@ -442,6 +444,26 @@ impl<E: Env> InternalIterator for TableIterator<E> {
     fn value(&self) -> &[u8] {
         assert!(self.valid, "the cursor is not on an entry");
         &self.block[self.value.clone()]
+    }
+
+    fn plan_seek<'a>(&'a self, key: &[u8], plan: &mut ReadPlan<'a>) {
+        if self.table.gauge().admit(1) {
+            self.table.plan_seek(key, plan);
+        }
+    }
+
+    fn look_ahead(&self, lookahead: &mut Lookahead) {
+        let block = self.view();
+        let mut key = Vec::new();
+        for at in lookahead.advance((self.block_at, self.entry_at), block.len()) {
+            let Ok((tag, stored)) = block.read(at, &mut key) else { return };
+            if self.limits.as_ref().is_some_and(|limits| key < limits.low || !ends_after(&limits.high, &key)) {
+                return;
+            }
+            if tag.kind().is_ref() {
+                lookahead.references.extend(reference_of(tag, &self.block[stored]));
+            }
+        }
     }
 
     fn value_owned(&self) -> Value {

@@ -155,8 +155,13 @@ impl<E: Env> Table<E> {
         let Resident::Top(top) = self.resident() else { return Ok(()) };
         let tag = Tag::seek(if self.global_seq().is_some() { SeqNum(0) } else { seq });
         let Some(number) = top.index.find(key, tag) else { return Ok(()) };
-        let cached = self.cache.partition::<TablePartition>(None, self.info().file_no, top.index.block(number).offset);
-        cached.map(drop).ok_or_else(not_cached)
+        self.cached_partition(top.index.block(number)).map(drop).ok_or_else(not_cached)
+    }
+
+    /// Returns the partition that is `stored` there if it is cached, without counting the access.
+    #[inline]
+    pub(super) fn cached_partition(&self, stored: BlockHandle) -> Option<Arc<TablePartition>> {
+        self.cache.partition(None, self.info().file_no, stored.offset)
     }
 
     /// Like [`get_at`](Self::get_at), but takes the block's already loaded `bytes`.
@@ -231,8 +236,7 @@ impl<E: Env> Table<E> {
     pub(in crate::lsm) fn prefetch(&self, key: &[u8], hash: u64) -> Option<bool> {
         if let Resident::Top(top) = self.resident() {
             let stored = top.index.block(top.index.find(key, Tag::seek(SeqNum::MAX))?);
-            let is_cached = self.cache.partition::<TablePartition>(None, self.info().file_no, stored.offset).is_some();
-            if !is_cached && !self.file.prefetch(stored.offset, stored.end()) {
+            if self.cached_partition(stored).is_none() && !self.file.prefetch(stored.offset, stored.end()) {
                 return Some(false);
             }
         }

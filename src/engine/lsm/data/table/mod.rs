@@ -6,6 +6,7 @@
 mod block;
 mod builder;
 mod compress;
+mod early_reads;
 mod filter;
 pub mod format;
 mod index;

@@ -13,6 +13,7 @@ use super::lookup::EntryLocation;
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
+use crate::lsm::parts::early_reads::ReadPlan;
 use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 
@@ -34,11 +35,12 @@ struct BlockLookup<'k> {
 
 impl<E: Env> Table<E> {
     /// Looks up the sorted `keys` as of `seq`, calling `found` with the position and newest entry for each match.
-    /// Returns how many keys passed the filter.
+    /// Returns how many keys passed the filter. `are_reads_started` is true if the caller has started the reads.
     pub(in crate::lsm) fn get_many(
         &self,
         keys: &mut dyn Iterator<Item = &LookupKey<'_>>,
         seq: SeqNum,
+        mut are_reads_started: bool,
         mut found: impl FnMut(usize, (Tag, Value)),
     ) -> Result<u64> {
         let mut lookups = Vec::new();
@@ -67,11 +69,24 @@ impl<E: Env> Table<E> {
 
         let mut rest = &missing[..];
         while !rest.is_empty() {
+            // Any of these reads may be the one that finds the file to be cold.
+            if !are_reads_started && rest.len() > 1 && self.gauge().admit(rest.len()) {
+                self.start_reads(rest);
+                are_reads_started = true;
+            }
             let (batch, later) = rest.split_at(self.count_coalesced(rest));
             self.read_many(batch, &mut search)?;
             rest = later;
         }
         Ok(lookups.len() as u64)
+    }
+
+    fn start_reads(&self, blocks: &[&[BlockLookup<'_>]]) {
+        let mut plan = ReadPlan::default();
+        for keys in blocks {
+            plan.add(self.extent(keys[0].location.block));
+        }
+        plan.start();
     }
 
     /// Returns how many leading `blocks` can be coalesced into one read.

@@ -380,6 +380,7 @@ impl<E: Env> Table<E> {
     /// Returns a data block from the file.
     pub(super) fn read_block(&self, handle: BlockHandle, fill_cache: bool) -> Result<Bytes> {
         self.cache.count_read(handle.bytes);
+        self.extent(handle).sample();
         let block = self.read_part(handle)?;
         self.maybe_cache(handle, fill_cache, &block);
         Ok(block)

@@ -18,6 +18,7 @@ use crate::lsm::data::table::{Backoff, Compression};
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::corruption::CorruptionFlag;
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
+use crate::lsm::parts::early_reads::{ColdGauge, Extent};
 use crate::lsm::parts::file_writer::write_out;
 use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
@@ -183,7 +184,10 @@ impl<E: Env> ValueFile<E> {
             None => {
                 let payload = match ahead.and_then(|ahead| self.buffered_payload(reference, ahead)) {
                     Some(payload) => payload,
-                    None => self.mark.read(&self.file, self.range_of(reference), || self.payload(reference))?,
+                    None => {
+                        self.extent(reference).sample();
+                        self.mark.read(&self.file, self.range_of(reference), || self.payload(reference))?
+                    }
                 };
                 if fill_cache {
                     self.cache.insert(file_no, offset, payload.clone());
@@ -199,6 +203,14 @@ impl<E: Env> ValueFile<E> {
             return Err(damaged("the referenced value belongs to another key"));
         }
         Ok(Value::from_block(&payload, value))
+    }
+
+    pub(super) fn gauge(&self) -> &ColdGauge {
+        self.cache.gauge()
+    }
+
+    pub(super) fn extent(&self, reference: Reference) -> Extent<'_> {
+        Extent { cache: &self.cache, file: &self.file, file_no: self.info.file_no, range: self.range_of(reference) }
     }
 
     pub(super) fn is_cached(&self, reference: Reference) -> bool {

@@ -6,6 +6,7 @@
 //! | [`mod@format`] | the blob file and reference formats |
 //! | `file` | [`ValueFile`], one open file, and its writer |
 //! | `collect` | selects files with too much garbage |
+//! | `readahead`, `lookahead` | share reads between the records of a scan, and start them early |
 //!
 //! [`Options::separated_value_bytes_min`](crate::lsm::Options::separated_value_bytes_min) sets the size threshold. The
 //! WAL and memtables always hold values inline. A flush, compaction or ingest moves the large ones to a blob file and
@@ -31,11 +32,13 @@
 mod collect;
 mod file;
 pub mod format;
+mod lookahead;
 mod readahead;
 
 pub use file::{SeeRecord, ValueFile, ValueFileInfo, ValueFileWriter};
 
 pub(in crate::lsm) use collect::{GcThreshold, WastefulFile};
+pub(in crate::lsm) use lookahead::Lookahead;
 pub(in crate::lsm) use readahead::Readahead;
 
 use self::format::Reference;
@@ -47,6 +50,7 @@ use crate::base::key::{Tag, ValueKind};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
 use crate::env::Env;
+use crate::lsm::parts::early_reads::ReadPlan;
 use crate::lsm::parts::value::Value;
 use crate::planted;
 use std::path::PathBuf;
@@ -105,6 +109,12 @@ pub(in crate::lsm) fn split_stored(tag: Tag, stored: &[u8]) -> Result<(&[u8], Re
 pub(in crate::lsm) trait ValueLoader: Send + Sync {
     /// Loads the value of `key` that the encoded `reference` points to.
     fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool, ahead: &mut Readahead) -> Result<Value>;
+
+    /// Returns whether there are blob files, and recent reads have had to wait for the device.
+    fn reads_are_cold(&self) -> bool;
+
+    /// Starts reading the records that `references` point to, unless they are cached.
+    fn start_reads(&self, references: &[Reference]);
 }
 
 /// A blob file, along with how much of it is still referenced.
@@ -296,5 +306,22 @@ impl<E: Env> ValueLoader for ValueFiles<E> {
     fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool, ahead: &mut Readahead) -> Result<Value> {
         let reference = Reference::decode(reference).map_err(|damage| self.corruption(0, damage))?;
         self.source(reference)?.get_with(reference, key, fill_cache, Some(ahead))
+    }
+
+    fn reads_are_cold(&self) -> bool {
+        self.files().next().is_some_and(|file| file.gauge().is_cold())
+    }
+
+    fn start_reads(&self, references: &[Reference]) {
+        let mut plan = ReadPlan::default();
+        for &reference in references {
+            if let Some(file) = self.file(reference.file_no)
+                && file.gauge().admit(1)
+                && !file.is_cached(reference)
+            {
+                plan.add(file.extent(reference));
+            }
+        }
+        plan.start();
     }
 }

@@ -371,6 +371,17 @@ impl<E: Env> ReadOnly<E> {
         current.get_many(&Vec::from_iter(keys), view.seq, &self.inner.counters, || view)
     }
 
+    pub(crate) fn block_cache(&self) -> &BlockCache {
+        &self.inner.cache
+    }
+
+    /// Starts the reads that gets of `keys` will make. Errors are left for those to report.
+    pub(crate) fn start_gets(&self, keys: &[Value]) {
+        if let Ok((current, view)) = self.current() {
+            current.start_gets(keys, view.seq);
+        }
+    }
+
     /// Returns true if `key` has a value.
     ///
     /// # Errors

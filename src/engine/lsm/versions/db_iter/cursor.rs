@@ -247,6 +247,11 @@ impl Cursor {
         })
     }
 
+    /// Starts the reads that a later seek to `key` will make, if reads are cold.
+    pub(crate) fn start_seek(&self, key: &[u8]) {
+        self.iter.start_seek(key);
+    }
+
     /// Moves to the last entry at or before `key`.
     ///
     /// # Errors

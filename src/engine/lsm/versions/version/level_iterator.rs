@@ -7,6 +7,8 @@ use crate::env::Env;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::ranges::{Limits, ends_after};
 use crate::lsm::data::table::TableIterator;
+use crate::lsm::data::values::Lookahead;
+use crate::lsm::parts::early_reads::ReadPlan;
 use crate::lsm::parts::value::Value;
 use std::sync::Arc;
 
@@ -134,6 +136,18 @@ impl<E: Env> InternalIterator for LevelIterator<E> {
 
     fn value(&self) -> &[u8] {
         self.positioned().value()
+    }
+
+    fn plan_seek<'a>(&'a self, key: &[u8], plan: &mut ReadPlan<'a>) {
+        if self.tables.first().is_some_and(|table| table.gauge().admit(1))
+            && let Some(table) = self.tables.get(self.tables.partition_point(|table| !table.info().reaches(key)))
+        {
+            table.plan_seek(key, plan);
+        }
+    }
+
+    fn look_ahead(&self, lookahead: &mut Lookahead) {
+        self.positioned().look_ahead(lookahead);
     }
 
     fn value_owned(&self) -> Value {
