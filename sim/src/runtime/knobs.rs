@@ -11,7 +11,8 @@
 //! | on | on | most of the released knobs and undeclared limits, and half of the other knobs |
 //!
 //! `buggify` has this effect only inside [`vary`], which the workloads without a server use. The seeds and saved
-//! failures of an application's test therefore keep their meaning when a knob is added.
+//! failures of an application's test therefore keep their meaning when a knob is added. The same rule selects the
+//! worlds whose disks report cold reads.
 
 use crate::base::chooser::roll;
 use crate::runtime::config::WorldConfig;
@@ -198,6 +199,12 @@ impl Knobs {
         value
     }
 
+    /// Returns whether the disks report that reads go to the device, which makes the engine start its reads early. The
+    /// seed decides this as if it were a declared knob.
+    pub(crate) fn has_cold_reads(&self) -> bool {
+        self.lowered_one_in.is_some_and(|one_in| roll(self.seed, "disk.cold_reads", 1).is_multiple_of(one_in))
+    }
+
     pub(crate) fn cross(&self, name: &'static str) {
         self.update(name, |knob_use| knob_use.is_crossed = true);
     }
@@ -266,6 +273,13 @@ mod tests {
             assert_eq!(seeds.iter().flatten().collect::<BTreeSet<_>>().len(), DECLARED.len());
             assert!(lowered(&config(0, false, false)).is_empty());
         });
+    }
+
+    #[test]
+    fn only_workloads_have_cold_reads() {
+        let cold_seeds = || (0..60).filter(|seed| Knobs::for_new_world(&config(*seed, true, true)).has_cold_reads());
+        assert_eq!(cold_seeds().count(), 0);
+        assert!((15..45).contains(&vary(|| cold_seeds().count())));
     }
 
     #[test]

@@ -42,6 +42,7 @@ pub(crate) use targeted_faults::DATA_DIR;
 pub use targeted_faults::{Harm, Spell};
 pub(crate) use unsynced::Unsynced;
 
+use crate::base::chooser::roll;
 use crate::base::trace::{Event, mix};
 use crate::fault::{At, Fault};
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
@@ -603,6 +604,13 @@ impl DiskFile for SimFile {
             });
             Ok(())
         })
+    }
+
+    /// Starting a read takes no time and cannot fail, so this is neither a switch point nor an operation of the fault
+    /// plan. In a world with cold reads, three quarters of all ranges are never in the page cache.
+    fn prefetch(&self, from: u64, _to: u64) -> bool {
+        let is_cold = crate::runtime::world::current().is_some_and(|world| world.knobs.has_cold_reads());
+        !is_cold || roll(u64::from(self.inode), "disk.is_cached", from).is_multiple_of(4)
     }
 
     fn evict(&self, from: u64, to: u64) {
