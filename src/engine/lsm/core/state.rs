@@ -746,7 +746,7 @@ impl<E: Env> Core<E> {
     #[inline(never)]
     pub(super) fn purge(&self, scope: Purge) {
         self.snapshots.forget();
-        let (tables, unused, unused_bytes) = {
+        let (tables, unused, unused_bytes, mut uncached) = {
             let mut state = self.state.lock();
             let State { trees, index, .. } = &mut *state;
             index.replaced.retain(|id| trees.get(id).is_some_and(|tree_state| !tree_state.tree.release_old()));
@@ -763,17 +763,16 @@ impl<E: Env> Core<E> {
 
             let unused_bytes = obsolete_bytes - state.obsolete_bytes();
             self.footprint.begin_delete(unused_bytes);
-            (tables, numbers, unused_bytes)
+            (tables, numbers, unused_bytes, self.retire(&state.obsolete))
         };
 
-        let mut partitioned = BTreeSet::new();
         for table in &tables {
             if !table.forget_blocks() {
-                partitioned.insert(table.info().file_no);
+                uncached.insert(table.info().file_no);
             }
         }
 
-        self.cache.forget_files(&partitioned);
+        self.cache.forget_files(&uncached);
 
         let tables: BTreeSet<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
         let mut removed = self.remove_files(&unused);
@@ -789,6 +788,20 @@ impl<E: Env> Core<E> {
 
         self.fit_cache();
         self.measure_disk_space();
+    }
+
+    /// Retires the large tables among these obsolete ones, and returns the numbers of those that were not retired yet.
+    ///
+    /// A reader that is under way when a compaction ends keeps the inputs in use until the next purge. By then, other
+    /// readers would have cached the same data again from the outputs.
+    fn retire(&self, in_use: &[Arc<Table<E>>]) -> BTreeSet<u64> {
+        let mut retired = BTreeSet::new();
+        for table in in_use {
+            if knobs::RETIRED_TABLE_BYTES_MIN.is_reached(&self.env, table.info().file_bytes) && table.retire() {
+                retired.insert(table.info().file_no);
+            }
+        }
+        retired
     }
 }
 

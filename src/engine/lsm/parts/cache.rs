@@ -4,7 +4,7 @@
 //! Readers on any thread check the cache before reading a block and insert it after a miss. Flushes and compactions
 //! insert their blocks as long as a quarter of the cache is free, but only a few before the first read, and a limited
 //! amount per compaction. Entries are keyed by (file number, offset) and never go stale, because file numbers are not
-//! reused. A deleted file's blocks are evicted eagerly to free their space.
+//! reused. An obsolete table's blocks are evicted eagerly to free their space, even while a reader still uses it.
 //!
 //! - Its locks are internal and never held during an `Env` operation: readers call `get`, read the file, then call
 //!   `insert`. Two readers may read the same block at once; both get the same bytes.

@@ -107,6 +107,9 @@ crate::declare_knobs! {
     READ_PRICE_MIN: u64 = "lsm.read_price", 1 << 20, min 1;
     /// The age at which a version counts as long-lived, which lowers its price.
     LONG_LIVED: Duration = "lsm.long_lived_ms", 60_000, min 1;
+    /// An obsolete table of this size leaves the block cache while it is still in use. Evicting it takes a pass over
+    /// the whole cache.
+    RETIRED_TABLE_BYTES_MIN: u64 = "lsm.retired_table_bytes", 1 << 20, min 1;
 
     // Tables and blob files
 

@@ -2,7 +2,9 @@
 //! the cache.
 
 use super::{key, value};
-use crate::lsm::{Compression, DB, Durability, Entry, Options, Statistics, WriteBatch};
+use crate::log::test_env::TestEnv;
+use crate::lsm::{Compression, DB, Durability, Engine, Entry, Options, Statistics, WriteBatch};
+use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -98,7 +100,9 @@ fn flushes_and_compactions_warm_unused_cache() {
 fn a_large_compaction_does_not_cache_the_data_twice() {
     let dir = TempDir::new().unwrap();
     let options = Options { block_cache_bytes: 256 << 20, compression: crate::Compression::None, ..Options::default() };
-    let db = DB::open(dir.path(), Options { wal: false, durability: Durability::Buffered, ..options }).unwrap();
+    let options = Options { wal: false, durability: Durability::Buffered, ..options };
+    let env = TestEnv::system().with_limits(&[("lsm.retired_table_bytes", u64::MAX)]);
+    let db = Engine::open_in(env, dir.path(), options).unwrap();
     assert!(db.get(key(0)).unwrap().is_none());
     for number in 0..1024 {
         db.put(key(number), vec![0; 32 << 10]).unwrap();
@@ -107,7 +111,7 @@ fn a_large_compaction_does_not_cache_the_data_twice() {
     let once = db.statistics().cache_bytes;
     assert!(once >= 32 << 20, "{once} bytes");
 
-    // The iterator keeps the inputs cached, as they are while the compaction runs.
+    // No table is retired, so the iterator keeps the inputs cached, as they are while the compaction runs.
     let _iterator = db.iter();
     db.put(key(7), "makes it more than a move").unwrap();
     db.force_compaction().unwrap();
@@ -153,4 +157,27 @@ fn deleted_tables_are_evicted_from_cache() {
         });
         assert!(were_evicted, "{} bytes", db.statistics().cache_bytes);
     });
+}
+
+#[test]
+fn an_open_iterator_does_not_keep_replaced_tables_in_the_cache() {
+    let env = TestEnv::in_memory().with_limits(&[("lsm.retired_table_bytes", 1)]);
+    let options = Options { durability: Durability::Buffered, ..Options::default() };
+    let db = Engine::open_in(env, Path::new("/db"), options).unwrap();
+    for half in 0..2 {
+        for number in (half..20_000).step_by(2) {
+            db.put(key(number), value(number)).unwrap();
+        }
+        db.flush().unwrap();
+    }
+    assert_eq!(db.iter().count(), 20_000);
+    let data_bytes = db.statistics().cache_bytes;
+
+    let mut earlier = db.iter();
+    earlier.next().unwrap().unwrap();
+    db.force_compaction().unwrap();
+    assert_eq!((db.iter().count(), earlier.by_ref().map(Result::unwrap).count()), (20_000, 19_999));
+
+    let cache_bytes = db.statistics().cache_bytes;
+    assert!(cache_bytes < data_bytes + data_bytes / 10, "{cache_bytes} bytes cached for {data_bytes}");
 }

@@ -57,6 +57,8 @@ pub struct Table<E: Env> {
     pub(in crate::lsm) unreadable_blobs: OnceLock<Box<[u64]>>,
     /// True if the table is in the oldest sorted run.
     pub(super) is_lowest: AtomicBool,
+    /// See [`retire`](Self::retire).
+    is_retired: AtomicBool,
     _memory: Charge,
 }
 
@@ -137,6 +139,7 @@ impl<E: Env> Table<E> {
             mark,
             unreadable_blobs: OnceLock::new(),
             is_lowest: AtomicBool::new(false),
+            is_retired: AtomicBool::new(false),
             _memory: memory,
         })
     }
@@ -430,6 +433,12 @@ impl<E: Env> Table<E> {
         true
     }
 
+    /// Keeps scans from caching any more blocks of this obsolete table, whose replacement holds the same data. Returns
+    /// false if it was already retired.
+    pub(in crate::lsm) fn retire(&self) -> bool {
+        !self.is_retired.swap(true, Ordering::Relaxed)
+    }
+
     fn maybe_cache(&self, handle: BlockHandle, fill_cache: bool, block: &Bytes) {
         if fill_cache {
             self.cache.insert(self.meta.info.file_no, handle.offset, block.clone());
@@ -449,10 +458,11 @@ impl<E: Env> Table<E> {
         self.mark.read(&self.file, extent.offset..extent.end(), || read_into(&self.file, &self.path, extent, stored))
     }
 
-    /// Checks and decodes a block from its bytes in the file, `stored`. With `fill_cache` the block is cached.
+    /// Checks and decodes a block from its bytes in the file, `stored`. With `fill_cache` the block is cached,
+    /// unless the table is retired.
     pub(super) fn decode(&self, handle: BlockHandle, stored: &[u8], fill_cache: bool) -> Result<Bytes> {
         let block = self.seal().unseal(stored, handle.offset).or_else(|_| self.reread_uncached(handle))?;
-        self.maybe_cache(handle, fill_cache, &block);
+        self.maybe_cache(handle, fill_cache && !self.is_retired.load(Ordering::Relaxed), &block);
         Ok(block)
     }
 
