@@ -40,6 +40,9 @@ use std::sync::{Arc, OnceLock};
 const OVERHEAD_BYTES: usize = 1024;
 /// Approximate memory usage per range tombstone.
 const RANGE_BYTES: u64 = 256;
+/// A block of the default size is stored in at most this many bytes if it is compressed. Larger ones usually are not,
+/// so they are read into the buffer that will be cached.
+const STACK_BLOCK_BYTES_MAX: usize = 3584;
 
 /// An open table.
 pub struct Table<E: Env> {
@@ -391,9 +394,21 @@ impl<E: Env> Table<E> {
 
     /// Reads and unseals a data block or a partition.
     pub(super) fn read_part(&self, handle: BlockHandle) -> Result<Bytes> {
+        if handle.bytes <= STACK_BLOCK_BYTES_MAX as u64 && self.key.is_none() {
+            return self.read_small_part(handle);
+        }
         let stored =
             self.mark.read(&self.file, handle.offset..handle.end(), || read(&self.file, &self.path, handle))?;
         self.seal().unseal_owned(stored, handle.offset).or_else(|_| self.reread_uncached(handle))
+    }
+
+    /// Reads through a buffer on the stack. That saves an allocation, which would come from an evicted block and so
+    /// would not be in the CPU cache.
+    fn read_small_part(&self, handle: BlockHandle) -> Result<Bytes> {
+        let mut buffer = [0; STACK_BLOCK_BYTES_MAX];
+        let stored = &mut buffer[..handle.bytes as usize];
+        self.mark.read(&self.file, handle.offset..handle.end(), || fill(&self.file, &self.path, handle, stored))?;
+        self.seal().unseal(stored, handle.offset).or_else(|_| self.reread_uncached(handle))
     }
 
     /// Rereads a block that failed verification, bypassing the page cache, in case a cable or controller flipped a bit
@@ -497,6 +512,11 @@ fn read_into(file: &impl DiskFile, path: &Path, extent: BlockHandle, bytes: &mut
     }
 
     bytes.resize(len, 0);
+    fill(file, path, extent, bytes)
+}
+
+/// Reads `extent` into `bytes`, which has the same length.
+fn fill(file: &impl DiskFile, path: &Path, extent: BlockHandle, bytes: &mut [u8]) -> Result<()> {
     match file.read_exact_at(bytes, extent.offset) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
