@@ -24,7 +24,7 @@ use crate::planted;
 use crate::raft::{
     self, GroupId, LeadPin, LeaderTerm, Members, NodeConfig, OnConfirmed, ReplicaId, StateMachine, TargetMembership,
 };
-use aidb_engine::internal::{ErrorExt, report_panic};
+use aidb_engine::internal::{ErrorExt, logging, report_panic};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -432,6 +432,12 @@ impl<E: Env> Node<E> {
         let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
             thread.join();
+        }
+
+        if self.failure().is_none()
+            && let Err(error) = self.raft.drop_old_keys()
+        {
+            logging::warn!(%error, "the Raft log may still need an old encryption key");
         }
         self.engine.close()
     }

@@ -62,7 +62,7 @@ pub use self::NodeConfig as Member;
 
 /// The raft-rs tick interval. An election starts after ten to twenty ticks without a leader.
 const TICK: Duration = Duration::from_millis(100);
-/// How often a stopping node checks whether any group it leads is still pinned.
+/// How often a node that is stopping, or was asked to transfer leadership, checks whether a group is still pinned.
 const PIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A node's identity and settings.

@@ -30,6 +30,8 @@ pub(in crate::raft) struct LeaderTransfer {
     to: ReplicaId,
     /// Ticks since new work was blocked. Threads about to start some have one tick to finish.
     ticks: u32,
+    /// Whether `to` has asked for the transfer.
+    is_requested: bool,
     /// Whether the transfer has been passed to raft-rs, which sends TimeoutNow once `to` has caught up.
     pub(super) is_handed_over: bool,
 }
@@ -86,11 +88,13 @@ impl<E: Env> GroupDriver<E> {
         }
         let Some(to) = self.choose_successor(is_stopping, keeps_lead) else { return };
 
-        if self.requested_by != Some(to) {
+        let is_requested = self.requested_by == Some(to);
+        if !is_requested {
             self.transfer_delay.restart_doubled();
         }
-        // A stopping node does not wait for the first tick.
-        self.transfer = Some(LeaderTransfer { to, ticks: u32::from(is_stopping), is_handed_over: false });
+        // Someone is waiting for these, so they rely on pins alone and skip the first tick.
+        let ticks = u32::from(is_stopping || is_requested);
+        self.transfer = Some(LeaderTransfer { to, ticks, is_requested, is_handed_over: false });
         self.group.is_transferring.store(true, Ordering::SeqCst);
         self.group.watch.notify();
     }
@@ -149,6 +153,12 @@ impl<E: Env> GroupDriver<E> {
         self.group.env.observe(&(self.group.id, preferred));
         let is_due = self.transfer_delay.tick();
         (is_due && keeps_up(preferred)).then_some(preferred)
+    }
+
+    /// Returns whether a requested transfer is waiting for work to end. The worker then polls, because dropping a pin
+    /// does not wake it.
+    pub(in crate::raft) fn is_draining_on_request(&self) -> bool {
+        self.transfer.as_ref().is_some_and(|transfer| transfer.is_requested && !transfer.is_handed_over)
     }
 
     /// Sends TimeoutNow to the target once all entries are committed and applied and all callers have been answered.

@@ -113,6 +113,9 @@ impl<E: Env> Node<E> {
             return Ok(state.batch_deadline(now));
         }
         state.proposed_at = now;
+        if state.drivers.iter().any(GroupDriver::is_draining_on_request) {
+            return Ok(state.tick_at.min(now.after(super::PIN_POLL_INTERVAL)));
+        }
         Ok(state.tick_at)
     }
 
@@ -192,6 +195,22 @@ impl<E: Env> Node<E> {
             driver.core.align_heartbeats(state.ticks);
         }
         Ok(())
+    }
+
+    /// Deletes the log segments that use an old encryption key, unless a peer needs them. A running node does that by
+    /// itself, so this is for one whose threads have stopped without an error, perhaps just before they would have.
+    pub(crate) fn drop_old_keys(&self) -> Result<()> {
+        if self.log.old_keys_end() == 0 {
+            return Ok(());
+        }
+
+        for group in &self.groups {
+            group.machine.flush()?;
+        }
+        for (number, worker) in self.workers.iter().enumerate() {
+            self.truncate_log(number, &mut worker.state.lock())?;
+        }
+        self.log.maintain_files()
     }
 
     /// Truncates the log up to the entries that are still needed.
