@@ -10,6 +10,7 @@ const RULES: &[&str] = &[
     "a cluster has the version of its oldest node",
     "a cluster's replica follows its leaders",
     "a cluster's replica receives only committed writes",
+    "a cluster's replica resumes after the loss of a leader",
     "a command agrees with the independent model",
     "a command has the reply of the reference",
     "a command keeps the laws of its row",
