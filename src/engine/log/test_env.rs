@@ -16,13 +16,16 @@
 
 mod disk;
 mod image;
+#[cfg(test)]
 mod page_cache;
 
-pub use page_cache::ReadCosts;
+#[cfg(test)]
+pub(crate) use page_cache::ReadCosts;
 
 use crate::env::{Disk, Env, Mono, StdCondvar, StdEnv, StdJoin, Wall, read_file, write_file_atomic};
 use disk::{Files, TestDisk};
 use image::{Image, Node};
+#[cfg(test)]
 use page_cache::PageCache;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,6 +83,7 @@ struct State {
     /// Number of bytes read from files.
     bytes_read: u64,
     /// `None` while every read counts as cached.
+    #[cfg(test)]
     page_cache: Option<PageCache>,
     /// Ranges for which writeback was requested.
     begun: Vec<Range<u64>>,
@@ -118,7 +122,8 @@ impl TestEnv {
 
     /// Gives the named [limits](Env::limit) other values.
     #[must_use]
-    pub fn with_limits(self, limits: &'static [(&'static str, u64)]) -> TestEnv {
+    #[cfg(test)]
+    pub(crate) fn with_limits(self, limits: &'static [(&'static str, u64)]) -> TestEnv {
         TestEnv { limits, ..self }
     }
 
@@ -191,17 +196,20 @@ impl TestEnv {
     }
 
     /// Makes the next read of every page wait for the device, and resets the [costs](Self::read_costs).
-    pub fn empty_page_cache(&self) {
+    #[cfg(test)]
+    pub(crate) fn empty_page_cache(&self) {
         self.disk.state.lock().page_cache = Some(PageCache::default());
     }
 
     /// Returns the costs of the reads since the page cache was emptied.
-    pub fn read_costs(&self) -> ReadCosts {
+    #[cfg(test)]
+    pub(crate) fn read_costs(&self) -> ReadCosts {
         self.disk.state.lock().page_cache.as_ref().map(|cache| cache.costs).unwrap_or_default()
     }
 
     /// Returns the costs of `operation` on an empty page cache, after it has run once to show that reads are cold.
-    pub fn cold_costs(&self, operation: impl Fn()) -> ReadCosts {
+    #[cfg(test)]
+    pub(crate) fn cold_costs(&self, operation: impl Fn()) -> ReadCosts {
         for _ in 0..2 {
             self.empty_page_cache();
             operation();

@@ -26,6 +26,7 @@ pub(super) enum Files {
 
 pub struct TestFile {
     file: Box<dyn DiskFile>,
+    #[cfg(test)]
     path: Arc<Path>,
     disk: TestDisk,
 }
@@ -62,7 +63,12 @@ impl Disk for TestDisk {
             Files::Images => Box::new(self.images().open(path, mode)?),
             _ => Box::new(StdDisk.open(&self.resolve(path), mode)?),
         };
-        Ok(TestFile { file, path: path.into(), disk: self.clone() })
+        Ok(TestFile {
+            file,
+            #[cfg(test)]
+            path: path.into(),
+            disk: self.clone(),
+        })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -162,12 +168,14 @@ impl DiskFile for TestFile {
         let mut state = self.disk.state.lock();
         state.reads += 1;
         state.bytes_read += count as u64;
+        #[cfg(test)]
         if let Some(cache) = &mut state.page_cache {
             cache.read(&self.path, offset..offset + count as u64);
         }
         Ok(count)
     }
 
+    #[cfg(test)]
     fn prefetch(&self, from: u64, to: u64) -> bool {
         self.disk.state.lock().page_cache.as_mut().is_none_or(|cache| cache.prefetch(&self.path, from..to))
     }

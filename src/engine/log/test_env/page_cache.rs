@@ -11,13 +11,13 @@ type Page = (Arc<Path>, u64);
 
 /// What the reads since the page cache was emptied have cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReadCosts {
+pub(crate) struct ReadCosts {
     /// Number of reads that waited for the device. All reads in flight complete during one wait.
-    pub waits: u64,
+    pub(crate) waits: u64,
     /// Number of pages requested from the device.
-    pub pages: u64,
+    pub(crate) pages: u64,
     /// Number of calls to `prefetch`.
-    pub prefetches: u64,
+    pub(crate) prefetches: u64,
 }
 
 #[derive(Default)]
