@@ -2,14 +2,16 @@
 API has not grown. See docs/internals/releases.md.
 
 Unlike cargo-semver-checks, this follows re-exports into the lower crates. It reads the rustdoc JSON of Rust 1.95,
-including hidden items, and the listing describes Linux.
+including hidden items. The release's listing is generated from its sources, and cached in the target directory.
 """
 
 import argparse
+import hashlib
 import json
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import api
@@ -29,18 +31,15 @@ PACKAGES = ["aidb", "aidb-sim", *PARTS]
 BINARY_FEATURE = "manuals"
 
 
-def cargo(*arguments: str) -> str:
-    environment = os.environ | {"RUSTDOC": str(HERE / "rustdoc-json"), "CARGO_INCREMENTAL": "0"}
-    command = ["cargo", "--locked", *arguments]
-    result = subprocess.run(command, cwd=PROJECT, env=environment, stdout=subprocess.PIPE, text=True)
-    if result.returncode:
-        sys.exit(f"FAILED: {' '.join(command)}")
-    return result.stdout
-
-
 class Workspace:
-    def __init__(self) -> None:
-        metadata = json.loads(cargo("metadata", "--no-deps", "--format-version=1"))
+    """The sources in `root`. All workspaces share the project's target directory, and thus its dependencies."""
+
+    def __init__(self, root: Path, target: Path | None = None) -> None:
+        self.root = root
+        self.environment = {"RUSTDOC": str(HERE / "rustdoc-json"), "CARGO_INCREMENTAL": "0"}
+        if target:
+            self.environment["CARGO_TARGET_DIR"] = str(target)
+        metadata = json.loads(self.cargo("metadata", "--no-deps", "--format-version=1"))
         self.target = Path(metadata["target_directory"])
         self.packages = {package["name"]: package for package in metadata["packages"]}
         # Both cargo commands use this selection, so that they share one build.
@@ -49,23 +48,31 @@ class Workspace:
             features = sorted(self.packages[name]["features"].keys() - {BINARY_FEATURE})
             self.selection += [f"--features={name}/{feature}" for feature in features]
 
+    def cargo(self, *arguments: str) -> str:
+        command = ["cargo", "--locked", *arguments]
+        environment = os.environ | self.environment
+        result = subprocess.run(command, cwd=self.root, env=environment, stdout=subprocess.PIPE, text=True)
+        if result.returncode:
+            sys.exit(f"FAILED: {' '.join(command)}")
+        return result.stdout
+
     def describe(self, released: listing.Listing) -> listing.Listing:
         files = [self.target / "doc" / f"{name.replace('-', '_')}.json" for name in PACKAGES]
         for file in files:
             # Cargo expects HTML, and would skip a crate whose HTML is up to date.
             (file.with_suffix("") / "index.html").unlink(missing_ok=True)
             file.unlink(missing_ok=True)
-        cargo("doc", "--no-deps", *self.selection)
+        self.cargo("doc", "--no-deps", *self.selection)
         return (
             api.describe(Crates(files), ROOTS, released)
             | sources.features(self.packages["aidb"], [self.packages[name] for name in PARTS])
             | sources.features(self.packages["aidb-sim"], [])
-            | sources.tracing_targets(PROJECT / "src")
+            | sources.tracing_targets(self.root / "src")
         )
 
     def compile_program(self, released: listing.Listing) -> list[str]:
         libraries = {}
-        for line in cargo("check", "--message-format=json-render-diagnostics", *self.selection).splitlines():
+        for line in self.cargo("check", "--message-format=json-render-diagnostics", *self.selection).splitlines():
             message = json.loads(line)
             if message["reason"] == "compiler-artifact" and message["target"]["name"] in ROOTS:
                 libraries[message["target"]["name"]] = Path(message["filenames"][0])
@@ -74,14 +81,29 @@ class Workspace:
         return program.compile_errors(source, libraries)
 
 
+def describe_release(commit: str, target: Path) -> listing.Listing:
+    """Lists the API at `commit`, unless this version of the scripts has done that before."""
+    scripts = hashlib.sha256(b"".join(path.read_bytes() for path in sorted(HERE.glob("*.py"))))
+    cached = target / f"api-{commit}-{scripts.hexdigest()[:16]}.txt"
+    if not cached.exists():
+        with tempfile.TemporaryDirectory() as root:
+            archive = subprocess.run(["git", "archive", commit], cwd=PROJECT, stdout=subprocess.PIPE, check=True)
+            subprocess.run(["tar", "-x", "-m", "-C", root], input=archive.stdout, check=True)
+            text = listing.dump(Workspace(Path(root), target).describe(set()))
+        partial = cached.with_suffix(".partial")
+        partial.write_text(text)
+        partial.replace(cached)
+    return listing.parse(cached.read_text())
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(prog="tests/released/surface", description=__doc__)
-    parser.add_argument("--record", action="store_true", help="if the check passes, record this commit as the release")
+    parser.add_argument("release", help="the full commit hash of the last release")
     options = parser.parse_args()
 
-    released = listing.parse((HERE / "released.txt").read_text())
+    workspace = Workspace(PROJECT)
+    released = describe_release(options.release, workspace.target)
     released = listing.amend(released, (HERE / "changes.txt").read_text())
-    workspace = Workspace()
     current = workspace.describe(released)
     broken, grown = listing.compare(released, current)
     failures = {
@@ -96,9 +118,6 @@ def main() -> None:
         sys.exit(1)
 
     print(f"ok: {len(released)} released facts hold, and {len(current - released)} are new")
-    if options.record:
-        (HERE / "released.txt").write_text(listing.dump(current))
-        (HERE / "changes.txt").write_text("")
 
 
 main()

@@ -27,3 +27,8 @@ fn hidden_types_keep_their_auto_traits() {
     unwind_safe::<(aof::LogOptions, aof::SegmentInfo, env::Underway)>();
     unwind_safe::<(lsm::DamagedTable, lsm::DiskLimit, lsm::DiskUsage, lsm::GateEvent, lsm::Mark)>();
 }
+
+fn versioned_needs_no_argument(versioned: &aidb::replicated::Versioned) -> aidb::Value {
+    let aidb::replicated::Versioned { value, .. } = versioned.clone();
+    value
+}
