@@ -4,7 +4,7 @@
 //! An input of [`segment`] is one flag byte, the 256 used header bytes, then frames. Flag 1 corrects the checksum of
 //! the header, flag 2 that of each frame header, so that the fuzzer gets past them. Flag 4 puts the second half of the
 //! frames in a second segment. Flag 8 encrypts: the segments get a key, and with flag 2 the tagged frames are sealed
-//! with it. Flag 16 keeps an index, so that segments end with a footer.
+//! with it. Flag 16 keeps an index, so that segments end with a footer. A header of version 3 admits compact frames.
 
 use super::object::ring;
 use aidb::base::checksum::crc32c;
@@ -15,6 +15,7 @@ use aidb::log::format::{
 use aidb::log::names::segment_name;
 use aidb::log::test_env::TestEnv;
 use aidb::log::{Append, Appended, FrameKind, Log, LogOptions, Lsn};
+use aidb_engine::internal::compact_format;
 use std::path::Path;
 
 /// Decodes `input` as headers and as the files of a log.
@@ -50,7 +51,9 @@ pub fn segment(input: &[u8]) {
             ..decoded.unwrap_or_default()
         };
         let mut second = second;
-        let key = assign_key(options.keys.as_ref(), &mut next);
+        // Assigning no key would turn version 3 into version 1.
+        let key = (options.keys.is_some() || next.key_id != 0).then(|| assign_key(options.keys.as_ref(), &mut next));
+        let key = key.flatten();
         if flags & 2 != 0 {
             fix_frames(&next, key.as_ref(), &mut second);
         }
@@ -86,19 +89,21 @@ fn fix_segment_header(header: &mut [u8]) {
 
 /// Corrects the checksums of the frames at the start of `frames`, as long as their fields are plausible.
 fn fix_frames(header: &SegmentHeader, key: Option<&SegmentKey>, frames: &mut [u8]) {
+    let decode = |bytes: &[u8]| compact_format::StoredHeader::decode_unchecked(bytes, header);
     let mut at = 0;
-    while let Some(Ok(mut frame)) = frames.get(at..).map(FrameHeader::decode_unchecked) {
-        let stored_bytes = frame.stored_bytes() as usize;
-        let Some(stored) = frames.get_mut(at + FRAME_BYTES..).and_then(|rest| rest.get_mut(..stored_bytes)) else {
-            return;
-        };
+    while let Some(Ok(mut frame)) = frames.get(at..).map(decode) {
+        let stored_bytes = frame.fields.stored_bytes() as usize;
+        let Some(stored) = frames[at + frame.header_bytes()..].get_mut(..stored_bytes) else { return };
         let Some(lsn) = header.base_lsn.checked_add(at as u64) else { return };
-        if let (Some(key), true) = (key, frame.tagged) {
+        if let (Some(key), true) = (key, frame.fields.tagged) {
             let (payload, tag) = stored.split_at_mut(stored_bytes - TAG_BYTES);
-            tag.copy_from_slice(&key.seal_frame(&frame, lsn, payload));
+            tag.copy_from_slice(&key.seal_frame(&frame.fields, lsn, payload));
         }
-        frame.payload_crc = crc32c(&[], &[stored]);
-        frames[at..at + FRAME_BYTES].copy_from_slice(&frame.encode(&header.location(lsn)));
+
+        frame.fields.payload_crc = crc32c(&[], &[stored]);
+        let location = header.location(lsn);
+        frame.encode(header, &location, &mut frames[at..]);
+        assert_eq!(compact_format::StoredHeader::decode(&frames[at..], header, &location), Ok(frame));
         at += frame.frame_bytes() as usize;
     }
 }

@@ -29,7 +29,10 @@ fn a_scrub_finds_corruption_and_rewrites_the_manifest() {
     let dir = tempfile::tempdir().unwrap();
     let open = |seconds| {
         let scrub_every = Some(Duration::from_secs(seconds));
-        DB::open(dir.path(), Options { scrub_every, wal_segment_bytes: 16 << 10, ..Options::default() }).unwrap()
+        // The switch to compact WAL frames would also replace the MANIFEST.
+        let compatible_with = Some(aidb::Release::V0_4_0);
+        let options = Options { scrub_every, compatible_with, wal_segment_bytes: 16 << 10, ..Options::default() };
+        DB::open(dir.path(), options).unwrap()
     };
     let db = open(1);
     db.put("key", noise(0)).and_then(|_| db.flush()).unwrap();

@@ -6,6 +6,7 @@ use super::{ExportGuard, Needs, PinnedFiles};
 use crate::base::memory_pool::{ProcessMemory, Reservation};
 use crate::env::Env;
 use crate::log::Log;
+use crate::log::format::SegmentHeader;
 use crate::log::read::SegmentReader;
 use crate::log::scan::FrameReader;
 use crate::lsm::batch::format::Operation;
@@ -63,6 +64,10 @@ expose! {
         fn damage(self: &Self) -> Option<(u64, Error)>;
         fn env(self: &Self) -> &E;
         fn note_damage(self: &Self, number: u64, error: &Error);
+    }
+
+    trait SegmentHeaderExt for SegmentHeader {
+        fn version_number(self: &Self) -> u8;
     }
 
     trait SegmentReaderExt<E> for SegmentReader<E> {

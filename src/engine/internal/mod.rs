@@ -32,6 +32,10 @@ pub use methods::*;
 pub const KNOBS: &[&[KnobSpec]] =
     &[crate::log::knobs::ALL, crate::aof::knobs::ALL, crate::lsm::knobs::ALL, crate::blocking::knobs::ALL];
 
+pub mod compact_format {
+    pub use crate::log::compact::format::StoredHeader;
+}
+
 pub mod logging {
     pub use crate::base::logging::*;
 }

@@ -6,6 +6,9 @@
 //! **Small appends share a frame** while it is buffered, if [`LogOptions::joined_bytes`] allows it. The frame stays
 //! *open*, without a header or checksums, until it is closed. Each append has its own position within it.
 //!
+//! **A compact frame** holds one append and is never shared. An append that could share a frame is compact only if it
+//! is the first in the buffer, because a shared frame is smaller for a long run of appends.
+//!
 //! **Space.** A frame is staged only if the active segment file is already allocated that far, so writing it later
 //! needs no new space. [`LogBuffer::push`] rejects a frame that does not fit, without side effects. The caller then
 //! allocates space under the I/O lock, or gets an error if the disk is full. Space for one MARK (a durability marker
@@ -19,6 +22,7 @@
 //! **Asserted in** `pad` and `begin_frame`. **Checked by** `time_never_goes_back_along_the_log` and
 //! `segments_end_where_they_should_and_hold_their_footer`.
 
+use super::compact::format::{self as compact, COMPACT_BYTES, StoredHeader};
 use super::crypt::{KeyRing, KeyScope, SegmentKey, assign_key, current_key};
 use super::error::LogError;
 use super::format::{
@@ -38,6 +42,8 @@ use std::time::Duration;
 pub(super) const MARK_PAYLOAD: [u8; 8] = [0; 8];
 /// Size of a MARK frame.
 const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
+/// A compact frame has no timestamp, so a full one is written once the last timestamp is this many microseconds old.
+const TS_AGE_MICROS_MAX: u64 = 1_000_000;
 
 /// Holds frames that have been appended but not yet written to the OS.
 pub(super) struct LogBuffer {
@@ -64,14 +70,18 @@ pub(super) struct LogBuffer {
     wall_behind_since: Option<Mono>,
     /// ID of the next record, if IDs are contiguous.
     next_id: u64,
+    /// First ID in the last DATA frame. It becomes the base ID of the next segment if that is compact.
+    recent_id: u64,
     /// Highest position that a frame records as durable.
     claimed: u64,
     /// End of the last frame that is not a MARK.
     content_end: u64,
     /// Set once the log stops accepting appends. Never cleared.
     pub(super) closed: bool,
-    /// True until the new segment file has been renamed into place.
-    rolling: bool,
+    /// The previous segment, until the new segment file has been renamed into place.
+    rolling_from: Option<SegmentHeader>,
+    /// Whether the next segment may hold compact frames.
+    is_next_compact: bool,
     /// End of the segment file's allocated space. Frames must end before it.
     allocated_end: u64,
     /// The position that the segment must not grow past.
@@ -177,10 +187,12 @@ impl LogBuffer {
             ts,
             wall_behind_since: None,
             next_id,
+            recent_id: next_id,
             claimed,
             content_end,
             closed: false,
-            rolling: false,
+            rolling_from: None,
+            is_next_compact: segment.is_compact(),
             allocated_end: 0,
             limit: 0,
             segment_bytes: options.segment_bytes,
@@ -278,10 +290,13 @@ impl LogBuffer {
             ..self.segment
         };
         self.key = assign_key(self.keys.as_ref(), &mut next);
+        if self.is_next_compact {
+            next = SegmentHeader { base_id: self.recent_id, ..next }.with_compact_frames();
+        }
+
         let sealed_index = self.index.take();
         self.index = sealed_index.as_ref().map(|_| SegmentIndex::new(next.base_id));
-        self.segment = next;
-        self.rolling = true;
+        self.rolling_from = Some(std::mem::replace(&mut self.segment, next));
         self.limit = 0;
         self.set_room(file_bytes);
         (next, sealed_index)
@@ -289,8 +304,19 @@ impl LogBuffer {
 
     /// Resumes normal staging once the new segment file, `file_bytes` long, has been renamed into place.
     pub(super) fn finish_roll(&mut self, file_bytes: u64) {
-        self.rolling = false;
+        self.rolling_from = None;
         self.set_room(file_bytes);
+    }
+
+    /// Makes the segments after the current one compact.
+    pub(super) fn enable_compact_frames(&mut self) {
+        assert!(self.index.is_none() && !self.ids_contiguous, "only the engine's WAL has compact frames");
+        self.is_next_compact = true;
+    }
+
+    /// Returns true if the next segment may hold compact frames.
+    pub(super) fn is_next_compact(&self) -> bool {
+        self.is_next_compact
     }
 
     /// Returns true if less than an eighth of the segment is left.
@@ -355,7 +381,7 @@ impl LogBuffer {
     /// Returns a position in the current segment from which to scan for `what`. Returns `None` during a roll, without
     /// an index, or if the target is in an earlier segment.
     pub(super) fn find(&self, what: Find) -> Option<Lsn> {
-        if self.rolling {
+        if self.rolling_from.is_some() {
             return None;
         }
 
@@ -395,6 +421,13 @@ impl LogBuffer {
             return Ok(Some(appended));
         }
 
+        if crc.is_none()
+            && self.bytes.is_empty()
+            && let Some(appended) = self.push_compact(env, append, durable)
+        {
+            return Ok(Some(appended));
+        }
+
         self.close_frame(env);
         let Some((appended, header)) = self.begin_frame(env, append, first_id, len, durable) else { return Ok(None) };
         self.records += u64::from(append.count);
@@ -413,6 +446,60 @@ impl LogBuffer {
         }
         self.pad();
         Ok(Some(appended))
+    }
+
+    /// Stages `append` in a compact frame. Returns `None`, having staged nothing, if it needs a full frame or more
+    /// space, or is invalid.
+    pub(super) fn push_compact<E: Env>(&mut self, env: &E, append: &Append<'_>, durable: u64) -> Option<Appended> {
+        if !self.segment.is_compact() {
+            return None;
+        }
+        let first_id = self.validate(append).ok()?;
+        let (first_part, other_parts) = append.parts.split_first()?;
+        let after_prefix = first_part.strip_prefix(&compact::prefix(first_id, append.count))?;
+
+        let lsn = self.end;
+        assert!(durable <= lsn, "nothing is durable before it is appended");
+        let fields = FrameHeader {
+            payload_crc: 0,
+            len: u32::try_from(append.payload_len() - compact::PREFIX_BYTES).ok()?,
+            count: append.count,
+            kind: append.kind,
+            tagged: false,
+            first_id,
+            ts: self.ts,
+            durable_back: u32::try_from((lsn - durable) / ALIGN).ok()?,
+            tag: append.tag,
+        };
+        let mut header = StoredHeader { fields, is_compact: true };
+        let end = lsn + header.frame_bytes();
+
+        // During a roll, the frame may also be carried in the previous segment.
+        let fits = |segment| compact::fits(&fields, segment);
+        let is_representable = fits(&self.segment) && self.rolling_from.as_ref().is_none_or(fits);
+        if !is_representable || end + self.trailer_bytes() > self.allocated_end {
+            return None;
+        }
+        if self.bytes.is_empty() && self.time(env) - self.ts >= TS_AGE_MICROS_MAX {
+            return None;
+        }
+
+        self.close_frame(env);
+        let at = self.bytes.len();
+        self.bytes.extend_from_slice(&[0; COMPACT_BYTES]);
+        self.bytes.extend_from_slice(after_prefix);
+        for part in other_parts {
+            self.bytes.extend_from_slice(part);
+        }
+        header.fields.payload_crc = crc32c(&[], &[&self.bytes[at + COMPACT_BYTES..]]);
+        header.encode(&self.segment, &frame_location(env, &self.segment, lsn), &mut self.bytes[at..]);
+
+        self.records += u64::from(append.count);
+        self.recent_id = first_id;
+        self.claimed = self.claimed.max(durable);
+        self.grow_to(end, append);
+        self.pad();
+        Some(Appended { first_id, ts: self.ts, lsn: Lsn(lsn), end: Lsn(end) })
     }
 
     /// Merges `append` into the open frame. Returns `None` if the two are incompatible or the result would not fit.
@@ -558,6 +645,9 @@ impl LogBuffer {
         self.bytes.extend_from_slice(&[0; FRAME_BYTES]);
         self.grow_to(lsn + size, append);
         self.claimed = self.claimed.max(durable);
+        if append.kind == FrameKind::Data {
+            self.recent_id = first_id;
+        }
         if let Some(index) = &mut self.index {
             planted!(env, "aof_index_points_past" => let lsn = self.end);
             let Append { kind, count, .. } = *append;

@@ -17,6 +17,7 @@
 //! counts as successful. The frame's position is durably cleared before it is reused. Otherwise, matching bytes from
 //! the next frame could complete the rejected one in a crash.
 
+use super::compact::format as compact;
 use super::format::{FRAME_BYTES, frame_bytes};
 use super::handle::{ActiveSegment, LogInner};
 use super::knobs;
@@ -121,7 +122,8 @@ impl<E: Env> LogInner<E> {
     /// past the old segment's footer) during a roll in progress (see `roll`). Otherwise the roll is finished first.
     pub(super) fn append_through(&self, append: &Append<'_>, allow_carry: bool) -> Result<Appended> {
         let len = self.admit(append)?;
-        let crc = if self.encrypts() { 0 } else { crc32c(&[], append.parts) };
+        // Checksum a large payload before taking the locks. What a small one's checksum covers depends on its layout.
+        let crc = (!self.encrypts() && len > compact::PAYLOAD_BYTES_MAX).then(|| crc32c(&[], append.parts));
         assert!(!self.options.index, "an indexed append cannot be undone");
         loop {
             let mut io = self.io.lock();
@@ -154,7 +156,7 @@ impl<E: Env> LogInner<E> {
         io: &mut ActiveSegment<E>,
         append: &Append<'_>,
         len: usize,
-        crc: u32,
+        crc: Option<u32>,
         allow_carry: bool,
     ) -> Result<PushOutcome> {
         let direct = !self.encrypts() && knobs::DIRECT_BYTES.is_reached(&self.env, len);
@@ -165,9 +167,13 @@ impl<E: Env> LogInner<E> {
 
         let undo = stage.undo();
         let durable = self.durable.load(Ordering::Acquire);
-        let pushed = match direct {
-            true => stage.push_direct(&self.env, append, crc, durable)?,
-            false => stage.push(&self.env, append, Some(crc), durable)?,
+        let crc = || crc.unwrap_or_else(|| if self.encrypts() { 0 } else { crc32c(&[], append.parts) });
+        let pushed = if direct {
+            stage.push_direct(&self.env, append, crc(), durable)?
+        } else if let Some(appended) = stage.push_compact(&self.env, append, durable) {
+            Some(appended)
+        } else {
+            stage.push(&self.env, append, Some(crc()), durable)?
         };
         let Some(appended) = pushed else { return Ok(PushOutcome::NoRoom) };
         stage.take(&self.env, &mut io.batch);

@@ -18,7 +18,7 @@
 //! |---|---|---|
 //! | 0 | 4 | CRC-32C of bytes 4..256 |
 //! | 4 | 7 | magic `AiDbLog` |
-//! | 11 | 1 | [`FormatVersion`] |
+//! | 11 | 1 | [`FormatVersion`], or 3 |
 //! | 12 | 4 | flags, 0 |
 //! | 16 | 16 | log id: random, the same in every segment of a log |
 //! | 32 | 8 | segment number, 1 for the first, the file's name |
@@ -64,6 +64,8 @@
 //! archive stores a decrypted image of the segment with the key ID, key check and tags set to 0, so positions are
 //! preserved.
 //!
+//! **Version 3** is version 1 with compact frames, which `compact/format.rs` specifies. Only the engine's WAL uses it.
+//!
 //! **Evolution.** Readers reject unknown versions. Only a new version may assign meaning to kinds 6 and up, flags,
 //! codecs or zero bytes. Each segment uses the lowest version that supports its features, so a version 1 reader can
 //! read any log that has no index or encryption.
@@ -90,6 +92,11 @@ pub const TAG_BYTES: usize = 16;
 pub const KEY_CHECK_BYTES: usize = 8;
 /// Flag bit that indicates an authentication tag after the payload.
 const FLAG_TAGGED: u8 = 2;
+/// The version byte of a segment that may hold compact frames.
+const COMPACT_VERSION: u8 = 3;
+/// Represents [`COMPACT_VERSION`] in a decoded header, because neither [`FormatVersion`] nor [`SegmentHeader`] can grow
+/// without breaking applications. It is never stored, and no other valid header has a key check without a key.
+const COMPACT_KEY_CHECK: [u8; KEY_CHECK_BYTES] = *b"compact\0";
 /// The magic number, which follows the segment header checksum.
 pub const MAGIC: [u8; 7] = *b"AiDbLog";
 
@@ -110,7 +117,7 @@ pub enum FormatVersion {
 }
 
 impl FormatVersion {
-    /// The newest format version.
+    /// The newest format version of the record log. Version 3 of the engine's WAL decodes as [`V1`](Self::V1).
     pub const CURRENT: FormatVersion = FormatVersion::V2;
 
     /// Returns the lowest version that has the features a segment needs.
@@ -233,7 +240,7 @@ pub struct SegmentHeader {
     pub first_no: u64,
     /// The master key that the segment's key is derived from, 0 = not encrypted.
     pub key_id: u32,
-    /// Distinguishes the right master key from a wrong one; 0 if there is none.
+    /// Distinguishes the right master key from a wrong one. Without a key, it is 0 except in version 3.
     pub key_check: [u8; KEY_CHECK_BYTES],
 }
 
@@ -242,9 +249,10 @@ impl SegmentHeader {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![0; HEADER_BYTES];
         out[4..11].copy_from_slice(&MAGIC);
-        let is_plain = self.key_id == 0 && self.key_check == [0; KEY_CHECK_BYTES];
+        let key_check = if self.is_compact() { [0; KEY_CHECK_BYTES] } else { self.key_check };
+        let is_plain = self.key_id == 0 && key_check == [0; KEY_CHECK_BYTES];
         assert!(is_plain || self.version >= FormatVersion::V2, "version 1 has no keys");
-        out[11] = self.version as u8;
+        out[11] = self.version_number();
         out[16..32].copy_from_slice(&self.log_id);
         let numbers = [self.segment_no, self.base_lsn, self.base_id, self.base_ts, self.epoch];
         for (field, number) in out[32..72].chunks_exact_mut(8).zip(numbers) {
@@ -254,7 +262,7 @@ impl SegmentHeader {
         out[72..76].copy_from_slice(&self.key_id.to_le_bytes());
         out[80..96].copy_from_slice(&self.salt);
         out[96..104].copy_from_slice(&self.first_no.to_le_bytes());
-        out[104..112].copy_from_slice(&self.key_check);
+        out[104..112].copy_from_slice(&key_check);
         let crc = crc32c(&[], &[&out[4..HEADER_CHECKED_BYTES]]);
         out[..4].copy_from_slice(&crc.to_le_bytes());
         out
@@ -276,7 +284,10 @@ impl SegmentHeader {
             return Err(Fault::Magic);
         }
 
-        let version = FormatVersion::decode(checked[11]).ok_or(Fault::Version(checked[11]))?;
+        let version = match checked[11] {
+            COMPACT_VERSION => FormatVersion::V1,
+            byte => FormatVersion::decode(byte).ok_or(Fault::Version(byte))?,
+        };
         let mut key_fields = checked[72..76].iter().chain(&checked[104..112]);
         let mut unused = checked[12..16].iter().chain(&checked[76..80]).chain(&checked[112..]);
         let is_set = |byte: &u8| *byte != 0;
@@ -307,7 +318,26 @@ impl SegmentHeader {
         if !in_order || check_without_key || !header.base_lsn.is_multiple_of(ALIGN) || is_too_large {
             return Err(Fault::Contradiction);
         }
-        Ok(header)
+        Ok(if checked[11] == COMPACT_VERSION { header.with_compact_frames() } else { header })
+    }
+
+    /// Returns true if the segment may hold compact frames.
+    #[inline]
+    pub(crate) fn is_compact(&self) -> bool {
+        self.key_id == 0 && self.key_check == COMPACT_KEY_CHECK
+    }
+
+    /// Returns this header in version 3, or unchanged if the segment is encrypted.
+    pub(super) fn with_compact_frames(self) -> SegmentHeader {
+        match self.key_id {
+            0 => SegmentHeader { version: FormatVersion::V1, key_check: COMPACT_KEY_CHECK, ..self },
+            _ => self,
+        }
+    }
+
+    /// Returns the stored version number.
+    pub(crate) fn version_number(&self) -> u8 {
+        if self.is_compact() { COMPACT_VERSION } else { self.version as u8 }
     }
 
     /// Attempts a single-byte repair, for diagnosing corruption. If exactly one such change to `bytes` passes the
@@ -372,13 +402,42 @@ impl FrameLocation {
     /// Size of the encoded location, which is checksummed ahead of the frame header.
     const BYTES: usize = 40;
 
-    fn crc(&self, header: &[u8; FRAME_BYTES]) -> u32 {
-        let mut covered = [0; 40 + FRAME_BYTES - 4];
+    /// Returns the checksum of a frame `header` at this location.
+    #[inline]
+    pub(super) fn crc(&self, header: &[u8]) -> u32 {
+        let mut covered = [0; FrameLocation::BYTES + FRAME_BYTES - 4];
+        let covered = &mut covered[..FrameLocation::BYTES + header.len() - 4];
         covered[..16].copy_from_slice(&self.log_id);
         covered[16..32].copy_from_slice(&self.salt);
         covered[32..40].copy_from_slice(&self.lsn.to_le_bytes());
         covered[40..].copy_from_slice(&header[4..]);
-        crc32c(&[], &[&covered])
+        crc32c(&[], &[covered])
+    }
+
+    /// Returns every change of one byte that makes `header` pass its checksum at this location, as the byte's offset
+    /// and the changed header.
+    pub(super) fn repairs<const BYTES: usize>(&self, header: &[u8; BYTES]) -> Vec<(usize, [u8; BYTES])> {
+        let stored = get_u32(header, 0).unwrap_or(0);
+        let found = self.crc(header);
+        let mut repaired = Vec::new();
+        let mut flip_byte = |at: usize, mask: u8| {
+            let mut bytes = *header;
+            bytes[at] ^= mask;
+            repaired.push((at, bytes));
+        };
+
+        let changed = (stored ^ found).to_le_bytes();
+        let mut changed_bytes = changed.into_iter().enumerate().filter(|(_, mask)| *mask != 0);
+        if let (Some((at, mask)), None) = (changed_bytes.next(), changed_bytes.next()) {
+            flip_byte(at, mask);
+        }
+
+        for flip in locate_crc32c(stored, found, FrameLocation::BYTES + BYTES - 4) {
+            if let Some(at) = flip.at.checked_sub(FrameLocation::BYTES) {
+                flip_byte(at + 4, flip.mask);
+            }
+        }
+        repaired
     }
 }
 
@@ -456,30 +515,8 @@ impl FrameHeader {
     /// repaired header. Used to diagnose corruption.
     pub fn repairs(bytes: &[u8], location: &FrameLocation) -> Vec<(usize, FrameHeader)> {
         let Some(header) = bytes.first_chunk::<FRAME_BYTES>() else { return Vec::new() };
-        let stored = get_u32(header, 0).unwrap_or(0);
-        let found = location.crc(header);
-        let mut repaired = Vec::new();
-        let mut consider = |at: usize, mask: u8| {
-            let mut bytes = *header;
-            bytes[at] ^= mask;
-            if let Ok(header) = FrameHeader::decode(&bytes, location) {
-                repaired.push((at, header));
-            }
-        };
-
-        let changed = (stored ^ found).to_le_bytes();
-        if changed.iter().filter(|byte| **byte != 0).count() == 1 {
-            for (at, mask) in changed.iter().enumerate() {
-                consider(at, *mask);
-            }
-        }
-
-        for flip in locate_crc32c(stored, found, FrameLocation::BYTES + FRAME_BYTES - 4) {
-            if let Some(at) = flip.at.checked_sub(FrameLocation::BYTES) {
-                consider(at + 4, flip.mask);
-            }
-        }
-        repaired
+        let repairs = location.repairs(header).into_iter();
+        repairs.filter_map(|(at, bytes)| Some((at, FrameHeader::decode(&bytes, location).ok()?))).collect()
     }
 
     /// Decodes a header without verifying its checksum. Used to diagnose corruption.
@@ -648,10 +685,10 @@ mod tests {
         assert_eq!(reseal(bytes, 15, 2), Ok(FrameHeader { tagged: true, ..header }));
         assert_eq!(reseal(bytes, 8, 0), Err(Fault::Contradiction));
         let mut segment = SegmentHeader { segment_no: 1, first_no: 1, ..SegmentHeader::default() }.encode();
-        segment[11] = 3;
+        segment[11] = 4;
         let crc = crc32c(&[], &[&segment[4..HEADER_CHECKED_BYTES]]);
         segment[..4].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(SegmentHeader::decode(&segment), Err(Fault::Version(3)));
+        assert_eq!(SegmentHeader::decode(&segment), Err(Fault::Version(4)));
     }
 
     #[test]

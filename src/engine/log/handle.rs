@@ -28,6 +28,7 @@
 
 use super::buffer::{FrameBatch, LogBuffer};
 use super::chain::{SegmentMeta, SegmentQuery};
+use super::compact::Layout;
 use super::format::FrameKind;
 use super::group_commit::{SyncGroup, Turn};
 use super::knobs;
@@ -153,16 +154,28 @@ impl<E: Env> Log<E> {
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) gives the file and offset of missing or corrupt data. Errors from
     /// `replay` are propagated. A failed open loses nothing and can be retried.
-    #[inline(never)]
     pub fn open(
         env: E,
         dir: &Path,
         options: LogOptions,
         replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<(Log<E>, RecoveryReport)> {
+        Log::open_with_layout(env, dir, options, Layout::Full, replay)
+    }
+
+    /// Like [`open`](Self::open), but appends in the given `layout`. Frames of both layouts are always read.
+    #[inline(never)]
+    pub(crate) fn open_with_layout(
+        env: E,
+        dir: &Path,
+        options: LogOptions,
+        layout: Layout,
+        replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
+    ) -> Result<(Log<E>, RecoveryReport)> {
         options.validate()?;
         let dir = env.disk().absolute(dir);
-        let Recovered { segments, active, position, index, report } = recovery::recover(&env, &dir, &options, replay)?;
+        let Recovered { segments, active, position, index, report } =
+            recovery::recover(&env, &dir, &options, layout, replay)?;
         let stage = LogBuffer::new(position, active.file_bytes, &options, index);
         let io = ActiveSegment {
             active: Arc::new(active.segment),
@@ -409,6 +422,22 @@ impl<E: Env> Log<E> {
     #[inline(never)]
     pub fn seal(&self) -> Result<Lsn> {
         self.0.roll(|stage| stage.has_content()).map_err(|error| self.0.refuse(error))
+    }
+
+    /// Switches to [`Layout::Compact`], starting with the next segment. The log must not be encrypted.
+    pub(crate) fn enable_compact_frames(&self) {
+        assert!(!self.0.encrypts(), "encrypted frames are never compact");
+        self.0.stage.lock().enable_compact_frames();
+    }
+
+    /// Returns the layout of future segments.
+    pub(crate) fn layout(&self) -> Layout {
+        if self.0.stage.lock().is_next_compact() { Layout::Compact } else { Layout::Full }
+    }
+
+    /// Returns true if the log has a segment of version 3, which releases up to 0.4.0 cannot read.
+    pub(crate) fn has_compact_segments(&self) -> bool {
+        self.0.segments.lock().any_is_compact()
     }
 
     /// Seals the active segment if less than an eighth of it is free. Call this in the background so that appends do

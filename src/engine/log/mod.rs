@@ -11,6 +11,7 @@
 //! | file | job |
 //! |---|---|
 //! | `format` | on-disk format |
+//! | `compact` | shorter frames for the engine's WAL |
 //! | `names` | file names and types |
 //! | `buffer` | frames that are not yet written |
 //! | `segment` | creating, renaming, dropping and recycling segment files |
@@ -56,6 +57,7 @@
 
 mod buffer;
 pub mod chain;
+pub(crate) mod compact;
 #[doc(hidden)]
 pub mod crypt;
 mod disk_full;

@@ -35,10 +35,10 @@
 //! is copied whole if it fits there. Only a tail that does not fit is rewritten in place, as `rewrite` describes.
 
 use super::buffer::{MARK_PAYLOAD, Position};
+use super::compact::Layout;
+use super::compact::format::{COMPACT_BYTES, PREFIX_BYTES, StoredHeader};
 use super::crypt::{KeyRing, SegmentKey, assign_key, assign_key_by_id, segment_key};
-use super::format::{
-    FRAME_BYTES, Fault, FormatVersion, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader, frame_bytes,
-};
+use super::format::{Fault, FormatVersion, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader, frame_bytes};
 use super::index::{Noted, SegmentIndex};
 use super::knobs;
 use super::names::{Listing, segment_name, spare_name};
@@ -93,6 +93,8 @@ struct ScanState {
     durable: u64,
     /// End of the last user frame.
     content_end: u64,
+    /// End of the last compact frame.
+    compact_end: u64,
     /// Number of user frames.
     frames: u64,
     /// Whether the last frame is a MARK that recovery wrote after a copied tail.
@@ -100,7 +102,8 @@ struct ScanState {
 }
 
 impl ScanState {
-    fn note(&mut self, lsn: u64, header: &FrameHeader) {
+    fn note(&mut self, lsn: u64, stored_header: &StoredHeader) {
+        let header = &stored_header.fields;
         self.ts = self.ts.max(header.ts);
         self.copied = header.kind == FrameKind::Mark && header.count > 0;
         self.durable = self.durable.max(header.durable(lsn).unwrap_or(0));
@@ -108,15 +111,24 @@ impl ScanState {
             self.next_id = header.first_id.saturating_add(u64::from(header.count));
         }
         if header.kind.is_callers() {
-            self.content_end = lsn + header.frame_bytes();
+            self.content_end = lsn + stored_header.frame_bytes();
             self.frames += 1;
+        }
+        if stored_header.is_compact {
+            self.compact_end = self.content_end;
         }
     }
 }
 
 /// Opens the log in `dir`.
 #[inline(never)]
-pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay: Replay<'_>) -> Result<Recovered<E>> {
+pub(super) fn recover<E: Env>(
+    env: &E,
+    dir: &Path,
+    options: &LogOptions,
+    layout: Layout,
+    replay: Replay<'_>,
+) -> Result<Recovered<E>> {
     let disk = env.disk();
     disk.create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
     let listing = Listing::classify(disk.list(dir).map_err(|error| Error::io("list", dir, error))?);
@@ -127,7 +139,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
         disk.sync_dir(parent).map_err(|error| Error::io("sync", parent, error))?;
     }
 
-    let recovery = Recovery { env, dir, options };
+    let recovery = Recovery { env, dir, options, layout };
     let (mut chain, stale) = recovery.read_headers(&listing)?;
     recovery.check_chain(&chain)?;
     let (mut segments, mut dropped) = recovery.segments(&listing, &chain)?;
@@ -237,6 +249,7 @@ struct Recovery<'a, E: Env> {
     env: &'a E,
     dir: &'a Path,
     options: &'a LogOptions,
+    layout: Layout,
 }
 
 impl<E: Env> Recovery<'_, E> {
@@ -378,7 +391,7 @@ impl<E: Env> Recovery<'_, E> {
         loop {
             match reader.next()? {
                 Step::Frame { lsn, header, payload } => {
-                    self.check_id(found, lsn, &header, state)?;
+                    self.check_id(found, lsn, &header.fields, state)?;
                     state.note(lsn, &header);
                     deliver(lsn, &header, payload, replay)?;
                 }
@@ -410,11 +423,11 @@ impl<E: Env> Recovery<'_, E> {
         let fault = loop {
             match reader.next()? {
                 Step::Frame { lsn, header, .. } => {
-                    self.check_id(last, lsn, &header, state)?;
-                    if header.ts < last_ts {
+                    self.check_id(last, lsn, &header.fields, state)?;
+                    if header.fields.ts < last_ts {
                         return Err(last.corruption_at(lsn, "the frame goes back in time"));
                     }
-                    last_ts = header.ts;
+                    last_ts = header.fields.ts;
                     state.note(lsn, &header);
                 }
                 Step::Bad(fault) => break fault,
@@ -482,6 +495,14 @@ impl<E: Env> Recovery<'_, E> {
         Ok(segments.link_as_spare(&last.segment.path))
     }
 
+    /// Returns `header` in the version that the layout of new frames needs.
+    fn with_layout(&self, header: SegmentHeader) -> SegmentHeader {
+        match self.layout {
+            Layout::Full => header,
+            Layout::Compact => header.with_compact_frames(),
+        }
+    }
+
     /// Creates the first segment of a new log.
     fn create_log(&self, segments: &mut Segments<E>) -> Result<(PreparedSegment<E>, Position)> {
         let next_id = u64::from(self.options.ids_contiguous);
@@ -496,6 +517,7 @@ impl<E: Env> Recovery<'_, E> {
             ..SegmentHeader::default()
         };
         assign_key(self.options.keys.as_ref(), &mut header);
+        let header = self.with_layout(header);
         let prepared = create_empty_segment(segments, &header)?;
         let ts = header.base_ts;
         let position = Position { end: 0, segment: header, ts, next_id, claimed: 0, content_end: 0 };
@@ -561,18 +583,19 @@ impl<E: Env> Recovery<'_, E> {
             "nothing but a MARK is added"
         );
         let current = self.options.keys.as_ref().map_or(0, KeyRing::current);
-        let (prepared, header) = match header.key_id == current {
+        let has_unwanted_layout = header.is_compact() && self.layout == Layout::Full;
+        let (prepared, header) = match header.key_id == current && !has_unwanted_layout {
             true => (prepared, header),
-            false => self.begin_with_current_key(prepared, state, segments)?,
+            false => self.begin_with_current_settings(prepared, state, segments)?,
         };
 
         // All user frames are now recorded as durable, either by the base LSN or by a MARK.
         Ok((prepared, position(header, end_lsn, state.content_end.max(header.base_lsn))))
     }
 
-    /// Seals the segment that holds the copied tail, which kept its old encryption setting, and starts a new one with
-    /// the current key.
-    fn begin_with_current_key(
+    /// Seals the segment that holds the copied tail, which kept its old encryption setting or layout, and starts a new
+    /// one with the current settings.
+    fn begin_with_current_settings(
         &self,
         copied: PreparedSegment<E>,
         state: &ScanState,
@@ -585,9 +608,11 @@ impl<E: Env> Recovery<'_, E> {
             base_id: state.next_id,
             base_ts: state.ts,
             salt: random_bytes(self.env),
+            version: segment.header.version.max(FormatVersion::lowest(self.options.index, false)),
             ..segment.header
         };
         assign_key(self.options.keys.as_ref(), &mut header);
+        let header = self.with_layout(header);
         segments.closed.push_back(DiscoveredSegment { segment, file_bytes, key: None }.closed(end_lsn));
         Ok((create_empty_segment(segments, &header)?, header))
     }
@@ -612,10 +637,10 @@ impl<E: Env> Recovery<'_, E> {
         let mut ts = None;
         loop {
             match reader.next()? {
-                Step::Frame { header, .. } if header.kind == FrameKind::Data => {
-                    return Ok((header.first_id, ts.unwrap_or(header.ts)));
+                Step::Frame { header, .. } if header.fields.kind == FrameKind::Data => {
+                    return Ok((header.fields.first_id, ts.unwrap_or(header.fields.ts)));
                 }
-                Step::Frame { header, .. } => ts = ts.or(Some(header.ts)),
+                Step::Frame { header, .. } => ts = ts.or(Some(header.fields.ts)),
                 Step::End => return Ok((state.next_id, ts.unwrap_or(state.ts))),
                 Step::Bad(fault) => {
                     return Err(last.corruption_at(reader.lsn(), format_args!("frame {fault} when read again")));
@@ -627,7 +652,8 @@ impl<E: Env> Recovery<'_, E> {
     /// Returns the header of the segment that continues the log at `base_lsn`.
     ///
     /// The segment uses the current key, unless it receives a copied tail and encryption has just been turned on or
-    /// off. Encryption changes frame sizes, and copied frames must keep their positions.
+    /// off. Encryption changes frame sizes, and copied frames must keep their positions. For the same reason, a
+    /// segment that receives compact frames is compact.
     fn successor(&self, old: &SegmentHeader, base_lsn: u64, state: &ScanState, has_copied_tail: bool) -> SegmentHeader {
         assert!(base_lsn >= old.base_lsn, "a segment takes over after its predecessor's start");
         let replaces = base_lsn == old.base_lsn;
@@ -648,7 +674,13 @@ impl<E: Env> Recovery<'_, E> {
         let current = self.options.keys.as_ref().map_or(0, KeyRing::current);
         let key_id = if has_copied_tail && (old.key_id == 0) != (current == 0) { old.key_id } else { current };
         assign_key_by_id(self.options.keys.as_ref(), key_id, &mut header);
-        header
+        if !has_copied_tail || state.compact_end <= base_lsn {
+            return self.with_layout(header);
+        }
+
+        // Compact frames store their IDs relative to the base ID, and are only known to fit with the old one.
+        planted!(self.env, "wal_compact_tail_rebased" => return header.with_compact_frames());
+        SegmentHeader { base_id: old.base_id, ..header }.with_compact_frames()
     }
 
     /// Copies the frames in `from..end`, re-encrypting and checksumming them for the new segment. Appends a MARK if
@@ -669,7 +701,14 @@ impl<E: Env> Recovery<'_, E> {
         loop {
             assert_eq!(reader.lsn(), tail.lsn(), "a copy keeps positions");
             match reader.next()? {
-                Step::Frame { lsn, header, payload } => {
+                Step::Frame { lsn, header, payload } if header.is_compact => {
+                    let mut encoded = [0; COMPACT_BYTES];
+                    header.encode(&last.segment.header, &frame_location(self.env, &to, lsn), &mut encoded);
+                    tail.push(&encoded)?;
+                    tail.push(&payload[PREFIX_BYTES..])?;
+                    tail.pad();
+                }
+                Step::Frame { lsn, header: StoredHeader { fields: header, .. }, payload } => {
                     ts = header.ts;
                     // The copy will be appended to, so replace a FOOTER with a MARK of the same length to preserve
                     // positions.
@@ -734,7 +773,7 @@ impl<E: Env> Recovery<'_, E> {
         loop {
             match reader.next()? {
                 Step::Frame { lsn, header, .. } => {
-                    let FrameHeader { kind, count, len, first_id, ts, .. } = header;
+                    let FrameHeader { kind, count, len, first_id, ts, .. } = header.fields;
                     index.note(&Noted { lsn, kind, count, len, first_id, ts });
                 }
                 Step::End => return Ok(index),
@@ -777,14 +816,15 @@ pub(super) fn read_header<F: DiskFile>(file: &F) -> std::io::Result<(Result<Segm
     Ok((header, file_bytes))
 }
 
-fn deliver(lsn: u64, header: &FrameHeader, payload: &[u8], replay: Replay<'_>) -> Result<()> {
+fn deliver(lsn: u64, stored_header: &StoredHeader, payload: &[u8], replay: Replay<'_>) -> Result<()> {
+    let header = &stored_header.fields;
     if !header.kind.is_callers() {
         return Ok(());
     }
-    assert!(payload.len() + FRAME_BYTES <= header.frame_bytes() as usize, "a frame holds its payload");
+    assert!(payload.len() < stored_header.frame_bytes() as usize, "a frame holds its payload");
     replay(Frame {
         lsn: Lsn(lsn),
-        end: Lsn(lsn + header.frame_bytes()),
+        end: Lsn(lsn + stored_header.frame_bytes()),
         kind: header.kind,
         count: header.count,
         first_id: header.first_id,

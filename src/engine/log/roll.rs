@@ -27,7 +27,8 @@
 //! **Tripped by** `aof_carried_in_memory_only`.
 
 use super::buffer::LogBuffer;
-use super::format::{ALIGN, FRAME_BYTES, FrameHeader, FrameKind, SegmentHeader};
+use super::compact::format::StoredHeader;
+use super::format::{ALIGN, FrameHeader, FrameKind, SegmentHeader};
 use super::handle::{ActiveSegment, LogInner, SyncTarget, count};
 use super::index::SegmentIndex;
 use super::index::format::Footer;
@@ -325,7 +326,7 @@ impl<E: Env> LogInner<E> {
             io.batch.bytes.clear();
             return Ok(());
         });
-        update_header_checksums(&self.env, &mut io.batch.bytes, io.written, &io.active.header);
+        move_headers(&self.env, &mut io.batch.bytes, io.written, &next.segment.header, &io.active.header);
         self.write_batch(io)
     }
 
@@ -431,14 +432,14 @@ impl<E: Env> Next<E> {
     }
 }
 
-/// Recomputes the frame header checksums in `bytes`, which starts at `lsn`, so that they are valid in the segment
-/// described by `header`.
-fn update_header_checksums<E: Env>(env: &E, bytes: &mut [u8], lsn: u64, header: &SegmentHeader) {
+/// Re-encodes the frame headers in `bytes`, which starts at `lsn` and was staged for segment `from`, for segment `to`.
+fn move_headers<E: Env>(env: &E, bytes: &mut [u8], lsn: u64, from: &SegmentHeader, to: &SegmentHeader) {
     let mut at = 0;
     while at < bytes.len() {
-        let Ok(frame) = FrameHeader::decode_unchecked(&bytes[at..]) else { unreachable!("the frame was just staged") };
-        let location = frame_location(env, header, lsn + at as u64);
-        bytes[at..at + FRAME_BYTES].copy_from_slice(&frame.encode(&location));
-        at += frame.frame_bytes() as usize;
+        let Ok(header) = StoredHeader::decode_unchecked(&bytes[at..], from) else {
+            unreachable!("the frame was just staged")
+        };
+        header.encode(to, &frame_location(env, to, lsn + at as u64), &mut bytes[at..]);
+        at += header.frame_bytes() as usize;
     }
 }

@@ -168,7 +168,7 @@ impl<E: Env> Salvage<'_, E> {
             let what = match frames.next() {
                 Ok(Step::End) => return Ok(None),
                 Ok(Step::Frame { lsn, header, payload }) => {
-                    let FrameHeader { kind, count, tag, ts, first_id, .. } = header;
+                    let FrameHeader { kind, count, tag, ts, first_id, .. } = header.fields;
                     let end = Lsn(lsn + header.frame_bytes());
                     self.gaps.extend(self.open.take().map(|gap| Gap { to: Lsn(lsn), ..gap }));
                     if kind.is_callers() {

@@ -6,6 +6,7 @@
 //! **Invariants:** [`FrameReader::next`] yields only frames whose header and payload are good and that end at or before
 //! the limit. After [`Step::Bad`] and [`Step::End`] its position does not change. **Tripped by** `aof_no_crc`.
 
+use super::compact::format::StoredHeader;
 use super::crypt::SegmentKey;
 use super::format::{self, FRAME_BYTES, Fault, FrameHeader, HEADER_BYTES, SegmentHeader};
 use super::knobs;
@@ -15,7 +16,7 @@ use crate::base::Result;
 use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::planted;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 /// A sliding read buffer over a source.
@@ -83,8 +84,8 @@ pub(super) enum Step<'a> {
         /// The frame's position.
         lsn: u64,
         /// The decoded header.
-        header: FrameHeader,
-        /// The payload, decrypted if the reader has a key.
+        header: StoredHeader,
+        /// The whole payload, decrypted if the reader has a key.
         payload: &'a [u8],
     },
     /// The bytes at this position are not a valid frame.
@@ -104,8 +105,10 @@ pub struct FrameReader<E: Env, R> {
     /// The current frame's payload, in the window or in `plaintext`.
     payload: Range<usize>,
     key: Option<Arc<SegmentKey>>,
-    /// The current frame's decrypted payload. Empty if it was not decrypted.
+    /// The current frame's payload if it had to be decrypted or given its prefix, and empty otherwise.
     plaintext: Vec<u8>,
+    /// Time of the last full frame, which the compact frames after it share.
+    ts: u64,
 }
 
 impl<E: Env, R: ReadAt> FrameReader<E, R> {
@@ -131,6 +134,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
             payload: 0..0,
             key: None,
             plaintext: Vec::new(),
+            ts: header.base_ts,
         }
     }
 
@@ -179,7 +183,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
     /// Reads the next frame.
     pub(super) fn next(&mut self) -> Result<Step<'_>> {
         let lsn = self.lsn;
-        Ok(match self.advance()? {
+        Ok(match self.read_frame()? {
             None => Step::End,
             Some(Err(fault)) => Step::Bad(fault),
             Some(Ok(header)) => Step::Frame { lsn, header, payload: self.payload() },
@@ -189,6 +193,10 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
     /// Reads the next frame's header, or `None` at the limit. Its [`payload`](Self::payload) is available until the
     /// next call.
     pub fn advance(&mut self) -> Result<Option<Result<FrameHeader, Fault>>> {
+        Ok(self.read_frame()?.map(|read| read.map(|header| header.fields)))
+    }
+
+    fn read_frame(&mut self) -> Result<Option<Result<StoredHeader, Fault>>> {
         let lsn = self.lsn;
         self.payload = 0..0;
         if lsn == self.limit {
@@ -199,13 +207,17 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         let location = frame_location(&self.env, &self.header, lsn);
         let range = self.window.get(offset, FRAME_BYTES)?;
         let bytes = &self.window.bytes[range];
-        let decoded = FrameHeader::decode(bytes, &location);
+        let decoded = StoredHeader::decode(bytes, &self.header, &location);
         planted!(self.env, "aof_no_crc" => let decoded =
-            FrameHeader::decode_unchecked(bytes).map_err(|_| Fault::Blank));
-        let header = match decoded {
+            StoredHeader::decode_unchecked(bytes, &self.header).map_err(|_| Fault::Blank));
+        let mut stored_header = match decoded {
             Ok(header) => header,
             Err(fault) => return Ok(Some(Err(fault))),
         };
+        if stored_header.is_compact {
+            stored_header.fields.ts = self.ts;
+        }
+        let header = stored_header.fields;
         if header.durable(lsn).is_none() {
             return Ok(Some(Err(Fault::Contradiction)));
         }
@@ -213,14 +225,15 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         if let Err(fault) = self.header.admit(&header) {
             return Ok(Some(Err(fault)));
         }
-        let end = lsn + header.frame_bytes();
+        let end = lsn + stored_header.frame_bytes();
         if end > self.limit || offset_of(&self.header, end) > self.file_bytes {
             return Ok(Some(Err(Fault::Overrun)));
         }
 
         // Header and payload are requested together, so that most frames are read once.
-        let frame = self.window.get(offset, FRAME_BYTES + header.stored_bytes() as usize)?;
-        let stored = (frame.start + FRAME_BYTES).min(frame.end)..frame.end;
+        let header_bytes = stored_header.header_bytes();
+        let frame = self.window.get(offset, header_bytes + header.stored_bytes() as usize)?;
+        let stored = (frame.start + header_bytes).min(frame.end)..frame.end;
         let is_valid = header.payload_is_good(&self.window.bytes[stored.clone()]);
         planted!(self.env, "aof_no_crc" => let is_valid = true);
         if !is_valid {
@@ -240,9 +253,16 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         }
 
         assert!(end > lsn && payload.len() == header.len as usize, "reading a frame must advance the reader");
+        if let Some(prefix) = stored_header.omitted_prefix() {
+            self.plaintext.extend_from_slice(&prefix);
+            self.plaintext.extend_from_slice(&self.window.bytes[payload]);
+            payload = 0..self.plaintext.len();
+        }
+
         self.lsn = end;
+        self.ts = header.ts;
         self.payload = payload;
-        Ok(Some(Ok(header)))
+        Ok(Some(Ok(stored_header)))
     }
 }
 
@@ -267,67 +287,36 @@ fn search_bytes(env: &impl Env, remaining_bytes: u64) -> usize {
     knobs::SEARCH_BYTES.cap(env, usize::try_from(remaining_bytes).unwrap_or(usize::MAX))
 }
 
-/// Checks every 8-byte boundary from `bad` to the end of the file for valid frame headers.
-pub(crate) fn scan_past_bad_frame<E: Env>(
+/// Passes each valid frame header between `from` and the end of the file to `visit`, along with its position. If
+/// `visit` breaks, returns that position.
+fn search_headers<E: Env>(
     env: &E,
     source: impl ReadAt,
     segment: &SegmentHeader,
     file_bytes: u64,
-    bad: u64,
-) -> Result<TrailingScan> {
-    let mut trailing = TrailingScan { end: bad, ..TrailingScan::default() };
-    let mut window = Window::new(source, file_bytes);
-    let mut lsn = bad;
-    loop {
-        let offset = offset_of(segment, lsn);
-        if offset + FRAME_BYTES as u64 > file_bytes {
-            return Ok(trailing);
-        }
-
-        let range = window.get(offset, search_bytes(env, file_bytes - offset))?;
-        let bytes = &window.bytes[range];
-        let mut at = 0;
-        while at + FRAME_BYTES <= bytes.len() {
-            if format::may_be_frame(&bytes[at..])
-                && let Ok(header) = FrameHeader::decode(&bytes[at..], &frame_location(env, segment, lsn))
-            {
-                if let Some(durable) = header.durable(lsn).filter(|durable| *durable > trailing.durable) {
-                    trailing = TrailingScan { durable, witness: lsn, ..trailing };
-                }
-                trailing.end = trailing.end.max(lsn + header.frame_bytes());
-            }
-            at += format::ALIGN as usize;
-            lsn += format::ALIGN;
-        }
-
-        if at == 0 {
-            return Ok(trailing);
-        }
-    }
-}
-
-/// Returns the position of the first valid frame header after `bad`.
-pub(super) fn next_frame<E: Env>(
-    env: &E,
-    source: impl ReadAt,
-    segment: &SegmentHeader,
-    file_bytes: u64,
-    bad: u64,
+    from: u64,
+    mut visit: impl FnMut(u64, StoredHeader) -> ControlFlow<()>,
 ) -> Result<Option<u64>> {
     let mut window = Window::new(source, file_bytes);
-    let mut lsn = bad + format::ALIGN;
+    let mut lsn = from;
     loop {
         let offset = offset_of(segment, lsn);
-        if offset + FRAME_BYTES as u64 > file_bytes {
+        if offset + StoredHeader::BYTES_MIN as u64 > file_bytes {
             return Ok(None);
         }
 
-        let range = window.get(offset, search_bytes(env, file_bytes - offset))?;
+        let wanted = search_bytes(env, file_bytes - offset);
+        let range = window.get(offset, wanted)?;
         let bytes = &window.bytes[range];
+
+        // A full header may continue in the next read, but the file may end with a shorter one.
+        let is_last_read = bytes.len() < wanted || offset + wanted as u64 == file_bytes;
+        let header_bytes = if is_last_read { StoredHeader::BYTES_MIN } else { FRAME_BYTES };
         let mut at = 0;
-        while at + FRAME_BYTES <= bytes.len() {
-            if format::may_be_frame(&bytes[at..])
-                && FrameHeader::decode(&bytes[at..], &frame_location(env, segment, lsn)).is_ok()
+        while at + header_bytes <= bytes.len() {
+            if StoredHeader::may_be_at(&bytes[at..], segment)
+                && let Ok(header) = StoredHeader::decode(&bytes[at..], segment, &frame_location(env, segment, lsn))
+                && visit(lsn, header).is_break()
             {
                 return Ok(Some(lsn));
             }
@@ -339,4 +328,34 @@ pub(super) fn next_frame<E: Env>(
             return Ok(None);
         }
     }
+}
+
+/// Checks every 8-byte boundary from `bad` to the end of the file for valid frame headers.
+pub(crate) fn scan_past_bad_frame<E: Env>(
+    env: &E,
+    source: impl ReadAt,
+    segment: &SegmentHeader,
+    file_bytes: u64,
+    bad: u64,
+) -> Result<TrailingScan> {
+    let mut trailing = TrailingScan { end: bad, ..TrailingScan::default() };
+    search_headers(env, source, segment, file_bytes, bad, |lsn, header| {
+        if let Some(durable) = header.fields.durable(lsn).filter(|durable| *durable > trailing.durable) {
+            trailing = TrailingScan { durable, witness: lsn, ..trailing };
+        }
+        trailing.end = trailing.end.max(lsn + header.frame_bytes());
+        ControlFlow::Continue(())
+    })?;
+    Ok(trailing)
+}
+
+/// Returns the position of the first valid frame header after `bad`.
+pub(super) fn next_frame<E: Env>(
+    env: &E,
+    source: impl ReadAt,
+    segment: &SegmentHeader,
+    file_bytes: u64,
+    bad: u64,
+) -> Result<Option<u64>> {
+    search_headers(env, source, segment, file_bytes, bad + format::ALIGN, |_, _| ControlFlow::Break(()))
 }

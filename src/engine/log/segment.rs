@@ -330,6 +330,11 @@ impl<E: Env> Segments<E> {
         closed.chain(active.map(|active| info(active, None, self.active_bytes))).collect()
     }
 
+    /// Returns true if a segment may hold compact frames.
+    pub(super) fn any_is_compact(&self) -> bool {
+        self.closed.iter().map(|closed| &closed.header).chain(&self.active).any(SegmentHeader::is_compact)
+    }
+
     /// Creates a segment with `header` and the frames written by `fill`, and syncs both the file and its directory
     /// entry.
     ///

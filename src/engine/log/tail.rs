@@ -17,6 +17,7 @@ use super::types::{Frame, Lsn};
 use super::view::ReadOnlyChain;
 use crate::base::{Error, Result};
 use crate::env::Env;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The frames from a given position onward, pinned so that they stay readable.
@@ -74,7 +75,7 @@ impl<E: Env> LogTail<E> {
                     None => break,
                 };
                 if header.kind.is_callers() && frames.lsn() > self.from.0 {
-                    replay(header.frame(lsn, frames.payload()))?;
+                    replay(header.frame(lsn..frames.lsn(), frames.payload()))?;
                 }
             }
         }
@@ -83,11 +84,11 @@ impl<E: Env> LogTail<E> {
 }
 
 impl FrameHeader {
-    /// Builds the public [`Frame`] for this header at `lsn`.
-    fn frame<'a>(&self, lsn: u64, payload: &'a [u8]) -> Frame<'a> {
+    /// Builds the public [`Frame`] for this header, whose frame occupies `range`.
+    fn frame<'a>(&self, range: Range<u64>, payload: &'a [u8]) -> Frame<'a> {
         Frame {
-            lsn: Lsn(lsn),
-            end: Lsn(lsn + self.frame_bytes()),
+            lsn: Lsn(range.start),
+            end: Lsn(range.end),
             kind: self.kind,
             count: self.count,
             first_id: self.first_id,
@@ -184,7 +185,7 @@ impl<E: Env> ReadOnlyChain<E> {
                 None => break,
             };
             if header.kind.is_callers() && frames.lsn() > from.0 {
-                replay(header.frame(lsn, frames.payload()))?;
+                replay(header.frame(lsn..frames.lsn(), frames.payload()))?;
             }
         }
 

@@ -496,7 +496,7 @@ fn r11_a_segment_that_is_read_is_not_overwritten() {
         let mut frames = reader.frames(0, end.0);
         let mut found = Vec::new();
         while let Ok(scan::Step::Frame { header, payload, .. }) = frames.next() {
-            if header.kind.is_callers() {
+            if header.fields.kind.is_callers() {
                 found.push(payload.to_vec());
             }
         }

@@ -206,7 +206,8 @@ pub struct Frame<'a> {
     pub first_id: u64,
     /// The caller-defined tag.
     pub tag: u32,
-    /// When the frame's group began, in microseconds since 1970. Timestamps never decrease within a log.
+    /// When the frame's group began, in microseconds since 1970. Timestamps never decrease within a log,
+    /// except that a database's WAL has only a lower bound for some frames.
     pub ts: u64,
     /// The payload bytes.
     pub payload: &'a [u8],

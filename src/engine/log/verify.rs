@@ -13,12 +13,13 @@
 //! Incomplete frames in the last segment count as torn bytes, unless a frame records them as durable (rule R2 in
 //! `log`). A torn write may be missing just one byte, which is then either zero or at the end of its frame.
 
+use super::compact::format::StoredHeader;
 use super::format::{ALIGN, FRAME_BYTES, Fault as Bad, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader};
 use super::index::format::Footer;
 use super::index::{Noted, SegmentIndex};
 use super::names::{Listing, MANIFEST_DIR, segment_name};
 use super::read::{LocalFile, ReadAt};
-use super::scan::scan_past_bad_frame;
+use super::scan::{next_frame, scan_past_bad_frame};
 use super::segment::frame_location;
 use crate::base::checksum::{Crc64, crc32c, locate_crc32c, locate_crc64};
 use crate::base::sort::SharedSort;
@@ -397,8 +398,9 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
         let mut ts = 0;
         while lsn < limit {
             match self.frame(lsn, limit, end)? {
-                Some(header) => {
-                    if header.ts < ts {
+                Some(stored_header) => {
+                    let header = stored_header.fields;
+                    if header.ts < ts && !stored_header.is_compact {
                         self.damage(self.offset(lsn), "the frame goes back in time");
                     } else if self.is_clean() {
                         self.index.note(&Noted {
@@ -418,7 +420,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
                     } else if is_last_frame && self.report.faults.len() == self.faults_before + 1 && !self.is_image {
                         self.locate_corrupt_byte(lsn, &header)?;
                     }
-                    lsn += header.frame_bytes();
+                    lsn += stored_header.frame_bytes();
                 }
                 None if matches!(end, SegmentEnd::Last) => {
                     self.classify_tail(lsn)?;
@@ -438,10 +440,10 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
     }
 
     /// Checks the frame at `lsn`. Returns `None` if no bytes there can be parsed as a frame.
-    fn frame(&mut self, lsn: u64, limit: u64, end: SegmentEnd) -> Result<Option<FrameHeader>> {
+    fn frame(&mut self, lsn: u64, limit: u64, end: SegmentEnd) -> Result<Option<StoredHeader>> {
         let bytes = self.read(lsn, FRAME_BYTES)?;
         let location = frame_location(self.env, self.header, lsn);
-        let (header, repaired) = match FrameHeader::decode(&bytes, &location) {
+        let (header, repaired) = match StoredHeader::decode(&bytes, self.header, &location) {
             Ok(header) => (header, None),
             Err(fault) => match self.repair(&bytes, lsn, limit)? {
                 Some((at, header)) => (header, Some(at)),
@@ -464,23 +466,23 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
         if let Some(at) = repaired {
             self.damage(self.offset(lsn) + at as u64, "frame fails its header checksum; this byte was changed");
         }
-        if let Err(fault) = self.header.admit(&header) {
+        if let Err(fault) = self.header.admit(&header.fields) {
             self.damage(self.offset(lsn), format_args!("frame {fault}"));
         }
         if !self.payload(lsn, &header, matches!(end, SegmentEnd::Last))? {
             return Ok(None);
         }
-        self.count(lsn, &header);
+        self.count(lsn, &header.fields);
         Ok(Some(header))
     }
 
     /// Tries to fix one byte in the header `bytes`, accepting a repair only if the payload checksum then matches.
-    fn repair(&self, bytes: &[u8], lsn: u64, limit: u64) -> Result<Option<(usize, FrameHeader)>> {
+    fn repair(&self, bytes: &[u8], lsn: u64, limit: u64) -> Result<Option<(usize, StoredHeader)>> {
         let location = frame_location(self.env, self.header, lsn);
-        for (at, header) in FrameHeader::repairs(bytes, &location) {
+        for (at, header) in StoredHeader::repairs(bytes, self.header, &location) {
             if lsn + header.frame_bytes() <= limit {
-                let stored = self.read(lsn + FRAME_BYTES as u64, header.stored_bytes() as usize)?;
-                if header.payload_is_good(&stored) {
+                let stored = self.read(lsn + header.header_bytes() as u64, header.fields.stored_bytes() as usize)?;
+                if header.fields.payload_is_good(&stored) {
                     return Ok(Some((at, header)));
                 }
             }
@@ -490,14 +492,14 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
 
     /// Checks payload and padding. In the last segment, returns false for a frame whose write may have been
     /// interrupted.
-    fn payload(&mut self, lsn: u64, header: &FrameHeader, is_last: bool) -> Result<bool> {
-        let at = lsn + FRAME_BYTES as u64;
-        let stored = self.read(at, (header.frame_bytes() - FRAME_BYTES as u64) as usize)?;
-        let len = (header.stored_bytes() as usize).min(stored.len());
+    fn payload(&mut self, lsn: u64, header: &StoredHeader, is_last: bool) -> Result<bool> {
+        let at = lsn + header.header_bytes() as u64;
+        let stored = self.read(at, (lsn + header.frame_bytes() - at) as usize)?;
+        let len = (header.fields.stored_bytes() as usize).min(stored.len());
         let (payload, padding) = stored.split_at(len);
-        if !header.payload_is_good(payload) {
+        if !header.fields.payload_is_good(payload) {
             let found = crc32c(&[], &[payload]);
-            match locate_crc32c(header.payload_crc, found, payload.len())[..] {
+            match locate_crc32c(header.fields.payload_crc, found, payload.len())[..] {
                 [flip] => {
                     let may_be_unwritten = payload[flip.at] == 0 || flip.at + 1 == len;
                     if is_last && may_be_unwritten && self.may_be_torn(lsn, header)? {
@@ -527,7 +529,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
 
     /// Returns true if the frame at `lsn` could be a torn write. That is ruled out if a later frame records it as
     /// durable, or if the file ends right after it, as it does after a clean close.
-    fn may_be_torn(&self, lsn: u64, header: &FrameHeader) -> Result<bool> {
+    fn may_be_torn(&self, lsn: u64, header: &StoredHeader) -> Result<bool> {
         let end = lsn + header.frame_bytes();
         let file_bytes = self.file.bytes();
         planted!(self.env, "aof_torn_byte_is_damage" => return Ok(false));
@@ -568,24 +570,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
 
     /// Returns the position of the first good frame header after `lsn`.
     fn next_valid_frame(&self, lsn: u64, limit: u64) -> Result<Option<u64>> {
-        let mut at = lsn + ALIGN;
-        while at + FRAME_BYTES as u64 <= limit {
-            let bytes = self.read(at, (64 << 10).min((limit - at) as usize))?;
-            let mut skip = 0;
-            while skip + FRAME_BYTES <= bytes.len() {
-                let location = frame_location(self.env, self.header, at + skip as u64);
-                if FrameHeader::decode(&bytes[skip..], &location).is_ok() {
-                    return Ok(Some(at + skip as u64));
-                }
-                skip += ALIGN as usize;
-            }
-
-            if skip == 0 {
-                break;
-            }
-            at += skip as u64;
-        }
-        Ok(None)
+        next_frame(self.env, self.file, self.header, self.file.bytes().min(self.offset(limit)), lsn)
     }
 }
 

@@ -13,6 +13,7 @@ mod golden;
 mod golden_backup;
 #[cfg(target_os = "linux")]
 mod golden_cluster;
+mod golden_compact_wal;
 mod golden_database;
 mod golden_edited;
 mod golden_encryption;

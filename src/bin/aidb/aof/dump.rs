@@ -7,8 +7,10 @@ use super::show::{hex, time};
 use aidb::aof::record::format::Records;
 use aidb::log::FrameKind;
 use aidb::log::crypt::{SegmentKey, segment_key};
-use aidb::log::format::{ALIGN, FRAME_BYTES, Fault, FrameHeader, HEADER_BYTES, SegmentHeader};
+use aidb::log::format::{ALIGN, FRAME_BYTES, Fault, HEADER_BYTES, SegmentHeader};
 use aidb::lsm::batch::format::{LogRecords, Operation};
+use aidb_engine::internal::SegmentHeaderExt;
+use aidb_engine::internal::compact_format::StoredHeader;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 
@@ -16,7 +18,8 @@ use std::path::PathBuf;
 pub(super) const HELP: &str = "\
 Columns: offset in the file, position in the log, kind, records, first id, time, how far the log was known to be durable
 when the frame was written, tag, payload size. The dump stops at the first offset without a valid frame, and prints the reason.
-That is normal in an active segment or after a crash. Exits with 1 if a valid frame follows that offset.";
+That is normal in an active segment or after a crash. Exits with 1 if a valid frame follows that offset.
+A compact frame in a database's WAL has no time of its own, which is shown as -.";
 
 /// Options of `aidb aof dump`.
 #[derive(Args, Clone, Debug)]
@@ -88,7 +91,7 @@ fn format_header(header: &SegmentHeader) -> String {
     format!(
         "# segment {}, version {}, log {}, epoch {}, from lsn {}, id {}, {}, {key}\n# offset\tlsn\tkind\trecords\tid\ttime\tdurable\ttag\tbytes",
         header.segment_no,
-        header.version as u8,
+        header.version_number(),
         hex(&header.log_id),
         header.epoch,
         header.base_lsn,
@@ -110,20 +113,26 @@ impl Dump<'_> {
         self.header.base_lsn.saturating_add(offset - HEADER_BYTES as u64)
     }
 
+    /// Decodes the frame header at the start of `bytes`, which were read from `offset`.
+    fn decode(&self, bytes: &[u8], offset: u64) -> Result<StoredHeader, Fault> {
+        StoredHeader::decode(bytes, &self.header, &self.header.location(self.lsn(offset)))
+    }
+
     /// Reads the header and stored payload of the frame at `offset`.
-    fn read_frame(&self, offset: u64) -> Result<Result<(FrameHeader, Vec<u8>), Fault>, String> {
+    fn read_frame(&self, offset: u64) -> Result<Result<(StoredHeader, Vec<u8>), Fault>, String> {
         let bytes = self.image.read(offset, FRAME_BYTES)?;
-        let frame = FrameHeader::decode(&bytes, &self.header.location(self.lsn(offset)));
-        let frame = match frame.and_then(|frame| self.header.admit(&frame).map(|()| frame)) {
+        let frame = self.decode(&bytes, offset);
+        let frame = match frame.and_then(|frame| self.header.admit(&frame.fields).map(|()| frame)) {
             Ok(frame) => frame,
             Err(fault) => return Ok(Err(fault)),
         };
-        if frame.stored_bytes() > self.image.bytes().saturating_sub(offset + FRAME_BYTES as u64) {
+        let payload_offset = offset + frame.header_bytes() as u64;
+        if frame.fields.stored_bytes() > self.image.bytes().saturating_sub(payload_offset) {
             return Ok(Err(Fault::Overrun));
         }
 
-        let stored = self.image.read(offset + FRAME_BYTES as u64, frame.stored_bytes() as usize)?;
-        if !frame.payload_is_good(&stored) {
+        let stored = self.image.read(payload_offset, frame.fields.stored_bytes() as usize)?;
+        if !frame.fields.payload_is_good(&stored) {
             return Ok(Err(Fault::PayloadChecksum));
         }
         Ok(Ok((frame, stored)))
@@ -163,7 +172,8 @@ impl Dump<'_> {
         Ok(frame_after_corruption)
     }
 
-    fn print_frame(&self, output: &mut Output, offset: u64, frame: &FrameHeader) -> Result<(), String> {
+    fn print_frame(&self, output: &mut Output, offset: u64, header: &StoredHeader) -> Result<(), String> {
+        let frame = &header.fields;
         let kind = match frame.kind {
             FrameKind::Data => "data",
             FrameKind::Mark => "mark",
@@ -174,7 +184,7 @@ impl Dump<'_> {
 
         let lsn = self.lsn(offset);
         let durable = frame.durable(lsn).map_or_else(|| "-".into(), |durable| durable.to_string());
-        let ts = time(frame.ts);
+        let ts = if header.is_compact { "-".into() } else { time(frame.ts) };
         let tag = frame.tag;
         let len = frame.len;
         let count = frame.count;
@@ -186,9 +196,10 @@ impl Dump<'_> {
         &self,
         output: &mut Output,
         offset: u64,
-        frame: &FrameHeader,
+        header: &StoredHeader,
         stored: &mut [u8],
     ) -> Result<(), String> {
+        let frame = &header.fields;
         if frame.tagged
             && let Some(key) = &self.key
             && !key.open_frame(frame, self.lsn(offset), stored)
@@ -196,7 +207,9 @@ impl Dump<'_> {
             return output.line(&format!("\t{}", Fault::Authentication));
         }
 
-        let payload = stored.get(..frame.len as usize).unwrap_or_default();
+        let mut payload = header.omitted_prefix().map(Vec::from).unwrap_or_default();
+        payload.extend_from_slice(stored.get(..frame.len as usize).unwrap_or_default());
+        let payload = &payload[..];
         let show = |record: &[u8]| match self.payload_format {
             Some(PayloadFormat::Hex) => hex(record),
             _ => record.escape_ascii().to_string(),
@@ -225,11 +238,13 @@ impl Dump<'_> {
         let mut start = end + ALIGN;
         loop {
             let window = self.image.read(start, WINDOW_BYTES)?;
+            // A full header may continue in the next window, but the file may end with a shorter one.
+            let header_bytes = if window.len() < WINDOW_BYTES { StoredHeader::BYTES_MIN } else { FRAME_BYTES };
             let mut at = 0;
-            while at + FRAME_BYTES <= window.len() {
+            while at + header_bytes <= window.len() {
                 let offset = start + at as u64;
-                let frame = FrameHeader::decode(&window[at..], &self.header.location(self.lsn(offset)));
-                let durable = |frame: FrameHeader| frame.durable(self.lsn(offset));
+                let frame = self.decode(&window[at..], offset);
+                let durable = |frame: StoredHeader| frame.fields.durable(self.lsn(offset));
                 let qualifies =
                     |frame| !must_prove_durable || durable(frame).is_some_and(|durable| durable > self.lsn(end));
                 if frame.is_ok_and(qualifies) {

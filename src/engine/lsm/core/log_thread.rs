@@ -74,6 +74,7 @@ impl<E: Env> LogThread<E> {
 /// Prepares the next segment, syncs the current one and rolls over before a writer has to.
 fn work_ahead<E: Env>(core: &Core<E>) -> Result<()> {
     let log = &core.log;
+    core.enable_compact_wal()?;
     if log.wants_spare() && core.room().keeps_spare_segments() {
         log.prepare_spare()?;
     }

@@ -13,12 +13,14 @@
 //! | `disk_space`, `disk_full` | the free space that compactions need; freeing space on a full device |
 //! | `flush_output` | the tables that a flush writes |
 //! | `footprint` | the space in use under a disk limit |
+//! | `compact_wal` | switching the WAL to compact frames, and back |
 //! | `format_marker` | the format marker that locks out older releases |
 //! | `scrub`, `integrity` | file verification, in the background and on demand |
 //! | `stats` | statistics |
 
 pub(super) mod background;
 pub(super) mod commit;
+mod compact_wal;
 pub(super) mod compaction;
 pub(super) mod disk_full;
 pub(super) mod disk_space;

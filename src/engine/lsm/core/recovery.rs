@@ -36,6 +36,7 @@ use crate::base::logging;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Disk, Env, Mutex, memory_limit};
+use crate::log::compact::Layout;
 use crate::log::knobs as log_knobs;
 use crate::log::{Frame, Log, LogOptions, Lsn, RecoveryReport};
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
@@ -101,7 +102,9 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     planted!(env, "file_number_reused" => let manifest_no = durable.next_file);
     let live: BTreeSet<_> = durable.trees.values().flat_map(ReplayedTree::files).collect();
     let within_budget = options.clone().within_budget();
-    let (log, mut replayed) = replay_log(&env, dir, &within_budget, &durable)?;
+    let layout = if durable.has_compact_wal && gate.allows_compact_wal() { Layout::Compact } else { Layout::Full };
+    let (log, mut replayed) = replay_log(&env, dir, &within_budget, layout, &durable)?;
+    gate.set_marks_compact_wal(log.has_compact_segments());
     let trees = replayed.join(&env, durable.trees, versions, &within_budget);
     if !options.wal && trees.len() > 1 {
         return Err(no_log_for_keyspaces());
@@ -119,7 +122,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         wall,
         settled: Some(replayed.last_seq),
         trees: whole(&trees),
-        mark: gate.mark(),
+        mark: gate.with_wal_mark(gate.mark()),
     };
 
     planted!(env, "orphans_deleted_before_manifest_switch" => found.remove_orphans(&env, &live, manifest_no));
@@ -139,7 +142,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         }
         prepared => prepared?.make_current().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
     };
-    let is_unmarked = edit.mark.is_none() && manifest.orphans().is_none();
+    let is_unmarked = gate.mark().is_none() && manifest.orphans().is_none();
     if is_unmarked && options.cold.is_none() && found.main.kinds.contains(&FileType::Cold) {
         cold::remove_explanation(&env, dir)?;
     }
@@ -178,8 +181,10 @@ pub(in crate::lsm) struct ManifestContents {
     /// The outcome of every ingest up to this sequence number is known. `None` for older MANIFEST formats.
     pub(in crate::lsm) settled: Option<SeqNum>,
     pub(in crate::lsm) position: CommitPosition,
-    /// The format marker, which names the minimum release.
+    /// The format marker, which names the minimum release for the data apart from the WAL.
     pub(in crate::lsm) mark: Option<Mark>,
+    /// Whether the stored marker also allows compact frames in the WAL.
+    pub(in crate::lsm) has_compact_wal: bool,
     /// The MANIFEST's file number and the offset after its last edit, if it was found through `CURRENT`.
     pub(in crate::lsm) file: Option<(u64, u64)>,
 }
@@ -188,13 +193,15 @@ impl ManifestContents {
     /// Builds the contents from the edits in MANIFEST `file_no`. Returns `None` if a required field is missing.
     pub(in crate::lsm) fn of(edits: Edits, file_no: u64) -> Option<ManifestContents> {
         let Edits { scalars, trees } = edits;
+        let mark = scalars.mark.as_ref().and_then(Mark::without_compact_wal);
         Some(ManifestContents {
             next_file: scalars.next_file?.max(file_no + 1),
             next_keyspace: scalars.next_keyspace.unwrap_or(DEFAULT_KEYSPACE + 1),
             clock: Reading::of(scalars.clock, scalars.wall),
             settled: scalars.settled,
             position: CommitPosition { lsn: scalars.wal_lsn?, seq: scalars.last_seq? },
-            mark: scalars.mark,
+            has_compact_wal: mark != scalars.mark,
+            mark,
             file: None,
             trees,
         })
@@ -360,6 +367,7 @@ impl<'a> Found<'a> {
             settled: None,
             position,
             mark: None,
+            has_compact_wal: false,
             file: None,
         })
     }
@@ -533,6 +541,7 @@ fn replay_log<E: Env>(
     env: &E,
     dir: &Path,
     options: &Options,
+    layout: Layout,
     durable: &ManifestContents,
 ) -> Result<(Log<E>, Replayed)> {
     let wal_dir = dir.join(WAL_DIR);
@@ -553,8 +562,8 @@ fn replay_log<E: Env>(
     };
 
     let mut replayed = Replayed::new(env, durable);
-    let (log, report) =
-        Log::open(env.clone(), &wal_dir, log_options, &mut |frame| replayed.apply(env, frame, options, &wal_dir))?;
+    let mut replay = |frame: Frame<'_>| replayed.apply(env, frame, options, &wal_dir);
+    let (log, report) = Log::open_with_layout(env.clone(), &wal_dir, log_options, layout, &mut replay)?;
     check_range(&wal_dir, &report, durable.position.lsn)?;
     replayed.check_complete(&wal_dir, report.end)?;
     if replayed.last_seq > durable.position.seq {

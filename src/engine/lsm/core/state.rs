@@ -717,7 +717,7 @@ impl<E: Env> Core<E> {
                 wall,
                 settled: manifest.settled(),
                 trees: whole(&state.trees).into_iter().chain(state.staged.keys().copied().map(staged_edit)).collect(),
-                mark,
+                mark: self.gate.with_wal_mark(mark),
             }
         };
 

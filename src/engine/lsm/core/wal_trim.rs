@@ -121,6 +121,13 @@ impl<E: Env> Core<E> {
             return Ok(());
         }
 
+        self.drop_flushed_segments()?;
+        self.env.reached("lsm.key_rotated");
+        Ok(())
+    }
+
+    /// Drops every sealed WAL segment whose commits have all been flushed.
+    pub(super) fn drop_flushed_segments(&self) -> Result<()> {
         // The replay position may still point into such a segment even though none of its records is needed, so advance
         // it.
         self.run_as_leader(|leader| {
@@ -139,9 +146,7 @@ impl<E: Env> Core<E> {
             self.commit_edit(&mut manifest, &VersionEdit { last_seq, wal_lsn, ..VersionEdit::default() }, |_| {})
         })?;
 
-        self.truncate_log()?;
-        self.env.reached("lsm.key_rotated");
-        Ok(())
+        self.truncate_log()
     }
 
     /// Returns true if all memtables are empty. Writes in progress are not counted.

@@ -147,6 +147,7 @@ impl<E: Env> Engine<E> {
             // Flush whatever an earlier run left in the WAL, so that the WAL is no longer needed.
             core.flush_and_wait(None)?;
         }
+        core.downgrade_wal()?;
         Ok(engine)
     }
 

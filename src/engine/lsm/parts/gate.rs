@@ -9,6 +9,10 @@
 //! - With [`Options::compatible_with`](crate::Options::compatible_with), the database remains readable by that release,
 //!   so newer features are rejected. If that release predates markers, it would refuse even a marker for its own
 //!   features, so the engine removes the marker and writes none.
+//!
+//! **The marker for compact WAL frames** differs from the others, because it describes only this directory's WAL. It is
+//! not copied to checkpoints or backups, which have full frames, and a downgrade removes it. A MANIFEST has room for
+//! one marker, so this one wraps the other: see [`Mark::wrap_for_compact_wal`].
 
 use crate::base::logging;
 use crate::base::needs::Needs;
@@ -16,9 +20,13 @@ use crate::base::release::{Need, Release};
 use crate::base::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The first release that understands format markers.
 const FIRST_WITH_MARKERS: Release = Release::V0_2_0;
+/// The first release that reads compact WAL frames.
+const COMPACT_WAL_RELEASE: &str = "0.5.0";
+const COMPACT_WAL_FEATURE: &str = "compact-wal";
 
 /// A format marker: a [`Need`] as stored in the MANIFEST. It may name a release newer than this build.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +41,26 @@ pub struct Mark {
 impl Mark {
     pub(in crate::lsm) fn of(need: Need<'_>) -> Mark {
         Mark { release: need.release.to_string(), feature: need.feature.to_owned() }
+    }
+
+    /// Returns the marker to store if the WAL may have compact frames and the rest of the data has the marker `other`.
+    /// Its feature is `compact-wal`, or for example `compact-wal (and 0.3.0 for json)`.
+    pub(in crate::lsm) fn wrap_for_compact_wal(other: Option<Mark>) -> Mark {
+        let feature = match other {
+            None => COMPACT_WAL_FEATURE.to_owned(),
+            Some(Mark { release, feature }) => format!("{COMPACT_WAL_FEATURE} (and {release} for {feature})"),
+        };
+        Mark { release: COMPACT_WAL_RELEASE.to_owned(), feature }
+    }
+
+    /// Reverses [`wrap_for_compact_wal`](Self::wrap_for_compact_wal), and returns any other marker as it is.
+    pub(in crate::lsm) fn without_compact_wal(&self) -> Option<Mark> {
+        let Some(rest) = self.feature.strip_prefix(COMPACT_WAL_FEATURE) else { return Some(self.clone()) };
+        let inner = rest.strip_prefix(" (and ").and_then(|rest| rest.strip_suffix(')')?.split_once(" for "));
+        let inner = inner.map(|(release, feature)| Mark { release: release.to_owned(), feature: feature.to_owned() });
+
+        // A later release may use a similar name for something that this one cannot read.
+        if Mark::wrap_for_compact_wal(inner.clone()) == *self { inner } else { Some(self.clone()) }
     }
 
     /// Parses the marker into a format requirement. `dir` is used in the error message.
@@ -94,6 +122,8 @@ pub(in crate::lsm) struct Gate {
     used: Arc<Needs>,
     /// The requirements recorded in the current MANIFEST.
     marked: Needs,
+    /// Whether new MANIFESTs get the marker for compact WAL frames. Only changed under the MANIFEST lock.
+    marks_compact_wal: AtomicBool,
 }
 
 impl Gate {
@@ -102,7 +132,8 @@ impl Gate {
     /// # Errors
     /// Fails if the data requires a release newer than this build or than `compatible_with`.
     pub(in crate::lsm) fn open(dir: &Path, mark: Option<&Mark>, compatible_with: Option<Release>) -> Result<Gate> {
-        let gate = Gate { compatible_with, used: Arc::default(), marked: Needs::default() };
+        let gate =
+            Gate { compatible_with, used: Arc::default(), marked: Needs::default(), marks_compact_wal: false.into() };
         if let Some(mark) = mark {
             let need = mark.need(dir)?;
             if gate.admit(dir, need)? {
@@ -159,6 +190,26 @@ impl Gate {
         self.marked.highest().map(Mark::of)
     }
 
+    /// Returns true if `compatible_with` allows compact WAL frames.
+    pub(in crate::lsm) fn allows_compact_wal(&self) -> bool {
+        self.compatible_with.is_none_or(|limit| limit > Release::V0_4_0)
+    }
+
+    /// Returns true if new MANIFESTs get the marker for compact WAL frames.
+    pub(in crate::lsm) fn marks_compact_wal(&self) -> bool {
+        self.marks_compact_wal.load(Ordering::Relaxed)
+    }
+
+    /// Adds the marker for compact WAL frames to new MANIFESTs, or stops doing so.
+    pub(in crate::lsm) fn set_marks_compact_wal(&self, is_marked: bool) {
+        self.marks_compact_wal.store(is_marked, Ordering::Relaxed);
+    }
+
+    /// Returns the marker to store in this directory's MANIFEST, if the data apart from the WAL has the marker `mark`.
+    pub(in crate::lsm) fn with_wal_mark(&self, mark: Option<Mark>) -> Option<Mark> {
+        if self.marks_compact_wal() { Some(Mark::wrap_for_compact_wal(mark)) } else { mark }
+    }
+
     pub(in crate::lsm) fn used(&self) -> &Arc<Needs> {
         &self.used
     }
@@ -184,6 +235,20 @@ pub fn unless_full(marked: Result<()>) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The expected names are stored in MANIFESTs.
+    #[test]
+    fn compact_wal_marker_wraps_any_other() {
+        let mark = |release: &str, feature: &str| Mark { release: release.to_owned(), feature: feature.to_owned() };
+        let json = mark("0.3.0", "json");
+        for (other, stored) in [(None, "compact-wal"), (Some(json.clone()), "compact-wal (and 0.3.0 for json)")] {
+            assert_eq!(Mark::wrap_for_compact_wal(other.clone()), mark("0.5.0", stored));
+            assert_eq!(mark("0.5.0", stored).without_compact_wal(), other);
+        }
+        for other in [json, mark("0.6.0", "compact-wal"), mark("0.5.0", "compact-wal-2")] {
+            assert_eq!(other.without_compact_wal(), Some(other));
+        }
+    }
 
     /// Other releases read this text from disk, so it must not be reworded.
     #[test]

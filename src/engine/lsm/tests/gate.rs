@@ -24,8 +24,9 @@ fn read_manifest(env: &TestEnv, dir: &str) -> (u64, VersionEdit) {
     (number, edits.remove(0))
 }
 
+/// Returns the release that the data needs apart from the WAL, which may switch to compact frames at any time.
 fn marked_release(env: &TestEnv, dir: &str) -> Option<String> {
-    read_manifest(env, dir).1.mark.map(|mark| mark.release)
+    read_manifest(env, dir).1.mark?.without_compact_wal().map(|mark| mark.release)
 }
 
 #[test]

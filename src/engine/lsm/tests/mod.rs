@@ -6,6 +6,7 @@ mod builder;
 mod callbacks;
 mod cold;
 mod compact_range;
+mod compact_wal;
 mod compaction;
 mod disk_limit;
 mod early_reads;

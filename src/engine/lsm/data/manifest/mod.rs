@@ -22,6 +22,7 @@ use crate::log::Lsn;
 use crate::lsm::parts::cold;
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::parts::file_names::{CURRENT, manifest_name};
+use crate::lsm::parts::gate::Mark;
 use crate::lsm::parts::knobs;
 use crate::planted;
 use std::io;
@@ -82,8 +83,9 @@ impl<E: Env> Manifest<E> {
         state: &VersionEdit,
         keys: Option<&KeyRing>,
     ) -> Result<PendingManifest<E>> {
-        if let Some(mark) = &state.mark {
-            cold::explain_mark(env, dir, mark);
+        // The explanation also preserves the marker if the MANIFEST is lost, but a repair then replaces the WAL.
+        if let Some(mark) = state.mark.as_ref().and_then(Mark::without_compact_wal) {
+            cold::explain_mark(env, dir, &mark);
         }
 
         let path = dir.join(manifest_name(file_no));

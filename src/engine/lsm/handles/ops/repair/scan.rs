@@ -76,6 +76,8 @@ pub(super) struct RepairScan {
     pub(super) next_keyspace: u32,
     /// The format marker, if one was found.
     pub(super) mark: Option<Mark>,
+    /// Whether the MANIFEST allows compact frames in the WAL.
+    pub(super) has_compact_wal: bool,
     /// The MANIFEST's next keyspace ID. Any lower ID that is missing from `trees` was dropped.
     pub(super) known_below: u32,
     /// The keyspaces that an upgrade was building where the readable part of a corrupt MANIFEST ends.
@@ -155,6 +157,7 @@ impl RepairScan {
 
         let mut scan = RepairScan {
             mark,
+            has_compact_wal: state.durable.as_ref().is_some_and(|durable| durable.has_compact_wal),
             trees: SortedMap::from([(DEFAULT_KEYSPACE, SalvageTree::default())]),
             next_keyspace: known_below,
             known_below,

@@ -31,6 +31,7 @@ use crate::lsm::data::ttl::Reading;
 use crate::lsm::handles::ops::files::link_or_copy;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::file_names::{CURRENT, FileType, LOST_DIR, REPAIRING, WAL_DIR, manifest_name};
+use crate::lsm::parts::gate::Mark;
 use crate::lsm::parts::options::Options;
 use crate::planted;
 use std::collections::BTreeSet;
@@ -103,6 +104,7 @@ pub(super) fn write<E: Env>(
     let tables = trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| info.file_no);
     let live = tables.chain(trees.iter().flat_map(|tree| &tree.values).map(|info| info.file_no)).collect();
     let manifest_no = writer.next_file_number();
+    let keeps_compact_wal = log_is_intact && scan.has_compact_wal;
     let edit = VersionEdit {
         next_file: Some(manifest_no + 1),
         last_seq: Some(if log_is_intact { scan.position.seq } else { last_seq }),
@@ -112,7 +114,7 @@ pub(super) fn write<E: Env>(
         wall,
         settled: if log_is_intact { scan.settled } else { Some(last_seq) },
         trees,
-        mark: scan.mark.clone(),
+        mark: if keeps_compact_wal { Some(Mark::wrap_for_compact_wal(scan.mark.clone())) } else { scan.mark.clone() },
     };
 
     for dir in writer.dirs.all() {

@@ -1,0 +1,187 @@
+//! Tests the switch to compact WAL frames: the bytes that it saves, its format marker, and the downgrade.
+
+use super::{key, tiny};
+use crate::base::release::{Need, Release};
+use crate::log::test_env::TestEnv;
+use crate::lsm::data::manifest::format::decode_file;
+use crate::lsm::data::manifest::read_current;
+use crate::lsm::handles::ops::backup::restore_in;
+use crate::lsm::parts::file_names::manifest_name;
+use crate::lsm::{Durability, Engine, Options, RepairOptions, repair_in};
+use crate::{KeyRing, Result};
+use std::path::Path;
+
+const VALUE: [u8; 100] = [7; 100];
+const DOWNGRADE: Option<Release> = Some(Release::V0_4_0);
+
+fn options(compatible_with: Option<Release>) -> Options {
+    let durability = Durability::Os;
+    Options { durability, compatible_with, memtable_bytes: 4 << 20, wal_segment_bytes: 256 << 10, ..tiny() }
+}
+
+fn open(env: &TestEnv, dir: &str, compatible_with: Option<Release>) -> Result<Engine<TestEnv>> {
+    Engine::open_in(env.clone(), Path::new(dir), options(compatible_with))
+}
+
+/// Writes until the WAL thread has switched to compact frames, and then the keys that [`assert_has_keys`] expects.
+fn compact_engine(env: &TestEnv) -> Engine<TestEnv> {
+    let engine = open(env, "db", None).unwrap();
+    while !engine.core().log.has_compact_segments() {
+        engine.put("filler", VALUE).unwrap();
+        std::thread::yield_now();
+    }
+
+    for number in 0..20 {
+        engine.put(key(number), VALUE).unwrap();
+    }
+    engine.core().log.sync_to(engine.core().log.end()).unwrap();
+    engine
+}
+
+fn assert_has_keys(engine: &Engine<TestEnv>) {
+    for number in 0..20 {
+        assert_eq!(engine.get(key(number)).unwrap().as_deref(), Some(&VALUE[..]));
+    }
+}
+
+fn marked_feature(env: &TestEnv, dir: &str) -> Option<String> {
+    let number = read_current(env, Path::new(dir)).unwrap();
+    let (mut edits, _) = decode_file(&env.read(&Path::new(dir).join(manifest_name(number))), number, None).unwrap();
+    edits.remove(0).mark.map(|mark| mark.feature)
+}
+
+fn has_version_three(env: &TestEnv, dir: &str) -> bool {
+    let is_segment = |path: &Path| path.starts_with(dir) && path.extension().is_some_and(|kind| kind == "log");
+    env.files().iter().any(|path| is_segment(path) && env.read(path)[11] == 3)
+}
+
+/// Returns the WAL bytes that a put adds to a 16-byte key and a value of `value_bytes`. It takes the least of a few
+/// puts, because one frame each second has a full header.
+fn overhead_bytes(engine: &Engine<TestEnv>, value_bytes: usize) -> u64 {
+    let put = |_| {
+        let before = engine.core().log.stats().bytes;
+        engine.put([1; 16], vec![2; value_bytes]).unwrap();
+        engine.core().log.stats().bytes - before - 16 - value_bytes as u64
+    };
+    (0..3).map(put).min().unwrap()
+}
+
+#[test]
+fn a_put_has_twenty_bytes_of_overhead_instead_of_sixty() {
+    let env = TestEnv::below();
+    let engine = compact_engine(&env);
+    assert_eq!(overhead_bytes(&engine, 100), 20);
+    let with_each_padding: Vec<_> = (101..109).map(|value_bytes| overhead_bytes(&engine, value_bytes)).collect();
+    assert_eq!(with_each_padding, [19, 26, 25, 24, 23, 22, 21, 20]);
+    engine.close().unwrap();
+
+    let synced = Options { durability: Durability::Sync, ..options(None) };
+    let engine = Engine::open_in(env.clone(), Path::new("db"), synced).unwrap();
+    assert_eq!(overhead_bytes(&engine, 100), 20);
+    engine.close().unwrap();
+
+    assert_eq!(overhead_bytes(&open(&env, "db", DOWNGRADE).unwrap(), 100), 60);
+}
+
+#[test]
+fn compatible_and_encrypted_databases_keep_full_frames() {
+    let encryption = Some(KeyRing::new(1, [(1, [7; 32])]).unwrap());
+    for options in [options(DOWNGRADE), Options { encryption, ..options(None) }] {
+        let env = TestEnv::below();
+        let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
+        for number in 0..4000 {
+            engine.put(key(number), VALUE).unwrap();
+        }
+        assert!(!has_version_three(&env, "db") && !engine.core().gate.marks_compact_wal());
+    }
+}
+
+#[test]
+fn downgrade_removes_compact_segments_and_only_their_marker() {
+    let env = TestEnv::below();
+    let engine = compact_engine(&env);
+    assert_eq!((marked_feature(&env, "db").unwrap(), engine.needed_release()), ("compact-wal".to_owned(), None));
+    engine.require(Need { release: Release::V0_3_0, feature: "json" }).unwrap();
+    assert_eq!(marked_feature(&env, "db").unwrap(), "compact-wal (and 0.3.0 for json)");
+
+    let env = env.fork_durable();
+    let engine = open(&env, "db", DOWNGRADE).unwrap();
+    assert_has_keys(&engine);
+    let env = env.fork_durable();
+    assert_eq!((marked_feature(&env, "db").unwrap(), has_version_three(&env, "db")), ("json".to_owned(), false));
+    assert_has_keys(&open(&env, "db", DOWNGRADE).unwrap());
+}
+
+#[test]
+fn marker_covers_compact_segments_after_any_crash() {
+    let assert_is_covered = |env: &TestEnv| {
+        env.lose_power();
+        assert!(!has_version_three(env, "db") || marked_feature(env, "db").is_some());
+    };
+
+    let source = TestEnv::below();
+    let _running = compact_engine(&source);
+    assert_is_covered(&source.fork_durable());
+    for operations in 0.. {
+        let env = source.fork_durable();
+        env.die_at(Some(env.operations() + operations));
+        let is_done = open(&env, "db", DOWNGRADE).is_ok();
+        assert_is_covered(&env);
+        assert_has_keys(&open(&env, "db", DOWNGRADE).unwrap());
+        assert_eq!((marked_feature(&env, "db"), has_version_three(&env, "db")), (None, false));
+        if is_done {
+            break;
+        }
+    }
+}
+
+#[test]
+fn downgrade_waits_for_space() {
+    let source = TestEnv::below();
+    let _running = compact_engine(&source);
+    let env = source.fork_durable();
+    env.set_room(Some(0));
+    assert_has_keys(&open(&env, "db", DOWNGRADE).unwrap());
+    assert!(!has_version_three(&env, "db") || marked_feature(&env, "db").is_some());
+
+    env.set_room(None);
+    assert_has_keys(&open(&env, "db", DOWNGRADE).unwrap());
+    assert_eq!((marked_feature(&env, "db"), has_version_three(&env, "db")), (None, false));
+}
+
+#[test]
+fn copies_have_full_frames_and_no_marker() {
+    let env = TestEnv::below();
+    let engine = compact_engine(&env);
+    engine.checkpoint("copy").unwrap();
+    engine.backup("backups").unwrap();
+    restore_in(&env, "backups", None, "restored", None).unwrap();
+    for dir in ["copy", "restored"] {
+        assert_eq!((marked_feature(&env, dir), has_version_three(&env, dir)), (None, false), "{dir}");
+        assert_has_keys(&open(&env, dir, None).unwrap());
+    }
+
+    let view = Engine::open_read_only_in(env.clone(), "db", options(DOWNGRADE)).unwrap();
+    assert_eq!(view.get(key(19)).unwrap().as_deref(), Some(&VALUE[..]));
+}
+
+#[test]
+fn repair_reads_compact_frames_and_keeps_them_covered() {
+    let source = TestEnv::below();
+    let engine = compact_engine(&source);
+    engine.flush().unwrap();
+    for number in 0..20 {
+        engine.put(key(number), VALUE).unwrap();
+    }
+    engine.core().log.sync_to(engine.core().log.end()).unwrap();
+
+    for extension in [None, Some("sst")] {
+        let env = source.fork_durable();
+        let table =
+            env.files().into_iter().find(|path| extension.is_some_and(|kind| path.extension() == Some(kind.as_ref())));
+        env.put(table.as_deref().unwrap_or(Path::new("db/CURRENT")), b"damaged".to_vec());
+        repair_in(&env, "db", RepairOptions::default()).unwrap();
+        assert!(!has_version_three(&env, "db/wal") || marked_feature(&env, "db").is_some());
+        assert_has_keys(&open(&env, "db", None).unwrap());
+    }
+}
