@@ -3,13 +3,17 @@
 //! **Invariant:** a directory whose live tables need a later release than 0.1.1 has a marker that locks older releases
 //! out. This includes checkpoints, restored backups, repaired databases and recovered cluster nodes. **Tripped by**
 //! `checkpoint_drops_format_marker`.
+//!
+//! Likewise, a directory whose WAL has a segment of version 3 has the marker for compact frames.
 
 use crate::host::world;
 use crate::runtime::disk::DiskState;
 use aidb::base::checksum::crc32;
+use aidb::log::format::SegmentHeader;
 use aidb::lsm::crypt::{FileKey, FileKind};
 use aidb::lsm::manifest::format::{VersionEdit, decode_current, decode_file, key_header};
 use aidb::{KeyRing, Release};
+use aidb_engine::internal::SegmentHeaderExt;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -33,7 +37,26 @@ fn read_manifest(disk: &DiskState, dir: &Path, keys: Option<&KeyRing>) -> Option
 
 fn marked_release(edits: &[VersionEdit]) -> Release {
     let marker = edits.first().and_then(|edit| edit.mark.as_ref());
-    marker.and_then(|marker| marker.release.parse().ok()).unwrap_or(Release::V0_1_0)
+
+    // The marker for compact frames wraps that of the other data, which must hold by itself after a downgrade.
+    let release = marker.and_then(|marker| match marker.feature.strip_prefix("compact-wal (and ") {
+        Some(wrapped) => wrapped.split(' ').next(),
+        None => Some(marker.release.as_str()),
+    });
+    release.and_then(|release| release.parse().ok()).unwrap_or(Release::V0_1_0)
+}
+
+fn marks_compact_wal(edits: &[VersionEdit]) -> bool {
+    edits.first().and_then(|edit| edit.mark.as_ref()).is_some_and(|marker| marker.feature.starts_with("compact-wal"))
+}
+
+/// Returns true if the last WAL segment in `dir` has a valid header of version 3. Earlier files may have been dropped.
+fn has_compact_wal(disk: &DiskState, dir: &Path) -> bool {
+    let wal_dir = dir.join("wal");
+    let paths = disk.file_paths();
+    let last = paths.iter().filter(|path| Path::new(path).starts_with(&wal_dir) && path.ends_with(".log")).max();
+    let bytes = last.and_then(|path| disk.content(Path::new(path)));
+    bytes.is_some_and(|bytes| SegmentHeader::decode(&bytes).is_ok_and(|header| header.version_number() == 3))
 }
 
 /// Returns the oldest release that can read a table, or `None` if its footer is missing or corrupt.
@@ -66,6 +89,10 @@ pub(crate) fn check_dir(node: u8, dir: &Path, keys: Option<&KeyRing>) {
     let world = world();
     let disk = world.disks[usize::from(node)].borrow();
     let Some(edits) = read_manifest(&disk, dir, keys) else { return };
+    if has_compact_wal(&disk, dir) && !marks_compact_wal(&edits) {
+        let message = format!("a directory lacks its format marker; {} has compact WAL frames", dir.display());
+        world.violate("old-node-misreads", message);
+    }
 
     let mut tables = BTreeSet::new();
     for tree in edits.iter().flat_map(|edit| &edit.trees) {
