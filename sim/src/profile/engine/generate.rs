@@ -150,6 +150,7 @@ fn settings(combination: &Combination, random: &mut Salted) -> Settings {
         lacks_partial_merge: combination.find("partial_merge") == Some(0),
         default_level: Some(default_level).filter(|level| *level != Level::Sync),
         idle_job: combination.enables("idle_job").then(|| grammar::draw(random)),
+        has_compact_wal: combination.enables("compact_wal"),
     }
 }
 

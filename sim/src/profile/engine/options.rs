@@ -3,7 +3,7 @@
 use crate::check::value::Filter;
 use aidb::lsm::merge::Append;
 use aidb::lsm::{ColdStorage, CompactionFilter, CompactionStyle, Compression, Durability, MemtableKind, Options};
-use aidb::{KeyRing, KeyspaceOptions, Release};
+use aidb::{KeyRing, KeyspaceOptions};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -74,9 +74,7 @@ impl EngineOptions {
         let cold = (self.cold > 0).then(|| ColdStorage { dir: COLD_DIR.into(), levels: levels as usize });
         let tiered = self.tiered == 1 || (self.tiered == 2 && opening % 2 == 1);
         let compaction_style = if tiered { CompactionStyle::Tiered } else { CompactionStyle::Leveled };
-        // Every third open writes only full WAL frames, and first drops any compact ones.
-        let compatible_with = (self.levels_max as u64 + opening).is_multiple_of(3).then_some(Release::V0_4_0);
-        Options { cold, compaction_style, compatible_with, ..self.options(incarnation) }
+        Options { cold, compaction_style, ..self.options(incarnation) }
     }
 
     /// Returns the encryption key ID that process `incarnation` writes with, or 0 for none.

@@ -47,6 +47,7 @@ impl Simplify for Settings {
             Settings { lacks_partial_merge: false, ..*self },
             Settings { default_level: None, ..*self },
             Settings { idle_job: None, ..*self },
+            Settings { has_compact_wal: false, ..*self },
         ]
     }
 }

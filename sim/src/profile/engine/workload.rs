@@ -47,6 +47,8 @@ pub(crate) struct Settings {
     pub(crate) default_level: Option<Level>,
     /// The background job that must finish on its own after the last step.
     pub(crate) idle_job: Option<IdleJob>,
+    /// Whether the WAL switches to compact frames, which every third open reverses. Otherwise it has only full frames.
+    pub(crate) has_compact_wal: bool,
 }
 
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,7 +188,10 @@ impl EngineWorkload {
             options.separated = if options.separated > 0 { 0 } else { 32 };
             options.memtable_bytes = if options.memtable_bytes > 6 << 10 { 4 << 10 } else { 16 << 10 };
         }
-        self.with_settings(options.opened(opening, incarnation))
+
+        let is_compact = self.settings.has_compact_wal && opening % 3 != 2;
+        let compatible_with = (!is_compact).then_some(aidb::Release::V0_4_0);
+        self.with_settings(Options { compatible_with, ..options.opened(opening, incarnation) })
     }
 
     fn with_settings(&self, mut options: Options) -> Options {

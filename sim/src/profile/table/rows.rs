@@ -67,6 +67,7 @@ pub(in crate::profile) const ENGINE_OPTIONS: &[Row] = &[
     ("listener", &[0, 1]),
     ("memory_bytes", &[0, 4 << 20]),
     ("l0_stall_margin", &[1, 3, 20]),
+    ("compact_wal", &[0, 1, 1, 1]),
     // Which durability levels the commits use.
     ("durability", &[0, 1, 2, 3, 4, 5]),
 ];
