@@ -37,7 +37,10 @@ fn main() -> ExitCode {
         ["log-child", name, mode, bytes, ms, warm, dir] => log::measure(name, mode, bytes, ms, warm, Path::new(dir)),
         ["log-count", name, dir] => log::count(name, Path::new(dir)),
         ["db-child", name, workload, num, value, cache, ms, dir] => {
-            db::measure(name, workload, [num, value, cache, ms], Path::new(dir))
+            db::measure(name, workload, [num, value, cache, ms], Path::new(dir), db::Part::Measure)
+        }
+        ["db-load", name, workload, num, value, cache, ms, dir] => {
+            db::measure(name, workload, [num, value, cache, ms], Path::new(dir), db::Part::Load)
         }
         _ => Err(help()),
     };

@@ -1,4 +1,4 @@
-//! Measures this process's memory, CPU time and bytes written, and the size of a directory.
+//! Measures this process's memory, CPU time and bytes written, and the size of a directory, and evicts files.
 
 use crate::Result;
 use rustix::time::{ClockId, clock_gettime};
@@ -68,4 +68,19 @@ pub fn disk_bytes(dir: &Path) -> Result<u64> {
         };
     }
     Ok(bytes)
+}
+
+/// Evicts all files below `dir` from the page cache. They must have been synced.
+pub fn evict_files(dir: &Path) -> Result<()> {
+    let text = |error: std::io::Error| format!("{}: {error}", dir.display());
+    for entry in std::fs::read_dir(dir).map_err(text)? {
+        let path = entry.map_err(text)?.path();
+        if path.is_dir() {
+            evict_files(&path)?;
+        } else {
+            let file = std::fs::File::open(&path).map_err(text)?;
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).map_err(|error| text(error.into()))?;
+        }
+    }
+    Ok(())
 }

@@ -8,6 +8,7 @@ use super::system::{KEY_BYTES, Settings, System};
 use super::work::{Measured, Work};
 use super::workload::Workload;
 use crate::Result;
+use crate::children::child;
 use crate::process;
 use std::path::Path;
 
@@ -32,10 +33,11 @@ impl Run {
         (KEY_BYTES + self.value_bytes) as u64
     }
 
-    /// Returns the cache size, which is a quarter of the data for workloads that test a small cache.
+    /// Returns the cache size, which is smaller for the workloads that test misses.
     fn cache_bytes(&self) -> usize {
         match self.workload {
-            Workload::ReadRandomCold => (self.num * self.entry_bytes() / 4) as usize,
+            Workload::ReadRandomCold | Workload::YcsbCold => (self.num * self.entry_bytes() / 4) as usize,
+            Workload::MultiGetDevice => 1 << 20,
             _ => self.cache_bytes,
         }
     }
@@ -46,21 +48,42 @@ impl Run {
     }
 }
 
+/// The part of a cell that a process runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Part {
+    /// Only the load, for a workload that reopens the database.
+    Load,
+    /// The measurement and everything else.
+    Measure,
+}
+
 /// Measures a system and prints the results.
-pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
+pub fn measure(system: System, run: &Run, dir: &Path, part: Part) -> Result<()> {
+    if part == Part::Measure && run.workload.reopens() {
+        load_in_child(system, run, dir)?;
+    }
+
     let settings = Settings { dir, cache_bytes: run.cache_bytes(), sync: run.workload.syncs() };
     let store = system.open(&settings)?;
-    let inserts = if run.workload == Workload::Ycsb('e') { run.workload.operations(run.num) } else { 0 };
+    let has_inserts = matches!(run.workload, Workload::Ycsb('e') | Workload::YcsbAfterUpdates);
+    let inserts = if has_inserts { run.workload.operations(run.num) } else { 0 };
     let mut values = Values::new(run.value_bytes as u32, 42);
     // Verifying every value would take a quarter of a fast scan and flatten the ratios, so verify one in 16.
     values.unchecked_bits = 15;
     let (values, ledger) = (&values, &Ledger::new(run.num + inserts));
     let target = Target { store: &*store, key_bytes: KEY_BYTES as u32, values, ledger, generation: 2 };
-    let work = Work { target, run, progress: Progress::default() };
-    if !run.workload.fills() {
+    let work = Work { target, subject: &*store, dir, run, progress: Progress::default() };
+    if part == Part::Load {
+        work.load()?;
+        return store.close();
+    }
+
+    if run.workload.reopens() {
+        work.expect_loaded();
+    } else if !run.workload.fills() {
         work.load()?;
     }
-    if !matches!(run.workload, Workload::ReadRandomFresh | Workload::SeekRandomFresh) {
+    if !run.workload.reopens() && !matches!(run.workload, Workload::ReadRandomFresh | Workload::SeekRandomFresh) {
         if !run.workload.fills() {
             store.settle()?;
             process::wait_until_quiet()?;
@@ -69,6 +92,7 @@ pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
         // Flush the load's dirty pages, so that they do not count toward the workload.
         rustix::fs::sync();
     }
+    work.prepare()?;
     process::forget_peak()?;
     let before = process::written_bytes()?;
     let measured = work.measure()?;
@@ -86,6 +110,13 @@ pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
     }
     work.scan(Scan::All)?;
     store.close()
+}
+
+fn load_in_child(system: System, run: &Run, dir: &Path) -> Result<()> {
+    let numbers = [run.num, run.value_bytes as u64, run.cache_bytes as u64, run.ms].map(|number| number.to_string());
+    let [num, value, cache, ms] = &numbers;
+    child(&["db-load", system.name(), &run.workload.name(), num, value, cache, ms, &dir.to_string_lossy()], &[])
+        .map(drop)
 }
 
 fn print(measured: &Measured) {

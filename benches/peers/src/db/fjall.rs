@@ -23,7 +23,7 @@ fn text(error: fjall::Error) -> String {
     format!("fjall: {error}")
 }
 
-/// Opens an empty store.
+/// Opens the store, or creates it.
 pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let db = Database::builder(settings.dir).cache_size(settings.cache_bytes as u64).open().map_err(text)?;
     let filter = FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(f32::from(FILTER_BITS)));

@@ -27,7 +27,7 @@ fn text(error: heed::Error) -> String {
     format!("lmdb: {error}")
 }
 
-/// Opens an empty store.
+/// Opens the store, or creates it.
 pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     options.map_size(MAP_BYTES);

@@ -8,7 +8,7 @@
 //!
 //! [`workload`] describes the workloads. Except for the fills, each starts from a database that was loaded in random
 //! order and has finished compacting. Read workloads also warm the cache with one entry from each block, although
-//! `readrandom-fresh` neither waits nor warms. Only the workload itself is timed. Once compactions have finished again,
+//! the `-fresh` and `-reopened` ones neither wait nor warm. Only the workload itself is timed. Once compactions have finished again,
 //! the child measures amplification and verifies the contents. The data, operations and result checks are shared with
 //! `aidb bench`, and a wrong result fails the cell.
 //!
@@ -54,6 +54,8 @@ mod store;
 #[cfg(not(feature = "engines"))]
 use absent::{self as fjall, self as lmdb, self as redb, self as rocks};
 
+pub use child::Part;
+
 use crate::Result;
 use crate::arguments::Arguments;
 use std::path::{Path, PathBuf};
@@ -67,7 +69,8 @@ peers db [--quick] [--rounds N] [--num N] [--value BYTES] [--cache MIB] [--ms N]
     Compares engines. SYSTEM: aidb, rocksdb, fjall, redb, lmdb; all but aidb need a build with --features engines.
     W: fillseq, fillrandom, -x2, -x8, fillpaced, fillbatch, -x2, -x8, fillsync-x1, -x8, -x32, overwrite, readrandom,
     readrandom-cold, readrandom-fresh, readmissing, seekrandom, seekrandom-later, readseq, readreverse,
-    readwhilewriting, deletes-then-scan, ycsb-a, -b, -c, -e, -f.
+    readwhilewriting, deletes-then-scan, ycsb-a, -b, -c, -e, -f, readrandom-reopened, readseq-reopened,
+    multiget-device, ycsb-a-cold, ycsb-e-after-a.
     --num entries [2000000] of 16 B keys and --value B values [100], a block cache of --cache MiB [256], --rounds [3];
     synced fills run for --ms each [2000]. --quick: 200000 entries, 1 round, 500 ms.";
 
@@ -113,7 +116,7 @@ pub fn compare(words: &[&str]) -> Result<()> {
 
 /// Measures one cell in this process and prints the results. `numbers` holds the entry count, value size, cache size
 /// and synced fill duration in milliseconds.
-pub fn measure(name: &str, workload: &str, numbers: [&str; 4], dir: &Path) -> Result<()> {
+pub fn measure(name: &str, workload: &str, numbers: [&str; 4], dir: &Path, part: Part) -> Result<()> {
     let system = System::parse(name).ok_or(format!("unknown system {name}"))?;
     let workload = Workload::parse(workload).ok_or(format!("unknown workload {workload}"))?;
     let number = |at: usize| numbers[at].parse::<u64>().map_err(|_| format!("{} is not a number", numbers[at]));
@@ -124,5 +127,5 @@ pub fn measure(name: &str, workload: &str, numbers: [&str; 4], dir: &Path) -> Re
         cache_bytes: number(2)? as usize,
         ms: number(3)?,
     };
-    child::measure(system, &run, dir)
+    child::measure(system, &run, dir, part)
 }

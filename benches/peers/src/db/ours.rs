@@ -9,7 +9,7 @@ use super::system::{BLOCK_BYTES, FILTER_BITS, MEMTABLE_BYTES, Settings, Subject}
 use crate::Result;
 use aidb::{Compression, DB, Durability, Options, WriteOptions};
 
-/// Opens an empty store.
+/// Opens the store, or creates it.
 pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let options = Options {
         durability: if settings.sync { Durability::Sync } else { Durability::Os },
@@ -27,6 +27,11 @@ impl Subject for Aidb {
     fn settle(&self) -> Result<()> {
         // The engine decides which compactions are due. They are done when the process is idle.
         self.0.flush().map_err(text)
+    }
+
+    fn multi_get(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        let values = self.0.multi_get(keys).map_err(text)?;
+        Ok(values.iter().map(|value| value.as_deref().map(<[u8]>::to_vec)).collect())
     }
 
     fn filter_part(&self) -> Option<f64> {

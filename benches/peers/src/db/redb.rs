@@ -25,7 +25,7 @@ fn text(error: impl std::fmt::Display) -> String {
     format!("redb: {error}")
 }
 
-/// Opens an empty store.
+/// Opens the store, or creates it.
 pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let db = Builder::new().set_cache_size(settings.cache_bytes).create(settings.dir.join("redb")).map_err(text)?;
     let durability = if settings.sync { Durability::Immediate } else { Durability::None };

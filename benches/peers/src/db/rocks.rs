@@ -23,7 +23,7 @@ fn text(error: rocksdb::Error) -> String {
     format!("rocksdb: {error}")
 }
 
-/// Opens an empty store.
+/// Opens the store, or creates it.
 pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&Cache::new_lru_cache(settings.cache_bytes));
@@ -70,6 +70,10 @@ impl Subject for Rocks {
         let mut wait = WaitForCompactOptions::default();
         wait.set_flush(true);
         self.db.wait_for_compact(&wait).map_err(text)
+    }
+
+    fn multi_get(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.db.multi_get(keys).into_iter().map(|value| value.map_err(text)).collect()
     }
 
     fn close(self: Box<Self>) -> Result<()> {

@@ -11,7 +11,7 @@ use std::path::Path;
 /// The settings of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings<'a> {
-    /// An empty directory.
+    /// The store's directory.
     pub dir: &'a Path,
     /// The block cache size.
     pub cache_bytes: usize,
@@ -32,6 +32,16 @@ pub const FILTER_BITS: u8 = 10;
 pub trait Subject: Store {
     /// Flushes the data in memory and waits for the compactions that the system reports as due.
     fn settle(&self) -> Result<()>;
+
+    /// Looks up several keys, with a single call if the system has one.
+    fn multi_get(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Vec<u8>>>> {
+        let mut reader = self.reader()?;
+        let mut values = vec![None; keys.len()];
+        for (key, slot) in keys.iter().zip(&mut values) {
+            reader.get(key, &mut |value| *slot = Some(value.to_vec()))?;
+        }
+        Ok(values)
+    }
 
     /// Returns the fraction of absent-key lookups that a filter answered, if the system reports it.
     fn filter_part(&self) -> Option<f64> {
@@ -82,7 +92,7 @@ impl System {
         self == System::Aidb || cfg!(feature = "engines")
     }
 
-    /// Opens an empty store.
+    /// Opens the store, or creates it.
     pub fn open(self, settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
         match self {
             System::Aidb => ours::open(settings),

@@ -2,13 +2,15 @@
 
 use super::child::Run;
 use super::client::{Client, Target, shares};
-use super::data::Random;
+use super::data::{Key, Random};
 use super::meter::{Meter, Outcome, Progress};
 use super::order::{Shuffle, Zipf};
 use super::store::Scan;
-use super::workload::{PACE, Workload};
+use super::system::Subject;
+use super::workload::{BATCH_KEYS, PACE, Workload};
 use crate::{Result, process};
 use std::ops::Range;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 const BATCH: u32 = 100;
@@ -21,6 +23,10 @@ const SCAN_SAMPLE: u64 = 1000;
 pub struct Work<'a> {
     /// The store and its expected content.
     pub target: Target<'a>,
+    /// The same store.
+    pub subject: &'a dyn Subject,
+    /// Its directory.
+    pub dir: &'a Path,
     /// The parameters of the cell.
     pub run: &'a Run,
     /// Counts the operations of all threads.
@@ -44,6 +50,21 @@ impl Work<'_> {
     pub fn load(&self) -> Result<()> {
         let earlier = Target { generation: self.target.generation - 1, ..self.target };
         earlier.batches(self.meter(SCAN_SAMPLE), self.shuffled(0..self.run.num), BATCH).map(drop)
+    }
+
+    /// Records the keys that another process has loaded.
+    pub fn expect_loaded(&self) {
+        for number in 0..self.run.num {
+            self.target.ledger.set(number, self.target.generation - 1);
+        }
+    }
+
+    /// Runs the part of the workload that directly precedes the measurement.
+    pub fn prepare(&self) -> Result<()> {
+        if self.run.workload == Workload::YcsbAfterUpdates {
+            self.ycsb('a', Workload::Ycsb('a').operations(self.run.num))?;
+        }
+        Ok(())
     }
 
     /// Reads an entry of each block that the workload is going to read.
@@ -78,10 +99,13 @@ impl Work<'_> {
             }),
             Overwrite => timed(|| target.each(self.meter(1), random(num), Client::put)),
             ReadRandom => timed(|| target.each(self.meter(1), random(self.run.hot_keys()), Client::get)),
-            ReadRandomCold | ReadRandomFresh => timed(|| target.each(self.meter(1), random(num), Client::get)),
+            ReadRandomCold | ReadRandomFresh | ReadRandomReopened => {
+                timed(|| target.each(self.meter(1), random(num), Client::get))
+            }
+            MultiGetDevice => self.multi_get_from_device(&random(num).collect::<Vec<_>>()),
             ReadMissing => timed(|| target.each(self.meter(1), random(num), Client::get_missing)),
             SeekRandom | SeekRandomLater | SeekRandomFresh => timed(|| target.each(self.meter(1), random(num), seek)),
-            ReadSeq => self.scan(Scan::All),
+            ReadSeq | ReadSeqReopened => self.scan(Scan::All),
             ReadReverse => self.scan(Scan::Back),
             ReadWhileWriting => self.beside_writer(|| target.each(self.meter(1), random(num), Client::get)),
             DeletesThenScan => {
@@ -90,6 +114,8 @@ impl Work<'_> {
                 Ok(self.scan(Scan::All)?.with(&deletes))
             }
             Ycsb(mix) => self.ycsb(mix, operations),
+            YcsbCold => self.ycsb('a', operations),
+            YcsbAfterUpdates => self.ycsb('e', operations),
         }
     }
 
@@ -139,6 +165,30 @@ impl Work<'_> {
             meter.tick(1, client.put(number)?);
         }
         Ok(meter.finish())
+    }
+
+    /// Looks up `numbers` in batches. Evicting the files before each batch is not timed.
+    fn multi_get_from_device(&self, numbers: &[u64]) -> Result<Measured> {
+        let mut meter = self.meter(1);
+        let mut key = Key::new(self.target.key_bytes);
+        let mut elapsed = Duration::ZERO;
+        let mut cpu = Duration::ZERO;
+        for batch in numbers.chunks(BATCH_KEYS) {
+            let keys: Vec<Vec<u8>> = batch.iter().map(|number| key.set(*number).to_vec()).collect();
+            process::evict_files(self.dir)?;
+
+            let cpu_before = process::cpu();
+            meter.last = Instant::now();
+            let values = self.subject.multi_get(&keys)?;
+            elapsed += meter.last.elapsed();
+            meter.tick(batch.len() as u64, 0);
+            cpu += process::cpu() - cpu_before;
+
+            for (at, &number) in batch.iter().enumerate() {
+                self.target.check(number, self.target.ledger.get(number), values[at].as_deref())?;
+            }
+        }
+        Ok(Measured { outcome: meter.finish(), seconds: elapsed.as_secs_f64(), cpu, beside: None })
     }
 
     /// Times `work` while another thread overwrites at full speed.

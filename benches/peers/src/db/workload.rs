@@ -21,6 +21,10 @@ pub enum Workload {
     ReadRandomCold,
     /// Reads random keys right after the load, while the cache is empty and compactions are running.
     ReadRandomFresh,
+    /// Reads random keys in a new process, which has reopened the database right after the load.
+    ReadRandomReopened,
+    /// Reads batches of [`BATCH_KEYS`] random keys, which are neither in the block cache nor in the page cache.
+    MultiGetDevice,
     /// Reads absent keys that sort between existing ones.
     ReadMissing,
     /// Seeks random keys and reads 10 more entries from each.
@@ -31,6 +35,8 @@ pub enum Workload {
     SeekRandomFresh,
     /// Scans the whole database forwards.
     ReadSeq,
+    /// The same in a new process, which has reopened the database right after the load.
+    ReadSeqReopened,
     /// Scans the whole database backwards.
     ReadReverse,
     /// Reads random keys while one more thread overwrites at full speed.
@@ -39,7 +45,14 @@ pub enum Workload {
     DeletesThenScan,
     /// YCSB's mixes, zipfian: A, B, C, E, F.
     Ycsb(char),
+    /// YCSB's mix A, with a cache for a quarter of the data.
+    YcsbCold,
+    /// YCSB's mix E, directly after mix A on the same data.
+    YcsbAfterUpdates,
 }
+
+/// Keys per lookup in [`Workload::MultiGetDevice`].
+pub const BATCH_KEYS: usize = 64;
 
 /// Puts per second of the paced fill.
 pub const PACE: u64 = 50_000;
@@ -57,6 +70,7 @@ impl Workload {
         all.extend([Overwrite, ReadRandom, ReadRandomCold, ReadRandomFresh, ReadMissing, SeekRandom, SeekRandomLater]);
         all.extend([SeekRandomFresh, ReadSeq, ReadReverse, ReadWhileWriting, DeletesThenScan]);
         all.extend(['a', 'b', 'c', 'e', 'f'].map(Ycsb));
+        all.extend([ReadRandomReopened, ReadSeqReopened, MultiGetDevice, YcsbCold, YcsbAfterUpdates]);
         all
     }
 
@@ -72,6 +86,11 @@ impl Workload {
             Workload::FillSync(threads) => format!("fillsync-x{threads}"),
             Workload::ReadRandomCold => "readrandom-cold".into(),
             Workload::ReadRandomFresh => "readrandom-fresh".into(),
+            Workload::ReadRandomReopened => "readrandom-reopened".into(),
+            Workload::ReadSeqReopened => "readseq-reopened".into(),
+            Workload::MultiGetDevice => "multiget-device".into(),
+            Workload::YcsbCold => "ycsb-a-cold".into(),
+            Workload::YcsbAfterUpdates => "ycsb-e-after-a".into(),
             Workload::DeletesThenScan => "deletes-then-scan".into(),
             Workload::Ycsb(mix) => format!("ycsb-{mix}"),
             _ => format!("{self:?}").to_lowercase(),
@@ -98,6 +117,11 @@ impl Workload {
         matches!(self, FillSeq | FillRandom(_) | FillPaced | FillBatch(_) | FillSync(_))
     }
 
+    /// Returns whether another process loads the database.
+    pub fn reopens(self) -> bool {
+        matches!(self, Workload::ReadRandomReopened | Workload::ReadSeqReopened)
+    }
+
     /// Returns whether each put is durable before the next.
     pub fn syncs(self) -> bool {
         matches!(self, Workload::FillSync(_))
@@ -107,7 +131,10 @@ impl Workload {
     /// whole folio, of 4 to 64 KiB, each time a part of it is written.
     pub fn writes(self) -> bool {
         (self.fills() && !matches!(self, Workload::FillSync(_)))
-            || matches!(self, Workload::Overwrite | Workload::DeletesThenScan | Workload::Ycsb('a' | 'f'))
+            || matches!(
+                self,
+                Workload::Overwrite | Workload::DeletesThenScan | Workload::Ycsb('a' | 'f') | Workload::YcsbCold
+            )
     }
 
     /// Returns the number of its operations on `num` entries; a synced fill ends by time instead.
@@ -118,8 +145,9 @@ impl Workload {
             | Workload::SeekRandomLater
             | Workload::SeekRandomFresh
             | Workload::ReadWhileWriting => 4,
-            Workload::Ycsb('e') => 20,
-            Workload::Ycsb(_) => 2,
+            Workload::Ycsb('e') | Workload::YcsbAfterUpdates => 20,
+            Workload::Ycsb(_) | Workload::YcsbCold | Workload::ReadRandomReopened => 2,
+            Workload::MultiGetDevice => 100,
             _ => 1,
         };
         (num / part).max(1)
