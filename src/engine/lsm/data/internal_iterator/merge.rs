@@ -289,6 +289,24 @@ impl MergingIterator {
 
         let child = &mut self.children[current];
         let moved = if backward { child.prev() } else { child.next() };
+        self.reorder(current, moved)
+    }
+
+    /// Moves only the current child forward, to its first entry at or after `(key, tag)`. The other children keep their
+    /// entries, so this may stop earlier than a seek. The last move must have been forward too.
+    pub(in crate::lsm) fn skip_in_child(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        if let Some(only) = self.only() {
+            return only.seek(key, tag);
+        }
+        assert!(!self.backward, "the other children must be ahead");
+        let current = self.heap.first().expect("the cursor is on an entry").child;
+        let moved = self.children[current].seek(key, tag);
+        self.reorder(current, moved)
+    }
+
+    /// Restores the heap after the `current` child has `moved`.
+    #[inline]
+    fn reorder(&mut self, current: usize, moved: Result<()>) -> Result<()> {
         if let Err(error) = moved {
             self.heap.clear();
             self.error = Some(error.clone());

@@ -464,13 +464,11 @@ impl Cursor {
         while let Some((key, tag)) = self.iter.peek() {
             if skip && same(key, &self.key) {
                 skips += 1;
-                if knobs::SKIPS_MAX.is_exceeded(&CurrentEnv, skips) {
+                // Seek only in the source that has these versions, because the others rarely have more than one. A
+                // version with sequence number 0 is the oldest, so a seek might stay on it.
+                if knobs::SKIPS_MAX.is_exceeded(&CurrentEnv, skips) && tag.seq() > SeqNum(0) {
                     skips = 0;
-                    self.iter.seek(&self.key, Tag::new(SeqNum(0), ValueKind::Delete))?;
-                    // Only an entry with sequence number 0 can still belong to this key.
-                    while self.iter.valid() && self.iter.key() == self.key.as_slice() {
-                        self.iter.next()?;
-                    }
+                    self.iter.skip_in_child(&self.key, Tag::new(SeqNum(0), ValueKind::Delete))?;
                     continue;
                 }
             } else if !self.bounds.contains_below_high(key) {

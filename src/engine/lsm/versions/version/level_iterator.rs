@@ -138,6 +138,10 @@ impl<E: Env> InternalIterator for LevelIterator<E> {
         self.positioned().value()
     }
 
+    fn peek(&self) -> Option<(&[u8], Tag)> {
+        self.current.as_ref()?.peek()
+    }
+
     fn plan_seek<'a>(&'a self, key: &[u8], plan: &mut ReadPlan<'a>) {
         if self.tables.first().is_some_and(|table| table.gauge().admit(1))
             && let Some(table) = self.tables.get(self.tables.partition_point(|table| !table.info().reaches(key)))

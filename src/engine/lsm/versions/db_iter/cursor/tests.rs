@@ -222,6 +222,31 @@ fn reverse_scans_seek_past_many_versions_of_a_key() {
 }
 
 #[test]
+fn many_versions_in_one_source_cause_no_seek_in_another() {
+    let mut older = CountingMemtable::new();
+    for key in 0..100 {
+        older.write(key, ValueKind::Put);
+    }
+    let mut newer = CountingMemtable { seq: older.seq, ..CountingMemtable::new() };
+    for version in 0..100 * 50 {
+        newer.write(version / 50, ValueKind::Put);
+    }
+
+    let sources = [&newer, &older].map(|source| Box::new(Counting(source.memtable.iter(), source.moves.clone())) as _);
+    let view = ReadView::at(ReadPoint { seq: SeqNum(newer.seq), time: 0 }, Merger { operator: None, name: None });
+    let mut cursor = Cursor::new(MergingIterator::new(sources.into()), view, Bounds::default());
+    cursor.seek_to_first().unwrap();
+    for key in 0..100 {
+        assert_eq!(cursor.value().unwrap(), (150 + 50 * key).to_string().as_bytes());
+        cursor.next().unwrap();
+    }
+
+    assert!(!cursor.valid());
+    assert_eq!(older.moves(), 1 + 100);
+    assert!(newer.moves() <= 1 + 100 * 11);
+}
+
+#[test]
 fn many_versions_resolve_identically_in_both_directions() {
     use ValueKind::{Delete, Merge, Put};
     for last in [&[Put][..], &[Delete], &[Merge], &[Merge, Merge], &[Delete, Merge], &[Put, Merge, Merge]] {
