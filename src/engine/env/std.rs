@@ -413,7 +413,7 @@ pub(super) struct SystemFile {
 
 /// Maximum bytes per write call. Larger writes make the page cache search for long runs of free pages, which can be up
 /// to four times slower.
-const WRITE_CHUNK_BYTES: usize = 128 << 10;
+const WRITE_CHUNK_BYTES: usize = 256 << 10;
 /// The smallest page size. Actual pages may be a multiple of this.
 #[cfg(target_os = "linux")]
 const PAGE_BYTES: u64 = 4096;

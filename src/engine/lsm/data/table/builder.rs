@@ -32,7 +32,7 @@ use crate::lsm::data::ttl::format::decode;
 use crate::lsm::data::values::Uses;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::crypt::{FileKey, FileKind};
-use crate::lsm::parts::file_writer::write_out;
+use crate::lsm::parts::file_writer::{Drain, write_out};
 use crate::lsm::parts::knobs;
 use crate::lsm::parts::options::Compression;
 use crate::lsm::parts::prefix_filter::PrefixFilter;
@@ -385,7 +385,7 @@ impl<E: Env> TableBuilder<E> {
         let key_id = key_header.map_or(0, |header| header.key_id);
         let offset = self.offset();
         footer.encode_as(FormatVersion::of(footer.encrypted, self.is_partitioned()), &mut self.buffer, offset);
-        self.write_out()?;
+        self.write_out(Drain::All)?;
         if self.is_reused {
             self.file.truncate(self.offset()).map_err(|error| Error::io("cut", &self.path, error))?;
         }
@@ -436,7 +436,7 @@ impl<E: Env> TableBuilder<E> {
         self.env.share_cpu();
         // Release the extra capacity that a jumbo value may have left behind.
         self.payload.shrink_to(knobs::WRITE_BUFFER_BYTES.get(&self.env));
-        if knobs::WRITE_BUFFER_BYTES.is_reached(&self.env, self.buffer.len()) { self.write_out() } else { Ok(()) }
+        self.write_out(Drain::IfFull)
     }
 
     /// Adds the last finished block to the index. `next` is the following entry, or `None` at the end of the table.
@@ -467,9 +467,7 @@ impl<E: Env> TableBuilder<E> {
         let mut ends = Vec::with_capacity(partitions.len());
         for partition in &partitions {
             ends.push(self.put_meta_block(|_, out| out.extend_from_slice(&partition.payload)).end());
-            if knobs::WRITE_BUFFER_BYTES.is_reached(&self.env, self.buffer.len()) {
-                self.write_out()?;
-            }
+            self.write_out(Drain::IfFull)?;
         }
 
         let all = BlockHandle { offset, bytes: self.offset() - offset };
@@ -487,8 +485,8 @@ impl<E: Env> TableBuilder<E> {
     }
 
     /// Writes the buffer to the file.
-    fn write_out(&mut self) -> Result<()> {
-        let written = write_out(&self.file, &self.path, &mut self.buffer, &mut self.buffer_offset);
+    fn write_out(&mut self, drain: Drain) -> Result<()> {
+        let written = write_out(&self.file, &self.path, &mut self.buffer, &mut self.buffer_offset, drain);
         written.inspect_err(|error| self.failed = Some(error.clone()))
     }
 }

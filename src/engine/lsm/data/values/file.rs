@@ -19,7 +19,7 @@ use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::corruption::CorruptionFlag;
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::parts::early_reads::{ColdGauge, Extent};
-use crate::lsm::parts::file_writer::write_out;
+use crate::lsm::parts::file_writer::{Drain, write_out};
 use crate::lsm::parts::knobs;
 use crate::lsm::parts::value::Value;
 use crate::planted;
@@ -388,9 +388,7 @@ impl<E: Env> ValueFileWriter<E> {
         self.records += 1;
         // Release the extra capacity that a huge value may have left behind.
         self.payload.shrink_to(knobs::WRITE_BUFFER_BYTES.get(&CurrentEnv));
-        if knobs::WRITE_BUFFER_BYTES.is_reached(&CurrentEnv, self.buffer.len()) {
-            self.write_out()?;
-        }
+        self.write_out(Drain::IfFull)?;
         Ok(reference)
     }
 
@@ -405,14 +403,14 @@ impl<E: Env> ValueFileWriter<E> {
         assert!(self.records > 0, "a blob file must not be empty");
         let footer = Footer { records: self.records, end: self.bytes() };
         footer.encode(&mut self.buffer, self.file_no);
-        self.write_out()?;
+        self.write_out(Drain::All)?;
         let info = ValueFileInfo { file_no: self.file_no, file_bytes: self.buffer_offset, records: self.records };
         planted!(self.env, "value_file_not_synced" => return Ok(info));
         self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
         Ok(info)
     }
 
-    fn write_out(&mut self) -> Result<()> {
-        write_out(&self.file, &self.path, &mut self.buffer, &mut self.buffer_offset)
+    fn write_out(&mut self, drain: Drain) -> Result<()> {
+        write_out(&self.file, &self.path, &mut self.buffer, &mut self.buffer_offset, drain)
     }
 }
