@@ -2,9 +2,12 @@
 //!
 //! Prefaulting never changes a byte of the file, so it needs no lock and cannot race with the writer. A writer that
 //! overtakes it, or whose pages could not be faulted in, simply prepares them itself.
+//!
+//! The same thread unmaps the pages behind the writer, which would otherwise count as the process's memory until the
+//! next sync.
 
 use super::blocking_pool;
-use super::window::populate;
+use super::window::{populate, release_pages};
 use memmap2::MmapRaw;
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,6 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes per system call. The call holds the address space lock, and the writer can use its pages once it returns.
 const CHUNK_BYTES: u64 = 64 << 10;
+
+/// How often written pages are unmapped. Each time interrupts the writer.
+const RELEASE_INTERVAL_BYTES: u64 = 2 << 20;
 
 /// Brings pages into the page cache individually. The readahead of a page fault would create folios of up to 2 MiB,
 /// which are written back whole, and again after every sync that ends within them.
@@ -49,8 +55,8 @@ impl Prefault {
         self.covers(self.requested.clone()).then_some(self.requested.end)
     }
 
-    /// Starts extending a finished range up to `to`.
-    pub(super) fn extend(&mut self, pages: &Arc<MmapRaw>, to: u64) {
+    /// Starts extending a finished range up to `to`. The writer is done with the bytes before `written`.
+    pub(super) fn extend(&mut self, pages: &Arc<MmapRaw>, written: u64, to: u64) {
         let from = std::mem::replace(&mut self.requested.end, to);
         let pages = Arc::clone(pages);
         let done = Arc::downgrade(&self.done);
@@ -63,6 +69,10 @@ impl Prefault {
                     return;
                 }
                 done.store(end, Ordering::Release);
+            }
+
+            if from / RELEASE_INTERVAL_BYTES < to / RELEASE_INTERVAL_BYTES {
+                release_pages(&pages, written);
             }
         };
 

@@ -210,7 +210,7 @@ impl Window {
         let from = from.max(ready);
         let to = (from + PREFAULT_BYTES).min(end / PAGE_BYTES * PAGE_BYTES).min(MAP_BYTES);
         if from < to && from < ready + LEAD_BYTES_MIN {
-            ahead.extend(&map.pages, to);
+            ahead.extend(&map.pages, self.next, to);
             map.prefaulted_end = map.prefaulted_end.max(to);
         }
     }
