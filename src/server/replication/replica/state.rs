@@ -308,10 +308,16 @@ impl Replication {
         }
         if !command.has(STALE)
             && let Some(refusal) = self.stale_refusal()
+            && !(refusal == MASTER_DOWN && self.is_remedy(command))
         {
             return Err(refusal.to_vec());
         }
         Ok(command)
+    }
+
+    /// Returns whether `command` repairs a failed append-only file, which keeps the link to the master down.
+    fn is_remedy(&self, command: &Registered) -> bool {
+        command.name == "bgrewriteaof" && self.backend.refuses_writes()
     }
 
     /// Returns the error reply for commands without the `STALE` flag, while this replica must not serve its data.
