@@ -39,7 +39,7 @@ pub(crate) enum Task {
     LoadUsers,
     /// Writes the users to the ACL file.
     SaveUsers,
-    /// Waits until the requests that started before `CLIENT PAUSE` finish, or the pause ends.
+    /// Waits until the requests that started before `CLIENT PAUSE` finish.
     Drain,
     /// Waits for killed clients to finish their in-flight requests, then closes this session if `ends_itself` is set.
     /// The reply is already written.

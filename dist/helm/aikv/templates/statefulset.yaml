@@ -134,7 +134,7 @@ spec:
             - { name: tls, containerPort: 6380 }
             {{- end }}
             - { name: http, containerPort: 9121 }
-          # The HTTP port opens once the node has resolved its name and opened its data, or has started a restore.
+          # The HTTP port answers while the node is still resolving its name, opening its data or restoring.
           startupProbe:
             httpGet: { path: /healthz, port: http }
             periodSeconds: 2
