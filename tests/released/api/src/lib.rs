@@ -13,7 +13,7 @@
 //! | `without-log` | there if a database has no write-ahead log |
 //! | `compatible-with` | the release with which a database or a replicated map stays compatible |
 //! | `declared` | present if a database has the keyspaces, prefix filters and typed maps in [`declared`] |
-//! | `interrupted` | the unfinished job of a `schema` fixture, whose rows are in [`schemas`] |
+//! | `interrupted` | the unfinished job of a `schema` or `upgrade` fixture, whose rows are in [`schemas`] |
 //! | `name-index.txt` | the state of the server's [name index](name_index) |
 //! | `leftovers.txt` | [internal keys](leftovers) that the server must delete after it starts |
 //! | `mark.txt` | the release and the feature that each engine is [marked](marks) for |
@@ -45,6 +45,8 @@ pub mod name_index;
 pub mod nodes;
 pub mod schemas;
 pub mod server;
+pub mod typed_maps;
+pub mod upgrades;
 
 use aidb::lsm::merge::{AddI64, Append, Max, Min};
 use aidb::{ColdStorage, Durability, KeyRing, KeyspaceOptions, MergeOperator, Options, Release};
@@ -157,4 +159,14 @@ pub fn keyspace_options(keyspace: &str) -> KeyspaceOptions {
 /// Milliseconds since 1970.
 pub fn now_ms() -> u64 {
     std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
+}
+
+/// Fails with `problem` unless the condition `holds`.
+pub fn ensure(holds: bool, problem: &str) -> Result<(), Failure> {
+    if holds { Ok(()) } else { Err(problem.into()) }
+}
+
+/// Returns whether a map has refused its definition.
+pub fn is_refused<T>(result: aidb::Result<T>) -> bool {
+    result.is_err_and(|error| *error.kind() == aidb::ErrorKind::InvalidArgument)
 }

@@ -9,7 +9,7 @@ use aidb_released::{Failure, keys};
 use std::path::Path;
 use std::time::Duration;
 
-const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
+pub const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// Fills the maps, and runs every job except the one that is to be interrupted.
 fn populate(case: &Path) -> Result<DB, Failure> {

@@ -4,19 +4,11 @@ use crate::{done, killed_after};
 use aidb::{DB, ErrorKind, MapDef, Postcard, backup};
 use aidb_released::schemas::{Account, BY_BALANCE, BY_DIVISOR, BY_TEAM, COPIED, INDEXED, Job, MIGRATED, MIGRATED_V1};
 use aidb_released::schemas::{MOVED, ROWS, SAMPLES, has_ttl, open_indexed, samples};
-use aidb_released::{Failure, options};
+use aidb_released::{Failure, ensure, is_refused, options};
 use std::path::Path;
 
 /// Decodes every stored value, but misreads the balance, so that only the recorded shape can reject it.
 const MISREAD: MapDef<u32, (u32, u64, String), Postcard> = MapDef::new("migrated").version(2);
-
-fn ensure(holds: bool, problem: &str) -> Result<(), Failure> {
-    if holds { Ok(()) } else { Err(problem.into()) }
-}
-
-fn is_refused<T>(result: aidb::Result<T>) -> bool {
-    result.is_err_and(|error| *error.kind() == ErrorKind::InvalidArgument)
-}
 
 /// Finishes the interrupted job and checks all maps, also after a write, a kill and a compaction.
 pub fn open(case: &Path) -> Result<usize, Failure> {
