@@ -127,6 +127,7 @@ pub const MARKS: &[&str] = &[
     "server.append_only_torn",
     "server.append_only_written",
     "server.asking_leader",
+    "server.awaiting_reads",
     "server.backed_up",
     "server.busy",
     "server.confirming",

@@ -189,6 +189,29 @@ fn a_blocked_reader_on_a_replica_sees_whole_scripts() {
 }
 
 #[test]
+fn sessions_prefetch_their_keys_while_reads_are_cold() {
+    let talk = |requests: &str| {
+        let requests = requests.split(',').map(str::to_owned).collect();
+        let rounds = vec![Round { connection: 0, requests, waits: true, pause_ms: 0 }];
+        Action::Talk(Talk { key: None, rounds })
+    };
+    let prefetches = |seed| {
+        // The ballast flushes the keys, and the first read of their table finds out that the disk is cold.
+        let mut actions = vec![talk("mset a 1 b 2 c 3")];
+        actions.extend(std::iter::repeat_n(Action::Ballast(40_000), 4));
+        actions.extend(["get a", "mget a b c", "exists a b,del b c,mset a 4 d 5,mget a b d"].map(talk));
+        let step = |(id, action)| Step::Client { id, client: 0, op: Op { pause_ms: 50, node: 1, action } };
+        let flags = ["memtable-bytes 65536", "block-cache-bytes 0"];
+        let case = case_without_faults(seed, Topology::Single, &flags, (0..).zip(actions).map(step).collect(), &[]);
+
+        let outcome = Profile::Node.run(&case).outcome;
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        outcome.marks.contains("server.awaiting_reads")
+    };
+    assert!((0..30).any(prefetches));
+}
+
+#[test]
 fn time_follows_the_order_of_scripts() {
     assert_rounds_detect("server_clock_before_locks", "time-goes-back", SINGLE, "LUA count;incr count");
 }

@@ -107,9 +107,11 @@ expose! {
         fn written_at(self: &Self, key: &[u8]) -> Result<SeqNum>;
 
         // Used by the server.
+        fn charge_prefetches(self: &Self, keys: usize);
         fn flush_count(self: &Self) -> u64;
         fn has_compaction_backlog(self: &Self) -> bool;
         fn is_compaction_corrupt(self: &Self) -> bool;
+        fn reads_are_cold(self: &Self) -> bool;
         fn unflushed_garbage_bytes(self: &Self) -> u64;
 
         // Used by the cluster.

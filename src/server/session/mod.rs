@@ -253,7 +253,7 @@ impl Session {
             let bytes_max = self.memory.batch_bytes_max().min(self.server.disk.batch_bytes_max());
             self.broken = self.parser.parse(&mut self.input, requests_max, bytes_max).err().map(|(_, error)| error);
             self.more = !self.parser.is_empty() || self.broken.is_some();
-            if self.more && self.server.backend.prefetcher.is_on() && !self.state.needs_auth() {
+            if self.more && self.server.backend.reads_are_cold() && !self.state.needs_auth() {
                 let keys = execute::keys_to_prefetch(&self.server, &self.state, &self.parser, &self.input);
                 Box::pin(self.server.backend.prefetch(self.state.db, keys)).await;
             }

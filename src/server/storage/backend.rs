@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Replicated;
 use super::append_only::AppendOnlyLog;
-use super::blocking::prefetch::{Prefetcher, Wanted};
+use super::blocking::prefetch::{self, Wanted};
 use super::blocking::store::{AwaitReplication, YieldingStore};
 use super::budget::{self, MemoryParts};
 use super::compact::ManualCompaction;
@@ -25,7 +25,7 @@ use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
 use crate::command::string::format::PIECE_BYTES;
 use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
-use crate::env::{Disk, Env, OpenMode, take_device_reads};
+use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Engine, Options, Statistics};
 use crate::resp::Encoder;
@@ -37,6 +37,7 @@ use crate::server::metrics::stats::Stats;
 use crate::server::os::{allocator, system_memory};
 use crate::server::script::Scripts;
 use aidb_command::internal::Stopped;
+use aidb_engine::internal::EngineExt;
 
 /// All databases, over the chosen store.
 pub(crate) struct Backend {
@@ -46,7 +47,6 @@ pub(crate) struct Backend {
     engine: Option<Arc<EngineStore<HostEnv>>>,
     appending: Arc<AppendOnlyLog>,
     pub(crate) scripts: Arc<Scripts>,
-    pub(crate) prefetcher: Prefetcher,
     server_stats: Arc<Stats>,
     /// Whether the storage refused the last write.
     refuses_writes: AtomicBool,
@@ -157,7 +157,6 @@ impl Backend {
             engine,
             appending,
             scripts,
-            prefetcher: Prefetcher::default(),
             server_stats,
             refuses_writes: AtomicBool::new(false),
             sync_nanos: AtomicU64::new(0),
@@ -178,12 +177,7 @@ impl Backend {
 
     /// Executes a run as one batch, up to the first request whose keys are busy, and appends the replies to `out`.
     pub(crate) fn execute(&self, plan: &mut Plan, mut run: CommandRun<'_>, out: &mut Encoder) -> RunReport {
-        let report = self.execute_free(plan, &mut run, out);
-        self.prefetcher.note(take_device_reads(), 0);
-        report
-    }
-
-    fn execute_free(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> RunReport {
+        let run = &mut run;
         let databases = &self.groups[run.group];
         let count = run.requests.len();
 
@@ -217,11 +211,20 @@ impl Backend {
         }
     }
 
+    /// Returns whether enough reads wait for the disk that sessions should [prefetch](Self::prefetch).
+    #[inline]
+    pub(crate) fn reads_are_cold(&self) -> bool {
+        self.engine().is_some_and(|engine| engine.reads_are_cold())
+    }
+
     /// Prefetches the records of keys in database `db`, and then their members, while other sessions run.
     pub(crate) async fn prefetch(&self, db: usize, Wanted { keys, members }: Wanted<'_>) {
+        let Some(engine) = self.engine() else { return };
+        engine.charge_prefetches(keys.len() + members.len());
+
         let databases = |key| &self.groups[self.group_of(key)];
-        self.prefetcher.fetch(&keys, |key| databases(key).prefetch(db, key)).await;
-        self.prefetcher.fetch(&members, |(key, member)| databases(key).prefetch_member(db, key, member)).await;
+        prefetch::fetch(&keys, |key| databases(key).prefetch(db, key)).await;
+        prefetch::fetch(&members, |(key, member)| databases(key).prefetch_member(db, key, member)).await;
     }
 
     /// Takes the locks of a run.

@@ -95,11 +95,14 @@ fn initial_master(shared: &Shared, node: u8) -> Option<u8> {
     Some(if is_chain { node - 1 } else { 1 })
 }
 
-/// Sets the node's internal limits, which have no command-line flags.
+/// Sets the node's internal limits, which have no command-line flags, and decides whether its reads are cold.
 fn set_limits(shared: &Shared, node: u8) {
     let world = world();
     let has_low_limits = !roll(world.seed(), "packing", node.into()).is_multiple_of(3);
     let mut machines = world.machines.borrow_mut();
+    // With the default cache, a server hardly ever reads a table.
+    let has_small_cache = shared.workload().flags.iter().any(|flag| flag.name() == "block-cache-bytes");
+    machines.get(node).has_cold_reads = has_small_cache && roll(world.seed(), "cold_reads", 0).is_multiple_of(3);
     let limits = &mut machines.get(node).limits;
 
     limits.extend([LUA_BYTES, PROCESS_ID, ("server.maxdisk_bytes_min", 1 << 20)]);

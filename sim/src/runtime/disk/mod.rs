@@ -607,9 +607,11 @@ impl DiskFile for SimFile {
     }
 
     /// Starting a read takes no time and cannot fail, so this is neither a switch point nor an operation of the fault
-    /// plan. In a world with cold reads, three quarters of all ranges are never in the page cache.
+    /// plan. In a world or on a machine with cold reads, three quarters of all ranges are never in the page cache.
     fn prefetch(&self, from: u64, _to: u64) -> bool {
-        let is_cold = crate::runtime::world::current().is_some_and(|world| world.knobs.has_cold_reads());
+        let is_cold = crate::runtime::world::current().is_some_and(|world| {
+            world.knobs.has_cold_reads() || world.machines.borrow_mut().get(self.process.node).has_cold_reads
+        });
         !is_cold || roll(u64::from(self.inode), "disk.is_cached", from).is_multiple_of(4)
     }
 

@@ -28,6 +28,8 @@ pub(crate) struct Machine {
     pub(crate) named_from_ns: u64,
     /// Overrides for [`Env::limit`] on this machine.
     pub(crate) limits: BTreeMap<&'static str, u64>,
+    /// Whether the disk reports that most reads go to the device, so that a server prefetches them.
+    pub(crate) has_cold_reads: bool,
     /// The disk reports that it is full until this time, at the test's request.
     pub(crate) disk_full_until_ns: u64,
     /// Whether the test has requested that the next sync fail.

@@ -340,6 +340,17 @@ impl<E: Env> Engine<E> {
         core.check_open().is_err() || core.tree.load(&core.env).prefetch(key.as_ref())
     }
 
+    /// Returns whether enough reads wait for the device that it pays to [prefetch](Self::prefetch) them.
+    #[inline]
+    pub(crate) fn reads_are_cold(&self) -> bool {
+        self.core().cache.gauge().is_cold()
+    }
+
+    /// Charges for prefetching `keys` keys. Reads stop counting as cold unless enough of those go to the device.
+    pub(crate) fn charge_prefetches(&self, keys: usize) {
+        self.core().cache.gauge().admit(keys);
+    }
+
     /// Returns true if `key` has a value.
     ///
     /// # Errors

@@ -89,13 +89,20 @@ impl Extent<'_> {
         }
     }
 
-    /// Starts the read, and earns `credit` if it goes to the device.
-    fn start(&self, credit: usize) {
+    /// Starts the read outside a plan. Returns false while reading the range would block.
+    pub(in crate::lsm) fn prefetch(&self) -> bool {
+        self.start(CREDIT_PER_READ)
+    }
+
+    /// Starts the read, and earns `credit` if it goes to the device. Returns true if it does not.
+    fn start(&self, credit: usize) -> bool {
         let Range { start, end } = self.range;
         // Submitting a read can block on a hung device too.
-        if !self.cache.damage().watched(start, || self.file.prefetch(start, end)) {
+        let is_cached = self.cache.damage().watched(start, || self.file.prefetch(start, end));
+        if !is_cached {
             self.cache.gauge().earn(credit);
         }
+        is_cached
     }
 }
 
@@ -133,7 +140,7 @@ fn start_all(mut extents: Vec<Extent<'_>>) {
     });
 
     for extent in &extents {
-        extent.start(CREDIT_PER_READ);
+        extent.prefetch();
     }
 }
 

@@ -126,6 +126,24 @@ fn cached_files_are_only_sampled() {
 }
 
 #[test]
+fn prefetches_keep_reads_cold_only_while_they_go_to_the_device() {
+    let env = TestEnv::in_memory();
+    let db = open(&env, options());
+    load(&db, 1);
+    assert!(!db.reads_are_cold());
+
+    env.empty_page_cache();
+    assert!(!db.prefetch(key(0)));
+    db.charge_prefetches(31);
+    assert!(db.reads_are_cold());
+
+    db.get(key(0)).unwrap();
+    assert!(db.prefetch(key(0)));
+    db.charge_prefetches(1);
+    assert!(!db.reads_are_cold());
+}
+
+#[test]
 fn cached_blocks_are_not_prefetched() {
     let env = TestEnv::in_memory();
     let db = open(&env, Options { block_cache_bytes: 64 << 20, ..options() });

@@ -1,4 +1,4 @@
-//! [`Prefetcher`]: starts disk reads before the requests that need them are executed.
+//! Starts disk reads before the requests that need them are executed.
 //!
 //! A read that blocks on the disk moves all other sessions to another thread, which costs more than the read itself.
 //! While such reads are frequent, a session therefore prefetches its keys' records and yields, so that they are in the
@@ -11,8 +11,8 @@
 //! between them. That is cheaper than polling or a handoff and, unlike a blocking read, cannot hang with the disk. If a
 //! record has not arrived after [`TURNS_MAX`] turns, the command blocks as usual.
 //!
-//! **Credit.** Prefetching a cached record wastes a lookup, so each key costs one credit and each read that hit the
-//! disk earns [`CREDIT_PER_READ`]. Sessions skip prefetching when the credit runs out.
+//! Prefetching a cached record wastes a lookup, so sessions do it only while the engine reports that reads are cold.
+//! They share that estimate with the engine's own early reads, and are charged for each key.
 //!
 //! The page cache holds the reads in flight, so they need neither io_uring, which many containers forbid, nor buffers
 //! of their own.
@@ -20,7 +20,6 @@
 //! **Limits:** only the first [`KEYS_MAX`] keys of a batch are prefetched, and only one member per request for a large
 //! hash, set or sorted set.
 
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::env::Env;
@@ -32,9 +31,7 @@ const TURNS_MAX: usize = 8;
 /// An idle thread's pause starts at about one SSD read, and doubles with each turn up to the maximum.
 const PAUSE_MIN: Duration = Duration::from_micros(50);
 const PAUSE_MAX: Duration = Duration::from_micros(200);
-/// Credit earned per disk read. This many wasted prefetches cost about as much as one thread handoff.
-const CREDIT_PER_READ: u32 = 32;
-/// Maximum number of keys prefetched per batch. Also caps the credit.
+/// Maximum number of keys prefetched per batch.
 pub(crate) const KEYS_MAX: usize = 1024;
 /// Maximum number of keys prefetched before yielding, because starting each read takes a few microseconds.
 const KEYS_PER_TURN: usize = 64;
@@ -46,51 +43,35 @@ pub(crate) struct Wanted<'a> {
     pub(crate) members: Vec<(&'a [u8], &'a [u8])>,
 }
 
-/// Enables prefetching while disk reads are frequent.
-#[derive(Debug, Default)]
-pub(crate) struct Prefetcher {
-    credit: AtomicU32,
-}
-
-impl Prefetcher {
-    /// Returns whether sessions should prefetch.
-    #[inline]
-    pub(crate) fn is_on(&self) -> bool {
-        self.credit.load(Ordering::Relaxed) > 0
+/// Prefetches `keys`, and lets other sessions run meanwhile. `prefetch` returns true for a key whose record is in memory.
+pub(crate) async fn fetch<K>(keys: &[K], prefetch: impl Fn(&K) -> bool) {
+    let mut missing = Vec::new();
+    for (turn, keys) in keys.chunks(KEYS_PER_TURN).enumerate() {
+        if turn > 0 {
+            Host::yield_now().await;
+        }
+        missing.extend(keys.iter().filter(|key| !prefetch(key)));
     }
 
-    /// Adds credit for `reads` disk reads, and charges for `keys` prefetched keys.
-    #[inline]
-    pub(crate) fn note(&self, reads: u32, keys: u32) {
-        if reads > 0 || keys > 0 {
-            // Lost updates are harmless, since the credit is only an estimate.
-            let credit = self.credit.load(Ordering::Relaxed).saturating_add(reads.saturating_mul(CREDIT_PER_READ));
-            self.credit.store(credit.saturating_sub(keys).min(KEYS_MAX as u32), Ordering::Relaxed);
+    for turn in 0..TURNS_MAX {
+        if missing.is_empty() {
+            return;
         }
+        HostEnv.reached("server.awaiting_reads");
+        planted!(HostEnv, "srv_prefetch_keeps_turn" => continue);
+        Host::yield_or_pause(PAUSE_MAX.min(PAUSE_MIN * (1 << turn))).await;
+        // Reads complete roughly in order, so stop at the first record that is still missing.
+        let arrived = missing.iter().take_while(|key| prefetch(key)).count();
+        missing.drain(..arrived);
     }
 
-    /// Prefetches `keys`, and lets other sessions run meanwhile. `prefetch` returns true for a key whose record is in
-    /// memory.
-    pub(crate) async fn fetch<K>(&self, keys: &[K], prefetch: impl Fn(&K) -> bool) {
-        let mut missing = Vec::new();
-        for (turn, keys) in keys.chunks(KEYS_PER_TURN).enumerate() {
-            if turn > 0 {
-                Host::yield_now().await;
-            }
-            missing.extend(keys.iter().filter(|key| !prefetch(key)));
+    // If a key's first read was for an index partition, its block has not been requested yet. Start all of those, so
+    // that the commands do not wait for one after another.
+    for (number, key) in missing.iter().skip(1).enumerate() {
+        if number.is_multiple_of(KEYS_PER_TURN) {
+            Host::yield_now().await;
         }
-
-        self.note(missing.len() as u32, keys.len() as u32);
-        for turn in 0..TURNS_MAX {
-            if missing.is_empty() {
-                break;
-            }
-            planted!(HostEnv, "srv_prefetch_keeps_turn" => continue);
-            Host::yield_or_pause(PAUSE_MAX.min(PAUSE_MIN * (1 << turn))).await;
-            // Reads complete roughly in order, so stop at the first record that is still missing.
-            let arrived = missing.iter().take_while(|key| prefetch(key)).count();
-            missing.drain(..arrived);
-        }
+        prefetch(key);
     }
 }
 
@@ -99,24 +80,9 @@ mod tests {
     use super::*;
     use std::cell::{Cell, RefCell};
 
-    #[test]
-    fn sessions_prefetch_only_while_enough_reads_need_the_device() {
-        let prefetcher = Prefetcher::default();
-        assert!(!prefetcher.is_on());
-        prefetcher.note(1, 0);
-        prefetcher.note(0, CREDIT_PER_READ - 1);
-        assert!(prefetcher.is_on());
-        prefetcher.note(0, 1);
-        assert!(!prefetcher.is_on());
-        prefetcher.note(u32::MAX, 0);
-        prefetcher.note(0, KEYS_MAX as u32);
-        assert!(!prefetcher.is_on(), "the credit should be capped");
-    }
-
     /// Prefetches three keys from a fake disk that responds once another task has run. Returns each probe and its
     /// result.
     async fn probes_with_async_disk() -> Vec<(u8, bool)> {
-        let prefetcher = Prefetcher::default();
         let has_answered = Cell::new(false);
         let probes = RefCell::new(Vec::new());
         let prefetch = |key: &u8| {
@@ -124,8 +90,7 @@ mod tests {
             probes.borrow_mut().push((*key, is_cached));
             is_cached
         };
-        tokio::join!(biased; prefetcher.fetch(&[1, 2, 3], prefetch), async { has_answered.set(true) });
-        assert!(prefetcher.is_on());
+        tokio::join!(biased; fetch(&[1, 2, 3], prefetch), async { has_answered.set(true) });
         probes.take()
     }
 
@@ -148,7 +113,16 @@ mod tests {
             probes.set(probes.get() + 1);
             false
         };
-        Prefetcher::default().fetch(&[(); 100], never).await;
-        assert_eq!(probes.get(), 100 + TURNS_MAX);
+        fetch(&[(); 100], never).await;
+        assert_eq!(probes.get(), 100 + TURNS_MAX + 99, "each turn probes one key, and the end all others");
+    }
+
+    #[tokio::test]
+    async fn blocks_behind_uncached_index_partitions_are_all_requested() {
+        // The first probe of a key requests its partition, and the second its block.
+        let probes = [const { Cell::new(0) }; 32];
+        let prefetch = |count: &Cell<u32>| count.replace(count.get() + 1) >= 2;
+        fetch(&probes, prefetch).await;
+        assert!(probes.iter().all(|count| count.get() >= 2), "{probes:?}");
     }
 }

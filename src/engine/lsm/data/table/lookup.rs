@@ -11,7 +11,7 @@ use super::partition::{TablePartition, TopIndex};
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{DiskFile, Env};
+use crate::env::Env;
 use crate::lsm::data::values::reference_of;
 use crate::lsm::parts::value::Value;
 use bytes::Bytes;
@@ -236,14 +236,14 @@ impl<E: Env> Table<E> {
     pub(in crate::lsm) fn prefetch(&self, key: &[u8], hash: u64) -> Option<bool> {
         if let Resident::Top(top) = self.resident() {
             let stored = top.index.block(top.index.find(key, Tag::seek(SeqNum::MAX))?);
-            if self.cached_partition(stored).is_none() && !self.file.prefetch(stored.offset, stored.end()) {
+            if self.cached_partition(stored).is_none() && !self.extent(stored).prefetch() {
                 return Some(false);
             }
         }
 
         let Ok(location) = self.find(key, hash, SeqNum::MAX) else { return Some(true) };
         let block = location?.block;
-        Some(self.cached(block, false).is_some() || self.file.prefetch(block.offset, block.end()))
+        Some(self.cached(block, false).is_some() || self.extent(block).prefetch())
     }
 
     /// Returns partition `number` from the cache or the file. With `fill_cache` the access is counted and the partition
