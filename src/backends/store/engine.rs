@@ -15,7 +15,7 @@ use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Cursor, Durability, Engine, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
 use crate::planted;
 use crate::store::{Peers, Readers};
-use aidb_engine::internal::{BlockCacheExt, DbIteratorExt, EngineExt, ReadOnlyExt};
+use aidb_engine::internal::{BlockCacheExt, DbIteratorExt, EngineExt, RangeTotals, ReadOnlyExt};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -23,6 +23,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const SPARE_BYTES_MAX: usize = 16 << 10;
 /// Number of increments in which the block cache lends memory to the record cache.
 const LOAN_STEPS: usize = 16;
+/// A scan of at least this many entries first looks at the metadata of the tables in its range.
+const LONG_SCAN_ENTRIES_MIN: usize = 256;
+/// A shorter scan always fills the cache, because the next one starts in the same blocks of each sorted run.
+const UNCACHED_SCAN_BYTES_MIN: u64 = 1 << 20;
 
 /// Stores databases in an engine.
 pub struct EngineStore<E: Env = StdEnv> {
@@ -112,6 +116,11 @@ impl<E: Env> EngineStore<E> {
         Ok(Position(written?.lsn.0))
     }
 
+    /// Returns the totals of a range, if computing them costs much less than scanning `count` entries.
+    fn totals_for_scan(&self, from: &[u8], to: &[u8], count: usize) -> Option<RangeTotals> {
+        if count < LONG_SCAN_ENTRIES_MIN { None } else { self.engine.range_totals(from, to, count / 4) }
+    }
+
     /// Returns the engine, for its statistics.
     pub fn engine(&self) -> &Engine<E> {
         &self.engine
@@ -154,7 +163,23 @@ impl<E: Env> Store for EngineStore<E> {
         EngineWalk::begin(self.engine.scan(from, to).into_cursor()?, backward)
     }
 
+    fn walk_once<'s>(&'s self, from: &[u8], to: &[u8], count: usize) -> Result<Box<dyn Walk + 's>> {
+        // A range that fits in the cache is worth caching for the next scan.
+        let bypasses_cache = self.totals_for_scan(from, to, count).is_some_and(|totals| {
+            let scanned_bytes = (totals.table_bytes / totals.entries.max(1)).saturating_mul(count as u64);
+            scanned_bytes >= UNCACHED_SCAN_BYTES_MIN && totals.table_bytes > self.engine.block_cache().capacity_bytes()
+        });
+
+        let entries = self.engine.scan(from, to);
+        let entries = if bypasses_cache { entries.without_caching() } else { entries };
+        EngineWalk::begin(entries.into_cursor()?, false)
+    }
+
     fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {
+        // Searching for the horizon reads the same entries as the scan that follows.
+        if self.totals_for_scan(from, to, live_max).is_some_and(|totals| totals.tombstones < dead_max as u64) {
+            return Ok(None);
+        }
         self.engine.scan(from, to).horizon(live_max, dead_max)
     }
 

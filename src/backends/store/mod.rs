@@ -135,6 +135,12 @@ pub trait Store: Send + Sync {
     /// An I/O error occurs or the data is corrupt.
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>>;
 
+    /// Like a forward [`walk`](Self::walk), for a caller that reads about `count` entries and will not need them again.
+    #[doc(hidden)]
+    fn walk_once<'s>(&'s self, from: &[u8], to: &[u8], _count: usize) -> Result<Box<dyn Walk + 's>> {
+        self.walk(from, to, false)
+    }
+
     /// Returns the key at which a forward iterator has skipped about `dead_max` tombstones, or `None` if it first finds
     /// `live_max` entries or reaches the end. Scans stop there so that their cost does not depend on past deletions.
     ///

@@ -2,7 +2,7 @@
 //!
 //! Each method is documented where it is defined.
 
-use super::{ExportGuard, Needs, PinnedFiles};
+use super::{ExportGuard, Needs, PinnedFiles, RangeTotals};
 use crate::base::memory_pool::{ProcessMemory, Reservation};
 use crate::env::Env;
 use crate::log::Log;
@@ -100,6 +100,7 @@ expose! {
         fn block_cache(self: &Self) -> &BlockCache;
         fn bytes_freed_by(self: &Self, keys: &[Vec<u8>], range: Option<(Vec<u8>, Vec<u8>)>) -> u64;
         fn export_guard(self: &Self) -> ExportGuard;
+        fn range_totals(self: &Self, from: &[u8], to: &[u8], tables_max: usize) -> Option<RangeTotals>;
         fn spare_cache_bytes(self: &Self) -> usize;
         fn warm<'k>(self: &Self, keys: impl Iterator<Item = &'k [u8]>);
         fn with_pinned_files<R>(self: &Self, copy: impl FnOnce(&PinnedFiles<'_, E>) -> Result<R>) -> Result<R>;

@@ -20,6 +20,7 @@ pub use crate::env::probes::ProbeHooks;
 pub use crate::env::wait_hook::set_read_hook;
 pub use crate::lsm::corruption::{REMEDY_DISCARD, is_corrupt_blob};
 pub use crate::lsm::db_iter::bounds::Bounds;
+pub use crate::lsm::estimate::RangeTotals;
 pub use crate::lsm::file_names::{INCOMPLETE, LOST_DIR, is_of_engine};
 pub use crate::lsm::gate::{unless_full, writes_marks};
 pub use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};

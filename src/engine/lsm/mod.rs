@@ -81,6 +81,7 @@ pub use self::parts::prefix_filter::PrefixFilter;
 pub use self::parts::timings::Latencies;
 pub use self::parts::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
+pub(crate) use self::versions::estimate;
 pub(crate) use self::versions::internal_keyspaces::{
     CATALOG_KEYSPACE, REVERSE_INDEX, index_keyspace_name, is_internal_keyspace, replaced_name, version_keyspace_name,
 };

@@ -23,6 +23,7 @@ use crate::lsm::parts::declarations::Declarations;
 use crate::lsm::parts::options::{Durability, KeyspaceOptions, Options, WriteOptions};
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
+use crate::lsm::versions::estimate::RangeTotals;
 use crate::lsm::versions::tree::TreeState;
 use std::ops::RangeBounds;
 use std::path::Path;
@@ -349,6 +350,13 @@ impl<E: Env> Engine<E> {
     /// Charges for prefetching `keys` keys. Reads stop counting as cold unless enough of those go to the device.
     pub(crate) fn charge_prefetches(&self, keys: usize) {
         self.core().cache.gauge().admit(keys);
+    }
+
+    /// Returns upper bounds on the entries in `from..to`, or `None` if more than `tables_max` tables overlap it.
+    pub(crate) fn range_totals(&self, from: &[u8], to: &[u8], tables_max: usize) -> Option<RangeTotals> {
+        let core = self.core();
+        core.check_open().ok()?;
+        core.tree.load(&core.env).range_totals(from, to, tables_max)
     }
 
     /// Returns true if `key` has a value.

@@ -5,12 +5,13 @@
 //! are counted in the memtables and sampled in the tables.
 
 use super::db_iter::{Bounds, Cursor, ReadView};
-use super::version::{SuperVersion, lookup_in_memory};
+use super::version::{SuperVersion, lookup_in_memory, overlapping};
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::CurrentEnv;
 use crate::env::Env;
+use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::{self, ReadPoint};
 use crate::lsm::parts::counters::Counters;
@@ -20,7 +21,39 @@ use crate::lsm::parts::merge::Merger;
 /// The sample size, which gives a standard error of about 3% of the table entries at most.
 const SAMPLES: u64 = 256;
 
+/// The totals of all tables and memtables that overlap a key range, including their parts outside it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RangeTotals {
+    /// The number of entries, including tombstones and old versions.
+    pub entries: u64,
+    /// The number of point tombstones. Memtables do not count theirs, so this includes all their entries.
+    pub tombstones: u64,
+    /// The uncompressed size of the tables' keys and values.
+    pub table_bytes: u64,
+}
+
 impl<E: Env> SuperVersion<E> {
+    /// Sums up the sources of `from..to` without any I/O. Returns `None` if they include more than `tables_max` tables.
+    pub(in crate::lsm) fn range_totals(&self, from: &[u8], to: &[u8], tables_max: usize) -> Option<RangeTotals> {
+        let edge = Edge::Below(to);
+        let runs = || self.version.sorted_tables().iter().map(|run| overlapping(run, from, edge));
+        if runs().map(<[_]>::len).sum::<usize>() > tables_max {
+            return None;
+        }
+
+        let mut totals = RangeTotals::default();
+        for table in runs().flatten() {
+            totals.entries += table.info().entries;
+            totals.tombstones += table.info().tombstones;
+            totals.table_bytes += table.info().raw_bytes;
+        }
+        for memtable in self.memtables().filter(|memtable| memtable.has_entry_between(from, edge)) {
+            totals.entries += memtable.len() as u64;
+            totals.tombstones += memtable.len() as u64;
+        }
+        Some(totals)
+    }
+
     /// Estimates the number of keys visible at the given read point.
     pub(in crate::lsm) fn approximate_len(&self, at: ReadPoint, counters: &Counters) -> Result<u64> {
         let table_entries: u64 = self.version.tables().map(|(_, table)| table.info().entries).sum();

@@ -16,7 +16,7 @@ mod cached;
 #[doc(hidden)]
 pub mod db_iter;
 mod early_reads;
-mod estimate;
+pub(crate) mod estimate;
 pub(super) mod internal_keyspaces;
 mod prefix_scan;
 pub(super) mod read_debt;

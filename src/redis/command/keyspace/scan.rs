@@ -62,7 +62,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let positions = positions_of(pattern);
     let query = NameQuery { pattern, cursor: positions.start, positions, count: None, needs_types: false };
     let narrowed = query.narrow(ctx)?;
-    ctx.scan().records(query.positions, narrowed, &mut |_, key, header| {
+    ctx.scan().expecting(u64::MAX).records(query.positions, narrowed, &mut |_, key, header| {
         if !header.expired(now_ms) && glob::matches(pattern, key) {
             found.push(key);
             reservation = working_set.count_element(key.len());
@@ -113,7 +113,8 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut next = end.unwrap_or(0);
     let bytes_max = ctx.memory().scan_bytes_max();
     let now_ms = ctx.now_ms;
-    ctx.scan().records(cursor..end.unwrap_or(positions.end), narrowed, &mut |position, key, header| {
+    let mut scan = ctx.scan().expecting(count.unsigned_abs());
+    scan.records(cursor..end.unwrap_or(positions.end), narrowed, &mut |position, key, header| {
         if (examined >= count || found.text_bytes() >= bytes_max) && position != last {
             next = position;
             return ControlFlow::Break(());

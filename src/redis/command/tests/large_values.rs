@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::base::release::Release;
+use aidb_engine::internal::EngineExt;
 
 const FIELDS: usize = 300;
 
@@ -200,4 +201,53 @@ fn undo_data_counts_toward_the_memory_limit() {
     assert!(replies[1].starts_with(b"-OOM"), "{}", replies[1].escape_ascii());
     assert_eq!(ask(client, "GETRANGE k 0 0"), "$1\r\nx\r\n");
     assert!(ask(client, &change).starts_with("*50"));
+}
+
+/// Stores 4 MB of strings in tables, behind an empty block cache of `cache_bytes`.
+fn flushed_strings(dir: &tempfile::TempDir, cache_bytes: usize) -> (Client, Engine<StdEnv>) {
+    let options = Options { block_cache_bytes: cache_bytes, ..Options::default() };
+    let open = || {
+        let engine = Engine::open_in(StdEnv, dir.path(), options.clone()).unwrap();
+        (Client::new(Arc::new(EngineStore::new(engine.clone()))), engine)
+    };
+
+    let (mut client, engine) = open();
+    ask(&mut client, &numbered("MSET", 2000, &format!("name:# {}", "v".repeat(2000))));
+    engine.flush().unwrap();
+    engine.close().unwrap();
+    drop((client, engine));
+    open()
+}
+
+#[test]
+fn a_long_scan_reads_each_block_once_and_caches_only_what_fits() {
+    for (cache_bytes, fits) in [(2 << 20, false), (32 << 20, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut client, engine) = flushed_strings(&dir, cache_bytes);
+        let cache = engine.block_cache();
+        let cached_before = cache.bytes();
+        let hits_before = cache.hits();
+
+        assert_eq!(client.scan("SCAN", "COUNT 5000", |_, _| ()).concat().len(), 2000);
+        assert!(cache.hits() - hits_before < 10, "{} hits", cache.hits() - hits_before);
+        assert_eq!(cache.bytes() > cached_before + (1 << 20), fits);
+    }
+}
+
+#[test]
+fn a_long_scan_limits_tombstones_in_memtables_and_tables() {
+    const ADDED: usize = 20_000;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::open_in(StdEnv, dir.path(), Options::default()).unwrap();
+    let _pause = engine.pause_compactions().unwrap();
+    let client = &mut Client::new(Arc::new(EngineStore::new(engine.clone())));
+    ask(client, &numbered("MSET kept v", ADDED, "name:# v"));
+    engine.flush().unwrap();
+    ask(client, &numbered("DEL", ADDED, "name:#"));
+
+    for _ in 0..2 {
+        let pages = client.scan("SCAN", "COUNT 256", |_, _| ());
+        assert_eq!((pages.len(), pages.concat().len()), (ADDED.div_ceil(256 * 32), 1));
+        engine.flush().unwrap();
+    }
 }

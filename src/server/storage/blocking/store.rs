@@ -37,7 +37,12 @@ struct YieldingWalk<'s> {
     pause: Duration,
 }
 
-impl YieldingWalk<'_> {
+impl<'s> YieldingWalk<'s> {
+    #[inline]
+    fn around(walk: Box<dyn Walk + 's>) -> Box<dyn Walk + 's> {
+        Box::new(YieldingWalk { walk, steps: 0, since: None, pause: LONG })
+    }
+
     #[inline]
     fn step(&mut self) {
         self.steps = self.steps.wrapping_add(1);
@@ -115,7 +120,11 @@ impl Store for YieldingStore {
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
-        Ok(Box::new(YieldingWalk { walk: self.0.walk(from, to, backward)?, steps: 0, since: None, pause: LONG }))
+        self.0.walk(from, to, backward).map(YieldingWalk::around)
+    }
+
+    fn walk_once<'s>(&'s self, from: &[u8], to: &[u8], count: usize) -> Result<Box<dyn Walk + 's>> {
+        self.0.walk_once(from, to, count).map(YieldingWalk::around)
     }
 
     fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {

@@ -18,7 +18,7 @@ pub type VisitKey<'v> = dyn FnMut(u64, &[u8], &Header) -> ControlFlow<()> + 'v;
 impl Ctx<'_> {
     #[inline]
     pub(in crate::command) fn scan(&mut self) -> KeyScan<'_> {
-        KeyScan { store: self.store, changed: &mut self.work.records, epoch: self.epoch, now_ms: self.now_ms }
+        KeyScan { store: self.store, changed: &mut self.work.records, epoch: self.epoch, now_ms: self.now_ms, count: 0 }
     }
 }
 
@@ -28,9 +28,16 @@ pub(in crate::command) struct KeyScan<'a> {
     changed: &'a mut ChangedRecords,
     epoch: u32,
     now_ms: u64,
+    /// The number of keys that the caller expects to visit, or 0 if that is unknown.
+    count: usize,
 }
 
 impl KeyScan<'_> {
+    /// Announces that about `count` keys will be visited, so that a long scan can bypass the store's cache.
+    pub(in crate::command) fn expecting(self, count: u64) -> Self {
+        KeyScan { count: usize::try_from(count).unwrap_or(usize::MAX), ..self }
+    }
+
     /// Visits the keys in a hash slot until `visit` breaks.
     pub(in crate::command::db) fn slot(
         &mut self,
@@ -79,7 +86,7 @@ impl KeyScan<'_> {
         let mut changed = self.changed.listed_from(low.clone()).take_while(|(raw, _)| *raw < high).peekable();
         let (mut stored, _memory) = match narrowed {
             Some(narrowed) => (narrowed.walk, narrowed.memory),
-            None => (self.store.walk(&low, &high, false)?, None),
+            None => (self.store.walk_once(&low, &high, self.count)?, None),
         };
 
         loop {
