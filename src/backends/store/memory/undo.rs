@@ -35,12 +35,41 @@ pub enum Edit<'a> {
     Remove,
     /// Removes the elements from the edited key up to, but excluding, this one.
     RemoveTo(&'a [u8]),
+    /// Removes these elements of the edited key's collection. They must be strictly ascending.
+    RemoveAll(&'a [&'a [u8]]),
 }
 
 /// The data needed to undo one change.
 enum OldState {
     Value(Option<Value>),
     Range(Removed),
+    Values(Box<OldValues>),
+}
+
+/// The elements of an [`Edit::RemoveAll`].
+struct OldValues {
+    /// The concatenated keys, and the length of each.
+    keys: Vec<u8>,
+    key_lens: Vec<usize>,
+    values: Vec<Option<Value>>,
+}
+
+impl OldValues {
+    /// Removes `keys` from `tree`.
+    fn take(tree: &mut Tree, keys: &[&[u8]]) -> OldValues {
+        let key_lens = keys.iter().map(|key| key.len()).collect();
+        OldValues { keys: keys.concat(), key_lens, values: tree.remove_all(keys) }
+    }
+
+    fn restore(&self, tree: &mut Tree) {
+        let mut start = 0;
+        for (len, value) in self.key_lens.iter().zip(&self.values) {
+            if let Some(value) = value {
+                tree.insert(&self.keys[start..start + len], value);
+            }
+            start += len;
+        }
+    }
 }
 
 struct Step {
@@ -71,6 +100,7 @@ impl Log {
                     tree.remove(key);
                 }
                 OldState::Range(removed) => tree.restore(removed),
+                OldState::Values(old) => old.restore(tree),
             }
             end = *key_offset;
         }
@@ -130,6 +160,7 @@ impl UndoLogs {
                 tree.remove_range(key, Some(to), &mut removed);
                 OldState::Range(removed)
             }
+            Edit::RemoveAll(keys) => OldState::Values(Box::new(OldValues::take(tree, keys))),
         };
         let replaced = if let OldState::Value(old) = &before { old.clone() } else { None };
         let log = &mut self.logs[at];

@@ -24,11 +24,13 @@ pub(crate) use cursor::Cursor;
 
 use crate::lsm::Value;
 use aidb_engine::internal::prefetch;
-use node::Node;
+use node::{KEYS_MAX, Node};
 use std::sync::Arc;
 
 /// Smaller trees stay in the CPU cache while in use, and need no prefetching.
 const PREFETCH_BYTES_MIN: usize = 512 << 10;
+/// The number of keys whose leaves are prefetched together.
+const PREFETCH_BATCH: usize = 32;
 
 /// An ordered map from byte strings to byte strings.
 #[derive(Clone, Debug, Default)]
@@ -180,6 +182,23 @@ impl Tree {
     /// Removes `key` and returns its value, if it existed.
     pub fn remove(&mut self, key: &[u8]) -> Option<Value> {
         Node::remove(&mut self.root, key).inspect(|_| self.collapse_root())
+    }
+
+    /// Removes `keys`, which must be strictly ascending, and returns their values. Keys in the same leaf share the
+    /// descent, and the move of its remaining entries.
+    pub(super) fn remove_all(&mut self, keys: &[&[u8]]) -> Vec<Option<Value>> {
+        let mut old = Vec::with_capacity(keys.len());
+        let mut indexes = Vec::new();
+        // Prefetching repeats the descent for each key, which pays only if most keys have a leaf of their own.
+        let is_sparse = keys.len() * KEYS_MAX < self.len();
+        for keys in keys.chunks(if is_sparse { PREFETCH_BATCH } else { usize::MAX }) {
+            if is_sparse {
+                self.warm(keys.iter().copied());
+            }
+            Node::remove_all(&mut self.root, keys, &mut old, &mut indexes);
+            self.collapse_root();
+        }
+        old
     }
 
     /// Reinserts entries that were removed by range deletions.

@@ -20,7 +20,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum entries per leaf, and maximum separators per inner node.
-const KEYS_MAX: usize = 128;
+pub(super) const KEYS_MAX: usize = 128;
 /// Maximum entries in a leaf that grows at its edge, as for lists and streams.
 const RUN_KEYS_MAX: usize = 2 * KEYS_MAX;
 /// Approximate memory overhead of a leaf, including its share of the parent.
@@ -170,6 +170,37 @@ impl Node {
         let old = node.change(index, |child| Node::remove(child, key))?;
         node.rebalance(index);
         Some(old)
+    }
+
+    /// Removes `keys`, which must be strictly ascending, and appends their values to `old`. `indexes` is scratch space.
+    pub(super) fn remove_all(
+        this: &mut Arc<Node>,
+        keys: &[&[u8]],
+        old: &mut Vec<Option<Value>>,
+        indexes: &mut Vec<usize>,
+    ) {
+        let node = Arc::make_mut(this);
+        if node.is_leaf() {
+            indexes.clear();
+            for key in keys {
+                let index = node.page.position(key).ok();
+                old.push(index.map(|index| node.page.owned_value(index)));
+                indexes.extend(index);
+            }
+            assert!(indexes.is_sorted_by(|a, b| a < b), "the keys must be strictly ascending");
+            return node.page.remove_each(indexes);
+        }
+
+        // Rebalancing changes the children, so each group of keys looks up its own.
+        let mut rest = keys;
+        while let [first, later @ ..] = rest {
+            let index = node.child_of(first);
+            let is_last = index == node.page.len();
+            let count = 1 + later.iter().take_while(|key| is_last || node.page.is_before(key, index)).count();
+            node.change(index, |child| Node::remove_all(child, &rest[..count], old, indexes));
+            node.rebalance(index);
+            rest = &rest[count..];
+        }
     }
 
     /// Moves the keys in `from..to` to `removed`, where `None` is unbounded. Fully covered children move whole.

@@ -236,6 +236,12 @@ impl Page {
         Err(low)
     }
 
+    /// Returns whether `key` sorts before the entry at `index`.
+    #[inline]
+    pub(super) fn is_before(&self, key: &[u8], index: usize) -> bool {
+        key.split_at(key.len().min(self.prefix().len())) < (self.prefix(), self.suffix(index))
+    }
+
     /// Estimates `head`'s index by linear interpolation, and prefetches the bytes around it.
     #[inline]
     fn estimate(&self, head: u64) -> usize {
@@ -375,6 +381,38 @@ impl Page {
         if range.start == 0 || range.start == self.len() {
             self.update_outer_heads();
         }
+    }
+
+    /// Removes the entries at `indexes`, which must ascend. Each remaining inline entry moves at most once.
+    pub(super) fn remove_each(&mut self, indexes: &[usize]) {
+        if !self.out_of_line.is_empty() {
+            for index in indexes.iter().rev() {
+                self.remove(*index..index + 1);
+            }
+            return;
+        }
+
+        let len = self.len();
+        let mut gap_bytes = 0;
+        for (number, &index) in indexes.iter().enumerate() {
+            // The entries between this removed one and the next close the gap.
+            let kept = index + 1..indexes.get(number + 1).copied().unwrap_or(len);
+            let kept_bytes = self.start(kept.start)..self.start(kept.end);
+            gap_bytes += kept_bytes.start - self.start(index);
+            self.bytes.copy_within(kept_bytes.clone(), kept_bytes.start - gap_bytes);
+
+            let moved = index - number..index - number + kept.len();
+            self.ends.copy_within(kept, moved.start);
+            for end in &mut self.ends[moved] {
+                *end -= gap_bytes as u16;
+            }
+        }
+
+        self.bytes.truncate(self.bytes.len() - gap_bytes);
+        self.ends.truncate(len - indexes.len());
+        release(&mut self.bytes);
+        release(&mut self.ends);
+        self.update_outer_heads();
     }
 
     /// Returns the bytes by which the prefix could be extended for the entries in `range`, up to the maximum prefix

@@ -23,6 +23,7 @@ enum Step {
         stride: u16,
         count: u16,
     },
+    RemoveAll(BTreeSet<Vec<u8>>),
     RemoveRange(Vec<u8>, Option<Vec<u8>>),
     RemoveAndRestore(Vec<u8>, Vec<u8>),
     /// Keeps a clone, which must never change.
@@ -57,6 +58,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => key().prop_map(Step::Remove),
         2 => key_run().prop_map(|(from, stride, count)| Step::RemoveEvery { from, stride, count }),
         2 => (key(), key()).prop_map(|(a, b)| Step::RemoveRange(a.clone().min(b.clone()), Some(a.max(b)))),
+        2 => key_run().prop_map(|(from, stride, count)| Step::RemoveAll(self::key_run(from, stride, 4 * count).collect())),
+        1 => proptest::collection::btree_set(key(), 0..12).prop_map(Step::RemoveAll),
         1 => key().prop_map(|key| Step::RemoveRange(key, None)),
         1 => (key(), key()).prop_map(|(a, b)| Step::RemoveAndRestore(a.clone().min(b.clone()), a.max(b))),
         2 => Just(Step::Freeze),
@@ -86,6 +89,11 @@ fn apply(tree: &mut Tree, model: &mut Model, frozen: &mut Vec<(Tree, Model)>, st
                 tree.remove(&key);
                 model.remove(&key);
             }
+        }
+        Step::RemoveAll(keys) => {
+            let old = tree.remove_all(&Vec::from_iter(keys.iter().map(Vec::as_slice)));
+            let expected = keys.iter().map(|key| model.remove(key));
+            assert!(old.into_iter().map(|value| value.map(Vec::from)).eq(expected));
         }
         Step::RemoveRange(from, to) => {
             tree.remove_range(&from, to.as_deref(), &mut Removed::default());
@@ -294,4 +302,28 @@ fn set_bits_extends_the_value_without_affecting_clones() {
         assert_eq!(clone.get(&key), old);
     }
     tree.root.check(&[], None);
+}
+
+#[test]
+fn batched_removals_empty_a_deep_tree() {
+    const KEYS: u32 = 30_000;
+    let mut tree = Tree::default();
+    let mut model = Model::new();
+    for number in 0..KEYS {
+        let key = number.wrapping_mul(0x9e37_79b9).to_be_bytes();
+        tree.insert(&key, &[7; 30]);
+        model.insert(key.to_vec(), vec![7; 30]);
+    }
+    assert_eq!(tree.root.check(b"", None), 3);
+    let frozen = (tree.clone(), model.clone());
+
+    // The first batch is sparse, and the others include keys that are already gone.
+    for stride in [300, 7, 2, 1] {
+        let keys: Vec<&[u8]> = frozen.1.keys().step_by(stride).map(Vec::as_slice).collect();
+        let existed: Vec<_> = keys.iter().map(|key| model.remove(*key).is_some()).collect();
+        assert!(tree.remove_all(&keys).iter().map(Option::is_some).eq(existed));
+        assert_same(&tree, &model);
+    }
+    assert!(tree.is_empty());
+    assert_same(&frozen.0, &frozen.1);
 }

@@ -84,6 +84,7 @@ pub use batch::changes::{Called, Change, Class, Message, Notice};
 pub use batch::commit::{Commit, CommitFailure};
 pub use batch::ctx::Ctx;
 pub use batch::elements::Merged;
+pub(in crate::command) use batch::in_place::ElementIndex;
 pub use batch::keys::VisitKey;
 pub(in crate::command) use batch::large_reply::ElementCursor;
 #[doc(hidden)]

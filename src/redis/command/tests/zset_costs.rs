@@ -38,3 +38,31 @@ fn large_sorted_set_access_counts_match_the_design() {
         assert!(steps <= 30, "{request}: {steps} steps");
     }
 }
+
+#[test]
+fn a_range_in_memory_is_removed_in_two_changes() {
+    let mut client = memory();
+    client.run_all(&numbered("ZADD z", 2000, "# m#"));
+
+    let (batch, _) = client.begin("ZREMRANGEBYSCORE z 500 1499");
+    assert_eq!(batch.changes_in_place(), 2, "one for the entries, and one for the members");
+    batch.commit().unwrap();
+    assert_eq!(client.run_all("ZCARD z"), client.run_all("ZCOUNT z -inf +inf"));
+    client.check();
+}
+
+#[test]
+fn prefetching_for_pops_changes_nothing() {
+    let mut client = memory();
+    client.run_all(&numbered("ZADD z", 9000, "# m#"));
+    client.run_all(&numbered("HSET h", 9000, "m# v"));
+
+    for request in ["ZPOPMIN z", "ZPOPMAX z", "ZPOPMIN h", "ZPOPMAX missing"] {
+        let args = split(request);
+        let spec: &crate::command::registry::Spec = called(&args).unwrap();
+        let mut batch = client.databases.begin(client.plan.only(&[&args]), client.context);
+        batch.warm_members(0, std::iter::repeat_n((spec, &args[..]), 40));
+        assert_eq!(batch.commit().unwrap().position, None);
+    }
+    client.check();
+}

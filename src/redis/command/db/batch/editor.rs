@@ -69,6 +69,17 @@ impl ElementEditor<'_, '_> {
         self.ctx.work.changed = true;
     }
 
+    /// Removes some elements of one collection in a single pass over its tree. `sorted` must be strictly ascending.
+    ///
+    /// # Panics
+    /// Elements are not changed [in place](Ctx::is_in_place), or `sorted` is empty.
+    pub(in crate::command) fn delete_all_in_place(&mut self, sorted: &[&[u8]]) {
+        self.ctx.assert_unshared();
+        let trees = self.ctx.trees.expect("the caller checked is_in_place");
+        self.ctx.work.in_place.change(trees, sorted[0], Edit::RemoveAll(sorted));
+        self.ctx.work.changed = true;
+    }
+
     /// Removes all elements of a collection at the commit. The caller must not use its id again.
     pub(in crate::command) fn delete_collection(&mut self, id: u64) {
         let (low, high) = format::element_range(self.ctx.epoch, id);

@@ -30,6 +30,8 @@ use aidb_store::internal::{Edit, LogId, Tree, locked};
 const RETAINED_STEPS_MAX: usize = 4096;
 /// Approximate memory used per step, including its undo log entry.
 const STEP_BYTES: usize = 96;
+/// The memory that a step of many removals uses for each, besides its key.
+const SAVED_VALUE_BYTES: usize = size_of::<(usize, Option<Value>)>();
 
 #[derive(Debug)]
 struct Step {
@@ -105,10 +107,13 @@ impl InPlace {
         self.steps.push(Step { log, added_bytes: self.added_bytes, opened_log });
 
         let replaced = old.as_ref().map_or(0, |old| key.len() + old.len());
+        if let Edit::RemoveAll(keys) = edit {
+            self.replaced_bytes += keys.iter().map(|key| key.len() + SAVED_VALUE_BYTES).sum::<usize>();
+        }
         let added = match edit {
             Edit::Set(value) => key.len() + value.len(),
             Edit::SetBits { at, .. } => replaced.max(key.len() + at + 1),
-            Edit::Remove | Edit::RemoveTo(_) => 0,
+            Edit::Remove | Edit::RemoveTo(_) | Edit::RemoveAll(_) => 0,
         };
         self.added_bytes = (self.added_bytes + added).saturating_sub(replaced);
         self.replaced_bytes += replaced;
@@ -164,6 +169,14 @@ impl InPlace {
     }
 }
 
+#[cfg(test)]
+impl<E: crate::env::Env> super::Batch<'_, E> {
+    /// Returns the number of changes that the undo logs hold.
+    pub(in crate::command) fn changes_in_place(&self) -> usize {
+        self.plan.work.in_place.len()
+    }
+}
+
 impl<'c> Ctx<'c> {
     #[inline]
     pub(in crate::command) fn element_index(&self) -> ElementIndex<'c> {
@@ -198,6 +211,31 @@ impl ElementIndex<'_> {
             let rank = if backward { ranks.nth_back(skipped) } else { ranks.nth(skipped) };
             tree.key_at(rank?)
         })
+    }
+
+    /// Visits the first `count` keys of an in-memory [scan](Ctx::elements), without accounting for any memory.
+    pub(in crate::command) fn visit_keys(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        backward: bool,
+        count: usize,
+        visit: &mut dyn FnMut(&[u8]),
+    ) {
+        let Some(trees) = self.trees else { return };
+        locked(trees).read(from, &mut |tree| {
+            let mut cursor = tree.cursor();
+            if backward {
+                cursor.seek_below(to)
+            } else {
+                cursor.seek(from)
+            }
+            for _ in 0..count {
+                let Some(key) = cursor.key().filter(|key| (from..to).contains(key)) else { break };
+                visit(key);
+                if backward { cursor.prev() } else { cursor.next() }
+            }
+        });
     }
 
     /// Prefetches a few elements of one collection, if they are in memory.

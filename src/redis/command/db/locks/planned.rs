@@ -12,7 +12,7 @@ use crate::base::coding::get_u64;
 use crate::command::db::batch::changed_records::Key;
 use crate::command::db::batch::ctx::epoch_of;
 use crate::command::db::batch::element_access::ELEMENT_KEY_CAPACITY;
-use crate::command::db::{Batch, records};
+use crate::command::db::{Batch, ElementIndex, records};
 use crate::env::Env;
 use std::ops::Range;
 
@@ -115,7 +115,28 @@ impl PlannedKeys {
     }
 }
 
+/// Where a collection's elements are in the in-memory store, as of the last commit.
+pub(in crate::command) struct InPlaceElements<'c> {
+    pub(in crate::command) index: ElementIndex<'c>,
+    pub(in crate::command) prefix: [u8; records::ELEMENT_PREFIX_BYTES],
+    pub(in crate::command) len: u64,
+}
+
 impl<E: Env> Batch<'_, E> {
+    /// Locates `key`'s elements for prefetching, unless it has none or they are on disk.
+    pub(in crate::command) fn elements_in_place(&mut self, db: usize, key: &[u8]) -> Option<InPlaceElements<'_>> {
+        let databases = self.databases;
+        let ctx = self.ctx(db);
+        if !ctx.is_in_place() {
+            return None;
+        }
+
+        let mut raw = Vec::new();
+        records::put_record_key(&mut raw, ctx.epoch, Key::of(key).position, key);
+        let (prefix, len) = databases.peek_element_prefix(&raw)?;
+        Some(InPlaceElements { index: ctx.element_index(), prefix, len })
+    }
+
     /// Prefetches some of `key`'s elements if they are in memory. `append_suffix` completes each element's store key.
     pub(in crate::command) fn warm_elements<T>(
         &mut self,
@@ -124,15 +145,7 @@ impl<E: Env> Batch<'_, E> {
         elements: impl Iterator<Item = T>,
         append_suffix: impl Fn(&mut Vec<u8>, T),
     ) {
-        let databases = self.databases;
-        let ctx = self.ctx(db);
-        if !ctx.is_in_place() {
-            return;
-        }
-
-        let mut raw = Vec::new();
-        records::put_record_key(&mut raw, ctx.epoch, Key::of(key).position, key);
-        let Some((prefix, _)) = databases.peek_element_prefix(&raw) else { return };
+        let Some(InPlaceElements { index, prefix, .. }) = self.elements_in_place(db, key) else { return };
 
         let mut bytes = Vec::with_capacity(PREFETCH_BATCH * ELEMENT_KEY_CAPACITY);
         let mut bounds = [0; PREFETCH_BATCH + 1];
@@ -144,7 +157,7 @@ impl<E: Env> Batch<'_, E> {
             bounds[count] = bytes.len();
         }
         let keys: Vec<_> = bounds[..=count].windows(2).map(|key| &bytes[key[0]..key[1]]).collect();
-        ctx.element_index().warm(&keys);
+        index.warm(&keys);
     }
 
     /// Prefetches the planned keys of database `db` into the CPU cache, without changing any data.

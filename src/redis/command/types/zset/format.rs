@@ -27,6 +27,7 @@ use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::command::Ctx;
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 use crate::command::types::member;
+use std::ops::Range;
 
 /// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
@@ -46,6 +47,8 @@ const FENCES: u8 = 3;
 const SIGN: u64 = 1 << 63;
 /// The offset of the sort key in an entry's key, after the part and the page number.
 const ENTRY_SORT_KEY_AT: usize = ELEMENT_PREFIX_BYTES + 1 + 4;
+/// The offset of the name in a member's key, after the part and the hash.
+const MEMBER_NAME_AT: usize = ELEMENT_PREFIX_BYTES + 1 + 4;
 const FENCE_END_AT: usize = ELEMENT_PREFIX_BYTES + 1;
 const CODE_BYTES: usize = 8;
 
@@ -137,6 +140,32 @@ impl Keys {
         let mut key = self.members_from(member::hash(name), name.len());
         member::put(&mut key, name);
         key
+    }
+
+    /// Builds the store keys of members in `buffer`, and returns them in ascending order.
+    pub(super) fn sorted_members<'b, 'n>(
+        &self,
+        names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
+        buffer: &'b mut Vec<u8>,
+    ) -> Vec<&'b [u8]> {
+        let key_bytes = |name: &[u8]| MEMBER_NAME_AT + name.len().min(member::LONG_BYTES_MIN);
+        buffer.reserve(names.clone().map(key_bytes).sum());
+        let mut keys = Vec::with_capacity(names.len());
+        for name in names {
+            let hash = member::hash(name);
+            let start = buffer.len();
+            buffer.extend_from_slice(&self.prefix);
+            buffer.push(MEMBERS);
+            buffer.extend_from_slice(&hash.to_be_bytes());
+            member::put(buffer, name);
+            keys.push((hash, start..buffer.len()));
+        }
+
+        let bytes = |range: &Range<usize>| &buffer[range.clone()];
+        keys.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| bytes(&a.1).cmp(bytes(&b.1))));
+        // Only a corrupt set has two entries for a member.
+        keys.dedup_by(|a, b| a.0 == b.0 && bytes(&a.1) == bytes(&b.1));
+        keys.into_iter().map(|(_, range)| &buffer[range]).collect()
     }
 
     /// Returns the seek key for members with a hash of at least `hash`, with spare capacity for `rest` bytes.

@@ -46,6 +46,7 @@ mod transfer;
 pub(in crate::command) use add::{Options as AddOptions, add};
 pub(in crate::command) use bounds::parse_score;
 pub(in crate::command) use handle::Zset;
+pub(in crate::command) use ranked::warm_outermost;
 pub(in crate::command) use store::NewZset;
 
 use super::transfer::{FileFormat, Parts};

@@ -9,14 +9,12 @@ use super::handle::{ScoredMember, Visit};
 use super::long::is_in_run;
 use super::members;
 use super::span::Span;
-use crate::command::db::{Use, damaged};
+use crate::command::db::{ElementIndex, Use, damaged};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::planted;
 
-/// Number of members to prefetch at a time.
-const PREFETCH_BATCH: usize = 32;
-/// Minimum number of entries for a range delete.
-const RANGE_DELETE_MIN: usize = 8;
+/// Minimum number of entries that are removed in bulk: as a range, and their members in one pass over the tree.
+const BULK_REMOVAL_MIN: usize = 8;
 
 /// A command's handle to a large in-memory sorted set, which gets ranks from the store.
 #[derive(Debug)]
@@ -89,8 +87,14 @@ impl Ranked {
     /// Removes `entries`, which must be sorted.
     pub(super) fn remove(&self, ctx: &mut Ctx<'_>, entries: &[ScoredMember]) {
         let key_of = |(score, name): &ScoredMember| self.keys.scored_entry(RANKED_PAGE, *score, name);
+        if let [entry] = entries {
+            ctx.delete_element(&key_of(entry));
+            return ctx.delete_element(&self.keys.member(&entry.1));
+        }
+
+        let is_bulk = entries.len() >= BULK_REMOVAL_MIN;
         if let [first, .., last] = entries
-            && entries.len() >= RANGE_DELETE_MIN
+            && is_bulk
             && !is_in_run(&first.1)
             && !is_in_run(&last.1)
             && let from = key_of(first)
@@ -104,12 +108,24 @@ impl Ranked {
             }
         }
 
-        for entries in entries.chunks(PREFETCH_BATCH) {
-            let members: Vec<_> = entries.iter().map(|(_, name)| self.keys.member(name)).collect();
-            ctx.element_index().warm(&members);
-            for member in &members {
-                ctx.delete_element(member);
-            }
+        let mut buffer = Vec::new();
+        let members = self.keys.sorted_members(entries.iter().map(|(_, name)| &name[..]), &mut buffer);
+        if is_bulk && ctx.is_in_place() {
+            return ctx.editor().delete_all_in_place(&members);
+        }
+        ctx.element_index().warm(&members);
+        for member in members {
+            ctx.delete_element(member);
         }
     }
+}
+
+/// Prefetches into the CPU cache the members that the next `count` pops will remove from the set with these `keys`.
+pub(in crate::command) fn warm_outermost(index: &ElementIndex<'_>, keys: &Keys, count: usize, from_end: bool) {
+    let mut members = Vec::with_capacity(count);
+    let (from, to) = (keys.entry(RANKED_PAGE, FIRST), keys.entry(RANKED_PAGE, LAST));
+    index.visit_keys(&from, &to, from_end, count, &mut |entry| {
+        members.extend(format::parse_entry(entry, &[]).map(|(_, _, name)| keys.member(name)));
+    });
+    index.warm(&members);
 }
