@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -16,6 +17,8 @@ MEMORY_MIB = 160
 DATA_PER_MEMORY = 3
 CLIENTS = 16
 DEPTH = 8
+MGET_KEYS = 32
+IDLE_SECONDS = 2
 
 
 @contextmanager
@@ -96,6 +99,12 @@ def run(server: Server, requests: list[bytes], rng: random.Random) -> Figure:
     return send(server, pipelines(requests, DEPTH), len(requests), CLIENTS)
 
 
+def mgets(keys: list[bytes]) -> list[bytes]:
+    """Returns requests of `MGET_KEYS` keys each, and drops the keys that are left over."""
+    ends = range(MGET_KEYS, len(keys) + 1, MGET_KEYS)
+    return [request("MGET", *keys[end - MGET_KEYS : end]) for end in ends]
+
+
 def measure(server: Server, scale: float) -> Rows:
     rng = random.Random(2)
     total_bytes = (MEMORY_MIB << 20) * DATA_PER_MEMORY * scale
@@ -117,7 +126,16 @@ def measure(server: Server, scale: float) -> Rows:
     ]:
         name, *arguments = command.split()
         yield name, run(server, [request(name, data.key(at), *arguments) for at in data.sample(count, rng)], rng)
+
+    # A lone client without a pipeline keeps the device busy only if the server overlaps the reads of one request.
+    reads = mgets([sessions.key(at) for at in sessions.sample(count, rng)])
+    yield f"MGET of {MGET_KEYS} keys, one client", send(server, pipelines(reads, 1), len(reads), clients=1)
     yield "SET", run(server, [sessions.write(at, rng) for at in sessions.sample(count, rng)], rng)
+
+    # aikv may start a compaction a second after the last write. It gets its own row instead of falling into the scan's.
+    before_idle = server.cpu_seconds()
+    time.sleep(IDLE_SECONDS)
+    yield "Large dataset: CPU seconds once writes stop", server.settle() - before_idle
 
     yield "Full SCAN", search(server, count_by_scan, [b"*"], sum(data.count for data in datasets))
     yield "Full SCAN MATCH prefix", search(server, count_by_scan, [profiles.key(0)[:-2] + b"*"], 100)

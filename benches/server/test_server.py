@@ -9,10 +9,11 @@ import threading
 import unittest
 from contextlib import redirect_stderr
 
+import large
 import latency
 from figures import Figure
 from runner import Results, Workload, run_all
-from systems import LAST_REPLY, System
+from systems import LAST_REPLY, System, request
 from tables import render, rounded
 
 OWN = System("aikv on disk", "", "aikv", True, ())
@@ -70,6 +71,12 @@ def report(*functions, rounds=1):
     with redirect_stderr(io.StringIO()):
         run_all([Workload(run, "Commands", 1) for run in functions], [OWN, PEER], 1, rounds, math.inf, results)
     return render(results, {OWN: [PEER]})
+
+
+class LargeDataset(unittest.TestCase):
+    def test_every_mget_has_the_same_number_of_distinct_keys(self):
+        keys = [b"%d" % number for number in range(70)]
+        self.assertEqual(large.mgets(keys), [request("MGET", *keys[:32]), request("MGET", *keys[32:64])])
 
 
 class Runs(unittest.TestCase):
