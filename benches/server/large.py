@@ -19,6 +19,7 @@ CLIENTS = 16
 DEPTH = 8
 MGET_KEYS = 32
 IDLE_SECONDS = 2
+IDLE_CPU_SECONDS_MAX = 0.1
 
 
 @contextmanager
@@ -105,6 +106,17 @@ def mgets(keys: list[bytes]) -> list[bytes]:
     return [request("MGET", *keys[end - MGET_KEYS : end]) for end in ends]
 
 
+def idle_cpu_seconds(server: Server) -> float:
+    """Waits for the compactions that an idle aikv starts a second apart, which would fall into the next row."""
+    began = last = server.cpu_seconds()
+    for _ in range(30):
+        time.sleep(IDLE_SECONDS)
+        before, last = last, server.settle()
+        if last - before < IDLE_CPU_SECONDS_MAX:
+            break
+    return last - began
+
+
 def measure(server: Server, scale: float) -> Rows:
     rng = random.Random(2)
     total_bytes = (MEMORY_MIB << 20) * DATA_PER_MEMORY * scale
@@ -132,10 +144,7 @@ def measure(server: Server, scale: float) -> Rows:
     yield f"MGET of {MGET_KEYS} keys, one client", send(server, pipelines(reads, 1), len(reads), clients=1)
     yield "SET", run(server, [sessions.write(at, rng) for at in sessions.sample(count, rng)], rng)
 
-    # aikv may start a compaction a second after the last write. It gets its own row instead of falling into the scan's.
-    before_idle = server.cpu_seconds()
-    time.sleep(IDLE_SECONDS)
-    yield "Large dataset: CPU seconds once writes stop", server.settle() - before_idle
+    yield "Large dataset: CPU seconds once writes stop", idle_cpu_seconds(server)
 
     yield "Full SCAN", search(server, count_by_scan, [b"*"], sum(data.count for data in datasets))
     yield "Full SCAN MATCH prefix", search(server, count_by_scan, [profiles.key(0)[:-2] + b"*"], 100)
