@@ -112,6 +112,7 @@ expose! {
         fn flush_count(self: &Self) -> u64;
         fn has_compaction_backlog(self: &Self) -> bool;
         fn is_compaction_corrupt(self: &Self) -> bool;
+        fn note_device_reads(self: &Self, reads: u32);
         fn reads_are_cold(self: &Self) -> bool;
         fn unflushed_garbage_bytes(self: &Self) -> u64;
 

@@ -25,7 +25,7 @@ use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
 use crate::command::string::format::PIECE_BYTES;
 use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
-use crate::env::{Disk, Env, OpenMode};
+use crate::env::{Disk, Env, OpenMode, take_device_reads};
 use crate::lsm::set_aside::SetAside;
 use crate::lsm::{Engine, Options, Statistics};
 use crate::resp::Encoder;
@@ -177,7 +177,17 @@ impl Backend {
 
     /// Executes a run as one batch, up to the first request whose keys are busy, and appends the replies to `out`.
     pub(crate) fn execute(&self, plan: &mut Plan, mut run: CommandRun<'_>, out: &mut Encoder) -> RunReport {
-        let run = &mut run;
+        let report = self.execute_free(plan, &mut run, out);
+        // Each blocked read takes a thread, so do not wait for the engine's samples to notice them.
+        if let reads @ 1.. = take_device_reads()
+            && let Some(engine) = self.engine()
+        {
+            engine.note_device_reads(reads);
+        }
+        report
+    }
+
+    fn execute_free(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> RunReport {
         let databases = &self.groups[run.group];
         let count = run.requests.len();
 

@@ -347,6 +347,11 @@ impl<E: Env> Engine<E> {
         self.core().cache.gauge().is_cold()
     }
 
+    /// Reports `reads` that the caller has seen wait for the device, so that reads count as cold at once.
+    pub(crate) fn note_device_reads(&self, reads: u32) {
+        self.core().cache.gauge().note_device_reads(reads as usize);
+    }
+
     /// Charges for prefetching `keys` keys. Reads stop counting as cold unless enough of those go to the device.
     pub(crate) fn charge_prefetches(&self, keys: usize) {
         self.core().cache.gauge().admit(keys);

@@ -64,6 +64,11 @@ impl ColdGauge {
         credit > 0
     }
 
+    /// Adds credit for ordinary `reads` that are known to have waited for the device, which is quicker than sampling.
+    pub(in crate::lsm) fn note_device_reads(&self, reads: usize) {
+        self.earn(reads.min(CREDIT_MAX) * CREDIT_PER_READ);
+    }
+
     fn earn(&self, credit: usize) {
         self.credit.0.store((self.credit.0.load(Relaxed) + credit).min(CREDIT_MAX), Relaxed);
     }

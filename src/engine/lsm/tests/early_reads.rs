@@ -138,9 +138,12 @@ fn prefetches_keep_reads_cold_only_while_they_go_to_the_device() {
     assert!(db.reads_are_cold());
 
     db.get(key(0)).unwrap();
+    db.charge_prefetches(usize::MAX);
     assert!(db.prefetch(key(0)));
-    db.charge_prefetches(1);
     assert!(!db.reads_are_cold());
+
+    db.note_device_reads(1);
+    assert!(db.reads_are_cold());
 }
 
 #[test]

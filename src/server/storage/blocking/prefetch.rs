@@ -43,7 +43,7 @@ pub(crate) struct Wanted<'a> {
     pub(crate) members: Vec<(&'a [u8], &'a [u8])>,
 }
 
-/// Prefetches `keys`, and lets other sessions run meanwhile. `prefetch` returns true for a key whose record is in memory.
+/// Prefetches `keys`, and lets other sessions run meanwhile. `prefetch` returns true for a key that is in memory.
 pub(crate) async fn fetch<K>(keys: &[K], prefetch: impl Fn(&K) -> bool) {
     let mut missing = Vec::new();
     for (turn, keys) in keys.chunks(KEYS_PER_TURN).enumerate() {
