@@ -89,8 +89,8 @@ impl Totals {
         self.unavailable += u64::from(run.unavailable);
         self.sim_ns += sim_ns;
         self.events += events;
-        for mark in marks {
-            *self.marks.entry(mark.clone()).or_default() += 1;
+        for point in marks {
+            *self.marks.entry(point.clone()).or_default() += 1;
         }
 
         let kinds: BTreeSet<&'static str> = fired.iter().map(fault_kind).collect();

@@ -20,7 +20,7 @@ fn state_change(event: &dyn std::any::Any) -> Option<&'static str> {
     if let Some((_, MemberEvent::Applied(_))) = event.downcast_ref::<(GroupId, MemberEvent)>() {
         return Some("membership changed");
     }
-    event.downcast_ref::<&'static str>().copied().filter(|mark| mark.starts_with("raft."))
+    event.downcast_ref::<&'static str>().copied().filter(|point| point.starts_with("raft."))
 }
 
 /// Classifies a frame by its first message.

@@ -68,7 +68,7 @@ pub(super) fn summary(totals: &Totals) {
 }
 
 fn missed(profile: Profile, totals: &Totals) -> Vec<&'static str> {
-    profile.marks().into_iter().filter(|mark| !totals.marks.contains_key(*mark)).collect()
+    profile.marks().into_iter().filter(|point| !totals.marks.contains_key(*point)).collect()
 }
 
 /// List the declared coverage points and how many of the seeds reach each; fails if one is never reached
@@ -89,15 +89,15 @@ impl Marks {
         let totals = swarm(&campaign, self.common.profile, self.seeds.0, &mut progress("seeds"));
         clear_progress();
         let declared = self.common.profile.marks();
-        for mark in &declared {
-            match totals.marks.get(*mark) {
-                Some(runs) => println!("{runs:>8} runs  {mark}"),
-                None => println!("   never       {mark}"),
+        for point in &declared {
+            match totals.marks.get(*point) {
+                Some(runs) => println!("{runs:>8} runs  {point}"),
+                None => println!("   never       {point}"),
             }
         }
 
-        for (mark, runs) in totals.marks.iter().filter(|(mark, _)| !declared.contains(&mark.as_str())) {
-            println!("{runs:>8} runs  {mark} (not declared)");
+        for (point, runs) in totals.marks.iter().filter(|(point, _)| !declared.contains(&point.as_str())) {
+            println!("{runs:>8} runs  {point} (not declared)");
         }
         let missed = missed(self.common.profile, &totals).len();
         println!("{} of {} coverage points reached in {} runs", declared.len() - missed, declared.len(), totals.runs);

@@ -138,12 +138,12 @@ impl Profile {
     /// Returns the declared coverage points.
     pub fn marks(self) -> Vec<&'static str> {
         match self {
-            Profile::Engine => [aidb::aof::MARKS, aidb::lsm::MARKS, engine::LIBRARY_MARKS].concat(),
+            Profile::Engine => [aidb::aof::MARKS, aidb::lsm::MARKS, engine::LIBRARY_COVERAGE_POINTS].concat(),
             Profile::Aof => [aidb::aof::MARKS, aidb::aof::STORE_MARKS].concat(),
             Profile::Txn => aidb::lsm::TXN_MARKS.to_vec(),
             Profile::Redis | Profile::Replica => Vec::new(),
-            Profile::Cluster => cluster::marks(),
-            Profile::Node => node::marks(),
+            Profile::Cluster => cluster::coverage_points(),
+            Profile::Node => node::coverage_points(),
         }
     }
 }

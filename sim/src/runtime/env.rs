@@ -329,13 +329,13 @@ impl Env for SimEnv {
         world::current().map_or(default, |world| world.knobs.value(name, default, |text| tell(|| text)))
     }
 
-    fn reached(&self, mark: &'static str) {
+    fn reached(&self, point: &'static str) {
         if let Caller::Fiber(world, _) | Caller::Task(world) = caller() {
             let mut core = world.core.borrow_mut();
-            core.marks.insert(mark);
-            core.event_named(Event::Mark, hash64(mark.as_bytes(), 0), 0, || mark.to_owned());
+            core.coverage_points.insert(point);
+            core.event_named(Event::Mark, hash64(point.as_bytes(), 0), 0, || point.to_owned());
         }
-        self.observe(&mark);
+        self.observe(&point);
     }
 
     fn observe(&self, event: &dyn std::any::Any) {

@@ -244,7 +244,12 @@ pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnO
         incarnations: core.incarnations,
         crashes: core.faults.crashes,
         violation,
-        marks: core.marks.iter().map(|mark| (*mark).to_owned()).chain(core.probes.marks()).collect(),
+        marks: core
+            .coverage_points
+            .iter()
+            .map(|point| (*point).to_owned())
+            .chain(core.probes.coverage_points())
+            .collect(),
         fired: std::mem::take(&mut core.faults.fired),
         damage: std::mem::take(&mut main_disk.borrow_mut().damage),
         switches: std::mem::take(&mut core.switches),

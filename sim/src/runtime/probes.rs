@@ -25,7 +25,7 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    pub(crate) fn marks(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn coverage_points(&self) -> impl Iterator<Item = String> {
         let prefix = |was_true| if was_true { SATISFIED } else { UNSATISFIED };
         self.conditions.iter().map(move |(label, was_true)| [prefix(*was_true), label].concat())
     }

@@ -168,7 +168,7 @@ pub(crate) struct Core {
     pub(crate) expiry_seen_us: u64,
     /// The latest expiry clock reading since the database was opened, and the uptime at which it was taken.
     pub(crate) expiry_read: Option<(u64, u64)>,
-    pub(crate) marks: BTreeSet<&'static str>,
+    pub(crate) coverage_points: BTreeSet<&'static str>,
     pub(crate) probes: Probes,
     pub(crate) call_sites: CallSites,
     /// The number of processes started.

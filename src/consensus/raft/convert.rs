@@ -11,12 +11,12 @@ use ::bytes::Bytes;
 use ::raft::eraftpb::{self as proto, ConfChangeTransition, ConfChangeType, EntryType, MessageType};
 use std::collections::BTreeSet;
 
-/// Builds the raft-rs metadata for a snapshot taken at entry `mark`.
-pub(super) fn snapshot_to_proto(mark: EntryId, members: &Members) -> proto::Snapshot {
+/// Builds the raft-rs metadata for a snapshot taken at entry `id`.
+pub(super) fn snapshot_to_proto(id: EntryId, members: &Members) -> proto::Snapshot {
     let mut snapshot = proto::Snapshot::default();
     let metadata = snapshot.mut_metadata();
-    metadata.index = mark.index;
-    metadata.term = mark.term;
+    metadata.index = id.index;
+    metadata.term = id.term;
     metadata.set_conf_state(members_to_proto(members));
     snapshot
 }

@@ -577,8 +577,8 @@ impl<E: Env> RaftCore<E> {
             return false;
         }
 
-        let mark = EntryId { index: offer.index, term: offer.log_term };
-        let snapshot = snapshot_to_proto(mark, &members);
+        let id = EntryId { index: offer.index, term: offer.log_term };
+        let snapshot = snapshot_to_proto(id, &members);
         let mut message = message_to_proto(offer);
         message.set_snapshot(snapshot);
         let _ = self.node.step(message);

@@ -353,7 +353,7 @@ impl<E: Env> GroupDriver<E> {
 
     /// Returns whether this group has work other than the tick, and clears the new-message flag. The caller must then
     /// run the round.
-    pub(super) fn take_input_mark(&mut self) -> bool {
+    pub(super) fn take_has_input(&mut self) -> bool {
         std::mem::take(&mut self.has_input) || self.confirms.queued_count() > 0 || self.is_draining_on_request()
     }
 

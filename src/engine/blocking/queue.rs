@@ -114,7 +114,7 @@ impl<E: Env> JobQueue<E> {
     ) -> JobFuture<R, E> {
         const WHO: &str = "an async call";
         let (sender, receiver) = oneshot::channel();
-        if self.env.thread_mark() == self.thread_mark() {
+        if self.env.thread_mark() == self.thread_tag() {
             let _ = sender.send(Deferred::new(&self.env, Err(nested_write())));
             return JobFuture { queue: Arc::clone(self), id: None, must_yield: false, receiver };
         }
@@ -144,7 +144,7 @@ impl<E: Env> JobQueue<E> {
 
     /// Runs application code that this queue may be waiting for. Jobs that it submits fail instead of deadlocking.
     pub(crate) fn rejecting_jobs<R>(&self, body: impl FnOnce() -> R) -> R {
-        let previous = self.env.mark_thread(self.thread_mark());
+        let previous = self.env.mark_thread(self.thread_tag());
         let restore = || {
             self.env.mark_thread(previous);
         };
@@ -153,7 +153,7 @@ impl<E: Env> JobQueue<E> {
         result
     }
 
-    fn thread_mark(&self) -> usize {
+    fn thread_tag(&self) -> usize {
         std::ptr::from_ref(self).addr()
     }
 

@@ -4,7 +4,7 @@
 //! A flush or compaction therefore yields at short intervals. Yielding to another CPU-bound thread would starve the
 //! job, so a yield that takes long suspends yielding for a multiple of that time.
 
-use super::std::marks::NEXT_YIELD;
+use super::std::thread_locals::NEXT_YIELD;
 use super::{Env, StdEnv};
 use std::time::Duration;
 

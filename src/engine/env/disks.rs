@@ -1,7 +1,7 @@
 //! [`StdDisk`] routes each path to either the real file system or an [in-memory](super::memory) one.
 
 use super::memory::{self, MemoryFile, MemoryLock};
-use super::std::marks::OPEN_HOOK;
+use super::std::thread_locals::OPEN_HOOK;
 use super::std::{SystemDisk, SystemFile, SystemLock};
 use super::{DirEntry, Disk, DiskFile, OpenMode, SyncKind};
 use std::fmt;

@@ -180,7 +180,7 @@ pub trait Env: Clone + Send + Sync + 'static {
 
     /// Sets a thread-local tag and returns the previous one, which is initially 0. An environment may ignore it.
     #[inline(always)]
-    fn mark_thread(&self, _mark: usize) -> usize {
+    fn mark_thread(&self, _tag: usize) -> usize {
         0
     }
 

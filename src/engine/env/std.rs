@@ -26,7 +26,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-pub(super) mod marks {
+pub(super) mod thread_locals {
     std::thread_local! {
         /// See [`set_wait_hook`](crate::env::set_wait_hook).
         pub(in crate::env) static WAIT_HOOK: std::cell::Cell<Option<crate::env::WaitHook>> = const { std::cell::Cell::new(None) };
@@ -39,20 +39,20 @@ pub(super) mod marks {
         /// The clock reading from which [`Env::share_cpu`](super::Env::share_cpu) yields again.
         pub(in crate::env) static NEXT_YIELD: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
         /// See [`Env::mark_thread`](super::Env::mark_thread).
-        pub(super) static MARK: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+        pub(super) static THREAD_TAG: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
         /// See [`plant`](super::plant).
         #[cfg(debug_assertions)]
         pub(super) static PLANTED: std::cell::Cell<&'static str> = const { std::cell::Cell::new("") };
     }
 }
-use marks::MARK;
+use thread_locals::THREAD_TAG;
 
 /// Enables the [planted bug](Env::planted) `name` in [`StdEnv`] for the calling thread, replacing any previous one.
 /// Pass an empty name to disable it. Tests use this to verify that they detect the bug. Planted bugs are compiled out
 /// unless debug assertions are enabled.
 #[cfg(debug_assertions)]
 pub fn plant(name: &'static str) {
-    marks::PLANTED.set(name);
+    thread_locals::PLANTED.set(name);
 }
 
 /// How many times a thread yields before sleeping. This takes 0.1 to 0.2 ms on an idle system, about as long as a sync
@@ -138,18 +138,18 @@ impl Env for StdEnv {
     }
 
     #[inline]
-    fn mark_thread(&self, mark: usize) -> usize {
-        MARK.replace(mark)
+    fn mark_thread(&self, tag: usize) -> usize {
+        THREAD_TAG.replace(tag)
     }
 
     #[inline]
     fn thread_mark(&self) -> usize {
-        MARK.get()
+        THREAD_TAG.get()
     }
 
     #[cfg(debug_assertions)]
     fn planted(&self, name: &'static str) -> bool {
-        marks::PLANTED.get() == name
+        thread_locals::PLANTED.get() == name
     }
 
     #[inline]

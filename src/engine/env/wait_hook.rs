@@ -4,7 +4,7 @@
 //! [`set_wait_hook`] to install a hook that hands its other work to another thread, and [`StdEnv`](super::StdEnv) then
 //! runs blocking calls inside that hook. Threads without a hook simply block.
 
-use super::std::marks::{DEVICE_READS, READ_HOOK, WAIT_HOOK};
+use super::std::thread_locals::{DEVICE_READS, READ_HOOK, WAIT_HOOK};
 
 /// Calls its argument once, while another thread continues the calling thread's other work.
 pub type WaitHook = fn(&mut dyn FnMut());

@@ -102,7 +102,7 @@ impl<E: Env> OpenBackup<E> {
             }
         }
         if read.is_ok() && self.inventory.get().is_none() {
-            let _ = self.remove_marks();
+            let _ = self.remove_corruption_markers();
         }
         read.map(|()| count.0)
     }
@@ -112,7 +112,7 @@ impl<E: Env> OpenBackup<E> {
         self.manifest.dump.iter().map(|piece| self.unseal(&piece.id.key(), self.fetch(piece)?))
     }
 
-    fn remove_marks(&self) -> Result<()> {
+    fn remove_corruption_markers(&self) -> Result<()> {
         let damaged = self.repository.inventory()?.damaged;
         let marked = self.manifest.pieces().filter(|piece| damaged.contains(&piece.id));
         for piece in marked {

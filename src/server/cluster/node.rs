@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::backup::cut::Marks;
+use super::backup::cut::CutState;
 use super::membership::load::load;
 use super::membership::settings::{guard_of, many_groups, passwords_at_start};
 use super::metadata::lease::Lease;
@@ -79,7 +79,7 @@ pub(crate) struct Cluster {
     last_leader: Mutex<Option<NodeId>>,
     /// The latest term in which this node led the single group, and when it started serving.
     last_lead: Mutex<(LeaderTerm, Instant)>,
-    pub(super) marks: Arc<Marks>,
+    pub(super) cut_state: Arc<CutState>,
     pub(super) lease: Lease,
     /// The revision of the active users, or 0 if they come from the settings.
     pub(super) users_revision: AtomicU64,
@@ -264,7 +264,7 @@ impl Cluster {
             runtime: Host::current(),
             seen: Mutex::default(),
             shown_leaders: Mutex::default(),
-            marks: Arc::default(),
+            cut_state: Arc::default(),
             lease: Lease::default(),
             users_revision: AtomicU64::new(0),
             users_lines: Mutex::default(),

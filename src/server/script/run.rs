@@ -212,7 +212,7 @@ impl<'s> RunningGuard<'s> {
 }
 
 fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut Encoder) -> Outcome {
-    let mark = ctx.mark();
+    let undo_point = ctx.mark();
     let db = ctx.db();
     vm.begin(ctx.random(), None);
     let start = out.len();
@@ -263,7 +263,7 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
 
     outcome.inspect_err(|_| {
         out.truncate(start);
-        ctx.undo_to(mark);
+        ctx.undo_to(undo_point);
     })
 }
 

@@ -278,7 +278,7 @@ pub(super) fn note_real_file() {
         && core.faults.is_current_test
         && is_live_program(&world, &core, current_node(&core))
     {
-        core.marks.insert(REAL_FILES);
+        core.coverage_points.insert(REAL_FILES);
     }
 }
 

@@ -76,7 +76,7 @@ const STATES_MAX: usize = 50_000;
 const LISTED_MAX: usize = 5;
 
 /// The prefix of the marks below.
-pub(crate) const MARK_PREFIX: &str = "history: ";
+pub(crate) const POINT_PREFIX: &str = "history: ";
 const CALLED: &str = "history: called";
 const CHECKED: &str = "history: checked";
 const CHECKED_REPLY: &str = "history: checked a reply";
@@ -147,7 +147,7 @@ impl<M: Model> History<M> {
         let mut log = self.lock();
         let number = log.records.len();
         tell(&|| format!("call {number}: {op:?}"));
-        mark(CALLED);
+        reach(CALLED);
         log.clock += 1;
         let called = log.clock;
         log.records.push(Record { op, called, reply: None, is_rejected: false });
@@ -169,9 +169,9 @@ impl<M: Model> History<M> {
     /// [inconclusive](HistoryError::is_inconclusive), if the search gives up after 50,000 states.
     pub fn check(&self, initial: &M) -> Result<(), HistoryError> {
         let log = self.lock();
-        mark(CHECKED);
+        reach(CHECKED);
         if log.records.iter().any(|record| record.reply.is_some()) {
-            mark(CHECKED_REPLY);
+            reach(CHECKED_REPLY);
         }
 
         let mut parts: BTreeMap<u64, Vec<(usize, Entry<'_, M>)>> = BTreeMap::new();
@@ -225,9 +225,9 @@ impl<M: Model> PendingCall<M> {
 }
 
 /// Records how the running test has used its history. This is not an event, so it leaves the run's hash unchanged.
-fn mark(name: &'static str) {
+fn reach(name: &'static str) {
     if let Some(world) = world::current() {
-        world.core.borrow_mut().marks.insert(name);
+        world.core.borrow_mut().coverage_points.insert(name);
     }
 }
 

@@ -155,7 +155,7 @@ impl Driver {
             self.run_threads();
             if is_quiet {
                 match self.no_skipping {
-                    Some(warning) => _ = self.world.core.borrow_mut().marks.insert(warning),
+                    Some(warning) => _ = self.world.core.borrow_mut().coverage_points.insert(warning),
                     None => self.skip_idle_steps(),
                 }
             }
@@ -204,9 +204,9 @@ impl Driver {
         state.steps_until(next_ns.min(self.network.next_arrival_ns(state)))
     }
 
-    fn warn(&self, mark: &'static str) {
+    fn warn(&self, point: &'static str) {
         if self.has_random_faults {
-            self.world.core.borrow_mut().marks.insert(mark);
+            self.world.core.borrow_mut().coverage_points.insert(point);
         }
     }
 
@@ -427,7 +427,7 @@ fn check_probes(world: &World) -> bool {
     let mut are_supported = false;
     world.tasks.enter(TaskMode::Polling, state::describe_panic, || are_supported = probes::are_supported());
     if !are_supported {
-        world.core.borrow_mut().marks.insert(NO_SKIPPING);
+        world.core.borrow_mut().coverage_points.insert(NO_SKIPPING);
     }
     are_supported
 }

@@ -102,7 +102,7 @@ pub(super) fn supervise(state: &mut State, node: u8) {
         Status::Exiting { deadline_ns } if has_unfinished_jobs(node) => {
             if deadline_ns <= now_ns {
                 if !host.is_shutdown_delayed {
-                    world.core.borrow_mut().marks.insert(ENDLESS_JOB);
+                    world.core.borrow_mut().coverage_points.insert(ENDLESS_JOB);
                 }
                 state.crashes.push((node, None));
             }
@@ -131,7 +131,7 @@ pub(super) fn supervise(state: &mut State, node: u8) {
     } else if host.kill_at_ns.is_some_and(|at_ns| at_ns <= now_ns) {
         state::log(node, || format!("has not exited {GRACE_PERIOD:?} after SIGTERM"));
         if !host.is_shutdown_delayed {
-            world.core.borrow_mut().marks.insert(IGNORED_SIGTERM);
+            world.core.borrow_mut().coverage_points.insert(IGNORED_SIGTERM);
         }
         state.crashes.push((node, None));
     } else if host.paused_until_ns.take_if(|until_ns| *until_ns <= now_ns).is_some() {

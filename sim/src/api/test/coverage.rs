@@ -47,7 +47,7 @@ pub(super) struct Coverage {
     /// The marks that start with [`GAP`], without it.
     gaps: Vec<String>,
     /// The marks that tell how the runs have used their histories.
-    history_marks: BTreeSet<String>,
+    history_points: BTreeSet<String>,
     disk_ops: u64,
     crashes: u64,
     power_losses: u64,
@@ -68,18 +68,21 @@ impl Coverage {
     }
 
     pub(super) fn add(&mut self, outcome: &Outcome) {
-        for gap in outcome.marks.iter().filter_map(|mark| mark.strip_prefix(GAP)) {
+        for gap in outcome.marks.iter().filter_map(|point| point.strip_prefix(GAP)) {
             if outcome.violation.is_none() && !self.gaps.iter().any(|known| known == gap) {
                 self.gaps.push(gap.to_owned());
             }
         }
-        self.history_marks.extend(outcome.marks.iter().filter(|mark| mark.starts_with(history::MARK_PREFIX)).cloned());
+        self.history_points
+            .extend(outcome.marks.iter().filter(|point| point.starts_with(history::POINT_PREFIX)).cloned());
         self.runs += 1;
         self.disk_ops += outcome.disk_ops;
         self.hash = mix(mix(self.hash, outcome.hash), outcome.state_hash);
-        for mark in &outcome.marks {
-            let Some(label) = mark.strip_prefix(SATISFIED).or_else(|| mark.strip_prefix(UNSATISFIED)) else { continue };
-            *self.runs_satisfying(label) += u64::from(mark.starts_with(SATISFIED));
+        for point in &outcome.marks {
+            let Some(label) = point.strip_prefix(SATISFIED).or_else(|| point.strip_prefix(UNSATISFIED)) else {
+                continue;
+            };
+            *self.runs_satisfying(label) += u64::from(point.starts_with(SATISFIED));
         }
         for event in &outcome.fired {
             match (event.at, event.fault) {
@@ -105,7 +108,7 @@ impl Coverage {
 
     /// Describes why the test's histories prove nothing, if that is so.
     pub(super) fn unproven_history(&self) -> Option<String> {
-        history::unproven(|mark| self.history_marks.contains(mark)).map(str::to_owned)
+        history::unproven(|point| self.history_points.contains(point)).map(str::to_owned)
     }
 
     /// Describes the `sometimes!` conditions that were reached or `required`, but never true.

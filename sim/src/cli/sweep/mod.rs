@@ -233,14 +233,16 @@ impl Command {
             if plan.profiles[..at].iter().any(|earlier| earlier.profile == progress.profile) {
                 continue;
             }
-            let Some(Coverage { operations, unjudged, marks, rules, .. }) = plan.coverage.get(&progress.profile) else {
+            let Some(Coverage { operations, unjudged, points, rules, .. }) = plan.coverage.get(&progress.profile)
+            else {
                 continue;
             };
             println!(
                 "  {:.1}% of {operations} operations checked, {unjudged} unchecked",
                 100.0 - 100.0 * *unjudged as f64 / (*operations).max(1) as f64
             );
-            let missed: Vec<_> = progress.profile.marks().into_iter().filter(|mark| !marks.contains(*mark)).collect();
+            let missed: Vec<_> =
+                progress.profile.marks().into_iter().filter(|point| !points.contains(*point)).collect();
             if !missed.is_empty() {
                 println!("  never reached: {}", missed.join(", "));
             }
@@ -405,7 +407,7 @@ impl Sweep {
                         let sum = plan.coverage.entry(trial.profile).or_default();
                         sum.operations += run_coverage.operations;
                         sum.unjudged += run_coverage.unjudged;
-                        sum.marks.extend(run_coverage.marks);
+                        sum.points.extend(run_coverage.points);
                         for (knob, runs) in run_coverage.knobs {
                             *sum.knobs.entry(knob).or_default() += runs;
                         }

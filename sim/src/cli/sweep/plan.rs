@@ -33,7 +33,7 @@ pub(super) struct ProfileProgress {
 pub(super) struct Coverage {
     pub(super) operations: u64,
     pub(super) unjudged: u64,
-    pub(super) marks: BTreeSet<String>,
+    pub(super) points: BTreeSet<String>,
     #[serde(default)]
     pub(super) rules: RuleCounts,
     /// Each knob that was read, with the number of runs that crossed it.

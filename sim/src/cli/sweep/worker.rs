@@ -78,7 +78,7 @@ impl Request {
                     Coverage {
                         operations: counts.operations,
                         unjudged: counts.unjudged,
-                        marks: outcome.marks,
+                        points: outcome.marks,
                         rules,
                         knobs,
                     },

@@ -86,17 +86,17 @@ pub(in crate::compat) struct TimedOp {
 pub(in crate::compat) type Content = Packed<TimedOp, MapSettings>;
 
 /// The first call of a carrier. Each further one holds a character.
-const CARRIER_MARK: Call = Call::Append(u32::MAX);
+const CARRIER_PREFIX: Call = Call::Append(u32::MAX);
 
 impl Carrier for Op {
     fn carrying(text: &str) -> Op {
-        let calls = [CARRIER_MARK].into_iter().chain(text.chars().map(|char| Call::Set(char.into())));
+        let calls = [CARRIER_PREFIX].into_iter().chain(text.chars().map(|char| Call::Set(char.into())));
         Op { pause_ms: 0, key: 0, calls: calls.collect() }
     }
 
     fn carried(&self) -> Option<String> {
         let char_of = |call: &Call| if let Call::Set(code) = call { char::from_u32(*code) } else { None };
-        self.calls.strip_prefix(&[CARRIER_MARK]).filter(|text| !text.is_empty())?.iter().map(char_of).collect()
+        self.calls.strip_prefix(&[CARRIER_PREFIX]).filter(|text| !text.is_empty())?.iter().map(char_of).collect()
     }
 }
 

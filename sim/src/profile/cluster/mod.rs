@@ -37,9 +37,9 @@ pub(super) const BY_SERVERS: [&str; 6] = [
 pub(super) const RENEWED: &str = "raft.replica_renewed";
 
 /// Returns the declared coverage points.
-pub(crate) fn marks() -> Vec<&'static str> {
+pub(crate) fn coverage_points() -> Vec<&'static str> {
     #[cfg(target_os = "linux")]
-    return aidb::raft::MARKS.iter().copied().filter(|mark| *mark != RENEWED).collect();
+    return aidb::raft::MARKS.iter().copied().filter(|point| *point != RENEWED).collect();
     #[cfg(not(target_os = "linux"))]
     Vec::new()
 }

@@ -76,7 +76,7 @@ use std::path::Path;
 use workload::EngineWorkload;
 
 /// Coverage points of library features that no server uses.
-pub(crate) const LIBRARY_MARKS: &[&str] =
+pub(crate) const LIBRARY_COVERAGE_POINTS: &[&str] =
     &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered", "lsm.sort_spilled", "map.upgraded"];
 
 /// A disk with less free space counts as small.

@@ -37,16 +37,16 @@ const TRANSFER_NS: u64 = 1_000_000_000;
 const VALUE_PREFIX: &str = "THIS-MAY-ROT:";
 
 /// Checks a coverage point at which a node automatically discards data.
-pub(super) fn check_discard(shared: &Shared, node: u8, mark: &str) -> CheckResult {
+pub(super) fn check_discard(shared: &Shared, node: u8, point: &str) -> CheckResult {
     // Without a complete copy in the same directory, the corruption must be confirmed.
-    let has_copy = match mark {
+    let has_copy = match point {
         // An empty replica fetches its initial data in the same way as a corrupt one.
         "raft.repaired" if shared.with(|state| state.is_bootstrapping) => return Ok(()),
         "raft.repaired" | "server.replica_repairs" => true,
         "server.engine_set_aside" | "server.lost_directory_replaced" | "raft.damage_discarded" => false,
         _ => return Ok(()),
     };
-    let fail = |why: &str| Err(("data-given-up", format!("{why}; node {node} at {mark}")));
+    let fail = |why: &str| Err(("data-given-up", format!("{why}; node {node} at {point}")));
 
     let world = world();
     let targeted_faults = &world.disks[usize::from(node)].borrow().targeted_faults;
@@ -59,7 +59,7 @@ pub(super) fn check_discard(shared: &Shared, node: u8, mark: &str) -> CheckResul
     }
 
     // Quarantined files can be restored.
-    let is_final = !has_copy && mark != "server.engine_set_aside";
+    let is_final = !has_copy && point != "server.engine_set_aside";
     let peers = shared.nodes_where(|node_state| !node_state.is_retired);
     let known_ns = now_ns().saturating_sub(GOSSIP_NS);
     let is_better =

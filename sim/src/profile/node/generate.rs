@@ -94,7 +94,7 @@ impl TopologyKind {
 
 /// The coverage points at which a fault may be injected.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Marks {
+enum PointSet {
     /// Coverage points in the server.
     Server,
     /// Coverage points on the request path.
@@ -104,7 +104,7 @@ enum Marks {
 }
 
 /// A run's targeted faults cycle through these sets of coverage points.
-const MARKS_IN_TURN: [Marks; 4] = [Marks::Server, Marks::Server, Marks::Frequent, Marks::Storage];
+const POINT_SETS_IN_TURN: [PointSet; 4] = [PointSet::Server, PointSet::Server, PointSet::Frequent, PointSet::Storage];
 
 /// The target's condition during a backup.
 #[derive(Clone, Copy)]
@@ -415,59 +415,59 @@ impl Generator {
     /// Generates faults at coverage points. A run reaches only some of them.
     fn strikes(&mut self) -> Vec<Strike> {
         if self.focus.is_some_and(|focus| focus.interrupts_copy) {
-            let mark = "raft.snapshot_part_stored".to_owned();
-            return vec![Strike { mark, visit: 2 + self.below(4), node: Some(MASTER), blow: Blow::Kill }];
+            let point = "raft.snapshot_part_stored".to_owned();
+            return vec![Strike { mark: point, visit: 2 + self.below(4), node: Some(MASTER), blow: Blow::Kill }];
         }
 
         let is_cluster = self.topology.is_cluster();
         let count = if self.is_gentle { 0 } else { self.combination.get("targeted_faults") as usize };
         let mut strikes = Vec::new();
-        for marks in MARKS_IN_TURN.into_iter().cycle().take(count) {
-            strikes.push(self.strike(marks));
+        for points in POINT_SETS_IN_TURN.into_iter().cycle().take(count) {
+            strikes.push(self.strike(points));
         }
 
         // A leader is deposed while replies wait for their confirmation.
-        for (mark, visits) in [("server.confirming", 20), ("server.confirming", 100), ("cmd.waiter_served", 3)] {
+        for (point, visits) in [("server.confirming", 20), ("server.confirming", 100), ("cmd.waiter_served", 3)] {
             let visit = 1 + self.below(visits);
             if is_cluster && count > 0 {
-                strikes.push(Strike { mark: mark.to_owned(), visit, node: None, blow: ISOLATE });
+                strikes.push(Strike { mark: point.to_owned(), visit, node: None, blow: ISOLATE });
             }
         }
 
         // A disk fails while a copy of the data is written.
         if self.focus.is_some() && !is_cluster && count > 0 {
-            for mark in ["server.saving", "cmdlog.prepared", "server.copy_begun"] {
+            for point in ["server.saving", "cmdlog.prepared", "server.copy_begun"] {
                 let visit = 1 + self.below(3);
-                strikes.push(Strike { mark: mark.to_owned(), visit, node: None, blow: self.disk_error() });
+                strikes.push(Strike { mark: point.to_owned(), visit, node: None, blow: self.disk_error() });
             }
         }
 
         // Fail a disk while clients are writing, because random faults mostly hit server startup.
-        for mark in ["server.replying", "server.replying", "server.syncing"] {
+        for point in ["server.replying", "server.replying", "server.syncing"] {
             let visit = 1 + self.below(100);
             let blow = self.disk_error();
             if !is_cluster && count == 4 {
-                strikes.push(Strike { mark: mark.to_owned(), visit, node: None, blow });
+                strikes.push(Strike { mark: point.to_owned(), visit, node: None, blow });
             }
         }
         strikes
     }
 
-    fn strike(&mut self, marks: Marks) -> Strike {
-        let names = match marks {
-            Marks::Server => super::marks(),
-            Marks::Frequent if self.topology.is_cluster() => vec!["server.replying", "server.confirming"],
-            Marks::Frequent => vec!["server.replying", "server.syncing"],
-            Marks::Storage => [aidb::aof::MARKS, aidb::lsm::MARKS].concat(),
+    fn strike(&mut self, points: PointSet) -> Strike {
+        let names = match points {
+            PointSet::Server => super::coverage_points(),
+            PointSet::Frequent if self.topology.is_cluster() => vec!["server.replying", "server.confirming"],
+            PointSet::Frequent => vec!["server.replying", "server.syncing"],
+            PointSet::Storage => [aidb::aof::MARKS, aidb::lsm::MARKS].concat(),
         };
-        let visits = if marks == Marks::Frequent { 100 } else { self.one_of(&[1, 3, 10]) };
+        let visits = if points == PointSet::Frequent { 100 } else { self.one_of(&[1, 3, 10]) };
         let disk_error = self.disk_error();
         let blows =
             [Blow::Kill, Blow::PowerLoss, Blow::Outage, ISOLATE, ISOLATE, Blow::Delay(3), Blow::Delay(150), disk_error];
 
-        let mark = self.one_of(&names).to_owned();
+        let point = self.one_of(&names).to_owned();
         let visit = 1 + self.below(visits);
-        Strike { mark, visit, node: None, blow: self.one_of(&blows) }
+        Strike { mark: point, visit, node: None, blow: self.one_of(&blows) }
     }
 
     fn disk_error(&mut self) -> Blow {

@@ -157,6 +157,6 @@ pub(crate) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)
 }
 
 /// Returns the declared coverage points.
-pub(crate) fn marks() -> Vec<&'static str> {
+pub(crate) fn coverage_points() -> Vec<&'static str> {
     Program::installed().map_or(Vec::new(), |program| [program.marks, &[cluster::RENEWED]].concat())
 }

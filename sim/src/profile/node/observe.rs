@@ -68,9 +68,9 @@ pub(super) fn install(shared: Shared, driver: SimEnv) {
         let node = host::process(&world()).node;
         if let Some(Lookup(found)) = event.downcast_ref() {
             found.set(Some(shared.clone()));
-        } else if let Some(mark) = event.downcast_ref::<&'static str>() {
+        } else if let Some(point) = event.downcast_ref::<&'static str>() {
             if node > 0 {
-                on_coverage_point(&shared, &driver, node, mark);
+                on_coverage_point(&shared, &driver, node, point);
             }
         } else if let Some(event) = event.downcast_ref::<GateEvent>() {
             releases::on_gate_event(&shared, node, *event);
@@ -174,7 +174,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
         Observed::Reached("cmd.master_transaction_continues") => {
             shared.with(|state| state.model.continue_transaction(place))
         }
-        Observed::Reached(mark) => SimEnv::RUNNING.reached(mark),
+        Observed::Reached(point) => SimEnv::RUNNING.reached(point),
         Observed::Shown(occasion, snapshot) => {
             report(releases::check_formats(&shared, place.node, snapshot));
             let content = read(snapshot);
@@ -295,15 +295,15 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
 }
 
 /// Counts a hit of a coverage point and injects any faults scheduled for it.
-fn on_coverage_point(shared: &Shared, driver: &SimEnv, node: u8, mark: &'static str) {
-    report(check_discard(shared, node, mark));
-    report(check_coverage_point(shared, node, mark));
-    if mark == "cmd.log_switched" {
+fn on_coverage_point(shared: &Shared, driver: &SimEnv, node: u8, point: &'static str) {
+    report(check_discard(shared, node, point));
+    report(check_coverage_point(shared, node, point));
+    if point == "cmd.log_switched" {
         report(bounds::check_previous_increments(node));
     }
 
     let visit = shared.with(|state| {
-        let visits = state.visits.entry(mark).or_insert(0);
+        let visits = state.visits.entry(point).or_insert(0);
         *visits += 1;
         *visits
     });
@@ -311,23 +311,23 @@ fn on_coverage_point(shared: &Shared, driver: &SimEnv, node: u8, mark: &'static 
         return;
     }
 
-    if mark.starts_with("server.") || mark.starts_with("cmd") {
+    if point.starts_with("server.") || point.starts_with("cmd") {
         maybe_delay(shared);
     }
-    if visit <= BURSTS_MAX && BULK_WORK.iter().any(|word| mark.contains(word)) {
+    if visit <= BURSTS_MAX && BULK_WORK.iter().any(|word| point.contains(word)) {
         write_concurrently(shared, driver);
     }
     for strike in &shared.workload().strikes {
-        if strike.mark == mark && strike.visit == visit {
+        if strike.mark == point && strike.visit == visit {
             inject_fault(shared, node, strike);
         }
     }
 }
 
 /// Forwards the relevant coverage points to the model.
-fn check_coverage_point(shared: &Shared, node: u8, mark: &str) -> CheckResult {
+fn check_coverage_point(shared: &Shared, node: u8, point: &str) -> CheckResult {
     let fiber = world().running().unwrap_or(0);
-    shared.with(|state| match mark {
+    shared.with(|state| match point {
         "server.queued_for_locks" => state.model.check_queueing(fiber),
         "server.busy" => {
             state.model.end_queueing(fiber);
@@ -339,10 +339,10 @@ fn check_coverage_point(shared: &Shared, node: u8, mark: &str) -> CheckResult {
 }
 
 /// Injects the fault for a coverage point that `node` has reached.
-fn inject_fault(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Strike) {
+fn inject_fault(shared: &Shared, node: u8, Strike { mark: point, blow, node: target, .. }: &Strike) {
     let operator = Client::new(&SimEnv::RUNNING, shared, u8::MAX);
     let target = target.map_or(node, |target| shared.pick(target));
-    operator.env.tell(|| format!("reaches {mark}, which injects a fault on node {target}: {blow:?}"));
+    operator.env.tell(|| format!("reaches {point}, which injects a fault on node {target}: {blow:?}"));
 
     if !matches!(blow, Blow::Hold(_)) {
         add_exemption(Cause::Unplanned, Nodes::One(target), Lasts::UntilHealthy);

@@ -148,9 +148,9 @@ fn summary_events(trace: &[TraceEvent]) -> Vec<usize> {
 }
 
 /// Returns whether this coverage point belongs to the storage engine rather than the application.
-fn is_engine_mark(mark: &str) -> bool {
+fn is_engine_point(point: &str) -> bool {
     let declared = [aidb::aof::MARKS, aidb::aof::STORE_MARKS, aidb::lsm::MARKS, aidb::lsm::TXN_MARKS];
-    declared.iter().any(|marks| marks.contains(&mark))
+    declared.iter().any(|points| points.contains(&point))
 }
 
 fn kind(event: &TraceEvent) -> Kind {
@@ -183,7 +183,7 @@ fn kind(event: &TraceEvent) -> Kind {
         | Event::Remote
         | Event::Send => Kind::Write,
         Event::Sync | Event::SyncDir => Kind::Sync,
-        Event::Mark if is_engine_mark(&event.note) => Kind::Mark,
+        Event::Mark if is_engine_point(&event.note) => Kind::Mark,
         Event::Mark | Event::Note | Event::Told => Kind::Told,
         Event::Crash | Event::Fault => Kind::Fault,
         Event::Violation => Kind::Violation,

@@ -85,8 +85,8 @@ fn print_edit(out: &mut Output, edit: &VersionEdit) -> Result<(), String> {
         }
     }
 
-    if let Some(mark) = &edit.mark {
-        let [release, feature] = [&mark.release, &mark.feature].map(|text| escape(text.as_bytes()));
+    if let Some(marker) = &edit.mark {
+        let [release, feature] = [&marker.release, &marker.feature].map(|text| escape(text.as_bytes()));
         out.line(&format!("needs release {release}, for the feature {feature}"))?;
     }
 

@@ -374,7 +374,7 @@ impl<E: Env> Node<E> {
 fn active_drivers<E: Env>(drivers: &mut [GroupDriver<E>], round: Round) -> Vec<&mut GroupDriver<E>> {
     let mut active = Vec::new();
     for driver in drivers {
-        let has_input = driver.take_input_mark();
+        let has_input = driver.take_has_input();
         if has_input || round.includes_idle_groups() {
             active.push(driver);
         }

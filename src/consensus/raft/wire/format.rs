@@ -457,8 +457,8 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
         index.checked_add(count + 2)?;
         for number in 1..=count {
             let (term, range) = take_entry(from)?;
-            let mark = EntryId { index: index + number, term };
-            message.entries.push(Entry { mark, data: copy(body, &range) });
+            let id = EntryId { index: index + number, term };
+            message.entries.push(Entry { mark: id, data: copy(body, &range) });
         }
     }
 

@@ -29,8 +29,8 @@ impl<E: Env> Core<E> {
         }
 
         // The marker can only be stored in a MANIFEST's first record.
-        let mark = Mark::of(need);
-        self.space.with_reserve(|| self.roll_manifest_with(&mut manifest, Some(mark.clone())))?;
+        let marker = Mark::of(need);
+        self.space.with_reserve(|| self.roll_manifest_with(&mut manifest, Some(marker.clone())))?;
         self.gate.note_marked(need);
         logging::info!(
             dir = %self.dir.display(),

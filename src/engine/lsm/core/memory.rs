@@ -207,7 +207,7 @@ impl MemoryAccount {
         let is_compatible = core.options.compatible_with.is_none_or(|limit| limit >= PARTITIONS.release);
         // Writing a format marker takes a new MANIFEST, which could block the flush that frees a full disk.
         let may_write_marker = !self.has_older_peers.load(Ordering::Relaxed) && !core.space.is_full();
-        let is_allowed = is_compatible && (may_write_marker || core.gate.has_mark_of(PARTITIONS.release));
+        let is_allowed = is_compatible && (may_write_marker || core.gate.has_marker_of(PARTITIONS.release));
         if is_allowed { self.budget(&core.options) } else { None }
     }
 

@@ -78,11 +78,11 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
     let mut found = Found::list(&env, dir)?;
     let mut durable = found.read_manifest(&env, &options)?;
     durable.trees.retain(|id, tree| tree.name != staged_name(*id));
-    if durable.mark.is_some() {
+    if durable.marker.is_some() {
         env.observe(&GateEvent::FoundMark);
     }
 
-    let gate = Gate::open(dir, durable.mark.as_ref(), options.compatible_with)?;
+    let gate = Gate::open(dir, durable.marker.as_ref(), options.compatible_with)?;
     let pair = Pair::lock(&env, dir, options.cold.as_ref(), durable.cold_tables())?;
     if pair.is_some()
         && let Some(cold) = &options.cold
@@ -122,7 +122,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         wall,
         settled: Some(replayed.last_seq),
         trees: whole(&trees),
-        mark: gate.with_wal_mark(gate.mark()),
+        mark: gate.with_wal_marker(gate.marker()),
     };
 
     planted!(env, "orphans_deleted_before_manifest_switch" => found.remove_orphans(&env, &live, manifest_no));
@@ -142,7 +142,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
         }
         prepared => prepared?.make_current().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
     };
-    let is_unmarked = gate.mark().is_none() && manifest.orphans().is_none();
+    let is_unmarked = gate.marker().is_none() && manifest.orphans().is_none();
     if is_unmarked && options.cold.is_none() && found.main.kinds.contains(&FileType::Cold) {
         cold::remove_explanation(&env, dir)?;
     }
@@ -182,7 +182,7 @@ pub(in crate::lsm) struct ManifestContents {
     pub(in crate::lsm) settled: Option<SeqNum>,
     pub(in crate::lsm) position: CommitPosition,
     /// The format marker, which names the minimum release for the data apart from the WAL.
-    pub(in crate::lsm) mark: Option<Mark>,
+    pub(in crate::lsm) marker: Option<Mark>,
     /// Whether the stored marker also allows compact frames in the WAL.
     pub(in crate::lsm) has_compact_wal: bool,
     /// The MANIFEST's file number and the offset after its last edit, if it was found through `CURRENT`.
@@ -193,15 +193,15 @@ impl ManifestContents {
     /// Builds the contents from the edits in MANIFEST `file_no`. Returns `None` if a required field is missing.
     pub(in crate::lsm) fn of(edits: Edits, file_no: u64) -> Option<ManifestContents> {
         let Edits { scalars, trees } = edits;
-        let mark = scalars.mark.as_ref().and_then(Mark::without_compact_wal);
+        let marker = scalars.mark.as_ref().and_then(Mark::without_compact_wal);
         Some(ManifestContents {
             next_file: scalars.next_file?.max(file_no + 1),
             next_keyspace: scalars.next_keyspace.unwrap_or(DEFAULT_KEYSPACE + 1),
             clock: Reading::of(scalars.clock, scalars.wall),
             settled: scalars.settled,
             position: CommitPosition { lsn: scalars.wal_lsn?, seq: scalars.last_seq? },
-            has_compact_wal: mark != scalars.mark,
-            mark,
+            has_compact_wal: marker != scalars.mark,
+            marker,
             file: None,
             trees,
         })
@@ -325,8 +325,8 @@ impl<'a> Found<'a> {
         let corruption = |reason: &str| Error::corruption(&path, 0, reason);
         let missing = || corruption("manifest without file number, sequence number or log position");
         let contents = ManifestContents::of(Edits::replay(&edits).map_err(corruption)?, file_no).ok_or_else(missing)?;
-        if let Some(mark) = &contents.mark {
-            mark.need(self.dir)?;
+        if let Some(marker) = &contents.marker {
+            marker.need(self.dir)?;
         }
         Ok(ManifestContents { file: Some((file_no, end)), ..contents })
     }
@@ -366,7 +366,7 @@ impl<'a> Found<'a> {
             clock: None,
             settled: None,
             position,
-            mark: None,
+            marker: None,
             has_compact_wal: false,
             file: None,
         })

@@ -135,7 +135,7 @@ impl<E: Env> DataFile<E> {
         if core.cache.damage().is_zero() {
             return Vec::new();
         }
-        DataFile::all(core).into_iter().filter(|file| file.mark().get().is_some()).collect()
+        DataFile::all(core).into_iter().filter(|file| file.corruption().get().is_some()).collect()
     }
 
     pub(in crate::lsm) fn number(&self) -> u64 {
@@ -145,10 +145,10 @@ impl<E: Env> DataFile<E> {
         }
     }
 
-    pub(in crate::lsm) fn mark(&self) -> &CorruptionFlag {
+    pub(in crate::lsm) fn corruption(&self) -> &CorruptionFlag {
         match self {
-            DataFile::Table(table) => &table.mark,
-            DataFile::Values(file) => &file.mark,
+            DataFile::Table(table) => &table.corruption,
+            DataFile::Values(file) => &file.corruption,
         }
     }
 
@@ -242,12 +242,12 @@ impl<E: Env> Scrub<E> {
 
     /// Reads a file at `rate` bytes per second, and sets or clears its corruption flag.
     fn check_file(&self, core: &Core<E>, file: &DataFile<E>, rate: u64) {
-        let was_flagged = file.mark().get().is_some();
+        let was_flagged = file.corruption().get().is_some();
         let verify = || file.verify(&core.env, &|bytes| self.pace(core, bytes, rate));
         // No eviction callback is needed, because `verify` evicts the file itself.
-        let is_intact = file.mark().confirm(verify, || ()).is_ok();
+        let is_intact = file.corruption().confirm(verify, || ()).is_ok();
 
-        if is_intact && was_flagged && file.mark().clear() {
+        if is_intact && was_flagged && file.corruption().clear() {
             logging::warn!(path = %file.path_and_bytes().0.display(), "the file passes its checks again");
             core.state.lock().forget_compaction_failures();
             core.work.notify_all();
@@ -454,7 +454,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
             self.recheck_at = now.after(self.recheck_backoff);
             self.recheck_backoff = (self.recheck_backoff * 2).min(RECHECK_BACKOFF_MAX);
         } else {
-            files.retain(|file| file.mark().get().is_some_and(|error| !error.is_corruption()));
+            files.retain(|file| file.corruption().get().is_some_and(|error| !error.is_corruption()));
         }
         core.scrub.check_again(core, files);
     }

@@ -341,7 +341,7 @@ impl<E: Env> Core<E> {
     /// Runs a flush or compaction, identified as `who` in error messages. Marks the thread so that
     /// [`check_caller`](Self::check_caller) can reject reentrant calls from user callbacks.
     pub(super) fn run_job<T>(&self, who: &str, body: impl FnOnce() -> T) -> T {
-        let before = self.env.mark_thread(self.mark());
+        let before = self.env.mark_thread(self.thread_tag());
         let on_panic = |panic: &str| {
             self.env.mark_thread(before);
             self.poison_after_panic(who, panic);
@@ -355,11 +355,11 @@ impl<E: Env> Core<E> {
     /// that job, which would deadlock.
     #[inline]
     pub(in crate::lsm) fn check_caller(&self) -> Result<()> {
-        if self.env.thread_mark() == self.mark() { Err(Error::invalid_argument(REENTRANT_CALL)) } else { Ok(()) }
+        if self.env.thread_mark() == self.thread_tag() { Err(Error::invalid_argument(REENTRANT_CALL)) } else { Ok(()) }
     }
 
     /// Returns the value that tags a thread as running one of this engine's jobs.
-    fn mark(&self) -> usize {
+    fn thread_tag(&self) -> usize {
         std::ptr::from_ref(self).addr()
     }
 
@@ -694,14 +694,14 @@ impl<E: Env> Core<E> {
     /// # Errors
     /// On failure, the old MANIFEST remains current unless the engine was poisoned.
     pub(super) fn roll_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
-        self.roll_manifest_with(manifest, self.gate.mark())
+        self.roll_manifest_with(manifest, self.gate.marker())
     }
 
     /// Like [`roll_manifest`](Self::roll_manifest), but writes the given format marker.
     pub(in crate::lsm) fn roll_manifest_with(
         &self,
         manifest: &mut MutexGuard<'_, E, Manifest<E>>,
-        mark: Option<Mark>,
+        marker: Option<Mark>,
     ) -> Result<()> {
         let file_no = self.next_file.fetch_add(1, Ordering::Relaxed);
         let edit = {
@@ -717,7 +717,7 @@ impl<E: Env> Core<E> {
                 wall,
                 settled: manifest.settled(),
                 trees: whole(&state.trees).into_iter().chain(state.staged.keys().copied().map(staged_edit)).collect(),
-                mark: self.gate.with_wal_mark(mark),
+                mark: self.gate.with_wal_marker(marker),
             }
         };
 

@@ -118,7 +118,7 @@ impl<E: Env> Engine<E> {
         let values = version.values();
         for file in values.files() {
             // A corrupt header or footer loses no value, but the file has to go because it would fail the next open.
-            blob_corruption(file.mark.confirm(|| file.check_ends().map(drop), || ()))?;
+            blob_corruption(file.corruption.confirm(|| file.check_ends().map(drop), || ()))?;
         }
 
         let mut found = Vec::new();

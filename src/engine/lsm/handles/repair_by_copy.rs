@@ -51,7 +51,7 @@ impl<E: Env> Engine<E> {
     #[doc(alias = "damage")]
     pub fn corruption_errors(&self) -> Vec<Error> {
         let core = self.core();
-        let files = DataFile::damaged(core).into_iter().filter_map(|file| file.mark().get().cloned());
+        let files = DataFile::damaged(core).into_iter().filter_map(|file| file.corruption().get().cloned());
         files.chain(core.log.damage().map(|(_, error)| error)).collect()
     }
 

@@ -131,11 +131,11 @@ impl Gate {
     ///
     /// # Errors
     /// Fails if the data requires a release newer than this build or than `compatible_with`.
-    pub(in crate::lsm) fn open(dir: &Path, mark: Option<&Mark>, compatible_with: Option<Release>) -> Result<Gate> {
+    pub(in crate::lsm) fn open(dir: &Path, marker: Option<&Mark>, compatible_with: Option<Release>) -> Result<Gate> {
         let gate =
             Gate { compatible_with, used: Arc::default(), marked: Needs::default(), marks_compact_wal: false.into() };
-        if let Some(mark) = mark {
-            let need = mark.need(dir)?;
+        if let Some(marker) = marker {
+            let need = marker.need(dir)?;
             if gate.admit(dir, need)? {
                 gate.note_marked(need);
             } else {
@@ -166,7 +166,7 @@ impl Gate {
             )));
         }
         self.used.note(need);
-        Ok(writes_marks(self.compatible_with) && !self.marked.include(need.release))
+        Ok(writes_markers(self.compatible_with) && !self.marked.include(need.release))
     }
 
     /// Records that the MANIFEST now has a format marker for `need`.
@@ -177,16 +177,16 @@ impl Gate {
     /// Returns the requirement whose format marker has yet to be written, if any.
     pub(in crate::lsm) fn unmarked(&self) -> Option<Need<'_>> {
         let need = self.used.highest()?;
-        (writes_marks(self.compatible_with) && !self.marked.include(need.release)).then_some(need)
+        (writes_markers(self.compatible_with) && !self.marked.include(need.release)).then_some(need)
     }
 
     /// Returns whether the current MANIFEST locks out releases before `release`.
-    pub(in crate::lsm) fn has_mark_of(&self, release: Release) -> bool {
+    pub(in crate::lsm) fn has_marker_of(&self, release: Release) -> bool {
         self.marked.include(release)
     }
 
     /// Returns the current MANIFEST's format marker.
-    pub(in crate::lsm) fn mark(&self) -> Option<Mark> {
+    pub(in crate::lsm) fn marker(&self) -> Option<Mark> {
         self.marked.highest().map(Mark::of)
     }
 
@@ -206,8 +206,8 @@ impl Gate {
     }
 
     /// Returns the marker to store in this directory's MANIFEST, if the data apart from the WAL has the marker `mark`.
-    pub(in crate::lsm) fn with_wal_mark(&self, mark: Option<Mark>) -> Option<Mark> {
-        if self.marks_compact_wal() { Some(Mark::wrap_for_compact_wal(mark)) } else { mark }
+    pub(in crate::lsm) fn with_wal_marker(&self, marker: Option<Mark>) -> Option<Mark> {
+        if self.marks_compact_wal() { Some(Mark::wrap_for_compact_wal(marker)) } else { marker }
     }
 
     pub(in crate::lsm) fn used(&self) -> &Arc<Needs> {
@@ -216,7 +216,7 @@ impl Gate {
 }
 
 /// Returns true if format markers are written under this `compatible_with` setting.
-pub fn writes_marks(compatible_with: Option<Release>) -> bool {
+pub fn writes_markers(compatible_with: Option<Release>) -> bool {
     compatible_with.is_none_or(|limit| limit >= FIRST_WITH_MARKERS)
 }
 
@@ -239,13 +239,13 @@ mod tests {
     /// The expected names are stored in MANIFESTs.
     #[test]
     fn compact_wal_marker_wraps_any_other() {
-        let mark = |release: &str, feature: &str| Mark { release: release.to_owned(), feature: feature.to_owned() };
-        let json = mark("0.3.0", "json");
+        let marker = |release: &str, feature: &str| Mark { release: release.to_owned(), feature: feature.to_owned() };
+        let json = marker("0.3.0", "json");
         for (other, stored) in [(None, "compact-wal"), (Some(json.clone()), "compact-wal (and 0.3.0 for json)")] {
-            assert_eq!(Mark::wrap_for_compact_wal(other.clone()), mark("0.5.0", stored));
-            assert_eq!(mark("0.5.0", stored).without_compact_wal(), other);
+            assert_eq!(Mark::wrap_for_compact_wal(other.clone()), marker("0.5.0", stored));
+            assert_eq!(marker("0.5.0", stored).without_compact_wal(), other);
         }
-        for other in [json, mark("0.6.0", "compact-wal"), mark("0.5.0", "compact-wal-2")] {
+        for other in [json, marker("0.6.0", "compact-wal"), marker("0.5.0", "compact-wal-2")] {
             assert_eq!(other.without_compact_wal(), Some(other));
         }
     }
@@ -260,9 +260,9 @@ mod tests {
                 "which stands for a later format. THIS DATA NEEDS AIDB 0.2.0 OR LATER, for the feature json.\
                  {downgrade} Ignore this advice"
             );
-            let mark = Mark { release: release.to_owned(), feature: "json".to_owned() };
-            assert_eq!(mark.explanation(), stored);
-            assert_eq!(Mark::from_explanation(&stored), Some(mark));
+            let marker = Mark { release: release.to_owned(), feature: "json".to_owned() };
+            assert_eq!(marker.explanation(), stored);
+            assert_eq!(Mark::from_explanation(&stored), Some(marker));
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::command::model::refusals;
 use crate::command::store::{Peers, Readers, Store};
 use crate::command::{Failure, Outcome};
 use crate::planted;
-use aidb_engine::internal::{ErrorExt, release_of_protocol, unless_full, writes_marks};
+use aidb_engine::internal::{ErrorExt, release_of_protocol, unless_full, writes_markers};
 use std::sync::atomic::Ordering;
 
 /// A storage format feature.
@@ -83,7 +83,7 @@ impl Feature {
 
         // This format is optional, so do not be the first to use it if that could stop an older node from joining, or
         // let an older binary misread a directory that has no format marker.
-        let lacks_format_marker = ctx.store.in_memory().is_none() && !writes_marks(readers.compatible_with);
+        let lacks_format_marker = ctx.store.in_memory().is_none() && !writes_markers(readers.compatible_with);
         readers.peers != Peers::Future && !lacks_format_marker
     }
 
@@ -118,7 +118,7 @@ impl Feature {
     ///
     /// # Errors
     /// Fails if `compatible-with` or a cluster node's version disallows the feature, or on an I/O error.
-    pub(in crate::command) fn mark(self, ctx: &mut Ctx<'_>) -> Outcome {
+    pub(in crate::command) fn require(self, ctx: &mut Ctx<'_>) -> Outcome {
         let Feature { name, release } = self;
         if let Some(incompatibility) = self.incompatibility(ctx, &ctx.shared.readers()) {
             return Err(Failure::Message(match incompatibility {

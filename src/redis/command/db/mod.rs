@@ -617,8 +617,8 @@ impl<E: Env> Databases<E> {
     }
 
     #[inline(always)]
-    fn reached(&self, mark: &'static str) {
-        self.observe(|| Observed::Reached(mark));
+    fn reached(&self, point: &'static str) {
+        self.observe(|| Observed::Reached(point));
     }
 
     /// Returns the store.

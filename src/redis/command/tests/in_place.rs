@@ -51,7 +51,7 @@ fn fill(client: &mut Client) {
 /// taken while the batch was still open.
 fn run_and_discard(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSnapshot {
     let script: CommandFn = |ctx, lines, out| {
-        let mark = ctx.mark();
+        let undo_point = ctx.mark();
         for line in &lines[1..] {
             let args: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
             let command = called(&args).expect("valid");
@@ -59,7 +59,7 @@ fn run_and_discard(client: &mut Client, lines: &[&str], is_dropped: bool) -> Dat
             let _ = ctx.call(command.run, command, &args, out);
         }
         if lines[0] == b"undo" {
-            ctx.undo_to(mark);
+            ctx.undo_to(undo_point);
         }
         Ok(())
     };

@@ -45,7 +45,7 @@ type Markers = BTreeMap<usize, NodeId>;
 
 /// The cut that this node is coordinating.
 #[derive(Default)]
-pub(crate) struct Marks {
+pub(crate) struct CutState {
     /// Serializes cuts, because a snapshot and a backup may be requested concurrently.
     exclusive: tokio::sync::Mutex<()>,
     /// The cut's ID, the deadline for markers, and the markers received so far.
@@ -54,7 +54,7 @@ pub(crate) struct Marks {
     was_released: Notify,
 }
 
-impl Marks {
+impl CutState {
     fn note(&self, number: u64, node: NodeId, groups: Vec<usize>) {
         // Ignore markers that miss the deadline, because another group may already have released its replies.
         let is_current =
@@ -134,7 +134,7 @@ impl Cluster {
     pub(crate) fn handle_question(&self, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
         let Some((number, code, data)) = decode_ask(body) else { return false };
         if kind == FrameKind::Told && code == DONE {
-            self.marks.note(number, from, decode_groups(data));
+            self.cut_state.note(number, from, decode_groups(data));
             return true;
         }
         let links = self.links.clone();
@@ -146,14 +146,14 @@ impl Cluster {
 
     fn release_replies(&self, id: CutId) {
         self.node.release_replies(id);
-        self.marks.was_released.notify_waiters();
+        self.cut_state.was_released.notify_waiters();
     }
 
     /// Waits until none of these groups is holding back replies for a cut.
     pub(crate) async fn replies_may_leave(&self, leads: &[(usize, LeaderTerm)]) {
         let held = || leads.iter().filter_map(|(group, _)| self.node.holds_replies(*group)).max();
         while held().is_some() {
-            let released = self.marks.was_released.notified();
+            let released = self.cut_state.was_released.notified();
             tokio::pin!(released);
             released.as_mut().enable();
             if let Some(until) = held() {
@@ -182,7 +182,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the nodes cannot agree on a cut or a leader is unreachable.
     pub(crate) async fn cut(&self, options: SaveOptions) -> Result<View, ServerError> {
-        let _guard = self.marks.exclusive.lock().await;
+        let _guard = self.cut_state.exclusive.lock().await;
         let groups: Vec<usize> = (0..self.groups()).collect();
         for _ in 0..ATTEMPTS {
             if !self.wait_for_leaders(&groups).await {
@@ -223,13 +223,13 @@ impl Cluster {
                 legacy_nodes.push(node);
             } else if let Ok(mut requester) = self.links.requester(node).await {
                 let (queue, mut steps) = mpsc::unbounded_channel();
-                let marks = self.marks.clone();
+                let cut_state = self.cut_state.clone();
                 queues.push(queue);
                 self.links.spawn("cut", async move {
                     while let Some(step) = steps.recv().await {
                         let reply = requester.ask(RequestKind::Cut, &[&[step][..], &id].concat()).await;
                         let Ok(Outcome::Done(marked)) = reply else { return };
-                        marks.note(request_number(&id), node, decode_groups(&marked));
+                        cut_state.note(request_number(&id), node, decode_groups(&marked));
                     }
                 });
             }
@@ -248,15 +248,15 @@ impl Cluster {
 
     /// Asks every leader to write a cut marker. Returns the markers, or `None` on timeout.
     async fn mark(&self, id: CutId, broadcast: &(impl Fn(u8) + Sync)) -> Option<Markers> {
-        let marks = self.marks.clone();
+        let cut_state = self.cut_state.clone();
         let local_id = self.number;
-        *marks.marked.lock() = Some((id, HostEnv.now().after(MARK_TIME), Markers::new()));
+        *cut_state.marked.lock() = Some((id, HostEnv.now().after(MARK_TIME), Markers::new()));
         broadcast(MARK);
-        self.node.mark_cut(id, move |groups| marks.note(request_number(&id), local_id, groups));
+        self.node.mark_cut(id, move |groups| cut_state.note(request_number(&id), local_id, groups));
         let all = async {
             loop {
-                let marked = self.marks.was_marked.notified();
-                if let Some(markers) = self.marks.all(self.groups()) {
+                let marked = self.cut_state.was_marked.notified();
+                if let Some(markers) = self.cut_state.all(self.groups()) {
                     return markers;
                 }
                 marked.await;

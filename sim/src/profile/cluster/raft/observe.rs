@@ -82,8 +82,8 @@ pub(super) struct DurableWrite {
 
 pub(super) fn on_event(shared: &Shared, event: &dyn Any) {
     let process = || shared.process(SimEnv::RUNNING.process().node);
-    if let Some(mark) = event.downcast_ref::<&str>() {
-        let stage = match *mark {
+    if let Some(point) = event.downcast_ref::<&str>() {
+        let stage = match *point {
             "raft.snapshot_offered" => Stage::SnapshotOffered,
             "raft.snapshot_part_stored" => Stage::ChunkStored,
             "raft.log_cut" => Stage::LogTruncated,

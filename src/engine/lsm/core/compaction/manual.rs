@@ -65,7 +65,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         for tree in trees {
             let current = tree.current();
             let mut outdated = current.version.values().files().filter(|file| file.key_id() != core.key_id());
-            if let Some(error) = outdated.find_map(|file| file.mark.get()) {
+            if let Some(error) = outdated.find_map(|file| file.corruption.get()) {
                 return Err(
                     error.with_way_out("the key rotation is incomplete until you discard the corrupt values", false)
                 );

@@ -109,12 +109,12 @@ impl<E: Env> Reservations<E> {
 pub(in crate::lsm) struct ReservationGuard<'a, E: Env> {
     core: &'a Core<E>,
     reserved: Arc<ReservedKeys<E>>,
-    previous_mark: usize,
+    previous_tag: usize,
 }
 
 impl<E: Env> Drop for ReservationGuard<'_, E> {
     fn drop(&mut self) {
-        self.core.env.mark_thread(self.previous_mark);
+        self.core.env.mark_thread(self.previous_tag);
         self.core.queue.lock().reservations.end(&self.reserved);
     }
 }
@@ -145,7 +145,7 @@ impl<E: Env> Core<E> {
         reserved: Arc<ReservedKeys<E>>,
         duration: Duration,
     ) -> ReservationGuard<'_, E> {
-        let guard = ReservationGuard { core: self, reserved, previous_mark: self.env.thread_mark() };
+        let guard = ReservationGuard { core: self, reserved, previous_tag: self.env.thread_mark() };
         let reserved = &guard.reserved;
         let mut queue = self.queue.lock();
         let slots = &mut queue.reservations.0;
@@ -166,8 +166,8 @@ impl<E: Env> Core<E> {
         // Queued reservations have to learn the deadline.
         reserved.changed.notify_all();
 
-        if guard.previous_mark == 0 {
-            self.env.mark_thread(self.reserving_mark());
+        if guard.previous_tag == 0 {
+            self.env.mark_thread(self.reserving_tag());
         }
         self.counters.transaction_reservations.add(1);
         self.run_as_leader(|_| ());
@@ -187,7 +187,7 @@ impl<E: Env> Core<E> {
         let before = match committer.as_ref().and_then(|committer| committer.reservation.as_ref()) {
             Some(own) => own.reserved.number,
             // A closure that writes outside its transaction would be waiting for itself.
-            None if self.env.thread_mark() == self.reserving_mark() => return,
+            None if self.env.thread_mark() == self.reserving_tag() => return,
             None => self.locks.number(),
         };
 
@@ -222,7 +222,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the tag of threads that hold a reservation in this engine.
-    fn reserving_mark(&self) -> usize {
+    fn reserving_tag(&self) -> usize {
         Arc::as_ptr(&self.identity).addr()
     }
 }

@@ -159,8 +159,8 @@ impl VersionEdit {
         for (at, tree) in self.trees.iter().enumerate() {
             tree.encode(out, at == 0);
         }
-        if let Some(mark) = &self.mark {
-            TreeEdit::from_marker(mark).encode(out, false);
+        if let Some(marker) = &self.mark {
+            TreeEdit::from_marker(marker).encode(out, false);
         }
     }
 
@@ -241,7 +241,7 @@ impl VersionEdit {
 
 impl TreeEdit {
     /// Encodes a format marker as a dummy table.
-    fn from_marker(mark: &Mark) -> TreeEdit {
+    fn from_marker(marker: &Mark) -> TreeEdit {
         let tag = Tag::new(SeqNum(0), ValueKind::Put);
         let table = TableInfo {
             file_no: 0,
@@ -249,9 +249,9 @@ impl TreeEdit {
             entries: 0,
             tombstones: 0,
             raw_bytes: 0,
-            smallest: (mark.release.clone().into_bytes(), tag),
+            smallest: (marker.release.clone().into_bytes(), tag),
             // The tilde keeps the two keys in order.
-            largest: (format!("~{}", mark.feature).into_bytes(), tag),
+            largest: (format!("~{}", marker.feature).into_bytes(), tag),
             seq_min: SeqNum(0),
             seq_max: SeqNum(0),
             ranges: None,
@@ -267,8 +267,8 @@ impl TreeEdit {
         let (_, table) = self.added.first().filter(|(_, table)| table.file_no == 0)?;
         let release = str::from_utf8(&table.smallest.0).ok()?.to_owned();
         let feature = str::from_utf8(&table.largest.0).ok()?.strip_prefix('~')?.to_owned();
-        let mark = Mark { release, feature };
-        (TreeEdit::from_marker(&mark) == *self).then_some(mark)
+        let marker = Mark { release, feature };
+        (TreeEdit::from_marker(&marker) == *self).then_some(marker)
     }
 
     fn encode(&self, out: &mut Vec<u8>, first: bool) {

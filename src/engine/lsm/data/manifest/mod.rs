@@ -84,8 +84,8 @@ impl<E: Env> Manifest<E> {
         keys: Option<&KeyRing>,
     ) -> Result<PendingManifest<E>> {
         // The explanation also preserves the marker if the MANIFEST is lost, but a repair then replaces the WAL.
-        if let Some(mark) = state.mark.as_ref().and_then(Mark::without_compact_wal) {
-            cold::explain_mark(env, dir, &mark);
+        if let Some(marker) = state.mark.as_ref().and_then(Mark::without_compact_wal) {
+            cold::explain_marker(env, dir, &marker);
         }
 
         let path = dir.join(manifest_name(file_no));

@@ -55,7 +55,7 @@ pub struct Table<E: Env> {
     meta: Metadata,
     /// For an ingested table, the sequence number that replaces the stored 0 in every entry.
     global_seq: Option<SeqNum>,
-    pub(in crate::lsm) mark: CorruptionFlag,
+    pub(in crate::lsm) corruption: CorruptionFlag,
     /// The blob files in which this table refers only to values that garbage collection has failed to read.
     pub(in crate::lsm) unreadable_blobs: OnceLock<Box<[u64]>>,
     /// True if the table is in the oldest sorted run.
@@ -129,7 +129,7 @@ impl<E: Env> Table<E> {
             Ok((file, footer_offset, key, meta))
         })?;
         let memory = cache.charge_pinned(meta.memory_bytes());
-        let mark = CorruptionFlag::new(&cache);
+        let corruption = CorruptionFlag::new(&cache);
         Ok(Table {
             env: env.clone(),
             file,
@@ -139,7 +139,7 @@ impl<E: Env> Table<E> {
             key,
             meta,
             global_seq: None,
-            mark,
+            corruption,
             unreadable_blobs: OnceLock::new(),
             is_lowest: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
@@ -177,7 +177,7 @@ impl<E: Env> Table<E> {
         }
 
         let unfiltered = Table::open_with(env, path, info.file_no, keys, cache.clone(), FilterUse::Skip)?;
-        let reopened = unfiltered.mark.confirm(open, || evict_around(&unfiltered.file, 0..info.file_bytes));
+        let reopened = unfiltered.corruption.confirm(open, || evict_around(&unfiltered.file, 0..info.file_bytes));
         match reopened {
             Err(error) if error.is_corruption() => Ok(unfiltered.described_by(info)),
             result => result,
@@ -305,8 +305,8 @@ impl<E: Env> Table<E> {
         let file = &self.file;
         let path = self.path.as_path();
         let (footer, version, footer_offset) =
-            self.mark.watched(0, || read_footer(file, path, self.meta.info.file_no))?;
-        let header = self.mark.watched(0, || read_key_header(file, path, &footer, footer_offset))?;
+            self.corruption.watched(0, || read_footer(file, path, self.meta.info.file_no))?;
+        let header = self.corruption.watched(0, || read_key_header(file, path, &footer, footer_offset))?;
         if header.as_ref() != self.key.as_ref().map(FileKey::header) {
             return Err(Error::corruption(
                 path,
@@ -315,12 +315,12 @@ impl<E: Env> Table<E> {
             ));
         }
 
-        let mut meta = self.mark.watched(0, || {
+        let mut meta = self.corruption.watched(0, || {
             read_metadata(file, path, (&footer, version), footer_offset, self.seal(), FilterUse::Load)
         })?;
         let mut verifier = Verifier { info: None, last: None, values: Uses::default(), expiring: Sample::default() };
         let unsealed = |handle: BlockHandle| {
-            let stored = self.mark.watched(handle.offset, || read(file, path, handle))?;
+            let stored = self.corruption.watched(handle.offset, || read(file, path, handle))?;
             let unsealed = self.seal().unseal_owned(stored, handle.offset);
             unsealed.map_err(|damage| Error::corruption(path, handle.offset, damage))
         };
@@ -398,7 +398,7 @@ impl<E: Env> Table<E> {
             return self.read_small_part(handle);
         }
         let stored =
-            self.mark.read(&self.file, handle.offset..handle.end(), || read(&self.file, &self.path, handle))?;
+            self.corruption.read(&self.file, handle.offset..handle.end(), || read(&self.file, &self.path, handle))?;
         self.seal().unseal_owned(stored, handle.offset).or_else(|_| self.reread_uncached(handle))
     }
 
@@ -407,7 +407,8 @@ impl<E: Env> Table<E> {
     fn read_small_part(&self, handle: BlockHandle) -> Result<Bytes> {
         let mut buffer = [0; STACK_BLOCK_BYTES_MAX];
         let stored = &mut buffer[..handle.bytes as usize];
-        self.mark.read(&self.file, handle.offset..handle.end(), || fill(&self.file, &self.path, handle, stored))?;
+        self.corruption
+            .read(&self.file, handle.offset..handle.end(), || fill(&self.file, &self.path, handle, stored))?;
         self.seal().unseal(stored, handle.offset).or_else(|_| self.reread_uncached(handle))
     }
 
@@ -426,7 +427,7 @@ impl<E: Env> Table<E> {
         let handle = self.meta.resident.index().block(0);
         self.file.evict(handle.offset - handle.offset % CHUNK_BYTES, handle.end().next_multiple_of(CHUNK_BYTES));
         // Ignore the result: readers and the scrub report errors.
-        let _ = self.mark.watched(handle.offset, || read(&self.file, &self.path, handle));
+        let _ = self.corruption.watched(handle.offset, || read(&self.file, &self.path, handle));
     }
 
     pub(super) fn cached(&self, handle: BlockHandle, fill_cache: bool) -> Option<Bytes> {
@@ -470,7 +471,8 @@ impl<E: Env> Table<E> {
     /// Like [`read_stored`](Self::read_stored), but reuses the buffer `stored`.
     pub(super) fn read_stored_into(&self, extent: BlockHandle, stored: &mut Vec<u8>) -> Result<()> {
         self.cache.count_read(extent.bytes);
-        self.mark.read(&self.file, extent.offset..extent.end(), || read_into(&self.file, &self.path, extent, stored))
+        self.corruption
+            .read(&self.file, extent.offset..extent.end(), || read_into(&self.file, &self.path, extent, stored))
     }
 
     /// Checks and decodes a block from its bytes in the file, `stored`. With `fill_cache` the block is cached,
@@ -488,7 +490,7 @@ impl<E: Env> Table<E> {
 
     /// Reports corruption in the block at `offset`.
     pub(super) fn damaged(&self, offset: u64, damage: Damage) -> Error {
-        self.mark.note(Error::corruption(&self.path, offset, damage))
+        self.corruption.note(Error::corruption(&self.path, offset, damage))
     }
 }
 

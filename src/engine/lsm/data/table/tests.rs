@@ -272,7 +272,7 @@ fn recovery_flags_a_corrupt_filter_and_reads_every_entry() {
     };
 
     let table = recover_with_flip_at(footer.filter.offset).unwrap();
-    assert!(table.mark.get().is_some() && table.verify().unwrap_err().is_corruption());
+    assert!(table.corruption.get().is_some() && table.verify().unwrap_err().is_corruption());
     for (key, tag, value) in &entries {
         assert_eq!(table.get(key, tag.seq()).unwrap(), Some((*tag, Value::from(&value[..]))));
     }
@@ -566,7 +566,7 @@ fn corrupt_partition_fails_lookups_but_is_salvageable() {
         }
     }
 
-    assert!((1..100).contains(&failed) && table.mark.get().is_some(), "{failed} lookups have failed");
+    assert!((1..100).contains(&failed) && table.corruption.get().is_some(), "{failed} lookups have failed");
 
     let mut salvage = Salvage::open(&StdEnv, &path, 7, None).unwrap();
     let mut found = 0;

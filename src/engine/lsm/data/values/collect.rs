@@ -54,7 +54,7 @@ impl<E: Env> LiveBlobFile<E> {
             GcThreshold::Eager { key_id } => garbage > total / 2 || self.file.key_id() != key_id,
             GcThreshold::Urgent => garbage > total / 4 * 3,
             GcThreshold::Above { percent, before } => garbage * 100 > total * percent && self.used.file_no < before,
-            GcThreshold::Corrupt => self.file.mark.get().is_some(),
+            GcThreshold::Corrupt => self.file.corruption.get().is_some(),
         }
     }
 }
@@ -76,7 +76,7 @@ impl<E: Env> ValueFiles<E> {
 
     /// Returns whether the file is flagged as corrupt.
     pub(in crate::lsm) fn is_corrupt(&self, file_no: u64) -> bool {
-        self.file(file_no).is_some_and(|file| file.mark.get().is_some())
+        self.file(file_no).is_some_and(|file| file.corruption.get().is_some())
     }
 
     /// Returns whether rewriting `table` may move any values out of the file.

@@ -58,7 +58,7 @@ pub struct ValueFile<E: Env> {
     cache: BlockCache,
     info: ValueFileInfo,
     key: Option<FileKey>,
-    pub(in crate::lsm) mark: CorruptionFlag,
+    pub(in crate::lsm) corruption: CorruptionFlag,
 }
 
 impl<E: Env> ValueFile<E> {
@@ -84,7 +84,7 @@ impl<E: Env> ValueFile<E> {
             env: env.clone(),
             file,
             path: path.to_path_buf(),
-            mark: CorruptionFlag::new(&cache),
+            corruption: CorruptionFlag::new(&cache),
             cache,
             info,
             key: None,
@@ -186,7 +186,7 @@ impl<E: Env> ValueFile<E> {
                     Some(payload) => payload,
                     None => {
                         self.extent(reference).sample();
-                        self.mark.read(&self.file, self.range_of(reference), || self.payload(reference))?
+                        self.corruption.read(&self.file, self.range_of(reference), || self.payload(reference))?
                     }
                 };
                 if fill_cache {
@@ -196,7 +196,7 @@ impl<E: Env> ValueFile<E> {
             }
         };
 
-        let damaged = |damage: Damage| self.mark.note(Error::corruption(&self.path, offset, damage));
+        let damaged = |damage: Damage| self.corruption.note(Error::corruption(&self.path, offset, damage));
         let (stored_key, value) = decode_payload(&payload).map_err(damaged)?;
         planted!(self.env, "value_of_another_key" => let stored_key = key);
         if stored_key != key {
@@ -232,7 +232,7 @@ impl<E: Env> ValueFile<E> {
 
     /// Like [`verify`](Self::verify), but rereads a bad record from the device, and flags the file if it is still bad.
     pub(in crate::lsm) fn verify_and_flag(&self, reference: Reference, key: &[u8]) -> Result<()> {
-        self.mark.read(&self.file, self.range_of(reference), || self.verify(reference, key))
+        self.corruption.read(&self.file, self.range_of(reference), || self.verify(reference, key))
     }
 
     fn range_of(&self, Reference { offset, bytes, .. }: Reference) -> Range<u64> {
@@ -301,7 +301,7 @@ impl<E: Env> ValueFile<E> {
     /// Reads a range of the file. The caller has checked its length against the file's.
     fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
         let mut bytes = vec![0; len];
-        match self.mark.watched(offset, || self.file.read_exact_at(&mut bytes, offset)) {
+        match self.corruption.watched(offset, || self.file.read_exact_at(&mut bytes, offset)) {
             Ok(()) => Ok(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Err(Error::corruption(&self.path, offset, "the blob file is truncated"))

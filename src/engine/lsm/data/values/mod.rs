@@ -233,7 +233,7 @@ impl<E: Env> ValueFiles<E> {
     pub(in crate::lsm) fn get_unless_corrupt(&self, key: &[u8], reference: Reference) -> Result<Option<Value>> {
         let file = self.source(reference)?;
         match file.get(reference, key, false) {
-            Err(error) if error.is_corruption() || file.mark.get().is_some() && !error.is_transient() => Ok(None),
+            Err(error) if error.is_corruption() || file.corruption.get().is_some() && !error.is_transient() => Ok(None),
             loaded => loaded.map(Some),
         }
     }

@@ -39,7 +39,7 @@ pub(super) struct LiveFiles<E: Env> {
     next_keyspace: u32,
     /// The `clock` and `wall` fields for the copy's MANIFEST.
     clock: (Option<u64>, Option<u64>),
-    pub(super) mark: Option<Mark>,
+    pub(super) marker: Option<Mark>,
     trees: Vec<TreeEdit>,
     versions: Vec<Arc<Version<E>>>,
     tail: LogTail<E>,
@@ -86,7 +86,7 @@ impl<E: Env> LiveFiles<E> {
             position,
             next_keyspace,
             clock,
-            mark: core.gate.mark(),
+            marker: core.gate.marker(),
             trees,
             versions,
             tail,
@@ -130,7 +130,7 @@ impl<E: Env> LiveFiles<E> {
             wall: self.clock.1,
             settled: Some(self.seq),
             trees,
-            mark: self.mark.clone(),
+            mark: self.marker.clone(),
         }
     }
 

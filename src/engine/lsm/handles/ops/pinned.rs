@@ -56,7 +56,7 @@ impl<E: Env> PinnedFiles<'_, E> {
             visit(PinnedFile { path: table.path(), bytes: table.info().file_bytes, verify })?;
         }
         for file in self.live.values() {
-            let verify = &|| file.mark.confirm(|| file.records(&mut |_, _, _| Ok(())), || ()).map(drop);
+            let verify = &|| file.corruption.confirm(|| file.records(&mut |_, _, _| Ok(())), || ()).map(drop);
             visit(PinnedFile { path: file.path(), bytes: file.info().file_bytes, verify })?;
         }
         Ok(())
@@ -70,8 +70,8 @@ impl<E: Env> PinnedFiles<'_, E> {
         let manifest = encode_file(number, &self.live.as_edit(), key.as_ref());
         let mut files =
             vec![(manifest_name(number), manifest), (CURRENT.to_owned(), encode_current(number).into_bytes())];
-        if let Some(mark) = &self.live.mark {
-            files.push((COLD.to_owned(), explanation_of(mark).encode().into_bytes()));
+        if let Some(marker) = &self.live.marker {
+            files.push((COLD.to_owned(), explanation_of(marker).encode().into_bytes()));
         }
         files
     }

@@ -52,8 +52,8 @@ impl Mark {
         let pair = fields.next().and_then(|digits| u64::from_str_radix(digits, 16).ok());
         let levels = fields.next().and_then(|digits| digits.parse().ok());
         let other = fields.next().map(PathBuf::from);
-        let mark = pair.zip(levels).zip(other).map(|((pair, levels), other)| Mark { pair, levels, other });
-        mark.filter(|mark| mark.encode() == text).ok_or("COLD checksum mismatch")
+        let marker = pair.zip(levels).zip(other).map(|((pair, levels), other)| Mark { pair, levels, other });
+        marker.filter(|marker| marker.encode() == text).ok_or("COLD checksum mismatch")
     }
 }
 
@@ -62,11 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_round_trip_and_corruption_is_refused() {
+    fn markers_round_trip_and_corruption_is_refused() {
         for other in ["/srv/db", "", "/a path/with\nall ", "/größer"] {
-            let mark = Mark { pair: 0xabc, levels: 2, other: other.into() };
-            let bytes = mark.encode().into_bytes();
-            assert_eq!(Mark::decode(&bytes), Ok(mark));
+            let marker = Mark { pair: 0xabc, levels: 2, other: other.into() };
+            let bytes = marker.encode().into_bytes();
+            assert_eq!(Mark::decode(&bytes), Ok(marker));
             for at in 0..bytes.len() {
                 let mut corrupted = bytes.clone();
                 corrupted[at] ^= 1;

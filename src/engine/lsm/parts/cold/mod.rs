@@ -102,13 +102,13 @@ enum MarkerFile {
     Missing,
     /// The file is corrupt, for the given reason.
     Corrupt(&'static str),
-    Mark(Mark),
+    Valid(Mark),
 }
 
 impl MarkerFile {
     fn read<E: Env>(env: &E, dir: &Path) -> Result<MarkerFile> {
         match MarkerFile::read_any(env, dir)? {
-            MarkerFile::Mark(mark) if is_explanation(&mark) => Ok(MarkerFile::Missing),
+            MarkerFile::Valid(marker) if is_explanation(&marker) => Ok(MarkerFile::Missing),
             marker => Ok(marker),
         }
     }
@@ -117,32 +117,32 @@ impl MarkerFile {
     fn read_any<E: Env>(env: &E, dir: &Path) -> Result<MarkerFile> {
         let path = dir.join(COLD);
         match read_file(env.disk(), &path) {
-            Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(MarkerFile::Corrupt, MarkerFile::Mark)),
+            Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(MarkerFile::Corrupt, MarkerFile::Valid)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(MarkerFile::Missing),
             Err(error) => Err(Error::read(&path, error)),
         }
     }
 
-    fn mark(self) -> Option<Mark> {
-        if let MarkerFile::Mark(mark) = self { Some(mark) } else { None }
+    fn marker(self) -> Option<Mark> {
+        if let MarkerFile::Valid(marker) = self { Some(marker) } else { None }
     }
 }
 
 /// Returns the `COLD` file that explains a format marker.
-pub(in crate::lsm) fn explanation_of(mark: &gate::Mark) -> Mark {
-    Mark { pair: 0, levels: 0, other: mark.explanation().into() }
+pub(in crate::lsm) fn explanation_of(marker: &gate::Mark) -> Mark {
+    Mark { pair: 0, levels: 0, other: marker.explanation().into() }
 }
 
-fn is_explanation(mark: &Mark) -> bool {
-    mark.pair == 0 && mark.other.is_relative()
+fn is_explanation(marker: &Mark) -> bool {
+    marker.pair == 0 && marker.other.is_relative()
 }
 
-/// Writes the `COLD` file that explains `mark`, unless `dir` has a cold directory. Errors are ignored, because the
+/// Writes the `COLD` file that explains `marker`, unless `dir` has a cold directory. Errors are ignored, because the
 /// format marker is effective without its explanation.
-pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mark) {
-    let expected = explanation_of(mark);
+pub(in crate::lsm) fn explain_marker<E: Env>(env: &E, dir: &Path, marker: &gate::Mark) {
+    let expected = explanation_of(marker);
     let needs_write = match MarkerFile::read_any(env, dir) {
-        Ok(MarkerFile::Mark(existing)) => is_explanation(&existing) && existing != expected,
+        Ok(MarkerFile::Valid(existing)) => is_explanation(&existing) && existing != expected,
         Ok(MarkerFile::Missing | MarkerFile::Corrupt(_)) => true,
         Err(_) => false,
     };
@@ -152,14 +152,14 @@ pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mar
 }
 
 /// Returns the format marker that the `COLD` file explains.
-pub(in crate::lsm) fn explained_mark<E: Env>(env: &E, dir: &Path) -> Option<gate::Mark> {
-    let existing = MarkerFile::read_any(env, dir).ok()?.mark().filter(is_explanation)?;
+pub(in crate::lsm) fn explained_marker<E: Env>(env: &E, dir: &Path) -> Option<gate::Mark> {
+    let existing = MarkerFile::read_any(env, dir).ok()?.marker().filter(is_explanation)?;
     gate::Mark::from_explanation(existing.other.to_str()?)
 }
 
 /// Removes the explanation of a removed format marker, which an older `aidb` CLI would mistake for a path.
 pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<()> {
-    if !matches!(MarkerFile::read_any(env, dir)?, MarkerFile::Mark(existing) if is_explanation(&existing)) {
+    if !matches!(MarkerFile::read_any(env, dir)?, MarkerFile::Valid(existing) if is_explanation(&existing)) {
         return Ok(());
     }
     let path = dir.join(COLD);
@@ -170,7 +170,7 @@ pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<
 /// A verified pairing of a main directory with its locked cold directory.
 pub(in crate::lsm) struct Pair<E: Env> {
     /// The `COLD` files to write because they are missing or out of date.
-    marks: Vec<(PathBuf, Mark)>,
+    markers: Vec<(PathBuf, Mark)>,
     /// The cold directory, if its `COLD` file is up to date but may not be durable, because the open that wrote it may
     /// have ended before syncing the directory. Installing the first cold table syncs it too.
     unsynced_dir: Option<PathBuf>,
@@ -213,24 +213,28 @@ impl<E: Env> Pair<E> {
         let main_marker = MarkerFile::read(env, dir)?;
         let cold_marker = MarkerFile::read(env, &cold.dir)?;
         check_ownership(env, dir, &main_marker, &cold.dir, &cold_marker, cold_tables)?;
-        let main_marker = main_marker.mark();
-        let cold_marker = cold_marker.mark();
-        let known = main_marker.as_ref().or(cold_marker.as_ref()).map(|mark| mark.pair);
+        let main_marker = main_marker.marker();
+        let cold_marker = cold_marker.marker();
+        let known = main_marker.as_ref().or(cold_marker.as_ref()).map(|marker| marker.pair);
         let pair = known.unwrap_or_else(|| env.rand_u64());
-        let mark = |other: &Path| Mark { pair, levels: cold.levels, other: other.to_path_buf() };
-        let may_be_unsynced = cold_tables == 0 && cold_marker.as_ref() == Some(&mark(dir));
+        let marker = |other: &Path| Mark { pair, levels: cold.levels, other: other.to_path_buf() };
+        let may_be_unsynced = cold_tables == 0 && cold_marker.as_ref() == Some(&marker(dir));
         let unsynced_dir = may_be_unsynced.then(|| cold.dir.clone());
 
-        let expected = [(dir, mark(&cold.dir), main_marker), (&cold.dir, mark(dir), cold_marker)];
-        let outdated = expected.into_iter().filter(|(_, mark, existing)| existing.as_ref() != Some(mark));
-        Ok(Some(Pair { marks: outdated.map(|(at, mark, _)| (at.to_path_buf(), mark)).collect(), unsynced_dir, lock }))
+        let expected = [(dir, marker(&cold.dir), main_marker), (&cold.dir, marker(dir), cold_marker)];
+        let outdated = expected.into_iter().filter(|(_, marker, existing)| existing.as_ref() != Some(marker));
+        Ok(Some(Pair {
+            markers: outdated.map(|(at, marker, _)| (at.to_path_buf(), marker)).collect(),
+            unsynced_dir,
+            lock,
+        }))
     }
 
     /// Writes and syncs any outdated `COLD` files. Must be called before a table is written to the cold directory.
     pub(in crate::lsm) fn settle(&self, env: &E) -> Result<()> {
-        for (dir, mark) in &self.marks {
+        for (dir, marker) in &self.markers {
             let path = dir.join(COLD);
-            let written = write_file_atomic(env.disk(), &path, mark.encode().as_bytes());
+            let written = write_file_atomic(env.disk(), &path, marker.encode().as_bytes());
             written.map_err(|error| Error::io("write", &path, error))?;
         }
         if let Some(dir) = &self.unsynced_dir {
@@ -244,7 +248,7 @@ impl<E: Env> Pair<E> {
 pub(in crate::lsm) fn last_used<E: Env>(env: &E, dir: &Path) -> Result<Option<ColdStorage>> {
     match MarkerFile::read(env, dir)? {
         MarkerFile::Missing => Ok(None),
-        MarkerFile::Mark(mark) => Ok(Some(ColdStorage { dir: mark.other, levels: mark.levels })),
+        MarkerFile::Valid(marker) => Ok(Some(ColdStorage { dir: marker.other, levels: marker.levels })),
         MarkerFile::Corrupt(reason) => {
             let reason = format_args!(
                 "{reason}; open the engine with Options::cold to rewrite the file, or remove the file if there is \
@@ -261,7 +265,7 @@ pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStor
         return Ok(None);
     };
     match (MarkerFile::read(env, dir)?, MarkerFile::read(env, &cold.dir)?) {
-        (MarkerFile::Mark(main_marker), MarkerFile::Mark(cold_marker)) if main_marker.pair != cold_marker.pair => {
+        (MarkerFile::Valid(main_marker), MarkerFile::Valid(cold_marker)) if main_marker.pair != cold_marker.pair => {
             Err(wrong_owner_error(&cold.dir, &cold_marker))
         }
         _ => Ok(Some(cold)),
@@ -306,15 +310,17 @@ fn check_ownership<E: Env>(
     cold_tables: usize,
 ) -> Result<()> {
     let is_known = match (main_marker, cold_marker) {
-        (MarkerFile::Mark(main_marker), MarkerFile::Mark(cold_marker)) if main_marker.pair == cold_marker.pair => true,
-        (MarkerFile::Corrupt(_), MarkerFile::Mark(cold_marker)) if cold_marker.other == dir => true,
-        (MarkerFile::Mark(main_marker), MarkerFile::Corrupt(_)) if main_marker.other == cold => true,
-        (MarkerFile::Missing, MarkerFile::Mark(cold_marker)) if cold_marker.other == dir => cold_tables > 0,
-        (_, MarkerFile::Mark(cold_marker)) => return Err(wrong_owner_error(cold, cold_marker)),
+        (MarkerFile::Valid(main_marker), MarkerFile::Valid(cold_marker)) if main_marker.pair == cold_marker.pair => {
+            true
+        }
+        (MarkerFile::Corrupt(_), MarkerFile::Valid(cold_marker)) if cold_marker.other == dir => true,
+        (MarkerFile::Valid(main_marker), MarkerFile::Corrupt(_)) if main_marker.other == cold => true,
+        (MarkerFile::Missing, MarkerFile::Valid(cold_marker)) if cold_marker.other == dir => cold_tables > 0,
+        (_, MarkerFile::Valid(cold_marker)) => return Err(wrong_owner_error(cold, cold_marker)),
         _ => cold_tables > 0,
     };
 
-    if let MarkerFile::Mark(cold_marker) = cold_marker
+    if let MarkerFile::Valid(cold_marker) = cold_marker
         && cold_marker.other != dir
         && has_original(env, cold_marker)
     {
@@ -352,12 +358,14 @@ fn check_ownership<E: Env>(
     }
 }
 
-/// Returns true if `mark` points to a directory that still holds an engine other than the one being opened. The two can
+/// Returns true if `marker` points to a directory that still holds an engine other than the one being opened. The two can
 /// be told apart because the caller already holds its own directory lock.
-fn has_original<E: Env>(env: &E, mark: &Mark) -> bool {
-    let existing = MarkerFile::read(env, &mark.other).ok().and_then(MarkerFile::mark);
-    let is_paired = existing.is_some_and(|existing| existing.pair == mark.pair);
-    is_paired && read_file(env.disk(), &mark.other.join(CURRENT)).is_ok() && env.disk().lock_dir(&mark.other).is_ok()
+fn has_original<E: Env>(env: &E, marker: &Mark) -> bool {
+    let existing = MarkerFile::read(env, &marker.other).ok().and_then(MarkerFile::marker);
+    let is_paired = existing.is_some_and(|existing| existing.pair == marker.pair);
+    is_paired
+        && read_file(env.disk(), &marker.other.join(CURRENT)).is_ok()
+        && env.disk().lock_dir(&marker.other).is_ok()
 }
 
 /// Returns the error for a cold directory that belongs to another engine.
@@ -372,7 +380,7 @@ fn wrong_owner_error(cold: &Path, cold_marker: &Mark) -> Error {
 
 /// Returns the error for cold tables whose directory was not configured or is not at the `given` path.
 fn missing_dir_error<E: Env>(env: &E, dir: &Path, given: Option<&Path>, cold_tables: usize) -> Error {
-    let main_marker = MarkerFile::read(env, dir).ok().and_then(MarkerFile::mark);
+    let main_marker = MarkerFile::read(env, dir).ok().and_then(MarkerFile::marker);
     let dir = dir.display();
     let last = main_marker.map_or("location unknown".into(), |main_marker| main_marker.other.display().to_string());
     match given {

@@ -92,13 +92,13 @@ impl Elements {
     }
 
     /// Returns the current position, for [`undo_to`](Self::undo_to).
-    pub(in crate::command::db) fn mark(&self) -> usize {
+    pub(in crate::command::db) fn undo_point(&self) -> usize {
         self.undo.len()
     }
 
-    /// Reverts every change since `mark`.
-    pub(in crate::command::db) fn undo_to(&mut self, mark: usize) {
-        let kept = mark.min(self.undo.len());
+    /// Reverts every change since `point`.
+    pub(in crate::command::db) fn undo_to(&mut self, point: usize) {
+        let kept = point.min(self.undo.len());
         while self.undo.len() > kept
             && let Some(step) = self.undo.pop()
         {
@@ -130,10 +130,10 @@ impl Elements {
         self.undo_bytes
     }
 
-    /// Keeps only each element's first undo entry after `mark`. Later savepoints become invalid.
-    pub(in crate::command::db) fn compact(&mut self, mark: usize) {
+    /// Keeps only each element's first undo entry after `point`. Later savepoints become invalid.
+    pub(in crate::command::db) fn compact(&mut self, point: usize) {
         let mut seen = BTreeSet::new();
-        for step in self.undo.split_off(mark) {
+        for step in self.undo.split_off(point) {
             let is_needed = match &step {
                 Undo::Entry(key, _) => seen.insert(key.clone()),
                 Undo::RangeAdded(_) | Undo::RangeRemoved(..) => true,
@@ -450,7 +450,7 @@ mod tests {
         DeleteRange(u8, u8),
         Keep,
         Undo,
-        Mark,
+        SavePoint,
         UndoToMark,
     }
 
@@ -461,7 +461,7 @@ mod tests {
             2 => (0u8..40, 0u8..40).prop_map(|(from, to)| Step::DeleteRange(from, to)),
             1 => Just(Step::Keep),
             1 => Just(Step::Undo),
-            1 => Just(Step::Mark),
+            1 => Just(Step::SavePoint),
             1 => Just(Step::UndoToMark),
         ]
     }
@@ -487,7 +487,7 @@ mod tests {
             let mut elements = Elements::default();
             let mut model = stored;
             let mut kept = model.clone();
-            let mut marked = (elements.mark(), model.clone());
+            let mut saved = (elements.undo_point(), model.clone());
             for step in steps {
                 match step {
                     Step::Put(key, value) => {
@@ -505,18 +505,18 @@ mod tests {
                     Step::Keep => {
                         elements.begin_command();
                         kept = model.clone();
-                        marked = (elements.mark(), model.clone());
+                        saved = (elements.undo_point(), model.clone());
                     }
                     Step::Undo => {
                         elements.compact(0);
                         elements.undo_to(0);
                         model = kept.clone();
-                        marked = (elements.mark(), model.clone());
+                        saved = (elements.undo_point(), model.clone());
                     }
-                    Step::Mark => marked = (elements.mark(), model.clone()),
+                    Step::SavePoint => saved = (elements.undo_point(), model.clone()),
                     Step::UndoToMark => {
-                        elements.undo_to(marked.0);
-                        model = marked.1.clone();
+                        elements.undo_to(saved.0);
+                        model = saved.1.clone();
                     }
                 }
                 for key in 0..40u8 {

@@ -31,14 +31,14 @@ impl Ctx<'_> {
         admit_call(self, spec)?;
 
         let reply_start = out.len();
-        let mark = self.work.mark();
+        let point = self.work.undo_point();
         let Err(failure) = run_nested(self, run, spec, args, out) else { return Ok(()) };
 
         out.truncate(reply_start);
         let block_options = std::mem::take(&mut self.work.output.block_options);
         let keeps_changes = block_options.keeps && matches!(failure, Failure::Empty(_));
         if !keeps_changes {
-            self.undo_to(mark);
+            self.undo_to(point);
         }
 
         // A nested command never blocks. It returns its empty reply instead.
@@ -49,14 +49,14 @@ impl Ctx<'_> {
 
     /// Returns a savepoint within the running command.
     pub fn mark(&self) -> UndoPoint {
-        self.work.mark()
+        self.work.undo_point()
     }
 
-    /// Rolls the running command back to `mark`. Expired keys stay deleted, because their expiry may have caused the
+    /// Rolls the running command back to `point`. Expired keys stay deleted, because their expiry may have caused the
     /// failure.
-    pub fn undo_to(&mut self, mark: UndoPoint) {
+    pub fn undo_to(&mut self, point: UndoPoint) {
         let db = self.db;
-        let SurvivingEffects { expired, missed } = self.work.undo_to(self.trees, mark);
+        let SurvivingEffects { expired, missed } = self.work.undo_to(self.trees, point);
 
         // The rollback may also revert an expiry time or a database swap, so check each key again.
         for at in expired {

@@ -218,7 +218,7 @@ impl BatchOverlay {
         }
         self.undo.bytes = 0;
         self.undo.compacted_in_command = 0;
-        self.undo.command_start = self.mark();
+        self.undo.command_start = self.undo_point();
     }
 
     /// Takes the position at which the running command began.
@@ -263,7 +263,7 @@ impl BatchOverlay {
     #[inline]
     pub(super) fn compact_call(&mut self, trees: Option<ElementTrees<'_>>) {
         let saved = self.saved_bytes();
-        let steps = self.elements.mark() + self.in_place.len();
+        let steps = self.elements.undo_point() + self.in_place.len();
         let are_values_small = saved < steps * COMPACTED_VALUE_BYTES_MIN;
         if !has_doubled(saved, self.undo.saved_in_call.get()) || are_values_small {
             return;
@@ -271,7 +271,7 @@ impl BatchOverlay {
 
         // A rollback may have truncated the logs to before the savepoint.
         let (in_overlay, in_place) = self.undo.marked_steps.get();
-        self.elements.compact(in_overlay.min(self.elements.mark()));
+        self.elements.compact(in_overlay.min(self.elements.undo_point()));
         self.in_place.compact(trees, in_place.min(self.in_place.len()));
         self.undo.saved_in_call.set(self.saved_bytes());
     }
@@ -281,49 +281,49 @@ impl BatchOverlay {
     }
 
     /// Returns a savepoint within the running command.
-    pub(in crate::command::db) fn mark(&self) -> UndoPoint {
-        self.undo.marked_steps.set((self.elements.mark(), self.in_place.len()));
+    pub(in crate::command::db) fn undo_point(&self) -> UndoPoint {
+        self.undo.marked_steps.set((self.elements.undo_point(), self.in_place.len()));
         self.undo.saved_in_call.set(self.saved_bytes());
         UndoPoint {
             undo: self.undo.states.len(),
             expired: self.records.expired.len(),
-            elements: self.elements.mark(),
+            elements: self.elements.undo_point(),
             in_place: self.in_place.len(),
             changes: self.output.changes.len(),
             counted_changes: self.output.tally.changed,
-            companions: self.companions.mark(),
-            logged: self.logged.mark(),
+            companions: self.companions.undo_point(),
+            logged: self.logged.undo_point(),
             messages: self.output.changes.messages().len(),
             flushes: self.output.flushes.len(),
             layout: self.layout.clone(),
         }
     }
 
-    /// Reverts every change since `mark`, a position within the running command.
+    /// Reverts every change since `point`, a position within the running command.
     pub(in crate::command::db) fn undo_to(
         &mut self,
         trees: Option<ElementTrees<'_>>,
-        mark: UndoPoint,
+        point: UndoPoint,
     ) -> SurvivingEffects {
         self.memo = Memo::default();
-        self.elements.undo_to(mark.elements);
-        self.in_place.undo_to(trees, mark.in_place);
-        self.companions.undo_to(mark.companions);
-        self.logged.undo_to(mark.logged);
-        self.layout = mark.layout;
+        self.elements.undo_to(point.elements);
+        self.in_place.undo_to(trees, point.in_place);
+        self.companions.undo_to(point.companions);
+        self.logged.undo_to(point.logged);
+        self.layout = point.layout;
 
-        while self.undo.states.len() > mark.undo
+        while self.undo.states.len() > point.undo
             && let Some((at, now)) = self.undo.states.pop()
         {
             let undone = self.records.replace(at as usize, now);
             self.records.recycle(undone);
         }
-        self.output.flushes.truncate(mark.flushes);
-        self.output.tally.changed = mark.counted_changes;
+        self.output.flushes.truncate(point.flushes);
+        self.output.tally.changed = point.counted_changes;
 
         SurvivingEffects {
-            expired: self.records.expired.split_off(mark.expired),
-            missed: self.output.changes.undo_to(mark.changes, mark.messages),
+            expired: self.records.expired.split_off(point.expired),
+            missed: self.output.changes.undo_to(point.changes, point.messages),
         }
     }
 

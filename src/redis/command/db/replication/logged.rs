@@ -81,7 +81,7 @@ impl Logged {
     }
 
     /// Returns the current position, for [`undo_to`](Self::undo_to).
-    pub(in crate::command::db) fn mark(&self) -> usize {
+    pub(in crate::command::db) fn undo_point(&self) -> usize {
         self.commands.len()
     }
 
@@ -158,29 +158,29 @@ pub(in crate::command) struct CommandLog<'a, 'c> {
 
 impl CommandLog<'_, '_> {
     /// Returns the current position in the batch's log, for [`limit`](Self::limit).
-    pub(in crate::command) fn mark(&self) -> usize {
-        self.ctx.work.logged.mark()
+    pub(in crate::command) fn undo_point(&self) -> usize {
+        self.ctx.work.logged.undo_point()
     }
 
-    /// Drops what the running command has logged since `mark` if that has outgrown memory, at the price of a full
+    /// Drops what the running command has logged since `point` if that has outgrown memory, at the price of a full
     /// resync. Removals call this after each step, so that they succeed at any size.
-    pub(in crate::command) fn limit(&mut self, mark: usize) {
+    pub(in crate::command) fn limit(&mut self, point: usize) {
         let logged = &mut self.ctx.work.logged;
         if let Some((at, _)) = logged.gap {
-            return logged.undo_to(mark.max(at + 1));
+            return logged.undo_to(point.max(at + 1));
         }
-        let Some(first) = logged.commands.get(mark) else { return };
+        let Some(first) = logged.commands.get(point) else { return };
         if logged.bytes.len() - first.bytes.start <= self.ctx.shared.logged_bytes_max() {
             return;
         }
 
         let id = ReplicationId::random(|| self.ctx.random());
         let logged = &mut self.ctx.work.logged;
-        logged.undo_to(mark);
+        logged.undo_to(point);
         logged.bytes.shrink_to_fit();
         // The placeholder is never sent. It separates the savepoints before the gap from those after it.
         logged.push(self.ctx.db, &[b"PING"]);
-        logged.gap = Some((mark, id));
+        logged.gap = Some((point, id));
     }
 
     /// Logs another command before the running one, which is logged too.

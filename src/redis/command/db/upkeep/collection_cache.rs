@@ -70,13 +70,13 @@ impl BatchCompanions {
     }
 
     /// Returns the current position, for [`undo_to`](Self::undo_to).
-    pub(in crate::command::db) fn mark(&self) -> usize {
+    pub(in crate::command::db) fn undo_point(&self) -> usize {
         self.changed.len()
     }
 
-    /// Drops the companions changed since `mark`.
-    pub(in crate::command::db) fn undo_to(&mut self, mark: usize) {
-        for id in self.changed.drain(mark..) {
+    /// Drops the companions changed since `point`.
+    pub(in crate::command::db) fn undo_to(&mut self, point: usize) {
+        for id in self.changed.drain(point..) {
             self.companions.remove(&id);
         }
     }

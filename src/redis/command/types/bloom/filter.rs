@@ -82,7 +82,7 @@ impl BloomFilter {
     /// Creates an empty filter for a key that does not exist.
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8], chain: Chain) -> Result<BloomFilter, Failure> {
         check_space(ctx, chain.bytes())?;
-        super::FEATURE.mark(ctx)?;
+        super::FEATURE.require(ctx)?;
         Ok(BloomFilter { chain, id: ctx.new_id(key)?, expiry: None, dirty: BTreeMap::new() })
     }
 

@@ -48,7 +48,7 @@ pub(super) struct Parts {
 impl Parts {
     /// Allocates the id for a new document at `key`.
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Parts, Failure> {
-        Feature::JSON_LEAVES.mark(ctx)?;
+        Feature::JSON_LEAVES.require(ctx)?;
         Ok(Parts { id: ctx.new_id(key)?, numbers: 0 })
     }
 
@@ -222,7 +222,7 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
         Some(old) if old.header().kind != Kind::Json => return Err(Failure::WRONG_TYPE),
         Some(old) => (old.header().expiry, old.header().split.is_some(), Parts::of(old.header(), old.payload())),
         None => {
-            super::FEATURE.mark(ctx)?;
+            super::FEATURE.require(ctx)?;
             (None, false, None)
         }
     };

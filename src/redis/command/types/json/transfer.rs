@@ -113,7 +113,7 @@ impl StringImporter {
         let parts = match &mut self.parts {
             Some(parts) => parts,
             None => {
-                super::FEATURE.mark(ctx)?;
+                super::FEATURE.require(ctx)?;
                 self.parts.insert(Parts::new(ctx, key)?)
             }
         };

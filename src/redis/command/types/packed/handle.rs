@@ -310,20 +310,20 @@ impl PackedItems {
             return ctx.put_changed_record(key, header, &[], self.bytes);
         }
 
-        self.mark(ctx)?;
+        self.require_feature(ctx)?;
         let count = format::count_prefix(self.len(extra_items)?);
         ctx.put_changed_record(key, header, &count, self.bytes)
     }
 
     /// Moves the items out of their record.
     fn detach(&self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
-        self.mark(ctx)?;
+        self.require_feature(ctx)?;
         Detached::create(ctx, key, header, &self.bytes, self.len(extra_items_per_member(&header))?)
     }
 
-    fn mark(&self, ctx: &mut Ctx<'_>) -> Outcome {
+    fn require_feature(&self, ctx: &mut Ctx<'_>) -> Outcome {
         planted!(ctx, "cmd_patches_skip_gate" => return Ok(()));
-        if self.has_feature_marker { Ok(()) } else { Feature::EDITED_COLLECTIONS.mark(ctx) }
+        if self.has_feature_marker { Ok(()) } else { Feature::EDITED_COLLECTIONS.require(ctx) }
     }
 }
 

@@ -45,13 +45,13 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
         }
         Some(count) => {
             let mut popped = Sorter::new(ctx, key, RowOrder::UNSORTED);
-            let logged_mark = ctx.log().mark();
+            let logged_before = ctx.log().undo_point();
             set.pop_several(ctx, &mut rng, count, &mut |ctx, members| {
                 for member in members.iter() {
                     popped.push(SortRow::new(0.0, member));
                 }
                 log_removed(ctx, key, members);
-                ctx.log().limit(logged_mark);
+                ctx.log().limit(logged_before);
                 ctx.reserve_changes()
             })?;
             ctx.count_changes(count);

@@ -260,7 +260,7 @@ impl<'g> Group<'g> {
                 let number = consumer.number;
                 ctx.put_element(&self.keys.owned(&self.head, number, id), Vec::new());
             } else {
-                Feature::XNACK.mark(ctx)?;
+                Feature::XNACK.require(ctx)?;
             }
             self.head.top = self.head.top.max(id);
         }

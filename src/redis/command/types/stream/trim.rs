@@ -163,7 +163,7 @@ impl Trim {
     ) -> Result<u64, Failure> {
         let len = stream.len;
         let names = Groups::names(ctx, stream)?;
-        let logged_mark = ctx.log().mark();
+        let logged_before = ctx.log().undo_point();
         let mut relocated = None;
         let mut next = Some(Id::MIN);
         while let Some(from) = next {
@@ -189,14 +189,14 @@ impl Trim {
                     step(ctx)?;
                 }
                 groups.log(ctx, key);
-                ctx.log().limit(logged_mark);
+                ctx.log().limit(logged_before);
             }
             groups.store(ctx, key)?;
 
             trim_front(ctx, stream, TrimBoundary::after(removals.front), logs_effect)?;
             for ids in removals.later.chunks(LOGGED_IDS_MAX) {
                 log_removed(ctx, key, ids);
-                ctx.log().limit(logged_mark);
+                ctx.log().limit(logged_before);
                 stream.delete(ctx, ids)?;
                 step(ctx)?;
             }

@@ -285,7 +285,7 @@ impl Chunks {
         self.len = self.len.max(end);
         let spread = if is_append && !self.is_detached() { CHUNK_BYTES as u64 } else { self.len };
         if !self.is_detached() {
-            self.mark(ctx)?;
+            self.require_feature(ctx)?;
         }
         self.patches.replace(at..end, bytes);
 
@@ -298,8 +298,8 @@ impl Chunks {
     }
 
     /// Records the `patched-strings` feature, unless this string already uses it.
-    fn mark(&self, ctx: &mut Ctx<'_>) -> Outcome {
-        if self.patches.is_empty() { Feature::PATCHED_STRINGS.mark(ctx) } else { Ok(()) }
+    fn require_feature(&self, ctx: &mut Ctx<'_>) -> Outcome {
+        if self.patches.is_empty() { Feature::PATCHED_STRINGS.require(ctx) } else { Ok(()) }
     }
 
     /// Folds patches into the chunk that has the most.
@@ -325,7 +325,7 @@ impl Chunks {
     /// Splits any wide chunks before an edit that ends at `end`, unless the string can stay detached.
     fn prepare_edit(&mut self, ctx: &mut Ctx<'_>, end: u64) -> Outcome {
         if self.is_detached() && end <= WHOLE_BYTES_MAX as u64 && Feature::PATCHED_STRINGS.is_usable(ctx) {
-            self.mark(ctx)
+            self.require_feature(ctx)
         } else {
             self.split_wide_chunks(ctx)
         }

@@ -54,7 +54,7 @@ impl<'k> ChunkWriter<'k> {
         let wide_bytes_max =
             ctx.tuning().internal_limit("cmd.wide_string_bytes", WIDE_STRING_BYTES_MAX).max(WHOLE_BYTES_MAX as u64);
         let layout = if len as u64 <= wide_bytes_max && Feature::WIDE_PIECES.is_usable(ctx) {
-            Feature::WIDE_PIECES.mark(ctx)?;
+            Feature::WIDE_PIECES.require(ctx)?;
             ChunkLayout::Wide
         } else {
             ChunkLayout::Regular
@@ -103,7 +103,7 @@ pub(in crate::command) fn put_detached(ctx: &mut Ctx<'_>, key: &[u8], header: He
     {
         return put(ctx, key, header, &[bytes]);
     }
-    Feature::PATCHED_STRINGS.mark(ctx)?;
+    Feature::PATCHED_STRINGS.require(ctx)?;
     put_chunks(ctx, key, header, &[bytes], bytes.len())
 }
 
@@ -118,7 +118,7 @@ fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: Vec<u8>) -> O
         return put_detached(ctx, key, header, &bytes);
     }
 
-    Feature::EDITED_COLLECTIONS.mark(ctx)?;
+    Feature::EDITED_COLLECTIONS.require(ctx)?;
     put_chunks(ctx, key, header, &[&bytes], bytes.len())
 }
 

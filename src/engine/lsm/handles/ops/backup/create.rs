@@ -235,7 +235,7 @@ impl<E: Env> BackupWriter<'_, E> {
             self.store.remove(&temporary)?;
             // If the source is also corrupt, report that instead. Flagging it lets `compact_corrupt_blob_files` remove it
             // even if no key refers to the corrupt record.
-            source.mark.confirm(|| source.records(&mut |_, _, _| Ok(())), || ())?;
+            source.corruption.confirm(|| source.records(&mut |_, _, _| Ok(())), || ())?;
             return Err(error);
         }
 

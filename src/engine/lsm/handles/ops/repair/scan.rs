@@ -23,7 +23,7 @@ use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::ttl::Reading;
 use crate::lsm::handles::ops::read_only::replay;
 use crate::lsm::parts::cache::BlockCache;
-use crate::lsm::parts::cold::explained_mark;
+use crate::lsm::parts::cold::explained_marker;
 use crate::lsm::parts::file_names::{FileType, INCOMPLETE, LOST_DIR, WAL_DIR, parse_number};
 use crate::lsm::parts::gate::Mark;
 use crate::lsm::parts::options::Options;
@@ -75,7 +75,7 @@ pub(super) struct RepairScan {
     pub(super) trees: SortedMap<u32, SalvageTree>,
     pub(super) next_keyspace: u32,
     /// The format marker, if one was found.
-    pub(super) mark: Option<Mark>,
+    pub(super) marker: Option<Mark>,
     /// Whether the MANIFEST allows compact frames in the WAL.
     pub(super) has_compact_wal: bool,
     /// The MANIFEST's next keyspace ID. Any lower ID that is missing from `trees` was dropped.
@@ -148,15 +148,15 @@ impl RepairScan {
         let highest = numbered.max().unwrap_or(0);
         let in_manifest = state.durable.as_ref().map_or(0, |durable| durable.next_file);
         let known_below = state.durable.as_ref().map_or(DEFAULT_KEYSPACE + 1, |durable| durable.next_keyspace);
-        let mark = state.durable.as_ref().and_then(|durable| durable.mark.clone());
-        let mark = mark.or_else(|| explained_mark(env, dir));
-        if let Some(mark) = &mark {
+        let marker = state.durable.as_ref().and_then(|durable| durable.marker.clone());
+        let marker = marker.or_else(|| explained_marker(env, dir));
+        if let Some(marker) = &marker {
             // Files from a newer release would be mistaken for corrupt ones.
-            mark.need(dirs.main)?;
+            marker.need(dirs.main)?;
         }
 
         let mut scan = RepairScan {
-            mark,
+            marker,
             has_compact_wal: state.durable.as_ref().is_some_and(|durable| durable.has_compact_wal),
             trees: SortedMap::from([(DEFAULT_KEYSPACE, SalvageTree::default())]),
             next_keyspace: known_below,

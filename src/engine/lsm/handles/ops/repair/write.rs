@@ -62,8 +62,8 @@ pub(super) fn write<E: Env>(
     report: &mut RepairReport,
 ) -> Result<()> {
     let dir = dirs.main;
-    let mark = dir.join(REPAIRING);
-    write_file_atomic(env.disk(), &mark, REPAIRING_TEXT).map_err(|error| Error::io("write", &mark, error))?;
+    let marker = dir.join(REPAIRING);
+    write_file_atomic(env.disk(), &marker, REPAIRING_TEXT).map_err(|error| Error::io("write", &marker, error))?;
     let values = SalvageBlobs::open(env, dir, options.encryption.as_ref())?;
     let mut writer =
         RepairWriter { env, dir, dirs, options, next_file: scan.next_file, temporary: Vec::new(), values, report };
@@ -114,7 +114,11 @@ pub(super) fn write<E: Env>(
         wall,
         settled: if log_is_intact { scan.settled } else { Some(last_seq) },
         trees,
-        mark: if keeps_compact_wal { Some(Mark::wrap_for_compact_wal(scan.mark.clone())) } else { scan.mark.clone() },
+        mark: if keeps_compact_wal {
+            Some(Mark::wrap_for_compact_wal(scan.marker.clone()))
+        } else {
+            scan.marker.clone()
+        },
     };
 
     for dir in writer.dirs.all() {
@@ -128,7 +132,7 @@ pub(super) fn write<E: Env>(
     if !log_is_intact {
         writer.quarantine_log(manifest_no)?;
     }
-    env.disk().remove(&mark).map_err(|error| Error::io("remove", &mark, error))?;
+    env.disk().remove(&marker).map_err(|error| Error::io("remove", &marker, error))?;
     writer.sync_dir(dir)
 }
 
