@@ -173,7 +173,7 @@ fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     inner_layers(source, "command", rows, home)
 }
 
-/// An engine layer may use only those in the `rows` above its own. Names at the engine's root count as handles.
+/// An engine layer may use only its own row and the `rows` above. Names at the engine's root count as handles.
 fn engine_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     let path = source.path.trim_start_matches("src/engine/lsm/");
     if path == "mod.rs" || path == "probes.rs" || path.starts_with("tests/") || path.ends_with("tests.rs") {
@@ -261,7 +261,7 @@ fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -
                 items.into_iter().filter_map(|item| item.split(|c: char| !c.is_alphanumeric() && c != '_').next())
             {
                 let is_allowed = match row_of(named) {
-                    Some(row) => named == module || row < own,
+                    Some(row) => named == module || row < own || (top == "lsm" && row == own),
                     None => row_of(home(named)) <= Some(own),
                 };
                 if !is_allowed {
@@ -626,7 +626,7 @@ fn unchecked_invariants(source: &Source, checkers: &Checkers) -> Vec<String> {
 fn unfuzzed(source: &Source, code: &str) -> Vec<String> {
     let module = in_crate(&source.path).strip_suffix("/format.rs");
     // The command and engine layer names do not appear in public paths.
-    let is_public = |part: &&str| !["types", "model", "parts", "data", "handles"].contains(part);
+    let is_public = |part: &&str| !["types", "model", "files", "data", "handles"].contains(part);
     let public = |module: &str| module.split('/').filter(is_public).collect::<Vec<_>>().join("::");
     // A format that no release has made public is reached through its crate's `internal` module.
     let internal = |module: &str| format!("::internal::{}_format;", module.rsplit('/').next().unwrap_or(module));
@@ -955,9 +955,9 @@ fn rules_detect_violations() {
     let rows = layer_rows("| `model` | a |\n| `db` | b |\n| `types` | c |\n| `transfer` | d |");
     let upwards = planted("src/redis/command/db/x.rs", "use crate::command::{Ctx, list, types};");
     assert_eq!(command_layers(&upwards, &rows).len(), 2);
-    let rows = layer_rows("| `parts` | a |\n| `core` | b |\n| `handles` | c |");
+    let rows = layer_rows("| `files` | a |\n| `core` | b |\n| `handles` | c |");
     let upwards =
-        planted("src/engine/lsm/parts/x.rs", "use crate::lsm::Engine;\nuse crate::lsm::core::A;\nuse super::y::B;");
+        planted("src/engine/lsm/files/x.rs", "use crate::lsm::Engine;\nuse crate::lsm::core::A;\nuse super::y::B;");
     assert_eq!(engine_layers(&upwards, &rows).len(), 2);
     let rows = layer_rows("| `base` | a |\n| `check` | b |\n| `profile` | c |");
     let upwards = planted("sim/src/check/x.rs", "use crate::profile::A;\nuse crate::{\n    B, C,\n};");
@@ -992,7 +992,7 @@ fn rules_detect_violations() {
     assert_eq!(unchecked("//! **Invariant:** it holds. **Checked by** `bug`. **Tripped by** `bug` and `a_test`."), 2);
     assert_eq!(unchecked("//! **Invariant:** it holds. **Asserted in** `f`.\nfn f() {}\nfn g() { assert!(true) }"), 1);
     assert_eq!(unchecked("//! **Invariant:** it holds. **No checker:** no test sees it."), 0);
-    let format = planted("src/engine/lsm/parts/cold/format.rs", "");
+    let format = planted("src/engine/lsm/files/cold/format.rs", "");
     assert_eq!(["", "use aidb::lsm::cold::format::Mark;"].map(|code| unfuzzed(&format, code).len()), [1, 0]);
     assert_eq!(named_paths("see `src/nowhere.rs:12` and `cargo test`"), ["src/nowhere.rs"]);
     let page = "## A `b`, c\n[1](#a-b-c) [2](#d) [3](../README.md#quick-start) [4](../README.md#d) [5](none.md)";

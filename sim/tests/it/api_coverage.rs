@@ -105,7 +105,7 @@ fn every_public_call_is_simulated_or_excluded() {
 
 #[test]
 fn every_option_has_a_row_or_a_reason() {
-    let api = sources("../src/engine", "lsm/parts/options.rs lsm/handles aof/store");
+    let api = sources("../src/engine", "lsm/config/options.rs lsm/handles aof/store");
     let rows = sources("src/profile", "table/rows.rs");
     let has_row = |name: &str| rows.contains(&format!("(\"{name}\","));
 

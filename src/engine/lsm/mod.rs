@@ -3,12 +3,12 @@
 //! The main types are re-exported at the crate root. This module adds merge operators ([`merge`]), compaction filters,
 //! events and detailed statistics.
 //!
-//! The source is organized into five layers, one per directory. Each may only use those listed above it, which
+//! The source is organized into five layers. A directory may only use those in its own row and above, which
 //! `tests/tidy.rs` enforces.
 //!
 //! | layer | content |
 //! |---|---|
-//! | `parts` | file names, encryption, block cache, options, corruption tracking |
+//! | `config`, `files`, `reads`, `metrics` | options, the directory, the block cache, counters |
 //! | `data` | tables, blob files, manifest, memtables, batches, range deletes, TTLs |
 //! | `versions` | point-in-time views of a keyspace, and iterators |
 //! | `core` | shared state, commit, flush, compaction, recovery, scrub |
@@ -26,21 +26,38 @@
 //! **Tripped by** `aof_ignore_sync_error`, `orphans_deleted_before_manifest_switch`, `file_number_reused`,
 //! `wal_deleted_before_flush_installed` and `visible_before_batch_complete`.
 
+mod config;
 mod core;
 mod data;
+mod files;
 mod handles;
-mod parts;
+mod metrics;
 mod probes;
+mod reads;
 mod versions;
 
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use self::config::budget::MEMORY_BYTES_MIN;
+pub use self::config::compaction_filter::{CompactionFilter, Verdict};
+pub(crate) use self::config::declarations::check_keyspace_name;
+#[doc(hidden)]
+pub use self::config::disk_limit::DiskLimit;
+pub use self::config::events::{CompactionReason, Event, Listener};
+pub(crate) use self::config::knobs;
+pub use self::config::merge::MergeOperator;
+pub use self::config::options::{
+    CompactionStyle, Compression, Durability, KeyspaceOptions, MemtableKind, Options, WriteOptions,
+};
+pub use self::config::prefix_filter::PrefixFilter;
 pub use self::core::integrity::IntegrityReport;
 pub use self::core::scrub::ScrubStatus;
 pub use self::core::stats::{KeyStatistics, LevelStatistics, Statistics};
 pub(crate) use self::core::watch::{CapturedOperation, Delivery, Subscription};
 pub use self::data::batch::WriteBatch;
+pub use self::files::cold::ColdStorage;
 pub use self::handles::builder::Builder;
 pub use self::handles::byte_range::ByteRange;
 pub use self::handles::corrupt_values::CorruptValue;
@@ -63,23 +80,9 @@ pub use self::handles::snapshot::Snapshot;
 pub use self::handles::txn::{Savepoint, Transaction, TransactionOptions};
 #[doc(hidden)]
 pub use self::handles::txn::{TXN_MARKS, TXN_PLANTED_BUGS};
-#[doc(hidden)]
-pub use self::parts::budget::MEMORY_BYTES_MIN;
-pub use self::parts::cold::ColdStorage;
-pub use self::parts::compaction_filter::{CompactionFilter, Verdict};
-pub(crate) use self::parts::declarations::check_keyspace_name;
-#[doc(hidden)]
-pub use self::parts::disk_limit::DiskLimit;
-pub(crate) use self::parts::early_reads::ScanWindow;
-pub use self::parts::events::{CompactionReason, Event, Listener};
-pub(crate) use self::parts::knobs;
-pub use self::parts::merge::MergeOperator;
-pub use self::parts::options::{
-    CompactionStyle, Compression, Durability, KeyspaceOptions, MemtableKind, Options, WriteOptions,
-};
-pub use self::parts::prefix_filter::PrefixFilter;
-pub use self::parts::timings::Latencies;
-pub use self::parts::value::Value;
+pub use self::metrics::timings::Latencies;
+pub(crate) use self::reads::early_reads::ScanWindow;
+pub use self::reads::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
 pub(crate) use self::versions::estimate;
 pub(crate) use self::versions::internal_keyspaces::{
@@ -88,22 +91,24 @@ pub(crate) use self::versions::internal_keyspaces::{
 pub(crate) use self::versions::tree::MapHandles;
 #[doc(hidden)]
 pub use self::{
-    handles::repair_by_copy::DamagedTable, parts::corruption::WAY_OUT, parts::corruption::WAY_OUT_BY_FAILOVER,
-    parts::open_retry as second_look,
+    files::corruption::WAY_OUT, files::corruption::WAY_OUT_BY_FAILOVER, files::open_retry as second_look,
+    handles::repair_by_copy::DamagedTable,
 };
 
+pub use self::config::merge;
 #[doc(hidden)]
-pub use self::parts::gate::{GateEvent, Mark};
-pub use self::parts::merge;
-pub(crate) use self::parts::{corruption, file_names, gate};
+pub use self::files::gate::{GateEvent, Mark};
+pub(crate) use self::files::{corruption, file_names, gate};
 
 /// Modules used by the server, the simulator and the fuzz targets, re-exported without their layer prefix.
 #[doc(hidden)]
 pub use self::{
+    config::options,
     core::{integrity, stats},
     data::{batch, internal_iterator, manifest, memtable, ranges, table, ttl, values},
+    files::{cold, crypt, quarantine as set_aside},
     handles::{db, keyspace, ops, snapshot, txn},
-    parts::{cache, cold, crypt, options, quarantine as set_aside, value},
+    reads::{cache, value},
     versions::db_iter,
 };
 

@@ -15,7 +15,7 @@ use super::state::{Core, State};
 use crate::base::logging;
 use crate::base::{Error, Result, report_panic};
 use crate::env::{Env, EnvCondvar, MutexGuard};
-use crate::lsm::parts::events::Event;
+use crate::lsm::config::events::Event;
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::Version;
 use std::path::Path;

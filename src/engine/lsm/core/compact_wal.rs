@@ -4,7 +4,7 @@
 //! that a tool which opens a database and writes little does not lock older releases out. Opening the database with
 //! [`compatible_with`](crate::Options::compatible_with) at 0.4.0 or earlier switches back, on the opener's thread.
 //!
-//! **Invariant:** the MANIFEST has the [marker](crate::lsm::parts::gate) whenever the WAL has a compact segment. Older
+//! **Invariant:** the MANIFEST has the [marker](crate::lsm::files::gate) whenever the WAL has a compact segment. Older
 //! releases refuse such a segment by themselves, but report it as corruption and recommend a repair, which would lose
 //! its commits. **Checked by** `marker_covers_compact_segments_after_any_crash`.
 

@@ -25,8 +25,8 @@
 
 use super::memory::MemoryAccount;
 use crate::env::{Disk, Env};
-use crate::lsm::parts::disk_limit::DiskLimit;
-use crate::lsm::parts::knobs;
+use crate::lsm::config::disk_limit::DiskLimit;
+use crate::lsm::config::knobs;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::data::ranges::Fragments;
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
-use crate::lsm::parts::file_names::table_path;
+use crate::lsm::files::file_names::table_path;
 use crate::lsm::versions::tree::Tree;
 use std::sync::Arc;
 

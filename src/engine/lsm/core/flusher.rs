@@ -10,7 +10,7 @@ use super::state::{Core, Purge};
 use super::wal_trim::laggards;
 use crate::base::Error;
 use crate::env::{Env, EnvCondvar};
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
 use crate::planted;
 use std::sync::Arc;

@@ -9,8 +9,8 @@
 use super::compaction::{garbage, slices};
 use super::state::{Core, State};
 use crate::env::{Disk, Env};
-use crate::lsm::parts::disk_limit::DiskLimit;
-use crate::lsm::parts::file_names::WAL_DIR;
+use crate::lsm::config::disk_limit::DiskLimit;
+use crate::lsm::files::file_names::WAL_DIR;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 

@@ -1,12 +1,12 @@
 //! Writes the format marker, which records the minimum required release, to the MANIFEST; see
-//! [`Gate`](crate::lsm::parts::gate::Gate).
+//! [`Gate`](crate::lsm::files::gate::Gate).
 
 use super::state::Core;
 use crate::base::Result;
 use crate::base::logging;
 use crate::base::release::Need;
 use crate::env::Env;
-use crate::lsm::parts::gate::{GateEvent, Mark};
+use crate::lsm::files::gate::{GateEvent, Mark};
 use crate::planted;
 
 impl<E: Env> Core<E> {

@@ -8,7 +8,7 @@ use crate::base::{Error, Result};
 use crate::env::{Disk, Env};
 use crate::lsm::data::manifest::read_current;
 use crate::lsm::data::table::TableInfo;
-use crate::lsm::parts::file_names::{CURRENT, FileType, manifest_name};
+use crate::lsm::files::file_names::{CURRENT, FileType, manifest_name};
 use crate::lsm::versions::version::Version;
 use std::collections::BTreeSet;
 use std::fmt;

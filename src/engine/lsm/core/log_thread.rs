@@ -5,7 +5,7 @@
 use super::state::Core;
 use crate::base::{ErrorKind, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Underway};
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 

@@ -9,6 +9,7 @@
 //! | `background`, `flusher`, `log_thread` | background threads |
 //! | `flush`, `compaction`, `value_separation`, `wal_trim` | background jobs |
 //! | `stall`, `overdraft` | write stalls, and delegating them to the caller |
+//! | `write_throttle`, `l0_pacer` | write rate limits |
 //! | `memory` | enforcing the memory budget |
 //! | `disk_space`, `disk_full` | the free space that compactions need; freeing space on a full device |
 //! | `flush_output` | the tables that a flush writes |
@@ -32,6 +33,7 @@ mod format_marker;
 #[doc(hidden)]
 pub mod integrity;
 pub(super) mod isolation;
+mod l0_pacer;
 pub(super) mod log_thread;
 pub(super) mod memory;
 pub(super) mod overdraft;
@@ -48,3 +50,4 @@ pub(super) mod tree_index;
 pub(super) mod value_separation;
 pub(super) mod wal_trim;
 pub(super) mod watch;
+mod write_throttle;

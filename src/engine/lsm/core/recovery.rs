@@ -39,6 +39,9 @@ use crate::env::{Condvar, Disk, Env, Mutex, memory_limit};
 use crate::log::compact::Layout;
 use crate::log::knobs as log_knobs;
 use crate::log::{Frame, Log, LogOptions, Lsn, RecoveryReport};
+use crate::lsm::config::events::Events;
+use crate::lsm::config::knobs;
+use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::batch::format::{NOWHERE, Record};
 use crate::lsm::data::batch::frame::records_of;
@@ -47,17 +50,14 @@ use crate::lsm::data::manifest::{Manifest, read_current, read_manifest};
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::{Clock, Reading};
 use crate::lsm::data::values::ValueFile;
-use crate::lsm::parts::cache::BlockCache;
-use crate::lsm::parts::cold::{self, Pair};
-use crate::lsm::parts::counters::Counters;
-use crate::lsm::parts::events::Events;
-use crate::lsm::parts::file_names::{
+use crate::lsm::files::cold::{self, Pair};
+use crate::lsm::files::file_names::{
     COLD, COLD_TEMPORARY, FileType, INCOMPLETE, REPAIRING, WAL_DIR, table_path, value_path,
 };
-use crate::lsm::parts::gate::{Gate, GateEvent, Mark};
-use crate::lsm::parts::knobs;
-use crate::lsm::parts::options::Options;
-use crate::lsm::parts::timings::Timings;
+use crate::lsm::files::gate::{Gate, GateEvent, Mark};
+use crate::lsm::metrics::counters::Counters;
+use crate::lsm::metrics::timings::Timings;
+use crate::lsm::reads::cache::BlockCache;
 use crate::lsm::versions::internal_keyspaces::staged_name;
 use crate::lsm::versions::tree::{
     ActiveMemtable, CommitPosition, ImmutableMemtable, RecoveredTree as FoundTree, Tree, TreeState,
@@ -321,7 +321,7 @@ impl<'a> Found<'a> {
 
         let file_no = read_current(env, self.dir)?;
         let (edits, end) = read_manifest(env, self.dir, file_no, options.encryption.as_ref())?;
-        let path = self.dir.join(crate::lsm::parts::file_names::manifest_name(file_no));
+        let path = self.dir.join(crate::lsm::files::file_names::manifest_name(file_no));
         let corruption = |reason: &str| Error::corruption(&path, 0, reason);
         let missing = || corruption("manifest without file number, sequence number or log position");
         let contents = ManifestContents::of(Edits::replay(&edits).map_err(corruption)?, file_no).ok_or_else(missing)?;
@@ -475,7 +475,7 @@ impl<'a> Found<'a> {
             FileType::Table(number) if !live.contains(&(number, is_cold)) => Some(table_path(dir, number)),
             FileType::Values(number) if !live.contains(&(number, is_cold)) => Some(value_path(dir, number)),
             FileType::Manifest(number) if number != manifest_no => {
-                Some(dir.join(crate::lsm::parts::file_names::manifest_name(number)))
+                Some(dir.join(crate::lsm::files::file_names::manifest_name(number)))
             }
             FileType::ColdTemporary => Some(dir.join(COLD_TEMPORARY)),
             _ => None,

@@ -4,7 +4,7 @@
 
 mod text;
 
-pub use crate::lsm::parts::counters::LevelStatistics;
+pub use crate::lsm::metrics::counters::LevelStatistics;
 
 use super::compaction::{garbage, picker};
 use super::state::Core;
@@ -14,8 +14,8 @@ use crate::base::sorted_map::SortedMap;
 use crate::env::Env;
 use crate::log::LogStats;
 use crate::lsm::data::ttl::ReadPoint;
-use crate::lsm::parts::counters::ratio;
-use crate::lsm::parts::timings::Latencies;
+use crate::lsm::metrics::counters::ratio;
+use crate::lsm::metrics::timings::Latencies;
 use crate::lsm::versions::version::SuperVersion;
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,8 +10,8 @@ use super::compaction::picker;
 use super::memory::Sizes;
 use crate::base::sorted_map::SortedMap;
 use crate::env::Env;
+use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
-use crate::lsm::parts::options::Options;
 use crate::lsm::versions::tree::{CommitPosition, TreeState};
 use std::collections::BTreeSet;
 

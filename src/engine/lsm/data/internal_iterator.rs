@@ -16,8 +16,8 @@ pub use merge::MergingIterator;
 use crate::base::Result;
 use crate::base::key::Tag;
 use crate::lsm::data::values::Lookahead;
-use crate::lsm::parts::early_reads::ReadPlan;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::early_reads::ReadPlan;
+use crate::lsm::reads::value::Value;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 

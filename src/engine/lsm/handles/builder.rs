@@ -5,9 +5,9 @@ use super::ops::read_only::ReadOnly;
 use crate::base::Result;
 use crate::base::release::Release;
 use crate::env::{Env, StdEnv, new_dir_in_memory};
-use crate::lsm::parts::declarations::Declarations;
-use crate::lsm::parts::options::{Durability, KeyspaceOptions, Options};
-use crate::lsm::parts::prefix_filter::PrefixFilter;
+use crate::lsm::config::declarations::Declarations;
+use crate::lsm::config::options::{Durability, KeyspaceOptions, Options};
+use crate::lsm::config::prefix_filter::PrefixFilter;
 use std::path::{Path, PathBuf};
 
 /// Configures and opens a database. Start with [`DB::builder`].

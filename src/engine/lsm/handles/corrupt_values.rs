@@ -13,10 +13,10 @@ use super::txn::TransactionOptions;
 use crate::base::logging;
 use crate::base::{Error, Result};
 use crate::env::Env;
+use crate::lsm::config::knobs;
 use crate::lsm::core::compaction::ManualCompaction;
 use crate::lsm::data::internal_iterator::InternalIterator;
-use crate::lsm::parts::corruption::is_corrupt_blob;
-use crate::lsm::parts::knobs;
+use crate::lsm::files::corruption::is_corrupt_blob;
 use crate::lsm::versions::tree::Tree;
 use std::sync::Arc;
 

@@ -4,9 +4,9 @@ use super::db::Engine;
 use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::env::{Env, EnvCondvar};
+use crate::lsm::config::disk_limit::DiskLimit;
 use crate::lsm::core::compaction::{ShadowedBytes, garbage};
 use crate::lsm::data::ttl::ReadPoint;
-use crate::lsm::parts::disk_limit::DiskLimit;
 
 /// An estimate of what the default keyspace's tables and blob files contain. It ignores unflushed writes and deletes.
 #[derive(Clone, Copy, Debug)]

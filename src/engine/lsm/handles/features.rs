@@ -1,4 +1,4 @@
-//! Lets higher layers declare which format features their data uses; see [`Gate`](crate::lsm::parts::gate::Gate).
+//! Lets higher layers declare which format features their data uses; see [`Gate`](crate::lsm::files::gate::Gate).
 
 use super::db::Engine;
 use crate::base::Result;

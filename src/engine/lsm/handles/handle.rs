@@ -9,10 +9,10 @@
 use super::db::Engine;
 use crate::base::{Error, ErrorKind, Result, while_dropping};
 use crate::env::{Disk, Env, EnvCondvar, EnvJoin};
+use crate::lsm::config::declarations::Declarations;
+use crate::lsm::config::options::Options;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::manifest::format::VersionEdit;
-use crate::lsm::parts::declarations::Declarations;
-use crate::lsm::parts::options::Options;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::db::{DB, Engine};
 use crate::base::Result;
 use crate::env::{StdEnv, new_dir_in_memory};
-use crate::lsm::parts::options::Options;
+use crate::lsm::config::options::Options;
 
 impl Engine<StdEnv> {
     /// Opens an empty in-memory database, for tests and temporary data. It has the same type and API as one on disk.

@@ -7,10 +7,10 @@ use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::sort::SharedSort;
 use crate::env::{Env, MutexGuard};
+use crate::lsm::config::options::KeyspaceOptions;
 use crate::lsm::core::state::State;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::ttl::format;
-use crate::lsm::parts::options::KeyspaceOptions;
 use crate::lsm::versions::internal_keyspaces::{
     CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, REVERSE_INDEX, index_keyspace_name, recorded_version, version_prefix,
     with_prefix,

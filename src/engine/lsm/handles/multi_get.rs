@@ -13,8 +13,8 @@ use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
 use crate::lsm::data::table::{LookupKey, Table};
 use crate::lsm::data::values::ValueLoader;
-use crate::lsm::parts::counters::Counters;
-use crate::lsm::parts::value::Value;
+use crate::lsm::metrics::counters::Counters;
+use crate::lsm::reads::value::Value;
 use crate::lsm::versions::db_iter::ReadView;
 use crate::lsm::versions::version::{Misses, SuperVersion, lookup_in_memory, under};
 

@@ -8,7 +8,7 @@ use super::snapshot::Snapshot;
 use super::txn::Transaction;
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use std::time::Duration;
 

@@ -3,8 +3,8 @@
 use super::db::Engine;
 use crate::base::Result;
 use crate::env::Env;
+use crate::lsm::config::options::{KeyspaceOptions, Options};
 use crate::lsm::core::compaction::ManualCompaction;
-use crate::lsm::parts::options::{KeyspaceOptions, Options};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -106,7 +106,7 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns the block cache.
-    pub(crate) fn block_cache(&self) -> &crate::lsm::parts::cache::BlockCache {
+    pub(crate) fn block_cache(&self) -> &crate::lsm::reads::cache::BlockCache {
         &self.core().cache
     }
 

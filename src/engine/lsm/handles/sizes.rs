@@ -8,7 +8,7 @@ use crate::base::key::SeqNum;
 use crate::env::Env;
 use crate::lsm::core::compaction::{garbage, picker};
 use crate::lsm::data::ttl::ReadPoint;
-use crate::lsm::parts::counters::LevelStatistics;
+use crate::lsm::metrics::counters::LevelStatistics;
 use crate::lsm::versions::db_iter::Bounds;
 
 /// The memory and disk usage of one keyspace, returned by [`Keyspace::statistics`].

@@ -4,9 +4,9 @@
 use super::ops::content;
 use super::tiny;
 use crate::env::StdEnv;
+use crate::lsm::config::merge::Append;
 use crate::lsm::handles::ops::backup::{list_in, purge, restore_in, verify_in};
 use crate::lsm::handles::ops::repair::{RepairOptions, repair};
-use crate::lsm::parts::merge::Append;
 use crate::lsm::{DB, KeyStatistics, KeyspaceOptions, Options, WriteBatch};
 use crate::{ErrorKind, KeyRing};
 use std::collections::BTreeMap;

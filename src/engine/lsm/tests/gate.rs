@@ -5,8 +5,8 @@ use crate::base::release::{Need, Release};
 use crate::log::test_env::TestEnv;
 use crate::lsm::data::manifest::format::{VersionEdit, decode_file, encode_file};
 use crate::lsm::data::manifest::read_current;
+use crate::lsm::files::file_names::manifest_name;
 use crate::lsm::handles::ops::backup::restore_in;
-use crate::lsm::parts::file_names::manifest_name;
 use crate::lsm::{ColdStorage, Engine, Mark, Options, RepairOptions, repair_in};
 use std::path::Path;
 

@@ -2,7 +2,7 @@
 
 use super::{key, tiny};
 use crate::base::coding::put_u64;
-use crate::lsm::parts::merge::{AddI64, Append, Max, MergeOperator};
+use crate::lsm::config::merge::{AddI64, Append, Max, MergeOperator};
 use crate::lsm::{DB, KeyspaceOptions, Options, TransactionOptions, WriteBatch};
 use crate::{ErrorKind, Result};
 use std::sync::Arc;

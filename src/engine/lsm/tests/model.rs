@@ -7,7 +7,7 @@
 use super::{key, manual_clock_env, tiny, value};
 use crate::base::test_scale::scaled;
 use crate::log::test_env::TestEnv;
-use crate::lsm::parts::merge::Append;
+use crate::lsm::config::merge::Append;
 use crate::lsm::{CompactionFilter, DbIterator, Engine, Entry, Options, Snapshot, Verdict, WriteBatch};
 use proptest::prelude::*;
 use std::collections::BTreeMap;

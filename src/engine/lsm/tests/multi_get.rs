@@ -2,7 +2,7 @@
 
 use super::{key, open, tiny, value};
 use crate::base::test_scale::scaled;
-use crate::lsm::parts::merge::Append;
+use crate::lsm::config::merge::Append;
 use crate::lsm::{DB, Durability, KeyspaceOptions, MergeOperator, Options, TransactionOptions, WriteBatch};
 use proptest::prelude::*;
 use std::sync::Arc;

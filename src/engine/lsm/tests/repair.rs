@@ -2,8 +2,8 @@
 
 use super::{key, tiny, value};
 use crate::base::test_scale::scaled;
+use crate::lsm::config::merge::Append;
 use crate::lsm::handles::ops::repair::{RepairOptions, RepairReport, repair};
-use crate::lsm::parts::merge::Append;
 use crate::lsm::{DB, Durability, KeyspaceOptions, Options};
 use crate::{ErrorKind, Result};
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use super::{key, manual_clock_env, tiny};
 use crate::base::coding::put_u64;
 use crate::log::test_env::TestEnv;
-use crate::lsm::parts::merge::{AddI64, Append, MergeOperator};
+use crate::lsm::config::merge::{AddI64, Append, MergeOperator};
 use crate::lsm::{CompactionFilter, DB, Engine, KeyspaceOptions, Options, TransactionOptions, Verdict, WriteBatch};
 use std::sync::Arc;
 use std::time::Duration;

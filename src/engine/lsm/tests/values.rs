@@ -1,7 +1,7 @@
 //! Tests blob files: reads, rewrites and space reclamation.
 
 use super::{key, tiny};
-use crate::lsm::parts::merge::Append;
+use crate::lsm::config::merge::Append;
 use crate::lsm::{CompactionFilter, Compression, DB, Durability, KeyspaceOptions, MergeOperator, Options, Verdict};
 use std::sync::Arc;
 use std::time::Duration;

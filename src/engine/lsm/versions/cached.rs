@@ -8,8 +8,8 @@ use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::Env;
 use crate::lsm::data::ttl;
-use crate::lsm::parts::counters::Counters;
-use crate::lsm::parts::value::Value;
+use crate::lsm::metrics::counters::Counters;
+use crate::lsm::reads::value::Value;
 
 impl<E: Env> SuperVersion<E> {
     /// Returns a key that no entry precedes, or else follows. If it has a value, it is the first or last entry.

@@ -10,8 +10,8 @@ use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
 use crate::lsm::data::table::LookupKey;
 use crate::lsm::data::values::{ValueLoader, reference_of};
-use crate::lsm::parts::early_reads::ReadPlan;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::early_reads::ReadPlan;
+use crate::lsm::reads::value::Value;
 
 impl<E: Env> SuperVersion<E> {
     /// Starts reading the data blocks of `keys`, unless reads are being served from memory. Returns whether it did.

@@ -11,12 +11,12 @@ use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::CurrentEnv;
 use crate::env::Env;
+use crate::lsm::config::knobs;
+use crate::lsm::config::merge::Merger;
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::{self, ReadPoint};
-use crate::lsm::parts::counters::Counters;
-use crate::lsm::parts::knobs;
-use crate::lsm::parts::merge::Merger;
+use crate::lsm::metrics::counters::Counters;
 
 /// The sample size, which gives a standard error of about 3% of the table entries at most.
 const SAMPLES: u64 = 256;

@@ -3,7 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `version` | the tables and memtables in use |
-//! | `tree` | mutable per-keyspace state |
+//! | `tree`, `swap_cell` | mutable per-keyspace state, and the cell that holds its current view |
 //! | `internal_keyspaces` | the names of the catalog and the indexes of typed maps |
 //! | `estimate` | key count and range size estimates |
 //! | `prefix_scan` | the tables that a scan within one key prefix has to read |
@@ -21,5 +21,6 @@ pub(super) mod internal_keyspaces;
 mod prefix_scan;
 pub(super) mod read_debt;
 pub(super) mod skip_ranges;
+pub(super) mod swap_cell;
 pub(super) mod tree;
 pub(super) mod version;

@@ -11,7 +11,7 @@
 
 use crate::env::CurrentEnv;
 use crate::env::Mono;
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -25,9 +25,9 @@
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::CurrentEnv;
 use crate::env::{Env, RwLock};
+use crate::lsm::config::knobs;
 use crate::lsm::data::ranges::ends_after;
 use crate::lsm::data::ttl::ReadPoint;
-use crate::lsm::parts::knobs;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;

@@ -23,6 +23,8 @@ use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::sort::SharedSort;
 use crate::base::sorted_map::SortedMap;
 use crate::env::Env;
+use crate::lsm::config::knobs;
+use crate::lsm::config::prefix_filter::PrefixFilter;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
@@ -33,11 +35,9 @@ use crate::lsm::data::ttl;
 use crate::lsm::data::values::{
     GcThreshold, Readahead, ValueFile, ValueFileInfo, ValueFiles, ValueLoader, WastefulFile,
 };
-use crate::lsm::parts::counters::Counters;
-use crate::lsm::parts::counters::LevelStatistics;
-use crate::lsm::parts::knobs;
-use crate::lsm::parts::prefix_filter::PrefixFilter;
-use crate::lsm::parts::value::Value;
+use crate::lsm::metrics::counters::Counters;
+use crate::lsm::metrics::counters::LevelStatistics;
+use crate::lsm::reads::value::Value;
 use crate::lsm::versions::read_debt::ReadDebt;
 use crate::planted;
 use std::collections::BTreeSet;

@@ -7,10 +7,10 @@ use crate::base::Result;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::CurrentEnv;
 use crate::env::Env;
+use crate::lsm::config::knobs;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::{Expiry, Operand, format};
-use crate::lsm::parts::knobs;
 use crate::lsm::versions::version::Version;
 use std::sync::Arc;
 

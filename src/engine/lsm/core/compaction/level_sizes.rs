@@ -15,8 +15,8 @@
 //! Source: RocksDB `level_compaction_dynamic_level_bytes`.
 
 use crate::env::Env;
+use crate::lsm::config::options::Options;
 use crate::lsm::data::table::Table;
-use crate::lsm::parts::options::Options;
 use crate::lsm::versions::version::Version;
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file};
 use crate::lsm::core::state::Core;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::GcThreshold;
-use crate::lsm::parts::file_names::COMPACTING;
+use crate::lsm::files::file_names::COMPACTING;
 use crate::lsm::versions::version::Version;
 use std::sync::atomic::Ordering;
 

@@ -8,8 +8,8 @@
 //! For each job type, the limiter tracks the time until which the allowance is spent. Idle time earns no burst credit.
 
 use crate::env::{Env, Mono, Mutex};
+use crate::lsm::config::knobs;
 use crate::lsm::core::state::Core;
-use crate::lsm::parts::knobs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 

@@ -23,15 +23,15 @@ use crate::base::Result;
 use crate::base::key::{Tag, ValueKind};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::env::Env;
+use crate::lsm::config::compaction_filter::Filtering;
+use crate::lsm::config::compaction_filter::Verdict;
+use crate::lsm::config::knobs;
+use crate::lsm::config::merge::Merger;
 use crate::lsm::data::ranges::RangeTombstones;
 use crate::lsm::data::ttl::format::EXPIRY_BYTES;
 use crate::lsm::data::ttl::{self, Expiry, Operand, ReadPoint, forget_expired, merge_by_expiry};
 use crate::lsm::data::values::ValueFiles;
-use crate::lsm::parts::compaction_filter::Filtering;
-use crate::lsm::parts::compaction_filter::Verdict;
-use crate::lsm::parts::knobs;
-use crate::lsm::parts::merge::Merger;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::value::Value;
 use crate::planted;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -362,8 +362,8 @@ mod tests {
     use super::*;
     use crate::base::key::SeqNum;
     use crate::env::StdEnv;
-    use crate::lsm::parts::compaction_filter::CompactionFilter;
-    use crate::lsm::parts::merge::{Append, MergeOperator};
+    use crate::lsm::config::compaction_filter::CompactionFilter;
+    use crate::lsm::config::merge::{Append, MergeOperator};
     use ValueKind::{Delete, Merge, Put, PutTtl};
 
     /// Appends operands, but refuses to merge "bad".

@@ -8,9 +8,9 @@
 
 use super::plan::{Compaction, Work};
 use crate::env::Env;
+use crate::lsm::config::events::CompactionReason;
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::table::Table;
-use crate::lsm::parts::events::CompactionReason;
 use std::sync::Arc;
 
 /// The running compactions.

@@ -28,13 +28,13 @@ use super::shadowed_bytes::deleted_by_table;
 use super::{RunningCompactions, garbage};
 use crate::env::CurrentEnv;
 use crate::env::Env;
+use crate::lsm::config::events::CompactionReason;
+use crate::lsm::config::knobs;
+use crate::lsm::config::options::{CompactionStyle, Options};
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::GcThreshold;
-use crate::lsm::parts::events::CompactionReason;
-use crate::lsm::parts::knobs;
-use crate::lsm::parts::options::{CompactionStyle, Options};
 use crate::lsm::versions::version::Version;
 use std::sync::Arc;
 

@@ -13,10 +13,10 @@ use super::level_sizes::bytes;
 use super::picker::{PickerInput, in_place};
 use super::plan::Compaction;
 use crate::env::Env;
+use crate::lsm::config::events::CompactionReason;
+use crate::lsm::config::options::Options;
 use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::Table;
-use crate::lsm::parts::events::CompactionReason;
-use crate::lsm::parts::options::Options;
 use crate::lsm::versions::version::Version;
 use std::sync::Arc;
 

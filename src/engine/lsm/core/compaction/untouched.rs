@@ -14,9 +14,9 @@ use super::level_sizes::bytes;
 use super::plan::{Compaction, Work};
 use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
+use crate::lsm::config::events::CompactionReason;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::table::{Table, TableInfo};
-use crate::lsm::parts::events::CompactionReason;
 use std::sync::Arc;
 
 /// Returns `compaction` without its untouched tables, or `None` if there are none to skip.

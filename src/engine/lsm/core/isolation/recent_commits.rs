@@ -9,8 +9,8 @@
 
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::CurrentEnv;
+use crate::lsm::config::knobs;
 use crate::lsm::data::batch::format::Operation;
-use crate::lsm::parts::knobs;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 

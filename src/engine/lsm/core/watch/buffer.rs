@@ -2,9 +2,9 @@
 
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::CurrentEnv;
+use crate::lsm::config::knobs;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ttl;
-use crate::lsm::parts::knobs;
 use bytes::Bytes;
 use std::collections::VecDeque;
 

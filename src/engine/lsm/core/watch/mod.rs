@@ -33,7 +33,7 @@ use crate::base::Error;
 use crate::base::key::SeqNum;
 use crate::env::Env;
 use crate::log::Lsn;
-use crate::lsm::parts::options::Durability;
+use crate::lsm::config::options::Durability;
 use crate::planted;
 use registry::CommitProgress;
 

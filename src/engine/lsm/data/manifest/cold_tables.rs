@@ -5,7 +5,7 @@ use super::{read_current, read_manifest};
 use crate::base::{ErrorKind, Result};
 use crate::env::{Env, StdEnv};
 use crate::log::KeyRing;
-use crate::lsm::parts::cold::{ColdStorage, last_used};
+use crate::lsm::files::cold::{ColdStorage, last_used};
 use std::path::Path;
 
 impl ColdStorage {

@@ -68,14 +68,14 @@ use crate::base::coding::{Decoder, get_u32, put_slice, put_u32, put_u64, put_var
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::limits::{KEY_BYTES_MAX, KEYSPACE_NAME_BYTES_MAX};
 use crate::log::Lsn;
+use crate::lsm::config::merge::OPERATOR_NAME_BYTES_MAX;
 use crate::lsm::data::ranges::{RangeInfo, ends_after};
 use crate::lsm::data::table::TableInfo;
 use crate::lsm::data::table::format::{decode_uses, put_uses};
 use crate::lsm::data::values::ValueFileInfo;
-use crate::lsm::parts::crypt::{FileKey, KEY_HEADER_BYTES, KeyHeader};
-use crate::lsm::parts::file_names::{manifest_name, parse_number};
-use crate::lsm::parts::gate::Mark;
-use crate::lsm::parts::merge::OPERATOR_NAME_BYTES_MAX;
+use crate::lsm::files::crypt::{FileKey, KEY_HEADER_BYTES, KeyHeader};
+use crate::lsm::files::file_names::{manifest_name, parse_number};
+use crate::lsm::files::gate::Mark;
 
 const MAGIC: &[u8; 8] = b"AIDBMANI";
 const VERSION: u32 = 4;
@@ -619,7 +619,7 @@ mod tests {
     use super::*;
     use crate::env::StdEnv;
     use crate::lsm::data::values::ValueUse;
-    use crate::lsm::parts::crypt::{FileKind, KeyRing};
+    use crate::lsm::files::crypt::{FileKind, KeyRing};
     use proptest::prelude::*;
 
     fn edit(number: u64) -> VersionEdit {

@@ -9,9 +9,9 @@ use super::filter::MemtableFilter;
 use super::{ChunkPool, Memtable, NewEntry, SkipList, SortedBatch, WideTable};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
+use crate::lsm::config::options::MemtableKind;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Edge, MemoryRanges, RangeTombstones, Rewritten};
-use crate::lsm::parts::options::MemtableKind;
 use crate::planted;
 use std::sync::{Arc, Weak};
 

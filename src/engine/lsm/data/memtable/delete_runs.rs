@@ -18,9 +18,9 @@ use super::filter::MemtableFilter;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::CurrentEnv;
 use crate::env::Env;
+use crate::lsm::config::knobs;
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
-use crate::lsm::parts::knobs;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 

@@ -21,7 +21,7 @@ mod sorted;
 mod sync;
 mod wide;
 
-pub use crate::lsm::parts::options::MemtableKind;
+pub use crate::lsm::config::options::MemtableKind;
 pub use any::AnyMemtable;
 pub(in crate::lsm) use delete_runs::DeleteRun;
 pub(in crate::lsm) use pool::ChunkPool;

@@ -14,7 +14,7 @@ use super::tombstones::{RangeTombstones, Tombstone};
 use crate::base::key::SeqNum;
 use crate::env::CurrentEnv;
 use crate::env::{Env, RwLock};
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 

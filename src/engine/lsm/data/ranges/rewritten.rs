@@ -13,8 +13,8 @@
 use crate::base::key::SeqNum;
 use crate::env::CurrentEnv;
 use crate::env::{Env, RwLock};
+use crate::lsm::config::knobs;
 use crate::lsm::data::table::format::common_len;
-use crate::lsm::parts::knobs;
 use std::collections::BTreeMap;
 
 /// An inclusive key range.

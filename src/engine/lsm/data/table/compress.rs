@@ -12,8 +12,8 @@ use super::format::Damage;
 use super::zstandard;
 use crate::base::zstandard::{COMPRESSES, compressed_len_max, content_len};
 use crate::env::CurrentEnv;
-use crate::lsm::parts::knobs;
-use crate::lsm::parts::options::Compression;
+use crate::lsm::config::knobs;
+use crate::lsm::config::options::Compression;
 
 /// While compression is paused, one block in this many is tried.
 const RETRY_EVERY: u64 = 16;

@@ -8,7 +8,7 @@ use super::lookup::Resident;
 use super::partition::TablePartition;
 use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
-use crate::lsm::parts::early_reads::{ColdGauge, Extent, ReadPlan};
+use crate::lsm::reads::early_reads::{ColdGauge, Extent, ReadPlan};
 
 impl<E: Env> Table<E> {
     #[inline]

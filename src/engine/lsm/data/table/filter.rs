@@ -13,7 +13,7 @@ use super::format::Damage;
 use crate::base::coding::{get_u32, put_u32};
 use crate::base::prefetch::prefetch;
 use crate::env::CurrentEnv;
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 use bytes::Bytes;
 
 const BLOCK_BYTES: usize = 256;

@@ -90,11 +90,11 @@ use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, compare};
 use crate::base::limits::{KEY_BYTES_MAX, KEYSPACE_NAME_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::lsm::config::prefix_filter::{Extractor, PrefixFilter};
 use crate::lsm::data::ranges::RangeInfo;
 use crate::lsm::data::ttl::expiries::Expiries;
 use crate::lsm::data::values::ValueUse;
-use crate::lsm::parts::crypt::KEY_HEADER_BYTES;
-use crate::lsm::parts::prefix_filter::{Extractor, PrefixFilter};
+use crate::lsm::files::crypt::KEY_HEADER_BYTES;
 use std::cmp::Ordering;
 
 /// A description of the corruption. The caller adds the file and offset.

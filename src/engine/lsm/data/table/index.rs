@@ -17,7 +17,7 @@ use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::prefetch::{prefetch, prefetch_lines};
 use crate::env::CurrentEnv;
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;

@@ -13,7 +13,7 @@ use crate::base::key::{SeqNum, Tag};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::lsm::data::values::reference_of;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::value::Value;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;

@@ -20,7 +20,7 @@ pub mod salvage;
 mod seal;
 mod zstandard;
 
-pub use crate::lsm::parts::options::Compression;
+pub use crate::lsm::config::options::Compression;
 pub use builder::TableBuilder;
 pub(in crate::lsm) use compress::Backoff;
 pub use iterator::TableIterator;
@@ -31,8 +31,8 @@ pub use reader::Table;
 use super::ranges::{Edge, RangeInfo, ends_after};
 use super::values::ValueUse;
 use crate::base::key::{SeqNum, Tag};
-use crate::lsm::parts::crypt::KeyRing;
-use crate::lsm::parts::options;
+use crate::lsm::config::options;
+use crate::lsm::files::crypt::KeyRing;
 
 /// Options for writing a table.
 #[derive(Clone, Debug, PartialEq, Eq)]

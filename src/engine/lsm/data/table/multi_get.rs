@@ -13,9 +13,9 @@ use super::lookup::EntryLocation;
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
-use crate::lsm::parts::early_reads::ReadPlan;
-use crate::lsm::parts::knobs;
-use crate::lsm::parts::value::Value;
+use crate::lsm::config::knobs;
+use crate::lsm::reads::early_reads::ReadPlan;
+use crate::lsm::reads::value::Value;
 
 /// A key to look up.
 #[derive(Clone, Copy, Debug)]

@@ -11,7 +11,7 @@ use super::format::prefix_hash;
 use super::lookup::Resident;
 use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
-use crate::lsm::parts::prefix_filter::PrefixFilter;
+use crate::lsm::config::prefix_filter::PrefixFilter;
 
 /// A filter query for the prefix that every key in a scan shares.
 #[derive(Clone, Copy)]

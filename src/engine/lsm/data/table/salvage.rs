@@ -20,7 +20,7 @@ use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, insist};
 use crate::lsm::data::ranges::format::{self as ranges, Fragment};
 use crate::lsm::data::ranges::set_of;
-use crate::lsm::parts::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing};
+use crate::lsm::files::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 

@@ -11,8 +11,8 @@ use super::compress::{self};
 use super::format::{BLOCK_RAW_BYTES_MAX, Damage};
 use crate::base::checksum::crc32;
 use crate::base::coding::{get_u32, put_u32};
-use crate::lsm::parts::crypt::{FileKey, TAG_BYTES};
-use crate::lsm::parts::options::Compression;
+use crate::lsm::config::options::Compression;
+use crate::lsm::files::crypt::{FileKey, TAG_BYTES};
 use bytes::Bytes;
 
 /// Bytes that sealing adds to a plain payload.
@@ -186,7 +186,7 @@ pub fn unseal(stored: &[u8], file_no: u64, offset: u64) -> Result<Bytes, Damage>
 mod tests {
     use super::*;
     use crate::env::StdEnv;
-    use crate::lsm::parts::crypt::{FileKind, KeyRing};
+    use crate::lsm::files::crypt::{FileKind, KeyRing};
     use proptest::prelude::*;
 
     fn key() -> FileKey {

@@ -7,7 +7,7 @@
 
 use super::format;
 use crate::env::CurrentEnv;
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 
 /// Summarizes when a table's values expire. Times are in microseconds since 1970-01-01 UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

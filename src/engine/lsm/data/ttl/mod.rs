@@ -26,7 +26,7 @@ pub(in crate::lsm) use self::operand::{Expiry, Operand, forget_expired, merge_by
 
 use self::format::EXPIRY_BYTES;
 use crate::base::key::SeqNum;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::value::Value;
 
 /// Returns the value in `bytes` if it has not expired at `time`. Returns `None` if the bytes are too short.
 #[cold]

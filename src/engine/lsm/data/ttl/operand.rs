@@ -15,7 +15,7 @@
 
 use super::format::{EXPIRY_BYTES, decode, with_time};
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::value::Value;
 
 /// The placeholder for an operand that has no commit time. It is later than any expiry time.
 const NO_TIME: u64 = u64::MAX;

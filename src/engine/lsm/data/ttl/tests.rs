@@ -3,10 +3,10 @@
 use super::{Expiry, ReadPoint, format};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::StdEnv;
+use crate::lsm::config::merge::{Append, Merger};
 use crate::lsm::core::compaction::{Read, Rewrite};
 use crate::lsm::data::internal_iterator::testing::VecIterator;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
-use crate::lsm::parts::merge::{Append, Merger};
 use crate::lsm::versions::db_iter::{Bounds, Cursor, ReadView};
 use proptest::prelude::*;
 use std::sync::Arc;

@@ -41,7 +41,7 @@ use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64, put_varint};
 use crate::lsm::data::table::Compression;
 use crate::lsm::data::table::format::{Damage, SEAL_BYTES, Seal};
-use crate::lsm::parts::crypt::{KEY_HEADER_BYTES, KeyHeader};
+use crate::lsm::files::crypt::{KEY_HEADER_BYTES, KeyHeader};
 use std::ops::Range;
 
 const MAGIC: [u8; 8] = *b"AIDBVALS";

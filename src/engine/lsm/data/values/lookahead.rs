@@ -4,7 +4,7 @@
 //! entries may turn out to be shadowed by newer ones.
 
 use super::format::Reference;
-use crate::lsm::parts::early_reads::ScanWindow;
+use crate::lsm::reads::early_reads::ScanWindow;
 
 /// A blob file is sorted by key, so a long forward scan reads each one in order. After this many values it leaves them
 /// to the kernel's read-ahead, which makes larger requests.

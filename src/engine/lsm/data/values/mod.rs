@@ -50,8 +50,8 @@ use crate::base::key::{Tag, ValueKind};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
 use crate::env::Env;
-use crate::lsm::parts::early_reads::ReadPlan;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::early_reads::ReadPlan;
+use crate::lsm::reads::value::Value;
 use crate::planted;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -298,7 +298,7 @@ impl<E: Env> ValueFiles<E> {
     #[cold]
     fn corruption(&self, file_no: u64, damage: Damage) -> Error {
         let dir = self.files().next().and_then(|file| file.path().parent()).map(PathBuf::from).unwrap_or_default();
-        Error::corruption(&crate::lsm::parts::file_names::value_path(&dir, file_no), 0, damage)
+        Error::corruption(&crate::lsm::files::file_names::value_path(&dir, file_no), 0, damage)
     }
 }
 

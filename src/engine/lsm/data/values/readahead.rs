@@ -2,7 +2,7 @@
 
 use super::format::Reference;
 use crate::env::CurrentEnv;
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 
 /// One cursor's buffer of unverified bytes from a blob file.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 use crate::planted;
 use std::io;
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::value::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(crate) type AcceptsRecord = Box<dyn Fn(&[u8]) -> bool + Send + Sync>;

@@ -8,10 +8,10 @@ use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::env::Env;
 use crate::lsm::data::manifest::format::{encode_current, encode_file};
+use crate::lsm::files::cold::explanation_of;
+use crate::lsm::files::crypt::{FileKey, FileKind};
+use crate::lsm::files::file_names::{COLD, CURRENT, manifest_name};
 use crate::lsm::handles::db::Engine;
-use crate::lsm::parts::cold::explanation_of;
-use crate::lsm::parts::crypt::{FileKey, FileKind};
-use crate::lsm::parts::file_names::{COLD, CURRENT, manifest_name};
 use std::path::Path;
 
 /// The live files at one point in time, protected from deletion by compaction.

@@ -7,12 +7,12 @@
 use super::{SyncCommit, Transaction};
 use crate::base::Result;
 use crate::env::{Env, Mono};
+use crate::lsm::config::knobs;
 use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::core::isolation::held_locks::HeldLocks;
 use crate::lsm::core::isolation::read_set::ReadSet;
 use crate::lsm::core::isolation::reservations::{Committer, ReservationGuard, ReservedKeys};
 use crate::lsm::core::state::Core;
-use crate::lsm::parts::knobs;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use crate::env::Env;
 use crate::lsm::core::state::Core;
 use crate::lsm::handles::db::Engine;
 use crate::lsm::handles::keyspace::Keyspace;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::value::Value;
 
 impl<E: Env> Engine<E> {
     /// Runs `body` in a transaction and commits it. After a conflict `body` runs again in a new transaction, up to 20

@@ -9,7 +9,7 @@ use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::ttl::format;
 use crate::lsm::handles::keyspace::Keyspace;
 use crate::lsm::handles::map_support::Lifetime;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::value::Value;
 use crate::lsm::versions::tree::Tree;
 use std::ops::RangeBounds;
 use std::sync::Arc;

@@ -20,11 +20,11 @@ use super::{Bounds, ReadView};
 use crate::base::key::{SeqNum, Tag, ValueKind, same};
 use crate::base::{Error, Result};
 use crate::env::CurrentEnv;
+use crate::lsm::config::knobs;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::Edge;
 use crate::lsm::data::ttl::{self, Operand, ReadPoint, forget_expired};
-use crate::lsm::parts::knobs;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::value::Value;
 use crate::lsm::versions::skip_ranges::{KeySpan, TombstoneRun};
 use std::cell::OnceCell;
 

@@ -8,8 +8,8 @@ use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::ranges::{Limits, ends_after};
 use crate::lsm::data::table::TableIterator;
 use crate::lsm::data::values::Lookahead;
-use crate::lsm::parts::early_reads::ReadPlan;
-use crate::lsm::parts::value::Value;
+use crate::lsm::reads::early_reads::ReadPlan;
+use crate::lsm::reads::value::Value;
 use std::sync::Arc;
 
 /// Iterates over a sorted run, keeping one table open at a time.

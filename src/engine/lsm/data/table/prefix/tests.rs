@@ -8,7 +8,7 @@ use crate::base::key::ValueKind;
 use crate::log::test_env::TestEnv;
 use crate::lsm::data::table::format::{decode_prefix_filter, put_prefix_filter};
 use crate::lsm::data::table::{Compression, TableBuilder, TableOptions};
-use crate::lsm::parts::cache::BlockCache;
+use crate::lsm::reads::cache::BlockCache;
 use std::path::Path;
 
 const FIXED: PrefixFilter = PrefixFilter::fixed(5);

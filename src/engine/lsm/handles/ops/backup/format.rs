@@ -52,7 +52,7 @@ use crate::base::sort::SharedSort;
 use crate::log::Lsn;
 use crate::lsm::data::manifest::format as manifest;
 use crate::lsm::data::manifest::format::VersionEdit;
-use crate::lsm::parts::crypt::{FileKey, KEY_HEADER_BYTES, KeyHeader, TAG_BYTES};
+use crate::lsm::files::crypt::{FileKey, KEY_HEADER_BYTES, KeyHeader, TAG_BYTES};
 use crate::lsm::versions::version::Edits;
 
 const MAGIC: &[u8; 8] = b"AIDBBKUP";

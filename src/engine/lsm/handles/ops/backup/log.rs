@@ -10,8 +10,8 @@ use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
 use crate::env::CurrentEnv;
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
-use crate::lsm::parts::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing, TAG_BYTES};
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
+use crate::lsm::files::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader, KeyRing, TAG_BYTES};
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -13,11 +13,11 @@ use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::{Disk, Env, StdEnv};
 use crate::log::{Frame, FrameKind, Lsn};
+use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::decode_record;
+use crate::lsm::files::crypt::KeyRing;
+use crate::lsm::files::file_names::{table_path, value_path};
 use crate::lsm::handles::ops::files::copy;
-use crate::lsm::parts::crypt::KeyRing;
-use crate::lsm::parts::file_names::{table_path, value_path};
-use crate::lsm::parts::options::Options;
 use std::fmt;
 use std::path::Path;
 

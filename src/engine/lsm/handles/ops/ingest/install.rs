@@ -24,6 +24,7 @@ use crate::base::sort::SharedSort;
 use crate::base::{Error, Result, report_panic};
 use crate::env::{Env, EnvCondvar};
 use crate::log::{Append, FrameKind, Lsn};
+use crate::lsm::config::options::Options;
 use crate::lsm::core::commit::{CommitInfo, Leader};
 use crate::lsm::core::compaction::SuspendedBy;
 use crate::lsm::core::state::{Change, Core};
@@ -32,7 +33,6 @@ use crate::lsm::data::batch::format::{NOWHERE, Operation, put_operation, record_
 use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::handles::map_support::dependent_trees;
-use crate::lsm::parts::options::Options;
 use crate::lsm::versions::db_iter::Bounds;
 use crate::lsm::versions::tree::Tree;
 use crate::lsm::versions::version::Version;

@@ -12,7 +12,7 @@ use crate::lsm::core::compaction::picker::table_options;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::table::{TableBuilder, TableInfo, TableIterator, TableOptions};
-use crate::lsm::parts::file_names::table_path;
+use crate::lsm::files::file_names::table_path;
 use crate::lsm::versions::internal_keyspaces::SORT_KEYSPACE;
 use std::collections::VecDeque;
 use std::sync::Arc;

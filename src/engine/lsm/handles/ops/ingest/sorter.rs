@@ -12,10 +12,10 @@ use super::writer::{TableSpec, TableWriter, WrittenTables};
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};
 use crate::env::Env;
+use crate::lsm::config::knobs;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::table::format::head_behind;
 use crate::lsm::data::ttl::format::EXPIRY_BYTES;
-use crate::lsm::parts::knobs;
 use crate::planted;
 
 /// What happens to entries with the same key.

@@ -2,11 +2,11 @@
 
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env};
+use crate::lsm::config::options::Options;
 use crate::lsm::core::recovery::lock;
 use crate::lsm::data::manifest::cold_tables::ignore_harmless_corruption;
-use crate::lsm::parts::cold::{self, ColdStorage};
-use crate::lsm::parts::file_names::{FileType, table_path};
-use crate::lsm::parts::options::Options;
+use crate::lsm::files::cold::{self, ColdStorage};
+use crate::lsm::files::file_names::{FileType, table_path};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};

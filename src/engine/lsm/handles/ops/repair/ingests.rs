@@ -12,8 +12,8 @@ use crate::env::{Disk, Env};
 use crate::log::salvage::salvage;
 use crate::lsm::data::batch::format::NOWHERE;
 use crate::lsm::data::batch::frame::records_of;
-use crate::lsm::parts::crypt::KeyRing;
-use crate::lsm::parts::file_names::WAL_DIR;
+use crate::lsm::files::crypt::KeyRing;
+use crate::lsm::files::file_names::WAL_DIR;
 use std::io;
 use std::path::Path;
 

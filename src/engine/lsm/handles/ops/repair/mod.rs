@@ -43,7 +43,7 @@ pub use report::{Lost, RepairReport};
 
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
-use crate::lsm::parts::options::Options;
+use crate::lsm::config::options::Options;
 use dirs::Dirs;
 use scan::RepairScan;
 use std::path::Path;

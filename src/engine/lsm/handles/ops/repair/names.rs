@@ -15,10 +15,10 @@ use crate::base::Result;
 use crate::base::coding::Decoder;
 use crate::base::key::ValueKind;
 use crate::env::Env;
+use crate::lsm::config::declarations::check_keyspace_name;
+use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::{DEFAULT_KEYSPACE, NOWHERE, Operation};
 use crate::lsm::data::table::salvage::Salvage;
-use crate::lsm::parts::declarations::check_keyspace_name;
-use crate::lsm::parts::options::Options;
 use crate::lsm::versions::internal_keyspaces::{
     CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, generated_name, is_internal_keyspace,
 };

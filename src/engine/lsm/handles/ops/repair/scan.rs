@@ -15,18 +15,18 @@ use crate::log::chain::SegmentChain;
 use crate::log::salvage::salvage;
 use crate::log::verify::verify;
 use crate::log::view::ReadOnlyChain;
+use crate::lsm::config::options::Options;
 use crate::lsm::core::recovery::{ManifestContents, Replayed};
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::batch::frame::records_of;
 use crate::lsm::data::table::salvage::Salvage;
 use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::ttl::Reading;
+use crate::lsm::files::cold::explained_marker;
+use crate::lsm::files::file_names::{FileType, INCOMPLETE, LOST_DIR, WAL_DIR, parse_number};
+use crate::lsm::files::gate::Mark;
 use crate::lsm::handles::ops::read_only::replay;
-use crate::lsm::parts::cache::BlockCache;
-use crate::lsm::parts::cold::explained_marker;
-use crate::lsm::parts::file_names::{FileType, INCOMPLETE, LOST_DIR, WAL_DIR, parse_number};
-use crate::lsm::parts::gate::Mark;
-use crate::lsm::parts::options::Options;
+use crate::lsm::reads::cache::BlockCache;
 use crate::lsm::versions::internal_keyspaces::{
     INDEX_KEYSPACE_PREFIX, SORT_KEYSPACE, generated_name, is_version_keyspace, staged_name,
 };

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::env::StdEnv;
+use crate::lsm::config::merge::{Append, Merger};
 use crate::lsm::data::internal_iterator::testing::Counting;
 use crate::lsm::data::memtable::{AnyMemtable, MemtableKind};
 use crate::lsm::data::ranges::{Layer, uncovered};
-use crate::lsm::parts::merge::{Append, Merger};
 use crate::lsm::versions::skip_ranges::{SkipRangeReader, SkipRanges};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

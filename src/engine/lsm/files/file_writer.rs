@@ -6,7 +6,7 @@
 use crate::base::{Error, Result};
 use crate::env::CurrentEnv;
 use crate::env::DiskFile;
-use crate::lsm::parts::knobs;
+use crate::lsm::config::knobs;
 use std::path::Path;
 
 /// How much of a buffer to write.

@@ -8,12 +8,12 @@
 //! from the device. **Checked by** `cluster_wide_faults_expose_planted_bugs` and
 //! `sim/src/profile/node/fault_scenarios.rs`.
 
-use super::cache::BlockCache;
 use super::device_watch::DeviceWatch;
 use super::file_names::FileType;
 use crate::base::logging;
 use crate::base::{Error, Result};
 use crate::env::{DiskFile, insist};
+use crate::lsm::reads::cache::BlockCache;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};

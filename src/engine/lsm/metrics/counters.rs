@@ -1,8 +1,8 @@
 //! [`Counters`]: lock-free event counts since the engine was opened, updated by writers, readers and background
 //! threads.
 
-use super::options::LEVELS_MAX;
 use super::striped::StripedCounter;
+use crate::lsm::config::options::LEVELS_MAX;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A counter shared between threads.

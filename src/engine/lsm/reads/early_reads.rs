@@ -11,9 +11,9 @@
 //! [`StdEnv`](crate::env::StdEnv) can only on Linux.
 
 use super::cache::BlockCache;
-use super::knobs;
 use crate::base::sort::SharedSort;
 use crate::env::{CurrentEnv, DiskFile};
+use crate::lsm::config::knobs;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -13,12 +13,12 @@
 //!
 //! Predefined operators: [`AddI64`], [`Append`], [`Max`], [`Min`].
 
-use super::value::Value;
 use crate::base::coding::{get_u64, put_u64};
 use crate::base::key::Tag;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::logging;
 use crate::base::{Error, Result};
+use crate::lsm::reads::value::Value;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

@@ -5,14 +5,14 @@
 //! their block size, compression and filter.
 
 use super::budget::Budget;
-use super::cold::ColdStorage;
 use super::compaction_filter::CompactionFilter;
-use super::crypt::KeyRing;
 use super::events::Listener;
 use super::merge::{MergeOperator, OPERATOR_NAME_BYTES_MAX};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::release::Release;
 use crate::base::{Error, Result};
+use crate::lsm::files::cold::ColdStorage;
+use crate::lsm::files::crypt::KeyRing;
 use std::sync::Arc;
 
 /// Maximum number of levels in a tree.

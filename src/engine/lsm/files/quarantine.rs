@@ -9,10 +9,10 @@
 //! move back.
 
 use super::file_names::{FileType, LOST_DIR, RESERVE, is_of_engine};
-use super::options::Options;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env, write_file_atomic};
+use crate::lsm::config::options::Options;
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};

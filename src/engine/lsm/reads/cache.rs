@@ -13,11 +13,11 @@
 //! - Partitions have priority over data blocks. The exception is the last level when not all partitions fit, because
 //!   reads of that level would evict the partitions that every lookup needs.
 
-use super::corruption::CorruptionState;
 use super::early_reads::ColdGauge;
-use super::striped::StripedCounter;
 use crate::base::hash::FixedHasher;
 use crate::base::prefetch::prefetch_lines;
+use crate::lsm::files::corruption::CorruptionState;
+use crate::lsm::metrics::striped::StripedCounter;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};

@@ -1,0 +1,23 @@
+//! The database directory and the health of its files, regardless of the entries in them.
+//!
+//! | module | content |
+//! |---|---|
+//! | `file_names`, `file_writer`, `crypt` | file names, write buffering and encryption |
+//! | `cold`, `reserve`, `quarantine` | cold storage, the full-disk reserve and quarantine |
+//! | `gate` | the format marker that locks out older releases |
+//! | `corruption`, `open_retry`, `device_watch` | corruption tracking, retries on open, and hung I/O detection |
+
+#[doc(hidden)]
+pub mod cold;
+pub(crate) mod corruption;
+#[doc(hidden)]
+pub mod crypt;
+pub(super) mod device_watch;
+pub(crate) mod file_names;
+pub(super) mod file_writer;
+pub(crate) mod gate;
+#[doc(hidden)]
+pub mod open_retry;
+#[doc(hidden)]
+pub mod quarantine;
+pub(super) mod reserve;

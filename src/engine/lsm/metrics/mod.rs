@@ -1,0 +1,5 @@
+//! Event `counters` and latency histograms (`timings`), which any thread updates without a lock.
+
+pub(super) mod counters;
+pub(super) mod striped;
+pub(super) mod timings;
