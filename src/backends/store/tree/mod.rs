@@ -23,7 +23,6 @@ mod tests;
 pub(crate) use cursor::Cursor;
 
 use crate::lsm::Value;
-use aidb_engine::internal::prefetch;
 use node::{KEYS_MAX, Node};
 use std::sync::Arc;
 
@@ -93,9 +92,7 @@ impl Tree {
         while searches.first().is_some_and(|(node, _)| !node.is_leaf()) {
             for (node, key) in &mut searches {
                 *node = &node.children[node.child_of(key)].node;
-                for at in (0..size_of::<Node>()).step_by(64) {
-                    prefetch(std::ptr::from_ref(*node).wrapping_byte_add(at));
-                }
+                node.warm();
             }
         }
 

@@ -13,9 +13,9 @@
 //! **Invariants** ([`Node::check`]): keys lie between their separators; no child is empty; `below` is the sum of the
 //! children; each child has the number of its entries. **Checked by** `matches_btreemap_and_clones_never_change`.
 
-use super::page::{Page, clone_with_capacity, release, reserve};
+use super::page::{CACHE_LINE_BYTES, Page, clone_with_capacity, release, reserve};
 use crate::lsm::Value;
-use aidb_engine::internal::common_len;
+use aidb_engine::internal::{common_len, prefetch};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -193,13 +193,37 @@ impl Node {
 
         // Rebalancing changes the children, so each group of keys looks up its own.
         let mut rest = keys;
+        let changes_most_children = keys.len() >= node.children.len();
         while let [first, later @ ..] = rest {
             let index = node.child_of(first);
+            if changes_most_children {
+                node.warm_children_after(index);
+            }
+
             let is_last = index == node.page.len();
             let count = 1 + later.iter().take_while(|key| is_last || node.page.is_before(key, index)).count();
             node.change(index, |child| Node::remove_all(child, &rest[..count], old, indexes));
             node.rebalance(index);
             rest = &rest[count..];
+        }
+    }
+
+    /// Prefetches the entries of the child after `index`, and the node after that, which points to its own entries.
+    #[inline]
+    fn warm_children_after(&self, index: usize) {
+        if let Some(child) = self.children.get(index + 2) {
+            child.node.warm();
+        }
+        if let Some(child) = self.children.get(index + 1) {
+            child.node.page.warm_all();
+        }
+    }
+
+    /// Prefetches the node itself, without its entries.
+    #[inline]
+    pub(super) fn warm(&self) {
+        for at in (0..size_of::<Node>()).step_by(CACHE_LINE_BYTES) {
+            prefetch(std::ptr::from_ref(self).wrapping_byte_add(at));
         }
     }
 

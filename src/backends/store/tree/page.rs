@@ -24,6 +24,8 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// The distance between prefetches.
+pub(super) const CACHE_LINE_BYTES: usize = 64;
 /// Maximum prefix length, chosen so that a node exactly fills an allocator size class.
 const PREFIX_BYTES_MAX: usize = 39;
 /// Vectors grow by at least this many bytes.
@@ -263,6 +265,17 @@ impl Page {
     pub(super) fn warm(&self, key: &[u8]) {
         let head = head_behind(key, key.len().min(self.prefix().len()));
         prefetch(self.ends.as_ptr().wrapping_add(self.estimate(head)));
+    }
+
+    /// Prefetches all inline entries.
+    #[inline]
+    pub(super) fn warm_all(&self) {
+        for end in self.ends.iter().step_by(CACHE_LINE_BYTES / size_of::<u16>()) {
+            prefetch(end);
+        }
+        for byte in self.bytes.iter().step_by(CACHE_LINE_BYTES) {
+            prefetch(byte);
+        }
     }
 
     fn update_outer_heads(&mut self) {
