@@ -30,6 +30,7 @@ use super::format::{
 };
 use super::index::format::footer_frame_bytes;
 use super::index::{Noted, SegmentIndex};
+use super::knobs;
 use super::segment::{frame_location, random_bytes};
 use super::types::{Append, Appended, Find, LogOptions, Lsn};
 use crate::base::checksum::crc32c;
@@ -42,8 +43,6 @@ use std::time::Duration;
 pub(super) const MARK_PAYLOAD: [u8; 8] = [0; 8];
 /// Size of a MARK frame.
 const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
-/// A compact frame has no timestamp, so a full one is written once the last timestamp is this many microseconds old.
-const TS_AGE_MICROS_MAX: u64 = 1_000_000;
 
 /// Holds frames that have been appended but not yet written to the OS.
 pub(super) struct LogBuffer {
@@ -480,7 +479,7 @@ impl LogBuffer {
         if !is_representable || end + self.trailer_bytes() > self.allocated_end {
             return None;
         }
-        if self.bytes.is_empty() && self.time(env) - self.ts >= TS_AGE_MICROS_MAX {
+        if self.bytes.is_empty() && knobs::TS_AGE_MICROS_MAX.is_reached(env, self.time(env) - self.ts) {
             return None;
         }
 

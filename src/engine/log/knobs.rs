@@ -41,6 +41,8 @@ crate::declare_knobs! {
     NEXT_BLOCKS: u64 = "log.next_blocks", 1024, min 2;
     /// Maximum number of bytes that are carried over a roll: enough to sustain 80 MB/s of appends for 50 ms.
     CARRIED_BYTES_MAX: u64 = "aof.carried", 4 << 20, min 1;
+    /// A compact frame has no timestamp, so a full one is written once the last timestamp is this many microseconds old.
+    TS_AGE_MICROS_MAX: u64 = "log.timestamp_age_micros", 1_000_000, min 1;
 
     // Reads and recovery
 

@@ -400,7 +400,9 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
             match self.frame(lsn, limit, end)? {
                 Some(stored_header) => {
                     let header = stored_header.fields;
-                    if header.ts < ts && !stored_header.is_compact {
+                    // A compact frame shares the time of the full frame before it.
+                    let frame_ts = if stored_header.is_compact { ts.max(header.ts) } else { header.ts };
+                    if frame_ts < ts {
                         self.damage(self.offset(lsn), "the frame goes back in time");
                     } else if self.is_clean() {
                         self.index.note(&Noted {
@@ -409,7 +411,7 @@ impl<'a, E: Env> SegmentVerifier<'a, E> {
                             count: header.count,
                             len: header.len,
                             first_id: header.first_id,
-                            ts: header.ts,
+                            ts: frame_ts,
                         });
                     }
 

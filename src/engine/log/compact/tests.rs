@@ -387,3 +387,17 @@ fn a_full_frame_records_the_time_once_a_second() {
     log.tail(crate::log::Lsn(0)).unwrap().replay(&mut note).unwrap();
     assert_eq!(read, written);
 }
+
+#[test]
+fn compact_frames_after_a_later_full_frame_pass_verification() {
+    let env = TestEnv::below();
+    let (log, _) = open(&env, Layout::Compact).unwrap();
+    for (id, wall) in [(1, 11_000_000), (2, 11_000_001), (3, 13_000_000), (4, 13_000_001)] {
+        env.set_wall(wall);
+        write(&log, id, 1, 8);
+    }
+    log.close().unwrap();
+
+    let report = verify(&env, Path::new(DIR), false).unwrap();
+    assert!(report.faults.is_empty(), "{report:?}");
+}
