@@ -179,6 +179,33 @@ fn records_after_a_log_gap_are_recovered() {
     assert!(!run_repair(dir).needed);
 }
 
+#[test]
+fn corruption_that_no_commit_follows_is_reported_as_a_loss() {
+    let zero_header: fn(&mut [u8]) = |segment| segment[..512].fill(0);
+    let flip_last_value: fn(&mut [u8]) = |segment| {
+        let at = segment.windows(10).position(|window| window == b"last value").unwrap();
+        segment[at] ^= 1;
+    };
+    for corrupt in [zero_header, flip_last_value] {
+        let dir = TempDir::new().unwrap();
+        let dir = dir.path();
+        let db = DB::open(dir, Options { wal_segment_bytes: 1 << 20, ..tiny() }).unwrap();
+        db.put("first", "first value").unwrap();
+        db.put("last", "last value").unwrap();
+        db.close().unwrap();
+
+        let is_segment = |path: &PathBuf| path.extension().is_some_and(|kind| kind == "log");
+        let segment = find(dir, "wal").into_iter().rfind(is_segment).unwrap();
+        let mut bytes = fs::read(&segment).unwrap();
+        corrupt(&mut bytes);
+        fs::write(&segment, bytes).unwrap();
+
+        let report = run_repair(dir);
+        assert!(!content(dir)[0].contains_key(&b"last"[..]));
+        assert!(report.loses_entries(), "{report}");
+    }
+}
+
 /// The sequence number and value of every write to each key in the default keyspace.
 type History = BTreeMap<Vec<u8>, Vec<(u64, Option<Vec<u8>>)>>;
 

@@ -12,7 +12,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env, OpenMode, insist};
 use crate::log::Lsn;
 use crate::log::chain::SegmentChain;
-use crate::log::salvage::salvage;
+use crate::log::salvage::{Gap, salvage};
 use crate::log::verify::verify;
 use crate::log::view::ReadOnlyChain;
 use crate::lsm::config::options::Options;
@@ -417,20 +417,21 @@ impl RepairScan {
     ) -> Result<()> {
         let wal_dir = dir.join(WAL_DIR);
         let listed = env.disk().list(&wal_dir);
-        let has_segments = listed.is_ok_and(|entries| {
-            entries.iter().any(|entry| Path::new(&entry.name).extension().is_some_and(|kind| kind == "log"))
-        });
-        if !has_segments {
+        let names_in_wal = listed.into_iter().flatten().map(|entry| wal_dir.join(entry.name));
+        let segments = names_in_wal.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
+        let Some(newest_segment) = segments.max() else {
             let what = "has no segments: unflushed writes are lost".to_owned();
             report.lost.push(Lost { file: wal_dir, what, loses_entries: true, ..Lost::default() });
             return Ok(());
-        }
+        };
 
         let flushed = self.flushed();
         let mut last = flushed;
         let mut lost = Vec::new();
         let mut seqs = Vec::new();
+        let mut last_frame = None;
         let gaps = salvage(env, &wal_dir, options.encryption.as_ref(), &mut |frame| {
+            last_frame = Some(frame.lsn);
             for record in records_of(frame) {
                 match record {
                     Ok((_, record)) => {
@@ -460,6 +461,19 @@ impl RepairScan {
         if let Some(last) = last.filter(|last| self.exact && *last < self.last_seq) {
             seqs.push((SeqNum(last.0 + 1), self.last_seq));
         }
+
+        // Only a later commit's sequence number tells what a gap held. A gap at offset 0 stands for a whole segment.
+        let may_hide_commits = |gap: &&Gap| match gap.offset {
+            0 => gap.file == newest_segment || last_frame.is_none(),
+            _ => last_frame < Some(gap.to) && (!self.exact || gap.to > self.position.lsn),
+        };
+        lost.extend(gaps.iter().filter(may_hide_commits).map(|gap| Lost {
+            file: gap.file.clone(),
+            offset: gap.offset,
+            what: "no readable commit follows, so the last unflushed writes may be missing".to_owned(),
+            loses_entries: true,
+            ..Lost::default()
+        }));
 
         report.lost.extend(lost);
         report.lost_seqs.extend(seqs);
