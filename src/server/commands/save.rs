@@ -6,12 +6,13 @@ use crate::command::registry::{ADMIN, FAST, Keys, LOADING, NO_ASYNC_LOADING, NO_
 use crate::server::Server;
 use crate::server::config::setting;
 use crate::server::storage::compact::finish_key_rotation;
+use aidb_command::internal::{REPAIRS_LOG, tagged};
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("backup", backup, "[ASYNC|ANEW]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
         .docs(SERVER, "1.0.0", "O(bytes)", "Adds a backup of the server or its cluster to backup-target."),
-    Command::new("bgrewriteaof", rewrite, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
+    tagged(REPAIRS_LOG, Command::new("bgrewriteaof", rewrite, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING))
         .docs(SERVER, "1.0.0", "O(1)", "Rewrites the append-only file in the background."),
     Command::new("bgsave", bgsave, "[SCHEDULE|CANCEL]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .docs(SERVER, "1.0.0", "O(1)", "Writes all databases to the RDB file in the background, or cancels a save."),

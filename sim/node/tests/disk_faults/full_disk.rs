@@ -173,3 +173,28 @@ fn transactions_are_atomic_on_a_disk_that_is_too_small_for_them() {
         limit_capacity(&format!("{MEMORY_ENGINE} --appendfsync {policy}"), 1..12);
     }
 }
+
+#[test]
+fn a_stale_replica_accepts_a_rewrite_only_if_its_log_has_failed() {
+    let rewrite_as_replica = |client: &mut Client| {
+        client.order("REPLICAOF 127.0.0.1 1")?;
+        let reply = client.ask("BGREWRITEAOF")?;
+        client.order("REPLICAOF NO ONE")?;
+        Some(reply)
+    };
+    let session = move |client: &mut Client| {
+        let while_healthy = rewrite_as_replica(client)?;
+        assert!(!is_success(&client.ask(&format!("SET large {}", "x".repeat(4 * VALUE_BYTES as usize)))?));
+        Some((while_healthy, rewrite_as_replica(client)?))
+    };
+
+    let mut config = world(Vec::new());
+    config.faults.capacity_bytes = Some(6 * CAPACITY_STEP_BYTES);
+    let outcome = run(&config, |harness| {
+        let flags = format!("{MEMORY_ENGINE} --appendfsync always --replica-serve-stale-data no");
+        let (while_healthy, while_failed) = serve(harness, &flags, LIFETIME, session).unwrap().unwrap();
+        assert!(while_healthy.starts_with("-MASTERDOWN"), "{while_healthy}");
+        assert!(while_failed.contains("rewriting started"), "{while_failed}");
+    });
+    assert_eq!(outcome.violation, None);
+}

@@ -54,6 +54,8 @@ pub const BEFORE_JOIN: Tags = 1 << 20;
 pub const REPEATABLE: Tags = 1 << 21;
 /// Must not be repeated after a failover, although it is neither administrative nor a write.
 pub const UNREPEATABLE: Tags = 1 << 22;
+/// Replaces a failed append-only file, so a replica that is stale because of that failure must accept it.
+pub const REPAIRS_LOG: Tags = 1 << 23;
 
 /// Adds `tags` to a table row.
 pub const fn tagged<F: Copy>(tags: Tags, mut command: Command<F>) -> Command<F> {

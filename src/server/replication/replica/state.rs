@@ -26,6 +26,7 @@ use crate::server::metrics::figures::FigureValue::Status;
 use crate::server::replication::Replication;
 use crate::server::storage::loading;
 use crate::server::table::Registered;
+use aidb_command::internal::{REPAIRS_LOG, SpecExt};
 
 /// Minimum interval between full resyncs of a diverged replica.
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_secs(3600);
@@ -308,16 +309,11 @@ impl Replication {
         }
         if !command.has(STALE)
             && let Some(refusal) = self.stale_refusal()
-            && !(refusal == MASTER_DOWN && self.is_remedy(command))
+            && !(refusal == MASTER_DOWN && command.has_tag(REPAIRS_LOG) && self.backend.refuses_writes())
         {
             return Err(refusal.to_vec());
         }
         Ok(command)
-    }
-
-    /// Returns whether `command` repairs a failed append-only file, which keeps the link to the master down.
-    fn is_remedy(&self, command: &Registered) -> bool {
-        command.name == "bgrewriteaof" && self.backend.refuses_writes()
     }
 
     /// Returns the error reply for commands without the `STALE` flag, while this replica must not serve its data.
