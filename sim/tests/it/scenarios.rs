@@ -76,7 +76,9 @@ fn assert_recovered(content: &Content, oracle: &Oracle) {
 /// Writes `value` to ten keys, closes the database, and flips a bit in the WAL. Returns the corrupted file's path.
 fn write_corrupt_wal(harness: &mut Harness, value: &'static [u8], offset: u64) -> PathBuf {
     process(harness, move |env| {
-        let db = open(env)?;
+        // A switch to compact frames would start a second segment, and change what is at `offset`.
+        let options = aidb::Options { compatible_with: Some(aidb::Release::V0_4_0), ..small() };
+        let db = Engine::open_in(env.clone(), DIR, options)?;
         for number in 0..10 {
             db.put(format!("key {number}"), value)?;
         }

@@ -193,7 +193,7 @@ impl Evolution {
             }),
         };
         match written {
-            Ok(()) => assert!(owners.is_empty(), "a duplicate was accepted"),
+            Ok(()) => assert!(owners.is_empty(), "wrong index: a duplicate was accepted"),
             Err(error) if *error.kind() == ErrorKind::Duplicate => {
                 let is_owner = matches!(error.raw_key(), Some([owner]) if owners.contains(owner));
                 assert!(is_owner && error.index() == Some(BY_ADDRESS.name()), "wrong index: {error}");
