@@ -268,7 +268,7 @@ pub struct Options {
     /// as soon as they are useful, after which older releases refuse to open it.
     ///
     /// Set this during an upgrade if you want to be able to downgrade. Operations that need a newer format then fail,
-    /// as does opening a database that already uses one.
+    /// as does opening a database that already uses one. The exception is a WAL with compact frames, which is converted.
     pub compatible_with: Option<Release>,
 }
 
