@@ -177,14 +177,16 @@ fn transactions_are_atomic_on_a_disk_that_is_too_small_for_them() {
 #[test]
 fn a_stale_replica_accepts_a_rewrite_only_if_its_log_has_failed() {
     let rewrite_as_replica = |client: &mut Client| {
-        client.order("REPLICAOF 127.0.0.1 1")?;
+        // No machine has this address.
+        client.order("REPLICAOF 192.0.2.1 6379")?;
         let reply = client.ask("BGREWRITEAOF")?;
         client.order("REPLICAOF NO ONE")?;
         Some(reply)
     };
     let session = move |client: &mut Client| {
         let while_healthy = rewrite_as_replica(client)?;
-        assert!(!is_success(&client.ask(&format!("SET large {}", "x".repeat(4 * VALUE_BYTES as usize)))?));
+        let write = format!("SET large {}", "x".repeat(VALUE_BYTES as usize));
+        while is_success(&client.ask(&write)?) {}
         Some((while_healthy, rewrite_as_replica(client)?))
     };
 
