@@ -140,6 +140,7 @@ impl Gate {
                 gate.note_marked(need);
             } else {
                 logging::info!(
+                    target: "aidb::lsm::parts::gate",
                     dir = %dir.display(),
                     release = %need.release,
                     "removing the format marker to allow a downgrade"
@@ -225,7 +226,11 @@ pub fn writes_markers(compatible_with: Option<Release>) -> bool {
 pub fn unless_full(marked: Result<()>) -> Result<()> {
     match marked {
         Err(error) if error.is_transient() => {
-            logging::warn!(%error, "failed to write the format marker, so older releases are not locked out yet");
+            logging::warn!(
+                target: "aidb::lsm::parts::gate",
+                %error,
+                "failed to write the format marker, so older releases are not locked out yet"
+            );
             Ok(())
         }
         marked => marked,
