@@ -24,7 +24,7 @@ const SPARE_BYTES_MAX: usize = 16 << 10;
 /// Number of increments in which the block cache lends memory to the record cache.
 const LOAN_STEPS: usize = 16;
 /// A scan of at least this many entries first looks at the metadata of the tables in its range.
-const LONG_SCAN_ENTRIES_MIN: usize = 256;
+const LONG_SCAN_ENTRIES_MIN: u64 = 256;
 /// A shorter scan always fills the cache, because the next one starts in the same blocks of each sorted run.
 const UNCACHED_SCAN_BYTES_MIN: u64 = 1 << 20;
 
@@ -118,7 +118,8 @@ impl<E: Env> EngineStore<E> {
 
     /// Returns the totals of a range, if computing them costs much less than scanning `count` entries.
     fn totals_for_scan(&self, from: &[u8], to: &[u8], count: usize) -> Option<RangeTotals> {
-        if count < LONG_SCAN_ENTRIES_MIN { None } else { self.engine.range_totals(from, to, count / 4) }
+        let is_long = count as u64 >= self.limit("cmd.long_scan_entries", LONG_SCAN_ENTRIES_MIN);
+        if is_long { self.engine.range_totals(from, to, count / 4) } else { None }
     }
 
     /// Returns the engine, for its statistics.
@@ -167,7 +168,8 @@ impl<E: Env> Store for EngineStore<E> {
         // A range that fits in the cache is worth caching for the next scan.
         let bypasses_cache = self.totals_for_scan(from, to, count).is_some_and(|totals| {
             let scanned_bytes = (totals.table_bytes / totals.entries.max(1)).saturating_mul(count as u64);
-            scanned_bytes >= UNCACHED_SCAN_BYTES_MIN && totals.table_bytes > self.engine.block_cache().capacity_bytes()
+            scanned_bytes >= self.limit("cmd.uncached_scan_bytes", UNCACHED_SCAN_BYTES_MIN)
+                && totals.table_bytes > self.engine.block_cache().capacity_bytes()
         });
 
         let entries = self.engine.scan(from, to);

@@ -33,15 +33,17 @@ const RESTART_DELAY_MS: u32 = 500;
 /// How often nodes renew their start records in runs that copy a live directory.
 pub(super) const RENEWAL_MS: u64 = 500;
 /// With these limits, a hundred elements behave like a large collection.
-const LOW_LIMITS: [(&str, u64); 9] = [
+const LOW_LIMITS: [(&str, u64); 11] = [
     ("cmd.directory_group", 3),
     ("cmd.import_bytes", 512),
     ("cmd.json_leaf_bytes", 512),
     ("cmd.json_page_leaves", 3),
+    ("cmd.long_scan_entries", 1),
     ("cmd.small_bytes", 1),
     ("cmd.page_entries", 24),
     ("cmd.page_worn", 4),
     ("cmd.scan_tombstones", 2),
+    ("cmd.uncached_scan_bytes", 1),
     ("server.expiry_step", 1),
 ];
 /// A fixed lower bound for the Lua state's memory usage. The real size depends on addresses and would make eviction
