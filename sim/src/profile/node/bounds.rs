@@ -82,7 +82,9 @@ impl Client {
         self.shared.with(|state| state.background_writers += 1);
         self.env.spawn_local("client that never rests", move || {
             while !client.shared.with(|state| state.has_stopped_clients) {
-                client.route_one(client.shared.pick(MASTER), command("INCR pulse"));
+                if !client.shared.with(|state| state.is_pulse_paused) {
+                    client.route_one(client.shared.pick(MASTER), command("INCR pulse"));
+                }
                 client.env.sleep(PULSE_INTERVAL);
             }
             client.shared.with(|state| state.background_writers -= 1);

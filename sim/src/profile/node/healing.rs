@@ -318,7 +318,7 @@ impl Client {
     pub(super) fn settle(&mut self) {
         self.retry_until_ok(Client::check_members);
         if self.shared.topology().has_replicas() {
-            self.retry_until_ok(Client::check_offsets);
+            self.await_replicas();
         }
         if !self.shared.topology().is_cluster() {
             let master = self.shared.pick(MASTER);
@@ -352,18 +352,41 @@ impl Client {
         Ok(())
     }
 
-    /// Fails until a master and its replicas are at the same offset.
-    fn check_offsets(&mut self) -> Result<(), String> {
+    /// Waits until a master and its replicas are at the same offset.
+    ///
+    /// A replica trails a steady writer by the latency of its links. While one runs, every node must therefore reach an
+    /// offset that the master has had, and only then does the writer pause for the comparison.
+    fn await_replicas(&mut self) {
+        if self.shared.with(|state| state.background_writers > 0) {
+            let mut target = u64::MAX;
+            self.retry_until_ok(|client| {
+                client.check_offsets(|offsets| {
+                    // A restart can lower the master's offset.
+                    target = offsets.iter().copied().max().unwrap_or(0).min(target);
+                    offsets.iter().all(|offset| *offset >= target)
+                })
+            });
+        }
+
+        self.shared.with(|state| state.is_pulse_paused = true);
+        self.retry_until_ok(|client| client.check_offsets(|offsets| offsets.iter().all(|one| *one == offsets[0])));
+        self.shared.with(|state| state.is_pulse_paused = false);
+    }
+
+    /// Fails unless every node reports its replication offset, and the offsets satisfy `are_caught_up`.
+    fn check_offsets(&mut self, are_caught_up: impl FnOnce(&[u64]) -> bool) -> Result<(), String> {
         let mut offsets = Vec::new();
         for node in 1..=self.shared.topology().nodes() {
             let info = self.ask_node(node, "INFO replication").text();
-            offsets.push(info.map(|info| field(&info, "master_repl_offset").to_owned()));
+            offsets.push(info.and_then(|info| field(&info, "master_repl_offset").parse::<u64>().ok()));
         }
 
-        if offsets.iter().all(|offset| offset.is_some() && *offset == offsets[0]) {
+        let known: Option<Vec<u64>> = offsets.iter().copied().collect();
+        if known.is_some_and(|known| are_caught_up(&known)) {
             return Ok(());
         }
-        let formatted: Vec<&str> = offsets.iter().map(|offset| offset.as_deref().unwrap_or("unknown")).collect();
+        let formatted: Vec<String> =
+            offsets.iter().map(|offset| offset.map_or("unknown".to_owned(), |offset| offset.to_string())).collect();
         Err(format!("replicas did not catch up with their master; the offsets are {}", formatted.join(", ")))
     }
 

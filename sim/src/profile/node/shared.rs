@@ -140,6 +140,8 @@ pub(super) struct State {
     /// The number of clients that write continuously, and whether they have been told to stop.
     pub(super) background_writers: u32,
     pub(super) has_stopped_clients: bool,
+    /// The background writers rest while the nodes' replication offsets are compared.
+    pub(super) is_pulse_paused: bool,
     /// Whether the faults have ended.
     pub(super) is_healing: bool,
     /// Hit counts per coverage point.
