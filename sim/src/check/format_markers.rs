@@ -39,8 +39,8 @@ fn marked_release(edits: &[VersionEdit]) -> Release {
     let marker = edits.first().and_then(|edit| edit.mark.as_ref());
 
     // The marker for compact frames wraps that of the other data, which must hold by itself after a downgrade.
-    let release = marker.and_then(|marker| match marker.feature.strip_prefix("compact-wal (and ") {
-        Some(wrapped) => wrapped.split(' ').next(),
+    let release = marker.and_then(|marker| match marker.feature.strip_prefix("compact-wal") {
+        Some(wrapped) => wrapped.strip_prefix(" (and ")?.split(' ').next(),
         None => Some(marker.release.as_str()),
     });
     release.and_then(|release| release.parse().ok()).unwrap_or(Release::V0_1_0)

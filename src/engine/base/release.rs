@@ -26,13 +26,15 @@ pub enum Release {
     V0_3_0,
     /// 0.4.0.
     V0_4_0,
+    /// 0.5.0.
+    V0_5_0,
 }
 
 impl Release {
     /// The release of this library.
-    pub const CURRENT: Release = Release::V0_4_0;
-    pub(super) const ALL: [Release; 5] =
-        [Release::V0_1_0, Release::V0_1_1, Release::V0_2_0, Release::V0_3_0, Release::V0_4_0];
+    pub const CURRENT: Release = Release::V0_5_0;
+    pub(super) const ALL: [Release; 6] =
+        [Release::V0_1_0, Release::V0_1_1, Release::V0_2_0, Release::V0_3_0, Release::V0_4_0, Release::V0_5_0];
 
     /// Returns this release's cluster protocol version.
     #[doc(hidden)]
@@ -41,8 +43,8 @@ impl Release {
             Release::V0_1_0 => 6,
             Release::V0_1_1 => 7,
             Release::V0_2_0 => 8,
-            // The nodes of 0.4.0 announce their additions in their status instead.
-            Release::V0_3_0 | Release::V0_4_0 => 9,
+            // Later nodes announce their additions in their status instead.
+            Release::V0_3_0 | Release::V0_4_0 | Release::V0_5_0 => 9,
         }
     }
 
@@ -63,6 +65,7 @@ impl Release {
             Release::V0_2_0 => "0.2.0",
             Release::V0_3_0 => "0.3.0",
             Release::V0_4_0 => "0.4.0",
+            Release::V0_5_0 => "0.5.0",
         }
     }
 }

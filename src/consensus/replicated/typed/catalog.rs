@@ -106,7 +106,7 @@ impl<P: Platform> MapNode<P> {
             |node: &_| links.status(*node).is_some_and(|status| !status.settings.contains_key(MAPS_FEATURE));
         match members.others().find(lacks_maps) {
             Some(node) => Err(Error::invalid_argument(format_args!(
-                "{} runs a release without typed maps, or has Options::compatible_with set: upgrade all nodes first",
+                "{} runs a release without typed maps, or names one in Options::compatible_with: upgrade all nodes first",
                 members.node(node)
             ))),
             None => Ok(()),

@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// The first release that understands format markers.
 const FIRST_WITH_MARKERS: Release = Release::V0_2_0;
 /// The first release that reads compact WAL frames.
-const COMPACT_WAL_RELEASE: &str = "0.5.0";
+const COMPACT_WAL_RELEASE: Release = Release::V0_5_0;
 const COMPACT_WAL_FEATURE: &str = "compact-wal";
 
 /// A format marker: a [`Need`] as stored in the MANIFEST. It may name a release newer than this build.
@@ -50,7 +50,7 @@ impl Mark {
             None => COMPACT_WAL_FEATURE.to_owned(),
             Some(Mark { release, feature }) => format!("{COMPACT_WAL_FEATURE} (and {release} for {feature})"),
         };
-        Mark { release: COMPACT_WAL_RELEASE.to_owned(), feature }
+        Mark { release: COMPACT_WAL_RELEASE.to_string(), feature }
     }
 
     /// Reverses [`wrap_for_compact_wal`](Self::wrap_for_compact_wal), and returns any other marker as it is.
@@ -193,7 +193,7 @@ impl Gate {
 
     /// Returns true if `compatible_with` allows compact WAL frames.
     pub(in crate::lsm) fn allows_compact_wal(&self) -> bool {
-        self.compatible_with.is_none_or(|limit| limit > Release::V0_4_0)
+        self.compatible_with.is_none_or(|limit| limit >= COMPACT_WAL_RELEASE)
     }
 
     /// Returns true if new MANIFESTs get the marker for compact WAL frames.

@@ -32,6 +32,7 @@ fn increment(score: Option<u32>) -> Option<u32> {
 
 pub fn all(dir: &Path) -> Done {
     assert_eq!("0.4.0".parse::<Release>()?, Release::V0_4_0);
+    assert_eq!("0.5.0".parse::<Release>()?, Release::V0_5_0);
     let db = DB::builder(dir.join("blocking")).compatible_with(Release::V0_4_0).open()?;
     migrations(&db)?;
     indexes(&db)?;
