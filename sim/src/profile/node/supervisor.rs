@@ -33,7 +33,7 @@ const RESTART_DELAY_MS: u32 = 500;
 /// How often nodes renew their start records in runs that copy a live directory.
 pub(super) const RENEWAL_MS: u64 = 500;
 /// With these limits, a hundred elements behave like a large collection.
-const LOW_LIMITS: [(&str, u64); 11] = [
+const LOW_LIMITS: [(&str, u64); 12] = [
     ("cmd.directory_group", 3),
     ("cmd.import_bytes", 512),
     ("cmd.json_leaf_bytes", 512),
@@ -42,6 +42,7 @@ const LOW_LIMITS: [(&str, u64); 11] = [
     ("cmd.small_bytes", 1),
     ("cmd.page_entries", 24),
     ("cmd.page_worn", 4),
+    ("cmd.removals_per_change", 5),
     ("cmd.scan_tombstones", 2),
     ("cmd.uncached_scan_bytes", 1),
     ("server.expiry_step", 1),

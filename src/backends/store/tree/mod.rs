@@ -184,10 +184,11 @@ impl Tree {
     /// Removes `keys`, which must be strictly ascending, and returns their values. Keys in the same leaf share the
     /// descent, and the move of its remaining entries.
     pub(super) fn remove_all(&mut self, keys: &[&[u8]]) -> Vec<Option<Value>> {
+        let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Vec::new() };
         let mut old = Vec::with_capacity(keys.len());
         let mut indexes = Vec::new();
         // Prefetching repeats the descent for each key, which pays only if most keys have a leaf of their own.
-        let is_sparse = keys.len() * KEYS_MAX < self.len();
+        let is_sparse = keys.len() * KEYS_MAX < self.rank(last) - self.rank(first);
         for keys in keys.chunks(if is_sparse { PREFETCH_BATCH } else { usize::MAX }) {
             if is_sparse {
                 self.warm(keys.iter().copied());

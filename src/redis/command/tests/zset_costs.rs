@@ -51,6 +51,21 @@ fn a_range_in_memory_is_removed_in_two_changes() {
     client.check();
 }
 
+/// Each change holds its shard's lock, which requests for unrelated keys wait for.
+#[test]
+fn a_long_range_in_memory_releases_its_shard_regularly() {
+    let mut client = memory();
+    client.run_all(&numbered("ZADD z", 5000, "# m#"));
+
+    let (batch, _) = client.begin("ZREMRANGEBYSCORE z 100 4599");
+    assert_eq!(batch.changes_in_place(), 1 + 4500_usize.div_ceil(1024));
+    drop(batch);
+    client.check();
+
+    assert_eq!(client.run_all("ZCOUNT z 100 4599"), client.run_all("ZREMRANGEBYSCORE z 100 4599"));
+    client.check();
+}
+
 #[test]
 fn prefetching_for_pops_changes_nothing() {
     let mut client = memory();

@@ -11,6 +11,8 @@ use aidb_store::internal::Edit;
 
 /// Up to this many elements are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
+/// A change in place blocks the other keys of its shard, so it removes at most this many elements.
+const REMOVALS_PER_CHANGE: u64 = 1024;
 
 impl<'c> Ctx<'c> {
     #[inline(always)]
@@ -72,11 +74,14 @@ impl ElementEditor<'_, '_> {
     /// Removes some elements of one collection in a single pass over its tree. `sorted` must be strictly ascending.
     ///
     /// # Panics
-    /// Elements are not changed [in place](Ctx::is_in_place), or `sorted` is empty.
+    /// Elements are not changed [in place](Ctx::is_in_place).
     pub(in crate::command) fn delete_all_in_place(&mut self, sorted: &[&[u8]]) {
         self.ctx.assert_unshared();
         let trees = self.ctx.trees.expect("the caller checked is_in_place");
-        self.ctx.work.in_place.change(trees, sorted[0], Edit::RemoveAll(sorted));
+        let per_change = self.ctx.tuning().internal_limit("cmd.removals_per_change", REMOVALS_PER_CHANGE);
+        for keys in sorted.chunks(per_change as usize) {
+            self.ctx.work.in_place.change(trees, keys[0], Edit::RemoveAll(keys));
+        }
         self.ctx.work.changed = true;
     }
 
