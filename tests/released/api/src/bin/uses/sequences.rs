@@ -26,7 +26,7 @@ pub fn all(dir: &Path) -> Done {
     let runtime = tokio::runtime::Builder::new_multi_thread().build()?;
     let db = runtime.block_on(DB::builder(dir).open_async())?;
     runtime.block_on(runtime.spawn(async move {
-        let ids = db.sequence("orders").await?;
+        let ids = db.sequence("order IDs").await?;
         let (first, second) = (ids.next().await?, ids.next().await?);
         assert!(first < second);
 
