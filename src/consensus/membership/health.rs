@@ -192,7 +192,11 @@ impl<P: Platform> Membership<P> {
         let mut catch_up_reason = self.missing_replicas(watch.was_complete);
         let is_behind = catch_up_reason.is_none() && !watch.is_close;
         if is_behind {
-            catch_up_reason = Some(format!("it is {behind} entries behind, or cannot reach a leader"));
+            catch_up_reason = Some(match behind {
+                _ if leaders.contains(&None) => "it cannot reach a leader".to_owned(),
+                0 => "it has not kept up with the leader for long enough yet".to_owned(),
+                _ => format!("it was {behind} entries behind at the last check"),
+            });
         }
         watch.was_complete |= catch_up_reason.is_none();
         self.has_caught_up.store(catch_up_reason.is_none(), Ordering::Relaxed);
