@@ -273,8 +273,9 @@ impl<'a, E: Env> Planner<'_, 'a, E> {
         for source in incoming {
             if !source.rows.is_empty()? {
                 return Err(Error::invalid_argument(format_args!(
-                    "cannot copy map {:?} to {:?}, which is not empty; choose another name, drop it if a rollback \
-                     has left it behind, or merge both by raising its version and converting its own rows too",
+                    "cannot copy map {:?} to {:?}, which is not empty; choose another name, remove it with \
+                     `drop_keyspace` if a rollback has left it behind, or merge both by raising its version and \
+                     converting its own rows too",
                     source.rows.keyspace.name(),
                     rows.name()
                 )));
