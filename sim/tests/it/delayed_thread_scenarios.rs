@@ -2,11 +2,14 @@
 //! point is a call where the scheduler may switch threads.
 
 use super::support::{DIR, Db, run_once, with_planted_bug};
-use aidb::env::EnvJoin;
-use aidb::lsm::{BEHIND_PLANTED_BUGS, Engine, Options};
+use aidb::env::{Env, EnvJoin};
+use aidb::lsm::merge::Append;
+use aidb::lsm::{BEHIND_PLANTED_BUGS, Engine, KeyspaceOptions, Options, WriteBatch};
 use aidb_sim::story::world;
 use aidb_sim::test_scale::scaled;
 use aidb_sim::{At, Fault, FaultEvent, SimEnv, Violation};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// A delay that is long enough for the other threads to finish all their operations.
 const DELAY: Fault = Fault::Behind { ns: 50_000_000 };
@@ -50,6 +53,37 @@ fn scan_during_ingest(env: &SimEnv, db: &Db) {
     assert!(reader.join(), "the reader panicked");
 }
 
+/// Merges into two values that expire together, while one of them is compacted after it has expired.
+fn merge_during_expiry(env: &SimEnv, db: &Db) {
+    const TTL: Duration = Duration::from_millis(20);
+    let options = KeyspaceOptions { merge_operator: Some(Arc::new(Append::new(""))), ..KeyspaceOptions::default() };
+    let keyspaces =
+        ["compacted", "untouched"].map(|name| db.keyspace(name, options.clone()).expect("no I/O errors are injected"));
+
+    let (mut puts, mut merges) = (WriteBatch::new(), WriteBatch::new());
+    for keyspace in &keyspaces {
+        puts.put_with_ttl_in(keyspace, "key", "base", TTL);
+        merges.merge_in(keyspace, "key", "operand");
+    }
+    // A manual compaction would wait for the writer, so prepare a background one.
+    let pause = db.pause_compactions().expect("no I/O errors are injected");
+    for _ in 0..4 {
+        db.write(puts.clone()).expect("no I/O errors are injected");
+        keyspaces[0].flush().expect("no I/O errors are injected");
+    }
+
+    let writer_db = db.clone();
+    let writer = env.spawn_local("writer", move || {
+        writer_db.write(merges).expect("no I/O errors are injected");
+    });
+    env.sleep(TTL);
+    drop(pause);
+    assert!(writer.join(), "the writer panicked");
+
+    let [compacted, untouched] = keyspaces.map(|keyspace| keyspace.get("key").expect("no I/O errors are injected"));
+    assert_eq!(compacted, untouched, "a compaction has changed the result of a merge");
+}
+
 /// Runs the scenario with a delay at every `step`th switch point in turn, and returns the first violation.
 fn first_violation(scenario: fn(&SimEnv, &Db), step: u64, planted: Option<&str>) -> Option<Violation> {
     let runs = (0..).step_by(step as usize).map(|at| {
@@ -73,10 +107,19 @@ fn delayed_scan_sees_ingests_and_writes_in_order() {
 }
 
 #[test]
+fn delayed_merge_expires_with_its_base_value() {
+    assert_eq!(first_violation(merge_during_expiry, scaled(23, 1), None), None);
+}
+
+#[test]
 #[ignore = "long: run with --ignored"]
 fn detects_planted_delayed_thread_bugs() {
     for (bug, _) in BEHIND_PLANTED_BUGS {
-        let scenario = if bug.starts_with("ingest") { scan_during_ingest } else { snapshot_during_compaction };
+        let scenario = match *bug {
+            "expiry_overtakes_merge" => merge_during_expiry,
+            "ingest_between_reads" => scan_during_ingest,
+            _ => snapshot_during_compaction,
+        };
         assert!(first_violation(scenario, 1, Some(bug)).is_some(), "{bug} was not detected");
     }
 }
