@@ -41,6 +41,9 @@ use graph::StepGraph;
 use plan::{MapPlan, Planner, UpgradePlan};
 use std::sync::Arc;
 
+/// Opening takes two passes, and another whenever a concurrent call with other declarations gets in between.
+const PASSES_MAX: usize = 16;
+
 /// What a program declares about a map.
 pub(super) struct MapDeclaration<'a> {
     pub(super) types: &'a MapTypes,
@@ -108,7 +111,7 @@ pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapDeclaration<'_
 
     // An upgrade replaces the keyspaces and their locks, so the maps are opened in another pass.
     let mut earlier = EarlierPass::None;
-    loop {
+    for _ in 0..PASSES_MAX {
         let opened = with_plan(db, &graph, &earlier.clone(), &mut |maps, plan| {
             if !plan.maps.iter().any(MapPlan::changes_map) {
                 let pairs = plan.maps.into_iter().zip(maps);
@@ -128,6 +131,12 @@ pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapDeclaration<'_
             return Ok(opened);
         }
     }
+
+    let names = Vec::from_iter(declarations.iter().map(|declaration| &declaration.types.name));
+    Err(Error::invalid_argument(format_args!(
+        "the maps {names:?} still differ from their declarations after {PASSES_MAX} upgrades; declare them the same way \
+         in every thread, or check the database with `aidb verify`"
+    )))
 }
 
 /// Runs the steps of a [copy](MapDeclaration::is_copy). Returns false if there are no rows to move.

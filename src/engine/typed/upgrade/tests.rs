@@ -1,8 +1,10 @@
 //! Upgrades of several maps, and steps that see keys.
 
+use crate::log::test_env::TestEnv;
 use crate::typed::migrate_tests::assert_fails;
 use crate::typed::{CodecError, MapMismatch, StepOutput};
-use crate::{DB, ErrorKind, Index, KeyspaceOptions, MapDef, Options, WriteBatch};
+use crate::{DB, Engine, ErrorKind, Index, KeyspaceOptions, MapDef, Options, WriteBatch};
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -299,4 +301,17 @@ fn indexed_ranges_are_deleted_with_their_entries() {
     pairs.clear().unwrap();
     pairs.put(&(8, 8), &0).unwrap();
     assert!(pairs.by(BY_VALUE).iter().count() == 1 && pairs.check_indexes().unwrap().is_ok());
+}
+
+#[test]
+fn an_upgrade_that_never_takes_effect_fails() {
+    let env = TestEnv::below();
+    let db = Engine::open_in(env.clone(), Path::new("db"), Options::default()).unwrap();
+    let _pause = db.pause_compactions().unwrap();
+    db.map(PART).unwrap().put(&1, &1).unwrap();
+    db.flush().unwrap();
+
+    // Reads of the catalog now return its oldest record.
+    env.plant("l0_newest_order_wrong");
+    assert_fails(db.indexed(PART).with(BY_VALUE).open(), "still differ from their declarations");
 }
