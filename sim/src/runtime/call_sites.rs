@@ -151,7 +151,8 @@ fn describe(backtrace: &Backtrace) -> Option<String> {
 }
 
 struct Frame<'a> {
-    function: &'a str,
+    /// The path of the function, without generic arguments.
+    function: String,
     /// The file and line, or nothing without debug information.
     location: &'a str,
 }
@@ -162,7 +163,10 @@ fn describe_text(backtrace: &str) -> Option<String> {
     for line in backtrace.lines().map(str::trim) {
         match (line.strip_prefix("at "), frames.last_mut()) {
             (Some(location), Some(frame)) => frame.location = without_column(location),
-            _ => frames.push(Frame { function: line.split_once(": ").map_or(line, |parts| parts.1), location: "" }),
+            _ => {
+                let function = without_generics(line.split_once(": ").map_or(line, |parts| parts.1));
+                frames.push(Frame { function, location: "" });
+            }
         }
     }
 
@@ -189,6 +193,29 @@ fn describe_text(backtrace: &str) -> Option<String> {
     })
 }
 
+/// Turns `<a::Map<K>>::put::<&str>` into `<a::Map>::put`, because the arguments can name any crate.
+fn without_generics(function: &str) -> String {
+    let mut path = String::new();
+    let mut depth = 0;
+    for c in function.replace("->", "").chars() {
+        let follows_name = || path.ends_with(|last: char| last.is_alphanumeric() || matches!(last, '_' | ':' | '}'));
+        match c {
+            '<' if depth > 0 || follows_name() => {
+                depth += 1;
+                path.truncate(path.trim_end_matches(':').len());
+            }
+            '>' if depth > 0 => depth -= 1,
+            _ if depth == 0 => path.push(c),
+            _ => {}
+        }
+    }
+    path
+}
+
+fn is_identifier(text: &str) -> bool {
+    text.chars().all(|c| c.is_alphanumeric() || c == '_')
+}
+
 fn without_column(location: &str) -> &str {
     let shorter = location.rsplit_once(':').map_or(location, |parts| parts.0);
     if shorter.contains(".rs:") { shorter } else { location }
@@ -196,13 +223,22 @@ fn without_column(location: &str) -> &str {
 
 impl Frame<'_> {
     fn is_entry_point(&self) -> bool {
-        [self.function, self.location].iter().any(|text| text.contains("corosensei") || text.contains("turmoil"))
+        [&self.function, self.location].iter().any(|text| text.contains("corosensei") || text.contains("turmoil"))
+    }
+
+    /// Returns the function's crate. For a method, that is the crate of its type, or of its trait if the type is built in.
+    fn krate(&self) -> Option<&str> {
+        fn crate_of(path: &str) -> Option<&str> {
+            let name = path.trim_start_matches("dyn ").split_once("::")?.0;
+            is_identifier(name).then_some(name)
+        }
+
+        let Some(method) = self.function.strip_prefix('<') else { return crate_of(&self.function) };
+        method.split_once(">::")?.0.split(" as ").find_map(crate_of)
     }
 
     fn is_library(&self) -> bool {
-        let head = self.function.split_once("::").map(|parts| parts.0);
-        let krate = head.and_then(|head| head.rsplit([' ', '<', '&']).next());
-        match (self.location, krate) {
+        match (self.location, self.krate()) {
             ("", None) => true,
             ("", Some(krate)) => LIBRARY_CRATES.contains(&krate.split('_').next().unwrap_or(krate)),
             (location, _) => is_dependency(location) || !location.contains(".rs:"),
@@ -212,8 +248,7 @@ impl Frame<'_> {
     /// Returns the function's name without its path and closures.
     fn name(&self) -> Option<&str> {
         let last = self.function.rsplit("::").find(|part| !part.starts_with('{'))?;
-        let is_plain = last.chars().all(|c| c.is_alphanumeric() || c == '_');
-        (is_plain && self.function.contains("::") && !self.function.ends_with('>')).then_some(last)
+        (is_identifier(last) && self.function.contains("::")).then_some(last)
     }
 }
 
@@ -241,5 +276,16 @@ mod tests {
             "0: put\nat /aidb/src/engine/lsm/a.rs:1\n1: f\nat ./b.rs:9\n2: g\nat /aidb/sim/src/runtime/fiber.rs:1";
         assert_eq!(describe_text(blocking).unwrap(), "a call at b.rs:9");
         assert_eq!(with("3: turmoil::rt::Rt::tick\n4: shop::test\nat ./src/main.rs:70:5"), None);
+    }
+
+    #[test]
+    fn types_of_the_application_do_not_make_a_frame_its_own() {
+        let backtrace = "
+            0: <bool>::then::<shop::Order, shop::main::{closure#0}>
+            1: <(shop::Id, u8) as aidb_engine::typed::Key>::encode
+            2: <aidb_engine::typed::MapView<u64, fn() -> shop::Order>>::put::<&str, alloc::vec::Vec<u8>>::{closure#0}
+            3: <core::pin::Pin<alloc::boxed::Box<shop::main::{closure#0}>> as core::future::future::Future>::poll
+            4: <shop::Till<turmoil::net::TcpStream>>::sell::{closure#0}";
+        assert_eq!(describe_text(backtrace).unwrap(), "`put` in `sell` (line numbers need debug info)");
     }
 }
