@@ -1,7 +1,7 @@
 """Checks that the paths, signatures, features and tracing targets of the last release are intact, and that the hidden
 API has not grown. See docs/internals/releases.md.
 
-Unlike cargo-semver-checks, this follows re-exports into the lower crates. It reads the rustdoc JSON of Rust 1.95,
+Unlike cargo-semver-checks, this follows re-exports into the lower crates. It reads the rustdoc JSON of Rust 1.100,
 including hidden items. The release's listing is generated from its sources, and cached in the target directory.
 """
 
@@ -72,13 +72,18 @@ class Workspace:
 
     def compile_program(self, released: listing.Listing) -> list[str]:
         libraries = {}
+        directories = set()
         for line in self.cargo("check", "--message-format=json-render-diagnostics", *self.selection).splitlines():
             message = json.loads(line)
-            if message["reason"] == "compiler-artifact" and message["target"]["name"] in ROOTS:
-                libraries[message["target"]["name"]] = Path(message["filenames"][0])
+            if message["reason"] != "compiler-artifact":
+                continue
+            file = Path(message["filenames"][0])
+            directories.add(file.parent)
+            if message["target"]["name"] in ROOTS:
+                libraries[message["target"]["name"]] = file
         source = self.target / "released_paths.rs"
         source.write_text((HERE / "changes.rs").read_text() + program.generate(released, ROOTS))
-        return program.compile_errors(source, libraries)
+        return program.compile_errors(source, libraries, directories)
 
 
 def describe_release(commit: str, target: Path) -> listing.Listing:

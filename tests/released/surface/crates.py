@@ -8,7 +8,7 @@ from typing import Any
 
 Json = Any
 
-FORMAT_VERSION = 57
+FORMAT_VERSION = 61
 
 # Functions and macros have their own namespaces, so they can share a path with a module.
 SUFFIXES = {"function": "()", "macro": "!"}

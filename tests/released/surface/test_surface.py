@@ -109,7 +109,7 @@ class SurfaceTest(unittest.TestCase):
 
         source = write(self.dir / "paths.rs", program.generate(released, ["toy"]))
         self.assertEqual(program.compile_errors(source, {"toy": self.dir / "old/libtoy.rmeta"}), [])
-        errors = program.compile_errors(source, {"toy": self.dir / "new/libtoy.rmeta"})
+        errors = program.compile_errors(source, {"toy": self.dir / "new/libtoy.rmeta"}, [self.dir / "new"])
         self.assertEqual(sum("error[" in line for line in errors), sum(name.startswith("removed") for name in CASES))
 
     def test_feature_changes(self) -> None:
