@@ -14,7 +14,7 @@ jobs:
   run:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    container: { image: "rust:1.95-bookworm", options: --privileged --init }
+    container: { image: "rust:1.100-bookworm", options: --privileged --init }
     steps:
       # The upgrade test builds the last release.
       - uses: actions/checkout@v4

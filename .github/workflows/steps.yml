@@ -26,7 +26,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # The tests create network namespaces and memory cgroups.
-    container: { image: "rust:1.95-bookworm", options: --privileged --cgroupns=host --init }
+    container: { image: "rust:1.100-bookworm", options: --privileged --cgroupns=host --init }
     steps:
       # The upgrade tests build earlier releases.
       - uses: actions/checkout@v4

@@ -880,8 +880,8 @@ fn uncommitted_writes_emit_no_events() {
     let mut writer = cluster.node(0).connect();
     writer.ask("SET bar 1", "+OK\r\n");
     listener.expect(event("bar"));
-    for at in 1..NODES {
-        cluster.nodes[at].take().expect("it runs").kill();
+    for node in &mut cluster.nodes[1..] {
+        node.take().expect("it runs").kill();
     }
 
     writer.send("SET {bar}lost 1\r\n");

@@ -158,8 +158,8 @@ fn a_node_without_quorum_reports_only_its_state() {
     let mut cluster = Cluster::start_with(&["--requirepass", "secret"]);
     let mut admin = log_in(cluster.node(0), "secret");
     change(&mut admin, "ACL SETUSER app on >other");
-    for at in 1..3 {
-        cluster.nodes[at].take().expect("it runs").kill();
+    for node in &mut cluster.nodes[1..3] {
+        node.take().expect("it runs").kill();
     }
 
     until(|| admin.line_after("ACL SETUSER late on").starts_with("-CLUSTERDOWN").then_some(()));

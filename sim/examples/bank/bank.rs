@@ -46,7 +46,7 @@ impl<E: Env> Bank<E> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             bytes => bytes?,
         };
-        let records: Vec<(u64, Balances)> = bytes.chunks_exact(8 * WORDS).map_while(decode).collect();
+        let records: Vec<(u64, Balances)> = bytes.as_chunks().0.iter().map_while(decode).collect();
         let (executed, balances) = records.last().copied().unwrap_or_default();
 
         // After a process crash or a failed sync, what was just read may exist only in the page cache.
@@ -104,7 +104,7 @@ impl<E: Env> Bank<E> {
 }
 
 /// Returns `None` for a torn record.
-fn decode(record: &[u8]) -> Option<(u64, Balances)> {
+fn decode(record: &[u8; 8 * WORDS]) -> Option<(u64, Balances)> {
     let words: Vec<u64> = record.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
     let [request, balances @ .., checksum] = <[u64; WORDS]>::try_from(words).ok()?;
     (checksum == hash64(&record[..8 * (WORDS - 1)], 0)).then_some((request, balances))

@@ -158,6 +158,7 @@ mod tests {
         for (name, expected) in [
             ("aidb_engine::lsm::Engine<E>::get", true),
             ("<aidb_sim_node::server::Server as core::ops::drop::Drop>::drop", true),
+            ("<aidb_engine::lsm::Engine<aidb_sim::SimEnv>>::get::<&str>", true),
             ("<u64 as aidb_engine::typed::Key>::encode", true),
             ("<aidb_sim::SimEnv as aidb_engine::env::Env>::now", false),
             ("core::ptr::drop_in_place<aidb_engine::Error>", false),

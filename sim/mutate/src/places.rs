@@ -328,8 +328,8 @@ impl<'ast> Visit<'ast> for SiteVisitor<'_> {
         if !is_compiled(&arm.attrs) {
             return;
         }
-        if let Some((_, guard)) = &arm.guard {
-            self.add_condition(guard);
+        if let syn::Pat::Guard(guarded) = &arm.pat {
+            self.add_condition(&guarded.guard);
         }
         visit::visit_arm(self, arm);
     }

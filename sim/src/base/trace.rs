@@ -140,7 +140,7 @@ impl Trace {
         (a, b): (u64, u64),
         note: impl FnOnce() -> String,
     ) {
-        let fiber_id = u64::from(fiber.map_or(u32::MAX, |fiber| fiber));
+        let fiber_id = u64::from(fiber.unwrap_or(u32::MAX));
         let head = fiber_id | (event as u64) << 56;
         self.hash = mix(mix(self.hash ^ head, a), b);
         self.count += 1;

@@ -91,9 +91,8 @@ impl<E: Env> ReaderPool<E> {
     /// [`LogError::ReaderLimitExceeded`].
     pub fn cursor(self: &Arc<Self>, from: CursorStart) -> Result<Cursor<E>> {
         let limit = self.cursors_max;
-        let acquired = self
-            .cursors
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| (count < limit).then_some(count + 1));
+        let acquired =
+            self.cursors.try_update(Ordering::AcqRel, Ordering::Acquire, |count| (count < limit).then_some(count + 1));
         if acquired.is_err() {
             return Err(LogError::ReaderLimitExceeded { limit }.into());
         }

@@ -166,7 +166,7 @@ impl Reservation {
         if bytes > self.bytes {
             let added = bytes - self.bytes;
             let grow = |used: usize| used.checked_add(added).filter(|used| *used <= limit);
-            let Ok(before) = self.pool.used.fetch_update(Relaxed, Relaxed, grow) else { return false };
+            let Ok(before) = self.pool.used.try_update(Relaxed, Relaxed, grow) else { return false };
             self.pool.peak.fetch_max(before + added, Relaxed);
         } else if bytes < self.bytes {
             let before = self.pool.used.fetch_sub(self.bytes - bytes, Relaxed);

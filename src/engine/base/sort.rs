@@ -33,7 +33,7 @@ impl<T> SharedSort<T> for [T] {
     }
 }
 
-type Indices = SmallVec<[usize; 16]>;
+type Indices = SmallVec<usize, 16>;
 
 /// Returns the indices `0..len` in sorted order, or none if nothing has to move.
 fn sorted_indices(len: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) -> Indices {

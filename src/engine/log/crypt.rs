@@ -165,7 +165,7 @@ fn parse_key_line(line: &str) -> Option<(u32, [u8; KEY_BYTES])> {
     if digits.len() != 2 * key.len() {
         return None;
     }
-    for (byte, pair) in key.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in key.iter_mut().zip(digits.as_chunks::<2>().0) {
         let digit = |at: usize| char::from(pair[at]).to_digit(16);
         *byte = (digit(0)? << 4 | digit(1)?) as u8;
     }

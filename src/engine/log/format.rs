@@ -255,8 +255,8 @@ impl SegmentHeader {
         out[11] = self.version_number();
         out[16..32].copy_from_slice(&self.log_id);
         let numbers = [self.segment_no, self.base_lsn, self.base_id, self.base_ts, self.epoch];
-        for (field, number) in out[32..72].chunks_exact_mut(8).zip(numbers) {
-            field.copy_from_slice(&number.to_le_bytes());
+        for (field, number) in out[32..72].as_chunks_mut().0.iter_mut().zip(numbers) {
+            *field = number.to_le_bytes();
         }
 
         out[72..76].copy_from_slice(&self.key_id.to_le_bytes());

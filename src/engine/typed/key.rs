@@ -174,7 +174,7 @@ pub trait KeyPrefix<K> {
 ///
 /// Use it directly to build a key for the [raw](super::MapView::raw) keyspace of a map.
 #[derive(Clone, Debug, Default)]
-pub struct KeyWriter(SmallVec<[u8; 64]>);
+pub struct KeyWriter(SmallVec<u8, 64>);
 
 impl KeyWriter {
     /// Returns the encoding of `key`.
@@ -188,7 +188,7 @@ impl KeyWriter {
     /// Appends `bytes` as they are.
     #[inline]
     pub fn write(&mut self, bytes: &[u8]) {
-        self.0.extend_from_slice(bytes);
+        self.0.extend_from_slice_copy(bytes);
     }
 }
 

@@ -57,6 +57,8 @@ mod migrate_tests;
 mod open;
 #[cfg(feature = "postcard")]
 mod postcard_codec;
+#[cfg(feature = "postcard")]
+mod postcard_error;
 mod range;
 mod record;
 mod row_writer;

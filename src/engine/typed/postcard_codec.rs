@@ -2,8 +2,10 @@
 
 use super::codec::{Codec, CodecError};
 use super::fingerprint::{self, Fingerprint, LayoutHasher};
+use super::postcard_error::decode_error;
 use super::shape::{EmittedParts, Shape};
 use super::write_check::{SerdeFormat, Unchecked, encode_checked};
+use std::convert::Infallible;
 
 /// Stores serde values in the compact postcard format. Needs the `postcard` feature.
 ///
@@ -114,7 +116,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Unchecked<P
     }
 
     fn decode(bytes: &[u8]) -> Result<V, CodecError> {
-        let (value, rest) = postcard::take_from_bytes(bytes)?;
+        let (value, rest) = postcard::take_from_bytes(bytes).map_err(decode_error)?;
         check_nothing_left(rest).map(|()| value)
     }
 
@@ -132,25 +134,27 @@ pub(super) fn check_nothing_left(rest: &[u8]) -> Result<(), CodecError> {
     if rest.is_empty() { Ok(()) } else { Err(format!("{} bytes are left over", rest.len()).into()) }
 }
 
-/// Appends to a buffer, faster than `postcard::to_io` does.
+/// Appends to a buffer, faster than `postcard::to_extend` does.
 pub(super) struct Append<'a>(pub(super) &'a mut Vec<u8>);
 
 impl postcard::ser_flavors::Flavor for Append<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.push(byte);
         Ok(())
     }
 
     #[inline(always)]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         push_bytes(self.0, bytes);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

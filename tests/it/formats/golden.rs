@@ -32,6 +32,16 @@ pub(crate) fn v4(name: &str) -> PathBuf {
     corpus("formats/v4").join(name)
 }
 
+/// Returns where a file with LZ4 blocks is kept as it is written today. The encoder has changed, but not the format, so
+/// the released copy of the file is only read.
+pub(crate) fn with_current_lz4(name: &str) -> PathBuf {
+    corpus("formats/v11").join(name)
+}
+
+fn current_table(name: &str, compression: Compression) -> PathBuf {
+    if compression == Compression::Lz4 { with_current_lz4(name) } else { v1(name) }
+}
+
 /// Compares `bytes` with the golden file `name`.
 pub(crate) fn same(name: &str, bytes: &[u8]) {
     same_as(&v1(name), bytes);
@@ -59,7 +69,7 @@ pub(crate) fn write_all() {
     let write = |name: &str, bytes: &[u8]| fs::write(v1(name), bytes).unwrap();
     write("segment.log", &written_segment());
     for (name, compression) in TABLES {
-        write(name, &written_table(compression));
+        fs::write(current_table(name, compression), written_table(compression)).unwrap();
     }
 
     fs::create_dir_all(v3("")).unwrap();
@@ -161,10 +171,15 @@ fn tables() {
         return;
     }
     for (name, compression) in TABLES {
-        same(name, &written_table(compression));
+        same_as(&current_table(name, compression), &written_table(compression));
+    }
+
+    let released = TABLES.map(|(name, _)| v1(name));
+    for file in released.into_iter().chain([with_current_lz4("table_lz4.sst")]) {
+        let name = file.display();
         let env = TestEnv::in_memory();
         let path = Path::new("/table");
-        env.put(path, fs::read(v1(name)).unwrap());
+        env.put(path, fs::read(&file).unwrap());
         let table = Arc::new(Table::open(&env, path, TABLE_NO, None, BlockCache::new(1 << 20)).unwrap());
         assert_eq!(&table.verify().unwrap(), table.info());
         let mut cursor = table.iter(true);

@@ -1,7 +1,7 @@
 //! Golden files for encryption: a table, a MANIFEST that lists it, and a backup's log. The environment's random numbers
 //! are fixed, so that the files are reproducible.
 
-use super::golden::{manifest_edits, same_as, v4};
+use super::golden::{manifest_edits, same_as, v4, with_current_lz4};
 use super::rewriting;
 use aidb::KeyRing;
 use aidb::base::key::{SeqNum, Tag, ValueKind};
@@ -41,8 +41,22 @@ fn written_table() -> (Vec<u8>, TableInfo) {
     (env.get(path).unwrap(), info)
 }
 
+/// Checks the entries of a golden table, and returns its description.
+fn read_table(file: &Path) -> TableInfo {
+    let env = TestEnv::in_memory();
+    let path = Path::new("/table");
+    env.put(path, fs::read(file).unwrap());
+    let table = Table::open(&env, path, TABLE_NO, Some(&ring()), BlockCache::new(1 << 20)).unwrap();
+    assert_eq!((&table.verify().unwrap(), table.info().key_id), (table.info(), 7));
+    for (key, tag, value) in (0..100).map(entry) {
+        let (found, bytes) = table.get(&key, SeqNum::MAX).unwrap().unwrap();
+        assert_eq!((found, bytes.as_slice()), (tag, &value[..]));
+    }
+    table.info().clone()
+}
+
 fn edits() -> Vec<VersionEdit> {
-    let named = TreeEdit { added: vec![(1, written_table().1)], ..TreeEdit::default() };
+    let named = TreeEdit { added: vec![(1, read_table(&v4(TABLE)))], ..TreeEdit::default() };
     [manifest_edits(), vec![VersionEdit { trees: vec![named], ..VersionEdit::default() }]].concat()
 }
 
@@ -60,7 +74,7 @@ fn written_manifest() -> Vec<u8> {
 /// Writes every golden file.
 pub(crate) fn write_all() {
     fs::create_dir_all(v4("")).unwrap();
-    fs::write(v4(TABLE), written_table().0).unwrap();
+    fs::write(with_current_lz4(TABLE), written_table().0).unwrap();
     fs::write(v4(MANIFEST), written_manifest()).unwrap();
 }
 
@@ -69,19 +83,13 @@ fn encrypted_table_and_manifest() {
     if rewriting() {
         return;
     }
-    same_as(&v4(TABLE), &written_table().0);
+    let (table, info) = written_table();
+    same_as(&with_current_lz4(TABLE), &table);
+    assert_eq!(read_table(&with_current_lz4(TABLE)), info);
     same_as(&v4(MANIFEST), &written_manifest());
-    let env = TestEnv::in_memory();
-    let path = Path::new("/table");
-    let keys = ring();
-    env.put(path, fs::read(v4(TABLE)).unwrap());
-    let table = Table::open(&env, path, TABLE_NO, Some(&keys), BlockCache::new(1 << 20)).unwrap();
-    assert_eq!((&table.verify().unwrap(), table.info().key_id), (table.info(), 7));
-    for (key, tag, value) in (0..100).map(entry) {
-        let (found, bytes) = table.get(&key, SeqNum::MAX).unwrap().unwrap();
-        assert_eq!((found, bytes.as_slice()), (tag, &value[..]));
-    }
 
+    let path = Path::new("/manifest");
+    let keys = ring();
     let mut bytes = fs::read(v4(MANIFEST)).unwrap();
     let header = key_header(&bytes, MANIFEST_NO).unwrap().unwrap();
     let key = FileKey::open(Some(&keys), FileKind::Manifest, MANIFEST_NO, header, path).unwrap();

@@ -4,9 +4,9 @@
 #![expect(unsafe_code, reason = "installs signal handlers")]
 
 use super::child::{Ending, Reply};
-use crate::api::supervisor::Mailbox;
 use super::sandbox;
 use crate::api::services::state;
+use crate::api::supervisor::Mailbox;
 use crate::runtime::world;
 use crate::{FaultEvent, Outcome, Switch, TraceEvent, Violation};
 use libc::c_int;

@@ -1,7 +1,7 @@
 //! Defines libc functions, which the linker then prefers to glibc's throughout the binary.
 //!
-//! Each one asks the [`sandbox`], and calls glibc's version on any thread that has none. Variadic functions are defined
-//! with fixed integer arguments, which use the same registers on the supported architectures.
+//! Each one asks the [`sandbox`], and calls glibc's version on any thread that has none. Except for `open`, variadic
+//! functions are defined with fixed integer arguments, which use the same registers on the supported architectures.
 //!
 //! A sanitizer replaces many of the same functions, and loses to these definitions. If one is linked, its version is
 //! called instead of glibc's.
@@ -13,9 +13,9 @@ use super::death::{self, Cause};
 use super::sandbox::{self, Escape, refuses};
 use crate::runtime::tasks::{JOB_THREAD, TaskMode};
 use crate::runtime::world::{self, World};
-use std::rc::Rc;
 use libc::{c_char, c_int, c_long, c_uint, c_void, clockid_t, mode_t, timespec};
 use std::ffi::CStr;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 
 type Text = *const c_char;
@@ -84,7 +84,6 @@ interpose! {
     fn sigaction(signal: c_int, action: Opaque, previous: Opaque) -> c_int =>
         (is_in_task() && refuses(Escape::Signal, &|| "listened for a real signal".to_owned())).then(deny);
 
-    fn open(path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
     fn open64(path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
     fn openat(dir: c_int, path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
     fn openat64(dir: c_int, path: Text, flags: c_int, mode: mode_t) -> c_int => check_open(path, flags);
@@ -98,7 +97,7 @@ interpose! {
     fn unlink(path: Text) -> c_int => check_change("removed", path);
     fn unlinkat(dir: c_int, path: Text, flags: c_int) -> c_int => check_change("removed", path);
     // These catch the files and sockets that were opened before the run.
-    fn write(file: c_int, bytes: Opaque, length: usize) -> isize => count_wakeup(file).or_else(|| check_write(file));
+    fn write(file: c_int, bytes: *const c_void, length: usize) -> isize => count_wakeup(file).or_else(|| check_write(file));
     fn writev(file: c_int, slices: Opaque, count: c_int) -> isize => check_write(file);
     fn pwrite64(file: c_int, bytes: Opaque, length: usize, offset: i64) -> isize => check_write(file);
     fn send(socket: c_int, bytes: Opaque, length: usize, flags: c_int) -> isize => check_send();
@@ -117,10 +116,18 @@ interpose! {
     fn posix_spawnp(out: Opaque, file: Text, actions: Opaque, options: Opaque, argv: Opaque, env: Opaque) -> c_int =>
         refuses(Escape::Process, &|| format!("ran {}", text(file))).then_some(libc::EPERM);
     fn fork() -> c_int => refuses(Escape::Process, &|| "started a real process".to_owned()).then(deny);
-    fn exit(code: c_int) -> () => {
+    fn exit(code: c_int) -> ! => {
         death::report(Cause::Exit(code));
         None
     };
+}
+
+/// The compiler requires this function's exact signature. On a 64-bit system, it is the same as `open64`.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn open(path: Text, flags: c_int, mut rest: ...) -> c_int {
+    let creates_file = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+    // SAFETY: the caller upholds the contract of `open`, which includes passing a mode if the call may create a file.
+    unsafe { open64(path, flags, if creates_file { rest.next_arg() } else { 0 }) }
 }
 
 /// Returns the calling thread's world, if it watches the I/O drivers of its runtimes.

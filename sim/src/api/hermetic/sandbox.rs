@@ -6,9 +6,9 @@
 use super::death::{self, Cause};
 use crate::WorldConfig;
 use crate::api::services::is_client;
-use crate::runtime::config::TEST_RULES;
 use crate::base::chooser::roll;
 use crate::runtime::call_sites;
+use crate::runtime::config::TEST_RULES;
 use crate::runtime::scheduler::{Core, wall_start_us};
 use crate::runtime::tasks::TaskMode;
 use crate::runtime::world::{self, World};

@@ -116,7 +116,9 @@ const DECODERS: &[Decoder] = &[
     (libc::SYS_fallocate, |args| {
         args.file(0).map(if args.int(1) & !libc::FALLOC_FL_KEEP_SIZE == 0 { Call::Resize } else { Call::Rewrite })
     }),
-    (libc::SYS_ioctl, |args| CLONE_REQUESTS.contains(&(args.int(1) as u32)).then(|| args.file(0).map(Call::Rewrite))?),
+    (libc::SYS_ioctl, |args| {
+        CLONE_REQUESTS.contains(&(args.int(1) as u32)).then(|| args.file(0).map(Call::Rewrite))?
+    }),
     (libc::SYS_mmap, |args| args.map()),
     (libc::SYS_fsync, |args| args.sync(false)),
     (libc::SYS_fdatasync, |args| args.sync(true)),
@@ -271,7 +273,8 @@ impl Arguments<'_> {
 
         let scopes = self.thread.shared_mappings().into_iter().filter_map(|mapping| {
             let addresses = &mapping.addresses;
-            let offset = |address: u64| address.clamp(addresses.start, addresses.end) - addresses.start + mapping.offset;
+            let offset =
+                |address: u64| address.clamp(addresses.start, addresses.end) - addresses.start + mapping.offset;
             let (inode, bytes) = (self.observer.mapped_inode(&mapping)?, offset(start)..offset(end));
             (!bytes.is_empty()).then_some(SyncScope::Inode { inode, bytes, is_data_only: true })
         });

@@ -41,7 +41,9 @@ pub(super) fn explain(recording: &Recording, loss: &PowerLoss) -> (String, Strin
     }
     match events.last() {
         Some(last) => (explainer.summary(*last), details),
-        None => ("the program had not done anything yet, so the check must accept that directory".into(), String::new()),
+        None => {
+            ("the program had not done anything yet, so the check must accept that directory".into(), String::new())
+        }
     }
 }
 
@@ -130,7 +132,9 @@ impl Explainer<'_> {
     fn describe_lost(&self, lost: &LostChange) -> String {
         let whole = self.describe(Happening::Step(lost.step()));
         match &self.recording.steps[lost.step()] {
-            DiskStep::Rename { .. } if lost.is_removal_of_old_name() => format!("the removal of the old name in {whole}"),
+            DiskStep::Rename { .. } if lost.is_removal_of_old_name() => {
+                format!("the removal of the old name in {whole}")
+            }
             DiskStep::Write { offset, data, .. } => {
                 let is_torn = lost.bytes.start > *offset || lost.bytes.end < offset + data.len() as u64;
                 let part = if is_torn { format!("bytes {:?} in ", lost.bytes) } else { String::new() };

@@ -247,7 +247,10 @@ impl Observer {
         if bytes > FILE_BYTES_MAX {
             let name = self.names.path(inode);
             let limit = FILE_BYTES_MAX >> 20;
-            return Err(unsupported(format_args!("makes `{}` longer than {limit} MiB; use a smaller one", name.display())));
+            return Err(unsupported(format_args!(
+                "makes `{}` longer than {limit} MiB; use a smaller one",
+                name.display()
+            )));
         }
         Ok(bytes)
     }
@@ -284,7 +287,10 @@ impl Observer {
         let bytes = offset..offset + written;
         self.push_write(inode, offset, &self.read(inode, bytes.clone())?)?;
         if write.is_synchronous {
-            self.push(DiskStep::Sync { scope: SyncScope::Inode { inode, bytes, is_data_only: true }, covers: self.steps() });
+            self.push(DiskStep::Sync {
+                scope: SyncScope::Inode { inode, bytes, is_data_only: true },
+                covers: self.steps(),
+            });
         }
         Ok(())
     }

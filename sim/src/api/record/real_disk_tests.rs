@@ -204,7 +204,12 @@ fn check_models(file_system: &str) -> (String, u64) {
 #[test]
 #[ignore = "needs root and loop devices"]
 fn real_file_systems_stay_within_the_model() {
-    let call = SupervisedCall { name: &test_name(), caller: Location::caller(), process: SupervisorUse::Shared, warn: &|_| {} };
+    let call = SupervisedCall {
+        name: &test_name(),
+        caller: Location::caller(),
+        process: SupervisorUse::Shared,
+        warn: &|_| {},
+    };
     let results = call.run((), &|(), _| FILE_SYSTEMS.map(check_models)).unwrap();
     let violations = String::from_iter(results.iter().map(|(violations, _)| violations.as_str()));
     assert!(violations.is_empty(), "{violations}");

@@ -58,7 +58,14 @@ pub(super) struct Search<'a> {
 impl<'a> Search<'a> {
     pub(super) fn new(checker: Checker<'a>, recording: &'a Recording) -> Search<'a> {
         let timeline = recording.timeline();
-        Search { checker, playback: Playback::new(recording), timeline, seen: BTreeSet::new(), passed: Vec::new(), states_needed: None }
+        Search {
+            checker,
+            playback: Playback::new(recording),
+            timeline,
+            seen: BTreeSet::new(),
+            passed: Vec::new(),
+            states_needed: None,
+        }
     }
 
     /// Makes the real directory `dir` what `loss` leaves.
@@ -219,7 +226,8 @@ fn tear(change: &UnsyncedChange, salted: &mut Salted) -> Vec<Range<u64>> {
         2 => sector..sector + SECTOR_BYTES,
         _ => {
             let piece_bytes = (end - start).div_ceil(PIECES_MAX).next_multiple_of(SECTOR_BYTES);
-            let pieces = (start / piece_bytes..end.div_ceil(piece_bytes)).map(|at| at * piece_bytes..(at + 1) * piece_bytes);
+            let pieces =
+                (start / piece_bytes..end.div_ceil(piece_bytes)).map(|at| at * piece_bytes..(at + 1) * piece_bytes);
             return pieces.filter_map(|piece| salted.one_in(2).then(|| clamp(piece))).collect();
         }
     };

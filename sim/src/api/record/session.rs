@@ -49,15 +49,16 @@ pub(super) fn run(settings: &Settings<'_>, check: CheckFn<'_>, caller: &Location
     // The test harness hides `eprintln!` if the test passes, but not a direct write.
     let warn = &|text: &str| _ = io::stderr().write_all(format!("{WARNING}{text}\n").as_bytes());
 
-    let result = SupervisedCall { name, caller, process: SupervisorUse::Shared, warn }.run(settings.seed, &|seed, call| {
-        raise_file_limit();
-        let scratch = tempfile::Builder::new().prefix("aidb-sim-").tempdir().map_err(broken)?;
-        let dir = &scratch.path().join("dir");
-        let checker = Checker { dir, check, spawner: &Spawner::new(settings.timeout) };
-        let result = Session { settings, checker, name, call }.run(seed);
-        let _ = remove_all(dir);
-        result
-    });
+    let result =
+        SupervisedCall { name, caller, process: SupervisorUse::Shared, warn }.run(settings.seed, &|seed, call| {
+            raise_file_limit();
+            let scratch = tempfile::Builder::new().prefix("aidb-sim-").tempdir().map_err(broken)?;
+            let dir = &scratch.path().join("dir");
+            let checker = Checker { dir, check, spawner: &Spawner::new(settings.timeout) };
+            let result = Session { settings, checker, name, call }.run(seed);
+            let _ = remove_all(dir);
+            result
+        });
     result.unwrap_or_else(|text| Err(text.into())).map_err(RecordError)
 }
 
@@ -82,7 +83,9 @@ impl Session<'_> {
         let mut states = search.passed.len();
         if let (Some(needed), None) = (search.states_needed, self.settings.states) {
             let name = self.name;
-            eprintln!("{WARNING}{name} loses only a few of its changes one at a time; shorten the program, or set `states({needed})`");
+            eprintln!(
+                "{WARNING}{name} loses only a few of its changes one at a time; shorten the program, or set `states({needed})`"
+            );
         }
 
         let recoveries = self.settings.recoveries.min(states as u64);
@@ -116,7 +119,9 @@ impl Session<'_> {
         let mut recording = self.record("the program", &|| (self.settings.program)(dir))?;
         let syncs = recording.program_steps().iter().filter(|step| matches!(step, DiskStep::Sync { .. })).count();
         if syncs == recording.program_steps().len() {
-            return Err("the program changed nothing in its directory; store its data in the path that it is given".into());
+            return Err(
+                "the program changed nothing in its directory; store its data in the path that it is given".into()
+            );
         }
         if self.settings.ignores_sync.as_ref().is_some_and(|is_ignored| recording.ignore_syncs(is_ignored) == 0) {
             return Err(format!("`ignore_syncs` accepts none of the program's {syncs} syncs").into());
@@ -167,7 +172,12 @@ impl Session<'_> {
     }
 
     /// Describes a failure, and saves its directory and its recording.
-    fn report(&self, search: &mut Search<'_>, recording: &Recording, FailedLoss { loss, failure }: FailedLoss) -> Report {
+    fn report(
+        &self,
+        search: &mut Search<'_>,
+        recording: &Recording,
+        FailedLoss { loss, failure }: FailedLoss,
+    ) -> Report {
         let (summary, details) = explain(recording, &loss);
         let mut text = match &recording.first_loss {
             None => format!("the check fails after a power loss: {summary}\n"),
@@ -178,10 +188,16 @@ impl Session<'_> {
         let stem = self.name.replace("::", "-").replace(|c: char| !c.is_alphanumeric() && c != '-', "_");
         let dir = PathBuf::from("failures").join(format!("{stem}-{}", self.call));
         let file = dir.with_extension(EXTENSION);
-        let saved = SavedRecording { test: self.name.to_owned(), call: self.call, recording: Cow::Borrowed(recording), loss };
+        let saved =
+            SavedRecording { test: self.name.to_owned(), call: self.call, recording: Cow::Borrowed(recording), loss };
         text += &match search.write_state(&saved.loss, &dir).and_then(|()| saved.write(&file)) {
             Ok(()) => {
-                format!("  directory: {}\n  replay:    {REPLAY}={} cargo test {}", dir.display(), file.display(), self.name)
+                format!(
+                    "  directory: {}\n  replay:    {REPLAY}={} cargo test {}",
+                    dir.display(),
+                    file.display(),
+                    self.name
+                )
             }
             Err(error) => format!("  cannot save it in {}: {error}", dir.display()),
         };
@@ -191,8 +207,11 @@ impl Session<'_> {
     /// Returns the recording that [`REPLAY`] names, if it is one of this call.
     fn saved_recording(&self) -> Result<Option<SavedRecording<'static>>, Report> {
         let path = std::env::var_os(REPLAY).map(PathBuf::from);
-        let Some(path) = path.filter(|path| path.extension().is_some_and(|it| it == EXTENSION)) else { return Ok(None) };
-        let saved = SavedRecording::read(&path).map_err(|error| format!("cannot replay {}: {error}", path.display()))?;
+        let Some(path) = path.filter(|path| path.extension().is_some_and(|it| it == EXTENSION)) else {
+            return Ok(None);
+        };
+        let saved =
+            SavedRecording::read(&path).map_err(|error| format!("cannot replay {}: {error}", path.display()))?;
         Ok((saved.test == self.name && saved.call == self.call).then_some(saved))
     }
 }

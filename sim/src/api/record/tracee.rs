@@ -167,7 +167,10 @@ impl Tracee {
     pub(super) fn open_file(self, descriptor: c_int) -> Option<OpenFile> {
         let text = fs::read_to_string(self.proc(&format!("fdinfo/{descriptor}"))).ok()?;
         let field = |name| text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-        Some(OpenFile { position: field("pos:")?.parse().ok()?, flags: c_int::from_str_radix(field("flags:")?, 8).ok()? })
+        Some(OpenFile {
+            position: field("pos:")?.parse().ok()?,
+            flags: c_int::from_str_radix(field("flags:")?, 8).ok()?,
+        })
     }
 
     pub(super) fn shared_mappings(self) -> Vec<Mapping> {
@@ -175,9 +178,12 @@ impl Tracee {
         let maps = fs::read(self.proc("maps")).unwrap_or_default();
         let maps = String::from_utf8_lossy(&maps);
         let mappings = maps.lines().filter_map(|line| {
-            let [addresses, access, offset, device, inode, ..] = Vec::from_iter(line.split(' '))[..] else { return None };
+            let [addresses, access, offset, device, inode, ..] = Vec::from_iter(line.split(' '))[..] else {
+                return None;
+            };
             let (start, end) = addresses.split_once('-')?;
-            let mapping = Mapping { addresses: hex(start)?..hex(end)?, offset: hex(offset)?, file: [device, inode].join(" ") };
+            let mapping =
+                Mapping { addresses: hex(start)?..hex(end)?, offset: hex(offset)?, file: [device, inode].join(" ") };
             access.ends_with('s').then_some(mapping)
         });
         mappings.collect()

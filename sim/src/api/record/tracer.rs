@@ -64,7 +64,8 @@ struct Tracer {
 impl Tracer {
     /// Follows the process `main` until it ends, and then kills whatever it has left running.
     fn run(main: Pid, dir: &Path, mut start: PipeWriter) -> io::Result<(Observer, ExitStatus)> {
-        let seized = Tracee(main).seize().map_err(|error| io::Error::other(format!("ptrace failed: {error}. {REMEDY}")));
+        let seized =
+            Tracee(main).seize().map_err(|error| io::Error::other(format!("ptrace failed: {error}. {REMEDY}")));
         let started = seized.and_then(|()| Observer::new(dir)).and_then(|observer| start.write(&[0]).and(Ok(observer)));
         let observer = started.inspect_err(|_| process::kill(main))?;
 

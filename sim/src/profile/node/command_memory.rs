@@ -144,7 +144,7 @@ fn generate(argument: &Reply, below: &mut dyn FnMut(usize) -> usize, template: &
 
 /// Looks up `key` in a RESP2 map.
 fn entry<'r>(map: &'r Reply, key: &str) -> &'r Reply {
-    map.elements().chunks_exact(2).find(|pair| text(&pair[0]) == key).map_or(&Reply::Null, |pair| &pair[1])
+    map.elements().as_chunks().0.iter().find(|[name, _]| text(name) == key).map_or(&Reply::Null, |[_, value]| value)
 }
 
 fn text(reply: &Reply) -> &str {

@@ -216,7 +216,7 @@ pub(super) struct Fields<'a>(Vec<(String, &'a str)>);
 impl<'a> Fields<'a> {
     pub(super) fn new(object: &'a str) -> Fields<'a> {
         let parts = json::parts(object, '{').unwrap_or_default();
-        Fields(parts.chunks_exact(2).map(|pair| (unquote(pair[0]).unwrap_or_default(), pair[1])).collect())
+        Fields(parts.as_chunks().0.iter().map(|&[name, value]| (unquote(name).unwrap_or_default(), value)).collect())
     }
 
     fn take(&mut self, name: &str) -> Option<&'a str> {

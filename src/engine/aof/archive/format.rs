@@ -327,7 +327,7 @@ pub fn decode_index(index: &[u8], header: &ObjectHeader, index_offset: u64) -> R
     let mut offset = OBJECT_HEADER_BYTES as u64;
     let mut blocks = Vec::with_capacity(index.len() / INDEX_ENTRY_BYTES);
 
-    for (number, entry) in index.chunks_exact(INDEX_ENTRY_BYTES).enumerate() {
+    for (number, entry) in index.as_chunks::<INDEX_ENTRY_BYTES>().0.iter().enumerate() {
         let word = get_u32(entry, 0).ok_or(Fault::Short)?;
         let stored_bytes = word & !RAW_FLAG;
         let raw = word & RAW_FLAG != 0;
@@ -368,8 +368,8 @@ impl ObjectSummary {
         let numbers =
             [self.base_lsn, self.end_lsn, self.base_id, self.next_id, self.base_ts, self.max_ts, self.records];
         let mut out = [0; SUMMARY_BYTES];
-        for (field, number) in out.chunks_exact_mut(8).zip(numbers) {
-            field.copy_from_slice(&number.to_le_bytes());
+        for (field, number) in out.as_chunks_mut().0.iter_mut().zip(numbers) {
+            *field = number.to_le_bytes();
         }
         out
     }

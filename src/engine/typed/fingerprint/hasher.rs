@@ -16,11 +16,11 @@ pub(in crate::typed) struct LayoutHasher {
     /// Covers the encoding of every number so far, and the ends of the elements between them.
     encodings: Cell<u64>,
     /// The layout of each element that has ended.
-    elements: RefCell<SmallVec<[u64; 32]>>,
+    elements: RefCell<SmallVec<u64, 32>>,
     /// Filters out most repetitions of a layout.
     recent: [Cell<u64>; 32],
     /// The paths of the lists that have had a `u8`. These are not elements, because the other side may see a string.
-    byte_lists: RefCell<SmallVec<[u64; 4]>>,
+    byte_lists: RefCell<SmallVec<u64, 4>>,
     /// Set if the hashes do not describe the whole value.
     is_incomplete: Cell<bool>,
 }
@@ -75,7 +75,7 @@ impl LayoutHasher {
     }
 
     fn distinct(&self, layouts: impl Iterator<Item = u64>) -> Fingerprint {
-        let mut distinct = SmallVec::from_slice(&self.byte_lists.borrow());
+        let mut distinct = SmallVec::from(&self.byte_lists.borrow()[..]);
         for slot in &self.recent {
             slot.set(0);
         }

@@ -28,7 +28,7 @@ const KNOWN_LAYOUTS_MAX: usize = 16 << 10;
 
 /// The hashes of a value's layouts, mostly without repetitions. Applications cannot name it.
 #[derive(Debug)]
-pub struct Fingerprint(SmallVec<[u64; 8]>);
+pub struct Fingerprint(SmallVec<u64, 8>);
 
 /// The layouts of the values that have passed some check.
 #[derive(Default)]

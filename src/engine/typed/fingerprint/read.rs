@@ -3,6 +3,7 @@
 use super::hasher::{Container, END, LayoutHasher, name_hash, type_hash};
 use crate::typed::CodecError;
 use crate::typed::postcard_codec::check_nothing_left;
+use crate::typed::postcard_error::decode_error;
 use crate::typed::trace::{Names, NodeKind};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 use std::fmt;
@@ -16,9 +17,9 @@ const DEPTH_MAX: usize = 128;
 pub(in crate::typed) fn decode<V: DeserializeOwned>(bytes: &[u8], hasher: &LayoutHasher) -> Result<V, CodecError> {
     let root = hasher.root();
     let mut real = postcard::Deserializer::from_bytes(bytes);
-    let value = Hashed(PhantomData, &root).deserialize(&mut real)?;
+    let value = Hashed(PhantomData, &root).deserialize(&mut real).map_err(decode_error)?;
     root.end_element();
-    check_nothing_left(real.finalize()?).map(|()| value)
+    check_nothing_left(real.finalize().map_err(decode_error)?).map(|()| value)
 }
 
 /// A real seed, deserializer or visitor, or its access to the parts of a value.

@@ -5,9 +5,11 @@
 use super::hasher::{Container, LayoutHasher, name_hash, type_hash};
 use crate::typed::CodecError;
 use crate::typed::postcard_codec::push_bytes;
+use crate::typed::postcard_error::encode_error;
 use crate::typed::shape::{Encoding, FieldKind};
 use crate::typed::trace::{NodeData, NodeKind, child_methods, serializer_methods};
 use serde::ser::{self, Serialize, Serializer};
+use std::convert::Infallible;
 
 /// Is told where the fields of a value start and end.
 pub(in crate::typed) trait FieldLog {
@@ -38,7 +40,8 @@ pub(in crate::typed) fn encode(
     log: &impl FieldLog,
 ) -> Result<(), CodecError> {
     let root = hasher.root();
-    postcard::serialize_with_flavor(&Hashed { value, container: &root, log }, Append { out, log })?;
+    postcard::serialize_with_flavor(&Hashed { value, container: &root, log }, Append { out, log })
+        .map_err(encode_error)?;
     root.end_element();
     Ok(())
 }
@@ -50,20 +53,22 @@ struct Append<'a, L> {
 
 impl<L: FieldLog> postcard::ser_flavors::Flavor for Append<'_, L> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline(always)]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.try_extend(&[byte])
     }
 
     #[inline(always)]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         self.log.advance(bytes.len());
         push_bytes(self.out, bytes);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ const READINGS_MAX: usize = 16;
 const VARINT_BYTES_MAX: usize = 19;
 
 /// What is left of a value, for each way to read it so far.
-type Rests<'v> = SmallVec<[&'v [u8]; 8]>;
+type Rests<'v> = SmallVec<&'v [u8], 8>;
 pub(super) type Name = Cow<'static, str>;
 
 /// The first group is the whole value. Each other one is the content of an option, list or enum.
@@ -162,7 +162,7 @@ impl ShapeGraph {
 
         let group = &self.groups[group];
         for layout in &group.layouts[group.layouts_of(variant)] {
-            let mut rests = Rests::from_slice(inputs);
+            let mut rests = Rests::from(inputs);
             for field in layout.known_fields() {
                 for mut input in std::mem::take(&mut rests) {
                     let Ok((count, variant)) = field.read(&mut input) else { continue };
@@ -170,7 +170,7 @@ impl ShapeGraph {
                         rests.push(input);
                         continue;
                     }
-                    let mut inner = Rests::from_slice(&[input]);
+                    let mut inner = Rests::from(&[input]);
                     for _ in 0..count.min(input.len() + 1) {
                         inner = self.rests(field.content, variant, &inner, depth + 1, steps)?;
                     }
@@ -210,7 +210,7 @@ impl ShapeGraph {
         let mut remaining = fields;
         let mut element = fields;
         let mut repeats = 0;
-        let mut outer = SmallVec::<[_; 8]>::new();
+        let mut outer = SmallVec::<_, 8>::new();
         loop {
             while let Some(field) = remaining.split_off_first() {
                 let len = input.len();

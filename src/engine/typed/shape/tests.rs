@@ -591,7 +591,7 @@ fn jobs_do_not_decode_what_they_write_to_an_unchecked_map() {
 #[test]
 fn a_value_emits_the_parts_that_it_is_read_by() {
     fn check<V: Serialize + DeserializeOwned>(value: V) {
-        let bytes = postcard::to_stdvec(&value).unwrap();
+        let bytes = postcard::to_vec(&value).unwrap();
         let (emitted, (traced, _)) = (super::emit::emit(&value), trace::<V>(&bytes));
         let merge = super::merge::Merge::of(&traced, &emitted);
         assert!(emitted.covers(&bytes) && merge.conflict.is_none() && !merge.adds_layouts, "{emitted:?}");
@@ -724,7 +724,7 @@ fn short_and_unreadable_rows_do_not_lock_out_the_type_that_is_recorded() {
 fn standard_types_do_not_choose_their_layout_by_the_data() {
     type Standard = (Duration, [u8; 2], BTreeMap<u8, (i8, i8)>, std::ops::Range<u8>, Option<Box<Point>>);
     let value: Standard = (Duration::ZERO, [1, 2], [(1, (2, 3))].into(), 1..2, Some(Point { x: 1, y: 2 }.into()));
-    let (parts, _) = trace::<Standard>(&postcard::to_stdvec(&value).unwrap());
+    let (parts, _) = trace::<Standard>(&postcard::to_vec(&value).unwrap());
     assert!(parts.is_complete() && !parts.may_vary() && !parts.runs_application_code(), "{parts:?}");
 }
 
@@ -758,7 +758,7 @@ pub(super) fn legacy(groups: &[&[(&str, &str, u32)]]) -> StoredShapes {
 #[test]
 fn an_unknown_part_of_a_legacy_shape_hides_nothing_around_it() {
     fn conflicts<V: Serialize + DeserializeOwned>(stored: &StoredShapes, value: V) -> bool {
-        let (parts, is_decoded) = trace::<V>(&postcard::to_stdvec(&value).unwrap());
+        let (parts, is_decoded) = trace::<V>(&postcard::to_vec(&value).unwrap());
         assert!(is_decoded);
         stored.decode().unwrap().graph.conflicts_with(&parts)
     }
@@ -779,7 +779,7 @@ fn an_unknown_part_of_a_legacy_shape_hides_nothing_around_it() {
 #[test]
 fn a_longer_list_has_no_new_layouts() {
     let of = |len: i64| {
-        let value = postcard::to_stdvec(&Vec::from_iter((0..len).map(|at| Tagged(at % 2 - 1)))).unwrap();
+        let value = postcard::to_vec(&Vec::from_iter((0..len).map(|at| Tagged(at % 2 - 1)))).unwrap();
         (Shape::of::<Vec<Tagged>, false>().fingerprint)(&value).unwrap()
     };
     let mut known = KnownLayouts::default();
@@ -801,7 +801,7 @@ fn a_long_list_with_several_layouts_is_not_searched_in_every_way() {
     let cell = |at: u32| if at.is_multiple_of(2) { Cell::Number(0, at) } else { Cell::Text(1, "text".into()) };
     let value = Vec::from_iter((0..100_000).map(cell));
     // A quadratic search would not end.
-    assert!(super::emit::emit(&value).may_cover(&postcard::to_stdvec(&value).unwrap()));
+    assert!(super::emit::emit(&value).may_cover(&postcard::to_vec(&value).unwrap()));
 }
 
 proptest! {
@@ -840,7 +840,7 @@ proptest! {
             let emitted = Unchecked::<Postcard>::encode_with_fingerprint(&list, &mut value).unwrap();
             let decoded = (Shape::of::<Vec<Element>, false>().fingerprint)(&value);
             let sides: [(_, _, &dyn Fn(Vec<Element>) -> ShapeGraph); 2] = [
-                (&mut read, decoded, &|list| trace::<Vec<Element>>(&postcard::to_stdvec(&list).unwrap()).0),
+                (&mut read, decoded, &|list| trace::<Vec<Element>>(&postcard::to_vec(&list).unwrap()).0),
                 (&mut written, emitted, &|list| emit(&list)),
             ];
             for ((known, graph), fingerprint, parts_of) in sides {
@@ -856,7 +856,7 @@ proptest! {
 
     #[test]
     fn a_corrupt_record_is_an_error(position in 0..400usize, byte in any::<u8>()) {
-        let value = postcard::to_stdvec(&Tree::Node(vec![Tree::Leaf], Point { x: 1, y: 2 })).unwrap();
+        let value = postcard::to_vec(&Tree::Node(vec![Tree::Leaf], Point { x: 1, y: 2 })).unwrap();
         let (parts, _) = trace::<Tree<Point>>(&value);
         let mut encoded = parts.encode();
         let position = position % encoded.len();

@@ -3,8 +3,11 @@
 use super::{ReadObserver, Tracer};
 use crate::typed::CodecError;
 use crate::typed::postcard_codec::check_nothing_left;
+use crate::typed::postcard_error::decode_error;
+use postcard::UnexpectedEnd;
 use serde::de::{DeserializeOwned, DeserializeSeed};
 use std::cell::Cell;
+use std::convert::Infallible;
 
 pub(in crate::typed) struct Input<'a> {
     pub(in crate::typed) bytes: &'a [u8],
@@ -39,16 +42,17 @@ pub(in crate::typed) fn decode<'a, V: DeserializeOwned>(
     input: &'a Input<'a>,
     tracer: &'a Tracer<dyn ReadObserver + 'a>,
 ) -> Result<V, CodecError> {
-    let value = tracer.root().deserialize(&mut postcard::Deserializer::from_flavor(input))?;
+    let value = tracer.root().deserialize(&mut postcard::Deserializer::from_flavor(input)).map_err(decode_error)?;
     check_nothing_left(&input.bytes[input.offset.get()..]).map(|()| value)
 }
 
 impl<'a> postcard::de_flavors::Flavor<'a> for &'a Input<'a> {
     type Remainder = ();
-    type Source = ();
+    type PopError = UnexpectedEnd;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn pop(&mut self) -> postcard::Result<u8> {
+    fn pop(&mut self) -> Result<u8, UnexpectedEnd> {
         self.try_take_n(1).map(|bytes| bytes[0])
     }
 
@@ -58,14 +62,14 @@ impl<'a> postcard::de_flavors::Flavor<'a> for &'a Input<'a> {
     }
 
     #[inline]
-    fn try_take_n(&mut self, len: usize) -> postcard::Result<&'a [u8]> {
+    fn try_take_n(&mut self, len: usize) -> Result<&'a [u8], UnexpectedEnd> {
         let offset = self.offset.get();
-        let taken = self.bytes[offset..].get(..len).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
+        let taken = self.bytes[offset..].get(..len).ok_or(UnexpectedEnd)?;
         self.offset.set(offset + len);
         Ok(taken)
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -53,7 +53,7 @@ enum Hazard {
 struct Hazards {
     /// By the name of the innermost field around them.
     counts: SortedMap<(&'static str, Hazard), u64>,
-    fields: SmallVec<[&'static str; 8]>,
+    fields: SmallVec<&'static str, 8>,
     /// The number of `Some`s directly around the next node.
     options: u32,
     /// True if the next node is the text of a `RawValue`.

@@ -9,6 +9,7 @@ use crate::base::sorted_map::SortedMap;
 use crate::env::{RwLock, StdEnv};
 use crate::typed::fingerprint::{self, FieldLog, KnownLayouts, LayoutHasher};
 use crate::typed::postcard_codec::Append;
+use crate::typed::postcard_error::encode_error;
 use crate::typed::shape::{Encoding, FieldKind, positions_conflict};
 use crate::typed::trace::postcard::{Input, decode};
 use crate::typed::trace::{Member, NodeKind, ReadObserver, Request, Role, Tracer, TypeTable, ValuePart, VisitorInfo};
@@ -29,7 +30,7 @@ impl SerdeFormat for Postcard {
     const IS_HUMAN_READABLE: bool = false;
 
     fn write(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        Ok(postcard::serialize_with_flavor(value, Append(out))?)
+        postcard::serialize_with_flavor(value, Append(out)).map_err(encode_error)
     }
 
     fn encode_and_decode<V: Serialize + DeserializeOwned>(value: &V, out: &mut Vec<u8>) -> Checked {
@@ -152,7 +153,7 @@ struct Written {
     variants: OffsetLog<&'static str>,
 }
 
-type OffsetLog<T> = RefCell<SmallVec<[(usize, T); 16]>>;
+type OffsetLog<T> = RefCell<SmallVec<(usize, T), 16>>;
 
 impl Written {
     #[inline]
@@ -207,7 +208,7 @@ impl FieldLog for Written {
 struct Reader<'a> {
     input: &'a Input<'a>,
     map: ByteMap,
-    open: SmallVec<[OpenPart; 16]>,
+    open: SmallVec<OpenPart, 16>,
 }
 
 #[derive(Default)]

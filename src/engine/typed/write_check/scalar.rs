@@ -35,13 +35,13 @@ impl ScalarSchema {
 }
 
 /// The types that the matcher has left unchecked, by the ID that a serializer sees.
-pub(super) type ScalarTypes = SmallVec<[(TypeId, &'static ScalarSchema); 4]>;
+pub(super) type ScalarTypes = SmallVec<(TypeId, &'static ScalarSchema), 4>;
 
 pub(super) struct Scalars<'a, F> {
     types: &'a [(TypeId, &'static ScalarSchema)],
     /// The part that is being encoded, and the number of `Some`s that it has started with.
     open: Option<(&'static ScalarSchema, u8)>,
-    copies: SmallVec<[(DecodeScalar, ScalarCopy); 8]>,
+    copies: SmallVec<(DecodeScalar, ScalarCopy), 8>,
     text: String,
     bytes: Vec<u8>,
     /// Set if a part is not what its type will ask for.

@@ -190,8 +190,9 @@ async fn receive_acks(
 /// Handles `REPLCONF ACK <offset> [FACK <offset>]`.
 fn handle_ack(replication: &Replication, link: &ReplicaLink, options: &[&[u8]]) {
     let offset = |name: &str| {
-        let pair = options.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))?;
-        u64::try_from(parse_integer(pair[1])?).ok()
+        let [_, value] =
+            options.as_chunks().0.iter().find(|[option, _]| option.eq_ignore_ascii_case(name.as_bytes()))?;
+        u64::try_from(parse_integer(value)?).ok()
     };
     if let Some(acked) = offset("ack") {
         replication.replicas.note_acked(link, acked, offset("fack"));

@@ -302,11 +302,11 @@ impl Memtable for SkipList {
             self.height.store(height, Ordering::Relaxed);
         }
 
-        for level in 0..height {
-            let before = self.link(writer.last[level], level);
+        for (level, last) in writer.last[..height].iter_mut().enumerate() {
+            let before = self.link(*last, level);
             self.link(node, level).store(before.load(Ordering::Relaxed), Ordering::Relaxed);
             before.store(node, Ordering::Release);
-            writer.last[level] = node;
+            *last = node;
         }
         self.len.store(self.len.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         self.writing.store(false, Ordering::Release);

@@ -207,7 +207,7 @@ impl<E: Env> LockTable<E> {
     /// Atomically updates a lock's word. If `change` returns `None`, fails with the word's current value.
     #[inline]
     fn update(&self, lock: LockId, change: impl FnMut(u64) -> Option<u64>) -> Result<u64, u64> {
-        self.word(lock).fetch_update(Ordering::AcqRel, Ordering::Acquire, change)
+        self.word(lock).try_update(Ordering::AcqRel, Ordering::Acquire, change)
     }
 
     #[inline]

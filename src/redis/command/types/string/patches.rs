@@ -106,7 +106,7 @@ impl StringPatches {
         mut each: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> impl FnMut(&[u8]) -> ControlFlow<()> {
         let mut rest = self.after(at);
-        let mut patched = SmallVec::<[u8; 16]>::new();
+        let mut patched = SmallVec::<u8, 16>::new();
         move |part| {
             let start = at;
             at += part.len() as u64;
@@ -114,7 +114,7 @@ impl StringPatches {
                 return each(part);
             }
             patched.clear();
-            patched.extend_from_slice(part);
+            patched.extend_from_slice_copy(part);
             apply_next(&mut rest, start, &mut patched);
             each(&patched)
         }

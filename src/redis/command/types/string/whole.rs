@@ -315,8 +315,8 @@ fn mset(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder)
         return Err(Failure::arity(if only_absent { "msetnx" } else { "mset" }));
     }
     if only_absent {
-        for pair in args[1..].chunks_exact(2) {
-            if ctx.header(pair[0])?.is_some() {
+        for [key, _] in args[1..].as_chunks().0 {
+            if ctx.header(key)?.is_some() {
                 out.integer(0);
                 return Ok(());
             }
