@@ -177,6 +177,8 @@ impl Backend {
 
     /// Executes a run as one batch, up to the first request whose keys are busy, and appends the replies to `out`.
     pub(crate) fn execute(&self, plan: &mut Plan, mut run: CommandRun<'_>, out: &mut Encoder) -> RunReport {
+        // Reads of other files count too, such as those that `INFO` makes in /proc, but say nothing about the database.
+        take_device_reads();
         let report = self.execute_free(plan, &mut run, out);
         // Each blocked read takes a thread, so do not wait for the engine's samples to notice them.
         if let reads @ 1.. = take_device_reads()
