@@ -2,7 +2,7 @@
 
 use crate::{assert_fails, is_child, run_child};
 use aidb::{DB, MapDef};
-use aidb_sim::fs::blocking::{self as fs, File};
+use aidb_sim::fs::blocking::File;
 use aidb_sim::net::{TcpListener, TcpStream};
 use aidb_sim::{FaultConfig, Rate, SimEnv, SimResult, Test, block_on, spawn_blocking};
 use std::io::Write;
@@ -95,7 +95,7 @@ async fn save_on_exit(env: SimEnv) -> SimResult {
     spawn_blocking(move || {
         let _ = block_on(receiver);
         aidb::env::Env::sleep(&env, 2 * SECOND);
-        fs::write("saved", "")
+        aidb_sim::fs::blocking::write("saved", "")
     });
     terminate.recv().await;
     Ok(())

@@ -4,7 +4,8 @@ use crate::{assert_finds, value};
 
 macro_rules! grow_file {
     ($redb:ident) => {{
-        use $redb::{Database, ReadableDatabase, TableDefinition};
+        // Only newer releases need `ReadableTable`.
+        use $redb::*;
         const TABLE: TableDefinition<u32, &str> = TableDefinition::new("table");
         const VALUE_BYTES: usize = 200_000;
 
