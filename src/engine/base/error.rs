@@ -358,7 +358,7 @@ impl fmt::Debug for Error {
     }
 }
 
-/// Wraps the error with the closest [`io::ErrorKind`]. [`io::Error::downcast`] returns the original.
+/// Wraps the error with the closest [`io::ErrorKind`]. `io::Error::downcast` returns the original.
 impl From<Error> for io::Error {
     fn from(error: Error) -> io::Error {
         let kind = match error.kind() {

@@ -40,10 +40,6 @@ pub(crate) fn content_len(stored: &[u8]) -> Option<usize> {
     usize::try_from(u64::from_le_bytes(number)).ok()?.checked_add(bias)
 }
 
-// Cargo cannot drop a dependency when a feature is enabled, and would warn that this one is unused.
-#[cfg(feature = "zstd")]
-use ruzstd as _;
-
 /// A pure Rust decoder with the same interface as the C bindings.
 #[cfg(any(test, not(feature = "zstd")))]
 mod decoder {

@@ -65,7 +65,11 @@ async fn serve(listener: TcpListener, service: S3Service) {
                 let (service, conditional) = (service.clone(), conditional.clone());
                 async move {
                     let (parts, body) = request.into_parts();
-                    let body = body.collect().await.map_err(|error| s3s::HttpError::from_std_error(Box::new(error)))?.to_bytes();
+                    let body = body
+                        .collect()
+                        .await
+                        .map_err(|error| s3s::HttpError::from_std_error(Box::new(error)))?
+                        .to_bytes();
                     let request = Request::from_parts(parts, s3s::Body::from(body));
                     let alone = request.headers().contains_key(IF_NONE_MATCH);
                     let _turn = if alone { Some(conditional.lock().await) } else { None };

@@ -257,8 +257,11 @@ fn requests_to_a_busy_server_are_retried() {
 fn a_conflict_is_retryable_unless_the_object_exists() {
     let target = Target::start();
     let storage = target.storage();
-    for (key, status, code) in [("a", 409, "ConditionalRequestConflict"), ("b", 412, "PreconditionFailed")] {
-        target.proxy.plant("PUT", key, 1, Action::Answer(status, code));
+    // The client repeats a request after a 409, up to `attempts_max` times.
+    for (key, attempts, status, code) in
+        [("a", 4, 409, "ConditionalRequestConflict"), ("b", 1, 412, "PreconditionFailed")]
+    {
+        target.proxy.plant("PUT", key, attempts, Action::Answer(status, code));
         let (what, retryable) = remote(&storage.put_new(key, &b"bytes".as_slice()).unwrap_err());
         assert!(what.contains(code) && retryable, "{what}");
         assert_eq!(storage.head(key).unwrap(), None);

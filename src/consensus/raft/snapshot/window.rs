@@ -23,7 +23,6 @@ const CAUTIOUS_CHUNKS: u32 = 16;
 
 /// What a leader needs to know to send chunks ahead.
 #[derive(Clone, Copy)]
-#[cfg_attr(not(any(test, feature = "replicated")), expect(dead_code, reason = "only cluster nodes send ahead"))]
 pub(in crate::raft) struct WindowConfig {
     pub(in crate::raft) bytes_max: usize,
     /// Returns the position that a follower requests after storing a chunk, or `None` after the last one.

@@ -24,7 +24,8 @@ macro_rules! grow_file {
             let db = Database::open(dir.join("app.redb"))?;
             println!("opened");
             for &key in acked {
-                let found = db.begin_read()?.open_table(TABLE)?.get(key)?.ok_or("a commit is lost")?;
+                let table = db.begin_read()?.open_table(TABLE)?;
+                let found = table.get(key)?.ok_or("a commit is lost")?;
                 assert!(found.value() == value(key, VALUE_BYTES));
             }
             Ok(())
