@@ -256,7 +256,7 @@ fn requests_to_a_busy_server_are_retried() {
 #[test]
 fn a_conflict_is_retryable_unless_the_object_exists() {
     let target = Target::start();
-    let storage = target.storage();
+    let storage = target.storage_with(|config| config.attempts_max(4));
     // The client repeats a request after a 409, up to `attempts_max` times.
     for (key, attempts, status, code) in
         [("a", 4, 409, "ConditionalRequestConflict"), ("b", 1, 412, "PreconditionFailed")]
