@@ -313,6 +313,11 @@ impl LogBuffer {
         self.is_next_compact = true;
     }
 
+    /// Returns true if the current segment may hold compact frames.
+    pub(super) fn is_compact(&self) -> bool {
+        self.segment.is_compact()
+    }
+
     /// Returns true if the next segment may hold compact frames.
     pub(super) fn is_next_compact(&self) -> bool {
         self.is_next_compact
@@ -450,7 +455,7 @@ impl LogBuffer {
     /// Stages `append` in a compact frame. Returns `None`, having staged nothing, if it needs a full frame or more
     /// space, or is invalid.
     pub(super) fn push_compact<E: Env>(&mut self, env: &E, append: &Append<'_>, durable: u64) -> Option<Appended> {
-        if !self.segment.is_compact() {
+        if !self.is_compact() {
             return None;
         }
         let first_id = self.validate(append).ok()?;

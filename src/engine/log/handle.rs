@@ -430,6 +430,11 @@ impl<E: Env> Log<E> {
         self.0.stage.lock().enable_compact_frames();
     }
 
+    /// Like [`seal`](Self::seal), but keeps a segment that is already compact, because an append has rolled the log.
+    pub(crate) fn seal_unless_compact(&self) -> Result<Lsn> {
+        self.0.roll(|stage| stage.has_content() && !stage.is_compact()).map_err(|error| self.0.refuse(error))
+    }
+
     /// Returns the layout of future segments.
     pub(crate) fn layout(&self) -> Layout {
         if self.0.stage.lock().is_next_compact() { Layout::Compact } else { Layout::Full }

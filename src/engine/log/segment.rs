@@ -535,9 +535,14 @@ impl<E: Env> Segments<E> {
 
     /// Trims the space taken by frames written past the last closed segment's footer during a roll. Errors are ignored,
     /// because they only waste space.
+    ///
+    /// A segment keeps its preallocated space for recycling, unless the switch to compact frames has ended it, which
+    /// happens while it is still almost empty.
     pub(super) fn shorten_last(&mut self, file: &SegmentFile<E>) {
         let Some(last) = self.closed.back_mut() else { return };
-        let kept = file.offset(last.end_lsn).next_multiple_of(BLOCK_BYTES).max(self.segment_bytes);
+        let is_cut_short = !last.header.is_compact() && self.active.as_ref().is_some_and(SegmentHeader::is_compact);
+        let used = file.offset(last.end_lsn).next_multiple_of(BLOCK_BYTES);
+        let kept = if is_cut_short { used } else { used.max(self.segment_bytes) };
         if last.file_bytes > kept && file.file.truncate(kept).is_ok() {
             last.file_bytes = kept;
         }

@@ -35,7 +35,7 @@ impl<E: Env> Core<E> {
                 "enabled compact WAL frames; to downgrade to 0.4.0 or earlier, first start once with compatible-with"
             );
             self.log.enable_compact_frames();
-            self.check_log_result(self.log.seal()).map(drop)
+            self.check_log_result(self.log.seal_unless_compact()).map(drop)
         });
         switched.or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })
     }

@@ -84,6 +84,26 @@ fn a_put_has_twenty_bytes_of_overhead_instead_of_sixty() {
 }
 
 #[test]
+fn the_switch_releases_the_space_of_the_segment_that_it_ends() {
+    let env = TestEnv::below();
+    let options = Options { wal_segment_bytes: 4 << 20, ..options(None) };
+    let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
+    // A large unsynced write preallocates the whole segment.
+    engine.put("large", vec![7; 300 << 10]).unwrap();
+    while !engine.core().log.has_compact_segments() {
+        engine.put("filler", VALUE).unwrap();
+        std::thread::yield_now();
+    }
+
+    engine.close().unwrap();
+    let segments = engine.core().log.segments();
+    let last_full = segments.iter().rfind(|segment| env.read(&segment.path)[11] != 3).unwrap();
+    let used = last_full.end_lsn.unwrap().0 - last_full.base_lsn.0;
+    let file_bytes = env.read(&last_full.path).len() as u64;
+    assert!(file_bytes <= used + (8 << 10), "{file_bytes} bytes for {used}");
+}
+
+#[test]
 fn compatible_and_encrypted_databases_keep_full_frames() {
     let encryption = Some(KeyRing::new(1, [(1, [7; 32])]).unwrap());
     for options in [options(DOWNGRADE), Options { encryption, ..options(None) }] {
