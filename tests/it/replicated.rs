@@ -358,6 +358,21 @@ fn a_backup_removes_no_foreign_file() {
     db.backup(site.path("backup")).unwrap();
 }
 
+#[test]
+fn a_large_backup_has_no_marker_for_compact_wal_frames() {
+    let site = Site::new(17);
+    let db = site.open(0, site.alone()).unwrap();
+    for key in 0..64u8 {
+        db.put([key], vec![key; 64 << 10]).unwrap();
+    }
+    db.backup(site.path("backup")).unwrap();
+
+    let files = std::fs::read_dir(site.path("backup")).unwrap().map(|entry| entry.unwrap());
+    let manifests: Vec<_> = files.filter(|file| file.file_name().to_string_lossy().starts_with("MANIFEST")).collect();
+    assert_eq!(manifests.len(), 1);
+    assert!(!String::from_utf8_lossy(&std::fs::read(manifests[0].path()).unwrap()).contains("compact-wal"));
+}
+
 /// A child process that runs `examples/replicated.rs`, and is killed on drop.
 struct ExampleNode(Child);
 

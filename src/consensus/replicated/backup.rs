@@ -22,6 +22,7 @@ use super::typed::catalog::check_compatibility;
 use super::typed::format::{MAP_KEYS, MARKER, RECORD_KEYS, map_of_record, record_key, row_prefix};
 use super::typed::reserved::{check_untyped, has_maps};
 use super::{Revision, Scan, View};
+use crate::Release;
 use crate::base::{Error, Result};
 use crate::cluster::TYPED_MAPS_KEY;
 use crate::cluster::{Bootstrap, Stopped};
@@ -150,8 +151,10 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
     }
 
     create::<P>(&dir, |partial| {
-        let engine =
-            Engine::open_in(env, partial, Options { durability: Durability::Buffered, ..backup_options(options) })?;
+        // Like any backup, this one keeps full WAL frames, so that it can still be restored after a downgrade.
+        let compatible_with = Some(Release::V0_4_0);
+        let unsynced = Options { durability: Durability::Buffered, compatible_with, ..backup_options(options) };
+        let engine = Engine::open_in(env, partial, unsynced)?;
         let add = |batch: &mut WriteBatch, Entry { key, value }| {
             match remaining.key_ttl(&key)? {
                 Some(ttl) => batch.put_with_ttl(key, value, ttl),
