@@ -4,6 +4,7 @@
 
 pub mod checksum;
 pub mod coding;
+pub(crate) mod concat_map;
 pub mod error;
 pub(crate) mod export_guard;
 pub mod exposition;

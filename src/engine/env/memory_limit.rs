@@ -7,6 +7,7 @@
 //! inherited from invisible ancestors, such as an ECS task. Cgroup v2 has no equivalent.
 
 use super::{Disk, DiskFile, Env, OpenMode};
+use crate::base::concat_map::ConcatMap;
 use std::path::Path;
 
 /// Read size for `/proc` and `/sys` files, which do not report their length.
@@ -51,7 +52,7 @@ fn cgroup_limit(read: &dyn Fn(&Path) -> Option<String>) -> Option<u64> {
         };
 
         let dirs = Path::new(name.trim_start_matches('/')).ancestors();
-        let paths = dirs.flat_map(|dir| files.iter().map(move |file| Path::new(root).join(dir).join(file)));
+        let paths = dirs.concat_map(|dir| files.iter().map(move |file| Path::new(root).join(dir).join(file)));
         paths.filter_map(|path| parse_limit(&read(&path)?)).min()
     };
     read(Path::new("/proc/self/cgroup"))?.lines().filter_map(limit_of).min()

@@ -11,8 +11,8 @@
 //! Conditions are evaluated under the notifier's lock, so a notifying thread must not hold any lock that a condition
 //! takes.
 
+use crate::base::sorted_map::SortedMap;
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex};
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::task::Waker;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub struct Notifier<E: Env> {
 
 #[derive(Default)]
 struct Wakers {
-    by_key: BTreeMap<u64, Waker>,
+    by_key: SortedMap<u64, Waker>,
     next_key: u64,
 }
 

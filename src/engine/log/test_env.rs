@@ -22,13 +22,13 @@ mod page_cache;
 #[cfg(test)]
 pub(crate) use page_cache::ReadCosts;
 
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::env::{Disk, Env, Mono, StdCondvar, StdEnv, StdJoin, Wall, read_file, write_file_atomic};
 use disk::{Files, TestDisk};
 use image::{Image, Node};
 #[cfg(test)]
 use page_cache::PageCache;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -38,8 +38,8 @@ use std::time::Duration;
 
 #[derive(Default)]
 struct State {
-    names: BTreeMap<PathBuf, Node>,
-    durable_names: BTreeMap<PathBuf, Node>,
+    names: SortedMap<PathBuf, Node>,
+    durable_names: SortedMap<PathBuf, Node>,
     /// Free space in bytes, or `None` for unlimited.
     room: Option<u64>,
     /// Number of file syncs that succeed before one fails.
@@ -47,7 +47,7 @@ struct State {
     planted: Vec<&'static str>,
     /// The tested code is in a higher layer, which declares its own planted bugs.
     allows_undeclared_bugs: bool,
-    reached: BTreeSet<&'static str>,
+    reached: SortedSet<&'static str>,
     wall: u64,
     /// Whether to use the real wall clock.
     uses_system_wall: bool,
@@ -299,7 +299,7 @@ impl TestEnv {
     pub fn lose_power(&self) {
         let mut state = self.disk.state.lock();
         let bytes =
-            |names: &BTreeMap<PathBuf, Node>| names.values().map(|node| node.lock().cache.len() as u64).sum::<u64>();
+            |names: &SortedMap<PathBuf, Node>| names.values().map(|node| node.lock().cache.len() as u64).sum::<u64>();
         let before = bytes(&state.names);
         state.names = state.durable_names.clone();
         state.dies_at = None;

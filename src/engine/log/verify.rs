@@ -23,10 +23,10 @@ use super::scan::{next_frame, scan_past_bad_frame};
 use super::segment::frame_location;
 use crate::base::checksum::{Crc64, crc32c, locate_crc32c, locate_crc64};
 use crate::base::sort::SharedSort;
+use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
 use crate::planted;
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -102,7 +102,7 @@ pub fn verify<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<Verif
 }
 
 /// Like [`verify`], but also returns the segment numbers.
-fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyReport, BTreeSet<u64>)> {
+fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyReport, SortedSet<u64>)> {
     let mut report = VerifyReport::default();
     let listing = Listing::classify(env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?);
     let mut chain: Vec<(LocalFile<E>, SegmentHeader)> = Vec::new();
@@ -166,8 +166,8 @@ pub fn verify_store<E: Env>(env: &E, dir: &Path) -> Result<VerifyReport> {
 const ATTEMPTS: u32 = 10;
 
 /// Like [`verify_store`], but also returns the local segment numbers.
-pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport, BTreeSet<u64>)> {
-    let verify_once = || -> Result<(VerifyReport, BTreeSet<u64>)> {
+pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport, SortedSet<u64>)> {
+    let verify_once = || -> Result<(VerifyReport, SortedSet<u64>)> {
         let (mut report, local) = verify_dir(env, dir, true)?;
         report.merge(verify_if_exists(env, &dir.join(MANIFEST_DIR), false)?);
         Ok((report, local))

@@ -13,6 +13,7 @@ use super::record::{self, MapPhase, MapRecord};
 use super::shape::{Shape, ShapeGraph, ShapeGuard};
 use super::upgrade::{self, MapDeclaration, MigrationStep};
 use super::{Indexed, IndexedMap, Map, MapContext, MapView};
+use crate::base::concat_map::ConcatMap;
 use crate::base::release::Release;
 use crate::base::{Error, Result};
 use crate::env::{Env, MutexGuard};
@@ -287,7 +288,7 @@ impl<'a, E: Env> LockedMap<'a, E> {
         adopt_guard(&mut self.handles, Arc::clone(&guard));
         self.guard = Some(guard);
         let entries = |graph| record::shape_entries(self.rows.name(), self.rows.id(), version, &graph);
-        Ok(changed.into_iter().flat_map(entries).collect())
+        Ok(changed.into_iter().concat_map(entries).collect())
     }
 
     /// Deletes the shape records, and drops the guards that rely on them.

@@ -10,10 +10,10 @@
 //! changes. **Checked by** `eviction_is_lru_and_takes_blocks_of_active_readers_last`.
 
 use crate::aof::knobs;
+use crate::base::sorted_map::SortedMap;
 use crate::env::CurrentEnv;
 use crate::env::{Env, Mutex};
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A segment number and a block number.
@@ -21,9 +21,9 @@ type BlockId = (u64, u64);
 
 #[derive(Default)]
 struct Table {
-    blocks: BTreeMap<BlockId, (Bytes, u64)>,
+    blocks: SortedMap<BlockId, (Bytes, u64)>,
     /// Block IDs, ordered by last use.
-    lru: BTreeMap<u64, BlockId>,
+    lru: SortedMap<u64, BlockId>,
     clock: u64,
     bytes: usize,
 }
@@ -83,8 +83,9 @@ impl<E: Env> BlockCache<E> {
         }
 
         while table.bytes + block.len() > self.bytes_max {
-            let oldest = table.lru.values().take(knobs::EVICTION_CANDIDATES.cap(&CurrentEnv, table.lru.len()));
-            let victim = oldest.clone().find(|id| !has_reader(id.0)).or(oldest.clone().next()).copied();
+            let candidates = knobs::EVICTION_CANDIDATES.cap(&CurrentEnv, table.lru.len());
+            let oldest = || table.lru.values().take(candidates);
+            let victim = oldest().find(|id| !has_reader(id.0)).or(oldest().next()).copied();
             let Some(victim) = victim else { break };
             table.remove(victim);
         }

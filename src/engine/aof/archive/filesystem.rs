@@ -18,10 +18,10 @@
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::aof::knobs;
 use crate::base::sort::SharedSort;
+use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, StdEnv, SyncKind, read_file};
 use crate::log::LogError;
-use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::ops::Range;
@@ -55,7 +55,7 @@ pub struct FilesystemArchiveStorage<E: Env = StdEnv> {
     env: E,
     root: PathBuf,
     /// Directories that have already been cleared of leftover temporary files.
-    clean: Mutex<E, BTreeSet<PathBuf>>,
+    clean: Mutex<E, SortedSet<PathBuf>>,
 }
 
 impl<E: Env> FilesystemArchiveStorage<E> {
@@ -72,7 +72,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
 
     /// Opens the archive in `root`. While the directory is missing, the archive is empty and rejects puts.
     pub(super) fn at(env: E, root: &Path) -> FilesystemArchiveStorage<E> {
-        FilesystemArchiveStorage { root: env.disk().absolute(root), env, clean: Mutex::<E, _>::new(BTreeSet::new()) }
+        FilesystemArchiveStorage { root: env.disk().absolute(root), env, clean: Mutex::<E, _>::new(SortedSet::new()) }
     }
 
     /// Removes a temporary file, unless the directory forbids deletes.

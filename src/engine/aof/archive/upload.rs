@@ -32,6 +32,7 @@ use crate::aof::manifest::{Attempt, AttemptStatus, Edit, Manifest, ManifestState
 use crate::base::checksum::Crc64;
 use crate::base::hash::hash64;
 use crate::base::logging;
+use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
 use crate::env::CurrentEnv;
 use crate::env::{Env, Mono};
@@ -39,7 +40,6 @@ use crate::log::handle::Log;
 use crate::log::names::upload_name;
 use crate::log::{KeyRing, LogError, Lsn, SegmentInfo};
 use crate::planted;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -169,7 +169,7 @@ pub struct Archiver<E: Env> {
     pub(super) options: ArchiverOptions,
     pub(super) stats: ArchiveStats,
     /// Keys of attempts whose objects were deleted in an earlier run, and must be deleted again in case of a late put.
-    pub(super) delete_again: BTreeSet<String>,
+    pub(super) delete_again: SortedSet<String>,
     known_archive: KnownArchive,
     upload: Option<Upload<E>>,
     uploads: Backoff,

@@ -12,13 +12,13 @@ use super::reading::AofReader;
 use super::{Aof, AofConfig, Shared, archiving};
 use crate::aof::archive::remote::RemoteSegments;
 use crate::aof::manifest::{ManifestState, ManifestView};
+use crate::base::sorted_map::SortedSet;
 use crate::base::{ErrorKind, Result};
 use crate::env::Env;
 use crate::log::read::LocalFile;
 use crate::log::types::SegmentInfo;
 use crate::log::verify;
 use crate::log::verify::VerifyReport;
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ fn inspect_archive<E: Env>(
     env: &E,
     remote: &RemoteSegments<E>,
     kept: &[(u64, u64)],
-    local: Option<&BTreeSet<u64>>,
+    local: Option<&SortedSet<u64>>,
     report: &mut VerifyReport,
 ) -> Result<()> {
     for (number, end) in kept.iter().filter(|(number, _)| remote.has(*number)) {
@@ -120,7 +120,7 @@ impl<E: Env> Aof<E> {
     pub fn verify(&self) -> Result<VerifyReport> {
         let Shared { env, log, archive, manifest, .. } = &*self.shared;
         let mut report = VerifyReport::default();
-        let mut local = BTreeSet::new();
+        let mut local = SortedSet::new();
         let written = log.written().0;
         for segment in log.segments() {
             if inspect_local(&self.shared, &segment, written, &mut report)? {

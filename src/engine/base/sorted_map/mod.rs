@@ -12,8 +12,11 @@
 #![allow(missing_docs, reason = "the methods mirror those of `BTreeMap`")]
 
 mod iter;
+mod set;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use set::SortedSet;
 
 use std::borrow::Borrow;
 use std::{fmt, mem, ops};

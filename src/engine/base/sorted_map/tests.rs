@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::hash::scatter;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 fn assert_same(map: &SortedMap<u64, u64>, model: &BTreeMap<u64, u64>) {
@@ -52,4 +52,31 @@ fn a_sorted_map_matches_a_btree_map() {
             }
         }
     }
+}
+
+#[test]
+fn a_sorted_set_matches_a_btree_set() {
+    let mut set = SortedSet::new();
+    let mut model = BTreeSet::new();
+    for step in 0..4_000 {
+        let value = scatter(step) % 400;
+        match scatter(!step) % 100 {
+            0 => {
+                set.retain(|kept| *kept != value);
+                model.retain(|kept| *kept != value);
+            }
+            1 => {
+                let mut other = SortedSet::from_iter(value..value + 9);
+                set.append(&mut other);
+                model.extend(value..value + 9);
+                assert!(other.is_empty());
+            }
+            2..60 => assert_eq!(set.insert(value), model.insert(value)),
+            _ => assert_eq!(set.remove(&value), model.remove(&value)),
+        }
+
+        assert_eq!(set.contains(&(value / 2)), model.contains(&(value / 2)));
+        assert_eq!((set.len(), set.first(), set.last()), (model.len(), model.first(), model.last()));
+    }
+    assert!(set.iter().eq(&model));
 }

@@ -19,7 +19,9 @@ use super::compaction::{BaseExpiryLookup, LimitedWrites, Rewrite, ShadowedBytes,
 use super::flush_output::{FlushOutput, FlushPlan};
 use super::state::{Change, Core, State};
 use crate::base::Result;
+use crate::base::concat_map::ConcatMap;
 use crate::base::logging;
+use crate::base::sorted_map::SortedSet;
 use crate::env::EnvCondvar;
 use crate::env::{Env, Mono};
 use crate::lsm::config::events::Event;
@@ -32,7 +34,6 @@ use crate::lsm::files::file_names::table_path;
 use crate::lsm::metrics::timings::Timed;
 use crate::lsm::versions::tree::{ImmutableMemtable, Tree};
 use crate::planted;
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -147,7 +148,7 @@ impl<E: Env> FlushJob<'_, E> {
 
         let number = core.new_file_number();
         tracing::Span::current().record("table", number);
-        let mut values = Separator::new(core, tree.options(), Arc::default(), BTreeSet::new());
+        let mut values = Separator::new(core, tree.options(), Arc::default(), SortedSet::new());
         let mut numbers = vec![number];
         let added = match self.write_files(&mut numbers, &mut values) {
             Ok(added) => added,
@@ -218,7 +219,7 @@ impl<E: Env> FlushJob<'_, E> {
         let readers = core.readers();
         let seqs: Vec<_> = readers.iter().map(|at| at.seq).collect();
 
-        let sets: Vec<_> = full.iter().flat_map(|full| full.memtable.ranges()).collect();
+        let sets: Vec<_> = full.iter().concat_map(|full| full.memtable.ranges()).collect();
         let ranges = RangeTombstones::joined(sets.iter().map(|set| &**set));
         let fragments =
             ranges.as_ref().map_or_else(Fragments::default, |set| Fragments::kept(set, &seqs, |_, _| false));

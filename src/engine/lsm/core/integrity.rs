@@ -4,13 +4,14 @@
 //! lock, bypassing the cache.
 
 use super::state::Core;
+use crate::base::concat_map::ConcatMap;
+use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
 use crate::env::{Disk, Env};
 use crate::lsm::data::manifest::read_current;
 use crate::lsm::data::table::TableInfo;
 use crate::lsm::files::file_names::{CURRENT, FileType, manifest_name};
 use crate::lsm::versions::version::Version;
-use std::collections::BTreeSet;
 use std::fmt;
 
 /// The outcome of [`Engine::validate_integrity`](crate::lsm::Engine::validate_integrity).
@@ -144,7 +145,7 @@ impl<E: Env> IntegrityCheck<'_, E> {
 
         known.append(&mut self.known_files());
         paths.retain(|path| !manifest.orphans().unwrap_or_default().contains(path));
-        let mut listed = BTreeSet::new();
+        let mut listed = SortedSet::new();
         for path in paths {
             let problem = match FileType::parse(path.file_name().unwrap_or_default()) {
                 FileType::Table(number) | FileType::Values(number) if known.contains(&number) => {
@@ -177,11 +178,11 @@ impl<E: Env> IntegrityCheck<'_, E> {
         Ok(())
     }
 
-    fn known_files(&self) -> BTreeSet<u64> {
+    fn known_files(&self) -> SortedSet<u64> {
         let state = self.core.state.lock();
-        let tables = state.trees.values().flat_map(|tree_state| tree_state.version.tables()).map(|(_, table)| table);
+        let tables = state.trees.values().concat_map(|tree_state| tree_state.version.tables()).map(|(_, table)| table);
         let tables = tables.chain(&state.obsolete).map(|table| table.info().file_no);
-        let values = state.trees.values().flat_map(|tree_state| tree_state.version.values().files());
+        let values = state.trees.values().concat_map(|tree_state| tree_state.version.values().files());
         let values = values.chain(&state.obsolete_values).map(|file| file.info().file_no);
         tables.chain(values).chain(state.pending.iter().copied()).collect()
     }

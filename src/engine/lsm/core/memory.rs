@@ -17,6 +17,7 @@
 
 use super::state::Core;
 use crate::base::Result;
+use crate::base::concat_map::ConcatMap;
 use crate::base::release::{Need, Release};
 use crate::env::{Env, EnvCondvar};
 use crate::lsm::config::budget::Budget;
@@ -58,7 +59,7 @@ impl Sizes {
     pub(super) fn of<E: Env>(tree: &TreeState<E>) -> Sizes {
         let version = &tree.version;
         let tables = || version.tables().map(|(_, table)| table);
-        let unpartitioned_bytes_below = unpartitioned_bytes(version.levels()[1..].iter().flatten());
+        let unpartitioned_bytes_below = unpartitioned_bytes(version.levels()[1..].iter().concat_map(|level| level));
         let largest_table_bytes = tables().map(|table| table.info().file_bytes).max().unwrap_or(0);
         Sizes {
             full_memtable_bytes: tree.immutables.iter().map(|full| full.memtable.bytes() as u64).sum(),

@@ -31,9 +31,10 @@ use super::snapshots::SnapshotRegistry;
 use super::stall::WriteStall;
 use super::state::{Core, State, whole};
 use super::tree_index::TreeIndex;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::logging;
-use crate::base::sorted_map::SortedMap;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Disk, Env, Mutex, memory_limit};
 use crate::log::compact::Layout;
@@ -64,7 +65,7 @@ use crate::lsm::versions::tree::{
 };
 use crate::lsm::versions::version::{Edits, ReplayedTree, TableMap, Version};
 use crate::planted;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -100,7 +101,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
 
     let manifest_no = durable.next_file.max(found.next_number());
     planted!(env, "file_number_reused" => let manifest_no = durable.next_file);
-    let live: BTreeSet<_> = durable.trees.values().flat_map(ReplayedTree::files).collect();
+    let live: SortedSet<_> = durable.trees.values().concat_map(ReplayedTree::files).collect();
     let within_budget = options.clone().within_budget();
     let layout = if durable.has_compact_wal && gate.allows_compact_wal() { Layout::Compact } else { Layout::Full };
     let (log, mut replayed) = replay_log(&env, dir, &within_budget, layout, &durable)?;
@@ -209,7 +210,7 @@ impl ManifestContents {
 
     /// Returns the number of tables in the cold directory.
     pub(in crate::lsm) fn cold_tables(&self) -> usize {
-        let tables = self.trees.values().flat_map(|tree| tree.tables.values());
+        let tables = self.trees.values().concat_map(|tree| tree.tables.values());
         tables.filter(|(_, info)| info.is_cold).count()
     }
 }
@@ -280,7 +281,7 @@ impl<'a> Found<'a> {
     /// Returns one more than the highest file number found.
     fn next_number(&self) -> u64 {
         let cold = self.cold.iter().map(|(_, listing)| listing);
-        let kinds = cold.chain([&self.main]).flat_map(|listing| &listing.kinds);
+        let kinds = cold.chain([&self.main]).concat_map(|listing| &listing.kinds);
         kinds.filter_map(|kind| kind.number()).max().map_or(1, |number| number + 1)
     }
 
@@ -467,10 +468,10 @@ impl<'a> Found<'a> {
     ///
     /// Files are matched by both number and directory, because a power loss can bring back a deleted table after its
     /// number has been assigned to a table in the other directory.
-    fn orphans(&self, live: &BTreeSet<(u64, bool)>, manifest_no: u64) -> Vec<PathBuf> {
+    fn orphans(&self, live: &SortedSet<(u64, bool)>, manifest_no: u64) -> Vec<PathBuf> {
         let cold = self.cold.iter().map(|(dir, listing)| (&**dir, listing, true));
         let all = cold.chain([(self.dir, &self.main, false)]);
-        let all = all.flat_map(|(dir, listing, is_cold)| listing.kinds.iter().map(move |kind| (dir, *kind, is_cold)));
+        let all = all.concat_map(|(dir, listing, is_cold)| listing.kinds.iter().map(move |kind| (dir, *kind, is_cold)));
         let orphan = |(dir, kind, is_cold): (&Path, FileType, bool)| match kind {
             FileType::Table(number) if !live.contains(&(number, is_cold)) => Some(table_path(dir, number)),
             FileType::Values(number) if !live.contains(&(number, is_cold)) => Some(value_path(dir, number)),
@@ -484,7 +485,7 @@ impl<'a> Found<'a> {
     }
 
     /// Deletes the [`orphans`](Self::orphans). Failures are retried on the next open.
-    pub(in crate::lsm) fn remove_orphans<E: Env>(&self, env: &E, live: &BTreeSet<(u64, bool)>, manifest_no: u64) {
+    pub(in crate::lsm) fn remove_orphans<E: Env>(&self, env: &E, live: &SortedSet<(u64, bool)>, manifest_no: u64) {
         for path in self.orphans(live, manifest_no) {
             env.reached("lsm.orphan_removed");
             if let Err(error) = env.disk().remove(&path) {
@@ -647,8 +648,8 @@ impl Replayed {
         let Some(limit) = *self.container_bytes.get_or_init(|| memory_limit::container_bytes(env)) else {
             return Ok(());
         };
-        let full = self.trees.values().flat_map(|tree| &tree.full).map(|full| full.memtable.bytes());
-        let active = self.trees.values().flat_map(|tree| &tree.active).map(|active| active.entries.bytes());
+        let full = self.trees.values().concat_map(|tree| &tree.full).map(|full| full.memtable.bytes());
+        let active = self.trees.values().concat_map(|tree| &tree.active).map(|active| active.entries.bytes());
         // The frame is held both in the read buffer and in a memtable.
         let needed = full.chain(active).sum::<usize>() + 2 * frame_bytes + PROCESS_BYTES_MIN;
         if needed as u64 <= limit {
@@ -823,7 +824,7 @@ impl<E: Env> Parts<'_, E> {
             next_keyspace,
             staged: SortedMap::new(),
             compactions: CompactionSchedule::default(),
-            pending: BTreeSet::new(),
+            pending: SortedSet::new(),
             obsolete: Vec::new(),
             obsolete_values: Vec::new(),
             flush_error: None,

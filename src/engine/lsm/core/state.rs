@@ -25,7 +25,7 @@ use super::stall::WriteStall;
 use super::tree_index::TreeIndex;
 use super::watch::Watches;
 use crate::base::key::SeqNum;
-use crate::base::sorted_map::SortedMap;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result, report_panic};
 use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard, is_out_of_files};
 use crate::log::{Log, Lsn};
@@ -50,7 +50,6 @@ use crate::lsm::versions::internal_keyspaces::staged_edit;
 use crate::lsm::versions::tree::{CommitPosition, ImmutableMemtable, Tree, TreeState};
 use crate::lsm::versions::version::Version;
 use crate::planted;
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -134,7 +133,7 @@ pub(in crate::lsm) struct State<E: Env> {
     pub(in crate::lsm) staged: SortedMap<u32, String>,
     pub(in crate::lsm) compactions: CompactionSchedule<E>,
     /// File numbers that are not in a version yet, or whose files could not be deleted.
-    pub(in crate::lsm) pending: BTreeSet<u64>,
+    pub(in crate::lsm) pending: SortedSet<u64>,
     /// Tables that are not in any current version.
     pub(in crate::lsm) obsolete: Vec<Arc<Table<E>>>,
     /// Blob files that no current version refers to.
@@ -759,7 +758,7 @@ impl<E: Env> Core<E> {
             let values = take_unused(&mut state.obsolete_values);
             let mut numbers: Vec<u64> = tables.iter().map(|table| table.info().file_no).collect();
             numbers.extend(values.iter().map(|file| file.info().file_no));
-            state.pending.extend(&numbers);
+            state.pending.extend(numbers.iter().copied());
 
             let unused_bytes = obsolete_bytes - state.obsolete_bytes();
             self.footprint.begin_delete(unused_bytes);
@@ -774,7 +773,7 @@ impl<E: Env> Core<E> {
 
         self.cache.forget_files(&uncached);
 
-        let tables: BTreeSet<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
+        let tables: SortedSet<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
         let mut removed = self.remove_files(&unused);
         self.footprint.end_delete(unused_bytes);
         if !removed.is_empty() {
@@ -794,8 +793,8 @@ impl<E: Env> Core<E> {
     ///
     /// A reader that is under way when a compaction ends keeps the inputs in use until the next purge. By then, other
     /// readers would have cached the same data again from the outputs.
-    fn retire(&self, in_use: &[Arc<Table<E>>]) -> BTreeSet<u64> {
-        let mut retired = BTreeSet::new();
+    fn retire(&self, in_use: &[Arc<Table<E>>]) -> SortedSet<u64> {
+        let mut retired = SortedSet::new();
         for table in in_use {
             if knobs::RETIRED_TABLE_BYTES_MIN.is_reached(&self.env, table.info().file_bytes) && table.retire() {
                 retired.insert(table.info().file_no);

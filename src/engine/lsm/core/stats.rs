@@ -8,6 +8,7 @@ pub use crate::lsm::metrics::counters::LevelStatistics;
 
 use super::compaction::{garbage, picker};
 use super::state::Core;
+use crate::base::concat_map::ConcatMap;
 use crate::base::exposition::{Exposition, MetricKind};
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedMap;
@@ -375,7 +376,7 @@ pub(in crate::lsm) fn sum_levels(trees: impl Iterator<Item = Vec<LevelStatistics
 
 /// Returns the memory pinned by table indexes and filters.
 pub(in crate::lsm) fn pinned_bytes<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> u64 {
-    trees.iter().flat_map(|tree| tree.version.tables()).map(|(_, table)| table.pinned_bytes()).sum()
+    trees.iter().concat_map(|tree| tree.version.tables()).map(|(_, table)| table.pinned_bytes()).sum()
 }
 
 /// Returns the blob file count, live bytes and garbage bytes across `trees`.
@@ -414,8 +415,8 @@ impl<E: Env> Core<E> {
             let error = error.or_else(|| state.trees.values().find_map(|keyspace| keyspace.damage.as_ref()));
             (trees, pending, error.map(ToString::to_string))
         };
-        let full = || trees.iter().flat_map(|tree| &tree.immutables);
-        let table_keys = trees.iter().flat_map(|tree| tree.version.key_ids());
+        let full = || trees.iter().concat_map(|tree| &tree.immutables);
+        let table_keys = trees.iter().concat_map(|tree| tree.version.key_ids());
         let (value_files, value_bytes, value_garbage_bytes) = sum_values(&trees);
         let (partition_hits, partition_misses) = self.cache.partition_lookups();
         let newest = ReadPoint { seq: SeqNum::MAX, time: self.clock.now(&self.env) };

@@ -8,12 +8,11 @@
 
 use super::compaction::picker;
 use super::memory::Sizes;
-use crate::base::sorted_map::SortedMap;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::env::Env;
 use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::versions::tree::{CommitPosition, TreeState};
-use std::collections::BTreeSet;
 
 /// Compaction debt, as a multiple of the level 1 size, at which throttling is strongest.
 const DEBT_FACTOR_MAX: u64 = 64;
@@ -24,14 +23,14 @@ pub(in crate::lsm) struct TreeIndex {
     /// Keyspace IDs by name, excluding the default keyspace.
     pub(in crate::lsm) names: SortedMap<String, u32>,
     /// Trees with immutable memtables, ordered by where the oldest one ends. `ends` is the reverse mapping.
-    to_flush: BTreeSet<(CommitPosition, u32)>,
+    to_flush: SortedSet<(CommitPosition, u32)>,
     ends: SortedMap<u32, CommitPosition>,
     /// Trees that will stall writes when their active memtable fills up.
-    pub(super) at_memtable_limit: BTreeSet<u32>,
+    pub(super) at_memtable_limit: SortedSet<u32>,
     /// Trees that may need compacting, not counting idle-time compactions.
-    pub(super) to_compact: BTreeSet<u32>,
+    pub(super) to_compact: SortedSet<u32>,
     /// Trees whose [read debt](crate::lsm::versions::read_debt) is due, or may become due without further reads.
-    pub(super) with_read_debt: BTreeSet<u32>,
+    pub(super) with_read_debt: SortedSet<u32>,
     /// The [`pressure`] for each tree that is throttling writes.
     pressures: SortedMap<u32, f64>,
     /// The [`l0_room_bytes`] for each tree whose level 0 is crowded.
@@ -39,11 +38,11 @@ pub(in crate::lsm) struct TreeIndex {
     /// About how much the engine as a whole has recently written for each run that a tree added to level 0.
     run_bytes: SortedMap<u32, u64>,
     /// Trees whose readers may still hold replaced super-versions.
-    pub(super) replaced: BTreeSet<u32>,
+    pub(super) replaced: SortedSet<u32>,
     /// Totals across all trees, maintained from the two fields below.
     pub(super) sizes: Sizes,
     sizes_by_tree: SortedMap<u32, Sizes>,
-    by_largest_file: BTreeSet<(u64, u32)>,
+    by_largest_file: SortedSet<(u64, u32)>,
 }
 
 impl TreeIndex {
@@ -66,7 +65,7 @@ impl TreeIndex {
         }
 
         let set_membership =
-            |set: &mut BTreeSet<u32>, is_member: bool| if is_member { set.insert(id) } else { set.remove(&id) };
+            |set: &mut SortedSet<u32>, is_member: bool| if is_member { set.insert(id) } else { set.remove(&id) };
         set_membership(
             &mut self.at_memtable_limit,
             tree.is_some_and(|tree_state| tree_state.immutables.len() >= options.immutable_memtables_max),

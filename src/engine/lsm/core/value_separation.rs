@@ -7,6 +7,7 @@
 use super::compaction::Read;
 use super::state::Core;
 use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::config::knobs;
@@ -17,7 +18,6 @@ use crate::lsm::data::values::{ValueFile, ValueFileWriter};
 use crate::lsm::data::values::{ValueFiles, reference_of};
 use crate::lsm::files::file_names::value_path;
 use crate::planted;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Maximum blob file size as a multiple of the table size. References are small, so one table covers many values.
@@ -30,7 +30,7 @@ pub(in crate::lsm) struct Separator<'a, E: Env> {
     /// The blob files that input entries reference.
     sources: Arc<ValueFiles<E>>,
     /// The blob files being garbage collected, whose live values must be relocated.
-    collected: BTreeSet<u64>,
+    collected: SortedSet<u64>,
     file_bytes_max: u64,
     writer: Option<ValueFileWriter<E>>,
     finished: Vec<Arc<ValueFile<E>>>,
@@ -52,7 +52,7 @@ impl<'a, E: Env> Separator<'a, E> {
         core: &'a Core<E>,
         options: Arc<Options>,
         sources: Arc<ValueFiles<E>>,
-        collected: BTreeSet<u64>,
+        collected: SortedSet<u64>,
     ) -> Separator<'a, E> {
         let writer = None;
         let finished = Vec::new();

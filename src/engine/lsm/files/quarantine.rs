@@ -9,6 +9,7 @@
 //! move back.
 
 use super::file_names::{FileType, LOST_DIR, RESERVE, is_of_engine};
+use crate::base::concat_map::ConcatMap;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env, write_file_atomic};
@@ -78,7 +79,7 @@ impl<E: Env> SetAside<E> {
         let run = || {
             let _lock = self.env.disk().lock_dir(&self.dirs[0])?;
             let target = subdir_path(self.numbers()?.first().map_or(1, |last| last + 1));
-            for (phase, dir) in (0..4).flat_map(|phase| self.dirs.iter().map(move |dir| (phase, dir))) {
+            for (phase, dir) in (0..4).concat_map(|phase| self.dirs.iter().map(move |dir| (phase, dir))) {
                 self.move_entries(dir, &dir.join(&target), &|entry| {
                     should_move(entry) && phase_of(&entry.name) == phase
                 })?;

@@ -4,6 +4,7 @@
 use super::db::Engine;
 use super::keyspace::Keyspace;
 use crate::base::Result;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::sort::SharedSort;
 use crate::env::{Env, MutexGuard};
@@ -61,7 +62,7 @@ pub(super) fn note_indexes<E: Env>(state: &State<E>, name: &str) {
 /// Returns the keyspaces that are dropped with the map `id`.
 pub(super) fn dependent_trees<E: Env>(state: &State<E>, id: u32) -> Vec<Arc<Tree<E>>> {
     let prefixes = [index_keyspace_name(id, ""), version_prefix(id)];
-    let ids = prefixes.iter().flat_map(|prefix| with_prefix(&state.index.names, prefix));
+    let ids = prefixes.iter().concat_map(|prefix| with_prefix(&state.index.names, prefix));
     ids.map(|(_, id)| Arc::clone(&state.trees[&id].tree)).collect()
 }
 

@@ -16,6 +16,7 @@
 use super::early_reads::ColdGauge;
 use crate::base::hash::FixedHasher;
 use crate::base::prefetch::prefetch_lines;
+use crate::base::sorted_map::SortedSet;
 use crate::lsm::files::corruption::CorruptionState;
 use crate::lsm::metrics::striped::StripedCounter;
 use bytes::Bytes;
@@ -23,7 +24,6 @@ use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::fmt;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
@@ -239,7 +239,7 @@ impl BlockCache {
     }
 
     /// Evicts everything cached for the given files. Scans the whole cache.
-    pub(in crate::lsm) fn forget_files(&self, file_numbers: &BTreeSet<u64>) {
+    pub(in crate::lsm) fn forget_files(&self, file_numbers: &SortedSet<u64>) {
         if let Some(cache) = &self.0.cache
             && !file_numbers.is_empty()
         {

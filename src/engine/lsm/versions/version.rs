@@ -18,10 +18,11 @@ pub(in crate::lsm) use level_iterator::LevelIterator;
 use super::db_iter::{Bounds, Cursor, ReadView, Source};
 use super::tree::ImmutableMemtable;
 use crate::base::Result;
+use crate::base::concat_map::ConcatMap;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::sort::SharedSort;
-use crate::base::sorted_map::SortedMap;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::config::prefix_filter::PrefixFilter;
@@ -40,7 +41,6 @@ use crate::lsm::metrics::counters::LevelStatistics;
 use crate::lsm::reads::value::Value;
 use crate::lsm::versions::read_debt::ReadDebt;
 use crate::planted;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A sorted run of disjoint tables. Cursors share the slice, so opening one takes constant time.
@@ -118,7 +118,7 @@ impl<E: Env> Version<E> {
             level.order_by(|a, b| a.info().low().cmp(b.info().low()));
         }
 
-        let has_ranges = levels.iter().flatten().any(|table| table.ranges().is_some());
+        let has_ranges = levels.iter().concat_map(|level| level).any(|table| table.ranges().is_some());
         let mut sorted: Vec<Sorted<E>> = group_into_runs(&levels[0]).into_iter().map(Arc::from).collect();
         let runs = sorted.len();
         sorted.extend(levels[1..].iter().filter(|level| !level.is_empty()).map(|level| Arc::from(&level[..])));
@@ -129,7 +129,7 @@ impl<E: Env> Version<E> {
         }
 
         let mut prefix_filters = Vec::new();
-        for filter in levels.iter().flatten().filter_map(|table| table.prefix_filter()) {
+        for filter in levels.iter().concat_map(|level| level).filter_map(|table| table.prefix_filter()) {
             if !prefix_filters.contains(&filter) {
                 prefix_filters.push(filter);
             }
@@ -205,7 +205,7 @@ impl<E: Env> Version<E> {
     }
 
     pub(in crate::lsm) fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
-        self.levels.iter().enumerate().flat_map(|(number, level)| level.iter().map(move |table| (number, table)))
+        self.levels.iter().enumerate().concat_map(|(number, level)| level.iter().map(move |table| (number, table)))
     }
 
     /// Returns the tables in `level` whose keys or range tombstones overlap the range from `low` to `edge`.
@@ -358,8 +358,8 @@ fn group_into_runs<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<
 
 /// Returns how many bytes compacting L0 would rewrite, or `None` if there is nothing to merge. L0 is `sorted[..runs]`.
 fn l0_compaction_price<E: Env>(sorted: &[Sorted<E>], runs: usize) -> Option<u64> {
-    let l0 = || sorted[..runs].iter().flat_map(|run| run.iter());
-    let next = sorted.get(runs).into_iter().flat_map(|level| level.iter());
+    let l0 = || sorted[..runs].iter().concat_map(|run| run.iter());
+    let next = sorted.get(runs).into_iter().concat_map(|level| level.iter());
     let below = next.filter(|table| l0().any(|above| above.info().meets(table.info())));
     let bytes = |table: &Arc<Table<E>>| table.info().file_bytes;
     let below: u64 = below.map(bytes).sum();
@@ -420,7 +420,7 @@ impl Edits {
     pub(in crate::lsm) fn replay(edits: &[VersionEdit]) -> Result<Edits, &'static str> {
         let mut replayed = Edits::default();
         replayed.trees.insert(DEFAULT_KEYSPACE, ReplayedTree::default());
-        let mut names = BTreeSet::from([String::new()]);
+        let mut names = SortedSet::from_iter([String::new()]);
         for edit in edits {
             let scalars = &mut replayed.scalars;
             scalars.next_file = edit.next_file.or(scalars.next_file);
@@ -450,7 +450,7 @@ impl Edits {
     }
 
     /// Applies one edit. `names` tracks the keyspace names in use.
-    fn apply(&mut self, edit: &TreeEdit, names: &mut BTreeSet<String>) -> Result<(), &'static str> {
+    fn apply(&mut self, edit: &TreeEdit, names: &mut SortedSet<String>) -> Result<(), &'static str> {
         if let Some(name) = &edit.created {
             let tree = ReplayedTree { name: name.clone(), ..ReplayedTree::default() };
             if !names.insert(name.clone()) || self.trees.insert(edit.keyspace, tree).is_some() {
@@ -505,8 +505,8 @@ impl ReplayedTree {
 
     /// Removes the blob files that no table refers to.
     fn retain_referenced_blobs(&mut self) -> Result<(), &'static str> {
-        let uses = self.tables.values().flat_map(|(_, table)| &table.values);
-        let used: BTreeSet<u64> = uses.map(|used| used.file_no).collect();
+        let uses = self.tables.values().concat_map(|(_, table)| &table.values);
+        let used: SortedSet<u64> = uses.map(|used| used.file_no).collect();
         self.values.retain(|file_no, _| used.contains(file_no));
         match used.len() == self.values.len() {
             true => Ok(()),

@@ -20,8 +20,8 @@ mod write;
 #[cfg(feature = "postcard")]
 pub(super) use {hasher::LayoutHasher, read::decode, write::FieldLog, write::encode};
 
+use crate::base::sorted_map::SortedSet;
 use smallvec::SmallVec;
-use std::collections::BTreeSet;
 
 /// A type with more layouts than this, such as one that writes its lists as tuples, has the others examined every time.
 const KNOWN_LAYOUTS_MAX: usize = 16 << 10;
@@ -32,7 +32,7 @@ pub struct Fingerprint(SmallVec<u64, 8>);
 
 /// The layouts of the values that have passed some check.
 #[derive(Default)]
-pub(super) struct KnownLayouts(BTreeSet<u64>);
+pub(super) struct KnownLayouts(SortedSet<u64>);
 
 impl KnownLayouts {
     pub(super) fn cover(&self, fingerprint: &Fingerprint) -> bool {
@@ -41,7 +41,7 @@ impl KnownLayouts {
 
     pub(super) fn add(&mut self, fingerprint: &Fingerprint) {
         if self.0.len() < KNOWN_LAYOUTS_MAX {
-            self.0.extend(&fingerprint.0);
+            self.0.extend(fingerprint.0.iter().copied());
         }
     }
 }

@@ -1,6 +1,8 @@
 //! [`ShapeGraph`]: the parts of a type that values have used, and how to read a value by them alone.
 
 use super::encoding::{Encoding, FieldKind};
+use crate::base::concat_map::ConcatMap;
+use crate::base::sort::SharedSort;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
@@ -116,12 +118,12 @@ impl ShapeGraph {
     }
 
     pub(super) fn has_gaps(&self) -> bool {
-        self.groups.iter().flat_map(|group| &group.layouts).any(|layout| layout.gap.is_some())
+        self.groups.iter().concat_map(|group| &group.layouts).any(|layout| layout.gap.is_some())
     }
 
     /// Makes each layout end where its unknown fields would start.
     pub(super) fn without_gaps(mut self) -> ShapeGraph {
-        for layout in self.groups.iter_mut().flat_map(|group| &mut group.layouts) {
+        for layout in self.groups.iter_mut().concat_map(|group| &mut group.layouts) {
             layout.end_at_gap();
             layout.gap = None;
         }
@@ -182,7 +184,7 @@ impl ShapeGraph {
             }
             all.extend(rests);
         }
-        all.sort_unstable_by_key(|rest| rest.len());
+        all.order_by_key(|rest| rest.len());
         all.dedup_by_key(|rest| rest.len());
         (all.len() <= READINGS_MAX).then_some(all)
     }

@@ -3,8 +3,9 @@
 //! Names are not stored in values, so a new name is harmless. A name that both shapes have in different positions is not.
 
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
+use crate::base::sort::SharedSort;
+use crate::base::sorted_map::SortedSet;
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 
 /// A variant with this many layouts accepts any other, so that a type cannot make the record grow with its data.
 const LAYOUTS_MAX: usize = 64;
@@ -97,7 +98,7 @@ impl<'a> Merge<'a> {
 
     /// Returns true if the new graph has different types in places that share one in the old graph.
     pub(super) fn splits_group(&self) -> bool {
-        let old_groups = BTreeSet::from_iter(self.visited.iter().map(|pair| pair.0));
+        let old_groups = SortedSet::from_iter(self.visited.iter().map(|pair| pair.0));
         old_groups.len() < self.visited.len()
     }
 
@@ -255,7 +256,7 @@ fn difference<'a>(old_group: &Group, old: &Layout, new_group: &Group, new: &'a L
 
     if old.names != new.names || old.gap != new.gap {
         // Each element of an array repeats the same names.
-        for name in BTreeSet::from_iter(old.names.iter().map(|name| &name.0)) {
+        for &name in SortedSet::from_iter(old.names.iter().map(|name| &name.0)).iter() {
             let before = Vec::from_iter(positions(old, name).filter_map(|at| align(old, new, at)));
             let after = Vec::from_iter(positions(new, name).filter(|at| align(new, old, *at).is_some()));
             if positions_conflict(&sorted(before), &sorted(after)) {
@@ -309,7 +310,7 @@ fn positions<'a>(layout: &'a Layout, name: &'a str) -> impl Iterator<Item = usiz
 }
 
 fn sorted(mut positions: Vec<usize>) -> Vec<usize> {
-    positions.sort_unstable();
+    positions.order();
     positions
 }
 

@@ -19,6 +19,7 @@
 use super::encoding::FieldKind;
 use super::graph::{Field, Group, Layout, Name, ShapeGraph};
 use super::guard::RecordedShape;
+use crate::base::concat_map::ConcatMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::typed::{EncodeKey, Key, KeyWriter};
 
@@ -87,7 +88,7 @@ impl ShapeGraph {
             |field: &Field| field.content < self.groups.len() && field.kind.has_content() == (field.content != 0);
         let is_valid = |group: &Group| {
             group.layouts.is_sorted_by_key(|layout| layout.variant)
-                && group.layouts.iter().flat_map(|layout| &layout.fields).all(is_valid_field)
+                && group.layouts.iter().concat_map(|layout| &layout.fields).all(is_valid_field)
         };
         (!self.groups.is_empty() && self.groups.iter().all(is_valid)).then_some(self)
     }
@@ -177,7 +178,7 @@ fn legacy_layout(fields: &[LegacyField]) -> Option<Layout> {
         if unknown.contains(&at) {
             continue;
         }
-        for name in label.split('.').skip(shared).flat_map(|names| names.split('|')) {
+        for name in label.split('.').skip(shared).concat_map(|names| names.split('|')) {
             layout.names.push((name.to_owned().into(), layout.fields.len()));
         }
         layout.fields.push(Field { kind: FieldKind::named(kind)?, content: *content as usize });

@@ -9,6 +9,7 @@ use super::plan::{MapPlan, RowPlan, RowRange, RowSource, UpgradePlan};
 use super::steps::is_about_row;
 use super::{LockedMaps, MapDeclaration, MapSwitch, RowSink};
 use crate::base::coding::{Decoder, put_varint};
+use crate::base::concat_map::ConcatMap;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
@@ -54,7 +55,7 @@ pub(super) fn upgrade<'a, E: Env>(
     }
 
     let mut switch = MapSwitch::new(db);
-    let new_names = sources.iter().flat_map(|source| source.route.map_names());
+    let new_names = sources.iter().concat_map(|source| source.route.map_names());
     let old_state = OldState::new(db, new_names.collect());
     let rebuild = Rebuild { db, maps: &maps, plans: &plans, sources: &sources, old_state: &old_state };
     let mut new_guards = Vec::new();
@@ -82,7 +83,7 @@ pub(super) fn upgrade<'a, E: Env>(
 
     // A marker has the last version of its name, so that no older release takes it for the source of a split.
     let moved = |name: &str, record: MapRecord, to: usize| {
-        let starts = plans.iter().flat_map(|plan| &plan.declaration.steps).map(|step| &step.types.from);
+        let starts = plans.iter().concat_map(|plan| &plan.declaration.steps).map(|step| &step.types.from);
         let version = starts.filter(|from| from.name == name).map(MapTypes::version).fold(record.version, u32::max);
         let phase = MapPhase::MovedTo(plans[to].declaration.types.name.clone());
         MapRecord { version, indexes: None, phase, ..record }
@@ -203,7 +204,7 @@ impl<'r, 'a, E: Env> Rebuild<'r, 'a, E> {
         let mut group = vec![at];
         let mut visited = 0;
         while let Some(&member) = group.get(visited) {
-            for target in self.sources_of(member).into_iter().flat_map(|source| &source.targets) {
+            for target in self.sources_of(member).into_iter().concat_map(|source| &source.targets) {
                 if !group.contains(target) {
                     group.push(*target);
                 }

@@ -5,6 +5,7 @@
 //! stored versions alone decide which steps run, and none can run again after the upgrade.
 
 use super::{MapDeclaration, StepRef, StepTypes};
+use crate::base::concat_map::ConcatMap;
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
 use crate::typed::MapMismatch;
@@ -27,14 +28,14 @@ impl<'a> Route<'a> {
     pub(super) fn targets(&self) -> Vec<usize> {
         match self {
             Route::Output(at) => vec![*at],
-            Route::Steps(steps) => steps.iter().flat_map(|(_, rest)| rest.targets()).collect(),
+            Route::Steps(steps) => steps.iter().concat_map(|(_, rest)| rest.targets()).collect(),
         }
     }
 
     /// Returns the names of the maps that it leads through or to.
     pub(super) fn map_names(&self) -> Vec<&'a str> {
         let Route::Steps(steps) = self else { return Vec::new() };
-        steps.iter().flat_map(|(step, rest)| rest.map_names().into_iter().chain([&*step.types.to.name])).collect()
+        steps.iter().concat_map(|(step, rest)| rest.map_names().into_iter().chain([&*step.types.to.name])).collect()
     }
 
     pub(super) fn keeps_keys(&self) -> bool {
@@ -71,7 +72,8 @@ impl<'a> StepGraph<'a> {
             }
         }
 
-        let all_steps = || (0..).zip(declarations).flat_map(|(at, map)| map.steps.iter().map(move |step| (at, *step)));
+        let all_steps =
+            || (0..).zip(declarations).concat_map(|(at, map)| map.steps.iter().map(move |step| (at, *step)));
         for (at, step) in all_steps() {
             graph.add(at, step)?;
         }
@@ -173,7 +175,7 @@ impl<'a> StepGraph<'a> {
             Some(step) if step.keeps_keys => self.key_readers(definition(&step.to)),
             _ => vec![reader],
         };
-        self.readers(from).into_iter().flat_map(key_readers).collect()
+        self.readers(from).into_iter().concat_map(key_readers).collect()
     }
 
     /// Returns the route of the rows that are stored at `from`, which must reach the declaration `at`.

@@ -34,6 +34,7 @@ pub(super) use switch::MapSwitch;
 use super::catalog::MapTypes;
 use super::index::{IndexSchema, IndexSpec};
 use super::open::{LockedMap, OpenedMap, check_compatibility, check_definition};
+use crate::base::concat_map::ConcatMap;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::lsm::{Engine, Keyspace, KeyspaceOptions};
@@ -164,7 +165,7 @@ fn with_plan<E: Env, T>(
 ) -> Result<T> {
     let declarations = graph.declarations;
     let mut involved = Vec::from_iter(declarations.iter().map(|declaration| declaration.types));
-    for step in declarations.iter().flat_map(|declaration| &declaration.steps) {
+    for step in declarations.iter().concat_map(|declaration| &declaration.steps) {
         if !involved.iter().any(|types| types.name == step.types.from.name) {
             involved.push(&step.types.from);
         }

@@ -13,6 +13,7 @@
 //! **Limits:** point deletes do not help, because the exact keys in the block are unknown.
 
 use super::plan::Compaction;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, EnvCondvar};
@@ -51,7 +52,7 @@ impl CorruptRange {
     /// Returns true if the range tombstones in `version` and `memtables` hide the whole range from a reader at `seq`.
     fn is_deleted<E: Env>(&self, version: &Version<E>, memtables: &[&AnyMemtable], seq: SeqNum) -> bool {
         let in_tables = version.tables().filter_map(|(_, table)| table.ranges().cloned());
-        let sets: Vec<_> = in_tables.chain(memtables.iter().flat_map(|memtable| memtable.ranges())).collect();
+        let sets: Vec<_> = in_tables.chain(memtables.iter().concat_map(|memtable| memtable.ranges())).collect();
 
         let mut from = self.first.as_slice();
         while let Some(end) = sets.iter().find_map(|set| set.covered_until(from, self.seq_max, seq)) {

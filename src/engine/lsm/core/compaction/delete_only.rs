@@ -12,6 +12,7 @@
 use super::RunningCompactions;
 use super::picker::{PickerInput, in_place};
 use super::plan::{Compaction, Work};
+use crate::base::concat_map::ConcatMap;
 use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
@@ -123,7 +124,7 @@ fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldes
     let info = table.info();
     let sets = overlapping(above, info.low(), info.high()).iter().filter_map(|upper| upper.ranges());
     let covered: u64 = sets
-        .flat_map(|set| {
+        .concat_map(|set| {
             let ranges = set.covered_between(info.low(), info.high(), info.seq_max, oldest.seq).enumerate();
             ranges.take_while(|(at, _)| !knobs::COVERED_RANGES_MAX.is_reached(&CurrentEnv, *at))
         })

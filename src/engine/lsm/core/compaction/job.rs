@@ -21,6 +21,7 @@ use super::plan::{Compaction, Work};
 use super::{BaseExpiryLookup, LimitedWrites, Read, Rewrite, ShadowedBytes, Writer, slices, untouched};
 use crate::base::key::SeqNum;
 use crate::base::logging;
+use crate::base::sorted_map::SortedSet;
 use crate::base::{Result, report_panic};
 use crate::env::{Disk, Env, EnvCondvar, Mono, MutexGuard};
 use crate::lsm::config::budget::Budget;
@@ -40,7 +41,6 @@ use crate::lsm::files::file_names::table_path;
 use crate::lsm::metrics::timings::Timed;
 use crate::lsm::versions::version::LevelIterator;
 use crate::planted;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Limit on the blob bytes that a compaction relocates, as a multiple of its input size or the table size.
@@ -255,7 +255,7 @@ struct Outputs<'a, E: Env> {
 }
 
 /// Returns the blob files whose live values `compaction` should relocate.
-fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> BTreeSet<u64> {
+fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> SortedSet<u64> {
     let urgency = compaction.urgency.unwrap_or(GcThreshold::Eager { key_id: core.key_id() });
     let default_limit = compaction.input_bytes().max(options.table_bytes).saturating_mul(MOVED_TABLES_MAX);
     let room = core.room();
@@ -263,7 +263,7 @@ fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options:
     let excess_bytes = room.limit.map_or(0, |limit| core.used_disk_bytes().saturating_sub(limit.stall_bytes()));
     let bytes_max = default_limit.min(room.compaction_bytes.saturating_sub(compaction.input_bytes() + excess_bytes));
 
-    let mut collected = BTreeSet::new();
+    let mut collected = SortedSet::new();
     let mut bytes = 0;
     for file in compaction.version.values().wanted(urgency) {
         if !can_relocate(compaction, file.file_no) {

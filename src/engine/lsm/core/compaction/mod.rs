@@ -41,6 +41,7 @@ pub(in crate::lsm) use running::RunningCompactions;
 pub(in crate::lsm) use schedule::{CompactionSchedule, SuspendedBy};
 pub(in crate::lsm) use shadowed_bytes::ShadowedBytes;
 
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::lsm::data::ranges::{Cover, RangeTombstones};
 use std::sync::Arc;
@@ -78,7 +79,8 @@ impl Retention {
     pub(in crate::lsm) fn new(readers: Vec<SeqNum>, ranges: Option<RangeTombstones>) -> Retention {
         assert!(!readers.is_empty() && readers.is_sorted(), "readers must be non-empty and sorted: {readers:?}");
         let ranges = ranges.map(Arc::new);
-        let covers = ranges.iter().flat_map(|ranges| readers.iter().map(|reader| Cover::of(ranges, *reader))).collect();
+        let covers =
+            ranges.iter().concat_map(|ranges| readers.iter().map(|reader| Cover::of(ranges, *reader))).collect();
         Retention { readers, key: Vec::new(), stripe: None, needs_base: false, covers }
     }
 

@@ -40,6 +40,7 @@ use super::level_sizes::{LevelSizes, bytes};
 use super::plan::{Compaction, Inputs, Work};
 use super::shadowed_bytes::deleted_by_table;
 use super::{delete_only, garbage, small_tables, tiered};
+use crate::base::concat_map::ConcatMap;
 use crate::base::sort::SharedSort;
 use crate::env::CurrentEnv;
 use crate::env::Env;
@@ -251,7 +252,7 @@ pub(in crate::lsm) fn pick_for_blob_garbage<E: Env>(
 
 /// Returns the next time after `now` at which any table's expired value count increases.
 pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64) -> Option<u64> {
-    let tables = trees.iter().flat_map(|keyspace| keyspace.version.tables());
+    let tables = trees.iter().concat_map(|keyspace| keyspace.version.tables());
     tables.filter_map(|(_, table)| table.expiries()?.next(now)).min()
 }
 
@@ -265,7 +266,7 @@ fn pick_for_tombstones<E: Env>(
     percent: u64,
 ) -> Option<Compaction<E>> {
     let levels = keyspace.version.levels().iter().enumerate().skip(1);
-    levels.flat_map(|(level, tables)| tables.iter().map(move |table| (level, table))).find_map(|(level, table)| {
+    levels.concat_map(|(level, tables)| tables.iter().map(move |table| (level, table))).find_map(|(level, table)| {
         let info = table.info();
         let expired = table.expiries().map_or(0, |expiries| expiries.expired(oldest.time));
         let dead_entries = info.tombstones + expired;
@@ -486,7 +487,7 @@ pub(super) fn assert_l0_order<E: Env>(version: &Version<E>, taken: &[Arc<Table<E
 pub(super) fn may_move<E: Env>(keyspace: &PickerInput<'_, E>, inputs: &[Inputs<E>], output_level: usize) -> bool {
     let is_cold = keyspace.options.is_cold(output_level, keyspace.version.levels().len());
     let compression = keyspace.options.compression_of(output_level);
-    let tables = || inputs.iter().flat_map(|(_, tables)| tables);
+    let tables = || inputs.iter().concat_map(|(_, tables)| tables);
     inputs.iter().all(|(level, _)| keyspace.options.compression_of(*level) == compression)
         && tables().all(|table| table.info().is_cold == is_cold)
         && are_disjoint(tables())

@@ -5,6 +5,7 @@
 
 use super::level_sizes::bytes;
 use super::running::span;
+use crate::base::concat_map::ConcatMap;
 use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
@@ -54,7 +55,7 @@ pub(in crate::lsm) struct Compaction<E: Env> {
 impl<E: Env> Compaction<E> {
     /// Returns the inputs, each with its level.
     pub(in crate::lsm) fn inputs(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
-        self.inputs.iter().flat_map(|(level, tables)| tables.iter().map(|table| (*level, table)))
+        self.inputs.iter().concat_map(|(level, tables)| tables.iter().map(|table| (*level, table)))
     }
 
     /// Returns the total input size.
@@ -64,7 +65,7 @@ impl<E: Env> Compaction<E> {
 
     /// Returns the size of the tables that the inputs overlap in all levels below the output level.
     pub(super) fn overlap_bytes_below(&self) -> u64 {
-        let (low, high) = span(self.inputs.iter().flat_map(|(_, tables)| tables)).expect("a compaction has inputs");
+        let (low, high) = span(self.inputs.iter().concat_map(|(_, tables)| tables)).expect("a compaction has inputs");
         let below = self.output_level + 1..self.version.levels().len();
         below.map(|level| bytes(self.version.overlapping(level, low, high))).sum()
     }

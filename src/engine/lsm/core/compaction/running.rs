@@ -7,6 +7,7 @@
 //! **Asserted in** `take`. **Tripped by** `compactions_share_inputs`.
 
 use super::plan::{Compaction, Work};
+use crate::base::concat_map::ConcatMap;
 use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
 use crate::lsm::data::ranges::Edge;
@@ -37,7 +38,7 @@ impl<E: Env> RunningCompactions<E> {
 
     /// Returns true if a running compaction has table `file_no` as input.
     pub(in crate::lsm) fn has(&self, file_no: u64) -> bool {
-        self.0.iter().flat_map(|running| &running.inputs).any(|table| table.info().file_no == file_no)
+        self.0.iter().concat_map(|running| &running.inputs).any(|table| table.info().file_no == file_no)
     }
 
     /// Returns true if a running compaction was picked in order to free space.
@@ -47,7 +48,7 @@ impl<E: Env> RunningCompactions<E> {
 
     /// Returns the total input size, or `None` if no compaction is running.
     pub(in crate::lsm) fn input_bytes(&self) -> Option<u64> {
-        let inputs = self.0.iter().flat_map(|running| &running.inputs);
+        let inputs = self.0.iter().concat_map(|running| &running.inputs);
         (!self.0.is_empty()).then(|| inputs.map(|table| table.info().file_bytes).sum())
     }
 

@@ -24,6 +24,7 @@ use super::Read;
 use super::delete_only::runs_by_age;
 use super::plan::Compaction;
 use crate::base::Result;
+use crate::base::concat_map::ConcatMap;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::CurrentEnv;
@@ -217,7 +218,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
 
     /// Iterates over the older tables whose range contains `key`, newest first.
     fn tables(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Table<E>>> {
-        self.older.iter().flat_map(move |tables| overlapping(tables, key, Edge::Through(key)))
+        self.older.iter().concat_map(move |tables| overlapping(tables, key, Edge::Through(key)))
     }
 
     /// Estimates the size of the key's previous version without I/O. Returns `None` if that requires a read.
@@ -276,7 +277,7 @@ impl<'v, E: Env> ShadowedBytes<'v, E> {
     /// Adds `weight` times the bytes that one range tombstone hides.
     pub(in crate::lsm) fn measure_range(&mut self, begin: &[u8], end: &[u8], weight: u64, may_read: bool) {
         let mut with_separated = Vec::new();
-        for table in self.older.iter().flat_map(|tables| overlapping(tables, begin, Edge::of_end(end))) {
+        for table in self.older.iter().concat_map(|tables| overlapping(tables, begin, Edge::of_end(end))) {
             let info = table.info();
             let in_table = table.bytes_across(begin, end);
             let has_values = !info.values.is_empty() && !info.is_cold;

@@ -26,6 +26,7 @@ use super::picker::{self, PickerInput};
 use super::plan::{Compaction, Inputs, Work};
 use super::shadowed_bytes::deleted_by_table;
 use super::{RunningCompactions, garbage};
+use crate::base::concat_map::ConcatMap;
 use crate::env::CurrentEnv;
 use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
@@ -279,7 +280,7 @@ impl<'a, E: Env> SlicePicker<'a, E> {
     /// Merges slice `at` into the last level. Its newest tables stay behind if there is no room for them.
     fn rewrite(&self, at: usize, reason: CompactionReason) -> Option<Compaction<E>> {
         let SlicePicker { keyspace, busy, room, .. } = *self;
-        let mut tables: Vec<_> = self.with_small_neighbors(at).iter().flat_map(|slice| &slice.tables).collect();
+        let mut tables: Vec<_> = self.with_small_neighbors(at).iter().concat_map(|slice| &slice.tables).collect();
         let mut bytes = self.slices[at].bytes;
         while bytes > room.compaction_bytes && tables.len() > 2 {
             bytes -= tables.remove(0).1.info().file_bytes;

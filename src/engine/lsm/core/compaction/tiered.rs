@@ -24,6 +24,7 @@ use super::RunningCompactions;
 use super::level_sizes::bytes;
 use super::picker::{PickerInput, assert_l0_order, may_move};
 use super::plan::{Compaction, Inputs, Work};
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
 use crate::env::Env;
 use crate::lsm::config::events::CompactionReason;
@@ -88,7 +89,7 @@ pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompacti
     loop {
         let next = runs.get(picked.end).map(|run| run.level);
         let output_level = next.map_or(keyspace.version.levels().len() - 1, |next| next.saturating_sub(1));
-        let tables = runs[picked.clone()].iter().flat_map(|run| &run.tables);
+        let tables = runs[picked.clone()].iter().concat_map(|run| &run.tables);
         if output_level > 0 && busy.writes(keyspace.tree.id, output_level, tables) {
             return None;
         }

@@ -11,6 +11,7 @@
 use super::locks::{LockKey, LockTable, Mode};
 use crate::base::Result;
 use crate::base::key::SeqNum;
+use crate::base::sorted_map::SortedMap;
 use crate::env::Env;
 use crate::lsm::versions::tree::Tree;
 use crate::planted;
@@ -40,7 +41,7 @@ pub(in crate::lsm) struct HeldLocks<E: Env> {
     number: u64,
     timeout: Duration,
     held: BTreeMap<Arc<LockKey>, HeldLock>,
-    trees: BTreeMap<u32, Arc<Tree<E>>>,
+    trees: SortedMap<u32, Arc<Tree<E>>>,
     undo_log: Vec<UndoRecord>,
     has_waited: bool,
     bytes: usize,
@@ -53,7 +54,7 @@ impl<E: Env> HeldLocks<E> {
             number: table.number(),
             timeout,
             held: BTreeMap::new(),
-            trees: BTreeMap::new(),
+            trees: SortedMap::new(),
             undo_log: Vec::new(),
             has_waited: false,
             bytes: 0,

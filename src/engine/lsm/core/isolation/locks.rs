@@ -13,11 +13,12 @@
 
 use super::describe_key;
 use crate::base::hash::hash64;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
 use crate::lsm::versions::tree::Tree;
 use crate::planted;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -107,7 +108,7 @@ pub(in crate::lsm) struct LockTable<E: Env> {
     pub(in crate::lsm) env: E,
     stripes: Vec<Mutex<E, Stripe<E>>>,
     /// The wait-for graph, which maps each transaction to the lock that it most recently waited for.
-    waiting: Mutex<E, BTreeMap<u64, Arc<LockKey>>>,
+    waiting: Mutex<E, SortedMap<u64, Arc<LockKey>>>,
     next_transaction: AtomicU64,
 }
 
@@ -116,7 +117,7 @@ impl<E: Env> LockTable<E> {
         LockTable {
             env: env.clone(),
             stripes: (0..STRIPES).map(|_| Mutex::<E, _>::new(BTreeMap::new())).collect(),
-            waiting: Mutex::<E, _>::new(BTreeMap::new()),
+            waiting: Mutex::<E, _>::new(SortedMap::new()),
             next_transaction: AtomicU64::new(1),
         }
     }
@@ -212,9 +213,9 @@ impl<E: Env> LockTable<E> {
     }
 
     /// Returns true if `txn`, which must already be in the wait-for graph, is part of a cycle.
-    fn would_deadlock(&self, waiting: &BTreeMap<u64, Arc<LockKey>>, txn: u64) -> bool {
+    fn would_deadlock(&self, waiting: &SortedMap<u64, Arc<LockKey>>, txn: u64) -> bool {
         planted!(self.env, "txn_deadlock_unseen" => return false);
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let mut next = vec![txn];
         while let Some(transaction) = next.pop() {
             let Some(key) = waiting.get(&transaction) else { continue };

@@ -22,6 +22,7 @@
 //! `txn_group_unchecked`. **Checked by** `a_deletion_conflicts_even_if_its_tombstone_has_reached_the_bottom`.
 
 use super::describe_key;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
@@ -64,7 +65,7 @@ impl<E: Env> Validation<E> {
         let now = core.visible();
         check.check_not_dropped()?;
         check.run(core)?;
-        for (tree, key, since) in locks.into_iter().flat_map(HeldLocks::reads) {
+        for (tree, key, since) in locks.into_iter().concat_map(HeldLocks::reads) {
             planted!(core.env, "txn_validation_skipped" => {
                 check.reads.note(tree, key);
                 continue;
@@ -131,7 +132,7 @@ impl<E: Env> Validation<E> {
         batches: impl Iterator<Item = &'a WriteBatch>,
     ) -> Result<()> {
         planted!(core.env, "txn_group_unchecked" => return Ok(()));
-        let operations = batches.flat_map(WriteBatch::iter);
+        let operations = batches.concat_map(WriteBatch::iter);
         self.check_writes(core, "txn.conflict_group", operations.map(|operation| WrittenKeys::by(&operation)))
     }
 
@@ -170,7 +171,7 @@ impl<E: Env> ChangeScan<'_, E> {
 
     fn check_range(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
         planted!(self.core.env, "txn_ranges_unchecked" => return Ok(()));
-        let in_memory = self.memtables().flat_map(AnyMemtable::ranges);
+        let in_memory = self.memtables().concat_map(AnyMemtable::ranges);
         let in_tables = self.tables().filter_map(|(_, table)| table.ranges()).cloned();
         let is_deleted = in_memory.chain(in_tables).any(|ranges| ranges.newest_between(low, edge) > self.since);
         planted!(self.core.env, "txn_range_deletes_unchecked" => let is_deleted = false);

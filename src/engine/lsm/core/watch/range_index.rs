@@ -3,6 +3,7 @@
 //! Ranges are kept in sorted layers, within which they do not overlap. A lookup is one binary search per layer.
 //! Watchers of the same range share an entry, so there are only about as many layers as ranges are nested.
 
+use crate::base::concat_map::ConcatMap;
 use crate::lsm::versions::db_iter::Bounds;
 
 /// A non-empty range and its subscriptions.
@@ -51,7 +52,7 @@ impl RangeIndex {
     }
 
     pub(super) fn overlapping(&self, keyspace: u32, bounds: &Bounds) -> impl Iterator<Item = &WatchedRange> {
-        self.0.iter().flat_map(move |layer| overlapping(layer, keyspace, bounds))
+        self.0.iter().concat_map(move |layer| overlapping(layer, keyspace, bounds))
     }
 
     fn position(&self, keyspace: u32, bounds: &Bounds) -> Option<(usize, usize)> {

@@ -6,6 +6,7 @@
 use super::buffer::{CapturedOperation, ChangeBuffer};
 use super::range_index::RangeIndex;
 use crate::base::Error;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::log::Lsn;
 use crate::lsm::data::batch::WriteBatch;
@@ -193,7 +194,7 @@ impl Watches {
     /// Ends the subscriptions that overlap `bounds`. The next release wakes their readers.
     pub(in crate::lsm) fn end(&self, keyspace: u32, bounds: &Bounds, end: &WatchEnd) {
         let Registry { index, subscribers, .. } = &mut *self.registry.lock();
-        for &id in index.overlapping(keyspace, bounds).flat_map(|range| &range.ids) {
+        for &id in index.overlapping(keyspace, bounds).concat_map(|range| &range.ids) {
             let subscriber = &mut subscribers.by_id[id];
             subscriber.end.get_or_insert_with(|| end.clone());
             subscribers.to_wake.extend(subscriber.waker.take());

@@ -2,6 +2,7 @@
 //! needed.
 
 use super::{read_current, read_manifest};
+use crate::base::concat_map::ConcatMap;
 use crate::base::{ErrorKind, Result};
 use crate::env::{Env, StdEnv};
 use crate::log::KeyRing;
@@ -50,6 +51,6 @@ fn has_no_cold_table<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Res
         Err(error) if *error.kind() == ErrorKind::Io => return Err(error),
         Err(_) => return Ok(false),
     };
-    let mut tables = edits.iter().flat_map(|edit| &edit.trees).flat_map(|tree| &tree.added);
+    let mut tables = edits.iter().concat_map(|edit| &edit.trees).concat_map(|tree| &tree.added);
     Ok(tables.all(|(_, table)| !table.is_cold))
 }

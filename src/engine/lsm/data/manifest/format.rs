@@ -65,6 +65,7 @@
 
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, get_u32, put_slice, put_u32, put_u64, put_varint};
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::limits::{KEY_BYTES_MAX, KEYSPACE_NAME_BYTES_MAX};
 use crate::log::Lsn;
@@ -408,7 +409,7 @@ pub fn put_file_header(out: &mut Vec<u8>, file_no: u64, key: Option<&FileKey>) {
     put_u32(out, if key.is_some() { VERSION | ENCRYPTED } else { VERSION });
     put_u32(out, crc32(&[file_no], &[&out[..]]));
     assert_eq!(out.len(), FILE_HEADER_BYTES);
-    out.extend(key.iter().flat_map(|key| key.header().encode(file_no)));
+    out.extend(key.iter().concat_map(|key| key.header().encode(file_no)));
 }
 
 /// Appends `edit` as a record destined for `offset` in file `file_no`, encrypting it if `key` is given.

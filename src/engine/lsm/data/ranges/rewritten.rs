@@ -11,11 +11,11 @@
 //!   recorded for any tombstone other than the newest one visible to it.
 
 use crate::base::key::SeqNum;
+use crate::base::sorted_map::SortedMap;
 use crate::env::CurrentEnv;
 use crate::env::{Env, RwLock};
 use crate::lsm::config::knobs;
 use crate::lsm::data::table::format::common_len;
-use std::collections::BTreeMap;
 
 /// An inclusive key range.
 pub(super) type Interval = (Vec<u8>, Vec<u8>);
@@ -50,7 +50,7 @@ trait IntervalMap: Send + Sync {
     fn under(&self, tombstone: SeqNum) -> Vec<Interval>;
 }
 
-struct LockedMap<E: Env>(RwLock<E, BTreeMap<SeqNum, Vec<Interval>>>);
+struct LockedMap<E: Env>(RwLock<E, SortedMap<SeqNum, Vec<Interval>>>);
 
 impl<E: Env> IntervalMap for LockedMap<E> {
     fn record_write(&self, under: SeqNum, key: &[u8]) {
@@ -66,7 +66,7 @@ impl<E: Env> IntervalMap for LockedMap<E> {
 
 impl Rewritten {
     pub(super) fn new<E: Env>() -> Rewritten {
-        Rewritten(Box::new(LockedMap::<E>(RwLock::<E, _>::new(BTreeMap::new()))))
+        Rewritten(Box::new(LockedMap::<E>(RwLock::<E, _>::new(SortedMap::new()))))
     }
 
     /// Records a write to `key`. `under` is the newest tombstone that covers it.

@@ -20,6 +20,7 @@ use super::format::{
 use super::index::{separator, sole_tag};
 use super::partition::{IndexWriter, PartitionLimits, put_top_index};
 use super::{TableInfo, TableOptions};
+use crate::base::concat_map::ConcatMap;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -381,7 +382,7 @@ impl<E: Env> TableBuilder<E> {
         };
 
         let key_header = self.key.as_ref().map(FileKey::header);
-        self.buffer.extend(key_header.iter().flat_map(|header| header.encode(self.file_no)));
+        self.buffer.extend(key_header.iter().concat_map(|header| header.encode(self.file_no)));
         let key_id = key_header.map_or(0, |header| header.key_id);
         let offset = self.offset();
         footer.encode_as(FormatVersion::of(footer.encrypted, self.is_partitioned()), &mut self.buffer, offset);

@@ -16,6 +16,7 @@ use super::index::Index;
 use super::lookup::Resident;
 use super::partition::{TablePartition, TopIndex};
 use super::{TableInfo, TableIterator};
+use crate::base::concat_map::ConcatMap;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::{Error, Result};
@@ -599,7 +600,7 @@ fn read_metadata(
             let handle = footer.range_tombstones;
             let fragments = ranges::decode(&part(handle)?).map_err(at(handle))?;
             let seqs = footer.seq_min..=footer.seq_max;
-            if fragments.iter().flat_map(|fragment| &fragment.seqs).any(|seq| !seqs.contains(seq)) {
+            if fragments.iter().concat_map(|fragment| &fragment.seqs).any(|seq| !seqs.contains(seq)) {
                 return Err(at(handle)("a range tombstone does not match the footer's sequence numbers"));
             }
             set_of(&fragments).map(Arc::new)

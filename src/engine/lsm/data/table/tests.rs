@@ -535,7 +535,7 @@ fn a_cold_lookup_reads_one_partition_and_one_block() {
     assert_eq!(reads_after(b"table:0020:absent"), (2, 2));
 
     assert!(cache.partition_bytes() > 0 && !table.forget_blocks());
-    cache.forget_files(&[7].into());
+    cache.forget_files(&[7].into_iter().collect());
     assert_eq!((cache.bytes(), cache.partition_bytes()), (0, 0));
 }
 

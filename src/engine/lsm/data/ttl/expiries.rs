@@ -6,6 +6,7 @@
 //! and drops every other one whenever it fills up.
 
 use super::format;
+use crate::base::sort::SharedSort;
 use crate::env::CurrentEnv;
 use crate::lsm::config::knobs;
 
@@ -67,7 +68,7 @@ impl Sample {
     /// Returns the summary, or `None` if no values expire.
     pub(in crate::lsm) fn finish(mut self) -> Option<Expiries> {
         let Sample { count, last, .. } = self;
-        self.times.sort_unstable();
+        self.times.order();
         self.times.get(self.times.len() / 2).map(|half| Expiries { count, half: *half, last })
     }
 }

@@ -46,6 +46,7 @@ use super::internal_iterator::InternalIterator;
 use super::table::format::Damage;
 use super::table::{Table, TableInfo};
 use super::ttl::format::EXPIRY_BYTES;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{Tag, ValueKind};
 use crate::base::sorted_map::SortedMap;
 use crate::base::{Error, Result};
@@ -167,7 +168,7 @@ impl<E: Env> ValueFiles<E> {
             );
         }
 
-        for used in added.flat_map(|table| &table.values) {
+        for used in added.concat_map(|table| &table.values) {
             let blob = files
                 .get_mut(&used.file_no)
                 .ok_or((used.file_no, "the blob file is referenced by a table but is missing"))?;
@@ -175,7 +176,7 @@ impl<E: Env> ValueFiles<E> {
             blob.used.bytes = blob.used.bytes.saturating_add(used.bytes);
         }
 
-        for used in removed.flat_map(|table| &table.values) {
+        for used in removed.concat_map(|table| &table.values) {
             // A planted bug may have removed the file.
             let Some(blob) = files.get_mut(&used.file_no) else { continue };
             planted!(env, "value_garbage_counted_twice" => let used =
@@ -256,7 +257,7 @@ impl<E: Env> ValueFiles<E> {
     /// Reports the first file whose counts do not match.
     pub(in crate::lsm) fn recount<'a>(&self, tables: impl Iterator<Item = &'a TableInfo>) -> Result<()> {
         let mut sums: SortedMap<u64, ValueUse> = SortedMap::new();
-        for used in tables.flat_map(|table| &table.values) {
+        for used in tables.concat_map(|table| &table.values) {
             let sum = sums.entry(used.file_no).or_insert(ValueUse { file_no: used.file_no, ..ValueUse::default() });
             sum.records += used.records;
             sum.bytes += used.bytes;

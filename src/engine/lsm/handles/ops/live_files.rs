@@ -10,6 +10,7 @@
 //!   number.
 
 use super::dir_builder::TakeFrame;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::Env;
@@ -70,7 +71,8 @@ impl<E: Env> LiveFiles<E> {
         core.check_log_result(core.log.write_out())?;
         let tail = core.log.tail(lsn)?;
 
-        let newest = versions.iter().flat_map(|version| version.tables()).map(|(_, table)| table.info().seq_max).max();
+        let newest =
+            versions.iter().concat_map(|version| version.tables()).map(|(_, table)| table.info().seq_max).max();
         assert!(
             newest.is_none_or(|newest| newest <= seq),
             "the tables go up to {newest:?}, but the last commit is {seq}"
@@ -105,18 +107,18 @@ impl<E: Env> LiveFiles<E> {
 
     /// Returns the tables.
     pub(super) fn tables(&self) -> impl Iterator<Item = &Arc<Table<E>>> {
-        self.versions.iter().flat_map(|version| version.tables()).map(|(_, table)| table)
+        self.versions.iter().concat_map(|version| version.tables()).map(|(_, table)| table)
     }
 
     /// Returns the blob files that the tables refer to.
     pub(super) fn values(&self) -> impl Iterator<Item = &Arc<ValueFile<E>>> {
-        self.versions.iter().flat_map(|version| version.values().files())
+        self.versions.iter().concat_map(|version| version.values().files())
     }
 
     /// Returns the initial MANIFEST record for a copy, whose WAL starts at position 0 and which has no cold directory.
     pub(super) fn as_edit(&self) -> VersionEdit {
         let mut trees = self.trees.clone();
-        let tables = trees.iter_mut().flat_map(|tree| &mut tree.added);
+        let tables = trees.iter_mut().concat_map(|tree| &mut tree.added);
         for (_, info) in tables {
             info.is_cold = false;
         }

@@ -16,6 +16,7 @@
 //! retried, and only reports corruption if `CURRENT` and the MANIFEST did not change in the meantime.
 
 use super::format_guard::{AcceptsRecord, FormatGuard};
+use crate::base::concat_map::ConcatMap;
 use crate::base::hash::hash64;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::SortedMap;
@@ -459,8 +460,8 @@ impl<E: Env> ReadOnly<E> {
         let counters = &self.inner.counters;
         let trees: Vec<_> = seen.super_versions().collect();
         let (value_files, value_bytes, value_garbage_bytes) = sum_values(&trees);
-        let full = || trees.iter().flat_map(|current| &current.immutables);
-        let table_keys = trees.iter().flat_map(|current| current.version.key_ids());
+        let full = || trees.iter().concat_map(|current| &current.immutables);
+        let table_keys = trees.iter().concat_map(|current| current.version.key_ids());
         Statistics {
             keys: KeyStatistics::count(table_keys, seen.log_keys.iter().copied()),
             levels: sum_levels(trees.iter().map(|current| current.version.level_statistics())),
@@ -607,7 +608,7 @@ impl<E: Env> ScanContext<'_, E> {
         }
 
         planted!(self.env, "read_only_removes_orphans" => {
-            let live = durable.trees.values().flat_map(ReplayedTree::files).collect();
+            let live = durable.trees.values().concat_map(ReplayedTree::files).collect();
             found.remove_orphans(self.env, &live, read_current(self.env, self.dir)?);
         });
         let mut replayed = Replayed::new(self.env, &durable);

@@ -6,6 +6,7 @@
 
 use super::{SyncCommit, Transaction};
 use crate::base::Result;
+use crate::base::concat_map::ConcatMap;
 use crate::env::{Env, Mono};
 use crate::lsm::config::knobs;
 use crate::lsm::core::commit::CommitInfo;
@@ -66,7 +67,7 @@ impl<'a, E: Env> Attempts<'a, E> {
         let mut committer = Committer { locks: None, reservation: None, is_retried: self.has_more() };
         if let Some(starving) = &mut self.starving {
             starving.reads.extend(&transaction.reads.lock());
-            for (tree, key, _) in transaction.held_locks.iter().flat_map(HeldLocks::reads) {
+            for (tree, key, _) in transaction.held_locks.iter().concat_map(HeldLocks::reads) {
                 starving.reads.note(tree, key);
             }
             committer.reservation = starving.guard.take();

@@ -11,7 +11,9 @@
 
 use super::write_view::WriteView;
 use crate::base::Result;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::ValueKind;
+use crate::base::sorted_map::SortedMap;
 use crate::lsm::core::isolation::read_set::{Joined, Ranges};
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::Operation;
@@ -30,8 +32,8 @@ const INITIAL_BATCH_BYTES: usize = 512;
 #[derive(Debug, Default)]
 pub(super) struct WriteSet {
     batch: WriteBatch,
-    index: BTreeMap<u32, KeyIndex>,
-    deleted: BTreeMap<u32, RangeDeletes>,
+    index: SortedMap<u32, KeyIndex>,
+    deleted: SortedMap<u32, RangeDeletes>,
     history: Vec<UndoRecord>,
     bytes: usize,
     /// True if the batch may hold superseded operations, or list keyspaces whose writes were rolled back.
@@ -218,8 +220,8 @@ impl WriteSet {
             return Ok(self.batch);
         }
         let mut last = WriteBatch::with_capacity(self.batch.bytes());
-        let ranges = self.deleted.values().flat_map(|deleted| &deleted.at);
-        for at in ranges.chain(self.index.values().flat_map(|index| index.keys.values())) {
+        let ranges = self.deleted.values().concat_map(|deleted| &deleted.at);
+        for at in ranges.chain(self.index.values().concat_map(|index| index.keys.values())) {
             last.try_push(engine, self.batch.operation_at(*at))?;
         }
         Ok(last)

@@ -47,6 +47,7 @@
 
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64, put_varint};
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
 use crate::base::sort::SharedSort;
 use crate::log::Lsn;
@@ -224,8 +225,9 @@ impl Outline {
         }
 
         check_state(manifest_no, &state)?;
-        let listed = state.trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| (info.file_no, info.file_bytes));
-        let listed_blobs = state.trees.iter().flat_map(|tree| &tree.values).map(|info| (info.file_no, info.file_bytes));
+        let listed = state.trees.iter().concat_map(|tree| &tree.added).map(|(_, info)| (info.file_no, info.file_bytes));
+        let listed_blobs =
+            state.trees.iter().concat_map(|tree| &tree.values).map(|info| (info.file_no, info.file_bytes));
         if !lists_match(listed, &tables) || !lists_match(listed_blobs, &values) {
             return Err("backup manifest's table list does not match its state");
         }
@@ -302,7 +304,7 @@ fn check_state(manifest_no: u64, state: &VersionEdit) -> Result<(), &'static str
         return Err("backup manifest does not describe a complete database");
     }
     let edits = Edits::replay(std::slice::from_ref(state))?;
-    let mut files = edits.trees.values().flat_map(|tree| tree.files());
+    let mut files = edits.trees.values().concat_map(|tree| tree.files());
     match files.all(|(file_no, _)| file_no < manifest_no) {
         true => Ok(()),
         false => Err("backup manifest lists a table with an unallocated file number"),
@@ -337,7 +339,7 @@ pub fn put_log_header(out: &mut Vec<u8>, number: u64, key: Option<&FileKey>) {
     put_u32(out, if key.is_some() { LOG_VERSION_ENCRYPTED } else { VERSION });
     put_u32(out, crc32(&[number], &[&out[..]]));
     assert_eq!(out.len(), LOG_HEADER_BYTES);
-    out.extend(key.iter().flat_map(|key| key.header().encode(number)));
+    out.extend(key.iter().concat_map(|key| key.header().encode(number)));
 }
 
 /// Returns the record header for writing `payload` at `offset` in backup `number`'s log.

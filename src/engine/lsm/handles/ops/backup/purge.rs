@@ -2,9 +2,9 @@
 
 use super::format::TableFile;
 use super::store::Store;
+use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
-use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
@@ -64,9 +64,9 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     let _lock = store.lock()?;
     let numbers = store.numbers()?;
     let (old, kept) = numbers.split_at(numbers.len().saturating_sub(keep));
-    let mut tables = BTreeSet::new();
-    let mut blobs = BTreeSet::new();
-    let mut logs = BTreeSet::new();
+    let mut tables = SortedSet::new();
+    let mut blobs = SortedSet::new();
+    let mut logs = SortedSet::new();
     for number in kept {
         let manifest = store.read(*number)?;
         tables.extend(manifest.tables.iter().map(|table| (table.file_no, table.crc)));
@@ -89,14 +89,14 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
 }
 
 /// The files referenced by the remaining backups, as `(file number, checksum)` pairs.
-type FileSet = BTreeSet<(u64, u64)>;
+type FileSet = SortedSet<(u64, u64)>;
 
 /// Removes the tables, blob files and logs that are not in these sets.
 fn remove_unreferenced<E: Env>(
     store: &Store<'_, E>,
     tables: &FileSet,
     blobs: &FileSet,
-    logs: &BTreeSet<u64>,
+    logs: &SortedSet<u64>,
     report: &mut PurgeReport,
 ) -> Result<()> {
     for number in store.logs()?.into_iter().filter(|number| !logs.contains(number)) {

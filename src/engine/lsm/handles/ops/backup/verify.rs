@@ -4,7 +4,9 @@ use super::create::checksum;
 use super::format::{Manifest, TableFile};
 use super::log::read_log;
 use super::store::Store;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
+use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, StdEnv};
 use crate::lsm::data::batch::format::decode_record;
@@ -12,7 +14,6 @@ use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::files::crypt::KeyRing;
 use crate::lsm::reads::cache::BlockCache;
-use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -87,11 +88,11 @@ pub fn verify_in<E: Env>(env: &E, dir: impl AsRef<Path>, keys: Option<&KeyRing>)
 fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<VerifyReport> {
     let store = Store::new(env, dir);
     let mut report = VerifyReport::default();
-    let mut listed = BTreeSet::new();
-    let mut tables = BTreeSet::new();
-    let mut logs = BTreeSet::new();
-    let mut listed_blobs = BTreeSet::new();
-    let mut values = BTreeSet::new();
+    let mut listed = SortedSet::new();
+    let mut tables = SortedSet::new();
+    let mut logs = SortedSet::new();
+    let mut listed_blobs = SortedSet::new();
+    let mut values = SortedSet::new();
 
     for number in store.numbers()? {
         let Some(outline) = report.record_error(store.read(number)) else { continue };
@@ -148,7 +149,7 @@ pub(super) fn verify_table<E: Env>(
     }
 
     drop(file);
-    let mut listed = manifest.iter().flat_map(|manifest| &manifest.state.trees).flat_map(|tree| &tree.added);
+    let mut listed = manifest.iter().concat_map(|manifest| &manifest.state.trees).concat_map(|tree| &tree.added);
     let listed = listed.find(|(_, listed)| listed.file_no == table.file_no).map(|(_, listed)| listed);
     let seq = listed.map_or(SeqNum(0), |listed| listed.seq_max);
     let info = Table::open(store.env, &path, table.file_no, keys, BlockCache::new(0))?.with_seq(seq).verify()?;

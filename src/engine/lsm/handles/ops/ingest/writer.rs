@@ -3,7 +3,9 @@
 //! Every entry has the sequence number 0, because the final numbers are not known until the tables are installed.
 
 use crate::base::Result;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::sorted_map::SortedSet;
 use crate::env::Env;
 use crate::lsm::config::knobs;
 use crate::lsm::config::options::Options;
@@ -16,7 +18,6 @@ use crate::lsm::data::values::ValueFile;
 use crate::lsm::files::file_names::table_path;
 use crate::lsm::versions::internal_keyspaces::CATALOG_KEYSPACE;
 use crate::lsm::versions::tree::Tree;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -105,7 +106,7 @@ pub(super) struct TableWriter<'a, E: Env> {
 
 impl<'a, E: Env> TableWriter<'a, E> {
     pub(super) fn new(core: &'a Core<E>, spec: TableSpec) -> Self {
-        let values = Some(Separator::new(core, Arc::clone(&spec.options), Arc::default(), BTreeSet::new()));
+        let values = Some(Separator::new(core, Arc::clone(&spec.options), Arc::default(), SortedSet::new()));
         let files = TemporaryFiles::new(core);
         TableWriter { core, spec, builder: None, tables: Vec::new(), entries: 0, values, files }
     }
@@ -160,7 +161,8 @@ impl<'a, E: Env> TableWriter<'a, E> {
 
         // Later entries may have replaced every value in a blob file.
         let tables = std::mem::take(&mut self.tables);
-        let used: BTreeSet<u64> = tables.iter().flat_map(|table| &table.info().values).map(|it| it.file_no).collect();
+        let used: SortedSet<u64> =
+            tables.iter().concat_map(|table| &table.info().values).map(|it| it.file_no).collect();
         let (values, unused): (Vec<_>, Vec<_>) =
             separator.into_files().into_iter().partition(|file| used.contains(&file.info().file_no));
         for file in unused {

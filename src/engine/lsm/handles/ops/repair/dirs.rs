@@ -1,5 +1,6 @@
 //! [`Dirs`]: locks the main and cold directories, and tracks which one holds each table.
 
+use crate::base::sorted_map::SortedSet;
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env};
 use crate::lsm::config::options::Options;
@@ -7,7 +8,6 @@ use crate::lsm::core::recovery::lock;
 use crate::lsm::data::manifest::cold_tables::ignore_harmless_corruption;
 use crate::lsm::files::cold::{self, ColdStorage};
 use crate::lsm::files::file_names::{FileType, table_path};
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 pub(super) struct Dirs<'a, E: Env> {
     pub(super) main: &'a Path,
     cold: Option<ColdStorage>,
-    cold_tables: BTreeSet<u64>,
+    cold_tables: SortedSet<u64>,
     _locks: Vec<<E::Disk as Disk>::DirLock>,
 }
 
@@ -25,7 +25,7 @@ impl<'a, E: Env> Dirs<'a, E> {
         let mut locks = vec![lock(env, main, options)?];
         let known = cold::known(env, main, options.cold.as_ref());
         let cold = ignore_harmless_corruption(env, main, options.encryption.as_ref(), known)?;
-        let mut cold_tables = BTreeSet::new();
+        let mut cold_tables = SortedSet::new();
         if let Some(ColdStorage { dir, .. }) = &cold {
             let entries = env.disk().list(dir).map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => Error::invalid_argument(format_args!(

@@ -14,6 +14,7 @@ use super::values::SalvageBlobs;
 use crate::base::Result;
 use crate::base::coding::Decoder;
 use crate::base::key::ValueKind;
+use crate::base::sorted_map::SortedSet;
 use crate::env::Env;
 use crate::lsm::config::declarations::check_keyspace_name;
 use crate::lsm::config::options::Options;
@@ -22,15 +23,14 @@ use crate::lsm::data::table::salvage::Salvage;
 use crate::lsm::versions::internal_keyspaces::{
     CATALOG_KEYSPACE, INDEX_KEYSPACE_PREFIX, generated_name, is_internal_keyspace,
 };
-use std::collections::BTreeSet;
 
 /// What the WAL and the catalog reveal about the keyspaces.
 #[derive(Default)]
 pub(super) struct NameRecovery {
     /// The keyspaces that have operations in the WAL.
-    logged: BTreeSet<u32>,
+    logged: SortedSet<u32>,
     /// Those with an operation that is not a catalog record.
-    ordinary: BTreeSet<u32>,
+    ordinary: SortedSet<u32>,
     /// The entries that look like catalog records. Those from the WAL come first, in commit order.
     records: Vec<MapRecord>,
 }
@@ -106,7 +106,7 @@ impl NameRecovery {
 
     /// Gives every keyspace in `scan` a unique name, and reports the data that an application would not find.
     pub(super) fn restore(mut self, scan: &mut RepairScan, report: &mut RepairReport) {
-        for keyspace in &self.logged {
+        for keyspace in self.logged.iter() {
             if !scan.is_dropped(*keyspace) {
                 scan.tree(*keyspace, None);
             }

@@ -6,8 +6,9 @@ use super::names::NameRecovery;
 use super::report::{Lost, RepairReport};
 use super::state::State;
 use super::values::SalvageBlobs;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
-use crate::base::sorted_map::SortedMap;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env, OpenMode, insist};
 use crate::log::Lsn;
@@ -33,7 +34,6 @@ use crate::lsm::versions::internal_keyspaces::{
 use crate::lsm::versions::tree::CommitPosition;
 use crate::lsm::versions::version::{ReplayedTree, Version};
 use crate::planted;
-use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -81,7 +81,7 @@ pub(super) struct RepairScan {
     /// The MANIFEST's next keyspace ID. Any lower ID that is missing from `trees` was dropped.
     pub(super) known_below: u32,
     /// The keyspaces that an upgrade was building where the readable part of a corrupt MANIFEST ends.
-    pub(super) staged: BTreeSet<u32>,
+    pub(super) staged: SortedSet<u32>,
     /// The latest known TTL clock reading.
     pub(super) clock: Option<Reading>,
     /// The sequence number up to which the MANIFEST records the outcome of ingests.
@@ -129,7 +129,7 @@ impl RepairScan {
         }
         let manifests: Vec<u64> = kinds.iter().filter_map(|kind| kind.manifest()).collect();
         let mut state = State::read(env, dir, &manifests, options.encryption.as_ref(), report)?;
-        let tables: BTreeSet<u64> = kinds.iter().filter_map(|kind| kind.table()).collect();
+        let tables: SortedSet<u64> = kinds.iter().filter_map(|kind| kind.table()).collect();
         planted!(env, "repair_counts_unfinished_manifest" => {
             state.manifest = manifests.iter().copied().max().unwrap_or_default();
         });
@@ -140,7 +140,7 @@ impl RepairScan {
         }
 
         let quarantined: Vec<_> =
-            dirs.all().flat_map(|dir| env.disk().list(&dir.join(LOST_DIR)).unwrap_or_default()).collect();
+            dirs.all().concat_map(|dir| env.disk().list(&dir.join(LOST_DIR)).unwrap_or_default()).collect();
         let numbered = entries.iter().chain(&quarantined).filter_map(|entry| {
             let copy = || parse_number(entry.name.to_str()?.strip_prefix("CURRENT-")?);
             FileType::parse(&entry.name).number().or_else(copy)
@@ -161,7 +161,7 @@ impl RepairScan {
             trees: SortedMap::from([(DEFAULT_KEYSPACE, SalvageTree::default())]),
             next_keyspace: known_below,
             known_below,
-            staged: BTreeSet::new(),
+            staged: SortedSet::new(),
             clock: state.durable.as_ref().and_then(|durable| durable.clock),
             settled: state.durable.as_ref().and_then(|durable| durable.settled),
             next_file: in_manifest.max(highest + 1),
@@ -251,10 +251,10 @@ impl RepairScan {
         &mut self,
         dirs: &Dirs<'_, E>,
         state: &State,
-        tables: &BTreeSet<u64>,
+        tables: &SortedSet<u64>,
         report: &mut RepairReport,
     ) {
-        for (keyspace, tree) in state.durable.iter().flat_map(|durable| &durable.trees) {
+        for (keyspace, tree) in state.durable.iter().concat_map(|durable| &durable.trees) {
             if tree.name == staged_name(*keyspace) {
                 self.staged.insert(*keyspace);
                 continue;
@@ -275,7 +275,7 @@ impl RepairScan {
         env: &E,
         dirs: &Dirs<'_, E>,
         options: &Options,
-        (state, tables): (&State, &BTreeSet<u64>),
+        (state, tables): (&State, &SortedSet<u64>),
         values: &SalvageBlobs<E>,
         report: &mut RepairReport,
     ) -> Result<()> {
@@ -284,7 +284,7 @@ impl RepairScan {
         let mut without_keyspace = Vec::new();
         self.add_known_trees(dirs, state, tables, report);
         for number in tables.iter().filter(|number| !state.removed.contains(number)) {
-            let in_manifest = state.durable.iter().flat_map(|durable| &durable.trees);
+            let in_manifest = state.durable.iter().concat_map(|durable| &durable.trees);
             let listed_in =
                 in_manifest.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
             planted!(env, "salvage_takes_named_tables_only" => if listed_in.is_none() { continue });
@@ -529,10 +529,10 @@ fn is_manifest_truncated<E: Env>(
     dir: &Path,
     options: &Options,
     state: &State,
-    tables: &BTreeSet<u64>,
+    tables: &SortedSet<u64>,
 ) -> bool {
     let Some(durable) = &state.durable else { return false };
-    let in_manifest: BTreeSet<u64> = durable.trees.values().flat_map(|tree| tree.tables.keys().copied()).collect();
+    let in_manifest: SortedSet<u64> = durable.trees.values().concat_map(|tree| tree.tables.keys().copied()).collect();
     // An unlisted table older than this MANIFEST was obsolete. A newer MANIFEST left by an interrupted open or repair
     // never took effect and proves nothing.
     let is_newer_orphan =
@@ -550,14 +550,14 @@ fn is_manifest_truncated<E: Env>(
             _ => Ok(replayed.is_ingest_missing),
         }
     };
-    !in_manifest.is_subset(tables)
+    in_manifest.iter().any(|number| !tables.contains(number))
         || first.is_ok_and(|first| first.lsn > durable.position.lsn)
         || insist(is_ingest_missing).is_ok_and(|lacks| lacks)
 }
 
 /// Returns the newest sequence number of table `number`, according to the readable part of the MANIFEST.
 fn listed_seq(state: &State, number: u64) -> Option<SeqNum> {
-    let trees = state.durable.iter().flat_map(|durable| durable.trees.values());
+    let trees = state.durable.iter().concat_map(|durable| durable.trees.values());
     trees.filter_map(|tree| tree.tables.get(&number)).map(|(_, info)| info.seq_max).next()
 }
 

@@ -5,8 +5,9 @@
 //!   added, so the only certainty is that the tables it removed are obsolete.
 
 use super::report::{Lost, RepairReport};
+use crate::base::concat_map::ConcatMap;
 use crate::base::sort::SharedSort;
-use crate::base::sorted_map::SortedMap;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{ErrorKind, Result};
 use crate::env::{Env, insist, read_file};
 use crate::lsm::core::recovery::ManifestContents;
@@ -16,7 +17,6 @@ use crate::lsm::files::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::files::file_names::{CURRENT, manifest_name};
 use crate::lsm::versions::version::Edits;
 use crate::planted;
-use std::collections::BTreeSet;
 use std::path::Path;
 
 /// What repair could learn from the MANIFEST files.
@@ -28,7 +28,7 @@ pub(super) struct State {
     /// The number of that MANIFEST.
     pub(super) manifest: u64,
     /// Tables that were removed, or belong to keyspaces that were dropped.
-    pub(super) removed: BTreeSet<u64>,
+    pub(super) removed: SortedSet<u64>,
     /// True if `CURRENT` must be rewritten.
     pub(super) current_is_bad: bool,
 }
@@ -147,10 +147,10 @@ impl State {
 }
 
 /// Returns the numbers of tables that the edits removed and did not add again.
-fn removed<E: Env>(env: &E, edits: &[VersionEdit]) -> BTreeSet<u64> {
-    let mut removed = BTreeSet::new();
-    let mut by_keyspace: SortedMap<u32, BTreeSet<u64>> = SortedMap::new();
-    for tree in edits.iter().flat_map(|edit| &edit.trees) {
+fn removed<E: Env>(env: &E, edits: &[VersionEdit]) -> SortedSet<u64> {
+    let mut removed = SortedSet::new();
+    let mut by_keyspace: SortedMap<u32, SortedSet<u64>> = SortedMap::new();
+    for tree in edits.iter().concat_map(|edit| &edit.trees) {
         let live = by_keyspace.entry(tree.keyspace).or_default();
         for (_, number) in &tree.removed {
             live.remove(number);

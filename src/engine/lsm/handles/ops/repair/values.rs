@@ -4,8 +4,9 @@
 //! - If the header or footer is corrupt, readable values are inlined into the new tables and the file moves to `lost/`.
 
 use super::report::{Lost, RepairReport};
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{Tag, ValueKind};
-use crate::base::sorted_map::SortedMap;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result};
 use crate::env::{Disk, Env, insist};
 use crate::lsm::data::table::TableInfo;
@@ -15,7 +16,6 @@ use crate::lsm::data::values::{ValueFile, ValueFileInfo, split_stored};
 use crate::lsm::files::crypt::KeyRing;
 use crate::lsm::files::file_names::{FileType, value_path};
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The blob files in a database directory.
@@ -122,7 +122,7 @@ impl<E: Env> SalvageBlobs<E> {
 
     /// Returns the files that `tables` refer to.
     pub(super) fn infos<'a>(&self, tables: impl Iterator<Item = &'a TableInfo>) -> Vec<ValueFileInfo> {
-        let used: BTreeSet<u64> = tables.flat_map(|table| &table.values).map(|used| used.file_no).collect();
+        let used: SortedSet<u64> = tables.concat_map(|table| &table.values).map(|used| used.file_no).collect();
         used.iter().filter_map(|number| self.files.get(number)).map(|(file, _)| *file.info()).collect()
     }
 }

@@ -10,8 +10,9 @@ use super::dirs::Dirs;
 use super::report::RepairReport;
 use super::scan::{RepairScan, SalvageTable, SalvageTree, is_discarded};
 use super::values::SalvageBlobs;
+use crate::base::concat_map::ConcatMap;
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::base::sorted_map::SortedMap;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env, write_file_atomic};
 use crate::log::Lsn;
@@ -34,7 +35,6 @@ use crate::lsm::files::gate::Mark;
 use crate::lsm::handles::ops::files::link_or_copy;
 use crate::lsm::reads::cache::BlockCache;
 use crate::planted;
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -101,8 +101,8 @@ pub(super) fn write<E: Env>(
         });
     }
 
-    let tables = trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| info.file_no);
-    let live = tables.chain(trees.iter().flat_map(|tree| &tree.values).map(|info| info.file_no)).collect();
+    let tables = trees.iter().concat_map(|tree| &tree.added).map(|(_, info)| info.file_no);
+    let live = tables.chain(trees.iter().concat_map(|tree| &tree.values).map(|info| info.file_no)).collect();
     let manifest_no = writer.next_file_number();
     let keeps_compact_wal = log_is_intact && scan.has_compact_wal;
     let edit = VersionEdit {
@@ -314,7 +314,7 @@ impl<E: Env> RepairWriter<'_, E> {
     /// Merges all of a keyspace's data into new last-level tables.
     fn merge(&mut self, keyspace: u32, tree: &SalvageTree, operations: &[AnyMemtable]) -> Result<AddedTables> {
         let mut children: Vec<Box<dyn InternalIterator>> = operations.iter().map(AnyMemtable::iter).collect();
-        let mut ranges: Vec<_> = operations.iter().flat_map(AnyMemtable::ranges).collect();
+        let mut ranges: Vec<_> = operations.iter().concat_map(AnyMemtable::ranges).collect();
         for table in &tree.tables {
             let mut number = table.is_intact.then_some(table.number);
             if number.is_none() {
@@ -418,7 +418,7 @@ impl<E: Env> RepairWriter<'_, E> {
     }
 
     /// Quarantines every table, blob file and MANIFEST that is no longer live.
-    fn quarantine_obsolete(&mut self, live: &BTreeSet<u64>, manifest_no: u64) -> Result<()> {
+    fn quarantine_obsolete(&mut self, live: &SortedSet<u64>, manifest_no: u64) -> Result<()> {
         let dirs: Vec<PathBuf> = self.dirs.all().map(Path::to_path_buf).collect();
         for dir in dirs {
             let listed = self.env.disk().list(&dir).map_err(|error| Error::io("list", &dir, error))?;
