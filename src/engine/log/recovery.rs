@@ -184,6 +184,7 @@ pub(super) fn recover<E: Env>(
 
             state = ScanState { durable: state.durable, ..from };
             recovery.replay_last(last, end, &mut state, replay)?;
+            segments.shorten_recovered(&last.segment, end);
             resumed
         }
     };
@@ -324,6 +325,7 @@ impl<E: Env> Recovery<'_, E> {
             segment_bytes: self.options.segment_bytes,
             next_segment_bytes: self.options.segment_bytes,
             spares_max: self.options.spare_segments,
+            has_footers: self.options.index,
             keys: self.options.keys.clone(),
             closed: Default::default(),
             spares: Vec::new(),

@@ -286,6 +286,8 @@ pub(super) struct Segments<E: Env> {
     /// The size of new segments, which is `segment_bytes` unless it was lowered at runtime.
     pub(super) next_segment_bytes: u64,
     pub(super) spares_max: usize,
+    /// Whether sealed segments end with an index, as those of a record log do.
+    pub(super) has_footers: bool,
     /// Keys for readers.
     pub(super) keys: Option<KeyRing>,
     /// The sealed segments, oldest first. They are contiguous and fully durable.
@@ -533,18 +535,41 @@ impl<E: Env> Segments<E> {
         self.sync_dir()
     }
 
-    /// Trims the space taken by frames written past the last closed segment's footer during a roll. Errors are ignored,
-    /// because they only waste space.
+    /// Trims the last closed segment after a roll, including any frames that were written past its footer.
     ///
-    /// A segment keeps its preallocated space for recycling, unless the switch to compact frames has ended it, which
-    /// happens while it is still almost empty.
+    /// A segment keeps its preallocated space for recycling, unless it ended early, either at the switch to compact
+    /// frames or [mostly unused](Self::is_mostly_unused).
     pub(super) fn shorten_last(&mut self, file: &SegmentFile<E>) {
-        let Some(last) = self.closed.back_mut() else { return };
-        let is_cut_short = !last.header.is_compact() && self.active.as_ref().is_some_and(SegmentHeader::is_compact);
+        let Some(last) = self.closed.back() else { return };
         let used = file.offset(last.end_lsn).next_multiple_of(BLOCK_BYTES);
-        let kept = if is_cut_short { used } else { used.max(self.segment_bytes) };
-        if last.file_bytes > kept && file.file.truncate(kept).is_ok() {
-            last.file_bytes = kept;
+        let is_switching = !last.header.is_compact() && self.active.as_ref().is_some_and(SegmentHeader::is_compact);
+        let has_ended_early = is_switching || self.is_mostly_unused(last, used);
+        self.truncate_closed(file, if has_ended_early { used } else { used.max(self.segment_bytes) });
+    }
+
+    /// Trims the segment that recovery has read up to `end`, if it is now closed and mostly unused.
+    pub(super) fn shorten_recovered(&mut self, file: &SegmentFile<E>, end: u64) {
+        let used = file.offset(end).next_multiple_of(BLOCK_BYTES);
+        if self.closed.iter().rev().any(|closed| closed.header == file.header && self.is_mostly_unused(closed, used)) {
+            self.truncate_closed(file, used);
+        }
+    }
+
+    /// Returns true if a record log's segment has far more space than the `used` bytes, because it was preallocated for
+    /// streaming. Unlike the segments of other logs, it may be kept forever.
+    fn is_mostly_unused(&self, segment: &SealedSegment, used: u64) -> bool {
+        self.has_footers
+            && segment.file_bytes > 2 * used
+            && knobs::AHEAD_BLOCKS_MAX.is_exceeded(&self.env, (segment.file_bytes - used) / BLOCK_BYTES)
+    }
+
+    /// Truncates a closed segment to at most `bytes`. Errors are ignored, because they only waste space.
+    fn truncate_closed(&mut self, file: &SegmentFile<E>, bytes: u64) {
+        if let Some(closed) = self.closed.iter_mut().rfind(|closed| closed.number == file.header.segment_no)
+            && closed.file_bytes > bytes
+            && file.file.truncate(bytes).is_ok()
+        {
+            closed.file_bytes = bytes;
         }
     }
 

@@ -5,6 +5,7 @@ use super::*;
 use crate::base::ErrorKind;
 use crate::log::LogError;
 use crate::log::format::FrameKind;
+use crate::log::names::segment_name;
 use crate::log::test_env::TestEnv;
 use crate::log::types::LogOptions;
 use std::future::Future;
@@ -403,4 +404,28 @@ fn an_application_panic_closes_the_log() {
     };
     assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(worker)).is_err());
     assert_eq!(open().next_id(), 2);
+}
+
+#[test]
+fn a_segment_that_ends_early_releases_its_preallocated_space() {
+    let open = |env: &TestEnv| {
+        let config = AofConfig { segment_bytes: 4 << 20, ..config(FlushStrategy::Async) };
+        Aof::open(env.clone(), "log", config).unwrap().0
+    };
+    let first_segment_bytes = |env: &TestEnv| env.read(&Path::new("log").join(segment_name(1))).len();
+
+    // A large append preallocates the whole segment, and the next one records that it is durable.
+    let env = TestEnv::below();
+    let log = open(&env);
+    log.append(&vec![7; 300 << 10]).unwrap().wait().unwrap();
+    log.append(b"last").unwrap().wait().unwrap();
+    let crashed = env.fork_durable();
+    assert_eq!(first_segment_bytes(&crashed), 4 << 20);
+
+    log.seal().unwrap();
+    assert!(first_segment_bytes(&env) < 320 << 10);
+
+    open(&crashed).close().unwrap();
+    assert!(first_segment_bytes(&crashed) < 320 << 10);
+    assert_eq!(records(&crashed, Path::new("log")), [(1, 0, vec![7; 300 << 10]), (2, 0, b"last".to_vec())]);
 }
