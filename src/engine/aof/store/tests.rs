@@ -409,23 +409,29 @@ fn an_application_panic_closes_the_log() {
 #[test]
 fn a_segment_that_ends_early_releases_its_preallocated_space() {
     let open = |env: &TestEnv| {
-        let config = AofConfig { segment_bytes: 4 << 20, ..config(FlushStrategy::Async) };
+        let config = AofConfig { segment_bytes: 4 << 20, ..config(FlushStrategy::Batched(100)) };
         Aof::open(env.clone(), "log", config).unwrap().0
     };
-    let first_segment_bytes = |env: &TestEnv| env.read(&Path::new("log").join(segment_name(1))).len();
+    let path = Path::new("log").join(segment_name(1));
+    let first_segment_bytes = |env: &TestEnv| env.read(&path).len();
 
-    // A large append preallocates the whole segment, and the next one records that it is durable.
+    // Once this much is unsynced, an append preallocates the whole segment.
     let env = TestEnv::below();
     let log = open(&env);
-    log.append(&vec![7; 300 << 10]).unwrap().wait().unwrap();
-    log.append(b"last").unwrap().wait().unwrap();
+    let written = [(1, 0, vec![7; 200 << 10]), (2, 0, vec![8; 200 << 10]), (3, 0, b"last".to_vec())];
+    let _ = log.append(&written[0].2).unwrap();
+    log.append(&written[1].2).unwrap().wait().unwrap();
+    log.append(&written[2].2).unwrap().wait().unwrap();
+
+    // A process crash leaves the file as it is.
     let crashed = env.fork_durable();
+    crashed.put(&path, env.read(&path));
     assert_eq!(first_segment_bytes(&crashed), 4 << 20);
 
     log.seal().unwrap();
-    assert!(first_segment_bytes(&env) < 320 << 10);
+    assert!(first_segment_bytes(&env) < 420 << 10);
 
     open(&crashed).close().unwrap();
-    assert!(first_segment_bytes(&crashed) < 320 << 10);
-    assert_eq!(records(&crashed, Path::new("log")), [(1, 0, vec![7; 300 << 10]), (2, 0, b"last".to_vec())]);
+    assert!(first_segment_bytes(&crashed) < 420 << 10);
+    assert_eq!(records(&crashed, Path::new("log")), written);
 }

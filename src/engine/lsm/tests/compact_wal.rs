@@ -88,8 +88,10 @@ fn the_switch_releases_the_space_of_the_segment_that_it_ends() {
     let env = TestEnv::below();
     let options = Options { wal_segment_bytes: 4 << 20, ..options(None) };
     let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
-    // A large unsynced write preallocates the whole segment.
-    engine.put("large", vec![7; 300 << 10]).unwrap();
+    // Once this much is unsynced, the next write preallocates the whole segment.
+    for key in ["first", "second"] {
+        engine.put(key, vec![7; 200 << 10]).unwrap();
+    }
     while !engine.core().log.has_compact_segments() {
         engine.put("filler", VALUE).unwrap();
         std::thread::yield_now();
