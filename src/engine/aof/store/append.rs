@@ -8,7 +8,6 @@ use super::super::manifest::Edit;
 use super::super::record::format::{LENGTH_BYTES_MAX, Length, RECORD_BYTES_MAX, RECORDS_MAX};
 use super::{Aof, Shared, Ticket};
 use crate::aof::knobs;
-use crate::base::concat_map::ConcatMap;
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
 use crate::env::CurrentEnv;
@@ -115,7 +114,7 @@ impl<E: Env> Aof<E> {
         }
 
         let lengths: Vec<Length> = lengths.collect();
-        let parts = lengths.iter().zip(records).concat_map(|(length, record)| [length.as_slice(), record.as_ref()]);
+        let parts = lengths.iter().zip(records).flat_map(|(length, record)| [length.as_slice(), record.as_ref()]);
         append(&parts.collect::<Vec<&[u8]>>())
     }
 
