@@ -419,7 +419,7 @@ fn a_segment_that_ends_early_releases_its_preallocated_space() {
     let env = TestEnv::below();
     let log = open(&env);
     let written = [(1, 0, vec![7; 200 << 10]), (2, 0, vec![8; 200 << 10]), (3, 0, b"last".to_vec())];
-    let _ = log.append(&written[0].2).unwrap();
+    drop(log.append(&written[0].2).unwrap());
     log.append(&written[1].2).unwrap().wait().unwrap();
     log.append(&written[2].2).unwrap().wait().unwrap();
 
