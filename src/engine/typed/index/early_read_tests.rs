@@ -71,7 +71,10 @@ fn rows_that_were_only_read_ahead_do_not_conflict() {
     }
     db.flush().unwrap();
 
+    // Ten reads are too few to be sure that one of them is sampled.
     env.empty_page_cache();
+    db.note_device_reads(10);
+
     let mut transaction = db.transaction(TransactionOptions::default());
     assert_eq!(transaction.view_indexed(&rows).by(BY_RANK).range(500..600).take(10).count(), 10);
     assert!(env.read_costs().prefetches > 12, "{:?}", env.read_costs());
