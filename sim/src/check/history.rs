@@ -9,7 +9,7 @@
 //! have lost the newest of them.
 
 pub use super::evidence::{Stop, Time};
-use crate::check::value::{KeyId, Stamp, StepId, filtered_step, operand_steps};
+use crate::check::value::{KeyId, Stamp, StepId, filtered_step, operands};
 use crate::runtime::env::{Shown, clock_restarts, expiry_clock_bounds, is_damaged};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -199,7 +199,8 @@ impl Fading {
     /// Records that a read of `key` returned `value`, which decodes to `stamp`.
     pub(crate) fn note_read(&mut self, key: KeyId, stamp: Stamp, value: &[u8]) {
         if stamp.is_merged() && self.expiry(key, stamp).is_some() {
-            self.operands.entry((key, stamp)).or_insert_with(|| operand_steps(value));
+            let steps = || operands(value).iter().map(|operand| operand.step).collect();
+            self.operands.entry((key, stamp)).or_insert_with(steps);
         }
     }
 

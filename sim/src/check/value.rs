@@ -257,17 +257,18 @@ pub fn decode(key: KeyId, value: &[u8]) -> Result<Stamp, String> {
     }
 }
 
-/// Returns the steps that wrote the operands in `value`, oldest first. [`decode`] must have accepted the value.
-pub(crate) fn operand_steps(value: &[u8]) -> Vec<StepId> {
-    let mut steps = Vec::new();
+/// Returns the operands in `value`, oldest first. [`decode`] must have accepted the value.
+pub(crate) fn operands(value: &[u8]) -> Vec<Stamp> {
+    let mut operands = Vec::new();
     let mut rest = value;
     loop {
         let mut header = Decoder::new(rest);
-        let (Some(step), Some(_), Some(length)) = (header.u32(), header.u32(), header.u32()) else { return steps };
+        let (Some(step), Some(_), Some(length)) = (header.u32(), header.u32(), header.u32()) else { return operands };
+        let bytes = length & !OPERAND_FLAG;
         if length & OPERAND_FLAG != 0 {
-            steps.push(step);
+            operands.push(Stamp::operand(step, bytes));
         }
-        rest = &rest[(length & !OPERAND_FLAG) as usize..];
+        rest = &rest[bytes as usize..];
     }
 }
 

@@ -10,13 +10,12 @@ use super::opened::Opened;
 use super::space::{Event, Events};
 use crate::base::chooser::Salted;
 use crate::check::history::Ending;
-use crate::check::value::{KeyId, Stamp, StepId};
+use crate::check::value::{KeyId, StepId, operands};
 use crate::check::watches::{Effect, Effects, Observed, WatchState};
 use crate::host::block_on;
 use crate::{SimEnv, SimJoin};
 use aidb::env::Env;
 use aidb::{AsyncWatcher, ErrorKind, Result, WatchEvent, Watcher};
-use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -149,7 +148,7 @@ impl Observer {
         let state = loop {
             match events.next() {
                 Some(Ok(Event::Lagged)) => break WatchState::Lagged,
-                Some(Ok(event)) => effects.extend(self.effect(event)),
+                Some(Ok(event)) => effects.extend(self.effects(event).unwrap_or_default()),
                 Some(Err(error)) if *error.kind() != ErrorKind::Closed => {
                     self.shared.record_side_error(|| format!("the watcher of step {}", self.id), &error);
                     break WatchState::Stopped;
@@ -175,20 +174,26 @@ impl Observer {
     }
 
     /// Returns `None` for a deleted range between two keys, or after reporting wrong bytes.
-    fn effect(&self, event: Event) -> Option<(Range<KeyId>, Effect)> {
-        let entry = |(key, value): (Vec<u8>, Vec<u8>)| self.shared.entry(self.id, &key, &value);
-        let (key, effect) = match event {
+    fn effects(&self, event: Event) -> Option<Effects> {
+        let entry = |(key, value): &(Vec<u8>, Vec<u8>)| self.shared.entry(self.id, key, value);
+        let of_key = |key: KeyId, effect| (key..key + 1, effect);
+        Some(match event {
             Event::Put { entry: pair, expires } => {
-                entry(pair).map(|(key, stamp)| (key, Effect::Put { stamp, expires }))?
+                let (key, stamp) = entry(&pair)?;
+                vec![of_key(key, Effect::Put { stamp, expires })]
             }
+            // A transaction may have combined several operands into one.
             Event::Merge(pair) => {
-                entry(pair).map(|(key, it)| (key, Effect::Merge(Stamp::operand(it.step, it.bytes))))?
+                let (key, stamp) = entry(&pair)?;
+                if stamp.put_step().is_some() {
+                    self.shared.fail("wrong-event", format!("the merge event for key {key} contains a whole value"));
+                }
+                operands(&pair.1).into_iter().map(|operand| of_key(key, Effect::Merge(operand))).collect()
             }
-            Event::Delete(key) => (entry((key, Vec::new()))?.0, Effect::Delete),
-            Event::DeleteRange(keys) => return Some((*keys.first()?..keys.last()? + 1, Effect::DeleteRange)),
+            Event::Delete(key) => vec![of_key(entry(&(key, Vec::new()))?.0, Effect::Delete)],
+            Event::DeleteRange(keys) => vec![(*keys.first()?..keys.last()? + 1, Effect::DeleteRange)],
             Event::Lagged => return None,
-        };
-        Some((key..key + 1, effect))
+        })
     }
 
     fn received(&self, seq: u64, effects: Effects) {
