@@ -42,6 +42,20 @@ impl Client {
         let first = lines.next().ok_or("no reply")??;
         Ok(if first.starts_with('$') && first != "$-1" { lines.next().ok_or("no value")?? } else { first })
     }
+
+    /// Returns whether a `COMPACT` has run to its end.
+    fn has_compacted(&mut self) -> Fallible<bool> {
+        self.0.get_mut().write_all(b"INFO disk\r\nPING\r\n")?;
+        let mut has_compacted = false;
+        for line in (&mut self.0).lines() {
+            match line?.as_str() {
+                "aidb_compact_completed:1" => has_compacted = true,
+                "+PONG" => return Ok(has_compacted),
+                _ => {}
+            }
+        }
+        Err("no reply".into())
+    }
 }
 
 /// Writes 40 keys, and sends `halfway` in between.
@@ -55,6 +69,11 @@ fn writes<'a>(flags: &'a str, halfway: &'a str) -> RecordedTest<'a, u32> {
                 let reply = client.call(halfway)?;
                 assert!(!reply.starts_with('-'), "{reply}");
             }
+        }
+
+        // `COMPACT` runs in the background, and the recording would otherwise end before it has written a table.
+        while halfway == "COMPACT" && !client.has_compacted()? {
+            std::thread::sleep(Duration::from_millis(2));
         }
         Ok(())
     });
