@@ -6,10 +6,13 @@ use aidb::env::{Disk, Env, read_file, write_file_atomic};
 use aidb::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
 use aidb::lsm::{Engine, KeyspaceOptions, Options, PLANTED_BUGS, REPAIR_PLANTED_BUGS, WriteBatch};
 use aidb_sim::story::{files, flip, healed, process, world};
-use aidb_sim::test_scale::sampled;
+use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Outcome, SimEnv, WorldConfig, run};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+
+/// The number of ways in which a whole run tears the sectors of each write.
+const SECTOR_PATTERNS: u64 = 48;
 
 fn options() -> Options {
     Options { l0_compaction_files: 4, separated_value_bytes_min: Some(500), ..small() }
@@ -161,6 +164,8 @@ fn scenario(case: &'static Case, config: &WorldConfig, span: &mut RepairSpan) ->
 
 /// Injects crashes throughout each case's repair, and returns the first violation.
 fn crash_everywhere(planted: Option<&str>) -> Option<String> {
+    // Only about one pattern of lost sectors in twelve leaves a table that has readable blocks but no keyspace.
+    let sector_patterns = if planted.is_some() { SECTOR_PATTERNS } else { scaled(3, SECTOR_PATTERNS) };
     for case in CASES {
         let config = |events| with_planted_bug(planted, world(events));
         let mut span = RepairSpan::default();
@@ -173,8 +178,10 @@ fn crash_everywhere(planted: Option<&str>) -> Option<String> {
         // Try every operation when a bug is planted, because only one of them may expose it.
         for io in sampled(span.ios, if planted.is_some() { u64::MAX } else { 4 }) {
             for after in [false, true] {
-                let torn_writes = [LossMode::Prefix, LossMode::Sectors].into_iter().flat_map(|mode| {
-                    (0..3).map(move |salt| FaultEvent::power_loss(io, after, Loss { mode, salt: 3 * io + salt }))
+                let losses = [(LossMode::Prefix, 3), (LossMode::Sectors, sector_patterns)];
+                let torn_writes = losses.into_iter().flat_map(|(mode, count)| {
+                    (count * io..count * (io + 1))
+                        .map(move |salt| FaultEvent::power_loss(io, after, Loss { mode, salt }))
                 });
                 for event in
                     [FaultEvent::process_crash(io, after), power_fails(io, after)].into_iter().chain(torn_writes)
