@@ -13,6 +13,7 @@ use crate::lsm::data::table::TableInfo;
 use crate::lsm::files::file_names::{CURRENT, FileType, manifest_name};
 use crate::lsm::versions::version::Version;
 use std::fmt;
+use std::sync::atomic::Ordering;
 
 /// The outcome of [`Engine::validate_integrity`](crate::lsm::Engine::validate_integrity).
 #[derive(Clone, Debug, Default)]
@@ -136,6 +137,7 @@ impl<E: Env> IntegrityCheck<'_, E> {
         let manifest = core.manifest.lock();
         // After a failed update of CURRENT, it is unknown which MANIFEST is in effect.
         core.check_running()?;
+        let first_new = core.next_file.load(Ordering::Relaxed);
         let mut known = self.known_files();
         let mut paths = Vec::new();
         for dir in [&core.dir].into_iter().chain(core.options.cold.as_ref().map(|cold| &cold.dir)) {
@@ -144,6 +146,11 @@ impl<E: Env> IntegrityCheck<'_, E> {
         }
 
         known.append(&mut self.known_files());
+        // An ingest that fails can both create and delete its table during the listing.
+        for number in first_new..core.next_file.load(Ordering::Relaxed) {
+            known.insert(number);
+        }
+
         paths.retain(|path| !manifest.orphans().unwrap_or_default().contains(path));
         let mut listed = SortedSet::new();
         for path in paths {
