@@ -24,7 +24,7 @@ use crate::planted;
 use crate::raft::{
     self, GroupId, LeadPin, LeaderTerm, Members, NodeConfig, OnConfirmed, ReplicaId, StateMachine, TargetMembership,
 };
-use aidb_engine::internal::{ErrorExt, logging, report_panic};
+use aidb_engine::internal::{EngineExt, ErrorExt, logging, report_panic};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -370,6 +370,12 @@ impl<E: Env> Node<E> {
             self.failure.lock().get_or_insert(error);
             self.raft.close();
         }
+    }
+
+    /// Stops the node if a flush, compaction or repair has poisoned the engine. Otherwise an idle node would look
+    /// healthy until its next write, although it no longer scrubs or repairs its data.
+    pub(crate) fn stop_if_poisoned(&self) {
+        self.stop_on_error(self.engine.poison_error().map_or(Ok(()), Err));
     }
 
     fn run_follow(&self, states: &[Arc<dyn ServedState<E>>], changed: &dyn Fn()) -> Result<()> {

@@ -152,6 +152,7 @@ impl<P: Platform> Membership<P> {
     pub(super) async fn watch_health(self: Arc<Self>, mut watch: HealthWatch) {
         loop {
             sleep::<P>(CHECK_INTERVAL).await;
+            self.node.stop_if_poisoned();
             self.check_health(&mut watch);
         }
     }

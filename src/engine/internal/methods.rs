@@ -122,6 +122,7 @@ expose! {
         fn lacks_space(self: &Self) -> bool;
         fn last_stored_key(self: &Self) -> Option<Vec<u8>>;
         fn needs(self: &Self) -> Arc<Needs>;
+        fn poison_error(self: &Self) -> Option<Error>;
         fn scrub_log(self: &Self, log: Log<E>);
         fn set_has_older_peers(self: &Self, has_older_peers: bool);
         fn stored_bytes(self: &Self, from: &[u8], to: &[u8]) -> u64;

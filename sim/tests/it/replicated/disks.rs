@@ -6,7 +6,7 @@ use aidb::env::{Disk, DiskFile, Env, Mutex, OpenMode, read_file, write_file_atom
 use aidb::replicated::{Cluster, HealthState, NodeHealth, Replicated};
 use aidb::{Error, Options, RepairOptions, Result};
 use aidb_sim::test_scale::scaled;
-use aidb_sim::{FaultConfig, Harm, SimEnv, SimNode, Spell, Test, roll};
+use aidb_sim::{FaultConfig, Harm, Rate, SimEnv, SimNode, Spell, Test, roll};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -773,4 +773,45 @@ fn disks_heal_beside_crashes_and_partitions() {
             assert_keys_on_all(&nodes)
         },
     );
+}
+
+#[derive(Default)]
+struct IdleRepair {
+    written: Cell<u64>,
+    is_harmed: Cell<bool>,
+}
+
+/// Node 3 gets a corrupt table after node 1 has made the last write.
+fn repair_while_idle(node: &SimNode, progress: &IdleRepair) -> Result<()> {
+    let env = node.env();
+    let number = node.number();
+    let db = Replicated::open_in(env.clone(), "/db", cluster(node), options())?;
+    while !progress.is_harmed.get() || !is_healed(&env, number, &db) {
+        let key = progress.written.get();
+        if number == 1 && key < KEYS && db.put(key.to_string(), value(key)).is_ok() {
+            progress.written.set(key + 1);
+            continue;
+        }
+
+        if number == 3 && key == KEYS && !progress.is_harmed.get() {
+            progress.is_harmed.set(env.harm(number, TABLE, Harm::Flip, 400));
+        }
+        env.sleep(SECOND / 3);
+    }
+    node.done();
+    Ok(())
+}
+
+/// A failed sync can poison the engine, and an idle node has no write that would report it.
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_repair_outlasts_failed_syncs_on_an_idle_cluster() {
+    let failed_syncs = |_| FaultConfig { sync_fail: Rate::one_in(50), ..FaultConfig::default() };
+    let test = aidb_sim::test(0..scaled(12, 100)).faults(failed_syncs).shrink_runs(0);
+    test.nodes(3).run(repair_while_idle, |disks, _| {
+        let view = aidb_sim::map_with(disks, "/db", options())?;
+        (0..KEYS).try_for_each(|key| {
+            view.get(key.to_string()).map(|found| assert!(found.as_deref() == Some(&value(key)), "key {key} is lost"))
+        })
+    });
 }

@@ -8,8 +8,8 @@ pub use crate::lsm::core::commit::CommitInfo;
 use super::handle::EngineHandle;
 use super::reader::TreeReader;
 use super::snapshot::Snapshot;
-use crate::base::Result;
 use crate::base::key::SeqNum;
+use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
 use crate::log::Lsn;
 use crate::lsm::config::declarations::Declarations;
@@ -529,6 +529,11 @@ impl<E: Env> Engine<E> {
     #[doc(hidden)]
     pub fn is_poisoned(&self) -> bool {
         self.core().halted.load(Ordering::Acquire)
+    }
+
+    /// Returns the error that writes get once the database [is poisoned](Self::is_poisoned).
+    pub(crate) fn poison_error(&self) -> Option<Error> {
+        if self.is_poisoned() { self.core().state.lock().poisoned.clone() } else { None }
     }
 
     /// Returns counters and sizes; see [`Statistics`].
