@@ -810,8 +810,9 @@ fn a_repair_outlasts_failed_syncs_on_an_idle_cluster() {
     let test = aidb_sim::test(0..scaled(12, 100)).faults(failed_syncs).shrink_runs(0);
     test.nodes(3).run(repair_while_idle, |disks, _| {
         let view = aidb_sim::map_with(disks, "/db", options())?;
-        (0..KEYS).try_for_each(|key| {
-            view.get(key.to_string()).map(|found| assert!(found.as_deref() == Some(&value(key)), "key {key} is lost"))
-        })
+        for key in 0..KEYS {
+            assert!(view.get(key.to_string())?.as_deref() == Some(&value(key)), "key {key} is lost");
+        }
+        Ok(())
     });
 }
