@@ -43,14 +43,17 @@ impl Client {
         Ok(if first.starts_with('$') && first != "$-1" { lines.next().ok_or("no value")?? } else { first })
     }
 
-    /// Returns whether a `COMPACT` has run to its end.
+    /// Returns whether a `COMPACT` has run to its end. Fails if it has stopped early.
     fn has_compacted(&mut self) -> Fallible<bool> {
         self.0.get_mut().write_all(b"INFO disk\r\nPING\r\n")?;
+        let mut is_running = false;
         let mut has_compacted = false;
         for line in (&mut self.0).lines() {
             match line?.as_str() {
                 "aidb_compact_completed:1" => has_compacted = true,
-                "+PONG" => return Ok(has_compacted),
+                "aidb_compact_in_progress:1" => is_running = true,
+                "+PONG" if is_running || has_compacted => return Ok(has_compacted),
+                "+PONG" => return Err("the compaction has failed".into()),
                 _ => {}
             }
         }
