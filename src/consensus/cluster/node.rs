@@ -374,6 +374,7 @@ impl<E: Env> Node<E> {
 
     /// Stops the node if a flush, compaction or repair has poisoned the engine. Otherwise an idle node would look
     /// healthy until its next write, although it no longer scrubs or repairs its data.
+    #[cfg(feature = "replicated")]
     pub(crate) fn stop_if_poisoned(&self) {
         self.stop_on_error(self.engine.poison_error().map_or(Ok(()), Err));
     }
