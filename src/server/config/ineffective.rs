@@ -72,7 +72,7 @@ pub(crate) fn ineffective_settings(config: &Config, users: &UserSet) -> Vec<Inef
         (
             "requirepass",
             !password.is_empty() && !users[DEFAULT].requires(password),
-            "the default user's ACL rules take precedence",
+            "the default user's ACL rules take precedence: change its password with ACL SETUSER, and save the users",
         ),
     ];
     let rules = rules.into_iter().chain(restore_rules(config)).chain(disk_engine_rules(config));
