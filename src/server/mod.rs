@@ -581,7 +581,8 @@ fn first_users(config: &Config) -> Result<Users, ServerError> {
         Err(_) if config.engine == EngineKind::Memory => None,
         keys => keys?,
     };
-    let (passwords, initial) = HistoryFile::open(config, keys, listed);
+    let (mut passwords, initial) = HistoryFile::open(config, keys, listed);
+    passwords.retire_hidden(&restore::hidden_passwords(&COMMANDS, config));
     let users = Users::new(&COMMANDS, initial);
     *users.passwords.lock() = passwords;
     Ok(users)

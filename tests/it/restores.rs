@@ -155,8 +155,6 @@ fn a_restored_password_outlives_restarts_unless_another_is_configured() {
         for flags in [IF_EMPTY, IF_EMPTY, "", "--user monitor on >other +info"] {
             assert_eq!(site.run(&format!("{engine} {flags}"), "EXISTS n;AUTH old;EXISTS n"), "-NOAUTH +OK :1");
         }
-        assert_eq!(site.run(&format!("{engine} --requirepass new"), "AUTH old;AUTH new"), "-WRONGPASS +OK");
-        assert_eq!(site.run(engine, "EXISTS n"), "-NOAUTH");
 
         site.write("data/rules", "");
         assert!(site.refusal(&format!("{engine} --aclfile rules")).contains("without its password"));
@@ -164,6 +162,29 @@ fn a_restored_password_outlives_restarts_unless_another_is_configured() {
 
         site.write("data/restored-users", "");
         assert!(site.refusal(engine).contains("has lost the default user"));
+    }
+}
+
+#[test]
+fn a_restored_password_does_not_return_after_it_was_replaced() {
+    for engine in ["--engine aidb", "--engine memory --appendonly yes"] {
+        let site = Site::new();
+        site.run(&format!("{engine} --requirepass old"), "AUTH old;INCR n;BACKUP");
+        site.lose_volume();
+        for flags in [IF_EMPTY, "--requirepass old", ""] {
+            assert_eq!(site.run(&format!("{engine} {flags}"), "EXISTS n;AUTH old"), "-NOAUTH +OK");
+        }
+
+        let from_file = format!("--requirepass-file {}", site.write("password", "new"));
+        for flags in ["--requirepass new", &from_file] {
+            assert_eq!(site.run(&format!("{engine} {flags}"), "AUTH old;AUTH new"), "-WRONGPASS +OK");
+            let said = site.refusal(engine);
+            assert!(said.contains("restored-users has a password that an earlier change"), "{said}");
+        }
+
+        for flags in ["--requirepass old", ""] {
+            assert_eq!(site.run(&format!("{engine} {flags}"), "AUTH new;AUTH old;EXISTS n"), "-WRONGPASS +OK :1");
+        }
     }
 }
 

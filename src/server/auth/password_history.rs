@@ -18,7 +18,8 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::user::history::{Configured, Conflict, PasswordHistory, Previous};
 use crate::server::user::set::{UserSet, with_default};
-use crate::server::user::{DEFAULT, User};
+use crate::server::user::{DEFAULT, Hash, User};
+use aidb_command::internal::RESTORED_USERS_FILE;
 use aidb_command::internal::saved_history_format::{Owner, PasswordRecord};
 
 /// A server's password history and its file. The default value records nothing.
@@ -129,6 +130,12 @@ impl HistoryFile {
         )
     }
 
+    /// Calls [`PasswordHistory::retire_hidden`], and makes sure that the outcome is saved.
+    pub(crate) fn retire_hidden(&mut self, passwords: &[Hash]) {
+        self.is_needed |= !passwords.is_empty();
+        self.history.retire_hidden(passwords);
+    }
+
     /// Checks the `default` user that the server starts with, which `is_shared` if it comes from a cluster.
     ///
     /// # Errors
@@ -138,6 +145,7 @@ impl HistoryFile {
         let rules = match super::file::path_of(config) {
             _ if is_shared => "the cluster's default user".to_owned(),
             Some(file) => format!("the default user in {}", file.display()),
+            None if config.sources.has_restored_users => format!("the default user in {RESTORED_USERS_FILE}"),
             None => "the default user in the settings".to_owned(),
         };
         let requirepass = config.requirepass_source();

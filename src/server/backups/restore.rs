@@ -7,7 +7,7 @@
 //! A standalone server that has no password of its own saves a password-protected backup's users to `restored-users`.
 //! Every such start loads them, or only `default` if other users are configured, and fails if an existing ACL file
 //! lacks `default`. Each start also encrypts the file with the current key, unless it is the `aclfile` or
-//! `compatible-with` is 0.4.0 or earlier.
+//! `compatible-with` is 0.4.0 or earlier. A later `requirepass` retires the file's password in the password history.
 //!
 //! **Invariants:** a directory that contains data files is never overwritten, even if they hold no keys. The server
 //! starts empty only if the target has no backup; any other failure aborts startup. **Checked by**
@@ -34,8 +34,8 @@ use crate::server::host::HostEnv;
 use crate::server::storage::backend::Backend;
 use crate::server::storage::loading::Loading;
 use crate::server::table::CommandTable;
-use crate::server::user::DEFAULT;
 use crate::server::user::set::UserSet;
+use crate::server::user::{DEFAULT, Hash};
 use aidb_command::internal::{PASSWORD_HISTORY_FILE, RESTORED_USERS_FILE, is_sealed, split_history};
 
 /// The name of a backup's ACL file in error messages.
@@ -114,6 +114,29 @@ fn restricts_default_user(users: &UserSet) -> bool {
     users.get(DEFAULT).is_some_and(|user| !(user.is_open() && user.is_all()))
 }
 
+fn read_restored_users(commands: &'static CommandTable, config: &Config) -> Result<UserSet, ServerError> {
+    let path = config.data_dir.join(RESTORED_USERS_FILE);
+    let lines =
+        read_file(HostEnv.disk(), &path).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
+    let lines = auth::file::decrypted(config, &path, &lines)?;
+    auth::file::parse_listed(commands, &lines, RESTORED_USERS_FILE, config)
+}
+
+/// Returns the passwords of an earlier restore that would apply again if `requirepass` were removed.
+pub(crate) fn hidden_passwords(commands: &'static CommandTable, config: &Config) -> Vec<Hash> {
+    if config.is_in_cluster() || config.requirepass.reveal().is_empty() || !config.has_file(RESTORED_USERS_FILE) {
+        return Vec::new();
+    }
+    match read_restored_users(commands, config) {
+        Ok(users) => users.get(DEFAULT).map(|user| user.passwords.clone()).unwrap_or_default(),
+        // Only warn, because setting a password is the remedy for an unreadable file.
+        Err(why) => {
+            tracing::warn!(error = %why, "cannot retire the password in {RESTORED_USERS_FILE}: delete that file");
+            Vec::new()
+        }
+    }
+}
+
 /// Protects the data with the users of an earlier restore, if any. Configured users replace all but `default`.
 fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> Result<(), ServerError> {
     if defines_default_user(config) || !config.has_file(RESTORED_USERS_FILE) {
@@ -132,10 +155,7 @@ fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> 
     }
 
     tracing::info!(path = %path.display(), "using the restored backup's users: set a password or delete this file to drop them");
-    let lines =
-        read_file(HostEnv.disk(), &path).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
-    let lines = auth::file::decrypted(config, &path, &lines)?;
-    let restored = auth::file::parse_listed(commands, &lines, RESTORED_USERS_FILE, config)?;
+    let restored = read_restored_users(commands, config)?;
     if !restored.contains_key(DEFAULT) {
         return Err(failure!(
             "{} has lost the default user that protects the restored data: set a password, or delete the file to \
@@ -150,6 +170,7 @@ fn keep_restored_users(commands: &'static CommandTable, config: &mut Config) -> 
             config.sources.users.insert(name, user);
         }
     }
+    config.sources.has_restored_users = true;
     Ok(())
 }
 

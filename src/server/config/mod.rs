@@ -247,6 +247,8 @@ pub(crate) struct Sources {
     passwords: Vec<password_sources::PasswordSource>,
     /// The password history in the settings file.
     pub(crate) saved_history: Option<password_sources::SavedHistory>,
+    /// Whether the `default` user comes from the file that an automatic restore has left.
+    pub(crate) has_restored_users: bool,
     /// The clamped values of out-of-range settings.
     replaced: SortedMap<&'static str, i64>,
     /// Renamed commands, each with its new name. An empty name disables the command.

@@ -198,6 +198,15 @@ impl PasswordHistory {
         replaced
     }
 
+    /// Retires the stored `passwords` that this run does not load because it has `requirepass`, unless they are still
+    /// valid. They count as part of this run's rules, so that their return is not mistaken for an edit.
+    pub(crate) fn retire_hidden(&mut self, passwords: &[Hash]) {
+        for password in passwords.iter().map(Digest::of).filter(|password| !self.noted.contains(password)) {
+            self.record.initial.push(password.fingerprint());
+            self.record.retired.insert(password);
+        }
+    }
+
     fn replace_retired(&self, users: &mut UserSet) -> bool {
         replace(users, |password| self.record.retired.contains(&password), self.password.as_slice())
     }
