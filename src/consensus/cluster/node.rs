@@ -24,7 +24,9 @@ use crate::planted;
 use crate::raft::{
     self, GroupId, LeadPin, LeaderTerm, Members, NodeConfig, OnConfirmed, ReplicaId, StateMachine, TargetMembership,
 };
-use aidb_engine::internal::{EngineExt, ErrorExt, logging, report_panic};
+#[cfg(feature = "replicated")]
+use aidb_engine::internal::EngineExt;
+use aidb_engine::internal::{ErrorExt, logging, report_panic};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
