@@ -1,6 +1,5 @@
 //! End-to-end tests of the binaries: the server over sockets with a real client, the server as a process that gets
-//! killed, and the `aidb` CLI. On-disk formats and released names are tested here too, because every extra test binary
-//! adds build time.
+//! killed, and the `aidb` CLI. On-disk formats are tested here too, because every extra test binary adds build time.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "some helpers serve only the cluster tests"))]
 #![allow(clippy::disallowed_macros, reason = "the fuzz targets derive `Arbitrary`, which uses a thread-local")]
 
@@ -54,7 +53,6 @@ mod random_requests;
 mod rdb;
 mod real_client;
 mod reference;
-mod released;
 mod repaired_keys;
 mod replica;
 #[cfg(target_os = "linux")]

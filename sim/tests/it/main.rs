@@ -38,7 +38,6 @@ mod operator_scenarios;
 mod page;
 mod pipeline_scenarios;
 mod programs;
-mod released;
 mod repair_scenarios;
 #[cfg(target_os = "linux")]
 mod replicated;

@@ -28,13 +28,22 @@ pub enum Release {
     V0_4_0,
     /// 0.5.0.
     V0_5_0,
+    /// 0.6.0.
+    V0_6_0,
 }
 
 impl Release {
     /// The release of this library.
-    pub const CURRENT: Release = Release::V0_5_0;
-    pub(super) const ALL: [Release; 6] =
-        [Release::V0_1_0, Release::V0_1_1, Release::V0_2_0, Release::V0_3_0, Release::V0_4_0, Release::V0_5_0];
+    pub const CURRENT: Release = Release::V0_6_0;
+    pub(super) const ALL: [Release; 7] = [
+        Release::V0_1_0,
+        Release::V0_1_1,
+        Release::V0_2_0,
+        Release::V0_3_0,
+        Release::V0_4_0,
+        Release::V0_5_0,
+        Release::V0_6_0,
+    ];
 
     /// Returns this release's cluster protocol version.
     #[doc(hidden)]
@@ -44,7 +53,7 @@ impl Release {
             Release::V0_1_1 => 7,
             Release::V0_2_0 => 8,
             // Later nodes announce their additions in their status instead.
-            Release::V0_3_0 | Release::V0_4_0 | Release::V0_5_0 => 9,
+            Release::V0_3_0 | Release::V0_4_0 | Release::V0_5_0 | Release::V0_6_0 => 9,
         }
     }
 
@@ -66,6 +75,7 @@ impl Release {
             Release::V0_3_0 => "0.3.0",
             Release::V0_4_0 => "0.4.0",
             Release::V0_5_0 => "0.5.0",
+            Release::V0_6_0 => "0.6.0",
         }
     }
 }

@@ -201,7 +201,7 @@ impl SettingValue for Option<Release> {
         if text.is_empty() {
             return Ok(None);
         }
-        text.parse().map(Some).map_err(|_| "argument must be 0.1.0, 0.1.1, 0.2.0, 0.3.0, 0.4.0 or 0.5.0".into())
+        text.parse().map(Some).map_err(|_| "argument must be 0.1.0, 0.1.1, 0.2.0, 0.3.0, 0.4.0, 0.5.0 or 0.6.0".into())
     }
 
     fn show(&self) -> String {

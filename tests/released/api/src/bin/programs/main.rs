@@ -1,0 +1,36 @@
+//! Runs applications of `LSMStorageEngine`, `async_aof` and `persistence`, whose names are fixed: `programs DIRECTORY`.
+
+#![allow(clippy::needless_update, reason = "a field that is added later belongs to the default")]
+
+use std::path::Path;
+
+type Done = Result<(), Box<dyn std::error::Error>>;
+
+/// Reads fields, each of which keeps its name and type.
+macro_rules! fields {
+    ($value:expr => $($field:ident: $type:ty),* $(,)?) => {{
+        let value = &$value;
+        $(let _: &$type = &value.$field;)*
+    }};
+}
+
+mod async_aof;
+mod persistence;
+mod storage_engine;
+
+fn main() -> Done {
+    let dir = Path::new(&std::env::args().nth(1).ok_or("usage: programs DIRECTORY")?).join("programs");
+    let programs: [(&str, fn(&Path) -> Done); 4] = [
+        ("storage-engine", storage_engine::all),
+        ("async-aof", async_aof::all),
+        ("persistence", persistence::all),
+        ("key-use", persistence::key_use),
+    ];
+    for (name, program) in programs {
+        let dir = dir.join(name);
+        std::fs::create_dir_all(&dir)?;
+        program(&dir).map_err(|error| format!("{name}: {error}"))?;
+        println!("ok      {name}");
+    }
+    Ok(std::fs::remove_dir_all(dir)?)
+}
