@@ -21,7 +21,8 @@
 //! | 8, 8 | base index and term |
 //!
 //! The *base* is the last compacted entry. Replay drops the entries up to it, or all entries if the log has none with
-//! that index and term.
+//! that index and term. A STATE with a new generation records a snapshot. If that shortens the log, its frame first
+//! repeats the previous STATE, so that replay sees the change even after the earlier segments are deleted.
 //!
 //! A STATE with term 0 is a *tombstone*. It starts an empty replica and discards the group's earlier records.
 //!

@@ -643,6 +643,11 @@ impl<E: Env> GroupLog<E> {
             "{generation:?} cannot follow {:?}",
             self.state
         );
+
+        // Replay recognizes a snapshot by the change of generation, and may start at any frame.
+        if self.entries.last().index > base.index {
+            format::put_state(frame, self.group, &self.state);
+        }
         self.put(frame, Some(State { hard, life: generation, base, ..self.state }), entries);
     }
 

@@ -1,12 +1,13 @@
 //! [`Replays`]: rebuilds each group's state by replaying the log frames in order.
 //!
 //! The log may start at any frame, so the first entries found are treated as the start of their group until a STATE
-//! record supplies the *base*, the last compacted entry.
+//! record supplies the *base*, the last compacted entry. If the final base still precedes them, then either a snapshot
+//! has replaced them, which a change of generation shows, or segments are missing.
 
 use super::entries::EntryIndex;
 use super::format::{self, Record, State};
 use super::log::LogConfig;
-use super::types::{Entry, EntryId, ReplicaId};
+use super::types::{Entry, EntryId, Generation, GroupId, ReplicaId};
 use crate::base::{Error, Result};
 use crate::env::{Env, NodeId};
 use crate::log::Lsn;
@@ -29,6 +30,10 @@ struct Replay {
     state: Option<State>,
     /// `None` until the first ENTRIES record.
     entries: Option<EntryIndex>,
+    /// Whether a STATE precedes the last ENTRIES record.
+    has_earlier_state: bool,
+    /// Whether the generation has changed since the last ENTRIES record.
+    has_later_snapshot: bool,
 }
 
 impl<'a, E: Env> Replays<'a, E> {
@@ -89,8 +94,11 @@ impl<'a, E: Env> Replays<'a, E> {
         let damaged = |message: &str| Error::corruption(dir, 0, message);
 
         let mut found = Vec::new();
-        for Replay { state, entries } in self.groups {
-            let group = match (state, entries) {
+        for (index, mut replay) in self.groups.into_iter().enumerate() {
+            if replay.are_entries_replaced(GroupId::at(index)) {
+                replay.entries = None;
+            }
+            let group = match (replay.state, replay.entries) {
                 (None, None) => None,
                 (Some(state), None) => Some((state, EntryIndex::new(state.base))),
                 (Some(state), Some(entries)) if entries.base() == state.base => Some((state, entries)),
@@ -125,20 +133,37 @@ impl Replay {
         if state.is_tombstone() {
             self.entries = None;
         }
+        self.has_later_snapshot |= self.state.is_some_and(|previous| previous.life != state.life);
         self.state = Some(state);
 
         match &mut self.entries {
             // No entries were found yet, and the first ones may begin after this base.
             None => {}
-            // This STATE predates the first entries found, and a later one will supply their base. Terms never decrease
-            // along a log, so a base with a later term instead belongs to a snapshot that has replaced those entries.
-            Some(entries) if state.base.index < entries.base().index && state.base.term <= entries.base().term => {}
+            // The entries up to the first one found were in a deleted segment, so only later records can tell whether
+            // this base is among them.
+            Some(entries) if state.base.index < entries.base().index => {}
             Some(entries) => entries.move_base(state.base),
         }
     }
 
+    /// Returns whether the entries found are left over from a log that a snapshot with a lower index has replaced.
+    fn are_entries_replaced(&self, group: GroupId) -> bool {
+        let (Some(state), Some(entries)) = (&self.state, &self.entries) else { return false };
+        if state.base.index >= entries.base().index || state.hard.commit > state.base.index {
+            return false;
+        }
+
+        // Releases before 0.6.0 did not repeat the previous STATE with a snapshot, so the change of generation may have
+        // been deleted. Such a snapshot came from a later leader, which has not sent an entry since.
+        let may_hide_snapshot = !self.has_earlier_state && state.life != Generation::first_of(group);
+        self.has_later_snapshot || (may_hide_snapshot && state.hard.term > entries.last().term)
+    }
+
     /// Returns the entry index to append to, or `None` if it should contain `before` but does not.
     fn entries_with(&mut self, before: EntryId) -> Option<&mut EntryIndex> {
+        self.has_earlier_state = self.state.is_some();
+        self.has_later_snapshot = false;
+
         let is_truncated = self.state.is_some_and(|state| state.base.index > before.index);
         let entries = self.entries.get_or_insert_with(|| EntryIndex::new(before));
 

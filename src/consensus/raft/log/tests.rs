@@ -2,6 +2,9 @@
 
 use super::*;
 use crate::log::test_env::TestEnv;
+use aidb_engine::internal::test_scale::scaled;
+use proptest::prelude::*;
+use std::collections::BTreeSet;
 
 fn entry(index: u64, term: u64) -> Entry {
     Entry { mark: EntryId { index, term }, data: Bytes::from(format!("entry {index} of {term}").repeat(3)) }
@@ -256,4 +259,143 @@ fn snapshot_replaces_a_longer_log_whose_start_is_deleted() {
 
     let log = open(&env.fork_durable(), 1).unwrap();
     assert_eq!((log.entries().base(), log.entries().last()), (base, base));
+}
+
+/// Opens a log with a single group.
+fn open_alone(env: &TestEnv) -> Result<TestLog> {
+    let log_config = LogConfig { replica: ReplicaId(1), joins: false, groups: 1, later: 0, workers: 1, bytes_max: 0 };
+    NodeLog::open(env, Path::new("raft"), log_config).map(|(node, groups)| TestLog { node, groups })
+}
+
+impl TestLog {
+    /// Writes each entry in a frame of its own, so that a few dozen span several segments.
+    fn write_entries(&mut self, indexes: std::ops::RangeInclusive<u64>, term: u64) {
+        for index in indexes {
+            self.save(None, &[Entry { data: vec![index as u8; 500].into(), ..entry(index, term) }]);
+        }
+    }
+
+    /// Installs a snapshot from the leader of `term`. Releases before 0.6.0 wrote only the new STATE.
+    fn install(&mut self, base: EntryId, term: u64, is_old_release: bool) {
+        let hard = HardState { term, vote: 0, commit: base.index };
+        let life = Generation(self.generation().0 + 1);
+        let group = &mut self.groups[0];
+        let mut frame = Vec::new();
+        if is_old_release {
+            group.put(&mut frame, Some(State { hard, life, base, ..group.state }), Vec::new());
+        } else {
+            group.stage_restored(&mut frame, hard, (life, base), Vec::new());
+        }
+        self.written(&frame);
+    }
+
+    fn truncate(&mut self, index: u64) {
+        self.node.compact(0, vec![(&mut self.groups[0], index)]).unwrap();
+        self.node.delete_unneeded_files().unwrap();
+    }
+}
+
+/// The entries of term 3 were never committed, and the leader's snapshot ends with an entry of an earlier term. The
+/// surviving segment starts among the replaced entries, which used to be reported as missing segments.
+#[test]
+fn snapshot_of_an_earlier_term_replaces_a_longer_log() {
+    for (leader_term, is_old_release) in [(3, false), (4, false), (4, true)] {
+        let env = TestEnv::below();
+        let mut log = open_alone(&env).unwrap();
+        log.save(Some(HardState { term: 3, vote: 0, commit: 1 }), &[]);
+        log.write_entries(2..=200, 3);
+        let base = EntryId { index: 5, term: 2 };
+        log.install(base, leader_term, is_old_release);
+        log.truncate(base.index);
+        drop(log);
+
+        let mut log = open_alone(&env).unwrap();
+        assert_eq!((log.entries().base(), log.entries().last()), (base, base));
+        log.write_entries(6..=6, leader_term);
+        drop(log);
+        assert_eq!(open_alone(&env).unwrap().entries().last(), EntryId { index: 6, term: leader_term });
+    }
+}
+
+#[test]
+fn missing_segments_are_not_mistaken_for_a_snapshot() {
+    for (term, commit) in [(3, 5), (3, 100), (4, 100)] {
+        let env = TestEnv::below();
+        let mut log = open_alone(&env).unwrap();
+        log.install(EntryId { index: 5, term: 2 }, 3, false);
+        log.write_entries(6..=200, 3);
+        log.save(Some(HardState { term, vote: 0, commit }), &[]);
+        log.node.log.truncate_before(Lsn(log.location(150))).unwrap();
+        drop(log);
+        assert!(open_alone(&env).is_err_and(|error| error.to_string().contains("missing segments")));
+    }
+}
+
+/// What can happen to a follower's log. Each number picks one of the possible indexes or terms.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Append(u64),
+    Overwrite(u64),
+    Commit(u64),
+    Snapshot { index: u64, term: u64, is_old_release: bool },
+    Truncate,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let snapshot = (0..60u64, 0..60u64, any::<bool>());
+    prop_oneof![
+        3 => (1..40u64).prop_map(Step::Append),
+        1 => (0..200u64).prop_map(Step::Overwrite),
+        1 => (0..200u64).prop_map(Step::Commit),
+        2 => snapshot.prop_map(|(index, term, is_old_release)| Step::Snapshot { index, term, is_old_release }),
+        3 => Just(Step::Truncate),
+    ]
+}
+
+impl TestLog {
+    /// Applies `step`. `written` has the index and term of every entry that the log has ever held.
+    fn apply(&mut self, step: Step, written: &BTreeSet<(u64, u64)>) {
+        let hard = self.hard_state();
+        let last = self.entries().last().index;
+        let uncommitted = |choice: u64| hard.commit + choice % (last - hard.commit + 1);
+        match step {
+            Step::Append(count) => self.write_entries(last + 1..=last + count, hard.term),
+            Step::Overwrite(choice) => {
+                let term = hard.term + 1;
+                self.save(Some(HardState { term, ..hard }), &[entry(uncommitted(choice) + 1, term)]);
+            }
+            Step::Commit(choice) => self.save(Some(HardState { commit: uncommitted(choice), ..hard }), &[]),
+            Step::Snapshot { index, term, is_old_release } => {
+                let committed_term = self.entries().term(hard.commit).unwrap();
+                let term = committed_term + term % (hard.term + 2 - committed_term);
+                let base = EntryId { index: hard.commit + 1 + index, term };
+                // Replay may bring back a replaced suffix that continues the snapshot, which is harmless.
+                if self.entries().term(base.index) == Some(term) || !written.contains(&(base.index, term)) {
+                    self.install(base, hard.term + 1, is_old_release);
+                }
+            }
+            Step::Truncate => self.truncate(hard.commit),
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(scaled(60, 5000) as u32))]
+
+    #[test]
+    fn every_history_reopens_with_the_same_entries(steps in prop::collection::vec(step(), 1..16)) {
+        let env = TestEnv::below();
+        let mut log = open_alone(&env).unwrap();
+        let mut written = BTreeSet::new();
+        let summary = |log: &TestLog| {
+            let indexes = log.entries().base().index..=log.entries().last().index;
+            (log.state, Vec::from_iter(indexes.map(|index| (index, log.entries().term(index).unwrap()))))
+        };
+
+        for step in steps {
+            log.apply(step, &written);
+            written.extend(summary(&log).1);
+            prop_assert_eq!(summary(&open_alone(&env.fork_durable()).unwrap()), summary(&log));
+        }
+    }
 }
