@@ -56,7 +56,7 @@ aidb_engine::expose! {
         ) -> Result<Option<db::EmptyReply>, Stopped>;
         fn withhold_messages(self: &mut Self) -> Vec<command::Message>;
         fn write_refusal(self: &Self) -> Option<Failure>;
-        fn lacks_space(self: &Self) -> bool;
+        fn space_refusal(self: &Self) -> Option<Failure>;
         fn set_rights(self: &mut Self, rights: Arc<dyn db::Rights>);
         fn pin(self: &mut Self, pinned: Arc<dyn Any + Send + Sync>);
         fn interruption(self: &Self) -> Option<&'static str>;

@@ -391,8 +391,10 @@ fn rejection(
     }
 
     let adds_data = || requests.iter().any(|(command, _)| command.has(DENYOOM));
-    if batch.lacks_space() && adds_data() {
-        return text(server.backend.databases().space_refusal());
+    if let Some(refusal) = batch.space_refusal()
+        && adds_data()
+    {
+        return text(refusal);
     }
     if eviction == Eviction::Nothing && adds_data() {
         return text(Failure::OUT_OF_MEMORY);

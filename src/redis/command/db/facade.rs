@@ -648,17 +648,7 @@ impl<E: Env> Databases<E> {
     /// Returns whether commands that may add data are refused for a nearly full disk.
     #[doc(hidden)]
     pub fn lacks_space(&self) -> bool {
-        self.common.lacks_space()
-    }
-
-    /// Returns the error for a command that is refused because the databases [lack space](Self::lacks_space).
-    #[doc(hidden)]
-    pub fn space_refusal(&self) -> Failure {
-        match self.exceeds_maxdisk() {
-            true if self.common.is_eviction_corrupt.load(Ordering::Relaxed) => Failure::CORRUPT_AT_MAXDISK,
-            true => Failure::EXCEEDS_MAXDISK,
-            false => Failure::LACKS_SPACE,
-        }
+        self.common.space_shortage().is_some()
     }
 
     /// Sets whether a refusal because of `maxdisk` names corruption as its cause.

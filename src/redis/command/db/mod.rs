@@ -121,7 +121,7 @@ pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
 use self::batch::changed_records::Delta;
 use self::batch::commit::delete_epoch;
 use self::batch::observed::{Observer, show_locked};
-use self::batch::overlay::{BatchOverlay, Refusal};
+use self::batch::overlay::{BatchOverlay, Refusal, SpaceShortage};
 use self::format::{LAYOUT_KEY, Layout};
 use self::locks::lock_table::LockTable;
 use self::locks::locking::{LockManager, LockSet, Scope};
@@ -262,10 +262,8 @@ impl Common {
             Refusal::Unsaved
         } else if self.lacks_replicas.load(Ordering::Relaxed) {
             Refusal::LacksReplicas
-        } else if self.lacks_space() {
-            Refusal::LacksSpace
         } else {
-            Refusal::None
+            self.space_shortage().map_or(Refusal::None, Refusal::LacksSpace)
         }
     }
 
@@ -275,10 +273,13 @@ impl Common {
     /// and replication from a master continue. Admitted transactions and scripts that have already written run to
     /// completion.
     #[inline]
-    fn lacks_space(&self) -> bool {
+    fn space_shortage(&self) -> Option<SpaceShortage> {
+        if self.exceeds_maxdisk.load(Ordering::Relaxed) {
+            let is_corrupt = self.is_eviction_corrupt.load(Ordering::Relaxed);
+            return Some(if is_corrupt { SpaceShortage::CorruptAtMaxdisk } else { SpaceShortage::Maxdisk });
+        }
         let is_nearly_full = self.is_disk_nearly_full.get().is_some_and(|flag| flag.load(Ordering::Relaxed));
-        (is_nearly_full && !self.peers_have_space.load(Ordering::Relaxed))
-            || self.exceeds_maxdisk.load(Ordering::Relaxed)
+        (is_nearly_full && !self.peers_have_space.load(Ordering::Relaxed)).then_some(SpaceShortage::DiskNearlyFull)
     }
 }
 

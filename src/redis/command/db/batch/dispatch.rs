@@ -64,13 +64,14 @@ pub(in crate::command::db) fn run_command(
 /// Returns the error with which to reject a write command, if any.
 #[cold]
 fn write_rejection(ctx: &Ctx<'_>, spec: &Spec) -> Option<Failure> {
-    let lacks_space = match ctx.work.refusal {
+    let shortage = match ctx.work.refusal {
         // A script that has already written must run to completion.
-        Refusal::LacksSpace | Refusal::LacksSpaceForScripts if ctx.is_called => !ctx.work.changed,
-        Refusal::LacksSpace => true,
+        Refusal::LacksSpace(_) | Refusal::LacksSpaceForScripts(_) if ctx.is_called && ctx.work.changed => return None,
+        Refusal::LacksSpaceForScripts(shortage) if ctx.is_called => shortage,
+        Refusal::LacksSpace(shortage) => shortage,
         refusal => return refusal.failure(),
     };
-    (lacks_space && spec.has(DENYOOM)).then(|| ctx.shared.space_refusal())
+    spec.has(DENYOOM).then(|| shortage.failure())
 }
 
 /// Logs a command verbatim if it changed data and did not log a replacement.

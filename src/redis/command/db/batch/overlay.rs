@@ -74,17 +74,36 @@ pub(in crate::command::db) enum Refusal {
     /// Too few replicas are within the allowed lag.
     LacksReplicas,
     /// The disk is nearly full. Only commands that may add data are refused.
-    LacksSpace,
+    LacksSpace(SpaceShortage),
     /// The disk is nearly full, but the batch's top-level commands were already admitted. Only those that its scripts
     /// call are refused.
-    LacksSpaceForScripts,
+    LacksSpaceForScripts(SpaceShortage),
+}
+
+/// Why commands that may add data are refused. A batch keeps this, because the shortage may end while it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::command::db) enum SpaceShortage {
+    DiskNearlyFull,
+    Maxdisk,
+    /// `maxdisk` is used up, and corruption prevents evictions.
+    CorruptAtMaxdisk,
+}
+
+impl SpaceShortage {
+    pub(in crate::command::db) fn failure(self) -> Failure {
+        match self {
+            SpaceShortage::DiskNearlyFull => Failure::LACKS_SPACE,
+            SpaceShortage::Maxdisk => Failure::EXCEEDS_MAXDISK,
+            SpaceShortage::CorruptAtMaxdisk => Failure::CORRUPT_AT_MAXDISK,
+        }
+    }
 }
 
 impl Refusal {
     /// Returns the error to reply with, if this state rejects all write commands.
     pub(in crate::command::db) fn failure(self) -> Option<Failure> {
         match self {
-            Refusal::None | Refusal::LacksSpace | Refusal::LacksSpaceForScripts => None,
+            Refusal::None | Refusal::LacksSpace(_) | Refusal::LacksSpaceForScripts(_) => None,
             Refusal::Unsaved => Some(Failure::UNSAVED),
             Refusal::Follows => Some(Failure::READ_ONLY),
             Refusal::LacksReplicas => Some(Failure::LACKS_REPLICAS),

@@ -42,9 +42,9 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn readers(&self) -> Readers {
         Readers::default()
     }
-    /// Returns the error for a write that is refused for lack of space.
-    fn space_refusal(&self) -> Failure {
-        Failure::LACKS_SPACE
+    /// Returns the error for a write that adds data, if space is short right now.
+    fn space_refusal(&self) -> Option<Failure> {
+        None
     }
     /// Returns the space available for new data, in bytes.
     fn free_bytes(&self) -> u64 {
@@ -57,7 +57,7 @@ pub(in crate::command::db) trait BatchServices: Sync {
 
     /// Returns whether the disk is down to its reserve for compactions.
     fn is_disk_nearly_full(&self) -> bool {
-        false
+        self.space_refusal().is_some()
     }
 
     /// Returns the size beyond which a removal's effect reaches replicas through a full resync.
@@ -111,8 +111,8 @@ impl<E: Env> BatchServices for Databases<E> {
         self.evictor.uses().on_disk()
     }
 
-    fn space_refusal(&self) -> Failure {
-        Databases::space_refusal(self)
+    fn space_refusal(&self) -> Option<Failure> {
+        self.common.space_shortage().map(|shortage| shortage.failure())
     }
 
     fn upkeep(&self, kind: Kind) -> &'static Upkeep {
@@ -133,10 +133,6 @@ impl<E: Env> BatchServices for Databases<E> {
         self.is_on_disk
             && self.store.persistent()
             && (self.following.openings() == 0 || self.store.can_await_replication())
-    }
-
-    fn is_disk_nearly_full(&self) -> bool {
-        self.common.lacks_space()
     }
 
     fn logged_bytes_max(&self) -> usize {

@@ -77,8 +77,11 @@ impl StepWriter<'_> {
     /// because a step is not atomic.
     pub(super) fn write(&mut self, writes: &mut WriteBatch) -> Outcome {
         self.steps += 1;
-        if self.steps > STEPS_IN_RESERVE_MAX && !self.may_use_reserve && self.shared.is_disk_nearly_full() {
-            return Err(self.shared.space_refusal());
+        if self.steps > STEPS_IN_RESERVE_MAX
+            && !self.may_use_reserve
+            && let Some(refusal) = self.shared.space_refusal()
+        {
+            return Err(refusal);
         }
         if self.steps.is_power_of_two() {
             self.store.yield_thread();

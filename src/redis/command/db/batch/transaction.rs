@@ -20,9 +20,12 @@ impl<E: Env> Batch<'_, E> {
         self.plan.work.refusal.failure()
     }
 
-    /// Returns whether the disk was nearly full when this batch began.
-    pub(crate) fn lacks_space(&self) -> bool {
-        matches!(self.plan.work.refusal, Refusal::LacksSpace | Refusal::LacksSpaceForScripts)
+    /// Returns the error for commands that add data, if space was short when this batch began.
+    pub(crate) fn space_refusal(&self) -> Option<Failure> {
+        match self.plan.work.refusal {
+            Refusal::LacksSpace(shortage) | Refusal::LacksSpaceForScripts(shortage) => Some(shortage.failure()),
+            _ => None,
+        }
     }
 
     /// Replaces the permissions that later scripts and `SORT` must respect.

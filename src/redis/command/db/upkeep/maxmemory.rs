@@ -466,8 +466,8 @@ impl<E: Env> Batch<'_, E> {
     /// halfway.
     pub fn admit_all(&mut self) {
         self.is_limited = false;
-        if self.plan.work.refusal == Refusal::LacksSpace {
-            self.plan.work.refusal = Refusal::LacksSpaceForScripts;
+        if let Refusal::LacksSpace(shortage) = self.plan.work.refusal {
+            self.plan.work.refusal = Refusal::LacksSpaceForScripts(shortage);
         }
     }
 
