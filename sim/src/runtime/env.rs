@@ -14,7 +14,7 @@ use crate::runtime::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
 use crate::runtime::tasks::{JOB_THREAD, TaskMode, blocking_fiber};
 use crate::runtime::world::{self, Caller, World, caller};
 use aidb::base::hash::hash64;
-use aidb::env::{Env, Mono, Wall};
+use aidb::env::{Env, Mono, ThreadMarks, Wall};
 use aidb_engine::internal::KnobCrossed;
 use std::io;
 use std::rc::Rc;
@@ -298,6 +298,17 @@ impl Env for SimEnv {
     fn race_point(&self) {
         if let Caller::Fiber(world, me) = caller() {
             world.race_point(me);
+        }
+    }
+
+    fn with_thread_marks<T>(&self, access: impl Fn(&mut ThreadMarks) -> T) -> T {
+        // This ignores whether the fiber is dying, because a mark is also restored while a caught panic unwinds.
+        let world = world::current();
+        let core = world.as_ref().and_then(|world| Some((world.running(), world.core.try_borrow_mut().ok()?)));
+        match core {
+            Some((Some(fiber), mut core)) => access(&mut core.threads[fiber as usize].marks),
+            Some((None, mut core)) => access(&mut core.body_marks),
+            None => access(&mut ThreadMarks::default()),
         }
     }
 

@@ -16,6 +16,7 @@ use crate::runtime::exemptions::Exemptions;
 use crate::runtime::fiber::Fiber;
 use crate::runtime::probes::Probes;
 use aidb::base::hash::Map;
+use aidb::env::ThreadMarks;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -98,6 +99,7 @@ pub(crate) struct Thread {
     pub(crate) timed_out: bool,
     /// The earliest timer deadline registered while polling the fiber's future.
     pub(crate) poll_deadline_ns: Option<u64>,
+    pub(crate) marks: ThreadMarks,
     priority: u64,
 }
 
@@ -136,6 +138,8 @@ pub(crate) struct Core {
     pub(crate) faults: Faults,
     pub(crate) exemptions: Exemptions,
     pub(crate) threads: Vec<Thread>,
+    /// The marks of code that runs outside any fiber.
+    pub(crate) body_marks: ThreadMarks,
     /// The threads that have not exited, in spawn order. This avoids scanning `threads`, because a server spawns
     /// thousands of short-lived ones.
     pub(crate) live: Vec<u32>,

@@ -70,6 +70,7 @@ impl Builder {
     pub async fn open_async_in<E: Env>(self, env: E) -> Result<AsyncDb<E>> {
         let path = self.path.clone();
         let engine = Offloaded::open(env.clone(), &path, move || self.open_in(env)).await?;
+        engine.writes.reject_jobs_from(engine.target_now().closure_mark());
         Ok(AsyncDb { engine: Arc::new(engine), checkpoints: Arc::default() })
     }
 }
@@ -140,7 +141,7 @@ impl<E: Env> AsyncDb<E> {
     ///
     /// This is [`Engine::try_transact`] on a worker thread, so `body` must own the handles that it uses. Transactions
     /// run in parallel. After a conflict, `body` runs again while other async writes wait, so that it cannot starve.
-    /// It should therefore be short, and an async write to this database from inside it is an error.
+    /// It should therefore be short, and any other write to this database from inside it is an error.
     ///
     /// # Cancellation
     /// The transaction rolls back, unless its commit is already queued. Then it is a cancelled
@@ -161,8 +162,6 @@ impl<E: Env> AsyncDb<E> {
         options: TransactionOptions,
         mut body: impl FnMut(&mut Transaction<E>) -> Result<T, X> + Send + 'static,
     ) -> Result<T, X> {
-        let writes = Arc::clone(&self.engine.writes);
-        let mut body = move |transaction: &mut Transaction<E>| writes.rejecting_jobs(|| body(transaction));
         let (attempt, mut body) =
             self.engine.call(move |db| Ok((TxnAttempt::run(db, options, &mut body)?, body))).await?;
 

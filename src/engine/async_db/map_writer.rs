@@ -56,12 +56,11 @@ impl<E: Env> AsyncRowWriter<'_, E> {
     ) -> Result<T> {
         let AsyncRowWriter { rows: view, context, indexes } = self;
         let rows = Arc::clone(&view.source.keyspace);
-        let writes = Arc::clone(&view.db.engine.writes);
         let mut body = move |transaction: &mut Transaction<E>| {
             // The context makes the write count as a handle of the map even after its future is dropped.
             let context = &*context;
             let indexes = indexes.as_deref().map(|indexes| &***indexes);
-            writes.rejecting_jobs(|| write(RowWriter { context, transaction: Some(transaction), rows: &rows, indexes }))
+            write(RowWriter { context, transaction: Some(transaction), rows: &rows, indexes })
         };
 
         // As in `try_transact`, the last handle must not be dropped inside the queue.

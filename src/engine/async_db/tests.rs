@@ -162,6 +162,19 @@ async fn an_async_write_inside_a_transaction_fails() {
 }
 
 #[tokio::test]
+async fn blocking_and_async_closures_reject_each_others_writes() {
+    let (db, names) = open().await;
+    let handle = names.clone();
+    let in_blocking = db.run(move |db| db.try_transact(|_| Ok::<_, Error>(poll_once(handle.put(&1, "Ada")))));
+    assert!(matches!(in_blocking.await.unwrap(), Poll::Ready(Err(_))));
+
+    let blocking = db.run(|db| Ok(db.clone())).await.unwrap();
+    let in_async = db.try_transact(move |_| blocking.put("key", "")).await;
+    assert_eq!(*in_async.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    assert!(names.is_empty().await.unwrap());
+}
+
+#[tokio::test]
 async fn close_waits_for_a_running_checkpoint() {
     let dir = tempfile::tempdir().unwrap();
     let copy = dir.path().join("copy");

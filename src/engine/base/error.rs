@@ -191,6 +191,14 @@ impl Error {
         Error::new(ErrorKind::NotLeader, "this node no longer leads the group".into())
     }
 
+    #[cold]
+    pub(crate) fn write_in_closure() -> Error {
+        Error::invalid_argument(
+            "cannot write through a handle inside a transaction closure or an update callback, because a rollback \
+             would keep the write and a retry would repeat it: write through the transaction, as in `tx.map(&map)`",
+        )
+    }
+
     /// Reports a deadlock; `what` names the requested lock.
     pub fn deadlock(what: impl fmt::Display) -> Error {
         Error::new(ErrorKind::Deadlock, format!("deadlock: {what}"))

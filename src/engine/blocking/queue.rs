@@ -10,17 +10,17 @@
 #[cfg(feature = "async")]
 use super::paused_clock::PausedClock;
 use super::{Deferred, poll_again};
-use crate::base::panics::{catch_panic, report_panic};
+use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
 use crate::blocking::knobs;
-use crate::env::{Env, Mutex, StdEnv};
+use crate::env::{Env, Mutex, StdEnv, ThreadMark};
 use crate::planted;
 use futures_channel::oneshot;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 /// Approximate memory of a job without its data.
@@ -75,6 +75,8 @@ pub(crate) struct JobQueue<E: Env> {
     running: Option<Mutex<E, ()>>,
     /// The ID after that of the last cancelled job, or 0 once that job is known to have finished.
     cancelled_end: AtomicU64,
+    /// Threads with this mark cannot submit jobs. 0 if all can.
+    rejected_mark: AtomicUsize,
     #[cfg(feature = "async")]
     paused_clock: PausedClock,
 }
@@ -87,6 +89,7 @@ impl<E: Env> JobQueue<E> {
             workers_max,
             running: None,
             cancelled_end: AtomicU64::new(0),
+            rejected_mark: AtomicUsize::new(0),
             #[cfg(feature = "async")]
             paused_clock: PausedClock::default(),
         }
@@ -114,8 +117,8 @@ impl<E: Env> JobQueue<E> {
     ) -> JobFuture<R, E> {
         const WHO: &str = "an async call";
         let (sender, receiver) = oneshot::channel();
-        if self.env.thread_mark() == self.thread_tag() {
-            let _ = sender.send(Deferred::new(&self.env, Err(nested_write())));
+        if ThreadMark::is_set(&self.env, self.rejected_mark.load(Ordering::Relaxed)) {
+            let _ = sender.send(Deferred::new(&self.env, Err(Error::write_in_closure())));
             return JobFuture { queue: Arc::clone(self), id: None, must_yield: false, receiver };
         }
 
@@ -142,19 +145,9 @@ impl<E: Env> JobQueue<E> {
         JobFuture { queue: Arc::clone(self), id: Some(id), must_yield, receiver }
     }
 
-    /// Runs application code that this queue may be waiting for. Jobs that it submits fail instead of deadlocking.
-    pub(crate) fn rejecting_jobs<R>(&self, body: impl FnOnce() -> R) -> R {
-        let previous = self.env.mark_thread(self.thread_tag());
-        let restore = || {
-            self.env.mark_thread(previous);
-        };
-        let result = report_panic(body, |_| restore());
-        restore();
-        result
-    }
-
-    fn thread_tag(&self) -> usize {
-        std::ptr::from_ref(self).addr()
+    /// Fails the jobs that transaction closures with this mark submit. The queue may even be waiting for the closure.
+    pub(crate) fn reject_jobs_from(&self, closure_mark: usize) {
+        self.rejected_mark.store(closure_mark, Ordering::Relaxed);
     }
 
     fn push(self: &Arc<Self>, job: QueuedJob) -> u64 {
@@ -328,11 +321,6 @@ impl<R: Send + 'static, E: Env> Drop for JobFuture<R, E> {
             self.queue.cancel(id);
         }
     }
-}
-
-#[cold]
-fn nested_write() -> Error {
-    Error::invalid_argument("an async write inside a transaction closure could deadlock; write through the transaction")
 }
 
 #[cold]

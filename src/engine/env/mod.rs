@@ -35,6 +35,7 @@ mod sync;
 #[cfg_attr(unix, path = "unix.rs")]
 #[cfg_attr(windows, path = "windows.rs")]
 mod system;
+mod thread_mark;
 mod time;
 mod underway;
 pub(crate) mod wait_hook;
@@ -58,6 +59,8 @@ pub use memory::new_dir as new_dir_in_memory;
 pub use net::{Net, NodeId};
 pub use pool::is_out_of_files;
 pub use sync::{Condvar, EnvCondvar, EnvJoin, Mutex, MutexGuard, RwLock};
+#[doc(hidden)]
+pub use thread_mark::{ThreadMark, ThreadMarks};
 pub use time::{Mono, Wall};
 #[doc(hidden)]
 pub use underway::Underway;
@@ -178,16 +181,14 @@ pub trait Env: Clone + Send + Sync + 'static {
         0
     }
 
-    /// Sets a thread-local tag and returns the previous one, which is initially 0. An environment may ignore it.
-    #[inline(always)]
-    fn mark_thread(&self, _tag: usize) -> usize {
-        0
-    }
-
-    /// Returns the calling thread's tag.
-    #[inline(always)]
-    fn thread_mark(&self) -> usize {
-        0
+    /// Calls `access` with the calling thread's [marks](ThreadMark). An environment whose threads are not the operating
+    /// system's has to keep them itself.
+    #[doc(hidden)]
+    #[inline]
+    fn with_thread_marks<T>(&self, access: impl Fn(&mut ThreadMarks) -> T) -> T {
+        // A thread that is exiting may have dropped its marks, and is outside any callback by then.
+        let accessed = self::std::thread_locals::MARKS.try_with(|marks| access(&mut marks.borrow_mut()));
+        accessed.unwrap_or_else(|_| access(&mut ThreadMarks::default()))
     }
 
     /// Returns true if the caller should take the rare but legal path at `site`. Always false outside simulation.

@@ -38,14 +38,13 @@ pub(super) mod thread_locals {
         pub(in crate::env) static OPEN_HOOK: std::cell::Cell<Option<fn(&std::path::Path)>> = const { std::cell::Cell::new(None) };
         /// The clock reading from which [`Env::share_cpu`](super::Env::share_cpu) yields again.
         pub(in crate::env) static NEXT_YIELD: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
-        /// See [`Env::mark_thread`](super::Env::mark_thread).
-        pub(super) static THREAD_TAG: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+        /// See [`Env::with_thread_marks`](super::Env::with_thread_marks).
+        pub(in crate::env) static MARKS: std::cell::RefCell<crate::env::ThreadMarks> = Default::default();
         /// See [`plant`](super::plant).
         #[cfg(debug_assertions)]
         pub(super) static PLANTED: std::cell::Cell<&'static str> = const { std::cell::Cell::new("") };
     }
 }
-use thread_locals::THREAD_TAG;
 
 /// Enables the [planted bug](Env::planted) `name` in [`StdEnv`] for the calling thread, replacing any previous one.
 /// Pass an empty name to disable it. Tests use this to verify that they detect the bug. Planted bugs are compiled out
@@ -135,16 +134,6 @@ impl Env for StdEnv {
             std::thread::yield_now();
         }
         done()
-    }
-
-    #[inline]
-    fn mark_thread(&self, tag: usize) -> usize {
-        THREAD_TAG.replace(tag)
-    }
-
-    #[inline]
-    fn thread_mark(&self) -> usize {
-        THREAD_TAG.get()
     }
 
     #[cfg(debug_assertions)]

@@ -217,6 +217,7 @@ pub(super) fn read_shape<E: Env>(guard: &ShapeGuard, map: &Keyspace<E>) -> Resul
 }
 
 fn save_shape<E: Env>(guard: &ShapeGuard, map: &Keyspace<E>, graph: &ShapeGraph) -> Result<()> {
+    let _allowed = map.engine().leave_closure();
     let catalog = map.engine().catalog()?;
     let mut batch = WriteBatch::new();
     for (key, value) in record::shape_entries(map.name(), map.id(), guard.version, graph) {

@@ -61,8 +61,10 @@ impl<E: Env> RowWriter<'_, E> {
         update: &mut dyn FnMut(Option<V>) -> Option<V>,
     ) -> Result<Option<V>> {
         let (context, key) = (self.context, key.as_ref());
+        let db = self.rows.engine();
         let mut updated = None;
         self.write(key, OldRow::Read, &mut |old| {
+            let _in_closure = db.enter_closure();
             updated = update(old.map(|(value, _)| decode_value::<K, V, C>(context, key, value)).transpose()?);
             let lifetime = old.map_or(Lifetime::Forever, |(_, lifetime)| lifetime);
             Ok(match &updated {

@@ -182,7 +182,7 @@ fn try_transact_retries_conflicts_but_not_errors_or_panics() {
         if tx.map(&names).contains_key(&1)? {
             return Err(Error::conflict("the application's own error"));
         }
-        names.put(&1, "a concurrent write")
+        std::thread::scope(|scope| scope.spawn(|| names.put(&1, "a concurrent write")).join().unwrap())
     });
     assert!(rejected.unwrap_err().to_string().contains("own error"));
     assert_eq!(runs, 2);

@@ -147,6 +147,10 @@ impl MapClient {
             let mut seen = None;
             let update = |old: Option<u32>| {
                 seen = old;
+                if value.is_multiple_of(4) {
+                    let is_rejected = map.clear().is_err_and(|error| *error.kind() == aidb::ErrorKind::InvalidArgument);
+                    self.require(is_rejected, "escaped-write", || "an update closure has cleared its map".into());
+                }
                 // The new value inherits any deadline.
                 self.rows(|history| history.announce_ttl(value));
                 Some(value)

@@ -37,6 +37,8 @@ use crate::runtime::tasks::{sleep, timeout};
 use aidb_engine::internal::{ErrorExt, WriteBatchExt};
 
 /// How often to check whether the local replica is ready.
+const WRITE_IN_CALLBACK: &str = "cannot write through a handle inside an `update` closure or a command, which may run \
+     again or fail: write through a command's `Data` instead";
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a snapshot waits for a new node to learn the cluster ID.
 const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
@@ -197,6 +199,9 @@ impl<P: Platform> AsyncReplicated<P> {
         request: Result<Vec<u8>>,
         convert: impl FnOnce(Option<Vec<u8>>) -> Result<T> + Send + 'static,
     ) -> Call<T, P> {
+        if self.shared.maps.is_in_callback::<P>() {
+            return Call::failed(Error::invalid_argument(WRITE_IN_CALLBACK));
+        }
         self.begin(&self.shared.writes, request, convert)
     }
 

@@ -73,7 +73,8 @@ impl<P: Platform> CommandThread<P> {
             let store = TermStore { is_revoked: Some(self.is_retired.clone()), ..store };
             let store = Unexpired::over(Arc::new(store), hidden_ms);
             let mut data = Data::new(&store, &maps, now_ms);
-            let reply = guarded::<P, _>("command", &name, || command(&mut data, &argument));
+            let run = || guarded::<P, _>("command", &name, || command(&mut data, &argument));
+            let reply = maps.run_callback::<P, _>(run);
             let effect = reply.map(|reply| (reply, data.finish()));
 
             self.mailbox.lock().effect = Some(effect);

@@ -75,7 +75,7 @@ impl<P: Platform> AsyncReplicated<P> {
 
     fn merge_record(&self, map: &str, record: &[u8]) -> Call<(), P> {
         let envelope = Envelope { records: vec![(map, record)], ..Envelope::default() };
-        self.begin_write(Ok(envelope.around(Request::Write(&begin_entry()).encode())), |_| Ok(()))
+        self.begin(&self.shared.writes, Ok(envelope.around(Request::Write(&begin_entry()).encode())), |_| Ok(()))
     }
 
     pub(crate) fn put_row(&self, map: &OpenMap, row: Result<EncodedRow>, ttl: Option<Duration>) -> Call<(), P> {
@@ -238,10 +238,11 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> AsyncMap<K, V, C, P> {
             let key = key?;
             loop {
                 let old = this.source.get_stored(&key).await?;
-                let new = match &old {
-                    Some(old) => update(Some(this.decode_reply(&key, old).await?)),
-                    None => update(None),
+                let value = match &old {
+                    Some(old) => Some(this.decode_reply(&key, old).await?),
+                    None => None,
                 };
+                let new = this.source.shared.maps.run_callback::<P, _>(|| update(value));
                 let row = new.as_ref().map(|value| this.map.row::<V, C>(key.clone(), value)).transpose()?;
                 if this.source.swap_row(&this.map, &key, old.as_deref(), row.as_ref()).await? {
                     return Ok(new);

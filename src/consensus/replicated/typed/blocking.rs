@@ -153,7 +153,7 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> Map<K, V, C, P> {
     ///
     /// `update` receives `None` if the key has no value, and deletes it by returning `None`. It runs on the caller's
     /// thread, and again if the value has changed meanwhile, so a [command](crate::replicated::CommandDef) is faster for
-    /// a contended key.
+    /// a contended key. A write to this cluster from inside `update` fails.
     pub fn update(
         &self,
         key: &(impl EncodeKey<K> + ?Sized),
@@ -162,7 +162,8 @@ impl<K: Key, V: 'static, C: Codec<V>, P: Platform> Map<K, V, C, P> {
         let key = self.map.key(key)?;
         loop {
             let old = self.source.read(&key)?;
-            let new = update(old.as_ref().map(|old| self.decode(&key, old)).transpose()?);
+            let value = old.as_ref().map(|old| self.decode(&key, old)).transpose()?;
+            let new = self.source.0.shared.maps.run_callback::<P, _>(|| update(value));
             let row = new.as_ref().map(|value| self.map.row::<V, C>(key.clone(), value)).transpose()?;
             if self.source.0.swap_row(&self.map, &key, old.as_deref(), row.as_ref()).wait()? {
                 return Ok(new);

@@ -12,8 +12,10 @@ use super::format::row_prefix;
 use super::reserved::has_maps;
 use super::rows::Rows;
 use crate::base::{Error, Result};
+use crate::env::ThreadMark;
 use crate::lsm::Entry;
 use crate::replicated::api::command_data::KEY_BYTES_MAX;
+use crate::runtime::Platform;
 use crate::store::Store;
 use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyWriter, MapDef};
 use aidb_engine::internal::{Bounds, ExternalMap, ExternalRows, SortedMap};
@@ -111,6 +113,18 @@ pub(crate) struct OpenMap {
 pub(crate) type Opened = (Arc<OpenMap>, Option<Vec<u8>>);
 
 impl OpenMaps {
+    /// Runs an `update` closure or a command, which must not write through this node's handles.
+    pub(crate) fn run_callback<P: Platform, T>(&self, callback: impl FnOnce() -> T) -> T {
+        let env = P::current();
+        let _in_callback = ThreadMark::set(&env, std::ptr::from_ref(self).addr());
+        callback()
+    }
+
+    /// Returns whether the calling thread is inside [`run_callback`](Self::run_callback).
+    pub(crate) fn is_in_callback<P: Platform>(&self) -> bool {
+        ThreadMark::is_set(&P::current(), std::ptr::from_ref(self).addr())
+    }
+
     pub(crate) fn set_local(&self, replica: Weak<dyn LocalReplica>) {
         *self.local.0.lock() = Some(replica);
     }

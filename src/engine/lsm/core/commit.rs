@@ -161,7 +161,7 @@ impl<E: Env> Core<E> {
     ) -> Result<CommitInfo> {
         commit.batch.check(&self.identity)?;
         self.options.check_durability(commit.durability)?;
-        self.check_caller()?;
+        self.check_writer()?;
         self.check_running()?;
 
         // A large batch lives on in the memtable, so its tokens are kept here instead.

@@ -27,7 +27,7 @@ use super::watch::Watches;
 use crate::base::key::SeqNum;
 use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result, report_panic};
-use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard, is_out_of_files};
+use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard, ThreadMark, is_out_of_files};
 use crate::log::{Log, Lsn};
 use crate::lsm::config::events::{Event, Events};
 use crate::lsm::config::knobs;
@@ -340,26 +340,42 @@ impl<E: Env> Core<E> {
     /// Runs a flush or compaction, identified as `who` in error messages. Marks the thread so that
     /// [`check_caller`](Self::check_caller) can reject reentrant calls from user callbacks.
     pub(super) fn run_job<T>(&self, who: &str, body: impl FnOnce() -> T) -> T {
-        let before = self.env.mark_thread(self.thread_tag());
-        let on_panic = |panic: &str| {
-            self.env.mark_thread(before);
-            self.poison_after_panic(who, panic);
+        let marked = || {
+            let _in_job = ThreadMark::set(&self.env, self.job_mark());
+            body()
         };
-        let output = report_panic(body, on_panic);
-        self.env.mark_thread(before);
-        output
+        report_panic(marked, |panic| self.poison_after_panic(who, panic))
     }
 
     /// Fails if called from a compaction filter or merge operator during a flush or compaction. Any write can stall on
     /// that job, which would deadlock.
     #[inline]
     pub(in crate::lsm) fn check_caller(&self) -> Result<()> {
-        if self.env.thread_mark() == self.thread_tag() { Err(Error::invalid_argument(REENTRANT_CALL)) } else { Ok(()) }
+        if ThreadMark::is_set(&self.env, self.job_mark()) {
+            return Err(Error::invalid_argument(REENTRANT_CALL));
+        }
+        Ok(())
     }
 
-    /// Returns the value that tags a thread as running one of this engine's jobs.
-    fn thread_tag(&self) -> usize {
+    /// Like [`check_caller`](Self::check_caller), for a call that changes data. It also fails inside a transaction
+    /// closure, because the change would survive a rollback and be repeated by a retry.
+    #[inline]
+    pub(in crate::lsm) fn check_writer(&self) -> Result<()> {
+        planted!(self.env, "txn_closure_writes_directly" => return self.check_caller());
+        if ThreadMark::is_set(&self.env, self.closure_mark()) {
+            return Err(Error::write_in_closure());
+        }
+        self.check_caller()
+    }
+
+    /// Returns the mark of threads that are running one of this engine's jobs.
+    fn job_mark(&self) -> usize {
         std::ptr::from_ref(self).addr()
+    }
+
+    /// Returns the mark of threads that are running a closure of one of this engine's transactions.
+    pub(in crate::lsm) fn closure_mark(&self) -> usize {
+        self.job_mark() + 1
     }
 
     /// Wakes all background threads and everything waiting on them, after the engine is closed or poisoned.

@@ -416,7 +416,7 @@ impl<E: Env> Keyspace<E> {
     /// Durably drops the keyspace `name` and those that belong to it. Returns false if it does not exist.
     #[inline(never)]
     fn remove(core: &Core<E>, name: &str) -> Result<bool> {
-        core.check_caller()?;
+        core.check_writer()?;
         core.check_running()?;
         core.run_as_leader(|leader| {
             core.check_running()?;

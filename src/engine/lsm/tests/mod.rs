@@ -39,6 +39,7 @@ mod slices;
 mod space_reclamation;
 mod ttl;
 mod txn;
+mod txn_closures;
 mod txn_locks;
 mod txn_retry;
 mod txn_starvation;
@@ -85,4 +86,9 @@ fn manual_clock_env() -> TestEnv {
     env.set_wall(0);
     env.suspend(1);
     env
+}
+
+/// Runs `call` on another thread, for example to cause a conflict from inside a transaction closure.
+fn on_another_thread<T: Send>(call: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(call).join().unwrap())
 }

@@ -1,6 +1,6 @@
 //! Tests retries on conflict, and atomic single-key updates with concurrent writers.
 
-use super::open;
+use super::{on_another_thread, open};
 use crate::base::Error;
 use crate::lsm::{DB, KeyspaceOptions, TransactionOptions, Value};
 use crate::{ErrorKind, Result};
@@ -24,7 +24,7 @@ fn a_closure_is_retried_until_there_is_no_conflict() {
         attempts += 1;
         let seen = parse_counter(transaction.get("counter")?.as_deref());
         if attempts < 4 {
-            db.put("counter", attempts.to_string())?;
+            on_another_thread(|| db.put("counter", attempts.to_string()))?;
         }
         transaction.put("counter", (seen + 100).to_string())?;
         Ok(seen)
@@ -40,7 +40,7 @@ fn the_last_conflict_is_returned_and_closure_errors_are_not_retried() {
     let failed = db.transact(TransactionOptions::default(), |transaction| {
         attempts += 1;
         transaction.get("counter")?;
-        db.put("counter", attempts.to_string())?;
+        on_another_thread(|| db.put("counter", attempts.to_string()))?;
         transaction.put("mine", "")
     });
     assert_eq!((failed.unwrap_err().kind(), attempts, counter(&db)), (&ErrorKind::Conflict, 20, 20));
@@ -118,7 +118,7 @@ fn no_update_is_lost_with_concurrent_writers() {
     let before = db.fetch_update("counter", |value| {
         attempts += 1;
         if attempts == 1 {
-            db.put("counter", "7").unwrap();
+            on_another_thread(|| db.put("counter", "7")).unwrap();
         }
         add_one(value)
     });

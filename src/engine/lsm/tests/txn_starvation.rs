@@ -1,5 +1,6 @@
 //! Tests that retried transactions commit beside busy writers, and that their reservations cause no deadlock.
 
+use super::on_another_thread;
 use crate::lsm::{DB, Durability, Transaction, TransactionOptions};
 use crate::{ErrorKind, MapDef, Result};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,7 +101,7 @@ fn a_closure_can_wait_for_a_conflicting_writer() {
             attempts += 1;
             tx.get("key")?;
             if attempts <= writes {
-                thread::scope(|scope| scope.spawn(|| db.put("key", "")).join().unwrap())?;
+                on_another_thread(|| db.put("key", ""))?;
             }
             tx.put("mine", "")
         });
@@ -115,9 +116,12 @@ fn nested_and_panicking_closures_release_their_reservations() {
     let db = open();
     let conflict_until_reserved = |inner: &dyn Fn()| {
         let mut attempts = 0;
+        // This is how a sequence nests its transaction in a closure.
+        let _allowed = db.leave_closure();
         db.try_transact(|tx| {
             attempts += 1;
             tx.get("key")?;
+            let _allowed = db.leave_closure();
             match attempts {
                 ..5 => db.put("key", "")?,
                 5 => inner(),

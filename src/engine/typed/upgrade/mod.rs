@@ -109,6 +109,7 @@ pub(super) fn open_all<E: Env>(db: &Engine<E>, declarations: &[MapDeclaration<'_
         declaration.validate(db)?;
     }
     let graph = StepGraph::new(declarations)?;
+    let _allowed = db.leave_closure();
 
     // An upgrade replaces the keyspaces and their locks, so the maps are opened in another pass.
     let mut earlier = EarlierPass::None;

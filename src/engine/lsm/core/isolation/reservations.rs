@@ -16,7 +16,7 @@
 use super::held_locks::HeldLocks;
 use super::read_set::ReadSet;
 use super::recent_commits::WrittenKeys;
-use crate::env::{Condvar, Env, EnvCondvar, Mono, MutexGuard};
+use crate::env::{Condvar, Env, EnvCondvar, Mono, MutexGuard, ThreadMark};
 use crate::lsm::core::commit::CommitQueue;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::WriteBatch;
@@ -109,12 +109,11 @@ impl<E: Env> Reservations<E> {
 pub(in crate::lsm) struct ReservationGuard<'a, E: Env> {
     core: &'a Core<E>,
     reserved: Arc<ReservedKeys<E>>,
-    previous_tag: usize,
+    _mark: ThreadMark<'a, E>,
 }
 
 impl<E: Env> Drop for ReservationGuard<'_, E> {
     fn drop(&mut self) {
-        self.core.env.mark_thread(self.previous_tag);
         self.core.queue.lock().reservations.end(&self.reserved);
     }
 }
@@ -145,7 +144,7 @@ impl<E: Env> Core<E> {
         reserved: Arc<ReservedKeys<E>>,
         duration: Duration,
     ) -> ReservationGuard<'_, E> {
-        let guard = ReservationGuard { core: self, reserved, previous_tag: self.env.thread_mark() };
+        let guard = ReservationGuard { core: self, reserved, _mark: ThreadMark::set(&self.env, self.reserving_mark()) };
         let reserved = &guard.reserved;
         let mut queue = self.queue.lock();
         let slots = &mut queue.reservations.0;
@@ -166,9 +165,6 @@ impl<E: Env> Core<E> {
         // Queued reservations have to learn the deadline.
         reserved.changed.notify_all();
 
-        if guard.previous_tag == 0 {
-            self.env.mark_thread(self.reserving_tag());
-        }
         self.counters.transaction_reservations.add(1);
         self.run_as_leader(|_| ());
         guard
@@ -186,8 +182,8 @@ impl<E: Env> Core<E> {
         planted!(self.env, "txn_reservation_ignored" => return);
         let before = match committer.as_ref().and_then(|committer| committer.reservation.as_ref()) {
             Some(own) => own.reserved.number,
-            // A closure that writes outside its transaction would be waiting for itself.
-            None if self.env.thread_mark() == self.reserving_tag() => return,
+            // A closure that draws an ID or opens a map would be waiting for itself.
+            None if ThreadMark::is_set(&self.env, self.reserving_mark()) => return,
             None => self.locks.number(),
         };
 
@@ -221,8 +217,8 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Returns the tag of threads that hold a reservation in this engine.
-    fn reserving_tag(&self) -> usize {
+    /// Returns the mark of threads that hold a reservation in this engine.
+    fn reserving_mark(&self) -> usize {
         Arc::as_ptr(&self.identity).addr()
     }
 }

@@ -95,6 +95,7 @@ pub const TXN_MARKS: &[&str] = &[
 /// Transaction bugs that the simulator can enable, as (name, effect).
 #[doc(hidden)]
 pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
+    ("txn_closure_writes_directly", "a closure can write through a handle, which survives its rollback"),
     ("txn_deadlock_unseen", "deadlocks go undetected until the lock timeout"),
     ("txn_group_unchecked", "the read set is not validated against earlier batches in the commit group"),
     ("txn_lock_not_taken", "every lock request is granted"),

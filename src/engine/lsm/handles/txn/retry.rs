@@ -15,8 +15,8 @@ impl<E: Env> Engine<E> {
     /// Runs `body` in a transaction and commits it. After a conflict `body` runs again in a new transaction, up to 20
     /// times in total.
     ///
-    /// Because `body` may run several times, it should change nothing but the transaction. If it fails, nothing is
-    /// written.
+    /// Because `body` may run several times, it should change nothing but the transaction, and other writes to this
+    /// database from inside it fail. If `body` fails, nothing is written.
     ///
     /// **Prefer [`try_transact`](Self::try_transact),** which can roll back with your own error type. Here every `Ok`
     /// commits, including `Ok(Err(..))`.
@@ -51,7 +51,11 @@ impl<E: Env> Engine<E> {
         let mut attempts = Attempts::new(self.core());
         loop {
             let mut transaction = self.transaction(options);
-            let (retryable, result) = match body(&mut transaction) {
+            let in_closure = self.enter_closure();
+            let outcome = body(&mut transaction);
+            drop(in_closure);
+
+            let (retryable, result) = match outcome {
                 Ok(result) => (ErrorKind::Conflict, attempts.commit(transaction, Core::make_durable).map(|_| result)),
                 Err(error) => {
                     // Release the locks before backing off, because other transactions are waiting for them.
@@ -71,7 +75,8 @@ impl<E: Env> Engine<E> {
     /// the previous value.
     ///
     /// `update` receives `None` if the key does not exist, and deletes the key by returning `None`. It runs again if
-    /// another write of the key came first, so it should have no side effects. The new value does not expire.
+    /// another write of the key came first, so it should have no side effects, and cannot write to this database. The
+    /// new value does not expire.
     ///
     /// ```
     /// # use aidb_engine as aidb;
@@ -144,7 +149,11 @@ impl<E: Env> Engine<E> {
                 None => transaction.get(key)?,
                 Some(keyspace) => transaction.get_in(keyspace, key)?,
             };
-            let Some(new) = decide(previous.as_deref()) else { return Ok((previous, false)) };
+            let in_closure = self.enter_closure();
+            let decision = decide(previous.as_deref());
+            drop(in_closure);
+
+            let Some(new) = decision else { return Ok((previous, false)) };
             match (new, keyspace) {
                 (Some(new), None) => transaction.put(key, new)?,
                 (Some(new), Some(keyspace)) => transaction.put_in(keyspace, key, new)?,

@@ -2,12 +2,15 @@
 //!
 //! It has three steps, which the async API runs on different threads: run the closure, commit (running the closure
 //! again after a conflict), and wait for the sync.
+//!
+//! **Invariant:** a closure changes its database only through its transaction, apart from opening maps and drawing IDs.
+//! **Tripped by** `txn_closure_writes_directly`.
 
 use super::attempts::Attempts;
 use super::{Transaction, TransactionOptions};
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::Env;
+use crate::env::{Env, ThreadMark};
 use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::handles::db::Engine;
 use crate::planted;
@@ -30,6 +33,10 @@ impl<E: Env> Engine<E> {
     ///
     /// After a conflict `body` runs again, up to 20 times in all, so it should have no side effects outside the
     /// transaction. Its error type can be your own; if the compiler cannot infer it, write `Ok::<_, aidb::Error>(..)`.
+    ///
+    /// Any other write to this database from inside `body`, such as one through a map's own handle or a nested
+    /// transaction, fails with [`InvalidArgument`](ErrorKind::InvalidArgument). Opening a map and drawing from a
+    /// [`Sequence`](crate::Sequence) are allowed, and are not rolled back.
     ///
     /// After four conflicts, writes to the keys that `body` read wait while it runs again, so that it does not starve.
     /// If that is not enough, all writes to those keyspaces wait. The wait is bounded and does not affect
@@ -81,6 +88,20 @@ impl<E: Env> Engine<E> {
     ) -> Result<T, X> {
         TxnAttempt::run(self, options, &mut body)?.commit(self, options, &mut body)?.make_durable(self)?
     }
+
+    /// Rejects this thread's writes to the database until the result is dropped.
+    pub(crate) fn enter_closure(&self) -> ThreadMark<'_, E> {
+        ThreadMark::set(self.env(), self.closure_mark())
+    }
+
+    /// Allows them again, for bookkeeping that may safely outlast a rollback or be repeated.
+    pub(crate) fn leave_closure(&self) -> ThreadMark<'_, E> {
+        ThreadMark::clear(self.env(), self.closure_mark())
+    }
+
+    pub(crate) fn closure_mark(&self) -> usize {
+        self.core().closure_mark()
+    }
 }
 
 impl<E: Env, T, X> TxnAttempt<E, T, X> {
@@ -90,6 +111,7 @@ impl<E: Env, T, X> TxnAttempt<E, T, X> {
         body: &mut impl FnMut(&mut Transaction<E>) -> Result<T, X>,
     ) -> Result<TxnAttempt<E, T, X>> {
         let mut transaction = engine.transaction(options);
+        let _in_closure = engine.enter_closure();
         let outcome = catch_panic("a transaction closure", || body(&mut transaction))?;
         Ok(TxnAttempt { transaction, outcome })
     }

@@ -125,6 +125,7 @@ impl<'a, E: Env> Ingest<'a, E> {
     #[inline(never)]
     pub(super) fn install(mut self) -> Result<CommitInfo> {
         let core = self.core;
+        core.check_writer()?;
         if self.parts.iter().all(|part| part.tables.is_empty()) {
             assert!(self.parts.is_empty() && self.dropped.is_empty(), "a change of keyspaces has a catalog record");
             return Ok(CommitInfo { seq: core.visible(), lsn: core.log.end() });

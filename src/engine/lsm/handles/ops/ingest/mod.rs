@@ -118,7 +118,7 @@ fn ingest<E: Env, K: AsRef<[u8]>, V: AsRef<[u8]>>(
     tree: &Arc<Tree<E>>,
     entries: impl Iterator<Item = Result<(K, V)>>,
 ) -> Result<CommitInfo> {
-    core.check_caller()?;
+    core.check_writer()?;
     core.check_running()?;
     tree.check_not_dropped()?;
 
