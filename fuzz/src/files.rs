@@ -6,17 +6,26 @@ use aidb::env::{Disk, Env};
 use aidb::log::test_env::TestEnv;
 use aidb::lsm::cold::format::Mark;
 use aidb::lsm::crypt::format::KeyHeader;
+use aidb::lsm::identity::format::{Identity, decode_owners, encode_owners};
 use aidb::lsm::ops::repair::repair_in;
 use aidb::lsm::ttl::format as ttl;
 use aidb::{Durability, Engine, KeyRing, Options, RepairOptions};
 use arbitrary::{Arbitrary, Unstructured};
 use std::path::{Path, PathBuf};
 
-/// Decodes `input` as a checksummed `COLD` file, a key header, a value with a TTL, a frame's records, and a key file.
+/// Decodes `input` as a checksummed `COLD`, `IDENTITY` and `OWNERS` file, a key header, a value with a TTL, a frame's
+/// records, and a key file.
 pub fn small(input: &[u8]) {
     let cold = [format!("AIDB-COLD-1 {:08x} ", crc32(&[], &[input])).as_bytes(), input, b"\n"].concat();
     if let Ok(mark) = Mark::decode(&cold) {
         assert_eq!(mark.encode().as_bytes(), cold);
+    }
+    let sealed = |magic: &str| [format!("{magic} {:08x}\n", crc32(&[], &[input])).as_bytes(), input].concat();
+    if let Some(identity) = Identity::decode(&sealed("AIDB-IDENTITY-1")) {
+        assert_eq!(Identity::decode(identity.encode().as_bytes()), Some(identity));
+    }
+    if let Some(owners) = decode_owners(&sealed("AIDB-OWNERS-1")) {
+        assert_eq!(decode_owners(encode_owners(&owners).as_bytes()), Some(owners));
     }
     for header in [KeyHeader::decode(input, 9), KeyHeader::repair(input, 9)].into_iter().flatten() {
         assert_eq!(KeyHeader::decode(&header.encode(9), 9), Ok(header));

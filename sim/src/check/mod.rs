@@ -9,6 +9,7 @@
 //! | async ordering | `profile/engine/write.rs` | `async-order` |
 //! | watches | `watches.rs` | `wrong-event` |
 //! | repairs | `profile/engine/repair.rs` | `repair` |
+//! | sequences and closures | `profile/engine/mistakes.rs` | `repeated-id`, `escaped-write` |
 //! | structure scrub | `scrub.rs` | `scrub` |
 //! | format markers | `format_markers.rs` | `old-node-misreads` |
 //! | encryption | `secrets.rs`, `profile/engine/maintain.rs` | `secrets`, `old-key` |
@@ -155,6 +156,7 @@ pub fn checker(kind: &str) -> &'static str {
         "unproved-reply" | "unsaved-reply" => "replies",
         "backup-gap" => "backup consistency",
         "lost-backup" => "restores",
+        "repeated-id" | "escaped-write" => "sequences and closures",
         "false-readiness" | "unsynced-too-long" => "probes",
         "part-out-of-turn" => "snapshot chunks",
         "broken-promise" => "promises",

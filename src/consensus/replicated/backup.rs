@@ -32,7 +32,7 @@ use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
 use crate::store::{MemoryStore, Store};
-use aidb_engine::internal::{Bounds, ExternalRecord, ReadOnlyExt};
+use aidb_engine::internal::{Bounds, ExternalRecord, ReadOnlyExt, record_rollback};
 
 /// Each node runs two Raft groups: the map's group and the meta group.
 const GROUPS: usize = 2;
@@ -166,6 +166,7 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
         write_maps(&engine, &remaining)?;
         engine.flush()?;
         engine.close()?;
+        record_rollback(engine.env(), partial)?;
         save_marks::<P>(view, partial, options)
     })
 }

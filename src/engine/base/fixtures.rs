@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 pub(crate) fn golden_path(name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let formats = root.join(if root.join("testdata/v9").is_dir() { "testdata" } else { "../../corpus/formats" });
-    let mut paths = ["v9", "v10", "v11"].into_iter().map(|version| formats.join(version).join(name));
-    paths.find(|path| path.exists()).unwrap_or_else(|| formats.join("v11").join(name))
+    let mut paths = ["v9", "v10", "v11", "v12"].into_iter().map(|version| formats.join(version).join(name));
+    paths.find(|path| path.exists()).unwrap_or_else(|| formats.join("v12").join(name))
 }
 
 pub(crate) fn read_golden(name: &str) -> Vec<u8> {

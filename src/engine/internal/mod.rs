@@ -23,6 +23,7 @@ pub use crate::lsm::db_iter::bounds::Bounds;
 pub use crate::lsm::estimate::RangeTotals;
 pub use crate::lsm::file_names::{INCOMPLETE, LOST_DIR, is_of_engine};
 pub use crate::lsm::gate::{unless_full, writes_markers};
+pub use crate::lsm::identity::record_rollback;
 pub use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};
 pub use crate::typed::external::{ExternalMap, ExternalRecord, ExternalRows};
 pub use crate::typed::message::MessageCodec;

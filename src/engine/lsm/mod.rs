@@ -106,7 +106,7 @@ pub use self::{
     config::options,
     core::{integrity, stats},
     data::{batch, internal_iterator, manifest, memtable, ranges, table, ttl, values},
-    files::{cold, crypt, quarantine as set_aside},
+    files::{cold, crypt, identity, quarantine as set_aside},
     handles::{db, keyspace, ops, snapshot, txn},
     reads::{cache, value},
     versions::db_iter,

@@ -6,6 +6,7 @@
 //! | (name, `"layout"`) | see [`layout`](super::layout) |
 //! | (name, `"shape v<version>"`, `"layout"`) | a byte string with the [shape](super::shape) of the values |
 //! | (name, `"shapes v<version>"`, `"layout"`) | byte strings, each a shape that release 0.4.0 has recorded |
+//! | (name, `"rollback"`, `"layout"`) | the ID of the last rollback that the [sequence](super::sequence) has skipped |
 //! | (name, `"progress"`, `"layout"`) | the codec ID that an unfinished job of release 0.4.0 wrote, and its last key |
 //!
 //! IDs are never reused, so a record with another ID was left by a dropped keyspace and is ignored. Secondary keys end
@@ -146,6 +147,10 @@ pub(super) fn legacy_shapes_key(name: &str, version: u32) -> KeyWriter {
 
 pub(super) fn progress_key(name: &str) -> KeyWriter {
     secondary_key(name, "progress")
+}
+
+pub(super) fn rollback_key(name: &str) -> KeyWriter {
+    secondary_key(name, "rollback")
 }
 
 fn secondary_key(name: &str, kind: &str) -> KeyWriter {

@@ -1,12 +1,14 @@
 //! What the `aidb` CLI needs to export and import a map without knowing its Rust types.
 
-use super::KeyWriter;
 use super::record::{self, EncodedShapes, MapRecord};
 pub use super::shape::StoredShapes;
 use super::upgrade::MapSwitch;
+use super::{Codec, Key, KeyWriter, Plain};
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
-use crate::lsm::{CATALOG_KEYSPACE, DB, LoadTarget, OnDuplicate, ReadOnly, check_keyspace_name, is_internal_keyspace};
+use crate::lsm::{
+    CATALOG_KEYSPACE, DB, Keyspace, LoadTarget, OnDuplicate, ReadOnly, check_keyspace_name, is_internal_keyspace,
+};
 
 /// Everything in the catalog that determines how a map's entries are read.
 #[derive(Clone, Debug)]
@@ -73,6 +75,16 @@ impl MapFormats {
         )))
     }
 
+    /// Returns whether a key may contain an ID from a sequence.
+    fn has_integer_keys(&self) -> bool {
+        let mut types = self.keys.split(|character: char| !character.is_alphanumeric());
+        types.any(|name| matches!(name, "u32" | "i32" | "u64" | "i64" | "u128" | "i128"))
+    }
+
+    fn fits_sequence(&self) -> bool {
+        self.keys == <()>::format_id() && self.codec() == <Plain as Codec<u64>>::format_id()
+    }
+
     pub(super) fn record(&self) -> MapRecord {
         MapRecord::parse(&self.keys, &self.values)
     }
@@ -80,9 +92,14 @@ impl MapFormats {
 
 /// Adds encoded entries to a map, all of them or none. Nothing else may use the database meanwhile.
 pub struct MapImport<'a> {
+    db: &'a DB,
     switch: MapSwitch<'a, StdEnv>,
     rows: LoadTarget,
     clock_skew: i64,
+    existing: Option<Keyspace>,
+    has_integer_keys: bool,
+    /// Whether the import may set a sequence back, or add a row whose ID no sequence here has returned.
+    outdates_sequences: bool,
 }
 
 impl<'a> MapImport<'a> {
@@ -126,17 +143,33 @@ impl<'a> MapImport<'a> {
         } else if formats.shapes.graph.is_some() {
             switch.put_records(record::shape_entries(name, rows.id, main.version, &formats.shapes.decode()?.graph));
         }
-        Ok(MapImport { switch, rows, clock_skew: db.clock_skew().unwrap_or(0) })
+        Ok(MapImport {
+            db,
+            switch,
+            rows,
+            clock_skew: db.clock_skew().unwrap_or(0),
+            existing,
+            has_integer_keys: formats.has_integer_keys(),
+            outdates_sequences: formats.fits_sequence(),
+        })
     }
 
     /// Adds an entry. `expires_at` is by the wall clock, in microseconds since 1970.
     pub fn put(&mut self, key: &[u8], value: &[u8], expires_at: Option<u64>) -> Result<()> {
+        if self.has_integer_keys && !self.outdates_sequences {
+            let is_known = self.existing.as_ref().is_some_and(|rows| rows.contains_key(key).unwrap_or(false));
+            self.outdates_sequences = !is_known;
+        }
+
         let expiry = expires_at.map(|time| time.saturating_sub_signed(self.clock_skew));
         self.switch.load.put(self.rows, (key, value), expiry, &[])
     }
 
     /// Makes all entries visible at once, durably.
     pub fn commit(self) -> Result<()> {
+        if self.outdates_sequences {
+            self.db.record_rollback()?;
+        }
         self.switch.commit().map(drop)
     }
 }

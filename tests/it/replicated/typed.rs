@@ -1,6 +1,7 @@
 //! Tests typed maps, commands, queries and mirrors on real nodes, and moving maps into and out of a cluster.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aidb::replicated::{Cluster, CommandDef, Data, MapEvent, QueryDef, Replicated, Txn};
@@ -348,6 +349,7 @@ fn maps_move_into_a_cluster_and_out_again() {
     let db = DB::open(site.path("backup"), Options::default()).unwrap();
     assert_eq!((db.keyspaces(), db.iter().count()), (vec!["orders".to_owned(), "stock".to_owned()], 1));
     assert_eq!(db.map(ORDERS).unwrap().get(&2).unwrap(), Some(order(2)));
+    assert!(db.sequence("order IDs").unwrap().next().unwrap() > 2, "a backup may lack the newest IDs");
     assert!(db.map(STOCK).unwrap().ttl("pear").unwrap().is_some_and(|ttl| HOUR / 2 < ttl && ttl < 2 * HOUR));
     assert!(db.map(MapDef::<u64, (String, Option<i32>), Postcard>::new("orders").version(2)).is_err());
 
@@ -357,4 +359,26 @@ fn maps_move_into_a_cluster_and_out_again() {
         .arg("stock")
         .output();
     assert!(String::from_utf8(export.unwrap().stdout).unwrap().contains(r#"{"key":"pear","value":3,"expires_at""#));
+}
+
+#[test]
+fn a_write_through_a_handle_fails_inside_an_update_or_a_command() {
+    let site = Site::new(32);
+    let handle = Arc::new(OnceLock::<Replicated>::new());
+    let in_command = Arc::downgrade(&handle);
+    let cluster = site.alone().command("escape", move |_, _| {
+        let handle = in_command.upgrade().unwrap();
+        handle.get().unwrap().put("escaped", "").map(|()| Vec::new())
+    });
+    let db = handle.get_or_init(|| site.open(0, cluster).unwrap());
+    assert!(db.call("escape", "").unwrap_err().to_string().contains("cannot write through a handle"));
+
+    let stock = db.map(STOCK).unwrap();
+    let update = |_| {
+        refused(stock.put("fig", &1), ErrorKind::InvalidArgument, "cannot write through a handle");
+        assert_eq!(stock.get("fig").unwrap(), None);
+        Some(1)
+    };
+    assert_eq!(stock.update("pear", update).unwrap(), Some(1));
+    assert_eq!(db.get("escaped").unwrap(), None);
 }

@@ -19,6 +19,7 @@
 //! | `read.rs`, `walk.rs`, `handles.rs`, `watcher.rs` | reads, the handles that they use, and watches |
 //! | `maintain.rs`, `scratch.rs`, `backups.rs`, `repair.rs` | compactions and tuning; keyspaces; copies and their repair |
 //! | `recorder.rs` | the history, and the checks after each recovery |
+//! | `mistakes.rs` | rotten backups, restores, repairs and writes that escape their transactions |
 //! | `idle.rs`, `starvation.rs` | what must eventually happen after the last step |
 //! | `answers.rs` | the runs that [`meta`] compares |
 
@@ -32,6 +33,7 @@ mod generate;
 mod handles;
 mod idle;
 mod maintain;
+mod mistakes;
 pub(crate) mod op;
 mod opened;
 pub(crate) mod options;

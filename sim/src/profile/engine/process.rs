@@ -9,7 +9,7 @@ use super::recorder::{DIR, INTERNAL_STEP, state_hash};
 use super::upgrades::Shop;
 use super::workload::{End, EngineWorkload, Layout, Step};
 use super::{Own, Shared, State, Subject, answers, backups, counter, idle};
-use super::{scratch, starvation, typed, watcher};
+use super::{mistakes, scratch, starvation, typed, watcher};
 use crate::check::history::{History, Time};
 use crate::check::value::{Keys, StepId};
 use crate::check::{format_markers, secrets};
@@ -102,6 +102,7 @@ impl shared::Subject for Subject {
         idle::check(&caller);
         shut_down(env, shared, opened, true, Api::Cancelled);
         starvation::check(env, shared);
+        mistakes::check(env, shared);
     }
 
     fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {

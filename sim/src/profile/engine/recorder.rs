@@ -323,12 +323,17 @@ impl Shared {
         statistics
     }
 
-    /// Returns the files in which the jobs that this run starts record their progress.
+    /// Returns the files in which the jobs that this run starts record their state.
     fn progress_files(&self) -> Vec<&'static str> {
         let workload = &self.plan().workload;
         let scrubs = workload.settings.idle_job == Some(IdleJob::Scrub);
         let compacts = workload.ops().any(|op| matches!(op.call, Call::Maintain(Maintenance::CompactInSteps { .. })));
-        scrubs.then_some("SCRUB").into_iter().chain(compacts.then_some("COMPACTING")).collect()
+        let mut files = Vec::from_iter(scrubs.then_some("SCRUB").into_iter().chain(compacts.then_some("COMPACTING")));
+        if self.with(|state| state.own.backups) {
+            // The temporary file of an interrupted first backup stays until the next one.
+            files.extend(["IDENTITY", "IDENTITY.tmp"]);
+        }
+        files
     }
 
     /// Checks the files of a closed database.

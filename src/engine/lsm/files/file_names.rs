@@ -2,8 +2,8 @@
 //!
 //! The directory contains `LOCK` (held while open), `CURRENT` (points to the MANIFEST), `MANIFEST-NNNNNN`, `NNNNNN.sst`
 //! (tables), `NNNNNN.val` (blob files), `wal/`, `COLD` (points to the cold directory), `INCOMPLETE` (during a
-//! checkpoint or restore), `REPAIRING` (during a repair), `lost/` (files quarantined by repairs) and `RESERVE` (space
-//! for recovering from a full disk).
+//! checkpoint or restore), `REPAIRING` (during a repair), `lost/` (files quarantined by repairs), `IDENTITY` (after a
+//! backup, restore or loss of data) and `RESERVE` (space for recovering from a full disk).
 //!
 //! File numbers have at least six digits, come from one counter and are never reused. Unknown files are left alone.
 
@@ -29,6 +29,11 @@ pub const LOSSY: &str = "LOSSY";
 
 /// Holds space for recovering from a full disk; see `reserve`.
 pub(in crate::lsm) const RESERVE: &str = "RESERVE";
+
+/// Tells the database from its copies; see `identity`.
+pub(in crate::lsm) const IDENTITY: &str = "IDENTITY";
+/// Temporary file used to replace [`IDENTITY`], which a crash may leave behind.
+pub(in crate::lsm) const IDENTITY_TEMPORARY: &str = "IDENTITY.tmp";
 
 /// Records scrub progress; see `scrub`.
 pub(in crate::lsm) const SCRUB: &str = "SCRUB";
@@ -58,7 +63,9 @@ pub(in crate::lsm) enum FileType {
 /// Returns true if `name` is one that the engine uses for its files or directories.
 pub fn is_of_engine(name: &OsStr) -> bool {
     !matches!(FileType::parse(name), FileType::Other)
-        || [WAL_DIR, RESERVE, SCRUB, COMPACTING, LOSSY].iter().any(|reserved| name == *reserved)
+        || [WAL_DIR, RESERVE, SCRUB, COMPACTING, LOSSY, IDENTITY, IDENTITY_TEMPORARY]
+            .iter()
+            .any(|reserved| name == *reserved)
 }
 
 impl FileType {

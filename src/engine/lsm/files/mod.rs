@@ -5,6 +5,7 @@
 //! | `file_names`, `file_writer`, `crypt` | file names, write buffering and encryption |
 //! | `cold`, `reserve`, `quarantine` | cold storage, the full-disk reserve and quarantine |
 //! | `gate` | the format marker that locks out older releases |
+//! | `identity` | what tells a database from its copies and its earlier states |
 //! | `corruption`, `open_retry`, `device_watch` | corruption tracking, retries on open, and hung I/O detection |
 
 #[doc(hidden)]
@@ -16,6 +17,8 @@ pub(super) mod device_watch;
 pub(crate) mod file_names;
 pub(super) mod file_writer;
 pub(crate) mod gate;
+#[doc(hidden)]
+pub mod identity;
 #[doc(hidden)]
 pub mod open_retry;
 #[doc(hidden)]

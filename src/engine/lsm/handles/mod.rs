@@ -16,6 +16,7 @@
 //! | `export_guard` | keeps exports out of the compaction reserve |
 //! | `features` | the minimum release that the data requires |
 //! | `map_support` | index keyspaces and format changes, for typed maps |
+//! | `identity` | the database's ID, and the record that its data was set back |
 //! | `in_memory` | databases in memory |
 //! | `ops` | checkpoints, backups, read-only access, ingest and repair |
 
@@ -30,7 +31,8 @@ mod export_guard;
 mod features;
 pub(super) mod first_last;
 pub(super) mod handle;
-pub(super) mod in_memory;
+pub(super) mod identity;
+mod in_memory;
 #[doc(hidden)]
 pub mod keyspace;
 pub(super) mod map_support;

@@ -5,7 +5,7 @@ use super::{key, open, value};
 use crate::base::test_scale::scaled;
 use crate::base::{Error, ErrorKind};
 use crate::lsm::handles::ops::backup::{list, purge, restore, verify};
-use crate::lsm::{DB, KeyspaceOptions, WriteBatch};
+use crate::lsm::{DB, KeyspaceOptions, Options, WriteBatch};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -95,17 +95,16 @@ fn tables_are_deduplicated_by_content() {
     // Two engines with a common origin have the same file numbers and sequence numbers, but different contents.
     let sides = ["left", "right"].map(|side| {
         let path = scratch.path().join(side);
-        restore(&backups, None, &path).unwrap();
+        restore(&backups, Some(next_backup.number), &path).unwrap();
         let db = DB::open(&path, existing()).unwrap();
         for number in 0..200 {
             db.put(key(number), side).unwrap();
         }
         db.flush().unwrap();
-        db
+        (db.backup(&backups).unwrap().number, db)
     });
-    let numbers = sides.each_ref().map(|db| db.backup(&backups).unwrap().number);
-    for (db, number) in sides.iter().zip(numbers) {
-        assert_eq!(content(&restored(&backups, number).1), content(db));
+    for (number, db) in &sides {
+        assert_eq!(content(&restored(&backups, *number).1), content(db));
     }
     assert!(verify(&backups).unwrap().is_sound());
 }
@@ -194,27 +193,132 @@ fn corruption_is_reported_and_affects_only_the_backups_that_share_it() {
         }
 
         fs::remove_file(path).unwrap();
-        let is_manifest = path.parent() == Some(&*backups);
-        assert_eq!(verify(&backups).unwrap().is_sound(), is_manifest, "{}", path.display());
+        let is_optional = path.parent() == Some(&*backups);
+        assert_eq!(verify(&backups).unwrap().is_sound(), is_optional, "{}", path.display());
         fs::write(path, bytes).unwrap();
     }
     assert!(verify(&backups).unwrap().is_sound());
 }
 
 #[test]
-fn the_next_backup_replaces_a_truncated_table() {
-    let (_scratch, backups) = scratch();
-    let dir = tempfile::tempdir().unwrap();
-    let db = open(&dir);
-    fill(&db, 0..200);
-    db.force_compaction().unwrap();
+fn the_next_backup_replaces_a_damaged_file() {
+    let (scratch, backups) = scratch();
+    let options = Options { separated_value_bytes_min: Some(1000), ..Options::default() };
+    let db = DB::open(scratch.path().join("db"), options).unwrap();
+    db.put("large", vec![7; 100_000]).unwrap();
+    db.flush().unwrap();
     db.backup(&backups).unwrap();
-    let table =
-        image(&backups).into_keys().find(|path| path.extension().is_some_and(|extension| extension == "sst")).unwrap();
-    fs::write(&table, "short").unwrap();
-    assert!(!verify(&backups).unwrap().is_sound());
-    assert_eq!(db.backup(&backups).unwrap().tables_new, 1);
-    assert!(verify(&backups).unwrap().is_sound());
+
+    let files = image(&backups.join("tables"));
+    assert_eq!(files.len(), 2, "a table and a blob file");
+    for (path, bytes) in files {
+        let mut flipped = bytes.clone();
+        flipped[bytes.len() / 2] ^= 1;
+        for damaged in [Some(flipped), Some(bytes[..bytes.len() - 1].to_vec()), Some(bytes.repeat(2)), None] {
+            damaged.map_or_else(|| fs::remove_file(&path), |damaged| fs::write(&path, damaged)).unwrap();
+            assert!(!verify(&backups).unwrap().is_sound());
+            assert_eq!(db.backup(&backups).unwrap().bytes_new, bytes.len() as u64);
+            assert!(verify(&backups).unwrap().is_sound());
+        }
+    }
+    assert_eq!(content(&restored(&backups, 1).1), content(&db));
+}
+
+fn numbers(backups: &Path) -> Vec<u64> {
+    list(backups).unwrap().backups.iter().map(|backup| backup.number).collect()
+}
+
+#[track_caller]
+fn assert_refused(db: &DB, backups: &Path) {
+    let before = image(backups);
+    let error = db.backup(backups).unwrap_err();
+    assert!(error.to_string().contains("holds the backups of another database"), "{error}");
+    assert_eq!(image(backups), before);
+}
+
+#[test]
+fn an_unrelated_database_is_refused_until_the_owner_is_forgotten() {
+    let (scratch, backups) = scratch();
+    let [first, second] = ["first", "second"].map(|name| DB::builder(scratch.path().join(name)).open().unwrap());
+    first.backup(&backups).unwrap();
+    assert_refused(&second, &backups);
+
+    fs::remove_file(backups.join("OWNERS")).unwrap();
+    second.backup(&backups).unwrap();
+    second.backup(&backups).unwrap();
+    assert_refused(&first, &backups);
+    assert_eq!((purge(&backups, 1).unwrap().foreign, numbers(&backups)), (1, vec![1, 3]));
+
+    // A directory without backups is free.
+    for number in [1, 3] {
+        fs::remove_file(backups.join(format!("BACKUP-{number:06}"))).unwrap();
+    }
+    first.backup(&backups).unwrap();
+    assert_refused(&second, &backups);
+}
+
+#[test]
+fn a_copy_takes_the_directory_over_until_the_original_returns() {
+    let copiers: [fn(&DB, &Path, &Path); 3] = [
+        |_, backups, to| _ = restore(backups, None, to).unwrap(),
+        |db, _, to| _ = db.checkpoint(to).unwrap(),
+        |db, _, to| {
+            for (path, bytes) in image(db.path()) {
+                let path = to.join(path.strip_prefix(db.path()).unwrap());
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, bytes).unwrap();
+            }
+        },
+    ];
+    for make_copy in copiers {
+        let (scratch, backups) = scratch();
+        let original = DB::builder(scratch.path().join("original")).open().unwrap();
+        original.backup(&backups).unwrap();
+        make_copy(&original, &backups, &scratch.path().join("copy"));
+        let copy = DB::open(scratch.path().join("copy"), existing()).unwrap();
+        copy.backup(&backups).unwrap();
+        copy.backup(&backups).unwrap();
+        assert_eq!((purge(&backups, 1).unwrap().foreign, numbers(&backups)), (1, vec![1, 3]));
+
+        original.backup(&backups).unwrap();
+        assert_refused(&copy, &backups);
+        purge(&backups, 1).unwrap();
+        assert_eq!(numbers(&backups), [3, 4]);
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn a_database_keeps_its_backups_under_another_path() {
+    let (scratch, backups) = scratch();
+    let path = |name: &str| scratch.path().join(name);
+    let back_up = |name: &str| DB::builder(path(name)).open().unwrap().backup(&backups).unwrap();
+    back_up("db");
+    fs::rename(path("db"), path("moved")).unwrap();
+    back_up("moved");
+    std::os::unix::fs::symlink(path("moved"), path("current")).unwrap();
+    back_up("current");
+    back_up("moved");
+    assert_eq!((purge(&backups, 1).unwrap().foreign, numbers(&backups)), (0, vec![4]));
+}
+
+#[test]
+fn backups_of_older_releases_are_adopted_only_if_they_share_tables() {
+    let (scratch, backups) = scratch();
+    let [other, db] = ["other", "db"].map(|name| {
+        let db = DB::builder(scratch.path().join(name)).open().unwrap();
+        db.put("name", name).unwrap();
+        db.flush().unwrap();
+        db
+    });
+    for db in [&other, &other, &db, &db] {
+        db.backup(&backups).unwrap();
+        fs::remove_file(backups.join("OWNERS")).unwrap();
+    }
+
+    db.backup(&backups).unwrap();
+    assert_eq!((purge(&backups, 1).unwrap().foreign, numbers(&backups)), (1, vec![2, 5]));
+    assert_eq!(content(&restored(&backups, 2).1), content(&other));
 }
 
 #[test]

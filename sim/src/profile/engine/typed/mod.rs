@@ -46,6 +46,7 @@ pub(crate) const MAP_PLANTED_BUGS: &[(&str, &str)] = &[
     ("map_update_drops_expiry", "`update` removes the expiry"),
     ("map_upgrade_commits_each_map", "an upgrade switches each map as soon as it is built"),
     ("sequence_block_not_synced", "a sequence returns IDs before their reservation is durable"),
+    ("sequence_ignores_rollback", "a sequence continues from its stored value after a restore or repair"),
 ];
 
 pub(super) fn open(

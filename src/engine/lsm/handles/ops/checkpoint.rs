@@ -19,6 +19,7 @@ use crate::env::{Disk, Env};
 use crate::lsm::core::state::Core;
 use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::files::file_names::{table_path, value_path};
+use crate::lsm::files::identity::Identity;
 use crate::lsm::handles::db::Engine;
 use crate::planted;
 use std::fmt;
@@ -120,6 +121,8 @@ impl<'a, E: Env> CheckpointWriter<'a, E> {
             return self.link_files();
         });
         let mut report = self.link_files()?;
+        let parent = Identity::read(&core.env, &core.dir)?.id;
+        Identity::of_copy(&core.env, parent).write(&core.env, builder.dir())?;
 
         let has_records = live.has_records();
         planted!(core.env, "checkpoint_without_log" => let has_records = false);

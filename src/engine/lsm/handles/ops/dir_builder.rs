@@ -2,7 +2,7 @@
 //!
 //! 1. Lock the directory, which must be empty or missing, and durably write `INCOMPLETE`. This prevents it from being
 //!    opened until the last step, even after a crash.
-//! 2. Write the tables and the log, each durably.
+//! 2. Write the tables, the log and `IDENTITY`, each durably.
 //! 3. Write and sync the MANIFEST and the directory, and point `CURRENT` to it.
 //! 4. Remove `INCOMPLETE` durably.
 //!
@@ -14,7 +14,9 @@ use crate::log::{Append, Frame, Log, LogOptions, Lsn};
 use crate::lsm::data::manifest::Manifest;
 use crate::lsm::data::manifest::format::VersionEdit;
 use crate::lsm::files::crypt::KeyRing;
-use crate::lsm::files::file_names::{CURRENT, FileType, INCOMPLETE, WAL_DIR, is_of_engine};
+use crate::lsm::files::file_names::{
+    CURRENT, FileType, IDENTITY, IDENTITY_TEMPORARY, INCOMPLETE, WAL_DIR, is_of_engine,
+};
 use crate::planted;
 use std::io;
 use std::path::Path;
@@ -155,8 +157,10 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         }
 
         let entries = disk.list(self.dir).unwrap_or_default();
-        let is_engine_file =
-            |entry: &&DirEntry| !matches!(FileType::parse(&entry.name), FileType::Other | FileType::Incomplete);
+        let is_engine_file = |entry: &&DirEntry| match FileType::parse(&entry.name) {
+            FileType::Other => entry.name == IDENTITY || entry.name == IDENTITY_TEMPORARY,
+            kind => kind != FileType::Incomplete,
+        };
         for entry in entries.iter().filter(is_engine_file) {
             let _ = disk.remove(&self.dir.join(&entry.name));
         }

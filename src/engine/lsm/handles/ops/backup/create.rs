@@ -2,18 +2,23 @@
 //!
 //! Runs on the caller's thread. Writers, flushes and compactions continue.
 //!
-//! 1. Capture the [`LiveFiles`].
-//! 2. Read each of its tables once to compute the checksum. If the directory has no table with that number and
-//!    checksum, copy it.
+//! 1. Check that the directory [belongs to this database](super::owners), and capture the [`LiveFiles`].
+//! 2. Read each of its tables once to compute the checksum. Copy it, unless the directory has a table with that number
+//!    whose bytes still have that checksum. This also mends the earlier backups that share a corrupt copy.
 //! 3. Verify every block of a copy before giving it its final name.
 //! 4. Write the unflushed WAL records, sync the directories, and write the manifest last.
+//!
+//! **Invariant:** a backup can be restored when it completes, whatever has happened to earlier ones. **Tripped by**
+//! `backup_reuses_corrupt_file`.
 
 use super::super::live_files::LiveFiles;
 use super::format::{LogFile, Manifest, Outline, TableFile};
 use super::log::LogWriter;
+use super::owners::Owners;
 use super::store::Store;
 use crate::base::checksum::Crc64;
 use crate::base::key::SeqNum;
+use crate::base::logging;
 use crate::base::sort::SharedSort;
 use crate::base::{Error, Result};
 use crate::env::{Disk, Env, write_file_atomic};
@@ -21,6 +26,7 @@ use crate::lsm::core::state::Core;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::files::crypt::{FileKey, FileKind};
+use crate::lsm::files::identity::format::Owner;
 use crate::lsm::handles::db::Engine;
 use crate::lsm::handles::ops::files::{copy, read_chunks};
 use crate::lsm::reads::cache::BlockCache;
@@ -39,7 +45,7 @@ pub struct BackupReport {
     pub seq: SeqNum,
     /// Number of tables in the backup.
     pub tables: u64,
-    /// Number of tables that were copied because no earlier backup had them.
+    /// Number of tables that were copied because no earlier backup had an intact copy.
     pub tables_new: u64,
     /// Total size of the backup's tables, blob files and log.
     pub bytes: u64,
@@ -64,9 +70,12 @@ impl<E: Env> Engine<E> {
     /// Adds a backup of all committed data, in all keyspaces, to the backup directory `dir`. Creates the directory if
     /// it is missing.
     ///
-    /// Backups are incremental: tables that an earlier backup in `dir` already has are shared, and the rest are copied
-    /// and verified. Every table is read once either way. See [`backup`](super) for the directory layout, and
+    /// Backups are incremental: tables of which `dir` already has an intact copy are shared, and the rest are copied.
+    /// Every table and its copy are read either way. See [`backup`](super) for the directory layout, and
     /// [`restore`](super::restore) to restore a backup.
+    ///
+    /// A directory holds the backups of one database. A restored copy or a checkpoint of that database can take it
+    /// over, but is refused once the original has made another backup there.
     ///
     /// ```
     /// # use aidb_engine as aidb;
@@ -87,6 +96,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// [`Locked`](crate::ErrorKind::Locked) if another process is modifying `dir`,
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it belongs to another database,
     /// [`Corruption`](crate::ErrorKind::Corruption) naming a corrupt source table, or an I/O error. Earlier backups
     /// stay intact, and the next attempt reuses the files already copied.
     ///
@@ -130,12 +140,16 @@ impl<E: Env> BackupWriter<'_, E> {
             return Err(Error::invalid_argument("backup numbers are exhausted"));
         };
 
+        let owners = Owners::read(store)?;
+        let id = owners.admit(core, store)?;
+        let owner = Owner { first_backup: number, id, dir: core.dir.to_string_lossy().replace('\n', " ") };
+
         let live = LiveFiles::take(core)?;
         let report = BackupReport { number, seq: live.seq, ..BackupReport::default() };
-        BackupWriter { core, store, live, report }.write()
+        BackupWriter { core, store, live, report }.write(owners, owner)
     }
 
-    fn write(mut self) -> Result<BackupReport> {
+    fn write(mut self, owners: Owners, owner: Owner) -> Result<BackupReport> {
         let core = self.core;
         planted!(core.env, "backup_manifest_first" => {
             let tables = self.checksums()?;
@@ -155,6 +169,7 @@ impl<E: Env> BackupWriter<'_, E> {
         // Write the manifest last, so that it only refers to durable files.
         self.sync_tables()?;
         self.store.sync_dir(&self.store.logs_dir())?;
+        owners.record(self.store, owner, &tables)?;
         self.write_manifest(log, tables, values)?;
 
         core.env.reached("lsm.backup");
@@ -209,6 +224,17 @@ impl<E: Env> BackupWriter<'_, E> {
         Ok(files)
     }
 
+    /// Returns whether the store's copy of `file` at `path` can be read, and still has its checksum.
+    fn is_intact(&self, path: &Path, file: &TableFile) -> bool {
+        planted!(self.core.env, "backup_reuses_corrupt_file" => return true);
+        let crc = checksum(&self.core.env, path, file.bytes);
+        let is_intact = crc.is_ok_and(|crc| crc == file.crc);
+        if !is_intact {
+            logging::warn!(file = %path.display(), "replacing a corrupt or unreadable file in the backup directory");
+        }
+        is_intact
+    }
+
     /// Copies the blob files that the store does not have yet.
     fn add_blob_files(&mut self) -> Result<Vec<TableFile>> {
         let existing = self.store.values()?;
@@ -216,7 +242,7 @@ impl<E: Env> BackupWriter<'_, E> {
         for file in &files {
             self.core.check_open()?;
             self.report.bytes += file.bytes;
-            if existing.contains(file) {
+            if existing.contains(file) && self.is_intact(&self.store.value_path(file), file) {
                 continue;
             }
             let source = self.live.values().find(|source| source.info().file_no == file.file_no);
@@ -260,7 +286,9 @@ impl<E: Env> BackupWriter<'_, E> {
                 true => Some(TableFile { file_no, bytes, crc: checksum(&self.core.env, table.path(), bytes)? }),
                 false => None,
             };
-            let file = match candidate.filter(|candidate| existing.contains(candidate)) {
+            let is_stored =
+                |file: &TableFile| existing.contains(file) && self.is_intact(&self.store.table_path(file), file);
+            let file = match candidate.filter(is_stored) {
                 Some(candidate) => candidate,
                 None => {
                     self.report.tables_new += 1;

@@ -6,9 +6,11 @@
 //! | `restore` | [`restore`]: creates an engine's directory from a backup |
 //! | `verify` | [`verify`]: reads every byte |
 //! | `purge` | [`purge`]: keeps the newest ones |
+//! | `owners` | which database made each backup, and which may add one |
 //! | `store`, `log`, [`mod@format`] | directory layout, backup logs, file formats |
 //!
 //! ```text
+//! OWNERS                     the databases that made the backups
 //! BACKUP-000001              the manifest for backup 1
 //! tables/000007-CRC.sst      table 7 with that checksum, shared by all backups that refer to it
 //! tables/000008-CRC.val      blob file 8, likewise
@@ -17,7 +19,7 @@
 //!
 //! - A backup exists once its manifest does. The manifest is written last, after every file that it lists is durable.
 //!   Files left by an interrupted backup are reused or removed later.
-//! - Number and checksum together identify a table, so that diverged copies of an engine may share a backup directory.
+//! - Number and checksum together identify a table, because a restored copy reuses the original's file numbers.
 //! - [`purge`] durably removes manifests before removing the files that they list.
 //! - With [`Options::encryption`](crate::Options::encryption), backups are encrypted like the database. Restoring and
 //!   verifying need the keys, but listing and purging do not. Tables are not re-encrypted, so keep an old key for as
@@ -28,6 +30,7 @@ mod create;
 #[doc(hidden)]
 pub mod format;
 mod log;
+mod owners;
 mod purge;
 mod restore;
 mod store;

@@ -1,10 +1,12 @@
 //! [`purge`]: removes old backups and unreferenced files.
 
 use super::format::TableFile;
+use super::owners::Owners;
 use super::store::Store;
-use crate::base::sorted_map::SortedSet;
+use crate::base::sorted_map::{SortedMap, SortedSet};
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
+use crate::planted;
 use std::fmt;
 use std::path::Path;
 
@@ -18,21 +20,30 @@ pub struct PurgeReport {
     pub files: u64,
     /// Total size of the removed tables and blob files.
     pub bytes: u64,
+    /// Number of backups that were kept because they may belong to another database than the newest one.
+    pub foreign: u64,
 }
 
 impl fmt::Display for PurgeReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let PurgeReport { backups, files, bytes } = self;
-        write!(f, "removed {backups} backups, {files} files, {bytes} bytes of tables")
+        let PurgeReport { backups, files, bytes, foreign } = self;
+        write!(f, "removed {backups} backups, {files} files, {bytes} bytes of tables")?;
+        if *foreign > 0 {
+            write!(f, "; kept {foreign} backups of other databases, whose BACKUP files you can delete")?;
+        }
+        Ok(())
     }
 }
 
 /// Removes all but the newest `keep` backups in `dir`, along with any tables and logs that are no longer referenced.
 ///
+/// The backups of each database are counted separately, so those of a restored copy never displace the original's. To
+/// remove the last ones of a database that no longer exists, delete their `BACKUP-NNNNNN` files and purge again.
+///
 /// # Errors
 /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `keep` is 0; [`Locked`](crate::ErrorKind::Locked) if
-/// another process changes `dir`. [`Corruption`](crate::ErrorKind::Corruption) if the manifest of a kept backup cannot
-/// be read: its files are then unknown, so nothing is removed. After an I/O error the remaining backups are intact.
+/// another process changes `dir`. [`Corruption`](crate::ErrorKind::Corruption) if `OWNERS` or the manifest of a kept
+/// backup cannot be read, in which case nothing is removed. After an I/O error the remaining backups are intact.
 ///
 /// # Durability
 /// The removal of a backup's manifest is durable before any file of the backup is removed.
@@ -62,20 +73,29 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     }
 
     let _lock = store.lock()?;
-    let numbers = store.numbers()?;
-    let (old, kept) = numbers.split_at(numbers.len().saturating_sub(keep));
+    let owners = Owners::read(&store)?;
+    let mut counts = SortedMap::<u64, usize>::new();
+    let (kept, old): (Vec<u64>, Vec<u64>) = store.numbers()?.into_iter().rev().partition(|number| {
+        let owner = owners.of_backup(*number);
+        planted!(env, "backup_purge_ignores_owners" => let owner = 0);
+        let count = counts.get(&owner).map_or(1, |newer| newer + 1);
+        counts.insert(owner, count);
+        count <= keep
+    });
+
     let mut tables = SortedSet::new();
     let mut blobs = SortedSet::new();
     let mut logs = SortedSet::new();
-    for number in kept {
+    for number in &kept {
         let manifest = store.read(*number)?;
         tables.extend(manifest.tables.iter().map(|table| (table.file_no, table.crc)));
         blobs.extend(manifest.values.iter().map(|file| (file.file_no, file.crc)));
         logs.extend(manifest.log.map(|_| *number));
     }
 
-    let mut report = PurgeReport::default();
-    for number in old {
+    let foreign = kept.iter().filter(|number| owners.of_backup(**number) != owners.current()).count();
+    let mut report = PurgeReport { foreign: foreign as u64, ..PurgeReport::default() };
+    for number in old.iter().rev() {
         report.backups += u64::from(store.remove(&store.manifest_path(*number))?);
     }
 

@@ -6,6 +6,7 @@
 use super::super::dir_builder::EngineDirBuilder;
 use super::format::{Manifest, TableFile};
 use super::log::read_log;
+use super::owners::Owners;
 use super::store::Store;
 use super::verify::{verify_table, verify_values};
 use crate::base::checksum::Crc64;
@@ -17,6 +18,7 @@ use crate::lsm::config::options::Options;
 use crate::lsm::data::batch::format::decode_record;
 use crate::lsm::files::crypt::KeyRing;
 use crate::lsm::files::file_names::{table_path, value_path};
+use crate::lsm::files::identity::Identity;
 use crate::lsm::handles::ops::files::copy;
 use std::fmt;
 use std::path::Path;
@@ -47,7 +49,7 @@ impl fmt::Display for RestoreReport {
 /// Restores backup `number` from `dir` into a new database at `target`. `None` selects the newest backup.
 ///
 /// `target` must be missing, empty or left over from an interrupted restore. `dir` is not modified, and `target` shares
-/// no files with it.
+/// no files with it. The new database may go on adding backups to `dir`, and its [sequences](crate::Sequence) skip ahead.
 ///
 /// # Errors
 /// [`NotFound`](crate::ErrorKind::NotFound) if there is no such backup;
@@ -94,6 +96,12 @@ fn restore_dir<E: Env>(
     };
     let number = number.map_or_else(newest, Ok)?;
     let manifest = store.open(number, keys)?;
+    let parent = match Owners::read(&store) {
+        // That must not prevent a restore. It stops all further backups anyway, until the file is deleted.
+        Err(error) if error.is_corruption() => 0,
+        owners => owners?.current(),
+    };
+
     EngineDirBuilder::fill(env, &target, keys, |builder| {
         let mut report = RestoreReport { number, seq: manifest.seq, ..RestoreReport::default() };
         for table in &manifest.tables {
@@ -112,6 +120,7 @@ fn restore_dir<E: Env>(
             report.records = log.records;
         }
 
+        Identity::of_copy(env, parent).write(env, builder.dir())?;
         builder.finish(manifest.manifest_no, &manifest.state)?;
         env.reached("lsm.restore");
         Ok(report)

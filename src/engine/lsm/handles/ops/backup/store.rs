@@ -1,8 +1,8 @@
 //! [`Store`]: file names in a backup directory, and reading its manifests.
 //!
-//! The names are `LOCK`, `BACKUP-NNNNNN`, `tables/NNNNNN-CCCCCCCCCCCCCCCC.sst` (number, then checksum in hexadecimal)
-//! and `.val`, and `logs/NNNNNN.log`. A file that is being written has `.tmp` appended. Files with other names are left
-//! alone.
+//! The names are `LOCK`, `OWNERS`, `BACKUP-NNNNNN`, `tables/NNNNNN-CCCCCCCCCCCCCCCC.sst` (number, then checksum in
+//! hexadecimal) and `.val`, and `logs/NNNNNN.log`. A file that is being written has `.tmp` appended. Files with other
+//! names are left alone.
 
 use super::format::{Manifest, Outline, TableFile};
 use crate::base::sort::SharedSort;
@@ -36,6 +36,10 @@ impl<'a, E: Env> Store<'a, E> {
 
     pub(super) fn logs_dir(&self) -> PathBuf {
         self.dir.join("logs")
+    }
+
+    pub(super) fn owners_path(&self) -> PathBuf {
+        self.dir.join("OWNERS")
     }
 
     pub(super) fn manifest_path(&self, number: u64) -> PathBuf {

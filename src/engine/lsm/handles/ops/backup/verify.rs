@@ -3,6 +3,7 @@
 use super::create::checksum;
 use super::format::{Manifest, TableFile};
 use super::log::read_log;
+use super::owners::Owners;
 use super::store::Store;
 use crate::base::concat_map::ConcatMap;
 use crate::base::key::SeqNum;
@@ -33,7 +34,7 @@ pub struct VerifyReport {
     /// Number of unreferenced tables and logs left by an interrupted backup or purge. The next [`purge`](super::purge)
     /// removes them.
     pub unused: u64,
-    /// All problems found; empty if every backup can be restored.
+    /// All problems found; empty if every backup can be restored and the directory can take more.
     pub problems: Vec<Error>,
 }
 
@@ -124,6 +125,7 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<Ver
         }
     }
 
+    report.record_error(Owners::read(&store));
     report.unused = store.tables()?.iter().filter(|table| !listed.contains(table)).count() as u64
         + store.values()?.iter().filter(|file| !listed_blobs.contains(file)).count() as u64
         + store.logs()?.iter().filter(|log| !logs.contains(log)).count() as u64;

@@ -32,6 +32,7 @@ use crate::lsm::data::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::data::ttl::Reading;
 use crate::lsm::files::file_names::{CURRENT, FileType, LOST_DIR, REPAIRING, WAL_DIR, manifest_name};
 use crate::lsm::files::gate::Mark;
+use crate::lsm::files::identity::record_rollback;
 use crate::lsm::handles::ops::files::link_or_copy;
 use crate::lsm::reads::cache::BlockCache;
 use crate::planted;
@@ -121,6 +122,9 @@ pub(super) fn write<E: Env>(
         },
     };
 
+    if writer.report.loses_entries() || !scan.exact || !log_is_intact {
+        record_rollback(env, dir)?;
+    }
     for dir in writer.dirs.all() {
         writer.sync_dir(dir)?;
     }
