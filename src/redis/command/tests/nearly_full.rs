@@ -39,14 +39,14 @@ fn only_commands_that_may_add_data_are_refused() {
 #[test]
 fn a_refusal_names_the_cause_that_its_batch_has_seen() {
     let dir = tempfile::tempdir().unwrap();
-    let client = engine(&dir);
+    let mut client = engine(&dir);
     let args = split("SET a 1");
     client.databases.set_exceeds_maxdisk(true);
     let mut batch = client.databases.begin(client.plan.only(&[&args]), client.context);
     client.databases.set_exceeds_maxdisk(false);
 
     let mut reply = Encoder::new(Protocol::Resp2);
-    execute(&mut batch, 0, &args, &mut reply);
+    let _ = execute(&mut batch, 0, &args, &mut reply);
     let expected = Failure::EXCEEDS_MAXDISK.text();
     assert_eq!(String::from_utf8_lossy(reply.bytes()), format!("-{expected}\r\n"));
     assert_eq!(batch.space_refusal().unwrap().text(), expected);
