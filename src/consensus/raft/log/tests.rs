@@ -338,17 +338,15 @@ enum Step {
     Overwrite(u64),
     Commit(u64),
     Snapshot { index: u64, term: u64, is_old_release: bool },
-    Truncate,
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let snapshot = (0..60u64, 0..60u64, any::<bool>());
+    let snapshot = (prop_oneof![0..4u64, 0..60u64], 0..60u64, any::<bool>());
     prop_oneof![
-        3 => (1..40u64).prop_map(Step::Append),
+        3 => (1..50u64).prop_map(Step::Append),
         1 => (0..200u64).prop_map(Step::Overwrite),
         1 => (0..200u64).prop_map(Step::Commit),
         2 => snapshot.prop_map(|(index, term, is_old_release)| Step::Snapshot { index, term, is_old_release }),
-        3 => Just(Step::Truncate),
     ]
 }
 
@@ -374,7 +372,6 @@ impl TestLog {
                     self.install(base, hard.term + 1, is_old_release);
                 }
             }
-            Step::Truncate => self.truncate(hard.commit),
         }
     }
 }
@@ -383,17 +380,21 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(60, 5000) as u32))]
 
     #[test]
-    fn every_history_reopens_with_the_same_entries(steps in prop::collection::vec(step(), 1..16)) {
+    fn every_history_reopens_with_the_same_entries(steps in prop::collection::vec((step(), any::<bool>()), 1..10)) {
         let env = TestEnv::below();
         let mut log = open_alone(&env).unwrap();
+        log.save(Some(HardState { term: 4, vote: 0, commit: BASE.index }), &[]);
         let mut written = BTreeSet::new();
         let summary = |log: &TestLog| {
             let indexes = log.entries().base().index..=log.entries().last().index;
             (log.state, Vec::from_iter(indexes.map(|index| (index, log.entries().term(index).unwrap()))))
         };
 
-        for step in steps {
+        for (step, truncates) in steps {
             log.apply(step, &written);
+            if truncates {
+                log.truncate(log.hard_state().commit);
+            }
             written.extend(summary(&log).1);
             prop_assert_eq!(summary(&open_alone(&env.fork_durable()).unwrap()), summary(&log));
         }
